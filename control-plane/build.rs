@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
 /// File extension of the assets that the console build has precompressed.
-const COMPRESSED: &str = "br";
+const BROTLI_EXTENSION: &str = "br";
 /// If this variable is set, a missing console fails the build. `scripts/dev` leaves it unset: it builds the console
 /// first, and setting it would force a rebuild of a binary that was built for tests.
-const REQUIRED: &str = "OPTIMUS_REQUIRE_CONSOLE";
+const REQUIRE_CONSOLE_ENV: &str = "OPTIMUS_REQUIRE_CONSOLE";
 
 fn main() -> io::Result<()> {
     let dist = PathBuf::from(env::var("CARGO_MANIFEST_DIR").map_err(io::Error::other)?).join("../web/dist");
@@ -20,9 +20,9 @@ fn main() -> io::Result<()> {
         walk(&site, &mut files)?;
         files.sort();
     }
-    println!("cargo:rerun-if-env-changed={REQUIRED}");
-    if files.is_empty() && env::var_os(REQUIRED).is_some_and(|value| !value.is_empty()) {
-        println!("cargo::error=the console is not built, and {REQUIRED} is set: run `scripts/web build`, then this again");
+    println!("cargo:rerun-if-env-changed={REQUIRE_CONSOLE_ENV}");
+    if files.is_empty() && env::var_os(REQUIRE_CONSOLE_ENV).is_some_and(|value| !value.is_empty()) {
+        println!("cargo::error=the console is not built, and {REQUIRE_CONSOLE_ENV} is set: run `scripts/web build`, then this again");
     }
     // Embed copies, because the console may be rebuilt while this crate compiles.
     let out = PathBuf::from(env::var("OUT_DIR").map_err(io::Error::other)?);
@@ -34,11 +34,11 @@ fn main() -> io::Result<()> {
         let copy = copies.join(path);
         fs::create_dir_all(copy.parent().unwrap_or(&copies))?;
         fs::copy(file, &copy)?;
-        let with_ending = |file: &Path| PathBuf::from(format!("{}.{COMPRESSED}", file.display()));
-        let compressed = match with_ending(file).exists() {
+        let with_extension = |file: &Path| PathBuf::from(format!("{}.{BROTLI_EXTENSION}", file.display()));
+        let compressed = match with_extension(file).exists() {
             true => {
-                fs::copy(with_ending(file), with_ending(&copy))?;
-                format!("Some(include_bytes!({:?}))", with_ending(&copy))
+                fs::copy(with_extension(file), with_extension(&copy))?;
+                format!("Some(include_bytes!({:?}))", with_extension(&copy))
             }
             false => "None".to_owned(),
         };
@@ -55,7 +55,7 @@ fn walk(dir: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
         let path = entry?.path();
         if path.is_dir() {
             walk(&path, files)?;
-        } else if path.extension().is_none_or(|extension| extension != COMPRESSED) {
+        } else if path.extension().is_none_or(|extension| extension != BROTLI_EXTENSION) {
             files.push(path);
         }
     }

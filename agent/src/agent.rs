@@ -15,7 +15,7 @@ use std::time::Duration;
 use optimus_common::env::Env;
 use optimus_common::{Bytes, Span};
 use optimus_host::open_files;
-use optimus_host::spawn::keep_up;
+use optimus_host::spawn::restart_on_panic;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -23,42 +23,42 @@ use tokio_util::task::TaskTracker;
 use crate::alloc::lease::Leases;
 use crate::alloc::worker::Context;
 use crate::artifacts::Artifacts;
-use crate::attach::Live;
+use crate::attach::RunRegistry;
 use crate::backup::{self, Backups};
 use crate::builds::{BuildConfig, Builds};
 use crate::conditions::{self, Conditions};
+use crate::config_files::ConfigFileRenderer;
 use crate::devices::Devices;
 use crate::driver::Driver;
-use crate::driver::container::images::Marks;
+use crate::driver::container::images::ImageGcWatermarks;
 use crate::driver::container::{ContainerConfig, ContainerDriver};
-use crate::driver::mock::Mock;
-use crate::driver::own_user::WorkloadUser;
+use crate::driver::dynamic_user::WorkloadUser;
+use crate::driver::mock::MockDriver;
 use crate::driver::process::{ProcessConfig, ProcessDriver};
-use crate::facts::{self, Stated};
-use crate::files::Files;
+use crate::fingerprint::{self, ConfiguredFacts};
 use crate::launcher::toolchains::{self, Toolchains};
 use crate::ledger::{self, LedgerError, Sealer};
 use crate::manager::Manager;
 use crate::manager::reports::Reports;
-use crate::metrics::collector::{Collector, SAMPLE_EVERY};
+use crate::metrics::collector::{Collector, SAMPLE_INTERVAL};
 use crate::metrics::history::HistoryConfig;
-use crate::placing;
+use crate::node_config;
 use crate::volumes;
-use crate::workloads::Workloads;
+use crate::workloads::RequestHandler;
 
 /// Maximum time a detaching agent waits for its own tasks. A start in progress is allowed to finish.
 const DETACH_DEADLINE: Duration = Duration::from_secs(35);
 
 /// Retention period and disk budget of the metrics history.
-const METRICS_KEPT: Span = Span::secs(6 * 3600);
+const METRICS_RETENTION: Span = Span::secs(6 * 3600);
 const METRICS_BYTES_MAX: Bytes = Bytes::mib(256);
 
 /// Directory of the artifact cache, relative to the agent's data directory.
 const ARTIFACTS: &str = "artifacts";
 /// Interval between reports of the host's load average. Each change costs a cluster commit.
-const LOAD_EVERY: Duration = Duration::from_secs(300);
+const LOAD_REPORT_INTERVAL: Duration = Duration::from_secs(300);
 /// Interval between toolchain scans. Installed tools rarely change, and a scan spawns several processes.
-const TOOLCHAINS_EVERY: Duration = Duration::from_secs(3600);
+const TOOLCHAIN_SCAN_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Agent settings. Validated by [`Agent::start`].
 #[derive(Debug, Clone)]
@@ -133,10 +133,10 @@ impl Agent {
             mock,
             container_engine,
         } = config;
-        check(&runner, ports, &cgroup_owner)?;
-        open_files::raise();
-        let allocs_dir = prepare(&data_dir)?;
-        let lock = lock(&data_dir)?;
+        validate_config(&runner, ports, &cgroup_owner)?;
+        open_files::raise_limit();
+        let allocs_dir = create_dirs(&data_dir)?;
+        let lock = lock_data_dir(&data_dir)?;
 
         let key = data_dir.join("ledger.key");
         let sealer = match Sealer::from_file(&key, Arc::clone(&env.entropy)) {
@@ -150,13 +150,16 @@ impl Agent {
         let sealer = sealer.map_err(|source| AgentError::File { step: "open", path: key, source })?;
         let (writer, held) = ledger::open(&data_dir, &sealer, &env)?;
 
-        let placing =
-            placing::read(&data_dir).await.map_err(|source| AgentError::File { step: "read", path: data_dir.join("node.toml"), source })?;
+        let placing = node_config::read(&data_dir).await.map_err(|source| AgentError::File {
+            step: "read",
+            path: data_dir.join("node.toml"),
+            source,
+        })?;
         let volumes_dir = data_dir.join(volumes::DIR);
         let devices = Devices::new(placing.devices.clone());
-        let stated = Stated { name, address, ports, labels, data_dir: data_dir.clone(), placing };
-        let build = stated.placing.build.clone();
-        let node = stated.name.clone().unwrap_or_else(|| rustix::system::uname().nodename().to_string_lossy().into_owned());
+        let node_info = ConfiguredFacts { name, address, ports, labels, data_dir: data_dir.clone(), node_config: placing };
+        let build = node_info.node_config.build.clone();
+        let node = node_info.name.clone().unwrap_or_else(|| rustix::system::uname().nodename().to_string_lossy().into_owned());
         let artifacts_dir = data_dir.join(ARTIFACTS);
         let artifacts = Artifacts::open(&artifacts_dir, env.clone()).map_err(|source| AgentError::File {
             step: "open",
@@ -177,8 +180,8 @@ impl Agent {
         };
         let container = ContainerDriver::new(container, env.clone()).await;
         let container = Arc::new(container.map_err(|source| AgentError::File { step: "write to", path: data_dir.clone(), source })?);
-        let backups = Backups::new(&data_dir, &volumes_dir, &cgroup_owner, stated.placing.backup.directories.clone());
-        let files = Files::new(&cgroup_owner, Some((data_dir.clone(), sealer.clone())));
+        let backups = Backups::new(&data_dir, &volumes_dir, &cgroup_owner, node_info.node_config.backup.directories.clone());
+        let files = ConfigFileRenderer::new(&cgroup_owner, Some((data_dir.clone(), sealer.clone())));
         let builds = BuildConfig {
             data_dir: data_dir.clone(),
             runner: runner.clone(),
@@ -196,17 +199,18 @@ impl Agent {
             workload_user,
             node,
             cgroup_owner,
-            reserved: stated.placing.reserved,
+            reserved: node_info.node_config.reserved,
             devices,
             volumes_dir,
             artifacts: Arc::clone(&artifacts),
         };
         let process = Arc::new(ProcessDriver::new(process, env.clone()));
-        let facts = facts::gather(&stated, process.cgroup(), &[process.fingerprint(), container.fingerprint()], &Toolchains::new());
+        let facts =
+            fingerprint::gather(&node_info, process.cgroup(), &[process.fingerprint(), container.fingerprint()], &Toolchains::new());
 
-        let history = HistoryConfig { dir: data_dir.join("metrics"), keep: METRICS_KEPT, bytes_max: METRICS_BYTES_MAX };
+        let history = HistoryConfig { dir: data_dir.join("metrics"), keep: METRICS_RETENTION, bytes_max: METRICS_BYTES_MAX };
         // A collector failure is not fatal: workloads then run without metrics.
-        let metrics = Collector::start(history, SAMPLE_EVERY, Arc::clone(&env.clock))
+        let metrics = Collector::start(history, SAMPLE_INTERVAL, Arc::clone(&env.clock))
             .inspect_err(|error| tracing::error!(%error, "nothing will be measured on this node"))
             .ok();
         let ctx = Arc::new(Context {
@@ -220,7 +224,7 @@ impl Agent {
             worker_ended: Notify::new(),
             metrics,
             leases: Leases::default(),
-            live: Live::default(),
+            run_registry: RunRegistry::default(),
             checks: Arc::default(),
             artifacts: Some(artifacts),
             backups: Some(backups),
@@ -228,28 +232,28 @@ impl Agent {
             builds: Some(builds),
         });
         // The mock replaces the process driver. Only the agent's configuration can enable it, never a spec.
-        let runs: Arc<dyn Driver> = if mock { Arc::new(Mock::new(ctx.env.clone())) } else { Arc::clone(&process) as _ };
+        let runs: Arc<dyn Driver> = if mock { Arc::new(MockDriver::new(ctx.env.clone())) } else { Arc::clone(&process) as _ };
         let drivers = BTreeMap::from([(process.name(), runs), (container.name(), Arc::clone(&container) as Arc<dyn Driver>)]);
         let manager = Manager::start(Arc::clone(&ctx), drivers, sealer, facts, held).await;
         if let Some(backups) = &ctx.backups {
             let of = Arc::clone(&manager);
             backup::wal::listen(&data_dir, backups, Arc::new(move |pid| of.owner_of(pid)), &ctx);
-            backups.run_owed(&ctx);
+            backups.run_pending_hooks(&ctx);
         }
         let agent = Agent { manager, ctx, process, container, _lock: lock };
-        agent.keep_facts(stated);
+        agent.spawn_fingerprint_task(node_info);
         Ok(agent)
     }
 
     /// Spawns the task that reports container engine availability, node conditions and installed toolchains to the
     /// control plane. The toolchain scan runs in the background, so no workload waits for it.
-    fn keep_facts(&self, stated: Stated) {
+    fn spawn_fingerprint_task(&self, node_info: ConfiguredFacts) {
         let (manager, process, container) = (Arc::clone(&self.manager), Arc::clone(&self.process), Arc::clone(&self.container));
         let (detach, leave) = (self.ctx.detach.clone(), self.ctx.leave.clone());
         let clock = Arc::clone(&self.ctx.env.clock);
         self.ctx.spawn("facts", async move {
             let drivers = || [process.fingerprint(), container.fingerprint()];
-            let gather = |tools: &Toolchains| facts::gather(&stated, process.cgroup(), &drivers(), tools);
+            let gather = |tools: &Toolchains| fingerprint::gather(&node_info, process.cgroup(), &drivers(), tools);
             let keep = || async {
                 let mut changes = container.changes();
                 let mut tools = Toolchains::new();
@@ -257,8 +261,8 @@ impl Agent {
                 let (mut facts, mut conditions) = (gather(&tools), Conditions::default());
                 let mut loaded_at = clock.monotonic();
                 loop {
-                    let engine = container.is_there();
-                    facts.conditions = conditions.look(conditions::sample(&stated.data_dir, clock.now(), clock.monotonic(), engine));
+                    let engine = container.engine_available();
+                    facts.conditions = conditions.update(conditions::sample(&node_info.data_dir, clock.now(), clock.monotonic(), engine));
                     manager.set_facts(facts.clone());
                     tokio::select! {
                         found = &mut search => {
@@ -266,7 +270,7 @@ impl Agent {
                             facts = gather(&tools);
                             let clock = Arc::clone(&clock);
                             search = Box::pin(async move {
-                                clock.sleep(TOOLCHAINS_EVERY).await;
+                                clock.sleep(TOOLCHAIN_SCAN_INTERVAL).await;
                                 toolchains::find().await
                             });
                         }
@@ -274,26 +278,26 @@ impl Agent {
                             Ok(()) => facts = gather(&tools),
                             Err(_) => return,
                         },
-                        () = clock.sleep(conditions::LOOK_EVERY) => if clock.monotonic() >= loaded_at + LOAD_EVERY {
-                            (facts.load, loaded_at) = (facts::load(), clock.monotonic());
+                        () = clock.sleep(conditions::SAMPLE_INTERVAL) => if clock.monotonic() >= loaded_at + LOAD_REPORT_INTERVAL {
+                            (facts.load, loaded_at) = (fingerprint::load(), clock.monotonic());
                         },
                         () = detach.cancelled() => return,
                         () = leave.cancelled() => return,
                     }
                 }
             };
-            keep_up("facts", &*clock, &detach, keep).await;
+            restart_on_panic("facts", &*clock, &detach, keep).await;
         });
     }
 
     /// Returns the handler for requests from the control plane link.
-    pub fn workloads(&self) -> Arc<dyn Workloads> {
-        Arc::clone(&self.manager) as Arc<dyn Workloads>
+    pub fn request_handler(&self) -> Arc<dyn RequestHandler> {
+        Arc::clone(&self.manager) as Arc<dyn RequestHandler>
     }
 
     /// Deletes unused container images that were pulled for workloads, according to the given watermarks. Returns the
     /// number deleted. Image garbage collection also runs periodically.
-    pub async fn collect_images(&self, marks: Marks) -> usize {
+    pub async fn collect_images(&self, marks: ImageGcWatermarks) -> usize {
         self.container.collect_images(marks).await
     }
 
@@ -301,27 +305,27 @@ impl Agent {
     /// The workloads stay in the desired set and restart with the next agent. Returns true if all exited in time.
     pub async fn stop_all(self, deadline: Duration) -> bool {
         self.ctx.leave.cancel();
-        let in_time = self.joined(deadline).await;
+        let in_time = self.join_tasks(deadline).await;
         self.ctx.detach.cancel();
         self.process.remove_all().await;
         self.container.remove_all().await;
         let files = Arc::clone(&self.ctx.files);
-        let _ = tokio::task::spawn_blocking(move || files.place().sweep(&BTreeSet::new())).await; // errors are logged by the sweep
+        let _ = tokio::task::spawn_blocking(move || files.root().sweep(&BTreeSet::new())).await; // errors are logged by the sweep
         self.container.close().await;
-        self.joined(DETACH_DEADLINE).await && in_time
+        self.join_tasks(DETACH_DEADLINE).await && in_time
     }
 
     /// Shuts down the agent and leaves all workloads running for the next agent to recover.
     pub async fn detach(self) {
         self.ctx.detach.cancel();
-        if !self.joined(DETACH_DEADLINE).await {
+        if !self.join_tasks(DETACH_DEADLINE).await {
             tracing::error!(tasks = self.ctx.tasks.len(), "tasks of the agent did not end in time");
         }
         self.container.close().await;
     }
 
     /// Waits for the agent's tasks to finish. Returns false if `deadline` passes first.
-    async fn joined(&self, deadline: Duration) -> bool {
+    async fn join_tasks(&self, deadline: Duration) -> bool {
         self.ctx.tasks.close();
         tokio::select! {
             () = self.ctx.tasks.wait() => true,
@@ -330,7 +334,7 @@ impl Agent {
     }
 }
 
-fn check(runner: &Path, ports: (u16, u16), cgroup_owner: &str) -> Result<(), AgentError> {
+fn validate_config(runner: &Path, ports: (u16, u16), cgroup_owner: &str) -> Result<(), AgentError> {
     let invalid = |field, why: String| Err(AgentError::Config { field, why });
     if ports.0 == 0 || ports.0 > ports.1 {
         return invalid("ports", format!("{}-{} is not a range of ports", ports.0, ports.1));
@@ -348,7 +352,7 @@ fn check(runner: &Path, ports: (u16, u16), cgroup_owner: &str) -> Result<(), Age
 
 /// Creates the data and allocation directories. Workloads that run as other users must traverse them to reach their
 /// private directories, so they are searchable but not listable.
-fn prepare(data_dir: &Path) -> Result<PathBuf, AgentError> {
+fn create_dirs(data_dir: &Path) -> Result<PathBuf, AgentError> {
     let file = |step, path: &Path| {
         let path = path.to_owned();
         move |source| AgentError::File { step, path, source }
@@ -364,7 +368,7 @@ fn prepare(data_dir: &Path) -> Result<PathBuf, AgentError> {
     fs::canonicalize(&allocs_dir).map_err(file("find", &allocs_dir))
 }
 
-fn lock(data_dir: &Path) -> Result<File, AgentError> {
+fn lock_data_dir(data_dir: &Path) -> Result<File, AgentError> {
     let path = data_dir.join("lock");
     let opened = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
     let file = opened.map_err(|source| AgentError::File { step: "open", path: path.clone(), source })?;

@@ -11,7 +11,7 @@ use optimus_common::{Bytes, Timestamp};
 use procfs::Current;
 
 /// Interval between samples.
-pub const LOOK_EVERY: Duration = Duration::from_secs(10);
+pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Free disk space, in thousandths: the condition is raised below the first value and cleared at the second.
 const DISK_FREE: (u64, u64) = (50, 70);
@@ -21,7 +21,7 @@ const MEMORY_STALLED: (f32, f32) = (10.0, 2.0);
 /// Smallest clock change, in milliseconds, that counts as a jump rather than a routine correction.
 const JUMP_MIN: i64 = 5_000;
 /// How long a clock jump stays reported.
-const JUMP_TOLD: Duration = Duration::from_secs(600);
+const JUMP_REPORT_DURATION: Duration = Duration::from_secs(600);
 
 /// Host readings at one point in time.
 #[derive(Debug, Clone, Copy, Default)]
@@ -60,7 +60,7 @@ pub struct Conditions {
 
 impl Conditions {
     /// Processes a sample and returns the current conditions.
-    pub fn look(&mut self, sample: Sample) -> Vec<NodeCondition> {
+    pub fn update(&mut self, sample: Sample) -> Vec<NodeCondition> {
         let Sample { wall, monotonic, disk, disk_free, memory_stalled, engine } = sample;
         if disk.0 > 0 {
             let level = if self.disk_full { DISK_FREE.1 } else { DISK_FREE.0 };
@@ -74,7 +74,7 @@ impl Conditions {
         if let Some(jump) = self.offset.replace(offset).map(|before| offset - before).filter(|jump| jump.abs() >= JUMP_MIN) {
             self.jump = Some((jump, monotonic));
         }
-        self.jump = self.jump.filter(|(_, at)| monotonic.saturating_sub(*at) < JUMP_TOLD);
+        self.jump = self.jump.filter(|(_, at)| monotonic.saturating_sub(*at) < JUMP_REPORT_DURATION);
 
         let condition = |kind: &str, what: String| NodeCondition { kind: kind.to_owned(), what };
         let mut found = Vec::new();
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     fn kinds(conditions: &mut Conditions, sample: Sample) -> Vec<String> {
-        conditions.look(sample).into_iter().map(|condition| condition.kind).collect()
+        conditions.update(sample).into_iter().map(|condition| condition.kind).collect()
     }
 
     fn at(seconds: u64) -> Sample {
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_are_raised_at_one_level_and_cleared_at_a_better_one() {
+    fn conditions_have_hysteresis() {
         let mut conditions = Conditions::default();
         assert!(kinds(&mut conditions, at(0)).is_empty());
         assert_eq!(kinds(&mut conditions, Sample { disk_free: Bytes(49), ..at(10) }), ["disk_full"]);
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn an_engine_is_missed_where_there_is_a_sign_of_one_or_was_one() {
+    fn engine_down_is_reported_only_if_an_engine_is_or_was_present() {
         let mut conditions = Conditions::default();
         let mut with = |engine| kinds(&mut conditions, Sample { engine, ..at(0) });
         assert!(with(None).is_empty(), "this host never had one");
@@ -139,14 +139,14 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_jumps_is_told_for_a_while() {
+    fn clock_jump_is_reported_temporarily() {
         let mut conditions = Conditions::default();
-        conditions.look(at(0));
+        conditions.update(at(0));
         let later = |seconds: u64, ahead: i64| Sample { wall: Timestamp(at(seconds).wall.0.saturating_add_signed(ahead)), ..at(seconds) };
-        assert!(conditions.look(later(10, 900)).is_empty(), "kept right");
-        let told = conditions.look(later(20, 3_600_900));
-        assert_eq!(told[0].what, "its clock jumped 3600 s ahead");
-        assert_eq!(conditions.look(later(30, 3_600_900)), told, "in the same words");
-        assert!(conditions.look(later(700, 3_600_900)).is_empty());
+        assert!(conditions.update(later(10, 900)).is_empty(), "kept right");
+        let reported = conditions.update(later(20, 3_600_900));
+        assert_eq!(reported[0].what, "its clock jumped 3600 s ahead");
+        assert_eq!(conditions.update(later(30, 3_600_900)), reported, "in the same words");
+        assert!(conditions.update(later(700, 3_600_900)).is_empty());
     }
 }

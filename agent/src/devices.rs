@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use optimus_common::protocol::DeviceGroup;
-use optimus_common::spec::GivenDevice;
+use optimus_common::spec::AssignedDevice;
 
 use crate::isolation::DeviceNode;
 
@@ -18,13 +18,13 @@ pub struct Devices(Vec<DeviceGroup>);
 
 /// Device access of one allocation.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Share {
+pub struct DeviceAccess {
     /// Device files the allocation may open, in assignment order.
     pub paths: Vec<String>,
     /// Environment variables that identify the assigned devices.
     pub env: BTreeMap<String, String>,
     /// Managed devices that the allocation must not open.
-    pub kept_from: BTreeSet<DeviceNode>,
+    pub denied: BTreeSet<DeviceNode>,
 }
 
 impl Devices {
@@ -34,11 +34,11 @@ impl Devices {
 
     /// Resolves the assigned devices of an allocation. The error is a user-facing message that names the missing
     /// device.
-    pub fn share(&self, given: &[GivenDevice]) -> Result<Share, String> {
-        let mut share = Share::default();
+    pub fn access_for(&self, given: &[AssignedDevice]) -> Result<DeviceAccess, String> {
+        let mut access = DeviceAccess::default();
         let (mut by_kind, mut nvidia) = (BTreeMap::<String, Vec<String>>::new(), Vec::new());
         for device in given {
-            let GivenDevice { kind, id } = device;
+            let AssignedDevice { kind, id } = device;
             let group = self.0.iter().find(|group| kind_of(group) == *kind && group.ids.contains(id));
             let group = group.ok_or_else(|| format!("this node has no device {kind} {id} any more"))?;
             let named = by_kind.entry(group.kind.clone()).or_default();
@@ -46,8 +46,8 @@ impl Devices {
                 if !named.contains(path) {
                     named.push(path.clone());
                 }
-                if !share.paths.contains(path) {
-                    share.paths.push(path.clone());
+                if !access.paths.contains(path) {
+                    access.paths.push(path.clone());
                 }
             }
             if group.vendor == "nvidia" {
@@ -55,19 +55,20 @@ impl Devices {
             }
         }
         for (kind, paths) in by_kind {
-            share.env.insert(format!("OPTIMUS_DEVICE_{}", variable(&kind)), paths.join(","));
+            access.env.insert(format!("OPTIMUS_DEVICE_{}", env_suffix(&kind)), paths.join(","));
         }
         if !nvidia.is_empty() {
-            share.env.insert("NVIDIA_VISIBLE_DEVICES".to_owned(), nvidia.join(","));
+            access.env.insert("NVIDIA_VISIBLE_DEVICES".to_owned(), nvidia.join(","));
         }
         let mut allowed = BTreeSet::new();
-        for path in &share.paths {
-            allowed.insert(DeviceNode::of(Path::new(path)).map_err(|error| format!("device file {path}: {error}"))?);
+        for path in &access.paths {
+            allowed.insert(DeviceNode::from_path(Path::new(path)).map_err(|error| format!("device file {path}: {error}"))?);
         }
         // Missing device files need no deny rule: they cannot be opened anyway.
         let managed = self.0.iter().flat_map(|group| group.paths.values().flatten());
-        share.kept_from = managed.filter_map(|path| DeviceNode::of(Path::new(path)).ok()).filter(|node| !allowed.contains(node)).collect();
-        Ok(share)
+        access.denied =
+            managed.filter_map(|path| DeviceNode::from_path(Path::new(path)).ok()).filter(|node| !allowed.contains(node)).collect();
+        Ok(access)
     }
 }
 
@@ -76,7 +77,7 @@ fn kind_of(group: &DeviceGroup) -> String {
 }
 
 /// Converts a device kind such as `gpu` to part of an environment variable name.
-fn variable(kind: &str) -> String {
+fn env_suffix(kind: &str) -> String {
     kind.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' }).collect()
 }
 
@@ -96,29 +97,29 @@ mod tests {
         }
     }
 
-    fn given(vendor: &str, id: &str) -> GivenDevice {
-        GivenDevice { kind: format!("{vendor}/gpu-x/m"), id: id.into() }
+    fn given(vendor: &str, id: &str) -> AssignedDevice {
+        AssignedDevice { kind: format!("{vendor}/gpu-x/m"), id: id.into() }
     }
 
     #[test]
-    fn a_copy_may_open_what_it_was_given_and_is_kept_from_the_rest() {
+    fn allocation_may_open_only_assigned_devices() {
         let devices = Devices::new(vec![group("nvidia", &[("a", "/dev/zero"), ("b", "/dev/full")])]);
-        let share = devices.share(&[given("nvidia", "a")]).unwrap();
-        assert_eq!(share.paths, ["/dev/zero", "/dev/tty"]);
-        assert_eq!(share.env["OPTIMUS_DEVICE_GPU_X"], "/dev/zero,/dev/tty");
-        assert_eq!(share.env["NVIDIA_VISIBLE_DEVICES"], "a");
+        let access = devices.access_for(&[given("nvidia", "a")]).unwrap();
+        assert_eq!(access.paths, ["/dev/zero", "/dev/tty"]);
+        assert_eq!(access.env["OPTIMUS_DEVICE_GPU_X"], "/dev/zero,/dev/tty");
+        assert_eq!(access.env["NVIDIA_VISIBLE_DEVICES"], "a");
         // A file shared by both devices is allowed for the holder of either.
-        assert_eq!(share.kept_from, [DeviceNode { block: false, major: 1, minor: 7 }].into());
-        let nothing = devices.share(&[]).unwrap();
-        assert_eq!((nothing.paths.len(), nothing.env.len(), nothing.kept_from.len()), (0, 0, 3));
-        assert_eq!(Devices::default().share(&[]).unwrap(), Share::default());
+        assert_eq!(access.denied, [DeviceNode { block: false, major: 1, minor: 7 }].into());
+        let nothing = devices.access_for(&[]).unwrap();
+        assert_eq!((nothing.paths.len(), nothing.env.len(), nothing.denied.len()), (0, 0, 3));
+        assert_eq!(Devices::default().access_for(&[]).unwrap(), DeviceAccess::default());
     }
 
     #[test]
-    fn a_device_that_is_gone_is_named() {
+    fn missing_device_is_named_in_error() {
         let devices = Devices::new(vec![group("acme", &[("a", "/nonexistent/acme0")])]);
-        assert!(devices.share(&[given("acme", "z")]).unwrap_err().contains("acme/gpu-x/m z"));
-        assert!(devices.share(&[given("acme", "a")]).unwrap_err().contains("/nonexistent/acme0"));
-        assert_eq!(devices.share(&[]).unwrap().kept_from.len(), 1, "the one that is there");
+        assert!(devices.access_for(&[given("acme", "z")]).unwrap_err().contains("acme/gpu-x/m z"));
+        assert!(devices.access_for(&[given("acme", "a")]).unwrap_err().contains("/nonexistent/acme0"));
+        assert_eq!(devices.access_for(&[]).unwrap().denied.len(), 1, "the one that is there");
     }
 }

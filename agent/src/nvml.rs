@@ -80,10 +80,10 @@ fn checked(function: &'static str, code: c_int) -> Result<(), NvmlError> {
 }
 
 /// Calls an NVML function that fills a string buffer.
-fn text(function: &'static str, ask: impl Fn(*mut c_char, c_uint) -> c_int) -> Result<String, NvmlError> {
+fn read_string(function: &'static str, query: impl Fn(*mut c_char, c_uint) -> c_int) -> Result<String, NvmlError> {
     let mut buffer = [0u8; TEXT_MAX];
     // The last byte stays zero, whatever the library writes.
-    checked(function, ask(buffer.as_mut_ptr().cast(), (TEXT_MAX - 1) as c_uint))?;
+    checked(function, query(buffer.as_mut_ptr().cast(), (TEXT_MAX - 1) as c_uint))?;
     Ok(CStr::from_bytes_until_nul(&buffer).map(|text| text.to_string_lossy().into_owned()).unwrap_or_default())
 }
 
@@ -118,16 +118,16 @@ pub fn devices(library: &str) -> Result<Vec<DeviceGroup>, NvmlError> {
         let version: Version = library.function("nvmlSystemGetDriverVersion")?;
 
         checked("nvmlInit_v2", init())?;
-        let ask = || {
-            let driver = text("nvmlSystemGetDriverVersion", |buffer, room| version(buffer, room))?;
+        let query = || {
+            let driver = read_string("nvmlSystemGetDriverVersion", |buffer, length| version(buffer, length))?;
             let mut n = 0;
             checked("nvmlDeviceGetCount_v2", count(&mut n))?;
             let mut groups: BTreeMap<(String, u64), DeviceGroup> = BTreeMap::new();
             for index in 0..n.min(DEVICES_MAX) {
                 let mut device: Handle = std::ptr::null_mut();
                 checked("nvmlDeviceGetHandleByIndex_v2", by_index(index, &mut device))?;
-                let id = text("nvmlDeviceGetUUID", |buffer, room| uuid(device, buffer, room))?;
-                let name = text("nvmlDeviceGetName", |buffer, room| name(device, buffer, room))?;
+                let id = read_string("nvmlDeviceGetUUID", |buffer, length| uuid(device, buffer, length))?;
+                let name = read_string("nvmlDeviceGetName", |buffer, length| name(device, buffer, length))?;
                 let (mut number, mut memory) = (0, Memory::default());
                 checked("nvmlDeviceGetMinorNumber", minor(device, &mut number))?;
                 checked("nvmlDeviceGetMemoryInfo", memory_of(device, &mut memory))?;
@@ -148,7 +148,7 @@ pub fn devices(library: &str) -> Result<Vec<DeviceGroup>, NvmlError> {
             }
             Ok(groups.into_values().collect())
         };
-        let found = ask();
+        let found = query();
         shutdown();
         found
     }
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_or_not_as_it_should_be_is_named() {
+    fn missing_or_broken_library_is_reported() {
         assert!(matches!(devices("/nonexistent/libnvidia-ml.so").unwrap_err(), NvmlError::NotThere { .. }));
         let (_dir, old) = build("int nvmlInit_v2(void) { return 0; }");
         assert!(matches!(devices(&old).unwrap_err(), NvmlError::NoFunction("nvmlShutdown")));

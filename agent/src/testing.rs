@@ -15,17 +15,17 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use optimus_common::env::{Clock, Entropy, Env, Spawn};
 use optimus_common::ids::{AllocId, Name, WorkloadKey};
 use optimus_common::protocol::{Blob, DesiredAlloc};
-use optimus_common::spec::{Check, Driver, Health, Kind, Logs, Probe, Resources, Restart, Run, Stop, Update, WorkloadSpec};
+use optimus_common::spec::{Check, CommandLine, Driver, Health, Kind, Logs, Probe, Resources, Restart, Stop, UpdatePolicy, WorkloadSpec};
 use optimus_common::time::{Span, Timestamp};
 use optimus_common::units::{Bytes, Millicores};
 
-struct Real {
+struct RealEnv {
     began: Instant,
     /// Offset of the wall clock, in milliseconds.
     ahead: Arc<AtomicI64>,
 }
 
-impl Clock for Real {
+impl Clock for RealEnv {
     fn now(&self) -> Timestamp {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX).saturating_add_signed(self.ahead.load(Ordering::Relaxed)))
@@ -38,13 +38,13 @@ impl Clock for Real {
     }
 }
 
-impl Entropy for Real {
+impl Entropy for RealEnv {
     fn fill(&self, bytes: &mut [u8]) {
         rand::fill(bytes);
     }
 }
 
-impl Spawn for Real {
+impl Spawn for RealEnv {
     fn spawn(&self, _name: &'static str, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
         tokio::spawn(task);
     }
@@ -57,7 +57,7 @@ pub fn test_env() -> Env {
 
 /// Returns an environment whose wall clock is `ahead` milliseconds ahead. The offset can be changed later.
 pub fn env_ahead(ahead: Arc<AtomicI64>) -> Env {
-    let real = Arc::new(Real { began: Instant::now(), ahead });
+    let real = Arc::new(RealEnv { began: Instant::now(), ahead });
     Env { clock: Arc::clone(&real) as _, entropy: Arc::clone(&real) as _, spawn: real }
 }
 
@@ -66,7 +66,7 @@ pub fn spec(argv: &[&str]) -> WorkloadSpec {
     WorkloadSpec {
         kind: Kind::Service,
         driver: Driver::Process,
-        run: Run::Argv(argv.iter().map(|a| (*a).to_owned()).collect()),
+        run: CommandLine::Argv(argv.iter().map(|a| (*a).to_owned()).collect()),
         artifact: None,
         dir: None,
         env: BTreeMap::new(),
@@ -83,7 +83,7 @@ pub fn spec(argv: &[&str]) -> WorkloadSpec {
         health: Health { readiness: None, liveness: None },
         restart: Restart { delay: Span::secs(1), delay_max: Span::secs(30), reset_after: Span::secs(60) },
         stop: Stop { signal: "TERM".into(), grace: Span::secs(5) },
-        update: Update { deadline: Span::secs(300), ..Update::default() },
+        update: UpdatePolicy { deadline: Span::secs(300), ..UpdatePolicy::default() },
         logs: Logs { size: Bytes::mib(8), age: None },
         secrets: vec![],
         secret_values: BTreeMap::new(),
@@ -115,7 +115,7 @@ pub fn desired(n: u128, spec: &WorkloadSpec) -> DesiredAlloc {
         release: 1,
         run: true,
         ports: vec![],
-        spec: Blob::of(spec),
+        spec: Blob::encode(spec),
     }
 }
 
@@ -126,7 +126,7 @@ pub fn desired(n: u128, spec: &WorkloadSpec) -> DesiredAlloc {
 ///
 /// # Panics
 /// Panics after 20 s.
-pub fn until_it_runs(program: &Path) {
+pub fn wait_until_executable(program: &Path) {
     let end = Instant::now() + Duration::from_secs(20);
     let run = || Command::new(program).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
     while run().is_err_and(|error| error.raw_os_error() == Some(libc::ETXTBSY)) {

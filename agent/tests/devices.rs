@@ -17,7 +17,7 @@ use optimus_agent::isolation::devices::attach;
 use optimus_agent::testing::desired;
 use optimus_common::protocol::Phase;
 use optimus_common::reason::Reason;
-use optimus_common::spec::{GivenDevice, WorkloadSpec};
+use optimus_common::spec::{AssignedDevice, WorkloadSpec};
 use support::{Node, shell, until};
 
 /// A device file with the numbers of `/dev/full` or `/dev/zero`.
@@ -46,9 +46,9 @@ fn node_with_devices() -> (Node, PathBuf) {
     (node, dir)
 }
 
-fn given(id: &str, spec: WorkloadSpec) -> WorkloadSpec {
+fn with_device(id: &str, spec: WorkloadSpec) -> WorkloadSpec {
     let mut spec = spec;
-    spec.placement.given = vec![GivenDevice { kind: "acme/fpga/x1".into(), id: id.into() }];
+    spec.placement.given = vec![AssignedDevice { kind: "acme/fpga/x1".into(), id: id.into() }];
     spec
 }
 
@@ -62,13 +62,13 @@ fn opener(dir: &Path) -> WorkloadSpec {
 }
 
 #[test]
-fn a_device_is_opened_by_who_was_given_it_and_by_nobody_else() {
+fn only_the_assigned_allocation_can_open_a_device() {
     let (mut node, dir) = node_with_devices();
-    let offered = node.workloads().facts().devices;
+    let offered = node.handler().facts().devices;
     assert_eq!((offered.len(), offered[0].ids.len()), (1, 2));
     let (with_a, with_b, without) =
-        (desired(1, &given("a", opener(&dir))), desired(2, &given("b", opener(&dir))), desired(3, &opener(&dir)));
-    node.want([with_a.clone(), with_b.clone(), without.clone()]);
+        (desired(1, &with_device("a", opener(&dir))), desired(2, &with_device("b", opener(&dir))), desired(3, &opener(&dir)));
+    node.add_desired([with_a.clone(), with_b.clone(), without.clone()]);
     for (alloc, wanted) in [
         (&with_a, vec!["acme0 opens".to_owned(), "acme1 refused".into(), format!("told {}", dir.join("acme0").display())]),
         (&with_b, vec!["acme0 refused".into(), "acme1 opens".into(), format!("told {}", dir.join("acme1").display())]),
@@ -81,13 +81,13 @@ fn a_device_is_opened_by_who_was_given_it_and_by_nobody_else() {
 }
 
 #[test]
-fn a_new_agent_leaves_devices_as_they_were_given() {
+fn device_access_is_unchanged_after_agent_restart() {
     let (mut node, dir) = node_with_devices();
     let line = format!("while sleep 0.05; do (exec 3<{}) 2>/dev/null && echo opens || echo refused; done", dir.join("acme1").display());
-    let alloc = desired(1, &given("a", shell(&line)));
-    node.want([alloc.clone()]);
+    let alloc = desired(1, &with_device("a", shell(&line)));
+    node.add_desired([alloc.clone()]);
     node.until(alloc.id, "running", |s| s.phase == Phase::Running);
-    node.die();
+    node.crash();
     node.start();
     let before = node.logs(alloc.id, None).len();
     let said = until("it goes on", || Some(node.logs(alloc.id, None)).filter(|lines| lines.len() > before + 2));
@@ -95,17 +95,18 @@ fn a_new_agent_leaves_devices_as_they_were_given() {
 }
 
 #[test]
-fn a_device_that_is_not_there_refuses_the_start_and_says_so() {
+fn missing_device_fails_the_start_with_its_name() {
     let (mut node, dir) = node_with_devices();
-    let alloc = desired(1, &given("z", opener(&dir)));
-    node.want([alloc.clone()]);
-    let status = node.until(alloc.id, "refused", |s| s.reason.as_ref().is_some_and(|r| matches!(r.root(), Reason::StartFailed { .. })));
+    let alloc = desired(1, &with_device("z", opener(&dir)));
+    node.add_desired([alloc.clone()]);
+    let status =
+        node.until(alloc.id, "refused", |s| s.reason.as_ref().is_some_and(|r| matches!(r.root_cause(), Reason::StartFailed { .. })));
     assert!(status.reason.unwrap().to_string().contains("acme/fpga/x1 z"));
 }
 
 /// Tests the v2 mechanism on any v2 tree of this host, including a hybrid one.
 #[test]
-fn the_device_program_of_v2_refuses_what_it_was_made_for() {
+fn v2_device_program_denies_only_listed_devices() {
     let roots = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(PathBuf::from);
     let root = roots.into_iter().find(|root| root.join("cgroup.procs").exists() && root.join("cgroup.controllers").exists());
     let group = root.expect("a v2 tree: this host has none").join(format!("optimus-test-devices-{}", std::process::id()));

@@ -16,13 +16,13 @@ use optimus_agent::agent::AgentConfig;
 use optimus_agent::alloc::backoff::LOOP_DELAY_MIN;
 use optimus_agent::testing::{desired, probe};
 use optimus_common::api::v1::CheckResults;
-use optimus_common::attach::Ask;
-use optimus_common::protocol::{AllocStatus, Desired, DesiredAlloc, Phase};
+use optimus_common::attach::AttachRequest;
+use optimus_common::protocol::{AllocStatus, DesiredAlloc, DesiredSetFrame, Phase};
 use optimus_common::reason::Reason;
-use optimus_common::spec::{Check, Kind, Probe, Run, Sidecar, WorkloadSpec};
+use optimus_common::spec::{Check, CommandLine, Kind, Probe, Sidecar, WorkloadSpec};
 use optimus_common::time::Span;
 use optimus_common::units::Bytes;
-use support::{CleanUp, Node, groups, runner, shell, until};
+use support::{CleanUp, Node, count_cgroups, runner, shell, until};
 
 const WORKLOADS: u128 = 50;
 /// Initial open file limit of the agent and its workloads.
@@ -30,7 +30,7 @@ const FILES: u32 = 256;
 /// Default number of kills.
 const KILLS: u32 = 25;
 
-fn copy(n: u128, spec: &WorkloadSpec) -> DesiredAlloc {
+fn replica(n: u128, spec: &WorkloadSpec) -> DesiredAlloc {
     DesiredAlloc { index: n as u32, ..desired(n, spec) }
 }
 
@@ -56,16 +56,16 @@ fn agent_under_fire() {
     let config = config(dir, &env::var("OPTIMUS_TEST_OWNER").unwrap());
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let agent = support::agent(config).await;
-        let workloads = agent.workloads();
+        let workloads = agent.request_handler();
         let allocs = match env::var_os("OPTIMUS_TEST_LOOP") {
-            Some(_) => vec![copy(1, &looping())],
-            None => (1..=WORKLOADS).map(|n| copy(n, &counter(dir))).collect(),
+            Some(_) => vec![replica(1, &looping())],
+            None => (1..=WORKLOADS).map(|n| replica(n, &counter(dir))).collect(),
         };
-        workloads.accept(Desired { generation: 1, allocs }).await.unwrap();
+        workloads.accept(DesiredSetFrame { generation: 1, allocs }).await.unwrap();
         let mut report = workloads.full_report();
         loop {
             for status in &report.statuses {
-                println!("status {}", serde_json::to_string(&status.open::<AllocStatus>().unwrap()).unwrap());
+                println!("status {}", serde_json::to_string(&status.decode::<AllocStatus>().unwrap()).unwrap());
             }
             report = workloads.next_report().await;
         }
@@ -120,7 +120,7 @@ impl Process {
 }
 
 /// Reads statuses until all counters satisfy `good`, and returns them.
-fn all(process: &mut Process, good: impl Fn(&AllocStatus) -> bool) -> BTreeMap<String, AllocStatus> {
+fn wait_for_all(process: &mut Process, good: impl Fn(&AllocStatus) -> bool) -> BTreeMap<String, AllocStatus> {
     let mut seen = BTreeMap::new();
     for status in process.statuses() {
         seen.insert(status.id.to_string(), status);
@@ -138,7 +138,7 @@ fn many_kills_of_the_agent_restart_nothing_and_lose_no_line() {
     let owner = format!("optimus-test-{}-fire", std::process::id());
     let _clean_up = CleanUp(owner.clone());
     let mut agent = start_agent(dir.path(), &owner);
-    let before = all(&mut agent, |s| s.phase == Phase::Running);
+    let before = wait_for_all(&mut agent, |s| s.phase == Phase::Running);
     let limits = fs::read_to_string(format!("/proc/{}/limits", before.values().next().unwrap().pid.unwrap())).unwrap();
     let of_files = limits.lines().find_map(|line| line.strip_prefix("Max open files")).unwrap();
     assert_eq!(of_files.split_whitespace().next(), Some(&*FILES.to_string()), "what is more is for the agent");
@@ -153,7 +153,7 @@ fn many_kills_of_the_agent_restart_nothing_and_lose_no_line() {
         let words = process.cmdline().unwrap_or_default();
         words.len() == 2 && words[0].ends_with("optimus-runner") && Path::new(&words[1]).starts_with(dir.path())
     };
-    let held = || (procfs::process::all_processes().unwrap().filter_map(Result::ok).filter(is_runner).count(), groups(&owner));
+    let held = || (procfs::process::all_processes().unwrap().filter_map(Result::ok).filter(is_runner).count(), count_cgroups(&owner));
     let held_at_first = held();
     assert_eq!(held_at_first.0, WORKLOADS as usize);
     let mut pause = 1u64;
@@ -168,7 +168,7 @@ fn many_kills_of_the_agent_restart_nothing_and_lose_no_line() {
     println!("{kills} kills in {:?}", began.elapsed());
     drop(agent);
     let mut agent = start_agent(dir.path(), &owner);
-    let after = all(&mut agent, |s| s.phase == Phase::Running);
+    let after = wait_for_all(&mut agent, |s| s.phase == Phase::Running);
     for (id, status) in &after {
         assert_eq!((status.pid, status.restarts), (before[id].pid, 0), "{id}");
     }
@@ -183,7 +183,7 @@ fn many_kills_of_the_agent_restart_nothing_and_lose_no_line() {
     let gone = |pid: &u32| optimus_runner::start_time(*pid).is_none_or(|(_, state)| state == 'Z');
     until("all have ended", || pids.iter().all(gone).then_some(()));
     let mut agent = start_agent(dir.path(), &owner);
-    let ended = all(&mut agent, |s| s.last_exit.is_some());
+    let ended = wait_for_all(&mut agent, |s| s.last_exit.is_some());
     assert!(ended.values().all(|s| s.last_exit.as_ref().unwrap().code == Some(7)));
     drop(agent);
 
@@ -204,31 +204,31 @@ fn many_kills_of_the_agent_restart_nothing_and_lose_no_line() {
 }
 
 #[test]
-fn a_copy_that_ends_for_ever_costs_its_agent_less_than_a_hundredth_of_a_core() {
+fn crash_loop_costs_agent_under_one_percent_of_a_core() {
     let dir = tempfile::tempdir().unwrap();
     let owner = format!("optimus-test-{}-loop", std::process::id());
     let _clean_up = CleanUp(owner.clone());
     let mut agent = start_agent_with(dir.path(), &owner, &[("OPTIMUS_TEST_LOOP", "1")]);
     let process = procfs::process::Process::new(agent.0.id() as i32).unwrap();
     // The restart count, and the agent's CPU time so far.
-    let mut told = agent.statuses().map(|status| {
+    let mut reported = agent.statuses().map(|status| {
         let stat = process.stat().unwrap();
         (status.restarts, Duration::from_secs_f64((stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64))
     });
-    let first = told.find(|(restarts, _)| *restarts >= 5).unwrap();
-    let last = told.find(|(restarts, _)| *restarts >= 19).unwrap();
+    let first = reported.find(|(restarts, _)| *restarts >= 5).unwrap();
+    let last = reported.find(|(restarts, _)| *restarts >= 19).unwrap();
     let each = (last.1 - first.1) / (last.0 - first.0);
     println!("a restart costs the agent {each:?}");
     assert!(each < LOOP_DELAY_MIN / 100, "{each:?}, and {LOOP_DELAY_MIN:?} are between two of them");
 }
 
 #[test]
-fn rude_workloads_are_contained_and_told_apart_and_the_neighbour_does_not_notice() {
+fn misbehaving_workloads_are_contained_and_neighbour_is_unaffected() {
     let mut node = Node::new();
     let mut neighbour = shell("n=0; while :; do n=$((n+1)); echo $n; sleep 0.05; done");
     neighbour.health.readiness = Some(Probe { timeout: Span::secs(10), ..probe(Check::Command { argv: vec!["true".into()] }) });
-    node.want([copy(1, &neighbour)]);
-    let calm = node.ready(copy(1, &neighbour).id);
+    node.add_desired([replica(1, &neighbour)]);
+    let calm = node.ready(replica(1, &neighbour).id);
 
     let bomb = shell("bomb() { bomb | bomb & }; bomb; sleep 1000");
     let mut deaf = shell("trap '' TERM INT HUP; echo deaf; while :; do sleep 1; done");
@@ -243,18 +243,18 @@ fn rude_workloads_are_contained_and_told_apart_and_the_neighbour_does_not_notice
     let mut leaky = shell("leak=$(printf %0500000d 0); while :; do all=$all$leak; sleep 0.02; done");
     leaky.resources.memory_limit = Bytes::mib(32);
     let rude = [&bomb, &deaf, &detached, &silent, &loud, &killer, &leaky];
-    let copies: Vec<_> = rude.into_iter().zip(2..).map(|(spec, n)| copy(n, spec)).collect();
-    node.want(copies.clone());
+    let copies: Vec<_> = rude.into_iter().zip(2..).map(|(spec, n)| replica(n, spec)).collect();
+    node.add_desired(copies.clone());
     for copy in &copies[..5] {
         node.until(copy.id, "running", |s| s.phase == Phase::Running);
     }
     let ended = node.until(copies[5].id, "ended", |s| s.last_exit.is_some());
     let exit = ended.last_exit.unwrap();
     assert_eq!((exit.code, exit.signal, exit.oom), (Some(137), None, None), "its own status, not a kill for want of memory");
-    assert!(!matches!(ended.reason.as_ref().map(Reason::root), Some(Reason::OutOfMemory { .. })));
+    assert!(!matches!(ended.reason.as_ref().map(Reason::root_cause), Some(Reason::OutOfMemory { .. })));
     node.until(copies[6].id, "out of memory", |s| s.last_exit.as_ref().is_some_and(|exit| exit.oom.is_some()));
     until("a gigabyte of output is through", || node.logs(copies[4].id, Some(1)).last().is_some_and(|line| line == "done").then_some(()));
-    let (_, checks) = node.attach(calm.id, Ask::Checks, &[]);
+    let (_, checks) = node.attach(calm.id, AttachRequest::Checks, &[]);
     let checks: CheckResults = serde_json::from_slice(&checks).unwrap();
     assert!(!checks.items.is_empty() && checks.items.iter().all(|check| check.good), "asked in time all along: {checks:?}");
     let dir = node.config.data_dir.join("allocs").join(copies[4].id.to_string());
@@ -268,24 +268,24 @@ fn rude_workloads_are_contained_and_told_apart_and_the_neighbour_does_not_notice
         node.until(copy.id, "stopped", |s| s.phase == Phase::Stopped);
         until("nothing of it is left", || node.processes(copy.id).is_empty().then_some(()));
     }
-    let now = node.ready(copy(1, &neighbour).id);
+    let now = node.ready(replica(1, &neighbour).id);
     assert_eq!((now.pid, now.restarts), (calm.pid, 0));
     let numbers: Vec<u64> = node.logs(now.id, None).iter().filter_map(|line| line.parse().ok()).collect();
     assert!(numbers.iter().zip(1..).all(|(found, expected)| *found == expected), "the neighbour lost lines");
 }
 
 #[test]
-fn who_fills_its_disk_is_told_near_the_end_and_beyond_it_begins_anew_with_none_used() {
+fn disk_usage_near_limit_is_reported_and_above_limit_restarts() {
     let mut node = Node::new();
     let writes = |n, bytes: u64| {
         let mut spec = shell(&format!("echo found $(ls $TMPDIR | wc -l); head -c {bytes} /dev/zero > $TMPDIR/big; exec sleep 1000"));
         spec.placement.disk = Bytes::mib(2);
-        copy(n, &spec)
+        replica(n, &spec)
     };
     let (near, beyond) = (writes(1, 1_990_000), writes(2, 3_000_000));
-    node.want([near.clone(), beyond.clone()]);
-    let told = node.until(near.id, "told", |s| matches!(s.reason.as_ref().map(Reason::root), Some(Reason::OverDisk { .. })));
-    assert_eq!((told.phase, told.restarts), (Phase::Running, 0));
+    node.add_desired([near.clone(), beyond.clone()]);
+    let reported = node.until(near.id, "told", |s| matches!(s.reason.as_ref().map(Reason::root_cause), Some(Reason::OverDisk { .. })));
+    assert_eq!((reported.phase, reported.restarts), (Phase::Running, 0));
     node.until(beyond.id, "restarted", |s| s.restarts > 0);
     let looked = until("it has looked again", || Some(node.logs(beyond.id, None)).filter(|lines| lines.len() > 1));
     assert!(looked.iter().all(|line| line == "found 0"), "{looked:?}");
@@ -293,7 +293,7 @@ fn who_fills_its_disk_is_told_near_the_end_and_beyond_it_begins_anew_with_none_u
 }
 
 #[test]
-fn sidecars_are_ready_before_the_copy_and_end_after_it_and_last_of_all_it_is_cleaned_up() {
+fn sidecars_start_before_and_stop_after_workload_then_after_stop_runs() {
     let mut node = Node::new();
     let flag = node.dir.path().join("up");
     let (up, says) = (flag.display(), |text: &str| Some(shell(text).run));
@@ -301,11 +301,11 @@ fn sidecars_are_ready_before_the_copy_and_end_after_it_and_last_of_all_it_is_cle
     spec.health.readiness = Some(probe(Check::Command { argv: vec!["true".into()] }));
     let proxy = format!("trap 'echo proxy ends; exit 0' TERM; echo proxy; sleep 0.3; touch {up}; while :; do sleep 0.05; done");
     let restless = format!("echo again; [ -e {up}2 ] || {{ touch {up}2; exit 1; }}; exec sleep 1000");
-    let sidecar = |name: &str, run: &str, ready: Option<Run>| Sidecar { name: name.parse().unwrap(), run: shell(run).run, ready };
+    let sidecar = |name: &str, run: &str, ready: Option<CommandLine>| Sidecar { name: name.parse().unwrap(), run: shell(run).run, ready };
     spec.inside.sidecars = vec![sidecar("proxy", &proxy, says(&format!("[ -e {up} ]"))), sidecar("restless", &restless, None)];
     spec.inside.after_stop = Some(shell(&format!("echo cleans up; rm {up} {up}2; exit 5")).run);
-    let copy = copy(1, &spec);
-    node.want([copy.clone()]);
+    let copy = replica(1, &spec);
+    node.add_desired([copy.clone()]);
     let said = |node: &Node| node.logs(copy.id, None);
     until("one that ended is begun again", || (said(&node).iter().filter(|line| *line == "again").count() == 2).then_some(()));
     let place = |lines: &[String], text: &str| lines.iter().position(|line| line == text);
@@ -321,7 +321,7 @@ fn sidecars_are_ready_before_the_copy_and_end_after_it_and_last_of_all_it_is_cle
 }
 
 #[test]
-fn what_runs_beside_the_program_of_a_copy_ends_when_that_does() {
+fn sidecars_end_when_the_main_program_exits() {
     let mut node = Node::new();
     let up = node.dir.path().join("up");
     let mut spec = WorkloadSpec { kind: Kind::Job, ..shell("echo main") };
@@ -329,29 +329,29 @@ fn what_runs_beside_the_program_of_a_copy_ends_when_that_does() {
         shell(&format!("exec 2>/dev/null; trap 'echo beside ends; exit 0' TERM; touch {}; while :; do sleep 0.05; done", up.display())).run;
     let ready = Some(shell(&format!("[ -e {} ]", up.display())).run);
     spec.inside.sidecars = vec![Sidecar { name: "beside".parse().unwrap(), run, ready }];
-    let copy = copy(1, &spec);
-    node.want([copy.clone()]);
+    let copy = replica(1, &spec);
+    node.add_desired([copy.clone()]);
     let ended = node.until(copy.id, "done", |s| s.phase == Phase::Stopped);
     assert_eq!((ended.last_exit.unwrap().code, node.logs(copy.id, None)), (Some(0), vec!["main".to_owned(), "beside ends".into()]));
     until("nothing of it is left", || node.processes(copy.id).is_empty().then_some(()));
 }
 
 #[test]
-fn a_job_that_failed_or_was_lost_is_cleaned_up_after_all_the_same() {
+fn after_stop_runs_for_failed_and_lost_jobs() {
     let mut node = Node::new();
     let job = |n, line: &str| {
         let mut spec = WorkloadSpec { kind: Kind::Job, ..shell(line) };
         spec.inside.after_stop = Some(shell("echo cleans up").run);
-        copy(n, &spec)
+        replica(n, &spec)
     };
     let (fails, lost) = (job(1, "exit 3"), job(2, "exec sleep 1000"));
-    node.want([fails.clone(), lost.clone()]);
+    node.add_desired([fails.clone(), lost.clone()]);
     let failed = node.until(fails.id, "failed", |s| s.phase == Phase::Failed);
     assert_eq!((failed.last_exit.unwrap().code, node.logs(fails.id, None)), (Some(3), vec!["cleans up".to_owned()]));
     let pid = node.until(lost.id, "running", |s| s.phase == Phase::Running).pid.unwrap();
     let runner = procfs::process::Process::new(pid as i32).unwrap().stat().unwrap().ppid;
     // The agent and the runner are both gone, so the exit status is unknown.
-    node.die();
+    node.crash();
     rustix::process::kill_process(rustix::process::Pid::from_raw(runner).unwrap(), rustix::process::Signal::KILL).unwrap();
     until("it is gone", || optimus_runner::start_time(pid).is_none_or(|(_, state)| state == 'Z').then_some(()));
     node.start();
@@ -361,22 +361,22 @@ fn a_job_that_failed_or_was_lost_is_cleaned_up_after_all_the_same() {
 }
 
 #[test]
-fn a_copy_prepares_itself_says_goodbye_and_writes_only_where_it_may() {
+fn before_and_before_stop_hooks_run_and_strict_sandbox_limits_writes() {
     let mut node = Node::new();
     let said = node.dir.path().join("said");
     let mut spec = shell("echo main; exec sleep 1000");
     spec.inside.before = vec![shell("echo first").run, shell("echo second; [ $(id -u) = 0 ]").run];
     spec.inside.before_stop = Some(shell(&format!("echo goodbye > {}", said.display())).run);
     spec.health.readiness = Some(probe(Check::Command { argv: vec!["true".into()] }));
-    let polite = copy(1, &spec);
+    let polite = replica(1, &spec);
     let mut strict =
         shell("touch $TMPDIR/mine && echo wrote its own; touch /var/tmp/optimus-test 2>&1; unshare -U true 2>&1; exec sleep 1000");
-    strict.inside.sandbox = Some(optimus_common::spec::Sandbox::Strict);
-    let strict = copy(2, &strict);
+    strict.inside.sandbox = Some(optimus_common::spec::SandboxProfile::Strict);
+    let strict = replica(2, &strict);
     let mut failing = shell("echo never");
     failing.inside.before = vec![shell("echo no luck; exit 9").run];
-    let failing = copy(3, &failing);
-    node.want([polite.clone(), strict.clone(), failing.clone()]);
+    let failing = replica(3, &failing);
+    node.add_desired([polite.clone(), strict.clone(), failing.clone()]);
     node.ready(polite.id);
     until("all three have run, in order", || (node.logs(polite.id, None) == ["first", "second", "main"]).then_some(()));
     let lines = until("the strict one has tried", || Some(node.logs(strict.id, None)).filter(|lines| lines.len() >= 3));

@@ -13,30 +13,30 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use optimus_agent::isolation::{CgroupRoot, Disk, Group, Limits, Version, detect};
+use optimus_agent::isolation::{CgroupRoot, ControlGroup, Disk, Limits, Version, detect};
 use optimus_agent::testing::{desired, spec};
 use optimus_agent::volumes;
 use optimus_common::protocol::HostReserve;
 use optimus_common::spec::Io;
 use optimus_common::{Bytes, Millicores};
-use optimus_runner::{End, ExitRecord, Request, RunRecord, SOCKET, StartFile};
+use optimus_runner::{ExitRecord, Request, RunOutcome, RunRecord, SOCKET, StartFile};
 
 const MIB: u64 = 1 << 20;
 /// Far longer than any test needs, because the machine may be busy or emulated.
 const DEADLINE: Duration = Duration::from_secs(180);
 
 /// A private parent cgroup. It is removed with all its contents on drop, even after a panic.
-struct Owner {
+struct TestCgroupRoot {
     name: String,
     root: CgroupRoot,
 }
 
-impl Owner {
-    fn new() -> Owner {
+impl TestCgroupRoot {
+    fn new() -> TestCgroupRoot {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let name = format!("optimus-test-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let root = CgroupRoot::open(&name).unwrap();
-        Owner { name, root }
+        TestCgroupRoot { name, root }
     }
     fn version(&self) -> Version {
         if self.root.name() == "v2" { Version::V2 } else { Version::V1 }
@@ -54,7 +54,7 @@ impl Owner {
     }
 }
 
-impl Drop for Owner {
+impl Drop for TestCgroupRoot {
     fn drop(&mut self) {
         self.root.sweep(&BTreeSet::new());
         let removed = self.root.clone().remove();
@@ -66,16 +66,16 @@ impl Drop for Owner {
 }
 
 /// A test program running under a runner in a cgroup.
-struct Run {
+struct TestRun {
     dir: tempfile::TempDir,
     runner: Child,
 }
 
-impl Run {
-    fn start(group: &Group, what: &str, memory_limit: Option<u64>) -> Run {
-        Run::entering(group, what, memory_limit, vec![])
+impl TestRun {
+    fn start(group: &ControlGroup, what: &str, memory_limit: Option<u64>) -> TestRun {
+        TestRun::start_in_shared(group, what, memory_limit, vec![])
     }
-    fn entering(group: &Group, what: &str, memory_limit: Option<u64>, cgroup_enter: Vec<PathBuf>) -> Run {
+    fn start_in_shared(group: &ControlGroup, what: &str, memory_limit: Option<u64>, cgroup_enter: Vec<PathBuf>) -> TestRun {
         let dir = tempfile::tempdir().unwrap();
         let start = StartFile {
             attempt: 1,
@@ -96,7 +96,7 @@ impl Run {
         };
         start.write(dir.path()).unwrap();
         let runner = Command::new(runner()).arg(dir.path()).stdout(Stdio::null()).spawn().unwrap();
-        Run { dir, runner }
+        TestRun { dir, runner }
     }
     fn pid(&self) -> u32 {
         until("it runs", || RunRecord::read(self.dir.path()).unwrap()).pid
@@ -104,18 +104,18 @@ impl Run {
     fn exit(&self) -> ExitRecord {
         until("it ends", || ExitRecord::read(self.dir.path()).unwrap())
     }
-    fn ask(&self, request: Request) {
+    fn send_request(&self, request: Request) {
         UnixStream::connect(self.dir.path().join(SOCKET)).unwrap().write_all(request.encode().as_bytes()).unwrap();
     }
     fn output(&self) -> String {
         fs::read_to_string(self.dir.path().join("log.0")).unwrap_or_default()
     }
-    fn says(&self, text: &str) {
+    fn wait_for_output(&self, text: &str) {
         until(text, || self.output().contains(text).then_some(()));
     }
 }
 
-impl Drop for Run {
+impl Drop for TestRun {
     fn drop(&mut self) {
         let _ = self.runner.kill();
         let _ = self.runner.wait();
@@ -131,10 +131,10 @@ fn runner() -> PathBuf {
 }
 
 /// Polls until `check` returns a value, with a deadline.
-fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+fn until<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + DEADLINE;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = check() {
             return found;
         }
         assert!(Instant::now() < deadline, "never: {what}");
@@ -143,7 +143,7 @@ fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
 }
 
 /// Reads a file of the cgroup, by its v1 or v2 name.
-fn kernel(group: &Group, v1: &str, v2: &str) -> String {
+fn read_cgroup_file(group: &ControlGroup, v1: &str, v2: &str) -> String {
     let found = group.procs_files().iter().find_map(|procs| {
         let dir = procs.parent().unwrap();
         [v1, v2].iter().filter(|n| !n.is_empty()).find_map(|name| fs::read_to_string(dir.join(name)).ok())
@@ -152,7 +152,7 @@ fn kernel(group: &Group, v1: &str, v2: &str) -> String {
 }
 
 /// Whether this kernel still has the v1 soft limit. Newer kernels accept any value and ignore it.
-fn keeps_soft_limits(owner: &Owner) -> bool {
+fn keeps_soft_limits(owner: &TestCgroupRoot) -> bool {
     let group = owner.root.create("soft", &Limits::default()).unwrap();
     let mut files = group.procs_files().into_iter().map(|procs| procs.with_file_name("memory.soft_limit_in_bytes"));
     let keeps = |file: PathBuf| fs::write(&file, MIB.to_string()).is_ok() && fs::read_to_string(&file).unwrap().trim() == MIB.to_string();
@@ -166,13 +166,13 @@ fn gone(pid: u32) -> bool {
 }
 
 /// Waits until all processes are dead. A killed process leaves its cgroup slightly before that.
-fn all_die(pids: &[u32]) {
+fn wait_until_dead(pids: &[u32]) {
     until("all are dead", || pids.iter().all(|&pid| gone(pid)).then_some(()));
 }
 
 #[test]
-fn this_host_has_control_groups_and_says_which() {
-    let owner = Owner::new();
+fn host_cgroup_version_is_detected() {
+    let owner = TestCgroupRoot::new();
     println!("cgroups: {} ({:?})", owner.root.name(), detect());
     assert_eq!(owner.root.missing(), Vec::<String>::new());
     if let Ok(expected) = std::env::var("OPTIMUS_EXPECT_CGROUP") {
@@ -182,7 +182,7 @@ fn this_host_has_control_groups_and_says_which() {
 
 #[test]
 fn limits_are_in_the_kernel_and_follow_a_resize_up_and_down() {
-    let owner = Owner::new();
+    let owner = TestCgroupRoot::new();
     let limits = |cpu, limit, request, pids| Limits {
         cpu_millicores: Some(cpu),
         memory_limit: Some(limit),
@@ -192,7 +192,7 @@ fn limits_are_in_the_kernel_and_follow_a_resize_up_and_down() {
     let keeps_requests = owner.version() == Version::V2 || keeps_soft_limits(&owner);
     let first = limits(500, 64 * MIB, 32 * MIB, 100);
     let group = owner.root.create("resized", &first).unwrap();
-    let run = Run::start(&group, "sleep", None);
+    let run = TestRun::start(&group, "sleep", None);
     let pid = run.pid();
     for wanted in [first, limits(1500, 256 * MIB, 64 * MIB, 300), limits(100, 32 * MIB, 16 * MIB, 20)] {
         group.resize(&wanted).unwrap();
@@ -205,21 +205,21 @@ fn limits_are_in_the_kernel_and_follow_a_resize_up_and_down() {
         let quota = cpu * 100;
         match owner.version() {
             Version::V1 => {
-                assert_eq!(kernel(&group, "cpu.cfs_quota_us", ""), quota.to_string());
-                assert_eq!(kernel(&group, "cpu.cfs_period_us", ""), "100000");
-                assert_eq!(kernel(&group, "cpu.shares", ""), (cpu * 1024 / 1000).to_string());
+                assert_eq!(read_cgroup_file(&group, "cpu.cfs_quota_us", ""), quota.to_string());
+                assert_eq!(read_cgroup_file(&group, "cpu.cfs_period_us", ""), "100000");
+                assert_eq!(read_cgroup_file(&group, "cpu.shares", ""), (cpu * 1024 / 1000).to_string());
             }
             Version::V2 => {
-                assert_eq!(kernel(&group, "", "cpu.max"), format!("{quota} 100000"));
-                assert_eq!(kernel(&group, "", "cpu.weight"), (cpu / 10).to_string());
-                assert_eq!(kernel(&group, "", "memory.oom.group"), "1");
+                assert_eq!(read_cgroup_file(&group, "", "cpu.max"), format!("{quota} 100000"));
+                assert_eq!(read_cgroup_file(&group, "", "cpu.weight"), (cpu / 10).to_string());
+                assert_eq!(read_cgroup_file(&group, "", "memory.oom.group"), "1");
             }
         }
-        assert_eq!(kernel(&group, "memory.limit_in_bytes", "memory.max"), limit.to_string());
+        assert_eq!(read_cgroup_file(&group, "memory.limit_in_bytes", "memory.max"), limit.to_string());
         if keeps_requests {
-            assert_eq!(kernel(&group, "memory.soft_limit_in_bytes", "memory.low"), request.to_string());
+            assert_eq!(read_cgroup_file(&group, "memory.soft_limit_in_bytes", "memory.low"), request.to_string());
         }
-        assert_eq!(kernel(&group, "pids.max", "pids.max"), pids.to_string());
+        assert_eq!(read_cgroup_file(&group, "pids.max", "pids.max"), pids.to_string());
     }
     assert_eq!(run.pid(), pid);
     assert!(!gone(pid), "a resize leaves the process alone");
@@ -227,26 +227,26 @@ fn limits_are_in_the_kernel_and_follow_a_resize_up_and_down() {
 }
 
 #[test]
-fn workloads_leave_the_host_its_cores_and_its_memory() {
-    let owner = Owner::new();
+fn host_reservation_excludes_cores_and_memory() {
+    let owner = TestCgroupRoot::new();
     let reserved = HostReserve { cpu: Millicores(1000), memory: Bytes(512 * MIB), disk: Bytes(0) };
-    let enter = owner.root.keep_for_host(&reserved, Bytes(900 * MIB)).unwrap();
+    let enter = owner.root.reserve_for_host(&reserved, Bytes(900 * MIB)).unwrap();
     let file = if owner.version() == Version::V1 { "memory.limit_in_bytes" } else { "memory.max" };
     let limit = owner.dirs().into_iter().find_map(|dir| fs::read_to_string(dir.join(file)).ok()).unwrap();
     assert_eq!(limit.trim(), (388 * MIB).to_string());
-    let allowed = |run: &Run| {
+    let allowed = |run: &TestRun| {
         let status = fs::read_to_string(format!("/proc/{}/status", run.pid())).unwrap();
         status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:\t")).unwrap().to_owned()
     };
     let group = owner.root.create("guest", &Limits::default()).unwrap();
-    let run = Run::entering(&group, "sleep", None, enter);
+    let run = TestRun::start_in_shared(&group, "sleep", None, enter);
     assert!(std::thread::available_parallelism().unwrap().get() > 1, "with one core there is none to keep");
     assert!(!allowed(&run).starts_with('0'), "{}", allowed(&run));
     // Removing the reservation makes the cores available again.
-    let enter = owner.root.keep_for_host(&HostReserve::default(), Bytes(900 * MIB)).unwrap();
+    let enter = owner.root.reserve_for_host(&HostReserve::default(), Bytes(900 * MIB)).unwrap();
     drop(run);
     group.kill_all();
-    let run = Run::entering(&group, "sleep", None, enter);
+    let run = TestRun::start_in_shared(&group, "sleep", None, enter);
     assert!(allowed(&run).starts_with('0'), "{}", allowed(&run));
     drop(run);
     group.kill_all();
@@ -254,19 +254,19 @@ fn workloads_leave_the_host_its_cores_and_its_memory() {
 }
 
 #[test]
-fn a_limit_below_what_is_in_use_is_refused_and_the_old_one_stays() {
-    let owner = Owner::new();
+fn limit_below_current_usage_is_rejected_and_old_limit_stays() {
+    let owner = TestCgroupRoot::new();
     let before = Limits { memory_limit: Some(128 * MIB), ..Limits::default() };
     let group = owner.root.create("in-use", &before).unwrap();
-    let run = Run::start(&group, "hog 67108864", None);
-    run.says("holding 64 MiB");
+    let run = TestRun::start(&group, "hog 67108864", None);
+    run.wait_for_output("holding 64 MiB");
     let error = group.resize(&Limits { memory_limit: Some(16 * MIB), ..Limits::default() }).unwrap_err();
     println!("{error}");
     let file = if owner.version() == Version::V1 { "memory.limit_in_bytes" } else { "memory.max" };
     assert!(error.to_string().contains(file) && error.to_string().contains("16777216"), "{error}");
     assert_eq!(group.read_back().memory_limit, Some(128 * MIB));
     if owner.version() == Version::V2 {
-        assert_eq!(kernel(&group, "", "memory.high"), (126 * MIB).to_string(), "a little below the limit, as before");
+        assert_eq!(read_cgroup_file(&group, "", "memory.high"), (126 * MIB).to_string(), "a little below the limit, as before");
     }
     assert!(!gone(run.pid()), "the process lives on");
     assert_eq!(group.usage().unwrap().oom_kills, 0);
@@ -278,7 +278,7 @@ fn a_limit_below_what_is_in_use_is_refused_and_the_old_one_stays() {
 
 #[test]
 fn a_limit_the_kernel_refuses_is_an_error_that_names_it_and_leaves_nothing() {
-    let owner = Owner::new();
+    let owner = TestCgroupRoot::new();
     let limits = Limits { cpu_millicores: Some(500), memory_limit: Some(64 * MIB), memory_request: None, pids: Some(5_000_000) };
     let error = owner.root.create("refused", &limits).unwrap_err();
     let text = error.to_string();
@@ -286,7 +286,7 @@ fn a_limit_the_kernel_refuses_is_an_error_that_names_it_and_leaves_nothing() {
     for part in ["pids.max", "5000000", " max"] {
         assert!(text.contains(part), "{part}: {text}");
     }
-    assert_eq!(error.what(), "the pids limit");
+    assert_eq!(error.limit_name(), "the pids limit");
     assert_eq!(owner.groups(), BTreeSet::new());
     // A limit that overflows a signed number must not become "unlimited".
     let error = owner.root.create("huge", &Limits { memory_limit: Some(u64::MAX), ..Limits::default() }).unwrap_err();
@@ -303,17 +303,17 @@ fn on_disk() -> tempfile::TempDir {
 }
 
 #[test]
-fn a_disk_is_read_and_written_no_faster_than_was_said() {
-    let owner = Owner::new();
+fn disk_io_is_throttled_to_its_limit() {
+    let owner = TestCgroupRoot::new();
     let dir = on_disk();
-    let disk = Disk::of(dir.path()).unwrap();
+    let disk = Disk::from_path(dir.path()).unwrap();
     let group = owner.root.create("slow", &Limits::default()).unwrap();
     assert!(group.io_limits(&disk).is_unlimited());
     let io = Io { read: Some(Bytes(50 * MIB)), write: Some(Bytes(2 * MIB)), read_ops: Some(5000), write_ops: None };
     group.limit_io(&disk, &io).unwrap();
     assert_eq!(group.io_limits(&disk), io);
-    let run = Run::start(&group, &format!("write 4194304 {}", dir.path().join("file").display()), None);
-    run.says("wrote");
+    let run = TestRun::start(&group, &format!("write 4194304 {}", dir.path().join("file").display()), None);
+    run.wait_for_output("wrote");
     let output = run.output();
     let took: u64 = output.split("wrote in ").nth(1).unwrap().split(' ').next().unwrap().parse().unwrap();
     println!("4 MiB at 2 MiB a second took {took} ms");
@@ -325,18 +325,18 @@ fn a_disk_is_read_and_written_no_faster_than_was_said() {
 
 #[test]
 fn limits_are_lifted_for_a_moment_and_set_again() {
-    let (owner, dir) = (Owner::new(), on_disk());
-    let disk = Disk::of(dir.path()).unwrap();
+    let (owner, dir) = (TestCgroupRoot::new(), on_disk());
+    let disk = Disk::from_path(dir.path()).unwrap();
     let limits = Limits { cpu_millicores: Some(500), ..Limits::default() };
     let group = owner.root.create("limited", &limits).unwrap();
     let io = Io { read: Some(Bytes::mib(5)), ..Io::default() };
     group.limit_io(&disk, &io).unwrap();
-    let lifts = group.lifts(Some(&disk));
+    let lifts = group.limit_lift_switches(Some(&disk));
     lifts.iter().for_each(|lift| fs::write(&lift.file, &lift.frozen).unwrap());
     assert_eq!((group.read_back().cpu_millicores, group.io_limits(&disk)), (None, Io::default()));
     lifts.iter().for_each(|lift| fs::write(&lift.file, &lift.thawed).unwrap());
     assert_eq!((group.read_back().cpu_millicores, group.io_limits(&disk)), (Some(500), io));
-    assert_eq!(owner.root.create("free", &Limits::default()).unwrap().lifts(Some(&disk)), []);
+    assert_eq!(owner.root.create("free", &Limits::default()).unwrap().limit_lift_switches(Some(&disk)), []);
 }
 
 #[test]
@@ -369,59 +369,61 @@ fn a_volume_with_project_quotas_cannot_outgrow_its_size() {
 }
 
 #[test]
-fn a_memory_hog_is_killed_and_told_as_out_of_memory() {
-    let owner = Owner::new();
+fn memory_hog_is_killed_and_reported_as_oom() {
+    let owner = TestCgroupRoot::new();
     let limit = 64 * MIB;
     let group = owner.root.create("hog", &Limits { memory_limit: Some(limit), ..Limits::default() }).unwrap();
-    let run = Run::start(&group, "hog 1073741824", Some(limit));
+    let run = TestRun::start(&group, "hog 1073741824", Some(limit));
     let exit = run.exit();
-    let End::Exited { code: None, signal: Some(libc::SIGKILL), oom_kills: 1, peak: Some(peak), limit: Some(told), .. } = exit.end else {
+    let RunOutcome::Exited { code: None, signal: Some(libc::SIGKILL), oom_kills: 1, peak: Some(peak), limit: Some(reported), .. } =
+        exit.end
+    else {
         panic!("{exit:?}")
     };
-    println!("killed at a peak of {peak} of {told}");
-    assert_eq!(told, limit);
+    println!("killed at a peak of {peak} of {reported}");
+    assert_eq!(reported, limit);
     assert!((limit * 9 / 10..=limit).contains(&peak), "{peak}");
     let usage = group.usage().unwrap();
     assert_eq!((usage.oom_kills, usage.memory_peak), (1, peak));
     // An external kill in the same cgroup is not reported as an OOM kill.
-    let run = Run::start(&group, "sleep", Some(limit));
+    let run = TestRun::start(&group, "sleep", Some(limit));
     run.pid();
-    run.ask(Request::Kill);
+    run.send_request(Request::Kill);
     let exit = run.exit();
-    assert!(matches!(exit.end, End::Exited { signal: Some(libc::SIGKILL), oom_kills: 0, .. }), "{exit:?}");
+    assert!(matches!(exit.end, RunOutcome::Exited { signal: Some(libc::SIGKILL), oom_kills: 0, .. }), "{exit:?}");
 }
 
 #[test]
-fn out_of_memory_in_a_child_is_counted_and_ends_what_the_version_ends() {
-    let owner = Owner::new();
+fn child_oom_kill_is_counted_on_v1_and_v2() {
+    let owner = TestCgroupRoot::new();
     let limit = 64 * MIB;
     let group = owner.root.create("child", &Limits { memory_limit: Some(limit), ..Limits::default() }).unwrap();
-    let run = Run::start(&group, "child-hog 1073741824", Some(limit));
+    let run = TestRun::start(&group, "child-hog 1073741824", Some(limit));
     let exit = run.exit();
     match (owner.version(), &exit.end) {
         // v1 kills only the child, so the main process decides the exit status.
-        (Version::V1, End::Exited { code: Some(0), signal: None, oom_kills: 1, .. }) => {
+        (Version::V1, RunOutcome::Exited { code: Some(0), signal: None, oom_kills: 1, .. }) => {
             assert!(run.output().contains("child ended by signal 9"), "{}", run.output());
         }
         // v2 is configured to kill the whole cgroup, and counts each process.
-        (Version::V2, End::Exited { code: None, signal: Some(libc::SIGKILL), oom_kills: 2, .. }) => {}
+        (Version::V2, RunOutcome::Exited { code: None, signal: Some(libc::SIGKILL), oom_kills: 2, .. }) => {}
         _ => panic!("{exit:?}"),
     }
 }
 
 #[test]
-fn of_five_hundred_ends_for_want_of_memory_none_is_told_otherwise() {
+fn five_hundred_oom_kills_are_all_reported() {
     const AT_ONCE: u64 = 4;
     // An emulated machine only has time for a few.
     let each = if std::env::var_os("OPTIMUS_EXPECT_CGROUP").is_some() { 5 } else { 500 / AT_ONCE };
     let kill = || {
-        let (owner, limit) = (Owner::new(), 16 * MIB);
+        let (owner, limit) = (TestCgroupRoot::new(), 16 * MIB);
         let group = owner.root.create("short", &Limits { memory_limit: Some(limit), ..Limits::default() }).unwrap();
         for n in 0..each {
             // Include the case where only a child is killed and the main process succeeds.
             let what = if n % 2 == 0 { "hog 1073741824" } else { "child-hog 1073741824" };
-            let exit = Run::start(&group, what, Some(limit)).exit();
-            assert!(matches!(exit.end, End::Exited { oom_kills: 1.., .. }), "{what}, {n}: {exit:?}");
+            let exit = TestRun::start(&group, what, Some(limit)).exit();
+            assert!(matches!(exit.end, RunOutcome::Exited { oom_kills: 1.., .. }), "{what}, {n}: {exit:?}");
         }
     };
     std::thread::scope(|scope| (0..AT_ONCE).for_each(|_| drop(scope.spawn(kill))));
@@ -429,7 +431,7 @@ fn of_five_hundred_ends_for_want_of_memory_none_is_told_otherwise() {
 
 #[test]
 fn half_a_core_is_half_a_core() {
-    let owner = Owner::new();
+    let owner = TestCgroupRoot::new();
     let group = owner.root.create("burner", &Limits { cpu_millicores: Some(500), ..Limits::default() }).unwrap();
     // Measure the quota, not the weight: give the cgroup top priority over other load on this machine.
     for dir in owner.dirs().into_iter().flat_map(|d| [d.join("burner"), d]) {
@@ -439,7 +441,7 @@ fn half_a_core_is_half_a_core() {
             }
         }
     }
-    let run = Run::start(&group, "burn 2", None);
+    let run = TestRun::start(&group, "burn 2", None);
     run.pid();
     until("it burns", || (group.usage().unwrap().cpu_usec > 200_000).then_some(()));
     let (before, begun) = (group.usage().unwrap(), Instant::now());
@@ -459,48 +461,48 @@ fn half_a_core_is_half_a_core() {
 
 #[test]
 fn a_fork_bomb_is_contained_and_killed() {
-    let owner = Owner::new();
+    let owner = TestCgroupRoot::new();
     let group = owner.root.create("bomb", &Limits { cpu_millicores: Some(1000), pids: Some(64), ..Limits::default() }).unwrap();
-    let run = Run::start(&group, "bomb", None);
-    run.says("fork refused");
+    let run = TestRun::start(&group, "bomb", None);
+    run.wait_for_output("fork refused");
     until("it is full", || (group.usage().unwrap().pids == 64).then_some(()));
     // The kernel's own count is briefly one higher while it rejects a fork.
     for _ in 0..50 {
         assert!(group.pids().len() <= 64);
     }
     let begun = Instant::now();
-    run.ask(Request::Kill);
+    run.send_request(Request::Kill);
     let exit = run.exit();
     println!("64 processes that fork were gone after {:?}", begun.elapsed());
-    assert!(matches!(exit.end, End::Exited { signal: Some(libc::SIGKILL), oom_kills: 0, .. }), "{exit:?}");
+    assert!(matches!(exit.end, RunOutcome::Exited { signal: Some(libc::SIGKILL), oom_kills: 0, .. }), "{exit:?}");
     assert_eq!(group.pids(), Vec::<u32>::new());
     group.delete().unwrap();
 }
 
 #[test]
-fn killing_a_group_reaches_who_left_its_session() {
-    let owner = Owner::new();
+fn killing_a_cgroup_reaches_processes_in_other_sessions() {
+    let owner = TestCgroupRoot::new();
     let group = owner.root.create("escape", &Limits { pids: Some(100), ..Limits::default() }).unwrap();
-    let run = Run::start(&group, "escape 10", None);
-    run.says("escaped");
+    let run = TestRun::start(&group, "escape 10", None);
+    run.wait_for_output("escaped");
     let pids = until("all are there", || Some(group.pids()).filter(|p| p.len() == 11));
     let begun = Instant::now();
     assert!(group.kill_all());
     println!("11 processes gone after {:?}", begun.elapsed());
     assert_eq!(group.pids(), Vec::<u32>::new());
-    all_die(&pids);
+    wait_until_dead(&pids);
     group.delete().unwrap();
     assert_eq!(owner.groups(), BTreeSet::new());
     run.exit();
 }
 
 #[test]
-fn killing_a_group_reaches_a_fork_bomb_a_comet_and_who_lost_its_first_thread() {
+fn killing_a_cgroup_reaches_fork_bombs_fork_chains_and_leaderless_processes() {
     for (what, says) in [("bomb", "fork refused"), ("comet 1000000", "flying"), ("headless", "headless")] {
-        let owner = Owner::new();
+        let owner = TestCgroupRoot::new();
         let group = owner.root.create("stubborn", &Limits { pids: Some(50), ..Limits::default() }).unwrap();
-        let run = Run::start(&group, what, None);
-        run.says(says);
+        let run = TestRun::start(&group, what, None);
+        run.wait_for_output(says);
         assert!(group.kill_all(), "{what}: {:?}", group.pids());
         // Dead processes are counted until their parent reaps them.
         until("the last is buried", || (group.usage().unwrap().pids == 0).then_some(()));
@@ -511,24 +513,24 @@ fn killing_a_group_reaches_a_fork_bomb_a_comet_and_who_lost_its_first_thread() {
 
 #[test]
 fn the_end_of_the_main_process_is_the_end_of_its_group() {
-    let owner = Owner::new();
+    let owner = TestCgroupRoot::new();
     let group = owner.root.create("orphans", &Limits { pids: Some(100), ..Limits::default() }).unwrap();
-    let run = Run::start(&group, "escape 5", None);
-    run.says("escaped");
+    let run = TestRun::start(&group, "escape 5", None);
+    run.wait_for_output("escaped");
     let pids = until("all are there", || Some(group.pids()).filter(|p| p.len() == 6));
     rustix::process::kill_process(rustix::process::Pid::from_raw(run.pid() as i32).unwrap(), rustix::process::Signal::TERM).unwrap();
     let exit = run.exit();
-    assert!(matches!(exit.end, End::Exited { signal: Some(libc::SIGTERM), .. }), "{exit:?}");
+    assert!(matches!(exit.end, RunOutcome::Exited { signal: Some(libc::SIGTERM), .. }), "{exit:?}");
     assert_eq!(group.pids(), Vec::<u32>::new(), "when the exit is told, all of them are gone");
-    all_die(&pids);
+    wait_until_dead(&pids);
     group.delete().unwrap();
 }
 
 #[test]
 fn groups_made_below_a_group_are_killed_and_removed_with_it() {
-    let owner = Owner::new();
+    let owner = TestCgroupRoot::new();
     let group = owner.root.create("outer", &Limits { pids: Some(100), ..Limits::default() }).unwrap();
-    let run = Run::start(&group, "sleep", None);
+    let run = TestRun::start(&group, "sleep", None);
     let pid = run.pid();
     // A root workload can create a child cgroup and move itself there.
     for procs in group.procs_files() {
@@ -537,7 +539,7 @@ fn groups_made_below_a_group_are_killed_and_removed_with_it() {
         fs::write(inner.join("cgroup.procs"), pid.to_string()).unwrap();
     }
     assert!(group.pids().contains(&pid));
-    run.ask(Request::Kill);
+    run.send_request(Request::Kill);
     run.exit();
     assert!(gone(pid));
     assert!(group.kill_all());
@@ -547,31 +549,31 @@ fn groups_made_below_a_group_are_killed_and_removed_with_it() {
 
 #[test]
 fn a_sweep_removes_what_is_not_kept_and_nothing_else() {
-    let owner = Owner::new();
+    let owner = TestCgroupRoot::new();
     let create = |name: &str| owner.root.create(name, &Limits { pids: Some(10), ..Limits::default() }).unwrap();
-    let groups: Vec<Group> = ["kept", "leaked", "empty"].map(create).into();
-    let runs: Vec<Run> = groups[..2].iter().map(|group| Run::start(group, "sleep", None)).collect();
-    let pids: Vec<u32> = runs.iter().map(Run::pid).collect();
+    let groups: Vec<ControlGroup> = ["kept", "leaked", "empty"].map(create).into();
+    let runs: Vec<TestRun> = groups[..2].iter().map(|group| TestRun::start(group, "sleep", None)).collect();
+    let pids: Vec<u32> = runs.iter().map(TestRun::pid).collect();
     let keep = BTreeSet::from(["kept".to_owned()]);
     assert_eq!(owner.root.sweep(&keep), ["empty", "leaked"]);
     assert_eq!(owner.groups(), keep);
-    all_die(&pids[1..]);
+    wait_until_dead(&pids[1..]);
     assert!(!gone(pids[0]));
     assert!(owner.root.open_group("kept").is_some() && owner.root.open_group("leaked").is_none());
     assert_eq!(owner.root.sweep(&keep), Vec::<String>::new());
 }
 
 #[test]
-fn a_frozen_group_stands_still_and_goes_on() {
-    let owner = Owner::new();
+fn frozen_cgroup_stops_and_resumes() {
+    let owner = TestCgroupRoot::new();
     let group = owner.root.create("frozen", &Limits { cpu_millicores: Some(500), ..Limits::default() }).unwrap();
-    let run = Run::start(&group, "burn 1", None);
+    let run = TestRun::start(&group, "burn 1", None);
     run.pid();
-    let used = |group: &Group| group.usage().unwrap().cpu_usec;
+    let used = |group: &ControlGroup| group.usage().unwrap().cpu_usec;
     until("it burns", || (used(&group) > 20_000).then_some(()));
     group.freeze(true);
     until("it is frozen", || {
-        let state = kernel(&group, "freezer.state", "cgroup.events");
+        let state = read_cgroup_file(&group, "freezer.state", "cgroup.events");
         (state == "FROZEN" || state.contains("frozen 1")).then_some(())
     });
     // Poll, because v2 reports a cgroup as frozen before its last time slice is accounted.
@@ -591,15 +593,15 @@ fn a_frozen_group_stands_still_and_goes_on() {
 }
 
 #[test]
-fn a_group_that_is_not_there_enters_nobody() {
-    let owner = Owner::new();
+fn start_in_missing_cgroup_fails() {
+    let owner = TestCgroupRoot::new();
     let group = owner.root.create("deleted", &Limits::default()).unwrap();
     let first = group.procs_files()[0].clone();
     let dir = Path::new(&first).parent().unwrap().to_owned();
     group.delete().unwrap();
     assert!(!dir.exists());
-    let run = Run::start(&group, "sleep", None);
+    let run = TestRun::start(&group, "sleep", None);
     let exit = run.exit();
-    let End::NotStarted { step: optimus_runner::Step::Cgroup, errno: libc::ENOENT, detail } = exit.end else { panic!("{exit:?}") };
+    let RunOutcome::NotStarted { step: optimus_runner::Step::Cgroup, errno: libc::ENOENT, detail } = exit.end else { panic!("{exit:?}") };
     assert_eq!(Path::new(&detail), first);
 }

@@ -16,14 +16,14 @@ use std::time::Instant;
 
 use optimus_agent::agent::{Agent, AgentError};
 use optimus_agent::artifacts::Artifacts;
-use optimus_agent::driver::own_user::WorkloadUser;
+use optimus_agent::driver::dynamic_user::WorkloadUser;
 use optimus_agent::driver::process::{ProcessConfig, ProcessDriver};
 use optimus_agent::driver::{Driver, StartRequest};
-use optimus_agent::isolation::group_of;
+use optimus_agent::isolation::cgroup_of;
 use optimus_agent::ledger::{self, Sealer};
 use optimus_agent::testing::{desired, probe, spec, test_env};
 use optimus_common::api::v1::CheckResults;
-use optimus_common::attach::Ask;
+use optimus_common::attach::AttachRequest;
 use optimus_common::protocol::{AllocStatus, Blob, DesiredAlloc, Phase};
 use optimus_common::reason::Reason;
 use optimus_common::spec::{Check, Kind, Port, Probe, WorkloadSpec};
@@ -33,7 +33,7 @@ use optimus_runner::RunRecord;
 use support::{CleanUp, Node, runner, shell, until};
 use tokio_util::sync::CancellationToken;
 
-fn copy(n: u128, spec: &WorkloadSpec, port: Option<u16>) -> DesiredAlloc {
+fn replica(n: u128, spec: &WorkloadSpec, port: Option<u16>) -> DesiredAlloc {
     let ports = port.map(|p| ("http".to_owned(), p)).into_iter().collect();
     DesiredAlloc { index: n as u32, ports, ..desired(n, spec) }
 }
@@ -51,11 +51,11 @@ fn kill(pid: u32, signal: rustix::process::Signal) {
 }
 
 #[test]
-fn three_copies_become_ready_and_a_killed_one_is_back_at_once() {
+fn three_replicas_become_ready_and_a_killed_one_restarts_immediately() {
     let mut node = Node::new();
-    let copies: Vec<_> = (0..3).map(|n| copy(n + 1, &web(), Some(node.ports.0 + n as u16))).collect();
+    let copies: Vec<_> = (0..3).map(|n| replica(n + 1, &web(), Some(node.ports.0 + n as u16))).collect();
     let begun = Instant::now();
-    node.want(copies.clone());
+    node.add_desired(copies.clone());
     for copy in &copies {
         node.ready(copy.id);
     }
@@ -72,11 +72,11 @@ fn three_copies_become_ready_and_a_killed_one_is_back_at_once() {
 }
 
 #[test]
-fn a_hundred_copies_start_together_and_stop_together() {
+fn hundred_replicas_start_and_stop_together() {
     let mut node = Node::new();
-    let copies: Vec<_> = (0..100).map(|n| copy(n + 1, &shell("exec sleep 1000"), None)).collect();
+    let copies: Vec<_> = (0..100).map(|n| replica(n + 1, &shell("exec sleep 1000"), None)).collect();
     let begun = Instant::now();
-    node.want(copies.clone());
+    node.add_desired(copies.clone());
     for copy in &copies {
         node.ready(copy.id);
     }
@@ -90,14 +90,14 @@ fn a_hundred_copies_start_together_and_stop_together() {
 }
 
 #[test]
-fn the_death_of_the_agent_touches_no_workload_and_loses_no_exit_code() {
+fn agent_crash_affects_no_workload_and_loses_no_exit_code() {
     let mut node = Node::new();
-    let stays = copy(1, &web(), Some(node.ports.0));
-    let leaves = copy(2, &shell("echo up; trap 'echo bye; exit 42' TERM; while :; do sleep 0.05; done"), None);
-    node.want([stays.clone(), leaves.clone()]);
+    let stays = replica(1, &web(), Some(node.ports.0));
+    let leaves = replica(2, &shell("echo up; trap 'echo bye; exit 42' TERM; while :; do sleep 0.05; done"), None);
+    node.add_desired([stays.clone(), leaves.clone()]);
     let (before, leaver) = (node.ready(stays.id), node.ready(leaves.id));
     until("it is up", || node.logs(leaves.id, None).contains(&"up".to_owned()).then_some(()));
-    node.die();
+    node.crash();
     kill(leaver.pid.unwrap(), rustix::process::Signal::TERM);
     until("it has left", || node.processes(leaves.id).is_empty().then_some(()));
     node.start();
@@ -106,19 +106,19 @@ fn the_death_of_the_agent_touches_no_workload_and_loses_no_exit_code() {
     let missed = node.until(leaves.id, "running again", |s| s.phase == Phase::Running && s.restarts == 1);
     assert_eq!(missed.last_exit.unwrap().code, Some(42));
     assert!(node.logs(leaves.id, None).starts_with(&["up".into(), "bye".into()]));
-    assert_eq!(node.workloads().generation(), 1, "from the ledger");
+    assert_eq!(node.handler().generation(), 1, "from the ledger");
 }
 
 #[test]
-fn a_copy_whose_directory_is_gone_does_not_run_on_unseen_and_the_others_do_not_notice() {
+fn run_whose_directory_is_gone_is_killed_without_affecting_others() {
     let mut node = Node::new();
     let sleeps = shell("exec sleep 1000");
-    let (stays, service) = (copy(1, &web(), Some(node.ports.0)), copy(2, &sleeps, None));
-    let job = copy(3, &WorkloadSpec { kind: Kind::Job, ..sleeps }, None);
-    node.want([stays.clone(), service.clone(), job.clone()]);
+    let (stays, service) = (replica(1, &web(), Some(node.ports.0)), replica(2, &sleeps, None));
+    let job = replica(3, &WorkloadSpec { kind: Kind::Job, ..sleeps }, None);
+    node.add_desired([stays.clone(), service.clone(), job.clone()]);
     let (neighbour, before) = (node.ready(stays.id), node.ready(service.id));
     node.until(job.id, "running", |s| s.phase == Phase::Running);
-    node.die();
+    node.crash();
     for gone in [&service, &job] {
         fs::remove_dir_all(node.config.data_dir.join("allocs").join(gone.id.to_string())).unwrap();
     }
@@ -135,13 +135,13 @@ fn a_copy_whose_directory_is_gone_does_not_run_on_unseen_and_the_others_do_not_n
 
 /// Simulates a reboot: all previous processes are dead, and their pids belong to other processes.
 #[test]
-fn after_a_restart_of_the_host_nothing_is_taken_for_a_run_of_before_and_what_was_promised_runs_again() {
+fn after_host_reboot_stale_pids_are_ignored_and_services_restart() {
     let mut node = Node::new();
     let sleeps = shell("exec sleep 1000");
-    let (service, job) = (copy(1, &sleeps, None), copy(2, &WorkloadSpec { kind: Kind::Job, ..sleeps }, None));
-    node.want([service.clone(), job.clone()]);
+    let (service, job) = (replica(1, &sleeps, None), replica(2, &WorkloadSpec { kind: Kind::Job, ..sleeps }, None));
+    node.add_desired([service.clone(), job.clone()]);
     let before = [&service, &job].map(|copy| node.until(copy.id, "running", |s| s.phase == Phase::Running));
-    node.die();
+    node.crash();
     let mut stranger = Command::new("sleep").arg("100").spawn().unwrap();
     for status in &before {
         let run_dir = node.config.data_dir.join("allocs").join(status.id.to_string()).join("1");
@@ -172,8 +172,8 @@ fn a_wall_clock_that_jumps_restarts_nothing_and_delays_nothing() {
     let mut checked = web();
     checked.health.liveness = checked.health.readiness.clone().map(|probe| Probe { unhealthy_after: 20, timeout: Span::secs(10), ..probe });
     checked.restart.delay = Span::millis(100);
-    let (stays, dies) = (copy(1, &checked, Some(node.ports.0)), copy(2, &checked, Some(node.ports.0 + 1)));
-    node.want([stays.clone(), dies.clone()]);
+    let (stays, dies) = (replica(1, &checked, Some(node.ports.0)), replica(2, &checked, Some(node.ports.0 + 1)));
+    node.add_desired([stays.clone(), dies.clone()]);
     let before = node.ready(stays.id);
     let to_1970 = -(test_env().clock.now().0 as i64);
     for (n, ahead) in [HOUR, -HOUR, to_1970, 20 * 365 * 24 * HOUR].into_iter().enumerate() {
@@ -183,7 +183,7 @@ fn a_wall_clock_that_jumps_restarts_nothing_and_delays_nothing() {
         // The exit, the backoff, the start and the checks all happen after the jump.
         node.until(dies.id, "ready again", |s| s.restarts == n as u32 + 1 && s.phase == Phase::Running && s.ready);
         if ahead == to_1970 {
-            node.die();
+            node.crash();
             node.start();
         }
         let now = node.ready(stays.id);
@@ -216,18 +216,18 @@ impl Drop for ReadOnly {
 }
 
 #[test]
-fn on_a_disk_that_is_read_only_what_runs_goes_on_and_an_agent_says_why_it_does_not_start() {
+fn read_only_disk_keeps_workloads_running_and_agent_reports_start_error() {
     let mut node = Node::new();
     let mut spec = shell("exec sleep 1000");
     spec.restart.delay = Span::millis(100);
-    let (stays, dies) = (copy(1, &spec, None), copy(2, &spec, None));
-    node.want([stays.clone(), dies.clone()]);
+    let (stays, dies) = (replica(1, &spec, None), replica(2, &spec, None));
+    node.add_desired([stays.clone(), dies.clone()]);
     let (before, victim) = (node.ready(stays.id), node.ready(dies.id));
     let disk = ReadOnly::new(&node.config.data_dir);
     kill(victim.pid.unwrap(), rustix::process::Signal::KILL);
-    let says = |reason: &Reason| reason.root().to_string().contains("Read-only file system");
+    let says = |reason: &Reason| reason.root_cause().to_string().contains("Read-only file system");
     node.until(dies.id, "told", |s| s.reason.as_ref().is_some_and(says));
-    node.die();
+    node.crash();
     let started = tokio::runtime::Runtime::new().unwrap().block_on(Agent::start(node.config.clone(), test_env()));
     let refused = started.err().expect("it cannot write");
     assert!(matches!(&refused, AgentError::File { source, .. } if source.kind() == ErrorKind::ReadOnlyFilesystem), "{refused:?}");
@@ -262,13 +262,13 @@ impl Drop for SmallDisk {
 
 /// Otherwise the next agent would stop the allocations started meanwhile, because its ledger would not list them.
 #[test]
-fn a_set_that_came_while_the_disk_was_full_is_in_the_ledger_once_there_is_room() {
+fn desired_set_is_persisted_after_disk_space_returns() {
     let (disk, env) = (SmallDisk::new("32m"), test_env());
     let sealer = Sealer::from_file(&disk.path().join("ledger.key"), Arc::clone(&env.entropy)).unwrap();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let (writer, _) = ledger::open(disk.path(), &sealer, &env).unwrap();
     let sized = |n: u128, bytes: usize| DesiredAlloc { spec: Blob(vec![0; bytes]), ..desired(n, &spec(&["true"])) };
-    let accept = |n: u128, bytes: usize| runtime.block_on(writer.accept(n as u64, vec![sized(n, bytes)], vec![]));
+    let accept = |n: u128, bytes: usize| runtime.block_on(writer.write_desired(n as u64, vec![sized(n, bytes)], vec![]));
     assert!(accept(1, 1));
     let ballast = disk.path().join("ballast");
     let mut file = fs::File::create(&ballast).unwrap();
@@ -284,14 +284,14 @@ fn a_set_that_came_while_the_disk_was_full_is_in_the_ledger_once_there_is_room()
 }
 
 #[test]
-fn many_deaths_of_the_agent_at_any_moment_leave_one_run_each() {
+fn repeated_agent_crashes_leave_exactly_one_run() {
     let mut node = Node::new();
-    let a = copy(1, &web(), Some(node.ports.0));
-    node.want([a.clone()]);
+    let a = replica(1, &web(), Some(node.ports.0));
+    node.add_desired([a.clone()]);
     for round in 0..8 {
         // Crash immediately, then later in each round: during the start, and before and after the first check.
         std::thread::sleep(std::time::Duration::from_millis(round * 7));
-        node.die();
+        node.crash();
         node.start();
     }
     let status = node.ready(a.id);
@@ -304,8 +304,8 @@ fn a_stop_ends_all_processes_also_those_that_ignore_it_and_removes_the_cgroups()
     let mut node = Node::new();
     let mut spec = shell("trap '' TERM; setsid sleep 1000 & sleep 1000 & wait; sleep 1000");
     spec.stop.grace = Span::millis(300);
-    let a = copy(1, &spec, None);
-    node.want([a.clone()]);
+    let a = replica(1, &spec, None);
+    node.add_desired([a.clone()]);
     node.ready(a.id);
     until("its children are there", || (node.processes(a.id).len() >= 3).then_some(()));
     assert!(!node.cgroups().is_empty());
@@ -316,25 +316,25 @@ fn a_stop_ends_all_processes_also_those_that_ignore_it_and_removes_the_cgroups()
     let id = a.id.to_string();
     until("its cgroups are gone", || node.cgroups().iter().all(|c| !c.to_string_lossy().contains(&id)).then_some(()));
     node.drop_all();
-    until("forgotten", || node.workloads().full_report().gone.contains(&a.id).then_some(()));
+    until("forgotten", || node.handler().full_report().gone.contains(&a.id).then_some(()));
 }
 
 #[test]
 fn stopping_the_whole_agent_stops_everything_and_its_next_start_runs_it_again() {
     let mut node = Node::new();
-    let a = copy(1, &web(), Some(node.ports.0));
-    node.want([a.clone()]);
+    let a = replica(1, &web(), Some(node.ports.0));
+    node.add_desired([a.clone()]);
     node.ready(a.id);
     assert!(node.stop_all());
     assert_eq!(node.processes(a.id), Vec::<i32>::new());
     assert_eq!(node.cgroups(), Vec::<std::path::PathBuf>::new());
-    node.die();
+    node.crash();
     node.start();
     node.ready(a.id);
 }
 
 #[test]
-fn what_cannot_start_says_why() {
+fn failed_starts_report_their_reason() {
     let mut node = Node::new();
     let plain = node.dir.path().join("not-executable");
     fs::write(&plain, "#!/bin/sh\n").unwrap();
@@ -352,15 +352,15 @@ fn what_cannot_start_says_why() {
         (with(&["true"], |s| s.user = Some("nobody-of-that-name".into())), Reason::UserUnknown { user: "nobody-of-that-name".into() }),
     ];
     for (n, (spec, reason)) in cases.into_iter().enumerate() {
-        let a = copy(n as u128 + 1, &spec, None);
-        node.want([a.clone()]);
+        let a = replica(n as u128 + 1, &spec, None);
+        node.add_desired([a.clone()]);
         // The problem may get fixed, so the start is retried and keeps reporting the same reason.
-        node.until(a.id, "told", |s| s.phase == Phase::Backoff && s.reason.as_ref().is_some_and(|r| *r.root() == reason));
+        node.until(a.id, "told", |s| s.phase == Phase::Backoff && s.reason.as_ref().is_some_and(|r| *r.root_cause() == reason));
     }
 }
 
 #[test]
-fn a_start_that_was_given_up_leaves_no_process() {
+fn cancelled_start_leaves_no_process() {
     let (dir, env) = (tempfile::tempdir().unwrap(), test_env());
     let owner = format!("optimus-test-{}-given-up", std::process::id());
     let _clean_up = CleanUp(owner.clone());
@@ -381,7 +381,7 @@ fn a_start_that_was_given_up_leaves_no_process() {
     let spec = shell("exec sleep 1000");
     let (alloc, spec, given_up) = (Arc::new(desired(1, &spec)), Arc::new(spec), CancellationToken::new());
     given_up.cancel(); // the start is abandoned, but its blocking thread keeps running
-    let request = StartRequest { alloc, spec, attempt: 1, files: None, lease: None, given_up };
+    let request = StartRequest { alloc, spec, attempt: 1, files: None, lease: None, cancel: given_up };
     let driver = ProcessDriver::new(config, env);
     let started = tokio::runtime::Runtime::new().unwrap().block_on(driver.start(request));
     assert!(started.is_err_and(|refused| refused.reason.to_string().contains("given up")));
@@ -393,34 +393,34 @@ fn a_start_that_was_given_up_leaves_no_process() {
 }
 
 #[test]
-fn a_port_taken_by_a_stranger_is_named_with_its_holder() {
+fn taken_port_is_reported_with_its_holder() {
     let mut node = Node::new();
     let stranger = TcpListener::bind(("127.0.0.1", node.ports.0)).unwrap();
-    let dynamic = copy(1, &web(), Some(node.ports.0));
+    let dynamic = replica(1, &web(), Some(node.ports.0));
     let mut spec = web();
     spec.ports[0].fixed = Some(node.ports.0);
-    let fixed = copy(2, &spec, Some(node.ports.0));
-    node.want([dynamic.clone(), fixed.clone()]);
+    let fixed = replica(2, &spec, Some(node.ports.0));
+    node.add_desired([dynamic.clone(), fixed.clone()]);
     let failed = node.until(dynamic.id, "failed", |s| s.phase == Phase::Failed);
     let Some(Reason::PortTaken { port, holder: Some(holder) }) = failed.reason else { panic!("{failed:?}") };
     assert_eq!(port, node.ports.0);
     assert!(holder.ends_with(&format!("(pid {})", std::process::id())), "{holder}");
     node.until(fixed.id, "waiting for its port", |s| {
-        s.phase == Phase::Backoff && matches!(s.reason.as_ref().map(Reason::root), Some(Reason::PortTaken { .. }))
+        s.phase == Phase::Backoff && matches!(s.reason.as_ref().map(Reason::root_cause), Some(Reason::PortTaken { .. }))
     });
     drop(stranger);
     node.ready(fixed.id);
 }
 
 #[test]
-fn a_copy_on_the_wrong_port_is_told_which_one_it_listens_on() {
+fn replica_on_wrong_port_reports_the_port_it_listens_on() {
     let mut node = Node::new();
     let (right, wrong) = (node.ports.0, node.ports.0 + 1);
     let mut spec = web();
     // It starts listening long after its checks have first failed.
     spec.run = shell(&format!("echo starting on the wrong port; sleep 1; exec busybox httpd -f -p {wrong} -h /")).run;
-    let a = copy(1, &spec, Some(right));
-    node.want([a.clone()]);
+    let a = replica(1, &spec, Some(right));
+    node.add_desired([a.clone()]);
     let unready = node.until(a.id, "told", |s| matches!(&s.reason, Some(Reason::NotReady { listening, .. }) if !listening.is_empty()));
     let Some(Reason::NotReady { probe, last, listening, port }) = unready.reason else { panic!() };
     assert_eq!(probe, format!("GET http://127.0.0.1:{right}/proc/version"));
@@ -430,17 +430,17 @@ fn a_copy_on_the_wrong_port_is_told_which_one_it_listens_on() {
 }
 
 #[test]
-fn running_out_of_memory_is_named_with_limit_and_peak() {
+fn oom_kill_is_reported_with_limit_and_peak() {
     let mut node = Node::new();
     let mut spec = spec(&["/usr/bin/python3", "-c", "x = bytearray(200 << 20)"]);
     spec.resources.memory_limit = Bytes::mib(32);
-    let a = copy(1, &spec, None);
-    node.want([a.clone()]);
-    let told = node.until(a.id, "out of memory", |s| s.last_exit.as_ref().is_some_and(|e| e.oom.is_some()));
-    let oom = told.last_exit.unwrap().oom.unwrap();
+    let a = replica(1, &spec, None);
+    node.add_desired([a.clone()]);
+    let reported = node.until(a.id, "out of memory", |s| s.last_exit.as_ref().is_some_and(|e| e.oom.is_some()));
+    let oom = reported.last_exit.unwrap().oom.unwrap();
     assert_eq!(oom.limit, Bytes::mib(32));
     assert!(oom.kills >= 1 && oom.peak.0 > 24 << 20, "{oom:?}");
-    node.until(a.id, "told why", |s| matches!(s.reason.as_ref().map(Reason::root), Some(Reason::OutOfMemory { .. })));
+    node.until(a.id, "told why", |s| matches!(s.reason.as_ref().map(Reason::root_cause), Some(Reason::OutOfMemory { .. })));
 }
 
 #[test]
@@ -448,8 +448,8 @@ fn a_crash_loop_is_visible_with_its_last_lines() {
     let mut node = Node::new();
     let mut spec = shell("echo cannot find the database >&2; exit 7");
     spec.restart.delay = Span::millis(100);
-    let a = copy(1, &spec, None);
-    node.want([a.clone()]);
+    let a = replica(1, &spec, None);
+    node.add_desired([a.clone()]);
     // The crash loop reason is also reported while it restarts.
     let looping = node.until(a.id, "in a crash loop", |s| s.phase == Phase::Backoff && matches!(s.reason, Some(Reason::CrashLoop { .. })));
     let Some(Reason::CrashLoop { restarts, last, .. }) = &looping.reason else { panic!() };
@@ -459,7 +459,7 @@ fn a_crash_loop_is_visible_with_its_last_lines() {
 }
 
 /// Returns a web server with a liveness check that fails when it hangs, but tolerates a busy machine.
-fn watched() -> WorkloadSpec {
+fn web_with_liveness() -> WorkloadSpec {
     let mut spec = web();
     let patience = Span::secs(3);
     spec.health.liveness = Some(Probe { timeout: patience, grace: patience, ..probe(Check::Http { path: "/proc/version".into() }) });
@@ -467,30 +467,30 @@ fn watched() -> WorkloadSpec {
 }
 
 #[test]
-fn a_stuck_copy_is_restarted() {
+fn stuck_replica_is_restarted() {
     let mut node = Node::new();
-    let a = copy(1, &watched(), Some(node.ports.0));
-    node.want([a.clone()]);
+    let a = replica(1, &web_with_liveness(), Some(node.ports.0));
+    node.add_desired([a.clone()]);
     let pid = node.ready(a.id).pid.unwrap();
     kill(pid, rustix::process::Signal::STOP);
-    let told = node.until(a.id, "found stuck", |s| matches!(s.reason, Some(Reason::LivenessFailed { .. })) || s.restarts == 1);
-    assert!(told.restarts <= 1);
+    let reported = node.until(a.id, "found stuck", |s| matches!(s.reason, Some(Reason::LivenessFailed { .. })) || s.restarts == 1);
+    assert!(reported.restarts <= 1);
     let again = node.until(a.id, "ready again", |s| s.ready && s.restarts == 1);
     assert_ne!(again.pid, Some(pid));
 }
 
 #[test]
-fn a_copy_that_stands_still_for_a_backup_is_not_taken_for_stuck() {
+fn replica_frozen_for_backup_does_not_fail_liveness() {
     let mut node = Node::new();
-    let a = copy(1, &watched(), Some(node.ports.0));
-    node.want([a.clone()]);
+    let a = replica(1, &web_with_liveness(), Some(node.ports.0));
+    node.add_desired([a.clone()]);
     let pid = node.ready(a.id).pid.unwrap();
     let last = |node: &Node, count: usize| {
-        let answers: CheckResults = serde_json::from_slice(&node.attach(a.id, Ask::Checks, &[]).1).unwrap();
+        let answers: CheckResults = serde_json::from_slice(&node.attach(a.id, AttachRequest::Checks, &[]).1).unwrap();
         let alive = answers.items.into_iter().rev().filter(|result| result.check == "liveness");
         alive.take(count).map(|result| result.good).collect::<Vec<_>>()
     };
-    let group = group_of(pid).unwrap();
+    let group = cgroup_of(pid).unwrap();
     group.freeze(true);
     until("more bad answers than it may give", || (last(&node, 4) == [false; 4]).then_some(()));
     group.freeze(false);
@@ -509,8 +509,8 @@ fn the_environment_is_clean_and_the_tmp_private() {
     spec.env.insert("MINE".into(), "mine".into());
     spec.dir = Some("/usr".into());
     let port = node.ports.0;
-    let a = copy(1, &spec, Some(port));
-    node.want([a.clone()]);
+    let a = replica(1, &spec, Some(port));
+    node.add_desired([a.clone()]);
     node.ready(a.id);
     let lines = until("it has spoken", || Some(node.logs(a.id, None)).filter(|l| l.len() == 5));
     assert_eq!(lines, ["nobody".to_owned(), "/usr".into(), format!("{port} {port} web test-node mine"), "tmp".into(), "0".into()]);
@@ -518,11 +518,11 @@ fn the_environment_is_clean_and_the_tmp_private() {
 }
 
 /// Docker's default capabilities for a root user, as a bit mask.
-const POWERS: u64 = 0xa804_25fb;
+const DEFAULT_CAPABILITIES: u64 = 0xa804_25fb;
 
 /// Uses the default settings of `optimus agent`.
 #[test]
-fn a_workload_reaches_no_other_one_and_has_no_powers_over_its_host() {
+fn workloads_are_isolated_from_each_other_and_the_host() {
     // Workloads get a private /tmp only if the agent's data directory is outside /tmp.
     let place = tempfile::tempdir_in("/var/tmp").unwrap();
     let mut node = Node::with(|config| {
@@ -533,8 +533,8 @@ fn a_workload_reaches_no_other_one_and_has_no_powers_over_its_host() {
         fs::set_permissions(dir, fs::Permissions::from_mode(0o711)).unwrap();
     }
     let of_the_host = tempfile::NamedTempFile::new_in("/tmp").unwrap();
-    let web = copy(1, &shell("echo hidden > $TMPDIR/file; echo $TMPDIR; exec sleep 1000"), None);
-    node.want([web.clone()]);
+    let web = replica(1, &shell("echo hidden > $TMPDIR/file; echo $TMPDIR; exec sleep 1000"), None);
+    node.add_desired([web.clone()]);
     let pid = node.until(web.id, "running", |s| s.phase == Phase::Running).pid.unwrap();
     let tmp = until("it has said where its files are", || node.logs(web.id, None).pop());
     let snoop = shell(&format!(
@@ -545,9 +545,9 @@ fn a_workload_reaches_no_other_one_and_has_no_powers_over_its_host() {
     ));
     let mut root = shell("mount -t tmpfs none /mnt 2>/dev/null && echo mounts; grep -E 'Cap(Eff|Bnd)' /proc/self/status; exec sleep 1000");
     root.user = Some("root".into());
-    let (same, mut other, root) = (copy(2, &snoop, None), copy(3, &snoop, None), copy(4, &root, None));
+    let (same, mut other, root) = (replica(2, &snoop, None), replica(3, &snoop, None), replica(4, &root, None));
     other.key.workload = "other".parse().unwrap();
-    node.want([same.clone(), other.clone(), root.clone()]);
+    node.add_desired([same.clone(), other.clone(), root.clone()]);
     let said = |node: &Node, alloc: &DesiredAlloc, lines: usize| {
         until("it has tried", || Some(node.logs(alloc.id, None)).filter(|said| said.len() >= lines))
     };
@@ -556,7 +556,7 @@ fn a_workload_reaches_no_other_one_and_has_no_powers_over_its_host() {
     assert_eq!(said(&node, &other, 1), ["done"]);
     for line in said(&node, &root, 2) {
         let powers = line.split_once(":\t").map(|(_, powers)| u64::from_str_radix(powers, 16).unwrap());
-        assert!(powers.is_some_and(|powers| powers & !POWERS == 0), "{line}");
+        assert!(powers.is_some_and(|powers| powers & !DEFAULT_CAPABILITIES == 0), "{line}");
     }
 }
 
@@ -566,8 +566,8 @@ fn a_lost_supervisor_takes_its_workload_with_it_and_it_is_started_again() {
     // The lock is held as long as any process of the run is alive.
     let lock = node.dir.path().join("lock");
     let line = format!("exec 9>{}; flock -n 9 && echo alone || echo beside another; sleep 1000 & sleep 1000 & wait", lock.display());
-    let a = copy(1, &shell(&line), None);
-    node.want([a.clone()]);
+    let a = replica(1, &shell(&line), None);
+    node.add_desired([a.clone()]);
     let before = node.ready(a.id);
     until("all are there", || (node.processes(a.id).len() == 3 && node.logs(a.id, None) == ["alone"]).then_some(()));
     let parent = procfs::process::Process::new(before.pid.unwrap() as i32).unwrap().stat().unwrap().ppid;
@@ -584,10 +584,10 @@ fn a_lost_supervisor_takes_its_workload_with_it_and_it_is_started_again() {
 }
 
 #[test]
-fn limits_that_somebody_changed_are_set_again() {
+fn externally_changed_limits_are_restored() {
     let mut node = Node::new();
     let alloc = desired(1, &shell("exec sleep 1000"));
-    node.want([alloc.clone()]);
+    node.add_desired([alloc.clone()]);
     node.until(alloc.id, "running", |s| s.phase == Phase::Running);
     let group =
         |node: &Node| node.cgroups().into_iter().find(|dir| dir.join("pids.max").exists() && dir.ends_with(format!("{}.1", alloc.id)));
@@ -598,7 +598,7 @@ fn limits_that_somebody_changed_are_set_again() {
 }
 
 /// Moves a run out of its cgroups to one that no agent watches, and removes the originals.
-fn take_its_groups_away(node: &Node, status: &AllocStatus) -> CleanUp {
+fn move_out_of_cgroups(node: &Node, status: &AllocStatus) -> CleanUp {
     let owner = format!("{}-elsewhere", node.owner);
     let groups: Vec<_> = node.cgroups().into_iter().filter(|dir| dir.ends_with(format!("{}.1", status.id))).collect();
     assert!(!groups.is_empty());
@@ -614,7 +614,7 @@ fn take_its_groups_away(node: &Node, status: &AllocStatus) -> CleanUp {
     CleanUp(owner)
 }
 
-fn is_begun_again_within_limits(node: &mut Node, before: &AllocStatus) {
+fn assert_restarted_in_cgroup(node: &mut Node, before: &AllocStatus) {
     let again = node.until(before.id, "started again", |s| s.restarts == 1 && s.phase == Phase::Running);
     assert_ne!(again.pid, before.pid);
     let holds_it = |dir: std::path::PathBuf| {
@@ -627,25 +627,25 @@ fn is_begun_again_within_limits(node: &mut Node, before: &AllocStatus) {
 }
 
 #[test]
-fn a_copy_whose_control_group_somebody_took_away_is_begun_again_within_limits() {
+fn run_moved_out_of_its_cgroup_is_restarted() {
     let mut node = Node::new();
     let alloc = desired(1, &shell("exec sleep 1000"));
-    node.want([alloc.clone()]);
+    node.add_desired([alloc.clone()]);
     let before = node.until(alloc.id, "running", |s| s.phase == Phase::Running);
-    let _clean_up = take_its_groups_away(&node, &before);
-    is_begun_again_within_limits(&mut node, &before);
+    let _clean_up = move_out_of_cgroups(&node, &before);
+    assert_restarted_in_cgroup(&mut node, &before);
 }
 
 #[test]
-fn so_is_one_that_lost_its_control_group_while_no_agent_was_there() {
+fn run_moved_out_of_its_cgroup_while_agent_was_down_is_restarted() {
     let mut node = Node::new();
     let alloc = desired(1, &shell("exec sleep 1000"));
-    node.want([alloc.clone()]);
+    node.add_desired([alloc.clone()]);
     let before = node.until(alloc.id, "running", |s| s.phase == Phase::Running);
-    node.die();
-    let _clean_up = take_its_groups_away(&node, &before);
+    node.crash();
+    let _clean_up = move_out_of_cgroups(&node, &before);
     node.start();
-    is_begun_again_within_limits(&mut node, &before);
+    assert_restarted_in_cgroup(&mut node, &before);
 }
 
 #[test]

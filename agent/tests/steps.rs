@@ -12,9 +12,9 @@ use std::{env, fs};
 
 use optimus_agent::agent::AgentConfig;
 use optimus_agent::testing::desired;
-use optimus_common::protocol::{AllocStatus, Desired, DesiredAlloc, Phase};
-use optimus_host::failpoint::{AGENT_POINTS, VARIABLE};
-use support::{CleanUp, groups, runner, shell, until};
+use optimus_common::protocol::{AllocStatus, DesiredAlloc, DesiredSetFrame, Phase};
+use optimus_host::failpoint::{AGENT_POINTS, FAILPOINTS_ENV};
+use support::{CleanUp, count_cgroups, runner, shell, until};
 
 /// Not a test: the agent process that the test spawns. One allocation is desired as running, stopped or absent, until
 /// the process is killed.
@@ -45,12 +45,12 @@ fn agent_process() {
     let generation = ["run", "stop", "none"].iter().position(|w| *w == wanted).unwrap() as u64 + 1;
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let agent = support::agent(config).await;
-        let workloads = agent.workloads();
-        workloads.accept(Desired { generation, allocs }).await.unwrap();
+        let workloads = agent.request_handler();
+        workloads.accept(DesiredSetFrame { generation, allocs }).await.unwrap();
         let mut report = workloads.full_report();
         loop {
             for status in &report.statuses {
-                println!("status {}", serde_json::to_string(&status.open::<AllocStatus>().unwrap()).unwrap());
+                println!("status {}", serde_json::to_string(&status.decode::<AllocStatus>().unwrap()).unwrap());
             }
             report.gone.iter().for_each(|id| println!("gone {id}"));
             report = workloads.next_report().await;
@@ -58,17 +58,17 @@ fn agent_process() {
     });
 }
 
-struct Place {
+struct Fixture {
     _clean_up: CleanUp,
     dir: tempfile::TempDir,
     owner: String,
 }
 
-impl Place {
+impl Fixture {
     fn agent(&self, wanted: &str, failpoints: &str) -> Child {
         let mut command = Command::new(env::current_exe().unwrap());
         command.args(["--exact", "agent_process", "--nocapture"]).env("OPTIMUS_TEST_DIR", self.dir.path());
-        command.env("OPTIMUS_TEST_OWNER", &self.owner).env("OPTIMUS_TEST_WANTED", wanted).env(VARIABLE, failpoints);
+        command.env("OPTIMUS_TEST_OWNER", &self.owner).env("OPTIMUS_TEST_WANTED", wanted).env(FAILPOINTS_ENV, failpoints);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()
     }
 
@@ -92,13 +92,13 @@ impl Place {
     }
 }
 
-fn is(line: &str, phase: Phase) -> bool {
+fn has_phase(line: &str, phase: Phase) -> bool {
     let status = line.strip_prefix("status ").map(|json| serde_json::from_str::<AllocStatus>(json).unwrap());
     status.is_some_and(|status| status.phase == phase)
 }
 
 #[test]
-fn an_agent_killed_between_any_two_steps_is_made_up_for_by_the_next() {
+fn next_agent_recovers_from_a_kill_at_any_failpoint() {
     if !cfg!(debug_assertions) {
         panic!("this build has no failpoints; run it without --release");
     }
@@ -108,25 +108,25 @@ fn an_agent_killed_between_any_two_steps_is_made_up_for_by_the_next() {
     let of_copy = AGENT_POINTS.into_iter().enumerate().map(|(n, point)| (point, if n < stops_from { "run" } else { "stop" }));
     for (n, (point, armed)) in of_copy.chain(again).enumerate() {
         let owner = format!("optimus-test-{}-step{n}", std::process::id());
-        let place = Place { _clean_up: CleanUp(owner.clone()), dir: tempfile::tempdir().unwrap(), owner };
+        let fixture = Fixture { _clean_up: CleanUp(owner.clone()), dir: tempfile::tempdir().unwrap(), owner };
         if armed == "stop" {
-            place.until("run", |line| is(line, Phase::Running));
+            fixture.until("run", |line| has_phase(line, Phase::Running));
         }
-        let mut dying = place.agent(armed, &format!("{point}=kill@1"));
+        let mut dying = fixture.agent(armed, &format!("{point}=kill@1"));
         let status = until(point, || dying.try_wait().unwrap());
         assert_eq!(status.signal(), Some(libc::SIGKILL), "{point}: {status}");
 
         if armed == "run" {
-            place.until("run", |line| is(line, Phase::Running));
-            let alive = until("it runs", || Some(place.alive()).filter(|alive| !alive.is_empty()));
-            assert_eq!((alive.len(), groups(&place.owner) > 0), (1, true), "{point}");
+            fixture.until("run", |line| has_phase(line, Phase::Running));
+            let alive = until("it runs", || Some(fixture.alive()).filter(|alive| !alive.is_empty()));
+            assert_eq!((alive.len(), count_cgroups(&fixture.owner) > 0), (1, true), "{point}");
         }
-        place.until("stop", |line| is(line, Phase::Stopped));
-        assert_eq!(place.alive(), Vec::<u32>::new(), "{point}: it still runs");
-        let cleaned = fs::read_to_string(place.dir.path().join("cleaned")).unwrap_or_default();
+        fixture.until("stop", |line| has_phase(line, Phase::Stopped));
+        assert_eq!(fixture.alive(), Vec::<u32>::new(), "{point}: it still runs");
+        let cleaned = fs::read_to_string(fixture.dir.path().join("cleaned")).unwrap_or_default();
         assert_eq!(cleaned, "once\n", "{point} in a {armed}");
-        place.until("none", |line| line.starts_with("gone "));
-        assert_eq!(groups(&place.owner), 0, "{point}: groups are left");
+        fixture.until("none", |line| line.starts_with("gone "));
+        assert_eq!(count_cgroups(&fixture.owner), 0, "{point}: groups are left");
         println!("{point} in a {armed}: made up for");
     }
 }

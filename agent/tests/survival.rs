@@ -13,7 +13,7 @@ use std::{env, fs};
 
 use optimus_agent::agent::AgentConfig;
 use optimus_agent::testing::{Ports, desired, probe};
-use optimus_common::protocol::{AllocStatus, Desired, DesiredAlloc, Phase};
+use optimus_common::protocol::{AllocStatus, DesiredAlloc, DesiredSetFrame, Phase};
 use optimus_common::reason::Reason;
 use optimus_common::spec::Check;
 use support::{CleanUp, runner, shell, until};
@@ -45,14 +45,14 @@ fn agent_process() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let agent = support::agent(config).await;
-        let workloads = agent.workloads();
-        workloads.accept(Desired { generation: 1, allocs: vec![alloc] }).await.unwrap();
+        let workloads = agent.request_handler();
+        workloads.accept(DesiredSetFrame { generation: 1, allocs: vec![alloc] }).await.unwrap();
         let closed = tokio::task::spawn_blocking(|| std::io::stdin().lines().count());
         let report = async {
             let mut report = workloads.full_report();
             loop {
                 for status in &report.statuses {
-                    println!("status {}", serde_json::to_string(&status.open::<AllocStatus>().unwrap()).unwrap());
+                    println!("status {}", serde_json::to_string(&status.decode::<AllocStatus>().unwrap()).unwrap());
                 }
                 report = workloads.next_report().await;
             }
@@ -147,7 +147,7 @@ fn an_agent_killed_at_any_moment_starts_nothing_twice_and_leaves_nothing() {
 }
 
 #[test]
-fn an_agent_without_rights_runs_workloads_and_says_what_is_not_enforced() {
+fn unprivileged_agent_runs_workloads_and_reports_unenforced_limits() {
     const NOBODY: u32 = 65534;
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
@@ -166,14 +166,14 @@ fn an_agent_without_rights_runs_workloads_and_says_what_is_not_enforced() {
 }
 
 #[test]
-fn a_copy_whose_limits_cannot_be_set_is_not_started_unless_that_was_allowed() {
+fn unenforceable_limits_prevent_start_unless_allowed() {
     const NOBODY: u32 = 65534;
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
     let owner = format!("optimus-test-{}-strict", std::process::id());
     let ports = Ports::claim();
     let mut process = Process::start_with(dir.path(), &owner, ports.first, Some(NOBODY), &[("OPTIMUS_TEST_STRICT", "1")]);
-    let refused = process.until(|s| matches!(s.reason.as_ref().map(Reason::root), Some(Reason::LimitNotEnforceable { .. })));
+    let refused = process.until(|s| matches!(s.reason.as_ref().map(Reason::root_cause), Some(Reason::LimitNotEnforceable { .. })));
     assert_eq!((refused.pid, refused.started_at), (None, None), "{refused:?}");
     assert_eq!(logs(dir.path()), "");
     process.stop();

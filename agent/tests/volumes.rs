@@ -9,7 +9,7 @@ use std::path::Path;
 
 use optimus_agent::testing::desired;
 use optimus_agent::volumes;
-use optimus_common::protocol::{Phase, VolumeErase};
+use optimus_common::protocol::{Phase, VolumeDeleteRequest};
 use optimus_common::reason::Reason;
 use optimus_common::spec::{VolumeMount, WorkloadSpec};
 use optimus_common::time::Span;
@@ -24,14 +24,14 @@ fn with_volume(line: &str, target: &Path) -> WorkloadSpec {
 }
 
 #[test]
-fn what_one_copy_wrote_the_next_one_finds_at_its_path() {
+fn volume_data_persists_across_allocations() {
     let mut node = Node::new();
     let target = node.dir.path().join("seen/here");
     let line = format!("echo at $OPTIMUS_VOLUME_DATA; echo $$ >> {t}/runs; wc -l < {t}/runs; exec sleep 600", t = target.display());
     for run in 1..=2u128 {
         // A new allocation of a new release.
         let alloc = optimus_common::protocol::DesiredAlloc { release: run as u64, ..desired(run, &with_volume(&line, &target)) };
-        node.want([alloc.clone()]);
+        node.add_desired([alloc.clone()]);
         node.until(alloc.id, "running", |s| s.phase == Phase::Running);
         let said = until("it says both", || Some(node.logs(alloc.id, None)).filter(|lines| lines.len() >= 2));
         assert_eq!(said, [format!("at {}", target.display()), run.to_string()]);
@@ -49,7 +49,7 @@ fn what_one_copy_wrote_the_next_one_finds_at_its_path() {
 
 /// Servers restored from a backup do not know about a running allocation, and place another one.
 #[test]
-fn a_copy_that_nobody_knows_any_more_still_has_its_volume_alone_until_it_is_gone() {
+fn forgotten_allocation_holds_its_volume_until_it_exits() {
     let mut node = Node::new();
     let target = node.dir.path().join("seen");
     // Each run checks whether the one that last wrote its pid is still alive.
@@ -60,30 +60,30 @@ fn a_copy_that_nobody_knows_any_more_still_has_its_volume_alone_until_it_is_gone
     let next = desired(2, &spec);
     spec.stop.grace = Span::secs(120); // long enough for the next allocation to hit the lock
     let unknown = desired(1, &spec);
-    node.want([unknown.clone()]);
+    node.add_desired([unknown.clone()]);
     let pid = node.until(unknown.id, "running", |s| s.phase == Phase::Running).pid.unwrap();
     until("it has the volume", || node.logs(unknown.id, None).iter().any(|line| line == "begun").then_some(()));
     node.drop_all();
-    node.want([next.clone()]);
-    let told = node.until(next.id, "told", |s| s.reason.as_ref().is_some_and(|r| matches!(r.root(), Reason::StartFailed { .. })));
-    assert!(told.reason.as_ref().unwrap().root().to_string().contains("data.lock"), "{told:?}");
+    node.add_desired([next.clone()]);
+    let told = node.until(next.id, "told", |s| s.reason.as_ref().is_some_and(|r| matches!(r.root_cause(), Reason::StartFailed { .. })));
+    assert!(told.reason.as_ref().unwrap().root_cause().to_string().contains("data.lock"), "{told:?}");
     rustix::process::kill_process(rustix::process::Pid::from_raw(pid as i32).unwrap(), rustix::process::Signal::KILL).unwrap();
     let lines = until("the next one has it", || Some(node.logs(next.id, None)).filter(|lines| lines.iter().any(|line| line == "begun")));
     assert!(!lines.iter().any(|line| line == "overlap"), "{lines:?}");
 }
 
 #[test]
-fn a_volume_is_deleted_when_somebody_asks_and_no_run_has_it() {
+fn volume_is_erased_on_request_only_when_unused() {
     let mut node = Node::new();
     let target = node.dir.path().join("seen");
     let alloc = desired(1, &with_volume(&format!("echo x > {}/file; echo done; exec sleep 600", target.display()), &target));
-    node.want([alloc.clone()]);
+    node.add_desired([alloc.clone()]);
     until("it has written", || node.logs(alloc.id, None).iter().any(|line| line == "done").then_some(()));
     let kept = node.config.data_dir.join("volumes/p/dev/data");
     let erase = |node: &Node| {
         let (project, environment) = (alloc.key.project.clone(), alloc.key.environment.clone());
-        let (workloads, volume) = (node.workloads(), VolumeErase { project, environment, name: "data".parse().unwrap() });
-        node.block_on(async { workloads.erase(volume).await })
+        let (workloads, volume) = (node.handler(), VolumeDeleteRequest { project, environment, name: "data".parse().unwrap() });
+        node.block_on(async { workloads.erase_volume(volume).await })
     };
     assert!(erase(&node).unwrap_err().contains("data.lock") && kept.join("file").exists());
     node.stop(alloc.id);
@@ -102,7 +102,7 @@ fn a_volume_belongs_to_the_user_of_its_workload() {
     }
     let target = node.dir.path().join("seen");
     let alloc = desired(1, &with_volume(&format!("cd {t} && id -un > who && echo done; exec sleep 600", t = target.display()), &target));
-    node.want([alloc.clone()]);
+    node.add_desired([alloc.clone()]);
     until("it has written", || node.logs(alloc.id, None).iter().any(|line| line == "done").then_some(()));
     let kept = node.config.data_dir.join("volumes/p/dev/data");
     assert_eq!(fs::read_to_string(kept.join("who")).unwrap(), "nobody\n");
@@ -112,7 +112,7 @@ fn a_volume_belongs_to_the_user_of_its_workload() {
 }
 
 #[test]
-fn a_volume_that_changes_hands_is_all_of_its_new_user_and_nothing_else_is() {
+fn ownership_change_covers_only_the_previous_owners_files_in_the_volume() {
     let root = tempfile::tempdir().unwrap();
     let (dir, outside) = (root.path().join("p/dev/data"), root.path().join("outside"));
     let owner = |path: &Path| fs::symlink_metadata(path).map(|meta| (meta.uid(), meta.gid())).unwrap();
@@ -139,8 +139,9 @@ fn a_path_that_cannot_be_mounted_on_refuses_the_start() {
     let target = node.dir.path().join("file");
     fs::write(&target, "").unwrap();
     let alloc = desired(1, &with_volume("exec sleep 600", &target));
-    node.want([alloc.clone()]);
-    let status = node.until(alloc.id, "refused", |s| s.reason.as_ref().is_some_and(|r| matches!(r.root(), Reason::StartFailed { .. })));
+    node.add_desired([alloc.clone()]);
+    let status =
+        node.until(alloc.id, "refused", |s| s.reason.as_ref().is_some_and(|r| matches!(r.root_cause(), Reason::StartFailed { .. })));
     let why = status.reason.unwrap().to_string();
     assert!(why.contains("it is no directory") && why.contains(target.to_str().unwrap()), "{why}");
 }

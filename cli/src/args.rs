@@ -5,7 +5,7 @@ use clap::{Args, Parser, Subcommand};
 use crate::commands::{
     access, agent, api, audit, backup, builds, cluster, completion, config, console, context, cp, deploy, deployments, dev, env, events,
     exec, explain, forward, help, import, init, jobs, login, logs, nodes, pick_jar, plan, pool, projects, promote, ps, quota, rebalance,
-    releases, restart, rm, run, runs, scale, secret, serve, server, signal, status, steer, stop, support_bundle, top, validate, version,
+    releases, restart, rm, rollout, run, runs, scale, secret, serve, server, signal, status, stop, support_bundle, top, validate, version,
     volume, wal, webhooks,
 };
 use crate::output::ColorChoice;
@@ -24,15 +24,15 @@ use crate::output::ColorChoice;
 )]
 pub struct Cli {
     #[command(flatten)]
-    pub global: Global,
+    pub global: GlobalArgs,
     #[command(subcommand)]
-    pub verb: Verb,
+    pub verb: Command,
 }
 
 /// Options accepted by every command.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Global options")]
-pub struct Global {
+pub struct GlobalArgs {
     /// Name of the context (cluster) to use; overrides OPTIMUS_CONTEXT
     #[arg(long, global = true, value_name = "NAME")]
     pub context: Option<String>,
@@ -45,7 +45,7 @@ pub struct Global {
 }
 
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum Command {
     /// Run a server and an agent on this machine
     #[command(before_help = dev::EXAMPLES)]
     Dev(dev::Args),
@@ -113,23 +113,23 @@ pub enum Verb {
     #[command(before_help = promote::EXAMPLES)]
     Promote(promote::Args),
     /// Approve a deployment that is waiting for approval or for a freeze to end
-    #[command(before_help = steer::APPROVE)]
-    Approve(steer::Args),
+    #[command(before_help = rollout::APPROVE)]
+    Approve(rollout::Args),
     /// Pause a deployment
-    #[command(before_help = steer::PAUSE)]
-    Pause(steer::Args),
+    #[command(before_help = rollout::PAUSE)]
+    Pause(rollout::Args),
     /// Resume a paused deployment
-    #[command(before_help = steer::RESUME)]
-    Resume(steer::Args),
+    #[command(before_help = rollout::RESUME)]
+    Resume(rollout::Args),
     /// Abort a deployment and keep the previous release
-    #[command(before_help = steer::ABORT)]
-    Abort(steer::Args),
+    #[command(before_help = rollout::ABORT)]
+    Abort(rollout::Args),
     /// Retry a failed deployment
-    #[command(before_help = steer::RETRY)]
-    Retry(steer::Args),
+    #[command(before_help = rollout::RETRY)]
+    Retry(rollout::Args),
     /// Roll back to the previous release
-    #[command(before_help = steer::ROLLBACK)]
-    Rollback(steer::RollbackArgs),
+    #[command(before_help = rollout::ROLLBACK)]
+    Rollback(rollout::RollbackArgs),
     /// Stop all replicas of a workload without removing it
     #[command(before_help = stop::EXAMPLES)]
     Stop(stop::Args),
@@ -205,10 +205,10 @@ pub enum Verb {
     Login(login::Args),
     /// Log out and end your session
     #[command(before_help = login::LOGOUT)]
-    Logout(login::Bare),
+    Logout(login::NoArgs),
     /// Show the current user and their permissions
     #[command(before_help = login::WHOAMI)]
-    Whoami(login::Bare),
+    Whoami(login::NoArgs),
     /// List and switch contexts, and set their default project and environment
     #[command(before_help = context::EXAMPLES)]
     Context(context::Args),

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use optimus_common::api::access::{TokenAnswer, TokenRequest};
+use optimus_common::api::access::{AccessTokenResponse, TokenRequest};
 use optimus_common::api::v1::{PAGE_MAX, Page, Problem};
 use optimus_common::reason::code;
 use optimus_host::tls;
@@ -16,9 +16,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::context::Context;
-use crate::error::{Exit, Failure, printable, unreachable};
-use crate::renewal::Renewal;
-use crate::socket::{self, FromCopy, ToCopy};
+use crate::error::{Exit, Failure, escape_control, unreachable};
+use crate::socket::{self, ReplicaReceiver, ReplicaSender};
+use crate::token_refresh::TokenRefresher;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of an ordinary request.
@@ -29,10 +29,10 @@ const LONG_POLL_SLACK: Duration = Duration::from_secs(15);
 /// A stream that sends nothing, not even a heartbeat, for this long is considered dead.
 pub const STREAM_IDLE: Duration = Duration::from_secs(60);
 /// Maximum attempts per request, and the total time they may take.
-const TRIES_MAX: u32 = 6;
-const TRIES_FOR: Duration = Duration::from_secs(20);
+const ATTEMPTS_MAX: u32 = 6;
+const RETRY_BUDGET: Duration = Duration::from_secs(20);
 /// Time a read-only command waits for a consistent read before it falls back to a stale one.
-const FRESH_WITHIN: Duration = Duration::from_secs(3);
+const CONSISTENT_READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// Upper bound on the `Retry-After` delay.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(5);
 /// Maximum sizes of a response body and of one line of a stream.
@@ -49,18 +49,18 @@ pub struct Client {
     ca_pem: String,
     token: String,
     /// Refreshes the access token. Set only for a logged-in user.
-    renewal: Option<Arc<Renewal>>,
+    renewal: Option<Arc<TokenRefresher>>,
     /// SHA-256 fingerprint of the first trusted CA certificate.
     ca_sha256: Option<String>,
     /// Allows stale reads, which a server answers from its own state even without a leader.
     stale: bool,
     /// Unix socket for root on the server's host. It needs neither TLS nor a credential.
-    local: Option<PathBuf>,
+    local_socket: Option<PathBuf>,
 }
 
 /// A decoded response body with metadata from the headers.
 #[derive(Debug)]
-pub struct Answer<T> {
+pub struct ApiResponse<T> {
     pub value: T,
     /// State index at which the response was produced (`Optimus-Index`).
     pub index: Option<u64>,
@@ -70,7 +70,7 @@ pub struct Answer<T> {
 }
 
 /// Parameters of a request, kept so that it can be retried.
-struct Ask<'a> {
+struct ApiRequest<'a> {
     method: Method,
     path: &'a str,
     query: &'a [(&'a str, String)],
@@ -88,7 +88,7 @@ impl Client {
     /// # Errors
     /// Exit code 2 if the URL or the CA certificate is invalid.
     pub fn new(context: &Context) -> Result<Self, Failure> {
-        let bad = unusable;
+        let bad = invalid_context;
         let base = Url::parse(&context.url).map_err(|error| bad(format!("`{}` is not a URL: {error}", context.url)))?;
         if base.scheme() != "https" || base.cannot_be_a_base() {
             return Err(bad(format!("`{}` is not an https:// URL", context.url)));
@@ -96,19 +96,28 @@ impl Client {
         if !context.token.bytes().all(|b| b.is_ascii_graphic()) {
             return Err(bad("the token holds characters that no token has".into()));
         }
-        let (renewal, ca_sha256) = (Renewal::of(context).map(Arc::new), ca_sha256(&context.ca_pem));
+        let (renewal, ca_sha256) = (TokenRefresher::from_context(context).map(Arc::new), ca_sha256(&context.ca_pem));
         // Without a usable socket (the user is not root, or the server has stopped), use the server's address.
-        let local = context.local().map(Path::to_path_buf);
+        let local = context.local_socket().map(Path::to_path_buf);
         let http = match &local {
-            Some(socket) => connections(|builder| builder.https_only(false).tls_certs_only([]).unix_socket(socket.as_path()))?,
-            None => http(context)?,
+            Some(socket) => build_http_client(|builder| builder.https_only(false).tls_certs_only([]).unix_socket(socket.as_path()))?,
+            None => http_client(context)?,
         };
-        Ok(Client { http, base, ca_pem: context.ca_pem.clone(), token: context.token.clone(), renewal, ca_sha256, stale: false, local })
+        Ok(Client {
+            http,
+            base,
+            ca_pem: context.ca_pem.clone(),
+            token: context.token.clone(),
+            renewal,
+            ca_sha256,
+            stale: false,
+            local_socket: local,
+        })
     }
 
     /// Returns whether requests go over the local socket, as root of the server's host.
     pub fn is_root(&self) -> bool {
-        self.local.is_some()
+        self.local_socket.is_some()
     }
 
     /// Returns the CA fingerprint, which a new user needs to verify the cluster on first connection.
@@ -117,7 +126,7 @@ impl Client {
     }
 
     /// Returns whether this client was created from `context`.
-    pub fn is_of(&self, context: &Context) -> bool {
+    pub fn matches_context(&self, context: &Context) -> bool {
         let same = self.token == context.token || (self.renewal.is_some() && context.login.is_some());
         same && Url::parse(&context.url).is_ok_and(|url| url == self.base)
     }
@@ -128,14 +137,24 @@ impl Client {
     }
 
     /// Sends a `GET`. `what` is the headline of any error, such as `cannot list workloads`.
-    pub async fn get<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)], what: &str) -> Result<Answer<T>, Failure> {
-        self.answer(Ask { method: Method::GET, path, query, body: None, timeout: REQUEST_TIMEOUT, ndjson: false, bytes: false, what }).await
+    pub async fn get<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)], what: &str) -> Result<ApiResponse<T>, Failure> {
+        self.send_json(ApiRequest {
+            method: Method::GET,
+            path,
+            query,
+            body: None,
+            timeout: REQUEST_TIMEOUT,
+            ndjson: false,
+            bytes: false,
+            what,
+        })
+        .await
     }
 
     /// Like [`Client::get`], but falls back to a stale read if no leader is found within [`CONSISTENT_READ_TIMEOUT`].
     /// The returned client then keeps using stale reads. Only for paths that accept `consistency`.
-    pub async fn get_or_stale<T: DeserializeOwned>(&self, path: &str, what: &str) -> Result<(Client, Answer<T>), Failure> {
-        let refused = match tokio::time::timeout(FRESH_WITHIN, self.get(path, &[], what)).await {
+    pub async fn get_or_stale<T: DeserializeOwned>(&self, path: &str, what: &str) -> Result<(Client, ApiResponse<T>), Failure> {
+        let refused = match tokio::time::timeout(CONSISTENT_READ_TIMEOUT, self.get(path, &[], what)).await {
             Ok(Ok(answer)) => return Ok((self.clone(), answer)),
             Ok(Err(failure)) if failure.code.as_deref() != Some(code::NO_LEADER.code) => return Err(failure),
             Ok(Err(failure)) => Some(failure),
@@ -147,13 +166,14 @@ impl Client {
     }
 
     /// Sends a long poll. The server responds on the first change after `index`, or after [`LONG_POLL`].
-    pub async fn get_changed<T: DeserializeOwned>(&self, path: &str, index: u64, what: &str) -> Result<Answer<T>, Failure> {
+    pub async fn long_poll<T: DeserializeOwned>(&self, path: &str, index: u64, what: &str) -> Result<ApiResponse<T>, Failure> {
         let query = [("index", index.to_string()), ("wait", format!("{}s", LONG_POLL.as_secs()))];
         let timeout = LONG_POLL + LONG_POLL_SLACK;
-        self.answer(Ask { method: Method::GET, path, query: &query, body: None, timeout, ndjson: false, bytes: false, what }).await
+        self.send_json(ApiRequest { method: Method::GET, path, query: &query, body: None, timeout, ndjson: false, bytes: false, what })
+            .await
     }
 
-    pub async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize, what: &str) -> Result<Answer<T>, Failure> {
+    pub async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize, what: &str) -> Result<ApiResponse<T>, Failure> {
         self.post_query(path, &[], body, what).await
     }
 
@@ -163,9 +183,9 @@ impl Client {
         query: &[(&str, String)],
         body: &impl Serialize,
         what: &str,
-    ) -> Result<Answer<T>, Failure> {
+    ) -> Result<ApiResponse<T>, Failure> {
         let body = serde_json::to_vec(body).map_err(|error| Failure::new(Exit::Failed, what).because(error.to_string()))?;
-        self.answer(Ask {
+        self.send_json(ApiRequest {
             method: Method::POST,
             path,
             query,
@@ -178,9 +198,9 @@ impl Client {
         .await
     }
 
-    pub async fn put<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize, what: &str) -> Result<Answer<T>, Failure> {
+    pub async fn put<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize, what: &str) -> Result<ApiResponse<T>, Failure> {
         let body = serde_json::to_vec(body).map_err(|error| Failure::new(Exit::Failed, what).because(error.to_string()))?;
-        self.answer(Ask {
+        self.send_json(ApiRequest {
             method: Method::PUT,
             path,
             query: &[],
@@ -200,25 +220,57 @@ impl Client {
         query: &[(&str, String)],
         body: Vec<u8>,
         what: &str,
-    ) -> Result<Answer<T>, Failure> {
-        self.answer(Ask { method: Method::PUT, path, query, body: Some(body), timeout: REQUEST_TIMEOUT, ndjson: false, bytes: true, what })
-            .await
+    ) -> Result<ApiResponse<T>, Failure> {
+        self.send_json(ApiRequest {
+            method: Method::PUT,
+            path,
+            query,
+            body: Some(body),
+            timeout: REQUEST_TIMEOUT,
+            ndjson: false,
+            bytes: true,
+            what,
+        })
+        .await
     }
 
-    pub async fn delete<T: DeserializeOwned>(&self, path: &str, what: &str) -> Result<Answer<T>, Failure> {
-        self.delete_with(path, &[], what).await
+    pub async fn delete<T: DeserializeOwned>(&self, path: &str, what: &str) -> Result<ApiResponse<T>, Failure> {
+        self.delete_query(path, &[], what).await
     }
 
     /// Sends a `DELETE` with query parameters.
-    pub async fn delete_with<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)], what: &str) -> Result<Answer<T>, Failure> {
-        self.answer(Ask { method: Method::DELETE, path, query, body: None, timeout: REQUEST_TIMEOUT, ndjson: false, bytes: false, what })
-            .await
+    pub async fn delete_query<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        query: &[(&str, String)],
+        what: &str,
+    ) -> Result<ApiResponse<T>, Failure> {
+        self.send_json(ApiRequest {
+            method: Method::DELETE,
+            path,
+            query,
+            body: None,
+            timeout: REQUEST_TIMEOUT,
+            ndjson: false,
+            bytes: false,
+            what,
+        })
+        .await
     }
 
     /// Sends a `DELETE` whose response has no body.
     pub async fn delete_empty(&self, path: &str, what: &str) -> Result<(), Failure> {
-        let ask = Ask { method: Method::DELETE, path, query: &[], body: None, timeout: REQUEST_TIMEOUT, ndjson: false, bytes: false, what };
-        self.send(&ask).await.map(drop)
+        let spec = ApiRequest {
+            method: Method::DELETE,
+            path,
+            query: &[],
+            body: None,
+            timeout: REQUEST_TIMEOUT,
+            ndjson: false,
+            bytes: false,
+            what,
+        };
+        self.send(&spec).await.map(drop)
     }
 
     /// Fetches all pages of a collection and merges them into one.
@@ -245,10 +297,10 @@ impl Client {
     }
 
     /// Opens a stream of JSON lines.
-    pub async fn stream(&self, path: &str, query: &[(&str, String)], what: &str) -> Result<Lines, Failure> {
-        let ask = Ask { method: Method::GET, path, query, body: None, timeout: REQUEST_TIMEOUT, ndjson: true, bytes: false, what };
-        let response = self.send(&ask).await?;
-        Ok(Lines { response, buffer: Vec::new(), scanned: 0, ended: false, what: what.to_owned() })
+    pub async fn stream(&self, path: &str, query: &[(&str, String)], what: &str) -> Result<JsonLines, Failure> {
+        let spec = ApiRequest { method: Method::GET, path, query, body: None, timeout: REQUEST_TIMEOUT, ndjson: true, bytes: false, what };
+        let response = self.send(&spec).await?;
+        Ok(JsonLines { response, buffer: Vec::new(), scanned: 0, ended: false, what: what.to_owned() })
     }
 
     /// Sends a `POST` and passes the chunks of the response to `sink`. Returns the state index of the response. After
@@ -261,17 +313,25 @@ impl Client {
         mut sink: impl FnMut(&[u8]) -> std::io::Result<()>,
     ) -> Result<Option<u64>, Failure> {
         let body = serde_json::to_vec(body).map_err(|error| Failure::new(Exit::Failed, what).because(error.to_string()))?;
-        let ask =
-            Ask { method: Method::POST, path, query: &[], body: Some(body), timeout: REQUEST_TIMEOUT, ndjson: false, bytes: false, what };
-        let mut response = self.send(&ask).await?;
+        let spec = ApiRequest {
+            method: Method::POST,
+            path,
+            query: &[],
+            body: Some(body),
+            timeout: REQUEST_TIMEOUT,
+            ndjson: false,
+            bytes: false,
+            what,
+        };
+        let mut response = self.send(&spec).await?;
         let index = response.headers().get("optimus-index").and_then(|v| v.to_str().ok()).and_then(|v| v.parse().ok());
         loop {
-            let broke = |why: String| Failure::new(Exit::Unreachable, what).because(why).with_code(&code::UNREACHABLE);
+            let broke = |reason: String| Failure::new(Exit::Unreachable, what).because(reason).with_code(&code::UNREACHABLE);
             match tokio::time::timeout(STREAM_IDLE, response.chunk()).await {
                 Err(_) => return Err(broke(format!("the answer was silent for {} s", STREAM_IDLE.as_secs()))),
-                Ok(Err(error)) => return Err(broke(format!("the answer broke off: {}", cause(&error)))),
-                Ok(Ok(Some(piece))) => {
-                    sink(&piece).map_err(|error| Failure::new(Exit::Failed, what).because(error.to_string()))?;
+                Ok(Err(error)) => return Err(broke(format!("the answer broke off: {}", root_cause(&error)))),
+                Ok(Ok(Some(chunk))) => {
+                    sink(&chunk).map_err(|error| Failure::new(Exit::Failed, what).because(error.to_string()))?;
                 }
                 Ok(Ok(None)) => return Ok(index),
             }
@@ -289,7 +349,7 @@ impl Client {
         mut sink: impl FnMut(&[u8]) -> std::io::Result<()>,
     ) -> Result<(), Failure> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let mut url = self.address(path, &[]);
+        let mut url = self.url_for(path, &[]);
         url.set_query((!query.is_empty()).then_some(query));
         let mut request = self.http.request(method, url).bearer_auth(self.token().await?);
         if let Some(body) = body {
@@ -301,70 +361,70 @@ impl Client {
         let sent = tokio::time::timeout(LONG_POLL + LONG_POLL_SLACK, request.send()).await;
         let mut response = match sent {
             Ok(Ok(response)) if response.status().is_success() => response,
-            Ok(Ok(response)) => return Err(refusal(response, what).await),
-            Ok(Err(error)) if error.is_connect() => return Err(self.not_connected(&error)),
-            Ok(Err(error)) => return Err(unreachable(self.url(), cause(&error)).doing(what)),
-            Err(_) => return Err(unreachable(self.url(), "no answer in time".into()).doing(what)),
+            Ok(Ok(response)) => return Err(error_from_response(response, what).await),
+            Ok(Err(error)) if error.is_connect() => return Err(self.connect_error(&error)),
+            Ok(Err(error)) => return Err(unreachable(self.url(), root_cause(&error)).context(what)),
+            Err(_) => return Err(unreachable(self.url(), "no answer in time".into()).context(what)),
         };
-        let broke = |error: reqwest::Error| unreachable(self.url(), cause(&error)).doing(what);
-        while let Some(piece) = response.chunk().await.map_err(broke)? {
-            sink(&piece)?;
+        let broke = |error: reqwest::Error| unreachable(self.url(), root_cause(&error)).context(what);
+        while let Some(chunk) = response.chunk().await.map_err(broke)? {
+            sink(&chunk)?;
         }
         Ok(())
     }
 
-    async fn answer<T: DeserializeOwned>(&self, ask: Ask<'_>) -> Result<Answer<T>, Failure> {
-        let response = self.send(&ask).await?;
+    async fn send_json<T: DeserializeOwned>(&self, spec: ApiRequest<'_>) -> Result<ApiResponse<T>, Failure> {
+        let response = self.send(&spec).await?;
         let text = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
         let index = text("optimus-index").and_then(|value| value.parse().ok());
         let (staleness, request_id) = (text("optimus-staleness"), text("x-request-id"));
-        let body = tokio::time::timeout(ask.timeout, read_body(response))
+        let body = tokio::time::timeout(spec.timeout, read_body(response))
             .await
-            .map_err(|_| self.no_answer(&ask))?
-            .map_err(|why| Failure::new(Exit::Failed, ask.what).because(why))?;
+            .map_err(|_| self.timeout_error(&spec))?
+            .map_err(|reason| Failure::new(Exit::Failed, spec.what).because(reason))?;
         let value = serde_json::from_slice(&body).map_err(|error| {
-            Failure::new(Exit::Failed, ask.what)
+            Failure::new(Exit::Failed, spec.what)
                 .because(format!("the server's answer is not what this version expects: {error}"))
                 .hint("compare `optimus version` here and on the server")
         })?;
-        Ok(Answer { value, index, staleness, request_id })
+        Ok(ApiResponse { value, index, staleness, request_id })
     }
 
     /// Sends a request, retrying transient failures. An error response is converted to a [`Failure`].
-    async fn send(&self, ask: &Ask<'_>) -> Result<Response, Failure> {
+    async fn send(&self, spec: &ApiRequest<'_>) -> Result<Response, Failure> {
         let started = Instant::now();
         let key = uuid::Uuid::now_v7().to_string();
         let mut tries = 0;
         let mut renewed = false;
         loop {
             tries += 1;
-            let again = tries < TRIES_MAX && started.elapsed() < TRIES_FOR;
+            let may_retry = tries < ATTEMPTS_MAX && started.elapsed() < RETRY_BUDGET;
             // This timeout covers only the headers; bodies and streams have their own.
             let token = self.token().await?;
-            let sent = tokio::time::timeout(ask.timeout, self.request(ask, &key, &token).send()).await;
+            let sent = tokio::time::timeout(spec.timeout, self.build_request(spec, &key, &token).send()).await;
             let pause = match sent {
-                Err(_) => return Err(self.no_answer(ask)),
-                Ok(Err(error)) if error.is_connect() => return Err(self.not_connected(&error)),
-                Ok(Err(error)) if again && !error.is_builder() => {
+                Err(_) => return Err(self.timeout_error(spec)),
+                Ok(Err(error)) if error.is_connect() => return Err(self.connect_error(&error)),
+                Ok(Err(error)) if may_retry && !error.is_builder() => {
                     tracing::debug!(%error, "request failed on its way, trying again");
                     Duration::from_millis(100) * tries
                 }
-                Ok(Err(error)) => return Err(unreachable(self.url(), cause(&error)).doing(ask.what)),
+                Ok(Err(error)) => return Err(unreachable(self.url(), root_cause(&error)).context(spec.what)),
                 Ok(Ok(response)) if response.status().is_success() => return Ok(response),
                 // The key that signed the token may have been replaced early, so refresh the token once.
                 Ok(Ok(response)) if response.status() == StatusCode::UNAUTHORIZED && self.renewal.is_some() && !renewed => {
                     renewed = true;
                     if let Some(renewal) = &self.renewal {
-                        renewal.refused(&self.http, &self.base, &token).await?;
+                        renewal.refresh_rejected(&self.http, &self.base, &token).await?;
                     }
                     continue;
                 }
                 Ok(Ok(response)) => {
                     let status = response.status();
-                    let not_now = matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
-                    match retry_after(&response).filter(|_| not_now && again) {
+                    let retryable = matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
+                    match retry_after(&response).filter(|_| retryable && may_retry) {
                         Some(pause) => pause,
-                        None => return Err(refusal(response, ask.what).await),
+                        None => return Err(error_from_response(response, spec.what).await),
                     }
                 }
             };
@@ -380,9 +440,9 @@ impl Client {
         }
     }
 
-    fn address(&self, path: &str, query: &[(&str, String)]) -> Url {
+    fn url_for(&self, path: &str, query: &[(&str, String)]) -> Url {
         let mut url = self.base.clone();
-        if self.local.is_some() {
+        if self.local_socket.is_some() {
             let changed = url.set_scheme("http");
             debug_assert!(changed.is_ok(), "an https:// URL may become an http:// one");
         }
@@ -394,43 +454,48 @@ impl Client {
     }
 
     /// Opens a WebSocket to a replica.
-    pub async fn socket(&self, path: &str, query: &[(&str, String)], what: &str) -> Result<(ToCopy, FromCopy), Failure> {
-        let url = self.address(path, query);
+    pub async fn open_websocket(
+        &self,
+        path: &str,
+        query: &[(&str, String)],
+        what: &str,
+    ) -> Result<(ReplicaSender, ReplicaReceiver), Failure> {
+        let url = self.url_for(path, query);
         let token = self.token().await?;
-        let opened = socket::open(&url, &self.ca_pem, &token, self.local.as_deref());
+        let opened = socket::open(&url, &self.ca_pem, &token, self.local_socket.as_deref());
         match tokio::time::timeout(REQUEST_TIMEOUT, opened).await {
             Ok(Ok(socket)) => Ok(socket),
-            Ok(Err(socket::OpenError::Refused { status, request_id, body })) => Err(refused(status, request_id, &body, what)),
-            Ok(Err(socket::OpenError::Broken(why))) => Err(unreachable(self.url(), why).doing(what)),
-            Err(_) => Err(unreachable(self.url(), format!("no answer within {} s", REQUEST_TIMEOUT.as_secs())).doing(what)),
+            Ok(Err(socket::OpenError::Refused { status, request_id, body })) => Err(error_from_status(status, request_id, &body, what)),
+            Ok(Err(socket::OpenError::Broken(reason))) => Err(unreachable(self.url(), reason).context(what)),
+            Err(_) => Err(unreachable(self.url(), format!("no answer within {} s", REQUEST_TIMEOUT.as_secs())).context(what)),
         }
     }
 
-    fn request(&self, ask: &Ask<'_>, key: &str, token: &str) -> reqwest::RequestBuilder {
-        let mut url = self.address(ask.path, ask.query);
-        if self.stale && ask.method == Method::GET {
+    fn build_request(&self, spec: &ApiRequest<'_>, key: &str, token: &str) -> reqwest::RequestBuilder {
+        let mut url = self.url_for(spec.path, spec.query);
+        if self.stale && spec.method == Method::GET {
             url.query_pairs_mut().append_pair("consistency", "stale");
         }
-        let accept = if ask.ndjson { "application/x-ndjson" } else { "application/json" };
-        let mut request = self.http.request(ask.method.clone(), url).bearer_auth(token).header(header::ACCEPT, accept);
-        if ask.method != Method::GET {
+        let accept = if spec.ndjson { "application/x-ndjson" } else { "application/json" };
+        let mut request = self.http.request(spec.method.clone(), url).bearer_auth(token).header(header::ACCEPT, accept);
+        if spec.method != Method::GET {
             request = request.header("idempotency-key", key);
         }
-        if let Some(body) = &ask.body {
-            let kind = if ask.bytes { "application/octet-stream" } else { "application/json" };
+        if let Some(body) = &spec.body {
+            let kind = if spec.bytes { "application/octet-stream" } else { "application/json" };
             request = request.header(header::CONTENT_TYPE, kind).body(body.clone());
         }
         request
     }
 
-    fn no_answer(&self, ask: &Ask<'_>) -> Failure {
-        unreachable(self.url(), format!("no answer within {} s", ask.timeout.as_secs())).doing(ask.what)
+    fn timeout_error(&self, spec: &ApiRequest<'_>) -> Failure {
+        unreachable(self.url(), format!("no answer within {} s", spec.timeout.as_secs())).context(spec.what)
     }
 
-    fn not_connected(&self, error: &reqwest::Error) -> Failure {
-        let why = cause(error);
-        let certificate = why.to_lowercase().contains("certificate");
-        let failure = unreachable(self.url(), why);
+    fn connect_error(&self, error: &reqwest::Error) -> Failure {
+        let reason = root_cause(error);
+        let certificate = reason.to_lowercase().contains("certificate");
+        let failure = unreachable(self.url(), reason);
         if certificate {
             failure.hint("the server is not one of the cluster this context was made for; choose another with `--context NAME`")
         } else {
@@ -439,39 +504,39 @@ impl Client {
     }
 }
 
-fn unusable(why: String) -> Failure {
-    Failure::usage("cannot use the server's address").because(why).hint("see `optimus help credentials`")
+fn invalid_context(reason: String) -> Failure {
+    Failure::usage("cannot use the server's address").because(reason).hint("see `optimus help credentials`")
 }
 
 /// Builds an HTTP client that trusts only the context's CA.
 ///
 /// # Errors
 /// Exit code 2 if the CA certificate is invalid.
-pub fn http(context: &Context) -> Result<reqwest::Client, Failure> {
+pub fn http_client(context: &Context) -> Result<reqwest::Client, Failure> {
     let certificates = reqwest::Certificate::from_pem_bundle(context.ca_pem.as_bytes())
-        .map_err(|error| unusable(format!("the CA certificate cannot be read: {}", cause(&error))))?;
+        .map_err(|error| invalid_context(format!("the CA certificate cannot be read: {}", root_cause(&error))))?;
     if certificates.is_empty() {
-        return Err(unusable("the CA file holds no certificate".into()));
+        return Err(invalid_context("the CA file holds no certificate".into()));
     }
-    connections(|builder| builder.tls_certs_only(certificates))
+    build_http_client(|builder| builder.tls_certs_only(certificates))
 }
 
 /// Builds an HTTP client pinned to the CA with this SHA-256 fingerprint, for first contact with a cluster.
 ///
 /// # Errors
 /// Exit code 2 if the fingerprint is not a SHA-256 hash.
-pub fn http_pinned(ca_sha256: &str) -> Result<reqwest::Client, Failure> {
+pub fn pinned_http_client(ca_sha256: &str) -> Result<reqwest::Client, Failure> {
     let text: String = ca_sha256.chars().filter(|c| *c != ':').collect();
     let bytes = (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect::<Option<Vec<u8>>>();
     let hash: [u8; 32] = bytes
         .and_then(|bytes| bytes.try_into().ok())
-        .ok_or_else(|| unusable(format!("`{}` is no SHA-256: 64 hex digits", printable(&text))))?;
+        .ok_or_else(|| invalid_context(format!("`{}` is no SHA-256: 64 hex digits", escape_control(&text))))?;
     let clock = optimus_host::env::HostEnv::new().clock;
-    let config = tls::pinned_client(hash, b"http/1.1", &clock).map_err(|error| unusable(cause(&error)))?;
-    connections(|builder| builder.tls_backend_preconfigured(config))
+    let config = tls::pinned_client(hash, b"http/1.1", &clock).map_err(|error| invalid_context(root_cause(&error)))?;
+    build_http_client(|builder| builder.tls_backend_preconfigured(config))
 }
 
-fn connections(trust: impl FnOnce(reqwest::ClientBuilder) -> reqwest::ClientBuilder) -> Result<reqwest::Client, Failure> {
+fn build_http_client(trust: impl FnOnce(reqwest::ClientBuilder) -> reqwest::ClientBuilder) -> Result<reqwest::Client, Failure> {
     let builder = reqwest::Client::builder()
         .https_only(true)
         // A web proxy is not a route to the cluster, and must not see the token.
@@ -480,7 +545,7 @@ fn connections(trust: impl FnOnce(reqwest::ClientBuilder) -> reqwest::ClientBuil
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_keepalive(Duration::from_secs(15))
         .user_agent(concat!("optimus/", env!("CARGO_PKG_VERSION")));
-    trust(builder).build().map_err(|error| unusable(cause(&error)))
+    trust(builder).build().map_err(|error| invalid_context(root_cause(&error)))
 }
 
 /// Returns the SHA-256 of the first certificate in `pem`, in hex.
@@ -497,7 +562,7 @@ fn ca_sha256(pem: &str) -> Option<String> {
 ///
 /// # Errors
 /// Exit code 4 if the credentials are rejected.
-pub async fn log_in(http: &reqwest::Client, base: &Url, request: &TokenRequest, what: &str) -> Result<TokenAnswer, Failure> {
+pub async fn log_in(http: &reqwest::Client, base: &Url, request: &TokenRequest, what: &str) -> Result<AccessTokenResponse, Failure> {
     let mut url = base.clone();
     url.set_path(&format!("{}/v1/tokens", base.path().trim_end_matches('/')));
     let address = base.as_str().trim_end_matches('/');
@@ -506,23 +571,23 @@ pub async fn log_in(http: &reqwest::Client, base: &Url, request: &TokenRequest, 
         tries += 1;
         let sent = http.post(url.clone()).json(request).timeout(REQUEST_TIMEOUT).send().await;
         let pause = match sent {
-            Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE && tries < TRIES_MAX => retry_after(&response),
+            Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE && tries < ATTEMPTS_MAX => retry_after(&response),
             Ok(response) => break response,
-            Err(error) if error.is_connect() || tries == TRIES_MAX => return Err(unreachable(address, cause(&error)).doing(what)),
+            Err(error) if error.is_connect() || tries == ATTEMPTS_MAX => return Err(unreachable(address, root_cause(&error)).context(what)),
             Err(_) => None,
         };
         tokio::time::sleep(pause.unwrap_or(Duration::from_millis(100) * tries)).await;
     };
     if !response.status().is_success() {
-        return Err(refusal(response, what).await);
+        return Err(error_from_response(response, what).await);
     }
-    let body = read_body(response).await.map_err(|why| Failure::new(Exit::Failed, what).because(why))?;
+    let body = read_body(response).await.map_err(|reason| Failure::new(Exit::Failed, what).because(reason))?;
     serde_json::from_slice(&body)
         .map_err(|error| Failure::new(Exit::Failed, what).because(format!("the server's answer is not what this version expects: {error}")))
 }
 
 /// Returns the message of the innermost error, which is more specific than its wrappers.
-pub fn cause(error: &dyn std::error::Error) -> String {
+pub fn root_cause(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
         error = source;
@@ -539,7 +604,7 @@ fn retry_after(response: &Response) -> Option<Duration> {
 
 async fn read_body(mut response: Response) -> Result<Vec<u8>, String> {
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(|error| format!("the answer broke off: {}", cause(&error)))? {
+    while let Some(chunk) = response.chunk().await.map_err(|error| format!("the answer broke off: {}", root_cause(&error)))? {
         if body.len() + chunk.len() > BODY_MAX {
             return Err(format!("the answer is larger than {} MiB", BODY_MAX >> 20));
         }
@@ -548,14 +613,14 @@ async fn read_body(mut response: Response) -> Result<Vec<u8>, String> {
     Ok(body)
 }
 
-async fn refusal(response: Response, what: &str) -> Failure {
+async fn error_from_response(response: Response, what: &str) -> Failure {
     let status = response.status();
     let request_id = response.headers().get("x-request-id").and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
     let body = tokio::time::timeout(REQUEST_TIMEOUT, read_body(response)).await.unwrap_or_else(|_| Ok(Vec::new())).unwrap_or_default();
-    refused(status, request_id, &body, what)
+    error_from_status(status, request_id, &body, what)
 }
 
-fn refused(status: StatusCode, request_id: String, body: &[u8], what: &str) -> Failure {
+fn error_from_status(status: StatusCode, request_id: String, body: &[u8], what: &str) -> Failure {
     if let Ok(problem) = serde_json::from_slice::<Problem>(body) {
         return Failure::from_problem(problem, what);
     }
@@ -578,7 +643,7 @@ fn refused(status: StatusCode, request_id: String, body: &[u8], what: &str) -> F
 }
 
 /// A streaming response of JSON lines. Blank lines are heartbeats and are skipped.
-pub struct Lines {
+pub struct JsonLines {
     response: Response,
     buffer: Vec<u8>,
     /// Length of the prefix of `buffer` that is known to contain no newline.
@@ -587,7 +652,7 @@ pub struct Lines {
     what: String,
 }
 
-impl Lines {
+impl JsonLines {
     /// Returns the next object, or `None` at the end. An interrupted or idle stream fails with exit code 8.
     pub async fn next<T: DeserializeOwned>(&mut self) -> Result<Option<T>, Failure> {
         loop {
@@ -608,10 +673,10 @@ impl Lines {
             if self.ended {
                 return Ok(None);
             }
-            let broke = |why: String| Failure::new(Exit::Unreachable, self.what.clone()).because(why).with_code(&code::UNREACHABLE);
+            let broke = |reason: String| Failure::new(Exit::Unreachable, self.what.clone()).because(reason).with_code(&code::UNREACHABLE);
             match tokio::time::timeout(STREAM_IDLE, self.response.chunk()).await {
                 Err(_) => return Err(broke(format!("the stream was silent for {} s", STREAM_IDLE.as_secs()))),
-                Ok(Err(error)) => return Err(broke(format!("the stream broke off: {}", cause(&error)))),
+                Ok(Err(error)) => return Err(broke(format!("the stream broke off: {}", root_cause(&error)))),
                 Ok(Ok(Some(chunk))) => self.buffer.extend_from_slice(&chunk),
                 Ok(Ok(None)) => {
                     self.ended = true;

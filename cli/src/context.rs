@@ -25,7 +25,7 @@ use optimus_control_plane::api::SOCKET_FILE;
 use optimus_control_plane::auth::TOKEN_FILE;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Exit, Failure, nearest};
+use crate::error::{Exit, Failure, closest_match};
 
 /// Maximum size of a context file or CA file.
 const FILE_MAX: u64 = 256 * 1024;
@@ -76,7 +76,7 @@ impl Context {
     ///
     /// A context copied to a server of another cluster finds a socket at the same path. The token file next to the
     /// socket tells the two clusters apart.
-    pub fn local(&self) -> Option<&Path> {
+    pub fn local_socket(&self) -> Option<&Path> {
         let socket = self.socket.as_deref()?;
         let is_theirs = || fs::read_to_string(socket.with_file_name(TOKEN_FILE)).is_ok_and(|token| token.trim_end() == self.token);
         ((self.token.is_empty() || is_theirs()) && UnixStream::connect(socket).is_ok()).then_some(socket)
@@ -105,13 +105,13 @@ pub enum ContextError {
         source: io::Error,
     },
     #[error("{} is not a context: {source}", path.display())]
-    Shape {
+    Malformed {
         path: PathBuf,
         #[source]
         source: serde_json::Error,
     },
     #[error("{} may be read by others (mode {mode:o}); it holds a credential", path.display())]
-    Mode { path: PathBuf, mode: u32 },
+    InsecureMode { path: PathBuf, mode: u32 },
 }
 
 /// Atomically writes the context `name` with mode 0600, and makes it current if no context is. Returns the file's path.
@@ -119,7 +119,7 @@ pub enum ContextError {
 /// # Errors
 /// Fails if the name is invalid, or the directory or file cannot be written.
 pub fn write_context(name: &str, context: &Context) -> Result<PathBuf, ContextError> {
-    let store = Store::open()?;
+    let store = ContextStore::open()?;
     let path = store.write(name, context)?;
     if store.current()?.is_none() {
         store.set_current(name)?;
@@ -132,12 +132,12 @@ pub fn write_context(name: &str, context: &Context) -> Result<PathBuf, ContextEr
 /// # Errors
 /// Fails if the name is invalid or the file cannot be written.
 pub fn set_current(name: &str) -> Result<(), ContextError> {
-    Store::open()?.set_current(name)
+    ContextStore::open()?.set_current(name)
 }
 
 /// Returns the name of the current context, if any.
 pub fn current() -> Option<String> {
-    Store::open().ok()?.current().ok()?
+    ContextStore::open().ok()?.current().ok()?
 }
 
 /// Removes a context. If it was the current one, `next` becomes current.
@@ -145,7 +145,7 @@ pub fn current() -> Option<String> {
 /// # Errors
 /// Fails if the file exists and cannot be removed.
 pub fn remove_context(name: &str, next: Option<&str>) -> Result<(), ContextError> {
-    let store = Store::open()?;
+    let store = ContextStore::open()?;
     let was_current = store.current()?.as_deref() == Some(name);
     remove_file(&store.path(name)?)?;
     remove_file(&store.path(name)?.with_extension("lock"))?;
@@ -164,14 +164,14 @@ fn remove_file(path: &Path) -> Result<(), ContextError> {
 }
 
 /// The directory of context files.
-pub struct Store {
+pub struct ContextStore {
     root: PathBuf,
 }
 
-impl Store {
+impl ContextStore {
     pub fn open() -> Result<Self, ContextError> {
         let config = absolute_env("XDG_CONFIG_HOME").or_else(|| absolute_env("HOME").map(|home| home.join(".config")));
-        Ok(Store { root: config.ok_or(ContextError::NoHome)?.join("optimus") })
+        Ok(ContextStore { root: config.ok_or(ContextError::NoHome)?.join("optimus") })
     }
 
     pub fn path(&self, name: &str) -> Result<PathBuf, ContextError> {
@@ -180,7 +180,7 @@ impl Store {
 
     pub fn write(&self, name: &str, context: &Context) -> Result<PathBuf, ContextError> {
         let path = self.path(name)?;
-        let text = serde_json::to_vec_pretty(context).map_err(|source| ContextError::Shape { path: path.clone(), source })?;
+        let text = serde_json::to_vec_pretty(context).map_err(|source| ContextError::Malformed { path: path.clone(), source })?;
         write_private(&path, &text)?;
         Ok(path)
     }
@@ -189,10 +189,10 @@ impl Store {
     ///
     /// # Errors
     /// Fails if a file cannot be written. Unreadable files are skipped.
-    pub fn learn_ca(&self, mine: impl Fn(&Context) -> bool, ca_pem: &str) -> Result<(), ContextError> {
+    pub fn update_ca(&self, matches: impl Fn(&Context) -> bool, ca_pem: &str) -> Result<(), ContextError> {
         for name in self.names() {
             let Ok(context) = self.read(&name) else { continue };
-            if !ca_pem.is_empty() && context.ca_pem != ca_pem && mine(&context) {
+            if !ca_pem.is_empty() && context.ca_pem != ca_pem && matches(&context) {
                 self.write(&name, &Context { ca_pem: ca_pem.to_owned(), ..context })?;
             }
         }
@@ -205,11 +205,11 @@ impl Store {
         let mode =
             file.metadata().map_err(|source| ContextError::Io { what: "read", path: path.clone(), source })?.permissions().mode() & 0o777;
         if mode & 0o077 != 0 {
-            return Err(ContextError::Mode { path, mode });
+            return Err(ContextError::InsecureMode { path, mode });
         }
         let mut text = String::new();
         file.take(FILE_MAX).read_to_string(&mut text).map_err(|source| ContextError::Io { what: "read", path: path.clone(), source })?;
-        serde_json::from_str(&text).map_err(|source| ContextError::Shape { path, source })
+        serde_json::from_str(&text).map_err(|source| ContextError::Malformed { path, source })
     }
 
     /// Opens the lock file of a context. Only the holder of the lock may refresh the session.
@@ -270,19 +270,19 @@ fn write_private(path: &Path, bytes: &[u8]) -> Result<(), ContextError> {
     };
     let folder = path.parent().unwrap_or(Path::new("/"));
     fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(fail("create", folder))?;
-    let beside = path.with_extension(format!("tmp{}", std::process::id()));
+    let temp_path = path.with_extension(format!("tmp{}", std::process::id()));
     let written = (|| {
-        let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&beside)?;
+        let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
         file.set_permissions(fs::Permissions::from_mode(0o600))?;
         file.write_all(bytes)?;
         file.sync_all()?;
-        fs::rename(&beside, path)?;
+        fs::rename(&temp_path, path)?;
         // Sync the directory so that the rename survives a power failure.
         fs::File::open(folder)?.sync_all()
     })();
     written.map_err(|source| {
         // Best effort: the partial file is useless but harmless.
-        let _ = fs::remove_file(&beside);
+        let _ = fs::remove_file(&temp_path);
         ContextError::Io { what: "write", path: path.to_owned(), source }
     })
 }
@@ -307,7 +307,7 @@ impl Overrides {
         }
     }
 
-    fn names_nothing(&self) -> bool {
+    fn is_empty(&self) -> bool {
         let Overrides { context, url, token, ca_file } = self;
         context.is_none() && url.is_none() && token.is_none() && ca_file.is_none()
     }
@@ -317,7 +317,7 @@ impl Overrides {
 ///
 /// # Errors
 /// Exit code 4 if no credential is found, or 3 if the named context does not exist.
-pub fn resolve(store: &Store, flag: Option<&str>, env: Overrides) -> Result<Context, Failure> {
+pub fn resolve(store: &ContextStore, flag: Option<&str>, env: Overrides) -> Result<Context, Failure> {
     let what = "cannot tell which server to talk to";
     if let Some(name) = flag {
         return read_named(store, name, what);
@@ -327,12 +327,12 @@ pub fn resolve(store: &Store, flag: Option<&str>, env: Overrides) -> Result<Cont
     }
     let names = store.names();
     if names.is_empty()
-        && env.names_nothing()
-        && let Some(context) = of_this_host()
+        && env.is_empty()
+        && let Some(context) = local_server_context()
     {
         return Ok(context);
     }
-    let name = match (env.context, store.current().map_err(|error| failure(error, what))?, names.as_slice()) {
+    let name = match (env.context, store.current().map_err(|error| context_failure(error, what))?, names.as_slice()) {
         (Some(name), _, _) | (None, Some(name), _) => name,
         (None, None, [only]) => only.clone(),
         (None, None, names) => {
@@ -368,21 +368,21 @@ pub fn resolve(store: &Store, flag: Option<&str>, env: Overrides) -> Result<Cont
 }
 
 /// Returns a context for the server on this host, if its socket is at the default path and accepts connections.
-fn of_this_host() -> Option<Context> {
+fn local_server_context() -> Option<Context> {
     let socket = crate::commands::data_dir("server", true).ok()?.join(SOCKET_FILE);
     UnixStream::connect(&socket).ok()?;
     Some(Context { url: "https://localhost:7600".to_owned(), socket: Some(socket), ..Context::default() })
 }
 
-fn read_named(store: &Store, name: &str, what: &str) -> Result<Context, Failure> {
+fn read_named(store: &ContextStore, name: &str, what: &str) -> Result<Context, Failure> {
     let named = |context| Context { name: Some(name.to_owned()), ..context };
     store.read(name).map(named).map_err(|error| {
         let missing = matches!(&error, ContextError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound);
         if !missing {
-            return failure(error, what);
+            return context_failure(error, what);
         }
         let names = store.names();
-        let near = nearest(name, names.iter().map(String::as_str));
+        let near = closest_match(name, names.iter().map(String::as_str));
         let failure = Failure::new(Exit::NotFound, what).because(format!("there is no context `{name}`"));
         match (near, names.is_empty()) {
             (Some(near), _) => failure.hint(format!("did you mean `--context {near}`?")),
@@ -402,13 +402,13 @@ pub fn read_ca(path: &Path) -> Result<String, Failure> {
     })
 }
 
-fn failure(error: ContextError, what: &str) -> Failure {
+fn context_failure(error: ContextError, what: &str) -> Failure {
     let hint = match &error {
-        ContextError::Mode { path, .. } => Some(format!("chmod 600 {}", path.display())),
-        ContextError::Shape { .. } => Some("start `optimus server` or `optimus dev` again, it writes the file anew".to_owned()),
+        ContextError::InsecureMode { path, .. } => Some(format!("chmod 600 {}", path.display())),
+        ContextError::Malformed { .. } => Some("start `optimus server` or `optimus dev` again, it writes the file anew".to_owned()),
         _ => None,
     };
-    let mut failure = Failure::from(anyhow::Error::from(error)).doing(what);
+    let mut failure = Failure::from(anyhow::Error::from(error)).context(what);
     failure.exit = Exit::Denied;
     failure.hint = hint;
     failure
@@ -419,10 +419,10 @@ fn failure(error: ContextError, what: &str) -> Failure {
 mod tests {
     use super::*;
 
-    fn store() -> (tempfile::TempDir, Store) {
+    fn store() -> (tempfile::TempDir, ContextStore) {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("optimus");
-        (dir, Store { root })
+        (dir, ContextStore { root })
     }
 
     fn context(url: &str) -> Context {
@@ -436,7 +436,7 @@ mod tests {
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(store.read("dev").unwrap(), context("https://a"));
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(matches!(store.read("dev"), Err(ContextError::Mode { .. })));
+        assert!(matches!(store.read("dev"), Err(ContextError::InsecureMode { .. })));
         for bad in ["", "../x", ".hidden", "a/b", &"a".repeat(64)] {
             assert!(store.write(bad, &context("https://a")).is_err(), "{bad}");
         }
@@ -467,15 +467,15 @@ mod tests {
     }
 
     #[test]
-    fn the_socket_of_another_cluster_is_passed_over() {
+    fn socket_of_another_cluster_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let (socket, token) = (dir.path().join(SOCKET_FILE), dir.path().join(TOKEN_FILE));
         let _server = std::os::unix::net::UnixListener::bind(&socket).unwrap();
         let copied = Context { socket: Some(socket.clone()), ..context("https://a") };
         fs::write(&token, "another\n").unwrap();
-        assert_eq!(copied.local(), None);
+        assert_eq!(copied.local_socket(), None);
         fs::write(&token, "t\n").unwrap();
-        assert_eq!(copied.local(), Some(&*socket));
+        assert_eq!(copied.local_socket(), Some(&*socket));
     }
 
     #[test]

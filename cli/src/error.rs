@@ -40,30 +40,39 @@ pub struct Failure {
     /// Error code such as `OPT-1104`. `None` for plain usage errors.
     pub code: Option<String>,
     /// The operation that failed, such as `cannot scale shop/prod/web`.
-    pub what: String,
+    pub summary: String,
     /// Causes, outermost first.
-    pub why: Vec<String>,
+    pub causes: Vec<String>,
     /// A command or change that fixes the problem.
     pub hint: Option<String>,
     pub request_id: Option<String>,
     /// Lines printed verbatim below the causes, such as a source excerpt with a caret or the tail of a log.
     pub detail: Vec<String>,
     /// Exit status of a remote command, which this process then exits with.
-    pub left: Option<u8>,
+    pub remote_status: Option<u8>,
 }
 
 impl Failure {
     pub fn new(exit: Exit, what: impl Into<String>) -> Self {
-        Failure { exit, code: None, what: what.into(), why: Vec::new(), hint: None, request_id: None, detail: Vec::new(), left: None }
+        Failure {
+            exit,
+            code: None,
+            summary: what.into(),
+            causes: Vec::new(),
+            hint: None,
+            request_id: None,
+            detail: Vec::new(),
+            remote_status: None,
+        }
     }
 
     /// Propagates the non-zero exit status of a remote command.
-    pub fn left(status: u8) -> Self {
-        Failure { left: Some(status), ..Failure::quiet(Exit::Failed) }
+    pub fn remote_exit(status: u8) -> Self {
+        Failure { remote_status: Some(status), ..Failure::quiet(Exit::Failed) }
     }
     /// Returns the exit status for this process.
     pub fn status(&self) -> u8 {
-        self.left.unwrap_or(self.exit as u8)
+        self.remote_status.unwrap_or(self.exit as u8)
     }
 
     pub fn usage(what: impl Into<String>) -> Self {
@@ -76,12 +85,12 @@ impl Failure {
     }
 
     pub fn is_quiet(&self) -> bool {
-        self.what.is_empty()
+        self.summary.is_empty()
     }
 
     #[must_use]
     pub fn because(mut self, why: impl Into<String>) -> Self {
-        self.why.push(why.into());
+        self.causes.push(why.into());
         self
     }
 
@@ -99,9 +108,9 @@ impl Failure {
 
     /// Sets the operation that failed, which an API error does not know. The previous summary becomes the first cause.
     #[must_use]
-    pub fn doing(mut self, what: impl Into<String>) -> Self {
-        let inner = std::mem::replace(&mut self.what, what.into());
-        self.why.insert(0, inner);
+    pub fn context(mut self, what: impl Into<String>) -> Self {
+        let inner = std::mem::replace(&mut self.summary, what.into());
+        self.causes.insert(0, inner);
         self
     }
 
@@ -116,9 +125,9 @@ impl Failure {
             _ => Exit::Failed,
         };
         let mut failure = Failure::new(exit, what);
-        failure.why.push(if problem.detail.is_empty() { problem.title } else { problem.detail });
+        failure.causes.push(if problem.detail.is_empty() { problem.title } else { problem.detail });
         for fault in problem.errors {
-            failure.why.push(if fault.pointer.is_empty() { fault.message } else { format!("{}: {}", fault.pointer, fault.message) });
+            failure.causes.push(if fault.pointer.is_empty() { fault.message } else { format!("{}: {}", fault.pointer, fault.message) });
         }
         let about = optimus_common::reason::CODES.iter().find(|known| known.code == problem.code).map(|known| known.about.to_owned());
         failure.hint = problem.hint.filter(|hint| !hint.is_empty()).or(about);
@@ -135,25 +144,25 @@ impl Failure {
             None => "error:".to_owned(),
         };
         // Writing to a String cannot fail.
-        let _ = writeln!(text, "{} {}", paint.error(&head), paint.bold(&printable(&self.what)));
-        for why in &self.why {
-            let _ = writeln!(text, "  {} {}", paint.dim("why:"), printable(why));
+        let _ = writeln!(text, "{} {}", paint.error(&head), paint.bold(&escape_control(&self.summary)));
+        for why in &self.causes {
+            let _ = writeln!(text, "  {} {}", paint.dim("why:"), escape_control(why));
         }
         for line in &self.detail {
             let _ = writeln!(text, "  {line}");
         }
         if let Some(hint) = &self.hint {
-            let _ = writeln!(text, "  {} {}", paint.good("hint:"), printable(hint));
+            let _ = writeln!(text, "  {} {}", paint.good("hint:"), escape_control(hint));
         }
         match (&self.code, &self.request_id) {
             (Some(code), Some(id)) => {
-                let _ = writeln!(text, "  {} optimus explain {code}  (request {})", paint.dim("more:"), printable(id));
+                let _ = writeln!(text, "  {} optimus explain {code}  (request {})", paint.dim("more:"), escape_control(id));
             }
             (Some(code), None) => {
                 let _ = writeln!(text, "  {} optimus explain {code}", paint.dim("more:"));
             }
             (None, Some(id)) => {
-                let _ = writeln!(text, "  {} request {}", paint.dim("more:"), printable(id));
+                let _ = writeln!(text, "  {} request {}", paint.dim("more:"), escape_control(id));
             }
             (None, None) => {}
         }
@@ -168,7 +177,7 @@ impl Failure {
 }
 
 /// Escapes control characters in untrusted text, so that it cannot control the terminal.
-pub fn printable(text: &str) -> String {
+pub fn escape_control(text: &str) -> String {
     if !text.chars().any(|c| c.is_control() && c != '\t' && c != '\n') {
         return text.to_owned();
     }
@@ -176,7 +185,7 @@ pub fn printable(text: &str) -> String {
 }
 
 /// Returns the candidate closest to a mistyped word, if one is close enough.
-pub fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub fn closest_match<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let word = word.to_lowercase();
     let length = word.chars().count();
     known
@@ -202,7 +211,7 @@ impl From<anyhow::Error> for Failure {
     fn from(error: anyhow::Error) -> Self {
         let mut chain = error.chain().map(ToString::to_string);
         let mut failure = Failure::new(Exit::Failed, chain.next().unwrap_or_default());
-        failure.why = chain.collect();
+        failure.causes = chain.collect();
         failure
     }
 }
@@ -259,13 +268,13 @@ mod tests {
 
     #[test]
     fn control_characters_do_not_reach_the_terminal() {
-        assert_eq!(printable("a\x1b[2Jb"), "a\\u{1b}[2Jb");
+        assert_eq!(escape_control("a\x1b[2Jb"), "a\\u{1b}[2Jb");
     }
 
     #[test]
-    fn typos_find_their_word() {
-        assert_eq!(nearest("wbe", ["web", "worker"]), Some("web"));
-        assert_eq!(nearest("zzz", ["web", "worker"]), None);
-        assert_eq!(nearest("c", ["a", "b"]), None);
+    fn typos_get_the_closest_match() {
+        assert_eq!(closest_match("wbe", ["web", "worker"]), Some("web"));
+        assert_eq!(closest_match("zzz", ["web", "worker"]), None);
+        assert_eq!(closest_match("c", ["a", "b"]), None);
     }
 }

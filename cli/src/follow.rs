@@ -13,43 +13,43 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::commands::{Session, builds};
-use crate::error::{Exit, Failure, printable};
-use crate::live::{Progress, View};
+use crate::error::{Exit, Failure, escape_control};
 use crate::output::now;
+use crate::progress::{Progress, ProgressView};
 use crate::target;
 
 /// Interval between polls of the replicas, and of a deployment whose server does not hold long polls.
-const LOOK_EVERY: Duration = Duration::from_millis(400);
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// Time the server may be unreachable (during a restart or leader change) before following fails.
-const AWAY_MAX: Duration = Duration::from_secs(60);
+const UNREACHABLE_MAX: Duration = Duration::from_secs(60);
 /// Number of log lines shown for a failing replica.
 pub const LAST_LINES_MAX: usize = 20;
 /// Timeout for fetching those lines.
-const LAST_LINES_WITHIN: Duration = Duration::from_secs(5);
+const LAST_LINES_TIMEOUT: Duration = Duration::from_secs(5);
 /// Capacity of the channel from the watchers to the view.
 const UPDATES_MAX: usize = 64;
 
 enum Update {
     Deployment(Box<Deployment>),
-    Copies(DeploymentId, Vec<Allocation>),
+    Replicas(DeploymentId, Vec<Allocation>),
     /// A line of output from a build that a deployment is waiting for.
-    Built(String),
+    BuildOutput(String),
     /// The server is temporarily unreachable.
-    Away(String),
-    Lost(Failure),
+    Unreachable(String),
+    Failed(Failure),
 }
 
 /// Follows all `deployments` until they have ended, `timeout` expires, or the user presses Ctrl-C.
 ///
 /// # Errors
 /// Exit code 7 on timeout, 130 on Ctrl-C, and 8 if the server stays unreachable. The deployments continue in each case.
-pub async fn to_the_end(
+pub async fn until_finished(
     session: &Session,
     deployments: Vec<Deployment>,
     index: u64,
     timeout: Option<Duration>,
 ) -> Result<BTreeMap<DeploymentId, Progress>, Failure> {
-    let mut view = View::new(session.terminal);
+    let mut view = ProgressView::new(session.terminal);
     let (sender, mut updates) = mpsc::channel(UPDATES_MAX);
     // Dropping the set on return stops the watchers.
     let mut watchers = JoinSet::new();
@@ -59,10 +59,10 @@ pub async fn to_the_end(
         if let Some(build) = deployment.build.filter(|build| !deployment.phase.is_final() && builds.insert(*build)) {
             watchers.spawn(watch_build(session.client.clone(), build, sender.clone()));
         }
-        if !deployment.is_at_rest() {
+        if !deployment.is_settled() {
             watchers.spawn(watch(session.client.clone(), deployment.clone(), index, sender.clone()));
         }
-        all.insert(deployment.id, Progress { deployment, copies: Vec::new() });
+        all.insert(deployment.id, Progress { deployment, replicas: Vec::new() });
     }
     drop(sender);
     view.show(&all, now());
@@ -78,14 +78,14 @@ pub async fn to_the_end(
             interrupted = &mut interrupt => {
                 drop(view);
                 if interrupted.is_ok() {
-                    session.terminal.note(&format!("detached; the deployment goes on\n  hint: {}", resume(&all)));
+                    session.terminal.note(&format!("detached; the deployment goes on\n  hint: {}", resume_hint(&all)));
                 }
                 return Err(Failure::quiet(Exit::Interrupted));
             }
             () = sleep_until(deadline) => {
                 drop(view);
                 let limit = timeout.unwrap_or_default().as_secs();
-                return Err(Failure::new(Exit::TimedOut, format!("not finished after {limit} s; the deployment goes on")).because(unfinished(&all)).hint(resume(&all)));
+                return Err(Failure::new(Exit::TimedOut, format!("not finished after {limit} s; the deployment goes on")).because(unfinished(&all)).hint(resume_hint(&all)));
             }
             update = updates.recv() => match update {
                 None => return Ok(all),
@@ -94,15 +94,15 @@ pub async fn to_the_end(
                         progress.deployment = *deployment;
                     }
                 }
-                Some(Update::Copies(id, copies)) => {
+                Some(Update::Replicas(id, copies)) => {
                     if let Some(progress) = all.get_mut(&id) {
-                        progress.copies = keep_failed(std::mem::take(&mut progress.copies), copies);
+                        progress.replicas = keep_failed(std::mem::take(&mut progress.replicas), copies);
                     }
                 }
-                Some(Update::Built(line)) => view.print(&line),
-                Some(Update::Away(why)) => view.note(&format!("the server does not answer, trying again: {}", printable(&why))),
-                Some(Update::Lost(failure)) => {
-                    return Err(Failure { hint: Some(resume(&all)), ..failure });
+                Some(Update::BuildOutput(line)) => view.print(&line),
+                Some(Update::Unreachable(why)) => view.note(&format!("the server does not answer, trying again: {}", escape_control(&why))),
+                Some(Update::Failed(failure)) => {
+                    return Err(Failure { hint: Some(resume_hint(&all)), ..failure });
                 }
             },
             _ = tick.tick() => {}
@@ -119,7 +119,7 @@ async fn sleep_until(deadline: Option<Instant>) {
 }
 
 /// Returns a hint with the command that resumes following.
-fn resume(all: &BTreeMap<DeploymentId, Progress>) -> String {
+fn resume_hint(all: &BTreeMap<DeploymentId, Progress>) -> String {
     let ids: Vec<String> =
         all.values().filter(|progress| !progress.deployment.phase.is_final()).map(|progress| progress.deployment.id.to_string()).collect();
     format!("follow it again with `optimus deploy --resume {}`", ids.join(","))
@@ -129,16 +129,16 @@ fn unfinished(all: &BTreeMap<DeploymentId, Progress>) -> String {
     let open: Vec<String> = all
         .values()
         .filter(|progress| !progress.deployment.phase.is_final())
-        .map(|progress| crate::live::headline(&progress.deployment))
+        .map(|progress| crate::progress::headline(&progress.deployment))
         .collect();
     open.join("; ")
 }
 
 /// Returns the new replica list plus the failed replicas that have dropped out of it, since they may explain a failure.
 fn keep_failed(old: Vec<Allocation>, mut new: Vec<Allocation>) -> Vec<Allocation> {
-    for copy in old {
-        if copy.reason.is_some() && !copy.ready && !new.iter().any(|other| other.id == copy.id) {
-            new.push(Allocation { desired_run: false, ..copy });
+    for replica in old {
+        if replica.reason.is_some() && !replica.ready && !new.iter().any(|other| other.id == replica.id) {
+            new.push(Allocation { desired_run: false, ..replica });
         }
     }
     new
@@ -148,17 +148,17 @@ fn keep_failed(old: Vec<Allocation>, mut new: Vec<Allocation>) -> Vec<Allocation
 async fn watch(client: Client, deployment: Deployment, index: u64, updates: mpsc::Sender<Update>) {
     let copies_path = format!("{}/allocations", target::path(&deployment.key));
     let id = deployment.id;
-    let look = async {
+    let poll_replicas = async {
         loop {
-            let _ = send_copies(&client, &copies_path, id, &updates).await;
-            tokio::time::sleep(LOOK_EVERY).await;
+            let _ = send_replicas(&client, &copies_path, id, &updates).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     tokio::select! {
         () = watch_deployment(&client, id, index, &updates) => {}
-        () = look => {}
+        () = poll_replicas => {}
     }
-    let _ = send_copies(&client, &copies_path, id, &updates).await;
+    let _ = send_replicas(&client, &copies_path, id, &updates).await;
 }
 
 /// Forwards the whole output of a build. The deployment reports whether the build succeeded.
@@ -166,14 +166,14 @@ async fn watch_build(client: Client, id: BuildId, updates: mpsc::Sender<Update>)
     let path = format!("/v1/builds/{id}");
     let (mut index, mut shown) = (0, 0);
     loop {
-        let build = match client.get_changed::<Build>(&path, index, "cannot follow the build").await {
+        let build = match client.long_poll::<Build>(&path, index, "cannot follow the build").await {
             Ok(answer) => {
                 index = answer.index.unwrap_or(index);
                 answer.value
             }
             Err(failure) if failure.exit != Exit::Unreachable => return,
             Err(_) => {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
         };
@@ -184,62 +184,62 @@ async fn watch_build(client: Client, id: BuildId, updates: mpsc::Sender<Update>)
             while let Ok(Some(record)) = lines.next::<LogRecord>().await {
                 seen += 1;
                 // A reopened stream starts from the beginning, so skip the lines already shown.
-                if seen > shown && updates.send(Update::Built(builds::line(&record))).await.is_err() {
+                if seen > shown && updates.send(Update::BuildOutput(builds::format_log_line(&record))).await.is_err() {
                     return;
                 }
             }
             shown = shown.max(seen);
         }
-        if build.phase.is_over() {
+        if build.phase.is_final() {
             return;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn send_copies(client: &Client, path: &str, id: DeploymentId, updates: &mpsc::Sender<Update>) -> Result<(), Failure> {
+async fn send_replicas(client: &Client, path: &str, id: DeploymentId, updates: &mpsc::Sender<Update>) -> Result<(), Failure> {
     let copies: Page<Allocation> = client.list(path, &[("all", "true".into())], "cannot list the copies").await?;
     // The receiver is gone only once following has stopped.
-    let _ = updates.send(Update::Copies(id, copies.items)).await;
+    let _ = updates.send(Update::Replicas(id, copies.items)).await;
     Ok(())
 }
 
 async fn watch_deployment(client: &Client, id: DeploymentId, mut index: u64, updates: &mpsc::Sender<Update>) {
     let path = format!("/v1/deployments/{id}");
-    let mut away_since: Option<Instant> = None;
+    let mut unreachable_since: Option<Instant> = None;
     loop {
-        let asked = Instant::now();
-        match client.get_changed::<Deployment>(&path, index, "cannot follow the deployment").await {
+        let sent_at = Instant::now();
+        match client.long_poll::<Deployment>(&path, index, "cannot follow the deployment").await {
             Ok(answer) => {
-                away_since = None;
-                let last = answer.value.is_at_rest();
+                unreachable_since = None;
+                let last = answer.value.is_settled();
                 if updates.send(Update::Deployment(Box::new(answer.value))).await.is_err() || last {
                     return;
                 }
                 // An immediate response without a change means that the server does not hold long polls.
-                let news = answer.index.is_some_and(|at| at > index);
+                let changed = answer.index.is_some_and(|at| at > index);
                 index = answer.index.unwrap_or(index).max(index);
-                if !news && asked.elapsed() < LOOK_EVERY {
-                    tokio::time::sleep(LOOK_EVERY).await;
+                if !changed && sent_at.elapsed() < POLL_INTERVAL {
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
             Err(failure) => {
-                let since = *away_since.get_or_insert(asked);
-                if failure.exit != Exit::Unreachable || since.elapsed() > AWAY_MAX {
-                    let _ = updates.send(Update::Lost(failure)).await;
+                let since = *unreachable_since.get_or_insert(sent_at);
+                if failure.exit != Exit::Unreachable || since.elapsed() > UNREACHABLE_MAX {
+                    let _ = updates.send(Update::Failed(failure)).await;
                     return;
                 }
-                if since == asked {
-                    let _ = updates.send(Update::Away(failure.why.join(": "))).await;
+                if since == sent_at {
+                    let _ = updates.send(Update::Unreachable(failure.causes.join(": "))).await;
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
 }
 
 /// Builds the error for a deployment that ended unsuccessfully. Returns `None` otherwise.
-pub async fn failure(client: &Client, progress: &Progress, request_id: Option<&str>) -> Option<Failure> {
+pub async fn deployment_failure(client: &Client, progress: &Progress, request_id: Option<&str>) -> Option<Failure> {
     let Deployment { key, phase, reason, from_release, release, .. } = &progress.deployment;
     let (exit, what) = match (phase, from_release) {
         (DeploymentPhase::Succeeded, _) => return None,
@@ -256,7 +256,7 @@ pub async fn failure(client: &Client, progress: &Progress, request_id: Option<&s
     match reason {
         Some(reason) => {
             failure.code = Some(reason.code.clone());
-            failure.why.push(reason.message.clone());
+            failure.causes.push(reason.message.clone());
             failure.hint = Some(reason.hint.clone()).filter(|hint| !hint.is_empty());
         }
         None => failure.code = Some(code::DEADLINE_PASSED.code.to_owned()),
@@ -265,57 +265,59 @@ pub async fn failure(client: &Client, progress: &Progress, request_id: Option<&s
         && !last_lines.is_empty()
     {
         failure.detail.push("its last lines:".into());
-        failure.detail.extend(last_lines.iter().map(|line| format!("  {}", printable(line))));
+        failure.detail.extend(last_lines.iter().map(|line| format!("  {}", escape_control(line))));
         return Some(failure);
     }
     if exit == Exit::DeploymentFailed
-        && let Some(copy) = culprit(progress)
+        && let Some(replica) = failing_replica(progress)
     {
-        if let Some(reason) =
-            copy.reason.as_ref().filter(|reason| !reason.detail.is_calm() && !failure.why.iter().any(|why| why.contains(&reason.message)))
+        if let Some(reason) = replica
+            .reason
+            .as_ref()
+            .filter(|reason| !reason.detail.is_benign() && !failure.causes.iter().any(|why| why.contains(&reason.message)))
         {
-            failure.why.push(format!("{}: {}", copy.name, reason.message));
+            failure.causes.push(format!("{}: {}", replica.name, reason.message));
         }
-        let lines = last_lines(client, copy, *phase).await;
+        let lines = last_lines(client, replica, *phase).await;
         if lines.is_empty() {
-            failure.detail.push(format!("{} printed nothing", copy.name));
+            failure.detail.push(format!("{} printed nothing", replica.name));
         } else {
-            failure.detail.push(format!("last lines of {}:", copy.name));
-            failure.detail.extend(lines.iter().map(|line| format!("  {} | {}", copy.name, printable(line))));
+            failure.detail.push(format!("last lines of {}:", replica.name));
+            failure.detail.extend(lines.iter().map(|line| format!("  {} | {}", replica.name, escape_control(line))));
         }
         let rolled_back = from_release.is_some() && *phase != DeploymentPhase::Failed;
         if !rolled_back {
-            failure.detail.push(format!("look closer: optimus explain {}/{}/{}", key.project, key.environment, copy.name));
+            failure.detail.push(format!("look closer: optimus explain {}/{}/{}", key.project, key.environment, replica.name));
         }
     }
     Some(failure)
 }
 
 /// Returns the replica that caused the failure: the one named in the reason, or else the first that is not ready.
-fn culprit(progress: &Progress) -> Option<&Allocation> {
+fn failing_replica(progress: &Progress) -> Option<&Allocation> {
     let named = match progress.deployment.reason.as_ref().map(|reason| &reason.detail) {
-        Some(Reason::DeadlinePassed { copy: Some(copy), .. }) => progress.new_copies().find(|other| other.name == *copy),
+        Some(Reason::DeadlinePassed { copy: Some(replica), .. }) => progress.new_replicas().find(|other| other.name == *replica),
         _ => None,
     };
     named
-        .or_else(|| progress.new_copies().find(|copy| !copy.ready && copy.reason.is_some()))
-        .or_else(|| progress.new_copies().find(|copy| !copy.ready))
+        .or_else(|| progress.new_replicas().find(|replica| !replica.ready && replica.reason.is_some()))
+        .or_else(|| progress.new_replicas().find(|replica| !replica.ready))
 }
 
 /// Returns the tail of a replica's log, from its status if present and otherwise from the logs API.
-async fn last_lines(client: &Client, copy: &Allocation, phase: DeploymentPhase) -> Vec<String> {
-    let mut lines = copy.last_lines.clone();
+async fn last_lines(client: &Client, replica: &Allocation, phase: DeploymentPhase) -> Vec<String> {
+    let mut lines = replica.last_lines.clone();
     // After a rollback the name refers to the old release's replica again, so its log is not fetched.
-    if lines.is_empty() && phase == DeploymentPhase::Failed && Name::new(copy.name.as_str()).is_ok() {
-        let asked = tokio::time::timeout(LAST_LINES_WITHIN, ask_lines(client, copy)).await;
-        lines = asked.unwrap_or_else(|_| Ok(Vec::new())).unwrap_or_default();
+    if lines.is_empty() && phase == DeploymentPhase::Failed && Name::new(replica.name.as_str()).is_ok() {
+        let sent_at = tokio::time::timeout(LAST_LINES_TIMEOUT, fetch_log_tail(client, replica)).await;
+        lines = sent_at.unwrap_or_else(|_| Ok(Vec::new())).unwrap_or_default();
     }
     lines.split_off(lines.len().saturating_sub(LAST_LINES_MAX))
 }
 
-async fn ask_lines(client: &Client, copy: &Allocation) -> Result<Vec<String>, Failure> {
-    let query = [("copy", copy.name.clone()), ("tail", LAST_LINES_MAX.to_string())];
-    let mut stream = client.stream(&format!("{}/logs", target::path(&copy.key)), &query, "cannot read the log").await?;
+async fn fetch_log_tail(client: &Client, replica: &Allocation) -> Result<Vec<String>, Failure> {
+    let query = [("copy", replica.name.clone()), ("tail", LAST_LINES_MAX.to_string())];
+    let mut stream = client.stream(&format!("{}/logs", target::path(&replica.key)), &query, "cannot read the log").await?;
     let mut lines = Vec::new();
     while let Some(record) = stream.next::<LogRecord>().await? {
         lines.push(record.text);

@@ -9,19 +9,19 @@ mod args;
 mod client;
 mod commands;
 mod context;
+mod daemon;
 mod error;
 mod follow;
-mod hidden;
 mod import;
-mod live;
-mod origin;
 mod output;
+mod password_prompt;
+mod progress;
 mod project;
-mod renewal;
-mod roles;
+mod remote_source;
 mod socket;
 mod source;
 mod target;
+mod token_refresh;
 mod uploaded;
 
 use std::process::ExitCode;
@@ -29,8 +29,8 @@ use std::process::ExitCode;
 use clap::Parser;
 use rustix::process::{Resource, Rlimit, setrlimit};
 
-use args::{Cli, Verb};
-use commands::steer::Ask;
+use args::{Cli, Command};
+use commands::rollout::RolloutAction;
 use error::{Exit, Failure};
 use output::Terminal;
 
@@ -57,100 +57,100 @@ fn main() -> ExitCode {
 fn run(cli: Cli, terminal: Terminal) -> Result<(), Failure> {
     let Cli { global, verb } = cli;
     match verb {
-        Verb::Dev(args) => block_on_role(roles::dev(args.config(terminal)?)),
-        Verb::Server(args) => block_on_role(roles::server(args.config()?)),
-        Verb::Cluster(args) => match commands::cluster::server_to_join(args) {
-            Ok(server) => block_on_role(roles::server(server.config()?)),
+        Command::Dev(args) => block_on_daemon(daemon::dev(args.config(terminal)?)),
+        Command::Server(args) => block_on_daemon(daemon::server(args.config()?)),
+        Command::Cluster(args) => match commands::cluster::server_to_join(args) {
+            Ok(server) => block_on_daemon(daemon::server(server.config()?)),
             Err(args) => block_on(commands::cluster::run(args, &global, terminal)),
         },
-        Verb::Agent(args) => block_on_role(roles::agent(args.config()?)),
-        Verb::Init(args) => commands::init::run(&args, &terminal),
-        Verb::Import(args) => commands::import::run(&args, &terminal),
-        Verb::Validate(args) => commands::validate::run(&args, &terminal),
-        Verb::Completion(args) => commands::completion::run(&args),
-        Verb::PickJar(args) => commands::pick_jar::run(&args),
-        Verb::Serve(args) => block_on(commands::serve::run(args, terminal)),
-        Verb::Context(args) => commands::context::run(&args, &terminal),
-        Verb::Help(args) => commands::help::run(&args, &terminal),
-        Verb::Wal(args) => commands::wal::run(&args),
-        Verb::BackupWorker { thaw: Some(switches), .. } => Ok(optimus_backup::worker::thaw(&switches)?),
-        Verb::BackupWorker { keep: Some(directory), .. } => Ok(optimus_backup::worker::keep(&directory)?),
-        Verb::BackupWorker { follow: true, .. } => Ok(optimus_backup::worker::follow()?),
-        Verb::BackupWorker { thaw: None, keep: None, follow: false } => match optimus_backup::worker::run() {
+        Command::Agent(args) => block_on_daemon(daemon::agent(args.config()?)),
+        Command::Init(args) => commands::init::run(&args, &terminal),
+        Command::Import(args) => commands::import::run(&args, &terminal),
+        Command::Validate(args) => commands::validate::run(&args, &terminal),
+        Command::Completion(args) => commands::completion::run(&args),
+        Command::PickJar(args) => commands::pick_jar::run(&args),
+        Command::Serve(args) => block_on(commands::serve::run(args, terminal)),
+        Command::Context(args) => commands::context::run(&args, &terminal),
+        Command::Help(args) => commands::help::run(&args, &terminal),
+        Command::Wal(args) => commands::wal::run(&args),
+        Command::BackupWorker { thaw: Some(switches), .. } => Ok(optimus_backup::worker::thaw(&switches)?),
+        Command::BackupWorker { keep: Some(directory), .. } => Ok(optimus_backup::worker::serve_repository(&directory)?),
+        Command::BackupWorker { follow: true, .. } => Ok(optimus_backup::worker::follow()?),
+        Command::BackupWorker { thaw: None, keep: None, follow: false } => match optimus_backup::worker::run() {
             true => Ok(()),
             false => Err(Failure::quiet(Exit::Failed)), // the worker already reported the error to the agent
         },
-        verb => block_on(client_verb(global, verb, terminal)),
+        verb => block_on(run_client_command(global, verb, terminal)),
     }
 }
 
 /// Dispatches the commands that may call a server.
-async fn client_verb(global: args::Global, verb: Verb, terminal: Terminal) -> Result<(), Failure> {
+async fn run_client_command(global: args::GlobalArgs, verb: Command, terminal: Terminal) -> Result<(), Failure> {
     match verb {
-        Verb::Deploy(args) => commands::deploy::run(&args, &global, terminal).await,
-        Verb::Plan(args) => commands::plan::run(&args, &global, terminal).await,
-        Verb::Status(args) => commands::status::run(&args, &global, terminal).await,
-        Verb::Ps(args) => commands::ps::run(&args, &global, terminal).await,
-        Verb::Logs(args) => commands::logs::run(&args, &global, terminal).await,
-        Verb::Exec(args) => commands::exec::run(&args, &global, terminal).await,
-        Verb::Action(args) => commands::exec::action(&args, &global, terminal).await,
-        Verb::PortForward(args) => commands::forward::run(&args, &global, terminal).await,
-        Verb::Cp(args) => commands::cp::run(&args, &global, terminal).await,
-        Verb::Signal(args) => commands::signal::run(&args, &global, terminal).await,
-        Verb::Scale(args) => commands::scale::run(&args, &global, terminal).await,
-        Verb::Restart(args) => commands::restart::run(&args, &global, terminal).await,
-        Verb::Deployments(args) => commands::deployments::run(&args, &global, terminal).await,
-        Verb::Releases(args) => commands::releases::run(&args, &global, terminal).await,
-        Verb::Promote(args) => commands::promote::run(&args, &global, terminal).await,
-        Verb::Pause(args) => commands::steer::run(Ask::Pause, &args, &global, terminal).await,
-        Verb::Resume(args) => commands::steer::run(Ask::Resume, &args, &global, terminal).await,
-        Verb::Abort(args) => commands::steer::run(Ask::Abort, &args, &global, terminal).await,
-        Verb::Retry(args) => commands::steer::run(Ask::Retry, &args, &global, terminal).await,
-        Verb::Approve(args) => commands::steer::run(Ask::Approve, &args, &global, terminal).await,
-        Verb::Rollback(args) => commands::steer::rollback(&args, &global, terminal).await,
-        Verb::Stop(args) => commands::stop::run(&args, &global, terminal).await,
-        Verb::Rm(args) => commands::rm::run(&args, &global, terminal).await,
-        Verb::Run(args) => commands::run::run(&args, &global, terminal).await,
-        Verb::Runs(args) => commands::runs::run(&args, &global, terminal).await,
-        Verb::Jobs(args) => commands::jobs::run(&args, &global, terminal).await,
-        Verb::Rebalance(args) => commands::rebalance::run(&args, &global, terminal).await,
-        Verb::Explain(args) => commands::explain::run(&args, &global, terminal).await,
-        Verb::Top(args) => commands::top::run(&args, &global, terminal).await,
-        Verb::Nodes(args) => commands::nodes::run(&args, &global, terminal).await,
-        Verb::Pool(args) => commands::pool::run(&args, &global, terminal).await,
-        Verb::Quota(args) => commands::quota::run(&args, &global, terminal).await,
-        Verb::Secret(args) => commands::secret::run(&args, &global, terminal).await,
-        Verb::Config(args) => commands::config::run(&args, &global, terminal).await,
-        Verb::SupportBundle(args) => commands::support_bundle::run(&args, &global, terminal).await,
-        Verb::Projects(args) => commands::projects::run(&args, &global, terminal).await,
-        Verb::Env(args) => commands::env::run(&args, &global, terminal).await,
-        Verb::Volume(args) => commands::volume::run(&args, &global, terminal).await,
-        Verb::Backup(args) => commands::backup::run(&args, &global, terminal).await,
-        Verb::Builds(args) => commands::builds::run(&args, &global, terminal).await,
-        Verb::Events(args) => commands::events::run(&args, &global, terminal).await,
-        Verb::Login(args) => commands::login::login(&args, &global, terminal).await,
-        Verb::Logout(_) => commands::login::logout(&global, terminal).await,
-        Verb::Whoami(_) => commands::login::whoami(&global, terminal).await,
-        Verb::Access(args) => commands::access::run(&args, &global, terminal).await,
-        Verb::Audit(args) => commands::audit::run(&args, &global, terminal).await,
-        Verb::Webhooks(args) => commands::webhooks::run(&args, &global, terminal).await,
-        Verb::Api(args) => commands::api::run(&args, &global, terminal).await,
-        Verb::Console(args) => commands::console::run(&args, &global, terminal).await,
-        Verb::Version(args) => commands::version::run(&args, &global, terminal).await,
-        Verb::Dev(_)
-        | Verb::Server(_)
-        | Verb::Cluster(_)
-        | Verb::Agent(_)
-        | Verb::Init(_)
-        | Verb::Import(_)
-        | Verb::Validate(_)
-        | Verb::Completion(_)
-        | Verb::BackupWorker { .. }
-        | Verb::Wal(_)
-        | Verb::PickJar(_)
-        | Verb::Serve(_)
-        | Verb::Context(_)
-        | Verb::Help(_) => {
+        Command::Deploy(args) => commands::deploy::run(&args, &global, terminal).await,
+        Command::Plan(args) => commands::plan::run(&args, &global, terminal).await,
+        Command::Status(args) => commands::status::run(&args, &global, terminal).await,
+        Command::Ps(args) => commands::ps::run(&args, &global, terminal).await,
+        Command::Logs(args) => commands::logs::run(&args, &global, terminal).await,
+        Command::Exec(args) => commands::exec::run(&args, &global, terminal).await,
+        Command::Action(args) => commands::exec::action(&args, &global, terminal).await,
+        Command::PortForward(args) => commands::forward::run(&args, &global, terminal).await,
+        Command::Cp(args) => commands::cp::run(&args, &global, terminal).await,
+        Command::Signal(args) => commands::signal::run(&args, &global, terminal).await,
+        Command::Scale(args) => commands::scale::run(&args, &global, terminal).await,
+        Command::Restart(args) => commands::restart::run(&args, &global, terminal).await,
+        Command::Deployments(args) => commands::deployments::run(&args, &global, terminal).await,
+        Command::Releases(args) => commands::releases::run(&args, &global, terminal).await,
+        Command::Promote(args) => commands::promote::run(&args, &global, terminal).await,
+        Command::Pause(args) => commands::rollout::run(RolloutAction::Pause, &args, &global, terminal).await,
+        Command::Resume(args) => commands::rollout::run(RolloutAction::Resume, &args, &global, terminal).await,
+        Command::Abort(args) => commands::rollout::run(RolloutAction::Abort, &args, &global, terminal).await,
+        Command::Retry(args) => commands::rollout::run(RolloutAction::Retry, &args, &global, terminal).await,
+        Command::Approve(args) => commands::rollout::run(RolloutAction::Approve, &args, &global, terminal).await,
+        Command::Rollback(args) => commands::rollout::rollback(&args, &global, terminal).await,
+        Command::Stop(args) => commands::stop::run(&args, &global, terminal).await,
+        Command::Rm(args) => commands::rm::run(&args, &global, terminal).await,
+        Command::Run(args) => commands::run::run(&args, &global, terminal).await,
+        Command::Runs(args) => commands::runs::run(&args, &global, terminal).await,
+        Command::Jobs(args) => commands::jobs::run(&args, &global, terminal).await,
+        Command::Rebalance(args) => commands::rebalance::run(&args, &global, terminal).await,
+        Command::Explain(args) => commands::explain::run(&args, &global, terminal).await,
+        Command::Top(args) => commands::top::run(&args, &global, terminal).await,
+        Command::Nodes(args) => commands::nodes::run(&args, &global, terminal).await,
+        Command::Pool(args) => commands::pool::run(&args, &global, terminal).await,
+        Command::Quota(args) => commands::quota::run(&args, &global, terminal).await,
+        Command::Secret(args) => commands::secret::run(&args, &global, terminal).await,
+        Command::Config(args) => commands::config::run(&args, &global, terminal).await,
+        Command::SupportBundle(args) => commands::support_bundle::run(&args, &global, terminal).await,
+        Command::Projects(args) => commands::projects::run(&args, &global, terminal).await,
+        Command::Env(args) => commands::env::run(&args, &global, terminal).await,
+        Command::Volume(args) => commands::volume::run(&args, &global, terminal).await,
+        Command::Backup(args) => commands::backup::run(&args, &global, terminal).await,
+        Command::Builds(args) => commands::builds::run(&args, &global, terminal).await,
+        Command::Events(args) => commands::events::run(&args, &global, terminal).await,
+        Command::Login(args) => commands::login::login(&args, &global, terminal).await,
+        Command::Logout(_) => commands::login::logout(&global, terminal).await,
+        Command::Whoami(_) => commands::login::whoami(&global, terminal).await,
+        Command::Access(args) => commands::access::run(&args, &global, terminal).await,
+        Command::Audit(args) => commands::audit::run(&args, &global, terminal).await,
+        Command::Webhooks(args) => commands::webhooks::run(&args, &global, terminal).await,
+        Command::Api(args) => commands::api::run(&args, &global, terminal).await,
+        Command::Console(args) => commands::console::run(&args, &global, terminal).await,
+        Command::Version(args) => commands::version::run(&args, &global, terminal).await,
+        Command::Dev(_)
+        | Command::Server(_)
+        | Command::Cluster(_)
+        | Command::Agent(_)
+        | Command::Init(_)
+        | Command::Import(_)
+        | Command::Validate(_)
+        | Command::Completion(_)
+        | Command::BackupWorker { .. }
+        | Command::Wal(_)
+        | Command::PickJar(_)
+        | Command::Serve(_)
+        | Command::Context(_)
+        | Command::Help(_) => {
             unreachable!("run() keeps the verbs that ask no server")
         }
     }
@@ -159,12 +159,12 @@ async fn client_verb(global: args::Global, verb: Verb, terminal: Terminal) -> Re
 /// Runs a client command on a single-threaded runtime.
 fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|error| Failure::from(anyhow::Error::from(error)).doing("cannot start"))?.block_on(work)
+    runtime.map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot start"))?.block_on(work)
 }
 
 /// Runs the server or agent on a multi-threaded runtime.
-fn block_on_role(work: impl Future<Output = anyhow::Result<()>>) -> Result<(), Failure> {
+fn block_on_daemon(work: impl Future<Output = anyhow::Result<()>>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::from(anyhow::Error::from(error)).doing("cannot start"))?;
+    let runtime = runtime.map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot start"))?;
     Ok(runtime.block_on(work)?)
 }

@@ -25,7 +25,7 @@ pub enum ColorChoice {
 pub struct Paint(pub bool);
 
 /// Easily distinguished colours for the log prefixes of replicas.
-const COPY_COLOURS: [&str; 6] = ["36", "33", "32", "35", "34", "96"];
+const REPLICA_COLOURS: [&str; 6] = ["36", "33", "32", "35", "34", "96"];
 
 impl Paint {
     fn with(self, style: &str, text: &str) -> String {
@@ -50,8 +50,8 @@ impl Paint {
         self.with("33", text)
     }
     /// Applies the colour of the `n`th replica seen.
-    pub fn copy(self, n: usize, text: &str) -> String {
-        self.with(COPY_COLOURS[n % COPY_COLOURS.len()], text)
+    pub fn replica(self, n: usize, text: &str) -> String {
+        self.with(REPLICA_COLOURS[n % REPLICA_COLOURS.len()], text)
     }
 }
 
@@ -72,7 +72,7 @@ impl Terminal {
         let set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         let dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
         let forced = set("CLICOLOR_FORCE") && std::env::var_os("CLICOLOR_FORCE").is_some_and(|value| value != "0");
-        let decide = |tty: bool| colour(choice, tty && !dumb, set("NO_COLOR"), forced);
+        let decide = |tty: bool| use_colour(choice, tty && !dumb, set("NO_COLOR"), forced);
         Terminal {
             json,
             stdin_tty: io::stdin().is_terminal(),
@@ -143,7 +143,7 @@ impl Terminal {
 }
 
 /// Decides whether to use colour from `--color`, `NO_COLOR` and `CLICOLOR_FORCE`.
-fn colour(choice: ColorChoice, tty: bool, no_color: bool, forced: bool) -> bool {
+fn use_colour(choice: ColorChoice, tty: bool, no_color: bool, forced: bool) -> bool {
     match choice {
         ColorChoice::Always => true,
         ColorChoice::Never => false,
@@ -152,7 +152,7 @@ fn colour(choice: ColorChoice, tty: bool, no_color: bool, forced: bool) -> bool 
 }
 
 /// Formats a duration in its largest unit, for tables: `3s`, `2m`, `5h`, `12d`.
-pub fn age(span: Span) -> String {
+pub fn format_age(span: Span) -> String {
     let seconds = span.0 / 1000;
     match seconds {
         0..60 => format!("{seconds}s"),
@@ -163,7 +163,7 @@ pub fn age(span: Span) -> String {
 }
 
 /// Formats an elapsed time: `430ms`, `1.4s`, `12s`, `3m20s`.
-pub fn took(span: Span) -> String {
+pub fn format_elapsed(span: Span) -> String {
     match span.0 {
         0..1000 => format!("{}ms", span.0),
         1000..10_000 => format!("{}.{}s", span.0 / 1000, span.0 % 1000 / 100),
@@ -186,7 +186,7 @@ pub fn clock_time(at: Timestamp) -> String {
 }
 
 /// Formats a count with its singular or plural noun: `1 node`, `3 nodes`.
-pub fn count(n: u64, one: &str, many: &str) -> String {
+pub fn pluralize(n: u64, one: &str, many: &str) -> String {
     format!("{n} {}", if n == 1 { one } else { many })
 }
 
@@ -207,20 +207,20 @@ mod tests {
     #[test]
     fn ages_show_their_largest_unit() {
         for (ms, text) in [(0, "0s"), (59_999, "59s"), (60_000, "1m"), (3_600_000, "1h"), (100_000_000, "27h"), (200_000_000, "2d")] {
-            assert_eq!(age(Span(ms)), text);
+            assert_eq!(format_age(Span(ms)), text);
         }
         for (ms, text) in [(430, "430ms"), (1430, "1.4s"), (9_990, "9.9s"), (12_345, "12s"), (200_000, "3m20s")] {
-            assert_eq!(took(Span(ms)), text);
+            assert_eq!(format_elapsed(Span(ms)), text);
         }
     }
 
     #[test]
     fn no_color_beats_force_and_flags_beat_both() {
-        assert!(colour(ColorChoice::Auto, true, false, false));
-        assert!(!colour(ColorChoice::Auto, true, true, true));
-        assert!(colour(ColorChoice::Auto, false, false, true));
-        assert!(!colour(ColorChoice::Auto, false, false, false));
-        assert!(colour(ColorChoice::Always, false, true, false));
-        assert!(!colour(ColorChoice::Never, true, false, true));
+        assert!(use_colour(ColorChoice::Auto, true, false, false));
+        assert!(!use_colour(ColorChoice::Auto, true, true, true));
+        assert!(use_colour(ColorChoice::Auto, false, false, true));
+        assert!(!use_colour(ColorChoice::Auto, false, false, false));
+        assert!(use_colour(ColorChoice::Always, false, true, false));
+        assert!(!use_colour(ColorChoice::Never, true, false, true));
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use optimus_agent::launcher::detect::{self, Detected, Directory, Options};
 use optimus_common::Name;
 use optimus_common::reason::code;
-use optimus_common::spec::{self, Parsed};
+use optimus_common::spec::{self, ParsedProject};
 
 use crate::error::{Exit, Failure};
 use crate::target::Scope;
@@ -19,22 +19,22 @@ const FILE_MAX: u64 = 256 * 1024;
 
 /// The text of a project file, not yet validated.
 #[derive(Debug, Clone)]
-pub struct Source {
+pub struct ProjectFile {
     /// Name of the file as the user would write it, for messages.
-    pub shown: String,
+    pub display_name: String,
     pub text: String,
     /// Absolute directory of the file, which is the base of its relative paths.
     pub base_dir: PathBuf,
     /// The detected project, if the directory has no project file and `text` was generated.
-    pub found: Option<Detected>,
+    pub detected: Option<Detected>,
     /// Whether the target cluster runs containers. If not, a Dockerfile is ignored.
     containers: bool,
 }
 
-impl Source {
+impl ProjectFile {
     /// Creates a project file from text in memory.
-    pub fn of(shown: String, text: String, base_dir: PathBuf) -> Self {
-        Source { shown, text, base_dir, found: None, containers: true }
+    pub fn new(shown: String, text: String, base_dir: PathBuf) -> Self {
+        ProjectFile { display_name: shown, text, base_dir, detected: None, containers: true }
     }
 
     /// Reads the file at `path`, or the `optimus.toml` in that directory. If the directory has none but holds a
@@ -46,7 +46,7 @@ impl Source {
         let file = if path.is_dir() { path.join(FILE_NAME) } else { path.to_owned() };
         if path.is_dir()
             && matches!(file.try_exists(), Ok(false))
-            && let Some(found) = Source::found(path, true)?
+            && let Some(found) = ProjectFile::from_detection(path, true)?
         {
             return Ok(found);
         }
@@ -67,18 +67,24 @@ impl Source {
         let text = String::from_utf8(bytes).map_err(|_| fail("it is not UTF-8 text".into()))?;
         let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let base_dir = folder.canonicalize().map_err(|error| fail(error.to_string()))?;
-        Ok(Source::of(shown, text, base_dir))
+        Ok(ProjectFile::new(shown, text, base_dir))
     }
 
     /// Generates a project file for a directory. Returns `None` if no project is recognised.
-    fn found(dir: &Path, containers: bool) -> Result<Option<Self>, Failure> {
+    fn from_detection(dir: &Path, containers: bool) -> Result<Option<Self>, Failure> {
         let failed = |why: String| Failure::usage(format!("cannot tell how {} is built and started", dir.display())).because(why);
         match detect::detect(&Directory(dir.to_owned()), &Options { containers, ..Options::default() }) {
             Ok(found) => {
                 let base_dir = dir.canonicalize().map_err(|error| failed(error.to_string()))?;
-                let name = project_of_folder(&base_dir).or_else(|| Name::new("app").ok());
+                let name = project_name_from_dir(&base_dir).or_else(|| Name::new("app").ok());
                 let text = name.map(|name| detect::project_file(&name, &found)).unwrap_or_default();
-                Ok(Some(Source { shown: format!("what was found in {}", dir.display()), text, base_dir, found: Some(found), containers }))
+                Ok(Some(ProjectFile {
+                    display_name: format!("what was found in {}", dir.display()),
+                    text,
+                    base_dir,
+                    detected: Some(found),
+                    containers,
+                }))
             }
             Err(error) if error.nothing => Ok(None),
             Err(error) => Err(failed(error.message).hint(error.hint)),
@@ -86,57 +92,58 @@ impl Source {
     }
 
     /// Returns whether an image would be built only because a Dockerfile was detected.
-    pub fn takes_dockerfile(&self, parsed: &Parsed) -> bool {
+    pub fn uses_detected_dockerfile(&self, parsed: &ParsedProject) -> bool {
         let is_image = |name: &Name| parsed.spec.workloads[name].build.as_ref().is_some_and(|plan| plan.dockerfile.is_some());
-        self.found.as_ref().is_some_and(|found| found.build.dockerfile.is_some())
+        self.detected.as_ref().is_some_and(|found| found.build.dockerfile.is_some())
             || parsed.sources.iter().any(|(name, source)| source.detect && is_image(name))
     }
 
     /// Returns the variant for a cluster without containers, or `None` if the project cannot be built another way.
     pub fn without_containers(&self) -> Option<Self> {
-        let other = match &self.found {
-            Some(_) => Source::found(&self.base_dir, false).ok()??,
+        let other = match &self.detected {
+            Some(_) => ProjectFile::from_detection(&self.base_dir, false).ok()??,
             None => self.clone(),
         };
-        Some(Source { shown: self.shown.clone(), containers: false, ..other })
+        Some(ProjectFile { display_name: self.display_name.clone(), containers: false, ..other })
     }
 
     /// Validates the file for one environment and detects how to build its workloads.
     ///
     /// # Errors
     /// Exit code 2, listing every error with its location.
-    pub fn parse(&self, environment: Option<&Name>, project: Option<&Name>) -> Result<Parsed, Failure> {
-        let mut parsed = self.written(environment, project)?;
+    pub fn parse(&self, environment: Option<&Name>, project: Option<&Name>) -> Result<ParsedProject, Failure> {
+        let mut parsed = self.parse_declared(environment, project)?;
         self.read_templates(&mut parsed)?;
         for (name, source) in &parsed.sources {
             let Some(spec) = parsed.spec.workloads.get_mut(name).filter(|_| source.detect) else { continue };
             let language = spec.build.as_ref().and_then(|plan| plan.language.clone());
             match detect::detect(&Directory(source.dir.clone()), &Options { language, containers: self.containers }) {
                 Ok(found) => detect::complete(spec, source, found),
-                Err(_) if source.says_how() => {}
+                Err(_) if source.has_explicit_steps() => {}
                 Err(error) => {
                     let what = format!("cannot tell how to build {name} of {}", source.dir.display());
                     return Err(Failure::usage(what).because(error.message).hint(error.hint));
                 }
             }
         }
-        let refused = spec::not_available(&parsed.spec);
+        let refused = spec::unimplemented_fields(&parsed.spec);
         if !refused.is_empty() {
             // The server would reject this too; checking here needs no server.
-            let mut failure =
-                Failure::usage(format!("{} asks for what this version does not do yet", self.shown)).with_code(&code::NOT_AVAILABLE_YET);
-            failure.why = refused.into_iter().map(|fault| format!("{}: {}", fault.pointer, fault.message)).collect();
+            let mut failure = Failure::usage(format!("{} asks for what this version does not do yet", self.display_name))
+                .with_code(&code::NOT_AVAILABLE_YET);
+            failure.causes = refused.into_iter().map(|fault| format!("{}: {}", fault.pointer, fault.message)).collect();
             return Err(failure.hint("remove the fields named"));
         }
         Ok(parsed)
     }
 
     /// Loads templates from their own files into the spec.
-    fn read_templates(&self, parsed: &mut Parsed) -> Result<(), Failure> {
+    fn read_templates(&self, parsed: &mut ParsedProject) -> Result<(), Failure> {
         for spec in parsed.spec.workloads.values_mut() {
             for file in spec.inside.files.values_mut().filter(|file| file.is_unread()) {
                 let path = file.source.clone().unwrap_or_default();
-                let failed = |why: String| Failure::usage(format!("cannot use the template {path} that {} names", self.shown)).because(why);
+                let failed =
+                    |why: String| Failure::usage(format!("cannot use the template {path} that {} names", self.display_name)).because(why);
                 // Resolve symlinks first: one could point to any file that is readable on this machine.
                 let whole = self.base_dir.join(&path).canonicalize().map_err(|error| failed(error.to_string()))?;
                 if !whole.starts_with(&self.base_dir) {
@@ -147,21 +154,21 @@ impl Source {
                 if text.is_empty() {
                     return Err(failed("it is empty".into()));
                 }
-                file.fill(text).map_err(failed)?;
+                file.set_template(text).map_err(failed)?;
             }
         }
         Ok(())
     }
 
     /// Parses only what the file states, without build detection.
-    pub fn written(&self, environment: Option<&Name>, project: Option<&Name>) -> Result<Parsed, Failure> {
-        let context = spec::Context {
-            default_project: project_of_folder(&self.base_dir),
+    pub fn parse_declared(&self, environment: Option<&Name>, project: Option<&Name>) -> Result<ParsedProject, Failure> {
+        let context = spec::ParseContext {
+            default_project: project_name_from_dir(&self.base_dir),
             base_dir: self.base_dir.clone(),
             environment: environment.cloned(),
         };
-        let mut parsed = spec::parse_toml(&self.shown, &self.text, &context).map_err(|errors| {
-            let mut failure = Failure::usage(format!("{} is not valid", self.shown)).with_code(&code::INVALID_SPEC);
+        let mut parsed = spec::parse_toml(&self.display_name, &self.text, &context).map_err(|errors| {
+            let mut failure = Failure::usage(format!("{} is not valid", self.display_name)).with_code(&code::INVALID_SPEC);
             failure.detail = errors.to_string().trim_end().lines().map(str::to_owned).collect();
             failure.hint("`optimus explain FIELD` documents each field")
         })?;
@@ -173,7 +180,7 @@ impl Source {
 }
 
 /// Derives the default project name from a directory name, if possible.
-pub fn project_of_folder(folder: &Path) -> Option<Name> {
+pub fn project_name_from_dir(folder: &Path) -> Option<Name> {
     let text = folder.file_name()?.to_str()?.to_lowercase();
     let text: String = text.chars().map(|c| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '-' }).collect();
     let text = text.trim_start_matches(|c: char| !c.is_ascii_lowercase());
@@ -181,9 +188,10 @@ pub fn project_of_folder(folder: &Path) -> Option<Name> {
 }
 
 /// Returns the project and environment of the project file in the working directory, if it exists and is valid.
-pub fn scope_here() -> Scope {
+pub fn current_dir_scope() -> Scope {
     let here = Path::new(FILE_NAME);
-    let parsed = here.is_file().then(|| Source::read(here)).and_then(Result::ok).and_then(|source| source.written(None, None).ok());
+    let parsed =
+        here.is_file().then(|| ProjectFile::read(here)).and_then(Result::ok).and_then(|source| source.parse_declared(None, None).ok());
     parsed.map_or_else(Scope::default, |parsed| Scope { project: Some(parsed.spec.project), environment: Some(parsed.spec.environment) })
 }
 
@@ -192,11 +200,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_gives_its_project_a_name() {
+    fn project_name_is_derived_from_directory() {
         for (folder, name) in
             [("/a/shop", Some("shop")), ("/a/My Shop_2", Some("my-shop-2")), ("/a/2048", None), ("/", None), ("/a/9-x-", Some("x"))]
         {
-            assert_eq!(project_of_folder(Path::new(folder)).as_ref().map(Name::as_str), name, "{folder}");
+            assert_eq!(project_name_from_dir(Path::new(folder)).as_ref().map(Name::as_str), name, "{folder}");
         }
     }
 }

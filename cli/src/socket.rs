@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt};
-use optimus_common::attach::{End, channel};
+use optimus_common::attach::{AttachExit, channel};
 use reqwest::{StatusCode, Url, header};
 use rustls::RootCertStore;
 use rustls_pki_types::pem::PemObject;
@@ -21,22 +21,22 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::{self, Message};
 
 /// Idle timeout. The server sends a message at least every 15 s.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A byte stream to the server: TLS or a Unix socket.
-trait Way: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Way for T {}
+trait Transport: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Transport for T {}
 
-type Stream = WebSocketStream<Box<dyn Way>>;
+type Stream = WebSocketStream<Box<dyn Transport>>;
 
-pub struct ToCopy(SplitSink<Stream, Message>);
-pub struct FromCopy(SplitStream<Stream>);
+pub struct ReplicaSender(SplitSink<Stream, Message>);
+pub struct ReplicaReceiver(SplitStream<Stream>);
 
 /// A message received from a replica.
 #[derive(Debug)]
-pub enum Out {
-    Piece(u8, bytes::Bytes),
-    End(End),
+pub enum ReplicaMessage {
+    Data(u8, bytes::Bytes),
+    End(AttachExit),
 }
 
 /// The reason a WebSocket could not be opened.
@@ -50,8 +50,8 @@ fn broken(error: impl std::fmt::Display) -> OpenError {
 }
 
 /// Opens the WebSocket. If `local` is set, connects through that root socket on the server's host instead of TLS.
-pub async fn open(url: &Url, ca_pem: &str, token: &str, local: Option<&Path>) -> Result<(ToCopy, FromCopy), OpenError> {
-    let (stream, scheme): (Box<dyn Way>, _) = match local {
+pub async fn open(url: &Url, ca_pem: &str, token: &str, local: Option<&Path>) -> Result<(ReplicaSender, ReplicaReceiver), OpenError> {
+    let (stream, scheme): (Box<dyn Transport>, _) = match local {
         Some(socket) => (Box::new(UnixStream::connect(socket).await.map_err(broken)?), "ws"),
         None => (Box::new(connect(url, ca_pem).await?), "wss"),
     };
@@ -62,8 +62,8 @@ pub async fn open(url: &Url, ca_pem: &str, token: &str, local: Option<&Path>) ->
     request.headers_mut().insert(header::AUTHORIZATION, value);
     match tokio_tungstenite::client_async(request, stream).await {
         Ok((socket, _)) => {
-            let (to_copy, from_copy) = socket.split();
-            Ok((ToCopy(to_copy), FromCopy(from_copy)))
+            let (sink, source) = socket.split();
+            Ok((ReplicaSender(sink), ReplicaReceiver(source)))
         }
         Err(tungstenite::Error::Http(response)) => {
             let request_id = response.headers().get("x-request-id").and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
@@ -88,7 +88,7 @@ async fn connect(url: &Url, ca_pem: &str) -> Result<TlsStream<TcpStream>, OpenEr
     TlsConnector::from(Arc::new(tls)).connect(name, stream).await.map_err(broken)
 }
 
-impl ToCopy {
+impl ReplicaSender {
     /// Sends a chunk. An empty chunk on [`channel::INPUT`] closes the input.
     pub async fn send(&mut self, channel: u8, bytes: &[u8]) -> Result<(), String> {
         let mut message = Vec::with_capacity(1 + bytes.len());
@@ -98,14 +98,14 @@ impl ToCopy {
     }
 }
 
-impl FromCopy {
+impl ReplicaReceiver {
     /// Returns the next message. Cancel-safe. The error describes how the connection broke.
-    pub async fn next(&mut self) -> Result<Out, String> {
+    pub async fn next(&mut self) -> Result<ReplicaMessage, String> {
         loop {
-            let message = match tokio::time::timeout(SILENCE_MAX, self.0.next()).await {
+            let message = match tokio::time::timeout(IDLE_TIMEOUT, self.0.next()).await {
                 Ok(Some(message)) => message.map_err(|error| error.to_string())?,
                 Ok(None) => return Err("the connection to the server broke".to_owned()),
-                Err(_) => return Err(format!("nothing heard from the server for {} s", SILENCE_MAX.as_secs())),
+                Err(_) => return Err(format!("nothing heard from the server for {} s", IDLE_TIMEOUT.as_secs())),
             };
             let Message::Binary(mut message) = message else { continue };
             if message.is_empty() {
@@ -114,10 +114,10 @@ impl FromCopy {
             let channel = message.split_to(1)[0];
             if channel == channel::END {
                 return serde_json::from_slice(&message)
-                    .map(Out::End)
+                    .map(ReplicaMessage::End)
                     .map_err(|error| format!("the server's last word is not known: {error}"));
             }
-            return Ok(Out::Piece(channel, message));
+            return Ok(ReplicaMessage::Data(channel, message));
         }
     }
 }

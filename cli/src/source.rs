@@ -13,23 +13,23 @@ use optimus_common::Name;
 use optimus_common::api::v1::Artifact;
 use optimus_common::artifact::Digest;
 use optimus_common::spec::{BuildSource, Driver, ProjectSpec, WorkloadSpec};
-use optimus_host::bundle::{PackError, PackOptions, Packed, pack};
-use optimus_host::telemetry::Chain;
+use optimus_host::bundle::{PackError, PackOptions, PackedBundle, pack};
+use optimus_host::telemetry::ErrorChain;
 
 use crate::commands::Session;
 use crate::error::{Exit, Failure};
-use crate::output::count;
+use crate::output::pluralize;
 
 /// Bytes per upload request, small enough to meet the request timeout on a slow connection.
-const PART: u64 = 4 << 20;
+const CHUNK_SIZE: u64 = 4 << 20;
 /// Maximum time an upload may go without progress.
-const STUCK: Duration = Duration::from_secs(120);
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between checks of whether a majority of the servers has the artifact.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Local directories that hold a project's sources.
 #[derive(Debug)]
-pub struct Sources {
+pub struct SourceDirs {
     /// The directory of the project file.
     pub base: PathBuf,
     /// The build source of each workload.
@@ -40,8 +40,8 @@ pub struct Sources {
 ///
 /// # Errors
 /// Fails if a directory cannot be packed or the cluster rejects it.
-pub async fn attach(session: &Session, spec: &mut ProjectSpec, sources: &Sources) -> Result<(), Failure> {
-    let Sources { base, built } = sources;
+pub async fn upload_sources(session: &Session, spec: &mut ProjectSpec, sources: &SourceDirs) -> Result<(), Failure> {
+    let SourceDirs { base, built } = sources;
     let mut images: BTreeMap<&Path, Digest> = BTreeMap::new();
     for (name, workload) in &mut spec.workloads {
         let of_image = workload.build.as_ref().is_some_and(|plan| plan.dockerfile.is_some()) && workload.artifact.is_none();
@@ -79,33 +79,37 @@ async fn upload(session: &Session, dir: &Path) -> Result<Digest, Failure> {
         Ok::<_, PackError>((pack(&from, &mut file, &PackOptions::source())?, file))
     });
     let packed = packed.await.map_err(|error| failed(error.to_string()))?;
-    let (Packed { digest, size, files, .. }, file) = packed.map_err(|error| refused(&what, &error))?;
+    let (PackedBundle { digest, size, files, .. }, file) = packed.map_err(|error| pack_failure(&what, &error))?;
 
     let (path, client, terminal) = (format!("/v1/artifacts/{digest}"), &session.client, &session.terminal);
     let began = Instant::now();
-    let mut moved = began;
+    let mut last_progress = began;
     let mut artifact = client.get::<Artifact>(&path, &[], &what).await?.value;
     if artifact.stored {
         return Ok(digest);
     }
     while !artifact.stored {
-        if moved.elapsed() > STUCK {
+        if last_progress.elapsed() > STALL_TIMEOUT {
             let holders = artifact.holders.len();
-            return Err(failed(format!("{holders} of the {} servers needed have it after {} s", artifact.holders_needed, STUCK.as_secs()))
-                .hint("`optimus cluster` tells which server is missing"));
+            return Err(failed(format!(
+                "{holders} of the {} servers needed have it after {} s",
+                artifact.holders_needed,
+                STALL_TIMEOUT.as_secs()
+            ))
+            .hint("`optimus cluster` tells which server is missing"));
         }
         let before = (artifact.received, artifact.holders.len());
         let offset = artifact.received.0.min(size.0);
         // If this server has the whole artifact but could not notify the others yet, an empty upload makes it retry.
         if offset < size.0 || artifact.size.is_none() {
-            let mut part = vec![0; (size.0 - offset).min(PART) as usize];
+            let mut part = vec![0; (size.0 - offset).min(CHUNK_SIZE) as usize];
             file.read_exact_at(&mut part, offset).map_err(|error| failed(error.to_string()))?;
             let query = [("offset", offset.to_string()), ("size", size.0.to_string())];
             match client.put_bytes::<Artifact>(&path, &query, part, &what).await {
                 Ok(answer) => artifact = answer.value,
                 // Another client is uploading the same artifact, and its progress counts for this upload too.
                 Err(failure) if failure.exit == Exit::Conflict => {
-                    tokio::time::sleep(LOOK_AGAIN).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                     artifact = client.get::<Artifact>(&path, &[], &what).await?.value;
                 }
                 Err(failure) => return Err(failure),
@@ -114,21 +118,21 @@ async fn upload(session: &Session, dir: &Path) -> Result<Digest, Failure> {
                 terminal.note_raw(&format!("\r\x1b[Kuploading: {} of {}", artifact.received.human(), size.human()));
             }
         } else {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             artifact = client.get::<Artifact>(&path, &[], &what).await?.value;
         }
         if before != (artifact.received, artifact.holders.len()) {
-            moved = Instant::now();
+            last_progress = Instant::now();
         }
     }
     let clear = if terminal.stderr_tty { "\r\x1b[K" } else { "" };
-    let took = crate::output::took(began.elapsed().into());
-    terminal.note(&format!("{clear}uploaded {}, {}, in {took}", count(files as u64, "file", "files"), size.human()));
+    let took = crate::output::format_elapsed(began.elapsed().into());
+    terminal.note(&format!("{clear}uploaded {}, {}, in {took}", pluralize(files as u64, "file", "files"), size.human()));
     Ok(digest)
 }
 
-fn refused(what: &str, error: &PackError) -> Failure {
-    let failure = Failure::new(Exit::Usage, what).because(Chain(error).to_string());
+fn pack_failure(what: &str, error: &PackError) -> Failure {
+    let failure = Failure::new(Exit::Usage, what).because(ErrorChain(error).to_string());
     match error {
         PackError::TooLarge { .. } => failure.hint("name what is not needed in .optimusignore; data belongs into a volume"),
         PackError::LinkOut { .. } | PackError::Special { .. } => failure.hint("remove it, or name it in .optimusignore"),

@@ -7,7 +7,7 @@ use optimus_common::reason::code;
 use optimus_common::{Name, WorkloadKey};
 
 use crate::client::Client;
-use crate::error::{Exit, Failure, nearest};
+use crate::error::{Exit, Failure, closest_match};
 
 /// Maximum number of candidates listed in an error.
 const CANDIDATES_MAX: usize = 10;
@@ -20,7 +20,7 @@ pub struct Scope {
 }
 
 impl Scope {
-    pub fn holds(&self, key: &WorkloadKey) -> bool {
+    pub fn contains(&self, key: &WorkloadKey) -> bool {
         self.project.as_ref().is_none_or(|project| *project == key.project)
             && self.environment.as_ref().is_none_or(|environment| *environment == key.environment)
     }
@@ -38,7 +38,7 @@ impl Scope {
     }
 
     /// Returns the intersection of two scopes, or `None` if they are disjoint.
-    pub fn and(&self, other: &Scope) -> Option<Scope> {
+    pub fn intersect(&self, other: &Scope) -> Option<Scope> {
         let apart = |a: &Option<Name>, b: &Option<Name>| a.as_ref().zip(b.as_ref()).is_some_and(|(a, b)| a != b);
         let disjoint = apart(&self.project, &other.project) || apart(&self.environment, &other.environment);
         (!disjoint).then(|| self.or(other))
@@ -56,7 +56,7 @@ impl Scope {
 
 /// A parsed workload or replica name with its optional scope.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Address {
+pub struct TargetName {
     pub scope: Scope,
     /// Name of the workload or replica.
     pub name: Name,
@@ -64,13 +64,13 @@ pub struct Address {
 
 /// The workload, and optionally the replica, that a name resolved to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
+pub struct ResolvedTarget {
     pub key: WorkloadKey,
     /// Set if a replica such as `web-0` was named.
-    pub copy: Option<Name>,
+    pub replica: Option<Name>,
 }
 
-impl Address {
+impl TargetName {
     /// Parses `name`, `env/name` or `project/env/name`.
     ///
     /// # Errors
@@ -94,11 +94,11 @@ impl Address {
                     .hint("write `web`, `env/web`, `project/env/web`, or `web-0` for a copy"));
             }
         };
-        Ok(Address { scope: Scope { project, environment }, name: name(last)? })
+        Ok(TargetName { scope: Scope { project, environment }, name: name(last)? })
     }
 
     /// Returns `web` if the name could be its replica `web-0` or its release command `web-release`.
-    fn workload_of_copy(&self) -> Option<Name> {
+    fn workload_of_replica(&self) -> Option<Name> {
         let (workload, index) = self.name.as_str().rsplit_once('-')?;
         if index == "release" {
             return Name::new(workload).ok(); // the workload's release command
@@ -111,32 +111,32 @@ impl Address {
 
 /// The result of matching a name against the existing workloads.
 #[derive(Debug, PartialEq, Eq)]
-enum Choice {
-    One(Found),
+enum Resolution {
+    One(ResolvedTarget),
     Several(Vec<WorkloadKey>),
     None,
 }
 
 /// Matches a name against `keys`. `defaults` is used only to choose among several matches.
-fn choose(address: &Address, scope: &Scope, defaults: &Scope, keys: &[WorkloadKey]) -> Choice {
-    let named = |name: &Name| -> Vec<&WorkloadKey> { keys.iter().filter(|key| key.workload == *name && scope.holds(key)).collect() };
+fn choose(address: &TargetName, scope: &Scope, defaults: &Scope, keys: &[WorkloadKey]) -> Resolution {
+    let named = |name: &Name| -> Vec<&WorkloadKey> { keys.iter().filter(|key| key.workload == *name && scope.contains(key)).collect() };
     // A workload can itself be named `web-0`, so an exact match takes precedence.
     let (mut matches, mut copy) = (named(&address.name), None);
     if matches.is_empty()
-        && let Some(workload) = address.workload_of_copy()
+        && let Some(workload) = address.workload_of_replica()
     {
         (matches, copy) = (named(&workload), Some(address.name.clone()));
     }
     for narrower in [defaults.clone(), Scope { environment: None, ..defaults.clone() }] {
-        let narrowed: Vec<&WorkloadKey> = matches.iter().copied().filter(|key| narrower.holds(key)).collect();
+        let narrowed: Vec<&WorkloadKey> = matches.iter().copied().filter(|key| narrower.contains(key)).collect();
         if matches.len() > 1 && !narrowed.is_empty() {
             matches = narrowed;
         }
     }
     match matches.as_slice() {
-        [] => Choice::None,
-        [key] => Choice::One(Found { key: (*key).clone(), copy }),
-        several => Choice::Several(several.iter().map(|key| (*key).clone()).collect()),
+        [] => Resolution::None,
+        [key] => Resolution::One(ResolvedTarget { key: (*key).clone(), replica: copy }),
+        several => Resolution::Several(several.iter().map(|key| (*key).clone()).collect()),
     }
 }
 
@@ -144,20 +144,20 @@ fn choose(address: &Address, scope: &Scope, defaults: &Scope, keys: &[WorkloadKe
 ///
 /// # Errors
 /// Exit code 3 if there is no such workload, or 2 if the name is ambiguous.
-pub async fn resolve(client: &Client, text: &str, scope: &Scope, defaults: &Scope) -> Result<Found, Failure> {
-    let address = Address::parse(text)?;
+pub async fn resolve(client: &Client, text: &str, scope: &Scope, defaults: &Scope) -> Result<ResolvedTarget, Failure> {
+    let address = TargetName::parse(text)?;
     let scope = address.scope.or(scope);
     let what = format!("cannot find `{text}`");
-    let names = [Some(address.name.clone()), address.workload_of_copy()];
+    let names = [Some(address.name.clone()), address.workload_of_replica()];
     let named: Vec<String> = names.iter().flatten().map(|name| format!("workload = \"{name}\"")).collect();
-    let keys = keys_in(client, &scope, Some(named.join(" OR ")), &what).await?;
+    let keys = list_keys(client, &scope, Some(named.join(" OR ")), &what).await?;
     match choose(&address, &scope, defaults, &keys) {
-        Choice::One(found) => Ok(found),
-        Choice::Several(keys) => Err(ambiguous(text, &keys)),
-        Choice::None => {
-            let all = keys_in(client, &scope, None, &what).await?;
+        Resolution::One(found) => Ok(found),
+        Resolution::Several(keys) => Err(ambiguous(text, &keys)),
+        Resolution::None => {
+            let all = list_keys(client, &scope, None, &what).await?;
             let failure = Failure::new(Exit::NotFound, what).because("no workload or copy has that name").with_code(&code::NOT_FOUND);
-            let near = nearest(address.name.as_str(), all.iter().map(|key| key.workload.as_str()));
+            let near = closest_match(address.name.as_str(), all.iter().map(|key| key.workload.as_str()));
             Err(match near {
                 Some(near) => failure.hint(format!("did you mean `{near}`? `optimus status` lists all")),
                 None => failure.hint("`optimus status` lists all workloads"),
@@ -167,7 +167,7 @@ pub async fn resolve(client: &Client, text: &str, scope: &Scope, defaults: &Scop
 }
 
 /// Lists the keys of the workloads in `scope` that match `filter`.
-async fn keys_in(client: &Client, scope: &Scope, filter: Option<String>, what: &str) -> Result<Vec<WorkloadKey>, Failure> {
+async fn list_keys(client: &Client, scope: &Scope, filter: Option<String>, what: &str) -> Result<Vec<WorkloadKey>, Failure> {
     let mut query = scope.query();
     query.push(("fields", "project,environment,workload".to_owned()));
     query.extend(filter.map(|filter| ("filter", filter)));
@@ -198,7 +198,7 @@ mod tests {
         texts
             .iter()
             .map(|text| {
-                let address = Address::parse(text).unwrap();
+                let address = TargetName::parse(text).unwrap();
                 let Scope { project, environment } = address.scope;
                 WorkloadKey { project: project.unwrap(), environment: environment.unwrap(), workload: address.name }
             })
@@ -211,58 +211,58 @@ mod tests {
     }
 
     /// Resolves `text` and describes the result in one line.
-    fn told(text: &str, defaults: &Scope, all: &[&str]) -> String {
-        let address = Address::parse(text).unwrap();
+    fn describe(text: &str, defaults: &Scope, all: &[&str]) -> String {
+        let address = TargetName::parse(text).unwrap();
         match choose(&address, &address.scope, defaults, &keys(all)) {
-            Choice::One(Found { key, copy: None }) => key.to_string(),
-            Choice::One(Found { key, copy: Some(copy) }) => format!("{key} copy {copy}"),
-            Choice::Several(keys) => format!("several: {keys:?}"),
-            Choice::None => "none".into(),
+            Resolution::One(ResolvedTarget { key, replica: None }) => key.to_string(),
+            Resolution::One(ResolvedTarget { key, replica: Some(copy) }) => format!("{key} copy {copy}"),
+            Resolution::Several(keys) => format!("several: {keys:?}"),
+            Resolution::None => "none".into(),
         }
     }
 
     #[test]
-    fn short_addresses_mean_the_only_match() {
+    fn short_names_resolve_to_the_only_match() {
         let all = ["shop/dev/web", "shop/prod/api", "blog/dev/api"];
         let open = Scope::default();
-        assert_eq!(told("web", &open, &all), "shop/dev/web");
-        assert_eq!(told("web-0", &open, &all), "shop/dev/web copy web-0");
-        assert_eq!(told("prod/api", &open, &all), "shop/prod/api");
-        assert_eq!(told("blog/dev/api-12", &open, &all), "blog/dev/api copy api-12");
-        assert_eq!(told("api", &open, &all), "several: [shop/prod/api, blog/dev/api]");
-        assert_eq!(told("wbe", &open, &all), "none");
-        assert_eq!(told("web-00", &open, &all), "none");
-        assert_eq!(told("shop/prod/web", &open, &all), "none");
+        assert_eq!(describe("web", &open, &all), "shop/dev/web");
+        assert_eq!(describe("web-0", &open, &all), "shop/dev/web copy web-0");
+        assert_eq!(describe("prod/api", &open, &all), "shop/prod/api");
+        assert_eq!(describe("blog/dev/api-12", &open, &all), "blog/dev/api copy api-12");
+        assert_eq!(describe("api", &open, &all), "several: [shop/prod/api, blog/dev/api]");
+        assert_eq!(describe("wbe", &open, &all), "none");
+        assert_eq!(describe("web-00", &open, &all), "none");
+        assert_eq!(describe("shop/prod/web", &open, &all), "none");
     }
 
     #[test]
     fn defaults_decide_between_several_and_never_hide_the_only_one() {
         let all = ["shop/dev/web", "shop/prod/web", "blog/dev/api"];
-        assert_eq!(told("web", &scope(Some("shop"), Some("prod")), &all), "shop/prod/web");
-        assert_eq!(told("web", &scope(Some("blog"), Some("prod")), &all), "several: [shop/dev/web, shop/prod/web]");
-        assert_eq!(told("api", &scope(Some("shop"), Some("prod")), &all), "blog/dev/api");
-        assert_eq!(told("web", &scope(Some("shop"), Some("qa")), &all), "several: [shop/dev/web, shop/prod/web]");
+        assert_eq!(describe("web", &scope(Some("shop"), Some("prod")), &all), "shop/prod/web");
+        assert_eq!(describe("web", &scope(Some("blog"), Some("prod")), &all), "several: [shop/dev/web, shop/prod/web]");
+        assert_eq!(describe("api", &scope(Some("shop"), Some("prod")), &all), "blog/dev/api");
+        assert_eq!(describe("web", &scope(Some("shop"), Some("qa")), &all), "several: [shop/dev/web, shop/prod/web]");
         let two = ["shop/dev/web", "blog/dev/web"];
-        assert_eq!(told("web", &scope(Some("blog"), Some("prod")), &two), "blog/dev/web");
+        assert_eq!(describe("web", &scope(Some("blog"), Some("prod")), &two), "blog/dev/web");
     }
 
     #[test]
-    fn two_scopes_have_in_common_what_neither_excludes() {
+    fn scopes_intersect() {
         let (shop, prod) = (scope(Some("shop"), None), scope(None, Some("prod")));
-        assert_eq!(shop.and(&prod), Some(scope(Some("shop"), Some("prod"))));
-        assert_eq!(shop.and(&scope(Some("blog"), Some("prod"))), None);
-        assert_eq!(Scope::default().and(&shop), Some(shop));
+        assert_eq!(shop.intersect(&prod), Some(scope(Some("shop"), Some("prod"))));
+        assert_eq!(shop.intersect(&scope(Some("blog"), Some("prod"))), None);
+        assert_eq!(Scope::default().intersect(&shop), Some(shop));
     }
 
     #[test]
-    fn a_workload_may_be_called_like_a_copy() {
-        assert_eq!(told("web-0", &Scope::default(), &["shop/dev/web", "shop/dev/web-0"]), "shop/dev/web-0");
+    fn workload_can_be_named_like_a_replica() {
+        assert_eq!(describe("web-0", &Scope::default(), &["shop/dev/web", "shop/dev/web-0"]), "shop/dev/web-0");
     }
 
     #[test]
     fn bad_addresses_are_usage_errors() {
         for bad in ["", "/web", "a/b/c/d", "Web", "a//b", "web/"] {
-            assert_eq!(Address::parse(bad).unwrap_err().exit, Exit::Usage, "{bad}");
+            assert_eq!(TargetName::parse(bad).unwrap_err().exit, Exit::Usage, "{bad}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The server's implementation of [`ReadSources`]: reads a directory uploaded from a browser the way `optimus deploy`
+//! The server's implementation of [`SourceAnalyzer`]: reads a directory uploaded from a browser the way `optimus deploy`
 //! reads a local one.
 
 use std::collections::BTreeMap;
@@ -7,32 +7,32 @@ use std::io;
 use std::path::Path;
 
 use optimus_agent::launcher::detect::{self, Entry, Listing, Options};
-use optimus_common::api::v1::{DeployRequest, ReadFileAnswer, ReadFileRequest};
+use optimus_common::api::v1::{DeployRequest, ReadFileRequest, ReadFileResponse};
 use optimus_common::artifact::Digest;
-use optimus_common::spec::{self, Context, Driver, Parsed, WorkloadSpec};
-use optimus_control_plane::sources::{ReadSources, UPLOADED_MAX, Unreadable};
-use optimus_host::bundle::contents;
+use optimus_common::spec::{self, Driver, ParseContext, ParsedProject, WorkloadSpec};
+use optimus_control_plane::sources::{SourceAnalysisError, SourceAnalyzer, UPLOADED_MAX};
+use optimus_host::bundle::read_contents;
 
 /// Maximum number of files in an uploaded directory.
 const FILES_MAX: usize = 20_000;
 /// Virtual path of the uploaded directory.
 const BASE: &str = "/.uploaded";
 
-pub struct Uploaded;
+pub struct UploadedSourceReader;
 
 /// A view of one subdirectory of the upload.
-struct Folder<'f> {
+struct UploadedDir<'f> {
     files: &'f BTreeMap<String, Option<Vec<u8>>>,
-    at: String,
+    prefix: String,
 }
 
-impl Folder<'_> {
+impl UploadedDir<'_> {
     fn path(&self, below: &str) -> String {
-        [&*self.at, below].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/")
+        [&*self.prefix, below].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/")
     }
 }
 
-impl Listing for Folder<'_> {
+impl Listing for UploadedDir<'_> {
     fn list(&self, dir: &str) -> io::Result<Vec<Entry>> {
         let dir = self.path(dir);
         let start = if dir.is_empty() { String::new() } else { format!("{dir}/") };
@@ -49,51 +49,60 @@ impl Listing for Folder<'_> {
     }
 }
 
-fn refused(detail: impl Into<String>, hint: impl Into<String>) -> Unreadable {
-    Unreadable { detail: detail.into(), hint: Some(hint.into()), errors: vec![] }
+fn unreadable(detail: impl Into<String>, hint: impl Into<String>) -> SourceAnalysisError {
+    SourceAnalysisError { detail: detail.into(), hint: Some(hint.into()), errors: vec![] }
 }
 
-impl ReadSources for Uploaded {
-    fn read(&self, bundle: File, asked: &ReadFileRequest, containers: bool) -> Result<ReadFileAnswer, Unreadable> {
-        let digest = asked.files.ok_or_else(|| refused("no folder is named", "upload one first"))?;
-        let files = contents(bundle, UPLOADED_MAX, FILES_MAX)
-            .map_err(|error| refused(error.to_string(), "`optimus deploy` in the folder takes larger ones"))?;
+impl SourceAnalyzer for UploadedSourceReader {
+    fn read(&self, bundle: File, asked: &ReadFileRequest, containers: bool) -> Result<ReadFileResponse, SourceAnalysisError> {
+        let digest = asked.files.ok_or_else(|| unreadable("no folder is named", "upload one first"))?;
+        let files = read_contents(bundle, UPLOADED_MAX, FILES_MAX)
+            .map_err(|error| unreadable(error.to_string(), "`optimus deploy` in the folder takes larger ones"))?;
         let (text, found) = match asked.source.trim() {
             "" => {
-                let found = detect::detect(&Folder { files: &files, at: String::new() }, &Options { containers, ..Options::default() })
-                    .map_err(|error| refused(error.message, error.hint))?;
+                let found =
+                    detect::detect(&UploadedDir { files: &files, prefix: String::new() }, &Options { containers, ..Options::default() })
+                        .map_err(|error| unreadable(error.message, error.hint))?;
                 (detect::project_file(&asked.project, &found), Some(found.title))
             }
             _ => (asked.source.clone(), None),
         };
-        let context =
-            Context { default_project: Some(asked.project.clone()), base_dir: BASE.into(), environment: Some(asked.environment.clone()) };
-        let mut parsed = spec::parse_toml("optimus.toml", &text, &context).map_err(|errors| Unreadable {
+        let context = ParseContext {
+            default_project: Some(asked.project.clone()),
+            base_dir: BASE.into(),
+            environment: Some(asked.environment.clone()),
+        };
+        let mut parsed = spec::parse_toml("optimus.toml", &text, &context).map_err(|errors| SourceAnalysisError {
             detail: errors.to_string().trim_end().to_owned(),
             hint: None,
             errors: errors.field_errors(),
         })?;
-        complete(&mut parsed, &files, containers)?;
-        let Parsed { spec: mut project, warnings, unsaid, sources, environments: _ } = parsed;
+        detect_builds(&mut parsed, &files, containers)?;
+        let ParsedProject { spec: mut project, warnings, inherited: unsaid, sources, environments: _ } = parsed;
         for (name, workload) in &mut project.workloads {
             let built = sources.get(name).map(|source| source.dir.as_path());
-            attach(workload, built, digest).map_err(|why| refused(format!("{name}: {why}"), "`optimus deploy` in the folder can"))?;
+            attach_artifact(workload, built, digest)
+                .map_err(|why| unreadable(format!("{name}: {why}"), "`optimus deploy` in the folder can"))?;
         }
         let request = DeployRequest { spec: project, source: Some(text.clone()), if_revision: None, if_plan: None, unsaid };
-        Ok(ReadFileAnswer { request, warnings, source: Some(text), found })
+        Ok(ReadFileResponse { request, warnings, source: Some(text), found })
     }
 }
 
 /// Runs build detection for the workloads whose build the file leaves unspecified.
-fn complete(parsed: &mut Parsed, files: &BTreeMap<String, Option<Vec<u8>>>, containers: bool) -> Result<(), Unreadable> {
+fn detect_builds(
+    parsed: &mut ParsedProject,
+    files: &BTreeMap<String, Option<Vec<u8>>>,
+    containers: bool,
+) -> Result<(), SourceAnalysisError> {
     for (name, source) in &parsed.sources {
         let Some(workload) = parsed.spec.workloads.get_mut(name).filter(|_| source.detect) else { continue };
         let language = workload.build.as_ref().and_then(|plan| plan.language.clone());
         let at = source.dir.strip_prefix(BASE).ok().and_then(Path::to_str).unwrap_or_default().to_owned();
-        match detect::detect(&Folder { files, at }, &Options { language, containers }) {
+        match detect::detect(&UploadedDir { files, prefix: at }, &Options { language, containers }) {
             Ok(found) => detect::complete(workload, source, found),
-            Err(_) if source.says_how() => {}
-            Err(error) => return Err(refused(format!("cannot tell how to build {name}: {}", error.message), error.hint)),
+            Err(_) if source.has_explicit_steps() => {}
+            Err(error) => return Err(unreadable(format!("cannot tell how to build {name}: {}", error.message), error.hint)),
         }
     }
     Ok(())
@@ -101,7 +110,7 @@ fn complete(parsed: &mut Parsed, files: &BTreeMap<String, Option<Vec<u8>>>, cont
 
 /// Points a workload at the uploaded artifact, to run from it or be built from it. `built` is the build directory, if
 /// the workload has a build.
-fn attach(workload: &mut WorkloadSpec, built: Option<&Path>, digest: Digest) -> Result<(), &'static str> {
+fn attach_artifact(workload: &mut WorkloadSpec, built: Option<&Path>, digest: Digest) -> Result<(), &'static str> {
     if workload.build.as_ref().is_some_and(|plan| plan.dockerfile.is_some()) {
         if built.is_some_and(|dir| dir != Path::new(BASE)) {
             return Err("an image is built of the whole folder here, not of one in it");
@@ -131,7 +140,7 @@ mod tests {
 
     use super::*;
 
-    fn read(files: &[(&str, &str)], source: &str) -> Result<ReadFileAnswer, Unreadable> {
+    fn read(files: &[(&str, &str)], source: &str) -> Result<ReadFileResponse, SourceAnalysisError> {
         let dir = tempfile::tempdir().unwrap();
         for (path, text) in files {
             let path = dir.path().join(path);
@@ -142,12 +151,13 @@ mod tests {
         let packed = pack(dir.path(), &mut file, &PackOptions::source()).unwrap();
         file.rewind().unwrap();
         let name = |text| Name::new(text).unwrap();
-        let asked = ReadFileRequest { source: source.into(), project: name("shop"), environment: name("dev"), files: Some(packed.digest) };
-        Uploaded.read(file, &asked, true)
+        let request =
+            ReadFileRequest { source: source.into(), project: name("shop"), environment: name("dev"), files: Some(packed.digest) };
+        UploadedSourceReader.read(file, &request, true)
     }
 
     #[test]
-    fn a_folder_without_a_project_file_is_taken_for_what_it_is() {
+    fn folder_without_project_file_is_detected() {
         let app = "import os\nfrom flask import Flask\napp = Flask(__name__)\napp.run(port=int(os.environ['PORT']))\n";
         let answer = read(&[("app.py", app), ("requirements.txt", "flask\n")], "").unwrap();
         assert_eq!(answer.found.as_deref(), Some("Python with Flask"));
@@ -181,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_beside_its_line() {
+    fn errors_name_their_line() {
         let error = read(&[("a", "")], "name = \"web\"\nruns = \"./app\"\n").unwrap_err();
         assert!(error.detail.contains("optimus.toml:2") && !error.errors.is_empty(), "{error:?}");
         assert!(read(&[("notes.txt", "")], "").unwrap_err().hint.is_some());

@@ -42,7 +42,7 @@ pub struct Digest(pub [u8; 32]);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is no digest: 64 hex digits in lower case")]
-pub struct BadDigest(String);
+pub struct ParseDigestError(String);
 
 impl Digest {
     /// Returns the first twelve digits, for display only. Never use them for lookups.
@@ -63,9 +63,9 @@ impl fmt::Debug for Digest {
 }
 
 impl FromStr for Digest {
-    type Err = BadDigest;
-    fn from_str(text: &str) -> Result<Self, BadDigest> {
-        let bad = || BadDigest(text.chars().filter(|c| !c.is_control()).take(80).collect());
+    type Err = ParseDigestError;
+    fn from_str(text: &str) -> Result<Self, ParseDigestError> {
+        let bad = || ParseDigestError(text.chars().filter(|c| !c.is_control()).take(80).collect());
         let digits = text.as_bytes();
         if digits.len() != 64 || !digits.iter().all(|c| matches!(c, b'0'..=b'9' | b'a'..=b'f')) {
             return Err(bad());
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_digest_is_read_as_it_is_written_and_in_no_other_way() {
+    fn digest_parses_only_its_canonical_form() {
         let digest = Digest(std::array::from_fn(|n| (n * 7) as u8));
         let text = digest.to_string();
         assert_eq!(text.parse::<Digest>().unwrap(), digest);

@@ -29,7 +29,7 @@ pub mod channel {
 }
 
 /// Maximum size of a chunk in bytes. Longer input is split.
-pub const PIECE_MAX: usize = 64 << 10;
+pub const STREAM_CHUNK_MAX: usize = 64 << 10;
 /// Maximum size of a command and its arguments, in bytes.
 pub const COMMAND_MAX: usize = 24 << 10;
 /// Maximum number of arguments to a command.
@@ -38,7 +38,7 @@ pub const ARGS_MAX: usize = 256;
 /// An operation to perform in a running replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Ask {
+pub enum AttachRequest {
     /// Runs a command with the replica's user, limits, environment, files and working directory.
     Exec {
         argv: Vec<String>,
@@ -60,14 +60,14 @@ pub enum Ask {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terminal {
-    pub size: Size,
+    pub size: TerminalSize,
     /// The value of `TERM`.
     pub name: String,
 }
 
 /// The size of a terminal, in characters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Size {
+pub struct TerminalSize {
     pub columns: u16,
     pub rows: u16,
 }
@@ -75,7 +75,7 @@ pub struct Size {
 /// The result of an attach operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum End {
+pub enum AttachExit {
     /// The command's exit code. Other operations report 0 on success.
     Code(i32),
     /// The command was killed by this signal.
@@ -134,7 +134,7 @@ impl std::str::FromStr for Signal {
 }
 
 /// A spec's named commands, which users can run inside its replicas on demand.
-pub type Actions = BTreeMap<Name, crate::spec::Run>;
+pub type Actions = BTreeMap<Name, crate::spec::CommandLine>;
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
@@ -153,8 +153,8 @@ mod tests {
     }
 
     #[test]
-    fn ends_are_written_as_documented() {
-        assert_eq!(serde_json::to_string(&End::Code(3)).unwrap(), r#"{"code":3}"#);
-        assert_eq!(serde_json::to_string(&End::Error("no".into())).unwrap(), r#"{"error":"no"}"#);
+    fn attach_exit_serializes_as_documented() {
+        assert_eq!(serde_json::to_string(&AttachExit::Code(3)).unwrap(), r#"{"code":3}"#);
+        assert_eq!(serde_json::to_string(&AttachExit::Error("no".into())).unwrap(), r#"{"error":"no"}"#);
     }
 }

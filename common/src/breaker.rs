@@ -11,12 +11,12 @@
 use std::time::Duration;
 
 /// The number of consecutive failures that open the breaker.
-pub const FAILURES: u32 = 5;
+pub const FAILURE_THRESHOLD: u32 = 5;
 /// The initial pause. Each failed probe doubles it, up to [`PAUSE_MAX`].
 pub const PAUSE: Duration = Duration::from_secs(1);
 pub const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// A probe whose result is not recorded within this time is considered lost.
-pub const PROBE_MAX: Duration = Duration::from_secs(60);
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Breaker {
@@ -33,25 +33,25 @@ enum Phase {
 
 /// The externally visible state of a breaker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Stand {
+pub enum BreakerState {
     Closed,
     HalfOpen,
     Open,
 }
 
-impl Stand {
-    pub fn word(self) -> &'static str {
+impl BreakerState {
+    pub fn as_str(self) -> &'static str {
         match self {
-            Stand::Closed => "closed",
-            Stand::HalfOpen => "half-open",
-            Stand::Open => "open",
+            BreakerState::Closed => "closed",
+            BreakerState::HalfOpen => "half-open",
+            BreakerState::Open => "open",
         }
     }
 }
 
 /// The breaker rejected the request. Retry after this duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Wait(pub Duration);
+pub struct BreakerOpen(pub Duration);
 
 impl Default for Breaker {
     fn default() -> Self {
@@ -62,11 +62,11 @@ impl Default for Breaker {
 impl Breaker {
     /// Checks whether a request may be sent now. After an `Ok`, the caller must call [`Breaker::record`] or
     /// [`Breaker::abandon`].
-    pub fn ask(&mut self, now: Duration) -> Result<(), Wait> {
+    pub fn try_acquire(&mut self, now: Duration) -> Result<(), BreakerOpen> {
         match self.phase {
             Phase::Closed { .. } => return Ok(()),
-            Phase::Open { until } if now < until => return Err(Wait(until - now)),
-            Phase::HalfOpen { since } if now < since + PROBE_MAX => return Err(Wait(PAUSE)),
+            Phase::Open { until } if now < until => return Err(BreakerOpen(until - now)),
+            Phase::HalfOpen { since } if now < since + PROBE_TIMEOUT => return Err(BreakerOpen(PAUSE)),
             Phase::Open { .. } | Phase::HalfOpen { .. } => {}
         }
         self.phase = Phase::HalfOpen { since: now };
@@ -74,13 +74,13 @@ impl Breaker {
     }
 
     /// Records whether a request succeeded.
-    pub fn tell(&mut self, answered: bool, now: Duration) {
-        self.phase = match (&self.phase, answered) {
+    pub fn record(&mut self, succeeded: bool, now: Duration) {
+        self.phase = match (&self.phase, succeeded) {
             (_, true) => {
                 self.pause = PAUSE;
                 Phase::Closed { failures: 0 }
             }
-            (Phase::Closed { failures }, false) if failures + 1 < FAILURES => Phase::Closed { failures: failures + 1 },
+            (Phase::Closed { failures }, false) if failures + 1 < FAILURE_THRESHOLD => Phase::Closed { failures: failures + 1 },
             (Phase::Closed { .. }, false) => Phase::Open { until: now + self.pause },
             (Phase::HalfOpen { .. }, false) => {
                 self.pause = (self.pause * 2).min(PAUSE_MAX);
@@ -92,22 +92,22 @@ impl Breaker {
     }
 
     /// Abandons a request without a result, so that the next caller can send the probe.
-    pub fn give_up(&mut self, now: Duration) {
+    pub fn abandon(&mut self, now: Duration) {
         if let Phase::HalfOpen { .. } = self.phase {
             self.phase = Phase::Open { until: now };
         }
     }
 
-    pub fn stand(&self) -> Stand {
+    pub fn state(&self) -> BreakerState {
         match self.phase {
-            Phase::Closed { .. } => Stand::Closed,
-            Phase::Open { .. } => Stand::Open,
-            Phase::HalfOpen { .. } => Stand::HalfOpen,
+            Phase::Closed { .. } => BreakerState::Closed,
+            Phase::Open { .. } => BreakerState::Open,
+            Phase::HalfOpen { .. } => BreakerState::HalfOpen,
         }
     }
 
     /// Returns whether the breaker is closed and has no recorded failures.
-    pub fn is_fine(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         self.phase == Phase::Closed { failures: 0 }
     }
 }
@@ -116,67 +116,67 @@ impl Breaker {
 mod tests {
     use super::*;
 
-    fn failed() -> Breaker {
+    fn open_breaker() -> Breaker {
         let mut breaker = Breaker::default();
-        for _ in 0..FAILURES {
-            assert_eq!(breaker.ask(Duration::ZERO), Ok(()));
-            breaker.tell(false, Duration::ZERO);
+        for _ in 0..FAILURE_THRESHOLD {
+            assert_eq!(breaker.try_acquire(Duration::ZERO), Ok(()));
+            breaker.record(false, Duration::ZERO);
         }
         breaker
     }
 
     #[test]
-    fn it_opens_after_failures_in_a_row_only() {
+    fn opens_only_after_consecutive_failures() {
         let mut breaker = Breaker::default();
-        for _ in 0..3 * FAILURES {
-            breaker.tell(false, Duration::ZERO);
-            breaker.tell(false, Duration::ZERO);
-            breaker.tell(true, Duration::ZERO);
+        for _ in 0..3 * FAILURE_THRESHOLD {
+            breaker.record(false, Duration::ZERO);
+            breaker.record(false, Duration::ZERO);
+            breaker.record(true, Duration::ZERO);
         }
-        assert_eq!(breaker.stand(), Stand::Closed);
-        assert_eq!(failed().ask(Duration::ZERO), Err(Wait(PAUSE)));
+        assert_eq!(breaker.state(), BreakerState::Closed);
+        assert_eq!(open_breaker().try_acquire(Duration::ZERO), Err(BreakerOpen(PAUSE)));
     }
 
     #[test]
-    fn one_probe_decides() {
-        let mut breaker = failed();
-        assert_eq!(breaker.ask(PAUSE), Ok(()));
-        assert_eq!(breaker.stand(), Stand::HalfOpen);
-        assert!(breaker.ask(PAUSE).is_err(), "a second one beside the probe");
-        breaker.tell(false, PAUSE);
-        assert_eq!(breaker.ask(PAUSE), Err(Wait(2 * PAUSE)), "longer than before");
-        assert_eq!(breaker.ask(3 * PAUSE), Ok(()));
-        breaker.tell(true, 3 * PAUSE);
-        assert!(breaker.is_fine());
+    fn single_probe_closes_or_reopens() {
+        let mut breaker = open_breaker();
+        assert_eq!(breaker.try_acquire(PAUSE), Ok(()));
+        assert_eq!(breaker.state(), BreakerState::HalfOpen);
+        assert!(breaker.try_acquire(PAUSE).is_err(), "a second one beside the probe");
+        breaker.record(false, PAUSE);
+        assert_eq!(breaker.try_acquire(PAUSE), Err(BreakerOpen(2 * PAUSE)), "longer than before");
+        assert_eq!(breaker.try_acquire(3 * PAUSE), Ok(()));
+        breaker.record(true, 3 * PAUSE);
+        assert!(breaker.is_healthy());
     }
 
     #[test]
-    fn a_probe_that_is_given_up_is_anothers_turn() {
-        let mut breaker = failed();
-        assert_eq!(breaker.ask(PAUSE), Ok(()));
-        breaker.give_up(PAUSE);
-        assert_eq!(breaker.ask(PAUSE), Ok(()));
-        breaker.tell(true, PAUSE);
-        breaker.give_up(PAUSE);
-        assert!(breaker.is_fine(), "it says nothing against it");
+    fn abandoned_probe_allows_another() {
+        let mut breaker = open_breaker();
+        assert_eq!(breaker.try_acquire(PAUSE), Ok(()));
+        breaker.abandon(PAUSE);
+        assert_eq!(breaker.try_acquire(PAUSE), Ok(()));
+        breaker.record(true, PAUSE);
+        breaker.abandon(PAUSE);
+        assert!(breaker.is_healthy(), "it says nothing against it");
     }
 
     #[test]
-    fn a_probe_that_is_lost_does_not_keep_it_closed_for_ever() {
-        let mut breaker = failed();
-        assert_eq!(breaker.ask(PAUSE), Ok(()));
-        assert!(breaker.ask(PAUSE + PROBE_MAX - Duration::from_secs(1)).is_err());
-        assert_eq!(breaker.ask(PAUSE + PROBE_MAX), Ok(()));
+    fn lost_probe_times_out() {
+        let mut breaker = open_breaker();
+        assert_eq!(breaker.try_acquire(PAUSE), Ok(()));
+        assert!(breaker.try_acquire(PAUSE + PROBE_TIMEOUT - Duration::from_secs(1)).is_err());
+        assert_eq!(breaker.try_acquire(PAUSE + PROBE_TIMEOUT), Ok(()));
     }
 
     #[test]
-    fn pauses_do_not_grow_without_end() {
-        let (mut breaker, mut now) = (failed(), Duration::ZERO);
+    fn pause_is_capped() {
+        let (mut breaker, mut now) = (open_breaker(), Duration::ZERO);
         for _ in 0..20 {
             now += PAUSE_MAX;
-            assert_eq!(breaker.ask(now), Ok(()));
-            breaker.tell(false, now);
+            assert_eq!(breaker.try_acquire(now), Ok(()));
+            breaker.record(false, now);
         }
-        assert_eq!(breaker.ask(now), Err(Wait(PAUSE_MAX)));
+        assert_eq!(breaker.try_acquire(now), Err(BreakerOpen(PAUSE_MAX)));
     }
 }

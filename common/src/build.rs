@@ -26,14 +26,14 @@ use utoipa::ToSchema;
 use crate::artifact::Digest;
 use crate::ids::{BuildId, WorkloadKey};
 use crate::spec::placement::architecture;
-use crate::spec::{Attribute, Constraint, Run};
+use crate::spec::{Attribute, CommandLine, Constraint};
 use crate::time::Span;
 use crate::units::{Bytes, Millicores};
 
 /// Maximum number of steps, tools, caches or excluded paths in a plan.
 pub const ITEMS_MAX: usize = 64;
 /// The placeholder image name in a spec until its `dockerfile` has been built.
-pub const IMAGE_OF_BUILD: &str = "optimus-build";
+pub const PLACEHOLDER_IMAGE: &str = "optimus-build";
 
 /// The instructions for building an artifact from a source directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -72,12 +72,13 @@ pub struct BuildPlan {
     pub memory: Bytes,
     /// The result of the build. Unset until the plan has been built. A value in a project file is ignored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub made: Option<Box<Built>>,
+    pub made: Option<Box<BuildProvenance>>,
 }
 
 /// The provenance of a completed build. The spec's artifact or image then refers to the build output.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Built {
+#[schema(as = Built)]
+pub struct BuildProvenance {
     /// The digest of the source.
     pub source: Digest,
     /// The versions of the tools that were used.
@@ -113,17 +114,17 @@ impl Default for BuildPlan {
 /// A server's request to an agent to run or cancel a build.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Ask {
+pub enum BuildRequest {
     /// Starts the build, or resumes reporting its progress. The agent eventually stops a build that no server is
     /// watching.
-    Make(Box<Order>),
+    Make(Box<BuildJob>),
     /// Cancels the build.
     Stop(BuildId),
 }
 
 /// The details that an agent needs to run a build.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Order {
+pub struct BuildJob {
     pub id: BuildId,
     /// The workload whose caches the build uses.
     pub key: WorkloadKey,
@@ -140,19 +141,19 @@ pub struct Order {
 /// A progress update from a build. The last update is the result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Word {
+pub enum BuildUpdate {
     /// The current step, starting at 1. Step 0 is preparation.
     Step(u32),
-    Done(Outcome),
+    Done(BuildProduct),
     /// The build failed and would fail on any node.
-    Failed(Failure),
+    Failed(BuildFailure),
     /// The build failed because of this node, and may succeed on another.
     Broken(String),
 }
 
 /// The output of a successful build.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Outcome {
+pub struct BuildProduct {
     pub artifact: Digest,
     /// The image ID, if the artifact is a container image.
     #[serde(default)]
@@ -160,7 +161,7 @@ pub struct Outcome {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Failure {
+pub struct BuildFailure {
     /// The cause, for example `exited with status 1`.
     pub why: String,
     /// The last lines of the step's output.
@@ -211,7 +212,7 @@ pub struct Step {
     /// A display name, such as `install` or `build`.
     pub name: String,
     /// The command. A shell command line always comes from a user, never from detection.
-    pub run: Run,
+    pub run: CommandLine,
     /// The name of a keyed cache that this step only populates. The step is skipped if the cache already exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fills: Option<String>,
@@ -221,7 +222,7 @@ pub struct Step {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Cache {
     pub name: String,
-    pub at: CacheAt,
+    pub at: CacheLocation,
     /// Source files whose content forms the cache key.
     ///
     /// If empty, all builds of the workload in this environment share one cache, as the last successful build left it.
@@ -234,7 +235,8 @@ pub struct Cache {
 /// The location of a cache during a build.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum CacheAt {
+#[schema(as = CacheAt)]
+pub enum CacheLocation {
     /// A path relative to `HOME`.
     Home(String),
     /// A path relative to the source. The cache becomes part of the artifact unless it is in `leave_out`.
@@ -257,7 +259,7 @@ impl Tool {
     /// Returns the constraint that a node must meet to build, such as `toolchain.python version >= 3.11, < 3.12`.
     /// Returns `None` if `version` is not a valid range, which [`BuildPlan::validation_errors`] reports.
     pub fn constraint(&self) -> Option<Constraint> {
-        self.rule(self.version.as_deref())
+        self.version_constraint(self.version.as_deref())
     }
 
     /// Returns the constraint that a node must meet to run an artifact built with `version`, or `None` if the tool is
@@ -273,14 +275,14 @@ impl Tool {
         let least = dotted(&same);
         let Some(last) = same.last_mut() else { return self.constraint() };
         *last = last.saturating_add(1);
-        self.rule(Some(&format!(">= {least}, < {}", dotted(&same))))
+        self.version_constraint(Some(&format!(">= {least}, < {}", dotted(&same))))
     }
 
-    fn rule(&self, range: Option<&str>) -> Option<Constraint> {
+    fn version_constraint(&self, range: Option<&str>) -> Option<Constraint> {
         let attribute = format!("toolchain.{}", self.name);
         match range {
             Some(range) => format!("{attribute} version {range}").parse().ok(),
-            None => Some(Constraint { attribute: Attribute::Attr(attribute), test: crate::spec::placement::Test::Exists }),
+            None => Some(Constraint { attribute: Attribute::Attr(attribute), test: crate::spec::placement::ValuePredicate::Exists }),
         }
     }
 }
@@ -291,7 +293,7 @@ fn dotted(parts: &[u64]) -> String {
 
 impl BuildPlan {
     /// Returns the constraints for running an artifact that was built with these tool versions on architecture `arch`.
-    pub fn needs(&self, tools: &BTreeMap<String, String>, arch: &str) -> Vec<Constraint> {
+    pub fn runtime_constraints(&self, tools: &BTreeMap<String, String>, arch: &str) -> Vec<Constraint> {
         let version = |tool: &Tool| tools.get(&tool.name).map_or("", String::as_str);
         let needed = self.tools.iter().filter_map(|tool| tool.run_constraint(version(tool)));
         // Compiled code runs only on the architecture that it was built for.
@@ -299,16 +301,16 @@ impl BuildPlan {
     }
 
     /// Returns the commands for display, in order. A Dockerfile build has one command.
-    pub fn steps_shown(&self) -> Vec<String> {
+    pub fn display_steps(&self) -> Vec<String> {
         match &self.dockerfile {
             Some(file) => vec![format!("docker build -f {file}")],
-            None => self.steps.iter().map(|step| step.run.shown()).collect(),
+            None => self.steps.iter().map(|step| step.run.display()).collect(),
         }
     }
 
     /// Returns the plan's errors as (field, message) pairs. A plan without errors is safe to run, because its paths
     /// stay inside the source.
-    pub fn faults(&self) -> Vec<(&'static str, String)> {
+    pub fn validation_errors(&self) -> Vec<(&'static str, String)> {
         let BuildPlan {
             language: _,
             tools,
@@ -324,10 +326,10 @@ impl BuildPlan {
             memory,
             made: _,
         } = self;
-        let mut faults = Vec::new();
-        let mut want = |good: bool, field: &'static str, message: &dyn Fn() -> String| {
+        let mut errors = Vec::new();
+        let mut require = |good: bool, field: &'static str, message: &dyn Fn() -> String| {
             if !good {
-                faults.push((field, message()));
+                errors.push((field, message()));
             }
         };
         let counts = [
@@ -339,54 +341,54 @@ impl BuildPlan {
             ("path", dirs.len()),
         ];
         for (field, count) in counts {
-            want(count <= ITEMS_MAX, field, &|| format!("`build.{field}` holds {count}; at most {ITEMS_MAX} are possible"));
+            require(count <= ITEMS_MAX, field, &|| format!("`build.{field}` holds {count}; at most {ITEMS_MAX} are possible"));
         }
         for tool in tools {
             let plain = !tool.name.is_empty() && tool.name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
-            want(plain, "tools", &|| format!("`{}` is not the name of a tool", tool.name.escape_debug()));
+            require(plain, "tools", &|| format!("`{}` is not the name of a tool", tool.name.escape_debug()));
             let version = tool.version.as_deref().unwrap_or_default();
-            want(!plain || tool.constraint().is_some(), "tools", &|| {
+            require(!plain || tool.constraint().is_some(), "tools", &|| {
                 format!("`{}` of {} is no range of versions, such as `>= 3.11, < 3.13`", version.escape_debug(), tool.name)
             });
         }
         for step in steps {
-            want(!step.run.argv().iter().any(|word| word.contains('\0')), "steps", &|| "a step holds a NUL".into());
-            want(step.run.argv().first().is_some_and(|program| !program.is_empty()), "steps", &|| {
+            require(!step.run.argv().iter().any(|word| word.contains('\0')), "steps", &|| "a step holds a NUL".into());
+            require(step.run.argv().first().is_some_and(|program| !program.is_empty()), "steps", &|| {
                 format!("the step `{}` names no program", step.name.escape_debug())
             });
             let fills = step.fills.as_deref();
-            want(fills.is_none_or(|name| caches.iter().any(|c| c.name == name && !c.key.is_empty())), "steps", &|| {
+            require(fills.is_none_or(|name| caches.iter().any(|c| c.name == name && !c.key.is_empty())), "steps", &|| {
                 format!("the step `{}` fills `{}`, which is no cache with a key", step.name.escape_debug(), fills.unwrap_or(""))
             });
         }
-        want(dockerfile.is_none() || steps.is_empty(), "dockerfile", &|| "a build has steps or a Dockerfile, not both".into());
+        require(dockerfile.is_none() || steps.is_empty(), "dockerfile", &|| "a build has steps or a Dockerfile, not both".into());
         for (name, value) in env {
-            want(crate::spec::is_variable(name) && !value.contains('\0'), "env", &|| {
+            require(crate::spec::is_variable_name(name) && !value.contains('\0'), "env", &|| {
                 format!("`{}` cannot be a variable of the build", name.escape_debug())
             });
         }
         for (n, cache) in caches.iter().enumerate() {
-            want(!caches[..n].iter().any(|other| other.name == cache.name), "caches", &|| {
+            require(!caches[..n].iter().any(|other| other.name == cache.name), "caches", &|| {
                 format!("two caches are named `{}`", cache.name.escape_debug())
             });
         }
         let cached = caches.iter().flat_map(|cache| {
-            let (CacheAt::Home(at) | CacheAt::Source(at)) = &cache.at;
+            let (CacheLocation::Home(at) | CacheLocation::Source(at)) = &cache.at;
             std::iter::once(at).chain(&cache.key).map(|path| ("caches", path))
         });
         let paths = leave_out.iter().map(|path| ("leave_out", path)).chain(dockerfile.iter().map(|path| ("dockerfile", path)));
         for (field, path) in paths.chain(cached).chain(dirs.iter().map(|path| ("path", path))) {
-            want(is_below(path), field, &|| format!("`{}` is no path that stays below its directory", path.escape_debug()));
+            require(is_safe_relative_path(path), field, &|| format!("`{}` is no path that stays below its directory", path.escape_debug()));
         }
-        want((Span::secs(1)..=Span::secs(24 * 3600)).contains(timeout), "timeout", &|| "`build.timeout` must be from 1s to 24h".into());
-        want((Millicores(10)..=Millicores(4_096_000)).contains(cpu), "cpu", &|| "`build.cpu` must be from 0.01 to 4096 cores".into());
-        want((Bytes::mib(16).0..=1 << 50).contains(&memory.0), "memory", &|| "`build.memory` must be at least 16M".into());
-        faults
+        require((Span::secs(1)..=Span::secs(24 * 3600)).contains(timeout), "timeout", &|| "`build.timeout` must be from 1s to 24h".into());
+        require((Millicores(10)..=Millicores(4_096_000)).contains(cpu), "cpu", &|| "`build.cpu` must be from 0.01 to 4096 cores".into());
+        require((Bytes::mib(16).0..=1 << 50).contains(&memory.0), "memory", &|| "`build.memory` must be at least 16M".into());
+        errors
     }
 }
 
 /// Returns whether `path` is relative and has no `.`, `..` or empty components.
-fn is_below(path: &str) -> bool {
+fn is_safe_relative_path(path: &str) -> bool {
     path.len() <= 4096 && !path.contains(char::is_control) && path.split('/').all(|part| !matches!(part, "" | "." | ".."))
 }
 
@@ -399,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tool_is_a_rule_for_the_node_that_builds_and_for_those_that_run() {
+    fn tool_yields_build_and_runtime_constraints() {
         let rule = |rule: Option<Constraint>| rule.map(|r| r.to_string()).unwrap_or_default();
         let tool = python(Some(">= 3.10"), AtRun::SameMinor);
         assert_eq!(rule(tool.constraint()), "toolchain.python version >= 3.10");
@@ -411,17 +413,17 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_that_leaves_its_directory_is_refused() {
-        assert_eq!(BuildPlan::default().faults(), []);
-        let step = Step { name: "x".into(), run: Run::Argv(vec![]), fills: Some("none".into()) };
+    fn plan_with_escaping_paths_is_rejected() {
+        assert_eq!(BuildPlan::default().validation_errors(), []);
+        let step = Step { name: "x".into(), run: CommandLine::Argv(vec![]), fills: Some("none".into()) };
         let plan = BuildPlan {
             tools: vec![python(Some("three"), AtRun::No)],
             steps: vec![step],
             leave_out: vec!["../etc".into(), "/etc".into(), "a//b".into(), "fine/too".into()],
-            caches: vec![Cache { name: "c".into(), at: CacheAt::Home("..".into()), key: vec!["./a".into()] }],
+            caches: vec![Cache { name: "c".into(), at: CacheLocation::Home("..".into()), key: vec!["./a".into()] }],
             ..BuildPlan::default()
         };
-        let fields: Vec<&str> = plan.faults().into_iter().map(|(field, _)| field).collect();
+        let fields: Vec<&str> = plan.validation_errors().into_iter().map(|(field, _)| field).collect();
         assert_eq!(fields, ["tools", "steps", "steps", "leave_out", "leave_out", "leave_out", "caches", "caches"]);
     }
 }

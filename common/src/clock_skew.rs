@@ -3,9 +3,9 @@
 //! The estimate is informational only. It helps users compare logs from several hosts.
 
 /// Skew above this threshold is reported.
-pub const TOLD_MS: i64 = 1_000;
+pub const REPORT_THRESHOLD_MS: i64 = 1_000;
 /// A reported skew is cleared below this threshold. The hysteresis prevents flapping.
-pub const SETTLED_MS: i64 = 500;
+pub const CLEAR_THRESHOLD_MS: i64 = 500;
 /// The number of samples to keep. Only the shortest round trip is used, since the others include queueing delay.
 const WINDOW: usize = 8;
 
@@ -42,15 +42,15 @@ impl ClockSkew {
     ///
     /// Only threshold crossings and changes of more than half are significant. Error of up to half a round trip is
     /// discounted.
-    pub fn news(&self, told: Option<i64>) -> Option<Option<i64>> {
+    pub fn significant_change(&self, reported: Option<i64>) -> Option<Option<i64>> {
         let (rtt, now) = self.best()?;
-        let surely = now.saturating_abs().saturating_sub(i64::try_from(rtt / 2).unwrap_or(i64::MAX));
-        match told {
-            None => (surely > TOLD_MS).then_some(Some(now)),
-            Some(_) if now.saturating_abs() < SETTLED_MS => Some(None),
-            Some(told) => {
-                let moved = now.saturating_sub(told).saturating_abs();
-                (moved > TOLD_MS && moved > told.saturating_abs() / 2).then_some(Some(now))
+        let min_skew = now.saturating_abs().saturating_sub(i64::try_from(rtt / 2).unwrap_or(i64::MAX));
+        match reported {
+            None => (min_skew > REPORT_THRESHOLD_MS).then_some(Some(now)),
+            Some(_) if now.saturating_abs() < CLEAR_THRESHOLD_MS => Some(None),
+            Some(reported) => {
+                let moved = now.saturating_sub(reported).saturating_abs();
+                (moved > REPORT_THRESHOLD_MS && moved > reported.saturating_abs() / 2).then_some(Some(now))
             }
         }
     }
@@ -61,13 +61,13 @@ fn signed(ms: u64) -> i64 {
 }
 
 /// Formats a skew for display, for example `14 s ahead`.
-pub fn in_words(skew_ms: i64) -> String {
-    let way = if skew_ms < 0 { "behind" } else { "ahead" };
+pub fn format_skew(skew_ms: i64) -> String {
+    let direction = if skew_ms < 0 { "behind" } else { "ahead" };
     let seconds = skew_ms.unsigned_abs().saturating_add(500) / 1000;
     match seconds {
-        0..=119 => format!("{seconds} s {way}"),
-        120..=7199 => format!("{} min {way}", seconds / 60),
-        _ => format!("{} h {way}", seconds / 3600),
+        0..=119 => format!("{seconds} s {direction}"),
+        120..=7199 => format!("{} min {direction}", seconds / 60),
+        _ => format!("{} h {direction}", seconds / 3600),
     }
 }
 
@@ -77,9 +77,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_round_trip_is_taken_out_and_the_shortest_counts() {
+    fn estimate_compensates_for_shortest_round_trip() {
         let mut clock = ClockSkew::default();
-        assert_eq!((clock.estimate(), clock.news(None)), (None, None));
+        assert_eq!((clock.estimate(), clock.significant_change(None)), (None, None));
         clock.sample(40, 100_000, 113_980); // the response was in transit for 20 ms
         assert_eq!(clock.estimate(), Some(14_000));
         clock.sample(4_000, 110_000, 125_500); // queueing delay on the outbound path
@@ -93,35 +93,35 @@ mod tests {
     }
 
     #[test]
-    fn only_crossings_and_large_changes_are_news() {
+    fn only_threshold_crossings_and_large_changes_are_reported() {
         let at = |skew: i64| {
             let mut clock = ClockSkew::default();
             clock.sample(0, 1_000_000, u64::try_from(1_000_000 + skew).unwrap());
             clock
         };
-        assert_eq!(at(999).news(None), None);
-        assert_eq!(at(1_001).news(None), Some(Some(1_001)));
+        assert_eq!(at(999).significant_change(None), None);
+        assert_eq!(at(1_001).significant_change(None), Some(Some(1_001)));
         let mut slow = ClockSkew::default();
         slow.sample(1_000, 1_000_000, 1_000_900); // 1.4 s ahead, or 0.9 s
-        assert_eq!((slow.estimate(), slow.news(None)), (Some(1_400), None));
-        assert_eq!(at(-2_500).news(None), Some(Some(-2_500)));
-        assert_eq!(at(-700).news(Some(-800)), None, "not settled yet");
-        assert_eq!(at(-499).news(Some(-2_500)), Some(None));
-        assert_eq!(at(14_300).news(Some(14_000)), None);
-        assert_eq!(at(60_000).news(Some(14_000)), Some(Some(60_000)));
-        assert_eq!(at(-14_000).news(Some(14_000)), Some(Some(-14_000)));
-        let drift = (1_001..9_000).scan(None, |told, ms| {
-            let news = at(ms).news(*told);
-            *told = news.unwrap_or(*told);
+        assert_eq!((slow.estimate(), slow.significant_change(None)), (Some(1_400), None));
+        assert_eq!(at(-2_500).significant_change(None), Some(Some(-2_500)));
+        assert_eq!(at(-700).significant_change(Some(-800)), None, "not settled yet");
+        assert_eq!(at(-499).significant_change(Some(-2_500)), Some(None));
+        assert_eq!(at(14_300).significant_change(Some(14_000)), None);
+        assert_eq!(at(60_000).significant_change(Some(14_000)), Some(Some(60_000)));
+        assert_eq!(at(-14_000).significant_change(Some(14_000)), Some(Some(-14_000)));
+        let drift = (1_001..9_000).scan(None, |reported, ms| {
+            let news = at(ms).significant_change(*reported);
+            *reported = news.unwrap_or(*reported);
             Some(news)
         });
         assert!(drift.flatten().count() < 6, "a clock that drifts is told of now and then");
     }
 
     #[test]
-    fn a_skew_reads_as_a_person_would_say_it() {
+    fn skew_is_formatted_for_display() {
         assert_eq!(
-            [in_words(14_200), in_words(-2_400), in_words(-200_000), in_words(11_000_000)],
+            [format_skew(14_200), format_skew(-2_400), format_skew(-200_000), format_skew(11_000_000)],
             ["14 s ahead", "2 s behind", "3 min behind", "3 h ahead"]
         );
     }

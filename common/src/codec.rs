@@ -110,16 +110,16 @@ pub fn from_msgpack<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError>
 /// Encodes `value` as MessagePack inside a disk envelope.
 pub fn envelope<T: Serialize>(kind: u16, version: u16, value: &T) -> Vec<u8> {
     // Encode in place, because a second copy of a large cluster's state takes hundreds of megabytes.
-    sealed(kind, version, Vec::new(), |out| write_msgpack(out, value))
+    build_envelope(kind, version, Vec::new(), |out| write_msgpack(out, value))
 }
 
 /// Wraps raw bytes in a disk envelope.
 pub fn envelope_bytes(kind: u16, version: u16, payload: &[u8]) -> Vec<u8> {
-    sealed(kind, version, Vec::with_capacity(ENVELOPE_HEAD + payload.len() + 4), |out| out.extend_from_slice(payload))
+    build_envelope(kind, version, Vec::with_capacity(ENVELOPE_HEAD + payload.len() + 4), |out| out.extend_from_slice(payload))
 }
 
 /// Adds the header and checksum around the payload that `write` appends. `out` must be empty.
-fn sealed(kind: u16, version: u16, mut out: Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+fn build_envelope(kind: u16, version: u16, mut out: Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&kind.to_le_bytes());
     out.extend_from_slice(&version.to_le_bytes());
@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_envelope_survives_the_round_trip_and_no_damage() {
+    fn envelope_round_trips_and_detects_damage() {
         let bytes = envelope(3, 1, &("hello", 7u64));
         assert_eq!(from_envelope::<(String, u64)>(3, 1, &bytes).unwrap(), ("hello".into(), 7));
         for i in 0..bytes.len() {
@@ -185,7 +185,7 @@ mod tests {
 
     /// A length limit would reject a large cluster's snapshot after the log it replaces was purged.
     #[test]
-    fn a_long_record_is_judged_by_what_is_there() {
+    fn envelope_length_is_not_capped() {
         let mut bytes = envelope(3, 1, &7u64);
         let (found, length) = (bytes.len(), 300 << 20);
         bytes[8..ENVELOPE_HEAD].copy_from_slice(&(length as u32).to_le_bytes());

@@ -49,7 +49,7 @@ impl Env {
     }
 
     /// Returns a random number in `0.0..1.0`, for jitter.
-    pub fn fraction(&self) -> f64 {
+    pub fn random_fraction(&self) -> f64 {
         let mut bytes = [0u8; 8];
         self.entropy.fill(&mut bytes);
         (u64::from_le_bytes(bytes) >> 11) as f64 / (1u64 << 53) as f64

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::spec::job::Schedule;
-use crate::spec::{Resources, Timetable, WorkloadSpec};
+use crate::spec::{CronSchedule, Resources, WorkloadSpec};
 use crate::time::{Span, Timestamp};
 use crate::units::{Bytes, Millicores};
 
@@ -21,7 +21,7 @@ pub const WINDOW_MAX: Span = Span(31 * 24 * 3_600_000);
 /// Maximum length of a description or freeze reason, in bytes.
 pub const TEXT_MAX: usize = 500;
 /// Default time that a deployment waits for approval.
-pub const APPROVE_WITHIN: Span = Span(24 * 3_600_000);
+pub const DEFAULT_APPROVAL_TIMEOUT: Span = Span(24 * 3_600_000);
 
 /// The rules that apply to deployments in an environment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -30,10 +30,10 @@ pub struct EnvironmentRules {
     pub description: String,
     /// Default resources for replicas whose project file does not set them.
     #[serde(default)]
-    pub defaults: Defaults,
+    pub defaults: ResourceDefaults,
     /// The maximum resources of one workload. Running workloads are not affected.
     #[serde(default)]
-    pub maximum: Maximum,
+    pub maximum: ResourceMaximum,
     /// Whether every deployment needs approval.
     #[serde(default)]
     pub protected: bool,
@@ -49,11 +49,12 @@ pub struct EnvironmentRules {
 }
 
 fn approve_within() -> Span {
-    APPROVE_WITHIN
+    DEFAULT_APPROVAL_TIMEOUT
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Defaults {
+#[schema(as = Defaults)]
+pub struct ResourceDefaults {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu: Option<Millicores>,
     /// The memory to reserve. Defaults to `memory_limit`.
@@ -65,7 +66,8 @@ pub struct Defaults {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Maximum {
+#[schema(as = Maximum)]
+pub struct ResourceMaximum {
     /// The maximum CPU per replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu: Option<Millicores>,
@@ -104,25 +106,26 @@ pub struct FrozenUntil {
 
 /// A resource for which a workload exceeds its environment's maximum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Above {
+pub enum MaximumExceeded {
     Cpu { asked: Millicores, most: Millicores },
     Memory { asked: Bytes, most: Bytes },
     Copies { asked: u32, most: u32 },
 }
 
-impl fmt::Display for Above {
+impl fmt::Display for MaximumExceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Above::Cpu { asked, most } => write!(f, "cpu: asks for {asked}, at most {most}"),
-            Above::Memory { asked, most } => write!(f, "memory: asks for {}, at most {}", asked.human(), most.human()),
-            Above::Copies { asked, most } => write!(f, "copies: asks for {asked}, at most {most}"),
+            MaximumExceeded::Cpu { asked, most } => write!(f, "cpu: asks for {asked}, at most {most}"),
+            MaximumExceeded::Memory { asked, most } => write!(f, "memory: asks for {}, at most {}", asked.human(), most.human()),
+            MaximumExceeded::Copies { asked, most } => write!(f, "copies: asks for {asked}, at most {most}"),
         }
     }
 }
 
 /// The fields that a project file omitted, which are inherited from the environment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Unsaid {
+#[schema(as = Unsaid)]
+pub struct InheritedFields {
     #[serde(default)]
     pub cpu: bool,
     #[serde(default)]
@@ -132,9 +135,9 @@ pub struct Unsaid {
     pub secrets: bool,
 }
 
-impl Unsaid {
-    pub fn is_nothing(self) -> bool {
-        self == Unsaid::default()
+impl InheritedFields {
+    pub fn is_empty(self) -> bool {
+        self == InheritedFields::default()
     }
 }
 
@@ -142,10 +145,10 @@ impl Default for EnvironmentRules {
     fn default() -> Self {
         EnvironmentRules {
             description: String::new(),
-            defaults: Defaults::default(),
-            maximum: Maximum::default(),
+            defaults: ResourceDefaults::default(),
+            maximum: ResourceMaximum::default(),
             protected: false,
-            approve_within: APPROVE_WITHIN,
+            approve_within: DEFAULT_APPROVAL_TIMEOUT,
             windows: vec![],
             frozen: None,
         }
@@ -173,37 +176,37 @@ impl EnvironmentRules {
     }
 
     /// Applies the environment's defaults to the inherited fields of a spec.
-    pub fn fill(&self, spec: &mut WorkloadSpec, unsaid: Unsaid) {
-        let Defaults { cpu, memory_request, memory_limit } = self.defaults;
+    pub fn apply_defaults(&self, spec: &mut WorkloadSpec, inherited: InheritedFields) {
+        let ResourceDefaults { cpu, memory_request, memory_limit } = self.defaults;
         let Resources { cpu: own_cpu, memory_request: own_request, memory_limit: own_limit, pids: _, io: _ } = &mut spec.resources;
-        if let Some(cpu) = cpu.filter(|_| unsaid.cpu) {
+        if let Some(cpu) = cpu.filter(|_| inherited.cpu) {
             *own_cpu = cpu;
         }
-        if let Some((request, limit)) = memory_request.or(memory_limit).zip(memory_limit.or(memory_request)).filter(|_| unsaid.memory) {
+        if let Some((request, limit)) = memory_request.or(memory_limit).zip(memory_limit.or(memory_request)).filter(|_| inherited.memory) {
             (*own_request, *own_limit) = (request, limit);
         }
     }
 
     /// Returns the first resource that exceeds the maximum, if any.
-    pub fn above(&self, resources: &Resources, copies: u32) -> Option<Above> {
-        let Maximum { cpu, memory, copies: most } = self.maximum;
+    pub fn exceeded_maximum(&self, resources: &Resources, copies: u32) -> Option<MaximumExceeded> {
+        let ResourceMaximum { cpu, memory, copies: most } = self.maximum;
         if let Some(most) = cpu.filter(|most| resources.cpu > *most) {
-            return Some(Above::Cpu { asked: resources.cpu, most });
+            return Some(MaximumExceeded::Cpu { asked: resources.cpu, most });
         }
         if let Some(most) = memory.filter(|most| resources.memory_limit > *most) {
-            return Some(Above::Memory { asked: resources.memory_limit, most });
+            return Some(MaximumExceeded::Memory { asked: resources.memory_limit, most });
         }
-        most.filter(|most| copies > *most).map(|most| Above::Copies { asked: copies, most })
+        most.filter(|most| copies > *most).map(|most| MaximumExceeded::Copies { asked: copies, most })
     }
 
     /// Returns the rules' errors as (field, message) pairs.
-    pub fn faults(&self) -> Vec<(String, String)> {
-        let mut faults = Vec::new();
-        let mut add = |field: &str, why: String| faults.push((field.to_owned(), why));
+    pub fn validation_errors(&self) -> Vec<(String, String)> {
+        let mut errors = Vec::new();
+        let mut add = |field: &str, why: String| errors.push((field.to_owned(), why));
         let texts = [("description", Some(&self.description)), ("frozen/why", self.frozen.as_ref().and_then(|f| f.why.as_ref()))];
         let windows = self.windows.iter().enumerate().map(|(n, window)| (format!("windows/{n}"), window));
         for (field, text) in texts.into_iter().filter_map(|(field, text)| Some((field.to_owned(), text?))) {
-            if !is_line(text) {
+            if !is_valid_line(text) {
                 add(&field, format!("one line of at most {TEXT_MAX} bytes"));
             }
         }
@@ -211,20 +214,20 @@ impl EnvironmentRules {
             add("windows", format!("at most {WINDOWS_MAX}"));
         }
         for (field, window) in windows.take(WINDOWS_MAX) {
-            if let Err(why) = Timetable::of(&window.schedule()) {
+            if let Err(why) = CronSchedule::parse(&window.schedule()) {
                 add(&field, why.to_string());
             }
             if window.duration == Span(0) || window.duration > WINDOW_MAX {
                 add(&format!("{field}/duration"), format!("more than 0s and at most {WINDOW_MAX}"));
             }
-            if window.why.as_ref().is_some_and(|why| !is_line(why)) {
+            if window.why.as_ref().is_some_and(|why| !is_valid_line(why)) {
                 add(&format!("{field}/why"), format!("one line of at most {TEXT_MAX} bytes"));
             }
         }
         if self.approve_within == Span(0) {
             add("approve_within", "more than 0s".into());
         }
-        let Defaults { cpu, memory_request, memory_limit } = self.defaults;
+        let ResourceDefaults { cpu, memory_request, memory_limit } = self.defaults;
         if memory_request.zip(memory_limit).is_some_and(|(request, limit)| request > limit) {
             add("defaults/memory_request", "more than the limit".into());
         }
@@ -239,26 +242,26 @@ impl EnvironmentRules {
             pids: 1,
             io: Default::default(),
         };
-        if let Some(above) = self.above(&resources, 0) {
+        if let Some(above) = self.exceeded_maximum(&resources, 0) {
             add("defaults", format!("above the maximum of the environment itself: {above}"));
         }
-        faults
+        errors
     }
 }
 
-fn is_line(text: &str) -> bool {
+fn is_valid_line(text: &str) -> bool {
     text.len() <= TEXT_MAX && !text.contains(char::is_control)
 }
 
 impl FreezeWindow {
     fn schedule(&self) -> Schedule {
-        Schedule { timezone: self.timezone.clone(), ..Schedule::of(self.cron.clone()) }
+        Schedule { timezone: self.timezone.clone(), ..Schedule::from_cron(self.cron.clone()) }
     }
 
     /// Returns the end of the latest window that started after `after` and no later than `now`.
     fn last_end(&self, after: Timestamp, now: Timestamp) -> Option<Timestamp> {
         // The rules were validated when they were set.
-        let table = Timetable::of(&self.schedule()).ok()?;
+        let table = CronSchedule::parse(&self.schedule()).ok()?;
         let (begun, _) = table.between(after, now, 1);
         begun.last().map(|begun| begun.at + self.duration)
     }
@@ -280,7 +283,7 @@ impl FromStr for FreezeWindow {
         let (duration, timezone) = rest.split_once(" in ").unwrap_or((rest, "UTC"));
         let duration = duration.trim().parse().map_err(|error: crate::time::SpanError| error.to_string())?;
         let window = FreezeWindow { cron: cron.trim().to_owned(), timezone: timezone.trim().to_owned(), duration, why: None };
-        Timetable::of(&window.schedule()).map_err(|error| error.to_string())?;
+        CronSchedule::parse(&window.schedule()).map_err(|error| error.to_string())?;
         Ok(window)
     }
 }
@@ -300,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_freezes_from_its_instant_for_its_length_in_its_zone() {
+    fn window_freezes_for_its_duration_in_its_time_zone() {
         let rules = weekend();
         let until = |text: &str| rules.frozen_at(at(text)).map(|frozen| frozen.until);
         assert_eq!(until("2026-12-18T16:59:59Z"), None, "a second before 18:00 in Berlin");
@@ -311,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn the_freeze_that_ends_last_is_told_and_the_time_after_it_counts_afresh() {
+    fn latest_freeze_is_reported_and_thaw_time_follows_it() {
         let frozen = Some(FrozenUntil { until: at("2027-01-04T00:00:00Z"), why: Some("holidays".into()) });
         let rules = EnvironmentRules { frozen, ..weekend() };
         assert_eq!(rules.frozen_at(at("2026-12-19T00:00:00Z")).unwrap().why.as_deref(), Some("holidays"));
@@ -322,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_is_written_as_it_is_read() {
+    fn freeze_window_round_trips_through_text() {
         for good in ["0 18 * * 5 for 2d14h in Europe/Berlin", "*/5 9-17 * * * for 5m"] {
             assert_eq!(good.parse::<FreezeWindow>().unwrap().to_string(), good);
         }
@@ -332,20 +335,20 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_hold_is_told_by_field() {
+    fn invalid_rules_are_reported_by_field() {
         let window = FreezeWindow { cron: "x".into(), timezone: "UTC".into(), duration: Span(0), why: Some("a\nb".into()) };
         let rules = EnvironmentRules {
             description: "x".repeat(TEXT_MAX + 1),
-            defaults: Defaults { cpu: Some(Millicores(2000)), memory_request: Some(Bytes(2)), memory_limit: Some(Bytes(1)) },
-            maximum: Maximum { cpu: Some(Millicores(1000)), ..Maximum::default() },
+            defaults: ResourceDefaults { cpu: Some(Millicores(2000)), memory_request: Some(Bytes(2)), memory_limit: Some(Bytes(1)) },
+            maximum: ResourceMaximum { cpu: Some(Millicores(1000)), ..ResourceMaximum::default() },
             approve_within: Span(0),
             windows: vec![window],
             ..EnvironmentRules::default()
         };
-        let fields: Vec<String> = rules.faults().into_iter().map(|(field, _)| field).collect();
+        let fields: Vec<String> = rules.validation_errors().into_iter().map(|(field, _)| field).collect();
         let wanted =
             ["description", "windows/0", "windows/0/duration", "windows/0/why", "approve_within", "defaults/memory_request", "defaults"];
         assert_eq!(fields, wanted);
-        assert!(weekend().faults().is_empty() && EnvironmentRules::default().faults().is_empty());
+        assert!(weekend().validation_errors().is_empty() && EnvironmentRules::default().validation_errors().is_empty());
     }
 }

@@ -124,7 +124,7 @@ impl<'de> Deserialize<'de> for Binary {
 
 /// The token's payload. Field names are short because they are part of the encoded token.
 #[derive(Serialize, Deserialize)]
-struct Wire {
+struct TokenPayload {
     v: u8,
     #[serde(default)]
     servers: Vec<String>,
@@ -139,7 +139,7 @@ impl JoinToken {
     /// Encodes the token as the text to give to the new node.
     pub fn encode(&self) -> String {
         let JoinToken { servers, ca_sha256, role, id, secret, expires_at } = self;
-        let wire = Wire {
+        let wire = TokenPayload {
             v: FORMAT,
             servers: servers.clone(),
             ca: Binary(ca_sha256.to_vec()),
@@ -189,7 +189,7 @@ impl JoinToken {
         if head.v != FORMAT {
             return Err(JoinTokenError::Format(head.v));
         }
-        let wire: Wire = codec::from_msgpack(&bytes).map_err(|e| malformed(e.to_string()))?;
+        let wire: TokenPayload = codec::from_msgpack(&bytes).map_err(|e| malformed(e.to_string()))?;
         let ca_sha256: [u8; 32] = wire.ca.0.try_into().map_err(|_| malformed("the CA fingerprint is not 32 bytes long".into()))?;
         if wire.servers.is_empty() || wire.servers.len() > SERVERS_MAX {
             return Err(malformed(format!("it names {} servers; 1 to {SERVERS_MAX} are possible", wire.servers.len())));
@@ -211,7 +211,7 @@ impl JoinToken {
     }
 
     /// Fails if the token has expired by the local clock. The servers check again with their own clocks.
-    pub fn check(&self, now: Timestamp) -> Result<(), JoinTokenError> {
+    pub fn check_expiry(&self, now: Timestamp) -> Result<(), JoinTokenError> {
         if now >= self.expires_at {
             return Err(JoinTokenError::Expired { at: self.expires_at, ago: now.since(self.expires_at) });
         }
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_cut_off_anywhere_says_so_or_fails_its_checksum() {
+    fn truncated_token_is_rejected() {
         let text = token().encode();
         for end in 1..text.len() {
             let error = JoinToken::decode(&text[..end]).unwrap_err();
@@ -273,14 +273,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn invalid_tokens_give_specific_errors() {
         assert_eq!(JoinToken::decode("  "), Err(JoinTokenError::Empty));
         assert_eq!(JoinToken::decode("K10abc::server:1"), Err(JoinTokenError::Prefix));
         assert_eq!(JoinToken::decode("opt_join_\"abc\""), Err(JoinTokenError::Character { found: '"' }));
         assert_eq!(JoinToken::decode(&"a".repeat(TEXT_MAX + 1)), Err(JoinTokenError::TooLong));
         let late = Timestamp(1_800_000_060_000);
-        assert!(token().check(Timestamp(1_799_999_999_999)).is_ok());
-        assert!(token().check(late).unwrap_err().to_string().contains("1m ago"));
+        assert!(token().check_expiry(Timestamp(1_799_999_999_999)).is_ok());
+        assert!(token().check_expiry(late).unwrap_err().to_string().contains("1m ago"));
     }
 
     #[test]

@@ -15,8 +15,8 @@ pub const LEASE: Duration = Duration::from_secs(8);
 /// The time after a node is marked down by which its exclusive replicas are guaranteed to have stopped.
 pub const FENCED_AFTER: Duration = Duration::from_secs(10);
 /// How often an agent with exclusive replicas renews its lease.
-pub const ASK_EVERY: Duration = Duration::from_secs(1);
+pub const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum remaining lease time for starting a replica.
-pub const START_LEFT: Duration = Duration::from_secs(4);
+pub const MIN_LEASE_TO_START: Duration = Duration::from_secs(4);
 
 const _: () = assert!(FENCED_AFTER.as_secs() >= LEASE.as_secs() + 2, "killing takes time");

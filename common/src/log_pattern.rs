@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_expression_is_searched_for_and_a_bad_one_explained() {
+    fn valid_pattern_matches_and_invalid_one_is_explained() {
         assert!(pattern("time(d )?out").unwrap().is_match("it timed out"));
         assert_eq!(pattern("(a").unwrap_err(), "unclosed group");
         assert!(pattern(&"a{1000}".repeat(100)).is_err() && pattern(&"a".repeat(2000)).is_err());

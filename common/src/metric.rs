@@ -33,7 +33,7 @@ macro_rules! metrics {
                 match id { $($id => Some(Metric::$name),)+ _ => None }
             }
             /// Returns the name used in queries.
-            pub fn word(self) -> &'static str {
+            pub fn as_str(self) -> &'static str {
                 match self { $(Metric::$name => $word),+ }
             }
             pub fn unit(self) -> Unit {
@@ -84,14 +84,14 @@ metrics! {
 
 impl fmt::Display for Metric {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
 impl std::str::FromStr for Metric {
     type Err = UnknownMetric;
     fn from_str(word: &str) -> Result<Self, UnknownMetric> {
-        Metric::ALL.iter().copied().find(|m| m.word() == word).ok_or_else(|| UnknownMetric(word.to_owned()))
+        Metric::ALL.iter().copied().find(|m| m.as_str() == word).ok_or_else(|| UnknownMetric(word.to_owned()))
     }
 }
 
@@ -105,10 +105,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_and_words_name_one_metric_each() {
+    fn metric_ids_and_names_round_trip() {
         for metric in Metric::ALL {
             assert_eq!(Metric::from_id(*metric as u8), Some(*metric));
-            assert_eq!(metric.word().parse::<Metric>().unwrap(), *metric);
+            assert_eq!(metric.as_str().parse::<Metric>().unwrap(), *metric);
         }
         assert_eq!(Metric::from_id(0), None);
         assert!("cpus".parse::<Metric>().is_err());

@@ -24,7 +24,7 @@ use crate::reason::{Exit, Reason};
 use crate::spec::{Resources, WorkloadSpec};
 use crate::time::{Span, Timestamp};
 use crate::units::{Bytes, Millicores};
-use crate::usage::{HistoryAnswer, HistoryRequest, Usage, UsageEvery};
+use crate::usage::{HistoryRequest, HistoryResponse, UsageInterval, UsageReport};
 
 pub const ALPN_AGENT: &[u8] = b"optimus-agent/1";
 pub const ALPN_JOIN: &[u8] = b"optimus-join/1";
@@ -67,10 +67,10 @@ pub const TEXT_MAX: usize = 512;
 pub struct Blob(pub Vec<u8>);
 
 impl Blob {
-    pub fn of<T: Serialize>(value: &T) -> Self {
+    pub fn encode<T: Serialize>(value: &T) -> Self {
         Blob(codec::to_msgpack(value))
     }
-    pub fn open<T: DeserializeOwned>(&self) -> Result<T, DecodeError> {
+    pub fn decode<T: DeserializeOwned>(&self) -> Result<T, DecodeError> {
         codec::from_msgpack(&self.0)
     }
 }
@@ -102,52 +102,52 @@ messages! {
     pub enum Message {
         Hello = 1 v 1,
         Welcome = 2 v 1,
-        Refused = 3 v 1,
-        Desired = 4 v 1,
+        PeerRejection = 3 v 1,
+        DesiredSetFrame = 4 v 1,
         Report = 5 v 1,
         Ping = 6 v 1,
         Pong = 7 v 1,
         JoinRequest = 8 v 1,
-        JoinAnswer = 9 v 1,
+        JoinResponse = 9 v 1,
         LogRequest = 10 v 1,
         LogChunk = 11 v 1,
         RenewRequest = 12 v 1,
-        RenewAnswer = 13 v 1,
+        RenewResponse = 13 v 1,
         ServerJoinRequest = 14 v 1,
-        ServerJoinAnswer = 15 v 1,
-        Servers = 16 v 1,
-        Trust = 17 v 1,
-        Trusting = 18 v 1,
+        ServerJoinResponse = 15 v 1,
+        ServerList = 16 v 1,
+        TrustBundle = 17 v 1,
+        TrustBundleAck = 18 v 1,
         ClockPong = 19 v 1,
-        Usage = 20 v 1,
-        UsageEvery = 21 v 1,
+        UsageReport = 20 v 1,
+        UsageInterval = 21 v 1,
         HistoryRequest = 22 v 1,
-        HistoryAnswer = 23 v 1,
+        HistoryResponse = 23 v 1,
         Attach = 24 v 1,
-        Piece = 25 v 1,
-        Fetch = 26 v 1,
-        Fetched = 27 v 1,
-        FactsNow = 28 v 1,
+        StreamChunk = 25 v 1,
+        PrefetchRequestFrame = 26 v 1,
+        PrefetchResponseFrame = 27 v 1,
+        FingerprintUpdate = 28 v 1,
         ArtifactRequest = 30 v 1,
         ArtifactHead = 31 v 1,
-        BackupOrder = 40 v 1,
-        BackupWord = 41 v 1,
+        BackupRequestFrame = 40 v 1,
+        BackupEventFrame = 41 v 1,
         RepositoryOpen = 42 v 1,
         RepositoryServe = 43 v 1,
         RepositoryReady = 44 v 1,
-        BuildOrder = 50 v 1,
-        BuildWord = 51 v 1,
+        BuildRequestFrame = 50 v 1,
+        BuildUpdateFrame = 51 v 1,
         BuildLogRequest = 52 v 1,
         ArtifactOffer = 53 v 1,
-        ArtifactWanted = 54 v 1,
-        ArtifactTaken = 55 v 1,
-        Services = 60 v 1,
-        LeaseAsk = 64 v 1,
+        ArtifactAccept = 54 v 1,
+        ArtifactAck = 55 v 1,
+        ServiceList = 60 v 1,
+        LeaseRequest = 64 v 1,
         LeaseGrant = 65 v 1,
         LogSearch = 66 v 1,
-        VolumeErase = 70 v 1,
-        VolumeErased = 71 v 1,
-        DesiredChange = 72 v 1,
+        VolumeDeleteRequest = 70 v 1,
+        VolumeDeleteResponse = 71 v 1,
+        DesiredSetDelta = 72 v 1,
     }
 }
 
@@ -174,24 +174,24 @@ pub struct Welcome {
 
 /// The reason why the peer is rejected. The connection closes after this frame.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Refused {
+pub struct PeerRejection {
     pub code: String,
     pub message: String,
 }
 
 /// The complete set of allocations that a node should have. It replaces any older set.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Desired {
+pub struct DesiredSetFrame {
     /// The Raft index at which the set was read. The agent rejects a set that is older than its current one.
     pub generation: u64,
     /// The allocations, sorted by ID.
     pub allocs: Vec<DesiredAlloc>,
 }
 
-impl Desired {
+impl DesiredSetFrame {
     /// Applies a delta, which turns this set into the next one.
-    pub fn change(&mut self, change: DesiredChange) {
-        let DesiredChange { generation, allocs, gone } = change;
+    pub fn apply_delta(&mut self, change: DesiredSetDelta) {
+        let DesiredSetDelta { generation, allocs, gone } = change;
         let outdated: BTreeSet<AllocId> = allocs.iter().map(|alloc| alloc.id).chain(gone).collect();
         self.generation = generation;
         self.allocs.retain(|alloc| !outdated.contains(&alloc.id));
@@ -202,7 +202,7 @@ impl Desired {
 
 /// The difference between a desired set and the previous one sent on the same stream.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct DesiredChange {
+pub struct DesiredSetDelta {
     /// Generation of the resulting set.
     pub generation: u64,
     /// Allocations that were added or changed.
@@ -229,7 +229,7 @@ pub struct DesiredAlloc {
 
 impl DesiredAlloc {
     pub fn spec(&self) -> Result<WorkloadSpec, DecodeError> {
-        self.spec.open()
+        self.spec.decode()
     }
 }
 
@@ -246,28 +246,28 @@ pub struct Report {
 
 /// Reports that the node's fingerprint has changed since [`Hello`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct FactsNow {
+pub struct FingerprintUpdate {
     /// An encoded [`NodeFingerprint`].
     pub facts: Blob,
 }
 
 /// Asks an agent to download a workload's image or artifact before any replica is placed on its node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Fetch {
+pub struct PrefetchRequestFrame {
     /// An encoded [`WorkloadSpec`].
     pub spec: Blob,
 }
 
 /// The response to a [`PrefetchRequestFrame`], sent when the download has completed or failed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Fetched {
+pub struct PrefetchResponseFrame {
     /// The reason for a failure, phrased as the end of a sentence about the node.
     pub error: Option<String>,
 }
 
 /// Asks an agent to delete a volume and its data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VolumeErase {
+pub struct VolumeDeleteRequest {
     pub project: Name,
     pub environment: Name,
     pub name: Name,
@@ -275,7 +275,7 @@ pub struct VolumeErase {
 
 /// The response to a [`VolumeDeleteRequest`], sent when the deletion has completed or failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VolumeErased {
+pub struct VolumeDeleteResponse {
     /// The reason why the volume was not fully deleted.
     pub error: Option<String>,
 }
@@ -291,7 +291,7 @@ pub struct Pong {
 
 /// The complete set of CAs that an agent must trust. Sent after [`Welcome`] and on each change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trust {
+pub struct TrustBundle {
     /// Increases with each step of each CA rotation, so that an agent can ignore an older bundle from a lagging server.
     pub progress: u64,
     /// Up to [`ROOTS_MAX`] DER certificates, with the signing CA first. An agent renews its certificate if a different
@@ -301,7 +301,7 @@ pub struct Trust {
 
 /// Reports the CAs that an agent trusts. Sent after each [`TrustBundle`] and each renewal, once the change is durable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trusting {
+pub struct TrustBundleAck {
     /// SHA-256 of each trusted CA certificate.
     pub roots: Vec<[u8; 32]>,
     /// SHA-256 of the CA certificate that signed the agent's certificate.
@@ -318,7 +318,7 @@ pub struct ClockPong {
 
 /// Requests a lease for the node's exclusive replicas. Sent every second while there are any. See [`crate::lease`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeaseAsk {
+pub struct LeaseRequest {
     /// The agent's clock at the time of the request, in milliseconds. Only the agent interprets it.
     pub at: u64,
 }
@@ -342,7 +342,7 @@ pub struct JoinRequest {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct JoinAnswer {
+pub struct JoinResponse {
     pub cluster: ClusterId,
     pub node: NodeId,
     /// The node's certificate, in DER.
@@ -366,7 +366,7 @@ pub struct ServerJoinRequest {
 /// The credentials that a new server needs. It includes the root key, so it is sent only to the holder of a server join
 /// token.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub struct ServerJoinAnswer {
+pub struct ServerJoinResponse {
     /// The Raft ID assigned to the new server.
     pub server: u64,
     /// The cluster's record as MessagePack, including the encrypted CA key.
@@ -379,9 +379,9 @@ pub struct ServerJoinAnswer {
     pub servers: Blob,
 }
 
-impl std::fmt::Debug for ServerJoinAnswer {
+impl std::fmt::Debug for ServerJoinResponse {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ServerJoinAnswer").field("server", &self.server).finish_non_exhaustive()
+        f.debug_struct("ServerJoinResponse").field("server", &self.server).finish_non_exhaustive()
     }
 }
 
@@ -392,14 +392,14 @@ pub struct RenewRequest {
     pub csr: Vec<u8>,
 }
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct RenewAnswer {
+pub struct RenewResponse {
     pub certificate: Vec<u8>,
     pub ca: Vec<u8>,
 }
 
 /// The addresses of the cluster's servers. Sent after [`Welcome`] and on each change, since [`VERSION_SERVERS`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Servers {
+pub struct ServerList {
     /// The `host:port` of each server. Never empty, and at most [`SERVERS_MAX`](crate::join_token::SERVERS_MAX).
     pub addresses: Vec<String>,
 }
@@ -407,7 +407,7 @@ pub struct Servers {
 /// The endpoints of all services that the config files of the agent's replicas refer to. Sent in full before the
 /// desired set that needs them, and on each change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Services {
+pub struct ServiceList {
     /// An encoded list of [`Service`](crate::template::Service).
     pub services: Blob,
 }
@@ -449,7 +449,7 @@ pub struct Attach {
 
 /// A chunk of data on one channel of an attach stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Piece {
+pub struct StreamChunk {
     /// One of [`channel`](crate::attach::channel).
     pub channel: u8,
     #[serde(with = "serde_bytes")]
@@ -459,14 +459,14 @@ pub struct Piece {
 /// Asks an agent to start a backup operation or report its progress. Requests with the same ID refer to the same
 /// operation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct BackupOrder {
+pub struct BackupRequestFrame {
     /// An encoded [`crate::backup::BackupRequest`].
     pub order: Blob,
 }
 
 /// A progress update for a backup operation. The last one is the result.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct BackupWord {
+pub struct BackupEventFrame {
     /// An encoded [`crate::backup::BackupEvent`].
     pub line: Blob,
 }
@@ -495,14 +495,14 @@ pub struct RepositoryReady {}
 
 /// Asks an agent to start or cancel a build, or report its progress. Requests with the same ID refer to the same build.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct BuildOrder {
+pub struct BuildRequestFrame {
     /// An encoded [`crate::build::BuildRequest`].
     pub ask: Blob,
 }
 
 /// A progress update for a build. The last one is the result.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct BuildWord {
+pub struct BuildUpdateFrame {
     /// An encoded [`crate::build::BuildUpdate`].
     pub word: Blob,
 }
@@ -526,12 +526,12 @@ pub struct ArtifactOffer {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ArtifactWanted {
+pub struct ArtifactAccept {
     pub offset: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ArtifactTaken {}
+pub struct ArtifactAck {}
 
 /// A batch of log lines. The response ends when the stream ends.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -551,7 +551,8 @@ pub struct LogLine {
 
 /// A node's fingerprint: the facts that its agent reports about the host. Stored in the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Default, utoipa::ToSchema)]
-pub struct NodeFacts {
+#[schema(as = NodeFacts)]
+pub struct NodeFingerprint {
     /// Host name.
     pub name: String,
     pub version: String,
@@ -619,9 +620,9 @@ fn is_idle(load: &u16) -> bool {
     *load == 0
 }
 
-impl NodeFacts {
+impl NodeFingerprint {
     /// Removes the fields that are newer than cluster version `version`, because all servers must store identical rows.
-    pub fn at_version(mut self, version: u32) -> NodeFacts {
+    pub fn at_version(mut self, version: u32) -> NodeFingerprint {
         if version < 3 {
             self.attributes.clear();
             self.pool = None;
@@ -735,12 +736,12 @@ pub struct AllocStatus {
     pub limits: Option<Resources>,
     /// The usage of the replica's volumes, measured periodically.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub volumes: Vec<VolumeUse>,
+    pub volumes: Vec<VolumeUsage>,
 }
 
 /// The space used by a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VolumeUse {
+pub struct VolumeUsage {
     pub name: Name,
     /// Rounded to steps of about a sixteenth, because every status change is replicated to all servers.
     pub used: Bytes,
@@ -774,7 +775,7 @@ impl AllocStatus {
     }
 
     /// Returns the reason for the last exit, if it was a failure and the replica has not been ready since.
-    fn crashed(&self) -> Option<Reason> {
+    fn crash_reason(&self) -> Option<Reason> {
         let exit = self.last_exit.clone().filter(|exit| !self.ready && self.restarts > 0 && exit.code != Some(0))?;
         Some(match exit.oom {
             Some(oom) => Reason::OutOfMemory { exit, oom },
@@ -783,20 +784,20 @@ impl AllocStatus {
     }
 
     /// Returns the status's reason. If that is only "starting" or absent, the last crash is preferred.
-    pub fn why(&self) -> Option<Reason> {
+    pub fn effective_reason(&self) -> Option<Reason> {
         let starts = matches!(self.reason, None | Some(Reason::Starting));
-        self.crashed().filter(|_| starts).or_else(|| self.reason.clone())
+        self.crash_reason().filter(|_| starts).or_else(|| self.reason.clone())
     }
 
     /// Like [`Self::effective_reason`], with the last log line attached to a failure.
-    pub fn trouble(&self) -> Option<Reason> {
+    pub fn diagnosis(&self) -> Option<Reason> {
         let reason = match &self.reason {
             // Right after a restart, the crash is more informative than a failing readiness check.
-            Some(Reason::NotReady { .. }) => self.crashed().or_else(|| self.reason.clone())?,
-            _ => self.why()?,
+            Some(Reason::NotReady { .. }) => self.crash_reason().or_else(|| self.reason.clone())?,
+            _ => self.effective_reason()?,
         };
         match self.last_lines.iter().rev().find(|line| !line.trim().is_empty()) {
-            Some(line) if !reason.is_calm() => {
+            Some(line) if !reason.is_benign() => {
                 let line = line.trim().chars().take(LAST_LINE_MAX).collect();
                 Some(Reason::LastLine { reason: Box::new(reason), line })
             }
@@ -818,7 +819,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_phase_is_in_its_place() {
+    fn phase_all_is_indexed_by_discriminant() {
         assert!(Phase::ALL.into_iter().enumerate().all(|(n, phase)| phase as usize == n));
     }
 
@@ -861,6 +862,6 @@ mod tests {
             limits: None,
             volumes: vec![],
         };
-        assert_eq!(Blob::of(&status).open::<AllocStatus>().unwrap(), status);
+        assert_eq!(Blob::encode(&status).decode::<AllocStatus>().unwrap(), status);
     }
 }

@@ -38,7 +38,8 @@ pub struct Oom {
 /// The reason why a replica cannot be placed on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum Refusal {
+#[schema(as = Refusal)]
+pub enum InfeasibleReason {
     NodeDown,
     Cordoned,
     Cpu {
@@ -104,17 +105,19 @@ pub enum Refusal {
 
 /// The number of nodes that are infeasible for the same reason, for clusters too large to list each node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct RefusalCount {
+#[schema(as = RefusalCount)]
+pub struct InfeasibleNodeCount {
     pub nodes: u32,
     /// The node that came closest to fitting, and its reason.
-    pub nearest: NodeRefusal,
+    pub nearest: InfeasibleNode,
 }
 
 /// A node, and the reason why the replica cannot be placed on it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct NodeRefusal {
+#[schema(as = NodeRefusal)]
+pub struct InfeasibleNode {
     pub node: String,
-    pub refusal: Refusal,
+    pub refusal: InfeasibleReason,
 }
 
 /// The reason why a replica, deployment or node is not in its desired state. The producer of a reason limits the length
@@ -125,10 +128,10 @@ pub enum Reason {
     // Placement.
     NoNodes,
     NoNodeFits {
-        nodes: Vec<NodeRefusal>,
+        nodes: Vec<InfeasibleNode>,
         /// A summary that replaces `nodes` when there are many.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        counts: Vec<RefusalCount>,
+        counts: Vec<InfeasibleNodeCount>,
     },
     /// The quota of the project or environment is exhausted.
     OverQuota {
@@ -298,7 +301,7 @@ pub enum Reason {
     /// The node does not match the daemon's placement rules.
     NotForNode {
         node: String,
-        why: Refusal,
+        why: InfeasibleReason,
     },
     /// The release command, which runs before the first replica starts, is running.
     ReleaseCommandRuns {
@@ -582,17 +585,17 @@ impl Reason {
     }
 
     /// Returns the root cause, such as the exit behind a crash loop or missed deadline.
-    pub fn root(&self) -> &Reason {
+    pub fn root_cause(&self) -> &Reason {
         match self {
-            Reason::CrashLoop { last, .. } | Reason::DeadlinePassed { last: Some(last), .. } => last.root(),
-            Reason::NothingToGoBackTo { last, .. } | Reason::AfterStopRuns { last } => last.root(),
-            Reason::LastLine { reason, .. } => reason.root(),
+            Reason::CrashLoop { last, .. } | Reason::DeadlinePassed { last: Some(last), .. } => last.root_cause(),
+            Reason::NothingToGoBackTo { last, .. } | Reason::AfterStopRuns { last } => last.root_cause(),
+            Reason::LastLine { reason, .. } => reason.root_cause(),
             other => other,
         }
     }
 
     /// Returns whether the reason describes an intended or transient state, as opposed to a failure.
-    pub fn is_calm(&self) -> bool {
+    pub fn is_benign(&self) -> bool {
         matches!(
             self,
             Reason::Starting
@@ -620,27 +623,27 @@ impl Reason {
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for InfeasibleReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Refusal::NodeDown => write!(f, "node is down"),
-            Refusal::Cordoned => write!(f, "node is cordoned"),
-            Refusal::Cpu { asked, free } => write!(f, "cpu: asks for {asked} cores, {free} free"),
-            Refusal::Memory { asked, free } => write!(f, "memory: asks for {}, {} free", asked.human(), free.human()),
-            Refusal::PortReserved { port } => write!(f, "port {port} is reserved by another copy"),
-            Refusal::NoFreePort => write!(f, "no free port in the node's dynamic range"),
-            Refusal::DriverMissing { driver } => write!(f, "node has no {driver} driver"),
-            Refusal::Constraint { rule, found: Some(found) } => write!(f, "wants {rule}; it is {found}"),
-            Refusal::Constraint { rule, found: None } => write!(f, "wants {rule}; the node does not have it"),
-            Refusal::Architecture { wanted, found } => write!(f, "built for {wanted}; the node is {found}"),
-            Refusal::Pool { wanted, found } => write!(f, "wants pool {wanted}; the node is in {found}"),
-            Refusal::Disk { asked, free } => write!(f, "disk: asks for {}, {} free", asked.human(), free.human()),
-            Refusal::Devices { kind, asked, free } => write!(f, "devices: asks for {asked} {kind}, {free} free"),
-            Refusal::VolumeMissing { volume } => write!(f, "there is no volume {volume}"),
-            Refusal::VolumeElsewhere { volume, node } => write!(f, "volume {volume} is on {node}"),
-            Refusal::VolumeInUse { volume, by } => write!(f, "volume {volume} is used by {by}, and not shared"),
-            Refusal::DistinctHosts => write!(f, "a copy of the workload is there, and it asks for distinct hosts"),
-            Refusal::Quota { scope, what, asked, left } => {
+            InfeasibleReason::NodeDown => write!(f, "node is down"),
+            InfeasibleReason::Cordoned => write!(f, "node is cordoned"),
+            InfeasibleReason::Cpu { asked, free } => write!(f, "cpu: asks for {asked} cores, {free} free"),
+            InfeasibleReason::Memory { asked, free } => write!(f, "memory: asks for {}, {} free", asked.human(), free.human()),
+            InfeasibleReason::PortReserved { port } => write!(f, "port {port} is reserved by another copy"),
+            InfeasibleReason::NoFreePort => write!(f, "no free port in the node's dynamic range"),
+            InfeasibleReason::DriverMissing { driver } => write!(f, "node has no {driver} driver"),
+            InfeasibleReason::Constraint { rule, found: Some(found) } => write!(f, "wants {rule}; it is {found}"),
+            InfeasibleReason::Constraint { rule, found: None } => write!(f, "wants {rule}; the node does not have it"),
+            InfeasibleReason::Architecture { wanted, found } => write!(f, "built for {wanted}; the node is {found}"),
+            InfeasibleReason::Pool { wanted, found } => write!(f, "wants pool {wanted}; the node is in {found}"),
+            InfeasibleReason::Disk { asked, free } => write!(f, "disk: asks for {}, {} free", asked.human(), free.human()),
+            InfeasibleReason::Devices { kind, asked, free } => write!(f, "devices: asks for {asked} {kind}, {free} free"),
+            InfeasibleReason::VolumeMissing { volume } => write!(f, "there is no volume {volume}"),
+            InfeasibleReason::VolumeElsewhere { volume, node } => write!(f, "volume {volume} is on {node}"),
+            InfeasibleReason::VolumeInUse { volume, by } => write!(f, "volume {volume} is used by {by}, and not shared"),
+            InfeasibleReason::DistinctHosts => write!(f, "a copy of the workload is there, and it asks for distinct hosts"),
+            InfeasibleReason::Quota { scope, what, asked, left } => {
                 let shown = |n: &u64| match what.as_str() {
                     "cpu" => format!("{} cores", Millicores(u32::try_from(*n).unwrap_or(u32::MAX))),
                     "memory" | "disk" => Bytes(*n).human(),
@@ -701,20 +704,20 @@ impl fmt::Display for Reason {
             NoNodes => write!(f, "no node has joined the cluster"),
             NoNodeFits { nodes, counts } => {
                 write!(f, "no node can take it")?;
-                for (i, RefusalCount { nodes, nearest: NodeRefusal { node, refusal } }) in counts.iter().enumerate() {
+                for (i, InfeasibleNodeCount { nodes, nearest: InfeasibleNode { node, refusal } }) in counts.iter().enumerate() {
                     let lead = if i == 0 { ":" } else { ";" };
                     match nodes {
                         1 => write!(f, "{lead} {node}: {refusal}")?,
                         _ => write!(f, "{lead} {nodes} nodes: {refusal} (the nearest, {node})")?,
                     }
                 }
-                for (i, NodeRefusal { node, refusal }) in nodes.iter().enumerate() {
+                for (i, InfeasibleNode { node, refusal }) in nodes.iter().enumerate() {
                     write!(f, "{} {node}: {refusal}", if i == 0 { ":" } else { ";" })?;
                 }
                 Ok(())
             }
             OverQuota { scope, what, asked, left } => {
-                let refusal = Refusal::Quota { scope: scope.clone(), what: what.clone(), asked: *asked, left: *left };
+                let refusal = InfeasibleReason::Quota { scope: scope.clone(), what: what.clone(), asked: *asked, left: *left };
                 write!(f, "{refusal}")
             }
             WaitingForNode { node } => write!(f, "waiting for {node} to report"),

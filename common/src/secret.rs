@@ -21,58 +21,58 @@ pub struct SecretValue(Zeroizing<String>);
 ///
 /// # Errors
 /// Returns the serializer's errors.
-pub fn sent<T: Sent, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
-    value.send(to)
+pub fn sent<T: SerializeSecret, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
+    value.serialize_secret(to)
 }
 
 /// A secret, or a container of secrets, that [`sent`] can serialize.
-pub trait Sent {
+pub trait SerializeSecret {
     /// Serializes the secret in plain text.
     ///
     /// # Errors
     /// Returns the serializer's errors.
-    fn send<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error>;
+    fn serialize_secret<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error>;
 }
 
 /// Adapts a [`SerializeSecret`] value to `Serialize`.
-struct Sending<'a, T>(&'a T);
+struct Revealed<'a, T>(&'a T);
 
-impl<T: Sent> Serialize for Sending<'_, T> {
+impl<T: SerializeSecret> Serialize for Revealed<'_, T> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        self.0.send(to)
+        self.0.serialize_secret(to)
     }
 }
 
-impl Sent for SecretValue {
-    fn send<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+impl SerializeSecret for SecretValue {
+    fn serialize_secret<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(self.reveal())
     }
 }
 
-impl<T: Sent> Sent for Option<T> {
-    fn send<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+impl<T: SerializeSecret> SerializeSecret for Option<T> {
+    fn serialize_secret<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         match self {
-            Some(value) => to.serialize_some(&Sending(value)),
+            Some(value) => to.serialize_some(&Revealed(value)),
             None => to.serialize_none(),
         }
     }
 }
 
-impl<T: Sent> Sent for Vec<T> {
-    fn send<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_seq(self.iter().map(Sending))
+impl<T: SerializeSecret> SerializeSecret for Vec<T> {
+    fn serialize_secret<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_seq(self.iter().map(Revealed))
     }
 }
 
-impl<K: Serialize, T: Sent> Sent for BTreeMap<K, T> {
-    fn send<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_map(self.iter().map(|(name, value)| (name, Sending(value))))
+impl<K: Serialize, T: SerializeSecret> SerializeSecret for BTreeMap<K, T> {
+    fn serialize_secret<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_map(self.iter().map(|(name, value)| (name, Revealed(value))))
     }
 }
 
 /// An error from validating a secret value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum BadSecret {
+pub enum InvalidSecret {
     #[error("a secret cannot be empty")]
     Empty,
     #[error("a secret holds at most {SECRET_MAX} bytes")]
@@ -86,12 +86,12 @@ impl SecretValue {
     ///
     /// # Errors
     /// Returns [`InvalidSecret`], which contains no part of the text.
-    pub fn new(text: impl Into<Zeroizing<String>>) -> Result<Self, BadSecret> {
+    pub fn new(text: impl Into<Zeroizing<String>>) -> Result<Self, InvalidSecret> {
         let text = text.into();
         match text.len() {
-            0 => Err(BadSecret::Empty),
-            n if n > SECRET_MAX => Err(BadSecret::TooLong),
-            _ if text.contains('\0') => Err(BadSecret::NotText),
+            0 => Err(InvalidSecret::Empty),
+            n if n > SECRET_MAX => Err(InvalidSecret::TooLong),
+            _ if text.contains('\0') => Err(InvalidSecret::NotText),
             _ => Ok(Self(text)),
         }
     }
@@ -103,9 +103,9 @@ impl SecretValue {
 }
 
 impl TryFrom<String> for SecretValue {
-    type Error = BadSecret;
+    type Error = InvalidSecret;
 
-    fn try_from(text: String) -> Result<Self, BadSecret> {
+    fn try_from(text: String) -> Result<Self, InvalidSecret> {
         Self::new(text)
     }
 }
@@ -121,8 +121,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_text_of_some_length_and_does_not_show_itself() {
-        for (text, bad) in [("", BadSecret::Empty), ("a\0b", BadSecret::NotText), (&*"x".repeat(SECRET_MAX + 1), BadSecret::TooLong)] {
+    fn secret_is_validated_and_redacted() {
+        for (text, bad) in
+            [("", InvalidSecret::Empty), ("a\0b", InvalidSecret::NotText), (&*"x".repeat(SECRET_MAX + 1), InvalidSecret::TooLong)]
+        {
             assert_eq!(SecretValue::new(text.to_owned()), Err(bad));
         }
         let value = SecretValue::new("hunter2 é\n".to_owned()).expect("it is text");

@@ -26,12 +26,12 @@ pub const MASK: &str = "***";
 
 /// The variables that are available to a template.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub struct View {
+pub struct TemplateContext {
     pub project: String,
     pub environment: String,
     pub workload: String,
-    pub copy: Copy,
-    pub node: Node,
+    pub copy: TemplateReplica,
+    pub node: TemplateNode,
     /// The first of `ports`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
@@ -40,11 +40,11 @@ pub struct View {
     #[serde(serialize_with = "crate::secret::sent")]
     pub secret: BTreeMap<String, SecretValue>,
     /// The serving replicas of workloads in the same environment. A `-` in a workload name becomes `_`.
-    pub services: BTreeMap<String, Vec<ServiceCopy>>,
+    pub services: BTreeMap<String, Vec<ServiceReplica>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub struct Copy {
+pub struct TemplateReplica {
     pub id: String,
     /// The replica name, for example `web-0`.
     pub name: String,
@@ -52,7 +52,7 @@ pub struct Copy {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub struct Node {
+pub struct TemplateNode {
     pub name: String,
     pub address: String,
     pub arch: String,
@@ -60,19 +60,19 @@ pub struct Node {
     pub labels: BTreeMap<String, String>,
 }
 
-impl View {
-    pub fn add_service(&mut self, name: &Name, copies: Vec<ServiceCopy>) {
-        let named = |copy: ServiceCopy| {
-            let ports = copy.ports.iter().map(|(name, port)| (as_named(name), *port)).collect();
-            ServiceCopy { ports, ..copy }
+impl TemplateContext {
+    pub fn add_service(&mut self, name: &Name, copies: Vec<ServiceReplica>) {
+        let named = |copy: ServiceReplica| {
+            let ports = copy.ports.iter().map(|(name, port)| (to_identifier(name), *port)).collect();
+            ServiceReplica { ports, ..copy }
         };
-        self.services.insert(as_named(name.as_str()), copies.into_iter().map(named).collect());
+        self.services.insert(to_identifier(name.as_str()), copies.into_iter().map(named).collect());
     }
 }
 
 /// The address of one replica of another workload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ServiceCopy {
+pub struct ServiceReplica {
     /// The replica name, for example `db-0`.
     pub name: String,
     pub address: String,
@@ -86,33 +86,33 @@ pub struct ServiceCopy {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     pub key: WorkloadKey,
-    pub copies: Vec<ServiceCopy>,
+    pub copies: Vec<ServiceReplica>,
 }
 
 /// Converts a port or workload name to a template identifier. Identifiers cannot contain `-`, and names never contain
 /// `_`.
-pub fn as_named(name: &str) -> String {
+pub fn to_identifier(name: &str) -> String {
     name.replace('-', "_")
 }
 
 /// The secrets and services that a template refers to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Named {
+pub struct TemplateReferences {
     pub secrets: BTreeSet<String>,
     pub services: BTreeSet<Name>,
 }
 
-const KNOWN: [&str; 10] = ["copy", "env", "environment", "node", "port", "ports", "project", "secret", "services", "workload"];
+const KNOWN_VARIABLES: [&str; 10] = ["copy", "env", "environment", "node", "port", "ports", "project", "secret", "services", "workload"];
 const FUNCTIONS: [&str; 3] = ["dict", "namespace", "range"];
 
 /// Parses a template and returns the secrets and services that it refers to.
 ///
 /// # Errors
 /// Returns a human-readable message with the line number.
-pub fn names(template: &str) -> Result<Named, String> {
+pub fn find_references(template: &str) -> Result<TemplateReferences, String> {
     let env = environment();
-    let compiled = env.template_from_str(template).map_err(|error| explain(template, &error))?;
-    let mut named = Named::default();
+    let compiled = env.template_from_str(template).map_err(|error| describe_error(template, &error))?;
+    let mut named = TemplateReferences::default();
     for path in compiled.undeclared_variables(true) {
         let mut parts = path.split('.');
         let (root, below) = (parts.next().unwrap_or_default(), parts.next());
@@ -125,8 +125,8 @@ pub fn names(template: &str) -> Result<Named, String> {
             ("secret" | "services", None) => {
                 return Err(format!("after `{root}` stands a dot and a name, so that it is known beforehand what it needs"));
             }
-            (root, _) if KNOWN.contains(&root) || FUNCTIONS.contains(&root) => {}
-            (other, _) => return Err(format!("there is no `{other}`; known are {}", KNOWN.join(", "))),
+            (root, _) if KNOWN_VARIABLES.contains(&root) || FUNCTIONS.contains(&root) => {}
+            (other, _) => return Err(format!("there is no `{other}`; known are {}", KNOWN_VARIABLES.join(", "))),
         }
     }
     Ok(named)
@@ -136,11 +136,11 @@ pub fn names(template: &str) -> Result<Named, String> {
 ///
 /// # Errors
 /// Returns a human-readable message with the line number. Secrets are masked.
-pub fn render(template: &str, view: &View) -> Result<Zeroizing<Vec<u8>>, String> {
+pub fn render(template: &str, view: &TemplateContext) -> Result<Zeroizing<Vec<u8>>, String> {
     let env = environment();
-    let failed = |error: Error| masked(explain(template, &error), view);
+    let failed = |error: Error| mask_secrets(describe_error(template, &error), view);
     let compiled = env.template_from_str(template).map_err(failed)?;
-    let mut out = Bounded(Zeroizing::new(Vec::with_capacity(template.len())));
+    let mut out = BoundedBuffer(Zeroizing::new(Vec::with_capacity(template.len())));
     match compiled.render_captured_to(Value::from(Serde(view)), &mut out) {
         Ok(_) => Ok(out.0),
         Err(_) if out.0.len() >= FILE_MAX => Err(format!("the file would be longer than {FILE_MAX} bytes")),
@@ -163,13 +163,13 @@ fn environment() -> Environment<'static> {
 ///
 /// # Errors
 /// Reports the number of the invalid line, without its value.
-pub fn variables(bytes: &[u8]) -> Result<Vec<(String, Zeroizing<String>)>, String> {
+pub fn parse_env_file(bytes: &[u8]) -> Result<Vec<(String, Zeroizing<String>)>, String> {
     let text = std::str::from_utf8(bytes).map_err(|_| "it is not text".to_owned())?;
     let mut found = Vec::new();
     for (n, line) in text.lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
         let none = || format!("line {}: write NAME=value", n + 1);
         let (name, value) = line.strip_prefix("export ").unwrap_or(line).split_once('=').ok_or_else(none)?;
-        if let Some(why) = crate::spec::bad_variable_name(name) {
+        if let Some(why) = crate::spec::variable_name_error(name) {
             return Err(format!("line {}: {why}", n + 1));
         }
         let bare = ['"', '\''].iter().find_map(|quote| value.strip_prefix(*quote)?.strip_suffix(*quote));
@@ -183,7 +183,7 @@ pub fn variables(bytes: &[u8]) -> Result<Vec<(String, Zeroizing<String>)>, Strin
 }
 
 /// Formats a template error for display, with the relevant excerpt.
-fn explain(template: &str, error: &Error) -> String {
+fn describe_error(template: &str, error: &Error) -> String {
     let part = error.range().and_then(|range| {
         // The engine reports only the end of a variable path. Extend the range to its start.
         let path = |c: char| c.is_alphanumeric() || "_.[]".contains(c);
@@ -201,7 +201,7 @@ fn explain(template: &str, error: &Error) -> String {
 }
 
 /// Masks secrets in an error message, since the engine may quote values.
-fn masked(mut text: String, view: &View) -> String {
+fn mask_secrets(mut text: String, view: &TemplateContext) -> String {
     for value in view.secret.values() {
         text = text.replace(value.reveal(), MASK); // a secret is never empty
     }
@@ -209,13 +209,13 @@ fn masked(mut text: String, view: &View) -> String {
 }
 
 /// An output buffer that fails once it reaches [`FILE_MAX`].
-struct Bounded(Zeroizing<Vec<u8>>);
+struct BoundedBuffer(Zeroizing<Vec<u8>>);
 
-impl io::Write for Bounded {
+impl io::Write for BoundedBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = FILE_MAX - self.0.len();
-        self.0.extend_from_slice(&bytes[..bytes.len().min(room)]);
-        if bytes.len() > room { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes.len()) }
+        let remaining = FILE_MAX - self.0.len();
+        self.0.extend_from_slice(&bytes[..bytes.len().min(remaining)]);
+        if bytes.len() > remaining { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes.len()) }
     }
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
@@ -227,15 +227,15 @@ impl io::Write for Bounded {
 mod tests {
     use super::*;
 
-    fn view() -> View {
-        let copy = |name: &str, port| ServiceCopy { name: name.into(), address: "10.0.0.7".into(), port, ports: BTreeMap::new() };
-        View {
+    fn view() -> TemplateContext {
+        let copy = |name: &str, port| ServiceReplica { name: name.into(), address: "10.0.0.7".into(), port, ports: BTreeMap::new() };
+        TemplateContext {
             environment: "prod".into(),
             port: Some(20_001),
             env: BTreeMap::from([("LEVEL".into(), "info".into())]),
             secret: BTreeMap::from([("KEY".into(), SecretValue::new("hunter2".to_owned()).unwrap())]),
             services: BTreeMap::from([("my_db".into(), vec![copy("my-db-0", 5432), copy("my-db-1", 5433)])]),
-            ..View::default()
+            ..TemplateContext::default()
         }
     }
 
@@ -244,19 +244,19 @@ mod tests {
     }
 
     #[test]
-    fn a_template_sees_its_copy_its_secrets_and_the_services_it_names() {
+    fn template_renders_replica_secrets_and_services() {
         let template = "listen {{ port }}\nkey \"{{ secret.KEY }}\"\n{% for c in services.my_db %}\nserver {{ c.address }}:{{ c.port }};\n{% endfor %}\n\
              level {{ env.LEVEL | upper }} <{{ environment }}>\n";
         let text = "listen 20001\nkey \"hunter2\"\nserver 10.0.0.7:5432;\nserver 10.0.0.7:5433;\nlevel INFO <prod>\n";
         assert_eq!(rendered(template).unwrap(), text);
-        let named = names(template).unwrap();
+        let named = find_references(template).unwrap();
         assert_eq!((named.secrets, named.services), (["KEY".to_owned()].into(), ["my-db".parse().unwrap()].into()));
         assert_eq!(rendered("{{ services.my_db[1].port }} {{ env.NONE | default('x') }}").unwrap(), "5433 x");
-        assert_eq!(names("{{ services.my_db[1].port }}{{ range(3) }}").unwrap().services.len(), 1);
+        assert_eq!(find_references("{{ services.my_db[1].port }}{{ range(3) }}").unwrap().services.len(), 1);
     }
 
     #[test]
-    fn what_has_no_value_is_an_error_with_its_place_and_without_secrets() {
+    fn undefined_value_error_has_location_and_no_secrets() {
         for (template, error) in [
             ("a\n{{ env.NONE }}", "line 2: `env.NONE` has no value"),
             ("{{ services.my_db[7].port }}", "line 1: `services.my_db[7].port` has no value"),
@@ -270,16 +270,16 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_a_file_are_variables() {
-        let found = variables(b"# x\n\nA=1\nexport B=\"x = 'y'\"\n C=\n").unwrap();
+    fn env_file_lines_are_parsed() {
+        let found = parse_env_file(b"# x\n\nA=1\nexport B=\"x = 'y'\"\n C=\n").unwrap();
         let found: Vec<(&str, &str)> = found.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         assert_eq!(found, [("A", "1"), ("B", "x = 'y'"), ("C", "")]);
-        assert_eq!(variables(b"A=1\nhunter2").unwrap_err(), "line 2: write NAME=value");
-        assert!(variables(b"PORT=1").unwrap_err().contains("set by Optimus"));
+        assert_eq!(parse_env_file(b"A=1\nhunter2").unwrap_err(), "line 2: write NAME=value");
+        assert!(parse_env_file(b"PORT=1").unwrap_err().contains("set by Optimus"));
     }
 
     #[test]
-    fn what_a_template_needs_is_known_beforehand() {
+    fn references_must_be_statically_known() {
         for (template, error) in [
             ("{{ secret[env.X] }}", "after `secret` stands a dot"),
             ("{% for s in services %}{% endfor %}", "after `services` stands a dot"),
@@ -288,13 +288,13 @@ mod tests {
             ("{% include 'other' %}", "line 1: "),
             ("{% extends 'other' %}", "line 1: "),
         ] {
-            let found = names(template).unwrap_err();
+            let found = find_references(template).unwrap_err();
             assert!(found.starts_with(error), "{template}: {found}");
         }
     }
 
     #[test]
-    fn a_template_that_grows_without_end_is_stopped() {
+    fn runaway_template_is_stopped() {
         let doubled = format!("{{% set a = 'xxxxxxxx' %}}{}{{{{ a }}}}", "{% set a = a ~ a %}".repeat(40));
         for template in [doubled.as_str(), "{% for a in range(9999) %}{% for b in range(9999) %}x{% endfor %}{% endfor %}"] {
             assert!(rendered(template).is_err());

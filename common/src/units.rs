@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_read_as_people_write_them() {
+    fn sizes_are_parsed_and_formatted() {
         for (text, bytes) in [("0", 0), ("64M", 64 << 20), ("1.5G", 3 << 29), ("2 KiB", 2048), ("7b", 7), ("1t", 1 << 40)] {
             assert_eq!(text.parse::<Bytes>().unwrap(), Bytes(bytes), "{text}");
         }
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn no_cores_at_all_survive_json() {
+    fn zero_cores_are_valid_in_json() {
         assert_eq!(serde_json::from_str::<Millicores>("0.0").unwrap(), Millicores(0));
         for bad in ["-1", "1e300", "\"1\""] {
             assert!(serde_json::from_str::<Millicores>(bad).is_err(), "{bad}");

@@ -2,24 +2,24 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::figures::Change;
 use crate::ids::AllocId;
+use crate::stats::StatChange;
 use crate::time::{Span, Timestamp};
 
 /// The default interval between [`UsageReport`] frames.
-pub const USAGE_EVERY: Span = Span::secs(10);
+pub const USAGE_INTERVAL: Span = Span::secs(10);
 /// The interval while a user is watching.
-pub const USAGE_WATCHED: Span = Span::secs(1);
+pub const USAGE_INTERVAL_WATCHED: Span = Span::secs(1);
 /// Maximum number of points per metric in a response.
 pub const POINTS_MAX: u64 = 2000;
 
 /// The resource usage of a node and its replicas, sent on a dedicated stream. The first frame has all values, and later
 /// frames have only the changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Usage {
+pub struct UsageReport {
     /// The agent's clock.
     pub at: Timestamp,
-    pub host: Vec<Change>,
+    pub host: Vec<StatChange>,
     pub allocs: Vec<AllocUsage>,
     /// Allocations that are no longer measured.
     pub gone: Vec<AllocId>,
@@ -28,12 +28,12 @@ pub struct Usage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AllocUsage {
     pub alloc: AllocId,
-    pub changes: Vec<Change>,
+    pub changes: Vec<StatChange>,
 }
 
 /// Sets the interval at which the agent sends [`UsageReport`] frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UsageEvery {
+pub struct UsageInterval {
     pub every: Span,
 }
 
@@ -53,7 +53,7 @@ pub struct HistoryRequest {
 
 /// One series per requested metric, with one point per step. A point is unset if there was no sample.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HistoryAnswer {
+pub struct HistoryResponse {
     pub series: Vec<Vec<Option<Point>>>,
 }
 

@@ -39,31 +39,31 @@ pub const INBOX_IN_CONTAINER: &str = "/optimus/wal";
 /// Maximum length of a JSON line in either direction.
 pub const LINE_MAX: usize = 4096;
 /// Maximum size of a chunk.
-pub const PIECE_MAX: usize = 1 << 20;
+pub const WAL_CHUNK_MAX: usize = 1 << 20;
 /// Maximum size of a WAL file.
 pub const FILE_MAX: u64 = 1 << 30;
 /// The name of the file that holds the age recipient.
 pub const RECIPIENT: &str = "recipient";
 /// The suffix of compressed and encrypted files.
-pub const SEALED: &str = ".zst.age";
+pub const ENCRYPTED_SUFFIX: &str = ".zst.age";
 /// The prefix of a restore marker, followed by the restore's number.
-pub const RESTORED: &str = "restored-";
+pub const RESTORED_PREFIX: &str = "restored-";
 /// The prefix of the marker for a reverted restore.
-pub const UNDONE: &str = "undone-";
+pub const UNDONE_PREFIX: &str = "undone-";
 /// Marks a file that the database had not finished writing. It is followed by the time of the copy.
-pub const UNFINISHED: &str = ".unfinished-";
+pub const UNFINISHED_INFIX: &str = ".unfinished-";
 /// Marks a file with only the pages changed since the previous copy. It is followed by the time and the first page
 /// number.
-pub const MORE: &str = ".more-";
+pub const DELTA_INFIX: &str = ".more-";
 /// The file that records the archiving position of SQLite databases. It is stored in the archive directory but is not
 /// part of the archive.
-pub const FOLLOWED: &str = ".followed";
+pub const POSITION_FILE: &str = ".followed";
 /// A backup does not need files that arrived this long before it, even allowing for clock adjustments.
-pub const MARGIN: Span = Span::secs(3600);
+pub const RETENTION_MARGIN: Span = Span::secs(3600);
 
 /// An offer to archive one WAL file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Offer {
+pub struct WalOffer {
     /// The database's system identifier, as shown by `pg_controldata`.
     pub system: u64,
     /// The database's name for the file.
@@ -76,7 +76,7 @@ pub struct Offer {
 /// The agent's response to a [`WalOffer`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Answer {
+pub enum WalResponse {
     /// Encrypt the file to this age recipient and send it.
     Send {
         recipient: String,
@@ -93,35 +93,35 @@ pub enum Answer {
 }
 
 /// Returns whether `name` is a valid file name in a WAL archive. A valid name cannot traverse directories.
-pub fn is_name(name: &str) -> bool {
+pub fn is_valid_name(name: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     !name.is_empty() && name.len() <= 64 && !name.starts_with('.') && name.chars().all(plain)
 }
 
 /// Returns whether `path` is a valid path in a WAL archive: a file name, optionally under a system identifier.
-pub fn is_path(path: &str) -> bool {
+pub fn is_valid_path(path: &str) -> bool {
     match path.split_once('/') {
-        Some((system, name)) => system.parse::<u64>().is_ok() && is_name(name),
-        None => is_name(path),
+        Some((system, name)) => system.parse::<u64>().is_ok() && is_valid_name(name),
+        None => is_valid_name(path),
     }
 }
 
 /// Returns the name of the WAL file that this partial file belongs to, or `None` for a complete file.
-pub fn part_of(name: &str) -> Option<&str> {
-    name.split_once(UNFINISHED).or_else(|| name.split_once(MORE)).map(|(whole, _)| whole)
+pub fn complete_file_name(name: &str) -> Option<&str> {
+    name.split_once(UNFINISHED_INFIX).or_else(|| name.split_once(DELTA_INFIX)).map(|(whole, _)| whole)
 }
 
 /// Returns whether a file is kept regardless of age. Timeline histories and restore markers are small, and record what
 /// must not be reused.
-pub fn outlasts(path: &str) -> bool {
-    path.contains(".history") || path.starts_with(RESTORED) || path.starts_with(UNDONE) || path == RECIPIENT
+pub fn is_kept_forever(path: &str) -> bool {
+    path.contains(".history") || path.starts_with(RESTORED_PREFIX) || path.starts_with(UNDONE_PREFIX) || path == RECIPIENT
 }
 
 /// Returns whether a file is an SQLite marker (see [`SqliteSegment`]). The newest marker is kept regardless of age,
 /// because it identifies the database.
 pub fn is_mark(path: &str) -> bool {
-    let name = path.rsplit('/').next().and_then(|name| name.strip_suffix(SEALED)).unwrap_or_default();
-    Stretch::of(name).is_some_and(Stretch::is_mark)
+    let name = path.rsplit('/').next().and_then(|name| name.strip_suffix(ENCRYPTED_SUFFIX)).unwrap_or_default();
+    SqliteSegment::parse(name).is_some_and(SqliteSegment::is_mark)
 }
 
 /// The time range of a file of SQLite changes. It is also the file's name, such as `1777897800250-1777897830251`.
@@ -129,20 +129,20 @@ pub fn is_mark(path: &str) -> bool {
 /// Changes can be replayed as long as each segment starts at or before the end of another. A zero-length segment is a
 /// marker: nothing before it is known. A marker file contains the path of the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stretch {
+pub struct SqliteSegment {
     pub from: Timestamp,
     pub until: Timestamp,
 }
 
-impl Stretch {
-    pub fn of(name: &str) -> Option<Self> {
+impl SqliteSegment {
+    pub fn parse(name: &str) -> Option<Self> {
         let (from, until) = name.split_once('-')?;
         let moment = |text: &str| text.parse().ok().filter(|_| text.len() == 13).map(Timestamp);
-        Some(Stretch { from: moment(from)?, until: moment(until)? })
+        Some(SqliteSegment { from: moment(from)?, until: moment(until)? })
     }
 
     pub fn mark(at: Timestamp) -> Self {
-        Stretch { from: at, until: at }
+        SqliteSegment { from: at, until: at }
     }
 
     pub fn is_mark(self) -> bool {
@@ -151,18 +151,18 @@ impl Stretch {
 
     /// Returns the start of the latest gap-free run of segments, which may be given in any order. Every real gap ends
     /// with a marker. Other missing segments were removed as too old.
-    pub fn unbroken_since(mut all: Vec<Stretch>) -> Option<Timestamp> {
+    pub fn contiguous_since(mut all: Vec<SqliteSegment>) -> Option<Timestamp> {
         all.sort_by_key(|stretch| (stretch.until, stretch.from));
-        let mut unbroken: Option<Stretch> = None;
-        for Stretch { from, until } in all {
+        let mut unbroken: Option<SqliteSegment> = None;
+        for SqliteSegment { from, until } in all {
             let since = unbroken.filter(|known| from <= known.until || from != until).map_or(from, |known| known.from);
-            unbroken = Some(Stretch { from: since, until });
+            unbroken = Some(SqliteSegment { from: since, until });
         }
         unbroken.map(|known| known.from)
     }
 }
 
-impl fmt::Display for Stretch {
+impl fmt::Display for SqliteSegment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:013}-{:013}", self.from.0, self.until.0)
     }
@@ -174,30 +174,36 @@ mod tests {
 
     #[test]
     fn names_are_plain() {
-        assert!(is_name("000000010000000000000003.00000028.backup") && is_name("00000002.history"));
+        assert!(is_valid_name("000000010000000000000003.00000028.backup") && is_valid_name("00000002.history"));
         for bad in ["", "..", ".x", "a/b", "a\0", "a b", &"x".repeat(65)] {
-            assert!(!is_name(bad) && !is_path(bad), "{bad:?}");
+            assert!(!is_valid_name(bad) && !is_valid_path(bad), "{bad:?}");
         }
-        let unfinished = format!("7/000000010000000000000003{UNFINISHED}1777897800250{SEALED}");
-        assert!(is_path(&unfinished) && !outlasts(&unfinished) && outlasts("undone-7"));
-        let more = format!("7/000000010000000000000003{MORE}1777897800250-131071{SEALED}");
-        assert!(is_path(&more) && part_of(&more) == Some("7/000000010000000000000003") && part_of(&more) == part_of(&unfinished));
-        assert_eq!(part_of("7/000000010000000000000003.zst.age"), None);
-        assert!(is_path("restored-7") && is_path("731/00000002.history.zst.age"));
-        assert!(!is_path("a/b") && !is_path("7/../b") && !is_path("7/") && !is_path("7/8/9"));
+        let unfinished = format!("7/000000010000000000000003{UNFINISHED_INFIX}1777897800250{ENCRYPTED_SUFFIX}");
+        assert!(is_valid_path(&unfinished) && !is_kept_forever(&unfinished) && is_kept_forever("undone-7"));
+        let more = format!("7/000000010000000000000003{DELTA_INFIX}1777897800250-131071{ENCRYPTED_SUFFIX}");
+        assert!(
+            is_valid_path(&more)
+                && complete_file_name(&more) == Some("7/000000010000000000000003")
+                && complete_file_name(&more) == complete_file_name(&unfinished)
+        );
+        assert_eq!(complete_file_name("7/000000010000000000000003.zst.age"), None);
+        assert!(is_valid_path("restored-7") && is_valid_path("731/00000002.history.zst.age"));
+        assert!(!is_valid_path("a/b") && !is_valid_path("7/../b") && !is_valid_path("7/") && !is_valid_path("7/8/9"));
     }
 
     #[test]
-    fn stretches_without_a_gap_are_one() {
-        let of = |from, until| Stretch { from: Timestamp(from), until: Timestamp(until) };
+    fn contiguous_segments_form_one_range() {
+        let of = |from, until| SqliteSegment { from: Timestamp(from), until: Timestamp(until) };
         let one = of(1_777_897_800_250, 1_777_897_830_251);
-        assert_eq!(Stretch::of(&one.to_string()), Some(one));
-        assert!(is_path(&format!("7/{one}{SEALED}")) && !outlasts(&format!("7/{one}{SEALED}")));
-        assert!(is_mark(&format!("7/{}{SEALED}", Stretch::mark(one.from))) && !is_mark(&format!("7/{one}{SEALED}")));
+        assert_eq!(SqliteSegment::parse(&one.to_string()), Some(one));
+        assert!(is_valid_path(&format!("7/{one}{ENCRYPTED_SUFFIX}")) && !is_kept_forever(&format!("7/{one}{ENCRYPTED_SUFFIX}")));
+        assert!(
+            is_mark(&format!("7/{}{ENCRYPTED_SUFFIX}", SqliteSegment::mark(one.from))) && !is_mark(&format!("7/{one}{ENCRYPTED_SUFFIX}"))
+        );
         for other in ["000000010000000000000003", "00000002.history", "1-2", ""] {
-            assert_eq!(Stretch::of(other), None, "{other}");
+            assert_eq!(SqliteSegment::parse(other), None, "{other}");
         }
-        let since = |all: &[Stretch]| Stretch::unbroken_since(all.to_vec()).map(|at| at.0);
+        let since = |all: &[SqliteSegment]| SqliteSegment::contiguous_since(all.to_vec()).map(|at| at.0);
         assert_eq!((since(&[]), since(&[of(5, 5)])), (None, Some(5)));
         assert_eq!(since(&[of(9, 12), of(1, 4), of(4, 9)]), Some(1));
         assert_eq!(since(&[of(1, 4), of(4, 9), of(4, 12)]), Some(1), "one may say again what another did");

@@ -21,7 +21,7 @@ use tokio::task::AbortHandle;
 /// Number of concurrent writers.
 const WRITERS: usize = 4;
 /// Timeout for every wait.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// State machine that records every applied number, so that lost writes can be detected.
 #[derive(Default)]
@@ -29,7 +29,7 @@ struct Numbers(Arc<Mutex<Vec<u64>>>);
 
 impl Machine for Numbers {
     type Command = u64;
-    type Answer = u64;
+    type Response = u64;
 
     fn apply(&mut self, _: u64, command: u64) -> u64 {
         self.lock().push(command);
@@ -81,7 +81,7 @@ type Servers = Arc<Mutex<BTreeMap<u64, Server>>>;
 async fn start(id: u64, dir: &Path, network: &MemoryNetwork) -> Result<Server> {
     let dir = dir.join(format!("s{id}"));
     std::fs::create_dir_all(&dir)?;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         // Retried, because a killed server's writer thread closes the log a moment later.
         let machine = Numbers::default();
@@ -100,19 +100,21 @@ async fn start(id: u64, dir: &Path, network: &MemoryNetwork) -> Result<Server> {
     }
 }
 
-fn with<T>(servers: &Servers, f: impl FnOnce(&mut BTreeMap<u64, Server>) -> T) -> T {
+fn with_servers<T>(servers: &Servers, f: impl FnOnce(&mut BTreeMap<u64, Server>) -> T) -> T {
     f(&mut servers.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
 }
 
 fn leader(servers: &Servers) -> Option<u64> {
-    with(servers, |s| s.iter().find(|(_, s)| *s.node.is_leader().borrow() && s.node.status().role == Role::Leader).map(|(id, _)| *id))
+    with_servers(servers, |s| {
+        s.iter().find(|(_, s)| *s.node.is_leader().borrow() && s.node.status().role == Role::Leader).map(|(id, _)| *id)
+    })
 }
 
-async fn until(what: &str, mut condition: impl FnMut() -> bool) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) -> Result<()> {
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
         if Instant::now() > deadline {
-            bail!("{what}: not within {PATIENCE:?}");
+            bail!("{what}: not within {TIMEOUT:?}");
         }
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
@@ -120,14 +122,14 @@ async fn until(what: &str, mut condition: impl FnMut() -> bool) -> Result<()> {
 }
 
 /// Every acknowledged write, with the time of its acknowledgement.
-type Acknowledged = Arc<Mutex<Vec<(Instant, u64)>>>;
+type AckLog = Arc<Mutex<Vec<(Instant, u64)>>>;
 
-async fn write(writer: u64, servers: Servers, acknowledged: Acknowledged) {
+async fn write(writer: u64, servers: Servers, acknowledged: AckLog) {
     let mut at = 1;
     for n in 0.. {
         let number = writer << 40 | n;
         loop {
-            let node = with(&servers, |s| s.get(&at).map(|s| s.node.clone()));
+            let node = with_servers(&servers, |s| s.get(&at).map(|s| s.node.clone()));
             let answer = match node {
                 Some(node) => node.propose(number).await,
                 None => Err(ProposeError::NoLeader { leader: None }),
@@ -139,7 +141,7 @@ async fn write(writer: u64, servers: Servers, acknowledged: Acknowledged) {
                 }
                 Err(ProposeError::NoLeader { leader: Some(leader) }) if leader != at => at = leader,
                 Err(_) => {
-                    at = at % with(&servers, |s| s.keys().max().copied().unwrap_or(1)) + 1;
+                    at = at % with_servers(&servers, |s| s.keys().max().copied().unwrap_or(1)) + 1;
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
             }
@@ -148,13 +150,13 @@ async fn write(writer: u64, servers: Servers, acknowledged: Acknowledged) {
 }
 
 /// The longest pause between two acknowledgements since `from`.
-fn gap(acknowledged: &Acknowledged, from: Instant) -> Duration {
+fn longest_gap(acknowledged: &AckLog, from: Instant) -> Duration {
     let times = acknowledged.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let times: Vec<_> = times.iter().map(|(at, _)| *at).filter(|at| *at >= from).collect();
     times.windows(2).map(|w| w[1] - w[0]).max().unwrap_or_default()
 }
 
-fn table(what: &str, mut gaps: Vec<Duration>) {
+fn print_percentiles(what: &str, mut gaps: Vec<Duration>) {
     if gaps.is_empty() {
         return;
     }
@@ -175,68 +177,68 @@ async fn main() -> Result<()> {
     let servers: Servers = Arc::default();
     for id in 1..=count {
         let server = start(id, &dir, &network).await?;
-        with(&servers, |s| s.insert(id, server));
+        with_servers(&servers, |s| s.insert(id, server));
     }
-    let first = with(&servers, |s| s.get(&1).map(|s| s.node.clone())).context("server 1")?;
+    let first = with_servers(&servers, |s| s.get(&1).map(|s| s.node.clone())).context("server 1")?;
     first.initialize((1..=count).map(|id| (id, format!("s{id}:1"))).collect()).await?;
     drop(first);
-    until("a leader", || leader(&servers).is_some()).await?;
-    let acknowledged = Acknowledged::default();
+    wait_until("a leader", || leader(&servers).is_some()).await?;
+    let acknowledged = AckLog::default();
     let writers: Vec<_> = (0..WRITERS as u64).map(|w| tokio::spawn(write(w, servers.clone(), acknowledged.clone()))).collect();
     let writes = || acknowledged.lock().unwrap_or_else(std::sync::PoisonError::into_inner).len();
 
-    let (mut died, mut handed) = (Vec::new(), Vec::new());
+    let (mut died, mut transferred) = (Vec::new(), Vec::new());
     for round in 0..kills + transfers {
         let before = writes();
-        until("writes", || writes() > before + 50).await?;
-        until("a leader", || leader(&servers).is_some()).await?;
+        wait_until("writes", || writes() > before + 50).await?;
+        wait_until("a leader", || leader(&servers).is_some()).await?;
         let (from, old) = (Instant::now() - Duration::from_millis(20), leader(&servers).context("a leader")?);
         if round < transfers {
-            let node = with(&servers, |s| s.get(&old).map(|s| s.node.clone())).context("the leader")?;
+            let node = with_servers(&servers, |s| s.get(&old).map(|s| s.node.clone())).context("the leader")?;
             let result = node.transfer_leader(None).await;
             let now = writes();
-            until("writes go on", || writes() > now + 20).await?;
+            wait_until("writes go on", || writes() > now + 20).await?;
             match result {
-                Ok(_) => handed.push(gap(&acknowledged, from)),
-                Err(e) => println!("hand-over {round} from {old}: {e}, gap {:?}", gap(&acknowledged, from)),
+                Ok(_) => transferred.push(longest_gap(&acknowledged, from)),
+                Err(e) => println!("hand-over {round} from {old}: {e}, gap {:?}", longest_gap(&acknowledged, from)),
             }
             continue;
         }
         network.disconnect(old);
-        let server = with(&servers, |s| s.remove(&old)).context("the leader")?;
+        let server = with_servers(&servers, |s| s.remove(&old)).context("the leader")?;
         server.tasks.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner).iter().for_each(AbortHandle::abort);
         drop(server);
         let now = writes();
-        until("another leader", || leader(&servers).is_some()).await?;
-        until("writes go on", || writes() > now + 20).await?;
-        died.push(gap(&acknowledged, from));
+        wait_until("another leader", || leader(&servers).is_some()).await?;
+        wait_until("writes go on", || writes() > now + 20).await?;
+        died.push(longest_gap(&acknowledged, from));
         let server = start(old, &dir, &network).await?;
-        with(&servers, |s| s.insert(old, server));
+        with_servers(&servers, |s| s.insert(old, server));
         let caught_up = || {
-            with(&servers, |s| {
+            with_servers(&servers, |s| {
                 let applied: Vec<_> = s.values().map(|s| *s.node.applied().borrow()).collect();
                 applied.iter().max().zip(applied.iter().min()).is_some_and(|(a, b)| a - b < 50)
             })
         };
-        until("it has caught up", caught_up).await?;
+        wait_until("it has caught up", caught_up).await?;
     }
     writers.iter().for_each(tokio::task::JoinHandle::abort);
-    let status = with(&servers, |s| s.values().map(|s| s.node.status()).collect::<Vec<_>>());
+    let status = with_servers(&servers, |s| s.values().map(|s| s.node.status()).collect::<Vec<_>>());
     for s in &status {
         println!("server {}: election timeout {} ms, append p99 {} ms", s.node_id, s.election_timeout_ms, s.append_p99_ms);
     }
-    table("hand-over", handed);
-    table("death", died);
+    print_percentiles("hand-over", transferred);
+    print_percentiles("death", died);
 
     let acknowledged: Vec<u64> = acknowledged.lock().unwrap_or_else(std::sync::PoisonError::into_inner).iter().map(|(_, n)| *n).collect();
     let holder = leader(&servers).context("a leader at the end")?;
-    let held: std::collections::BTreeSet<u64> = with(&servers, |s| {
+    let held: std::collections::BTreeSet<u64> = with_servers(&servers, |s| {
         s.get(&holder).map(|s| s.numbers.lock().unwrap_or_else(std::sync::PoisonError::into_inner).iter().copied().collect())
     })
     .context("the leader's state")?;
     let lost = acknowledged.iter().filter(|n| !held.contains(n)).count();
     println!("{} writes acknowledged, {lost} lost", acknowledged.len());
-    let nodes = with(&servers, |s| s.values().map(|s| s.node.clone()).collect::<Vec<_>>());
+    let nodes = with_servers(&servers, |s| s.values().map(|s| s.node.clone()).collect::<Vec<_>>());
     for node in nodes {
         node.shutdown().await;
     }

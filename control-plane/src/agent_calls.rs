@@ -5,18 +5,18 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use optimus_common::backup::{Line, Order};
+use optimus_common::backup::{BackupEvent, BackupRequest};
 use optimus_common::build;
-use optimus_common::protocol::{Attach, BuildLogRequest, LogChunk, LogRequest, VolumeErase};
+use optimus_common::protocol::{Attach, BuildLogRequest, LogChunk, LogRequest, VolumeDeleteRequest};
 use optimus_common::spec::WorkloadSpec;
-use optimus_common::usage::{HistoryAnswer, HistoryRequest};
+use optimus_common::usage::{HistoryRequest, HistoryResponse};
 use optimus_common::{NodeId, Span};
 use optimus_host::transport::{FrameReader, FrameWriter};
 use tokio::sync::mpsc;
 
-pub use crate::gateway::lines::Lines;
-pub use crate::gateway::totals::Totals;
-pub use crate::gateway::usage::{Measured, NodeUsage};
+pub use crate::gateway::cluster_usage::ClusterUsageHistory;
+pub use crate::gateway::usage::{NodeUsage, UsageSample};
+pub use crate::gateway::workload_usage::WorkloadUsageHistory;
 
 /// Error from a request to an agent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -27,52 +27,52 @@ pub enum AgentCallError {
     TimedOut,
     /// The agent's circuit breaker is open for this much longer.
     #[error("the node has not answered several times, and is asked again in {0}")]
-    Silent(Span),
+    CircuitOpen(Span),
     #[error("the node refused: {0}")]
     Refused(String),
 }
 
 /// A response that arrives as a bounded stream of log chunks. The channel closes when the response is complete.
-pub type LogAnswer<'a> = Pin<Box<dyn Future<Output = Result<mpsc::Receiver<LogChunk>, AgentCallError>> + Send + 'a>>;
+pub type LogCall<'a> = Pin<Box<dyn Future<Output = Result<mpsc::Receiver<LogChunk>, AgentCallError>> + Send + 'a>>;
 
 pub type UsagesCall<'a> = Pin<Box<dyn Future<Output = Vec<(NodeId, NodeUsage)>> + Send + 'a>>;
 
-pub type HistoryCall<'a> = Pin<Box<dyn Future<Output = Result<HistoryAnswer, AgentCallError>> + Send + 'a>>;
+pub type HistoryCall<'a> = Pin<Box<dyn Future<Output = Result<HistoryResponse, AgentCallError>> + Send + 'a>>;
 
 /// An attach stream to a replica. Dropping it ends the remote operation.
-pub struct Inside {
+pub struct AttachStream {
     pub to_agent: FrameWriter,
     pub from_agent: FrameReader,
 }
 
-pub type AttachCall<'a> = Pin<Box<dyn Future<Output = Result<Inside, AgentCallError>> + Send + 'a>>;
+pub type AttachCall<'a> = Pin<Box<dyn Future<Output = Result<AttachStream, AgentCallError>> + Send + 'a>>;
 
 /// Progress events of a backup operation. The last event is the result.
-pub type BackupCall<'a> = Pin<Box<dyn Future<Output = Result<mpsc::Receiver<Line>, AgentCallError>> + Send + 'a>>;
+pub type BackupCall<'a> = Pin<Box<dyn Future<Output = Result<mpsc::Receiver<BackupEvent>, AgentCallError>> + Send + 'a>>;
 
 pub type FetchCall<'a> = Pin<Box<dyn Future<Output = Result<(), AgentCallError>> + Send + 'a>>;
 
 /// Progress updates of a build. The last update is the result.
-pub type BuildCall<'a> = Pin<Box<dyn Future<Output = Result<mpsc::Receiver<build::Word>, AgentCallError>> + Send + 'a>>;
+pub type BuildCall<'a> = Pin<Box<dyn Future<Output = Result<mpsc::Receiver<build::BuildUpdate>, AgentCallError>> + Send + 'a>>;
 
 /// Sends requests to agents.
 pub trait AgentCalls: Send + Sync + 'static {
     /// Returns the latest metrics of every node connected to this server. With `watch`, agents report more often for a
     /// few seconds.
-    fn usages_here(&self, _watch: bool) -> Vec<(NodeId, NodeUsage)> {
+    fn local_usages(&self, _watch: bool) -> Vec<(NodeId, NodeUsage)> {
         vec![]
     }
     /// Like [`Self::local_usages`], but includes the nodes of every other server that responds.
     fn usages(&self, watch: bool) -> UsagesCall<'_> {
-        let here = self.usages_here(watch);
+        let here = self.local_usages(watch);
         Box::pin(async move { here })
     }
     /// Returns the cluster's total resource usage over the last hour, or since this server started.
-    fn totals(&self) -> Totals {
-        Totals::default()
+    fn cluster_usage(&self) -> ClusterUsageHistory {
+        ClusterUsageHistory::default()
     }
     /// Returns each workload's resource usage over the last half hour, or since this server started.
-    fn lines(&self) -> Arc<Lines> {
+    fn workload_usage(&self) -> Arc<WorkloadUsageHistory> {
         Arc::default()
     }
     /// Returns the usage history of a node or one of its allocations.
@@ -85,26 +85,26 @@ pub trait AgentCalls: Send + Sync + 'static {
     }
     /// Starts a backup operation on an agent, or follows one in progress. Dropping the receiver does not cancel the
     /// operation.
-    fn backup(&self, _node: NodeId, _order: Order) -> BackupCall<'_> {
+    fn backup(&self, _node: NodeId, _request: BackupRequest) -> BackupCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
     /// Makes an agent download a workload's image or artifact, and returns when it is done. The agent enforces the
     /// timeout.
-    fn fetch(&self, _node: NodeId, _spec: Arc<WorkloadSpec>) -> FetchCall<'_> {
+    fn prefetch(&self, _node: NodeId, _spec: Arc<WorkloadSpec>) -> FetchCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
     /// Makes an agent delete a volume and its contents, and returns when it is gone.
-    fn erase(&self, _node: NodeId, _volume: VolumeErase) -> FetchCall<'_> {
+    fn erase_volume(&self, _node: NodeId, _volume: VolumeDeleteRequest) -> FetchCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
     /// Starts a build on an agent, or follows one in progress. Dropping the receiver does not cancel the build.
-    fn build(&self, _node: NodeId, _ask: build::Ask) -> BuildCall<'_> {
+    fn build(&self, _node: NodeId, _request: build::BuildRequest) -> BuildCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
     /// Streams a build's logs, in the same form as a replica's logs.
-    fn build_log(&self, _node: NodeId, _request: BuildLogRequest) -> LogAnswer<'_> {
+    fn build_log(&self, _node: NodeId, _request: BuildLogRequest) -> LogCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
     /// Streams an allocation's logs, oldest line first. Dropping the receiver ends the request.
-    fn logs(&self, node: NodeId, request: LogRequest) -> LogAnswer<'_>;
+    fn logs(&self, node: NodeId, request: LogRequest) -> LogCall<'_>;
 }

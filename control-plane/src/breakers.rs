@@ -10,10 +10,10 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use optimus_common::breaker::{Breaker, Stand, Wait};
+use optimus_common::breaker::{Breaker, BreakerOpen, BreakerState};
 use optimus_common::env::Clock;
 use optimus_common::{Name, NodeId, Span};
-use optimus_core::state::{Applied, Proposal, State};
+use optimus_core::state::{ApplyResult, Proposal, State};
 use prometheus::{IntGaugeVec, Opts, Registry};
 use tokio::sync::watch;
 
@@ -70,7 +70,7 @@ impl Breakers {
         registry.register(Box::new(self.open.clone()))
     }
 
-    fn held(&self) -> MutexGuard<'_, BTreeMap<Downstream, Breaker>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Downstream, Breaker>> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -78,11 +78,11 @@ impl Breakers {
     ///
     /// # Errors
     /// Returns the time to wait if the breaker is open.
-    pub fn ask(&self, of: &Downstream) -> Result<(), Duration> {
-        let mut held = self.held();
+    pub fn try_acquire(&self, of: &Downstream) -> Result<(), Duration> {
+        let mut held = self.lock();
         match held.get_mut(of) {
             None => Ok(()),
-            Some(breaker) => breaker.ask(self.clock.monotonic()).map_err(|Wait(pause)| pause),
+            Some(breaker) => breaker.try_acquire(self.clock.monotonic()).map_err(|BreakerOpen(pause)| pause),
         }
     }
 
@@ -90,73 +90,73 @@ impl Breakers {
     ///
     /// # Errors
     /// Returns the time to wait if the breaker is open.
-    pub fn begin<'a>(&'a self, of: &'a Downstream) -> Result<Asked<'a>, Duration> {
-        self.ask(of)?;
-        Ok(Asked { breakers: self, of: Some(of) })
+    pub fn try_acquire_permit<'a>(&'a self, of: &'a Downstream) -> Result<BreakerPermit<'a>, Duration> {
+        self.try_acquire(of)?;
+        Ok(BreakerPermit { breakers: self, downstream: Some(of) })
     }
 
     /// Records whether the downstream responded.
-    pub fn tell(&self, of: &Downstream, answered: bool) {
-        let mut held = self.held();
+    pub fn record(&self, of: &Downstream, answered: bool) {
+        let mut held = self.lock();
         if answered && !held.contains_key(of) {
             return;
         }
         let breaker = held.entry(of.clone()).or_default();
-        let before = breaker.stand();
-        breaker.tell(answered, self.clock.monotonic());
-        let after = breaker.stand();
+        let before = breaker.state();
+        breaker.record(answered, self.clock.monotonic());
+        let after = breaker.state();
         if before != after {
-            tracing::info!(of = %of, from = before.word(), to = after.word(), "a circuit breaker changed");
+            tracing::info!(of = %of, from = before.as_str(), to = after.as_str(), "a circuit breaker changed");
         }
-        if breaker.is_fine() {
+        if breaker.is_healthy() {
             held.remove(of);
         }
         // Drop the breakers of former leaders.
         if let Downstream::Leader(_) = of {
             held.retain(|other, _| !matches!(other, Downstream::Leader(_)) || other == of);
         }
-        self.count(&held, of.kind());
+        self.update_gauge(&held, of.kind());
     }
 
     /// Discards the failures recorded for a downstream.
-    pub fn forget(&self, of: &Downstream) {
-        let mut held = self.held();
+    pub fn reset(&self, of: &Downstream) {
+        let mut held = self.lock();
         if held.remove(of).is_some() {
-            self.count(&held, of.kind());
+            self.update_gauge(&held, of.kind());
         }
     }
 
-    fn count(&self, held: &BTreeMap<Downstream, Breaker>, kind: &str) {
-        let open = held.iter().filter(|(of, breaker)| of.kind() == kind && breaker.stand() != Stand::Closed).count();
+    fn update_gauge(&self, held: &BTreeMap<Downstream, Breaker>, kind: &str) {
+        let open = held.iter().filter(|(of, breaker)| of.kind() == kind && breaker.state() != BreakerState::Closed).count();
         self.open.with_label_values(&[kind]).set(open as i64);
     }
 
     /// Returns the breakers that are not closed.
-    pub fn open(&self) -> Vec<(Downstream, Stand)> {
-        self.held().iter().map(|(of, breaker)| (of.clone(), breaker.stand())).filter(|(_, stand)| *stand != Stand::Closed).collect()
+    pub fn open(&self) -> Vec<(Downstream, BreakerState)> {
+        self.lock().iter().map(|(of, breaker)| (of.clone(), breaker.state())).filter(|(_, state)| *state != BreakerState::Closed).collect()
     }
 }
 
 /// Permission for one request. If it is dropped without a result, the next caller may probe immediately, because
 /// requests are cancelled whenever their clients give up.
-pub struct Asked<'a> {
+pub struct BreakerPermit<'a> {
     breakers: &'a Breakers,
-    of: Option<&'a Downstream>,
+    downstream: Option<&'a Downstream>,
 }
 
-impl Asked<'_> {
-    pub fn tell(mut self, answered: bool) {
-        if let Some(of) = self.of.take() {
-            self.breakers.tell(of, answered);
+impl BreakerPermit<'_> {
+    pub fn record(mut self, answered: bool) {
+        if let Some(of) = self.downstream.take() {
+            self.breakers.record(of, answered);
         }
     }
 }
 
-impl Drop for Asked<'_> {
+impl Drop for BreakerPermit<'_> {
     fn drop(&mut self) {
-        let Some(of) = self.of else { return };
-        if let Some(breaker) = self.breakers.held().get_mut(of) {
-            breaker.give_up(self.breakers.clock.monotonic());
+        let Some(of) = self.downstream else { return };
+        if let Some(breaker) = self.breakers.lock().get_mut(of) {
+            breaker.abandon(self.breakers.clock.monotonic());
         }
     }
 }
@@ -165,51 +165,52 @@ impl Drop for Asked<'_> {
 /// numerous.
 pub fn guarded(store: &Store, breakers: Arc<Breakers>) -> Store {
     let server = store.status().server;
-    store.wrapped(|inner| Arc::new(Guarded { inner, breakers, server }))
+    store.wrapped(|inner| Arc::new(GuardedConsensus { inner, breakers, server }))
 }
 
-struct Guarded {
+struct GuardedConsensus {
     inner: Arc<dyn Consensus>,
     breakers: Arc<Breakers>,
     /// This server's Raft id.
     server: u64,
 }
 
-impl Guarded {
+impl GuardedConsensus {
     /// Sends a request to the leader if its breaker allows it. On the leader itself, the breaker is bypassed.
-    async fn ask<T>(&self, asked: impl Future<Output = Result<T, ProposeError>>) -> Result<T, ProposeError> {
+    async fn with_breaker<T>(&self, request: impl Future<Output = Result<T, ProposeError>>) -> Result<T, ProposeError> {
         let leader = self.inner.leader();
         if leader == Some(self.server) {
-            return asked.await;
+            return request.await;
         }
         let leader = Downstream::Leader(leader);
-        let asking = self.breakers.begin(&leader).map_err(|pause| ProposeError::NoLeader { retry_after: Span::from(pause) })?;
-        let answer = asked.await;
+        let permit =
+            self.breakers.try_acquire_permit(&leader).map_err(|pause| ProposeError::NoLeader { retry_after: Span::from(pause) })?;
+        let answer = request.await;
         // "Overloaded" and "stopping" count as responses.
         let silent = matches!(answer, Err(ProposeError::NoLeader { .. } | ProposeError::Unknown { .. } | ProposeError::TimedOut(_)));
-        asking.tell(!silent);
+        permit.record(!silent);
         answer
     }
 }
 
-impl Consensus for Guarded {
-    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<Applied, ProposeError>> + Send + '_>> {
-        Box::pin(self.ask(self.inner.propose(proposal)))
+impl Consensus for GuardedConsensus {
+    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+        Box::pin(self.with_breaker(self.inner.propose(proposal)))
     }
-    fn propose_leading(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<Applied, ProposeError>> + Send + '_>> {
-        self.inner.propose_leading(proposal)
+    fn propose_as_leader(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+        self.inner.propose_as_leader(proposal)
     }
-    fn is_newest(&self) -> bool {
-        self.inner.is_newest()
+    fn is_up_to_date(&self) -> bool {
+        self.inner.is_up_to_date()
     }
     fn linearizable(&self) -> Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send + '_>> {
-        Box::pin(self.ask(self.inner.linearizable()))
+        Box::pin(self.with_breaker(self.inner.linearizable()))
     }
     fn state(&self) -> Arc<State> {
         self.inner.state()
     }
-    fn steps(&self, after: u64) -> Vec<Arc<State>> {
-        self.inner.steps(after)
+    fn states_after(&self, after: u64) -> Vec<Arc<State>> {
+        self.inner.states_after(after)
     }
     fn applied(&self) -> watch::Receiver<u64> {
         self.inner.applied()
@@ -227,17 +228,17 @@ impl Consensus for Guarded {
 mod tests {
     use futures_util::FutureExt as _;
     use optimus_common::Timestamp;
-    use optimus_common::breaker::{FAILURES, PAUSE};
+    use optimus_common::breaker::{FAILURE_THRESHOLD, PAUSE};
     use optimus_common::env::Env;
     use optimus_host::env::HostEnv;
 
     use super::*;
 
     /// Fake follower whose leader never responds.
-    struct Silent(std::sync::atomic::AtomicU32, std::sync::atomic::AtomicU64);
-    impl Consensus for Silent {
-        fn propose(&self, _: Proposal) -> Pin<Box<dyn Future<Output = Result<Applied, ProposeError>> + Send + '_>> {
-            Box::pin(async { Ok(Applied::Done { index: 1 }) })
+    struct SilentLeader(std::sync::atomic::AtomicU32, std::sync::atomic::AtomicU64);
+    impl Consensus for SilentLeader {
+        fn propose(&self, _: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+            Box::pin(async { Ok(ApplyResult::Done { index: 1 }) })
         }
         fn linearizable(&self) -> Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send + '_>> {
             Box::pin(async {
@@ -258,28 +259,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_leader_that_does_not_answer_is_not_waited_for_by_everybody() {
+    async fn breaker_opens_for_an_unresponsive_leader() {
         let env = HostEnv::new();
-        let silent = Arc::new(Silent(Default::default(), 2.into()));
+        let silent = Arc::new(SilentLeader(Default::default(), 2.into()));
         let breakers = Arc::new(Breakers::new(env.clock.clone()));
         breakers.register(&Registry::new()).unwrap();
         let store = guarded(&Store::new(silent.clone(), env), breakers.clone());
-        for _ in 0..3 * FAILURES {
-            assert!(matches!(store.confirm().await, Err(ProposeError::NoLeader { .. })));
+        for _ in 0..3 * FAILURE_THRESHOLD {
+            assert!(matches!(store.read_barrier().await, Err(ProposeError::NoLeader { .. })));
         }
-        assert_eq!(silent.0.load(std::sync::atomic::Ordering::Relaxed), FAILURES, "asked although it is open");
-        assert_eq!(breakers.open(), [(Downstream::Leader(Some(2)), Stand::Open)]);
+        assert_eq!(silent.0.load(std::sync::atomic::Ordering::Relaxed), FAILURE_THRESHOLD, "asked although it is open");
+        assert_eq!(breakers.open(), [(Downstream::Leader(Some(2)), BreakerState::Open)]);
         // A new leader is tried immediately.
         silent.1.store(3, std::sync::atomic::Ordering::Relaxed);
-        assert!(store.confirm().await.is_err());
-        assert_eq!(silent.0.load(std::sync::atomic::Ordering::Relaxed), FAILURES + 1);
+        assert!(store.read_barrier().await.is_err());
+        assert_eq!(silent.0.load(std::sync::atomic::Ordering::Relaxed), FAILURE_THRESHOLD + 1);
         assert!(breakers.open().is_empty());
     }
 
     /// A clock that advances only when it is set, in seconds.
     #[derive(Default)]
-    struct Hands(std::sync::atomic::AtomicU64);
-    impl Clock for Hands {
+    struct ManualClock(std::sync::atomic::AtomicU64);
+    impl Clock for ManualClock {
         fn now(&self) -> Timestamp {
             Timestamp(0)
         }
@@ -292,18 +293,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_does_not_wait_for_the_leader_shuts_nobody_out() {
-        let clock = Arc::new(Hands::default());
+    async fn cancelled_probe_does_not_block_other_requests() {
+        let clock = Arc::new(ManualClock::default());
         let env = Env { clock: clock.clone(), ..HostEnv::new() };
         let breakers = Arc::new(Breakers::new(env.clock.clone()));
-        let store = guarded(&Store::new(Arc::new(Silent(Default::default(), 2.into())), env), breakers.clone());
-        for _ in 0..FAILURES {
-            assert!(store.confirm().await.is_err());
+        let store = guarded(&Store::new(Arc::new(SilentLeader(Default::default(), 2.into())), env), breakers.clone());
+        for _ in 0..FAILURE_THRESHOLD {
+            assert!(store.read_barrier().await.is_err());
         }
-        assert_eq!(breakers.open(), [(Downstream::Leader(Some(2)), Stand::Open)]);
+        assert_eq!(breakers.open(), [(Downstream::Leader(Some(2)), BreakerState::Open)]);
         clock.0.store(PAUSE.as_secs(), std::sync::atomic::Ordering::Relaxed);
         for _ in 0..3 {
-            assert!(store.confirm().now_or_never().is_none(), "refused, and nobody is asking");
+            assert!(store.read_barrier().now_or_never().is_none(), "refused, and nobody is asking");
         }
     }
 }

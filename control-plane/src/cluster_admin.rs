@@ -10,22 +10,22 @@ use bytes::Bytes;
 use optimus_common::api::v1::{CaPhase, CaRotation, ClusterView, ServerRole, ServerView};
 use optimus_common::{NodeId, Timestamp, clock_skew, codec};
 use optimus_core::state::{Rewrap, RotationPhase, State, explain_rotation, rotation_waits_for};
-use optimus_host::telemetry::Chain;
+use optimus_host::telemetry::ErrorChain;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::{Identity, pem};
 use crate::raft::{Machine, PeerError, PeerRpc, RaftNode};
-use crate::rate_shares::{Busy, RateShares};
+use crate::rate_limit_sync::{RateLimitSync, RequestCounts};
 use crate::store::Store;
 
 /// Timeout for the leader's response. A leadership transfer takes much less.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a status report. It is shorter because a user is waiting and the report can be built without the leader.
-const REPORT_WITHIN: Duration = Duration::from_secs(2);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for probing each server when there is no leader.
-const SURVEY_WITHIN: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A server is alive if the leader has heard from it within this time.
-pub const ALIVE: Duration = Duration::from_secs(3);
+pub const ALIVE_WINDOW: Duration = Duration::from_secs(3);
 
 /// Error from a cluster administration request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -36,27 +36,27 @@ pub enum AdminError {
     Refused(String),
 }
 
-pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, AdminError>> + Send + 'a>>;
+pub type AdminFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, AdminError>> + Send + 'a>>;
 
 /// Operations on the set of servers, used by the API.
 pub trait ClusterAdmin: Send + Sync + 'static {
-    fn report(&self) -> Answer<'_, Report>;
+    fn report(&self) -> AdminFuture<'_, ClusterReport>;
     /// Transfers leadership to `to`, or by default to the server with the longest log. Returns the new leader.
-    fn transfer(&self, to: Option<u64>) -> Answer<'_, u64>;
+    fn transfer(&self, to: Option<u64>) -> AdminFuture<'_, u64>;
     /// Reports this server's heaviest API users to the leader, and returns the request counts that the other servers
     /// reported.
-    fn share_rates(&self, _busy: Busy) -> Answer<'_, Busy> {
+    fn share_rates(&self, _busy: RequestCounts) -> AdminFuture<'_, RequestCounts> {
         Box::pin(async { Ok(vec![]) })
     }
     /// Generates a new root key, distributes it to every server and returns the command that activates it.
-    fn next_root_key(&self) -> Answer<'_, Rewrap> {
+    fn next_root_key(&self) -> AdminFuture<'_, Rewrap> {
         Box::pin(async { Err(AdminError::Refused("this server holds no root key".into())) })
     }
 }
 
 /// Membership and replication status as the leader sees it or, without a leader, as one server probed it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct ClusterReport {
     /// 0 if there is no leader.
     pub leader: u64,
     pub term: u64,
@@ -84,7 +84,7 @@ enum Request {
     /// Store this root key, which may become the active one.
     HoldRootKey(Secret),
     /// The sender's heaviest API users.
-    Rates(Busy),
+    Rates(RequestCounts),
 }
 
 /// A root key in text form, in transit between servers. `Debug` redacts it.
@@ -99,7 +99,7 @@ impl std::fmt::Debug for Secret {
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Reply {
-    Report(Report),
+    Report(ClusterReport),
     Leader(u64),
     NotLeader,
     Refused(String),
@@ -107,21 +107,21 @@ enum Reply {
     /// Fingerprint of the root key that was just stored.
     Held(Vec<u8>),
     /// The request counts that the other servers reported, summed by user.
-    Rates(Busy),
+    Rates(RequestCounts),
 }
 
 /// Returns the reply to `body` if it is a `Rates` request from server `from`.
-pub fn rates_answer(from: u64, body: &[u8], shares: &RateShares) -> Option<Bytes> {
+pub fn handle_rates_request(from: u64, body: &[u8], shares: &RateLimitSync) -> Option<Bytes> {
     let Ok(Request::Rates(busy)) = codec::from_msgpack(body) else { return None };
-    Some(codec::to_msgpack(&Reply::Rates(shares.tell(from, busy))).into())
+    Some(codec::to_msgpack(&Reply::Rates(shares.exchange(from, busy))).into())
 }
 
 /// Returns the reply to `body` if it asks this server to store a root key.
-pub fn key_answer(body: &[u8], identity: &Identity) -> Option<Bytes> {
+pub fn handle_root_key_request(body: &[u8], identity: &Identity) -> Option<Bytes> {
     let Ok(Request::HoldRootKey(text)) = codec::from_msgpack(body) else { return None };
-    let reply = match identity.hold_root_key(&text.0) {
+    let reply = match identity.stage_root_key(&text.0) {
         Ok(fingerprint) => Reply::Held(fingerprint),
-        Err(error) => Reply::Refused(Chain(&error).to_string()),
+        Err(error) => Reply::Refused(ErrorChain(&error).to_string()),
     };
     Some(codec::to_msgpack(&reply).into())
 }
@@ -132,13 +132,13 @@ pub struct ServerAdmin<M: Machine> {
     pub identity: Arc<Identity>,
     pub store: Store,
     /// Used only while this server is the leader.
-    pub shares: Arc<RateShares>,
+    pub shares: Arc<RateLimitSync>,
 }
 
 impl<M: Machine> ServerAdmin<M> {
-    async fn give_root_key(&self) -> Result<Rewrap, AdminError> {
+    async fn distribute_root_key(&self) -> Result<Rewrap, AdminError> {
         let state = self.store.read().await.map_err(|e| AdminError::NoLeader(e.to_string()))?;
-        let (key, mut rewrap) = self.identity.next_root_key(&state).map_err(|e| AdminError::Refused(Chain(&e).to_string()))?;
+        let (key, mut rewrap) = self.identity.next_root_key(&state).map_err(|e| AdminError::Refused(ErrorChain(&e).to_string()))?;
         let body = Bytes::from(codec::to_msgpack(&Request::HoldRootKey(Secret(key.to_text().as_bytes().to_vec()))));
         for row in state.servers.values().filter(|row| row.id != self.identity.server()) {
             let who = format!("server {} ({})", row.id, row.name);
@@ -147,7 +147,8 @@ impl<M: Machine> ServerAdmin<M> {
                     "{who} did not take the new root key, so the old one stays: {why}; bring it back, or remove it"
                 ))
             };
-            let answer = self.raft.0.ask(row.id, PeerRpc::Admin, body.clone(), ANSWER_WITHIN).await.map_err(|e| without(e.to_string()))?;
+            let answer =
+                self.raft.0.call_peer(row.id, PeerRpc::Admin, body.clone(), REQUEST_TIMEOUT).await.map_err(|e| without(e.to_string()))?;
             match codec::from_msgpack(&answer) {
                 Ok(Reply::Held(fingerprint)) if fingerprint == rewrap.root_key => rewrap.holders.push(row.id),
                 Ok(Reply::Refused(why)) => return Err(without(why)),
@@ -159,25 +160,25 @@ impl<M: Machine> ServerAdmin<M> {
 }
 
 impl<M: Machine> ClusterAdmin for ServerAdmin<M> {
-    fn report(&self) -> Answer<'_, Report> {
+    fn report(&self) -> AdminFuture<'_, ClusterReport> {
         self.raft.report()
     }
 
-    fn transfer(&self, to: Option<u64>) -> Answer<'_, u64> {
+    fn transfer(&self, to: Option<u64>) -> AdminFuture<'_, u64> {
         self.raft.transfer(to)
     }
 
-    fn next_root_key(&self) -> Answer<'_, Rewrap> {
-        Box::pin(self.give_root_key())
+    fn next_root_key(&self) -> AdminFuture<'_, Rewrap> {
+        Box::pin(self.distribute_root_key())
     }
 
-    fn share_rates(&self, busy: Busy) -> Answer<'_, Busy> {
+    fn share_rates(&self, busy: RequestCounts) -> AdminFuture<'_, RequestCounts> {
         Box::pin(async move {
             if *self.raft.0.is_leader().borrow() {
-                return Ok(self.shares.tell(self.identity.server(), busy));
+                return Ok(self.shares.exchange(self.identity.server(), busy));
             }
             let body = Bytes::from(codec::to_msgpack(&Request::Rates(busy)));
-            let answer = self.raft.0.ask_leader(PeerRpc::Admin, body, REPORT_WITHIN).await;
+            let answer = self.raft.0.call_leader(PeerRpc::Admin, body, REPORT_TIMEOUT).await;
             match codec::from_msgpack(&answer.map_err(|e| AdminError::NoLeader(e.to_string()))?) {
                 Ok(Reply::Rates(others)) => Ok(others),
                 _ => Err(AdminError::Refused("the leader counts no requests of others".into())),
@@ -187,7 +188,7 @@ impl<M: Machine> ClusterAdmin for ServerAdmin<M> {
 }
 
 /// Returns `now` as the reply to `body` if it asks for this server's wall clock.
-pub fn clock_answer(body: &[u8], now: Timestamp) -> Option<Bytes> {
+pub fn handle_clock_request(body: &[u8], now: Timestamp) -> Option<Bytes> {
     matches!(codec::from_msgpack(body), Ok(Request::Clock)).then(|| codec::to_msgpack(&Reply::Clock(now)).into())
 }
 
@@ -195,12 +196,12 @@ pub fn clock_answer(body: &[u8], now: Timestamp) -> Option<Bytes> {
 pub struct RaftAdmin<M: Machine>(pub RaftNode<M>);
 
 impl<M: Machine> RaftAdmin<M> {
-    async fn ask(&self, request: Request, within: Duration) -> Result<Reply, AdminError> {
+    async fn call_leader(&self, request: Request, within: Duration) -> Result<Reply, AdminError> {
         if *self.0.is_leader().borrow() {
-            return Ok(self.answer(request).await);
+            return Ok(self.execute(request).await);
         }
         let body = Bytes::from(codec::to_msgpack(&request));
-        match self.0.ask_leader(PeerRpc::Admin, body, within).await {
+        match self.0.call_leader(PeerRpc::Admin, body, within).await {
             Ok(bytes) => codec::from_msgpack(&bytes).map_err(|e| AdminError::Refused(format!("the leader's answer does not decode: {e}"))),
             Err(error) => Err(AdminError::NoLeader(error.to_string())),
         }
@@ -208,23 +209,23 @@ impl<M: Machine> RaftAdmin<M> {
 
     /// Probes every member when there is no leader, so that an operator can see which servers to bring back to regain
     /// quorum.
-    async fn survey(&self) -> Report {
+    async fn probe_members(&self) -> ClusterReport {
         let status = self.0.status();
         let body = Bytes::from(codec::to_msgpack(&Request::Clock));
-        let ask = async |id: u64| {
+        let probe = async |id: u64| {
             let me = id == status.node_id;
             // Any response shows that the server is alive, even if it is still starting.
-            let answers = me || self.0.ask(id, PeerRpc::Admin, body.clone(), SURVEY_WITHIN).await.is_ok();
+            let answers = me || self.0.call_peer(id, PeerRpc::Admin, body.clone(), PROBE_TIMEOUT).await.is_ok();
             MemberReport { id, voter: status.voters.contains(&id), silent_ms: answers.then_some(0), behind: None }
         };
-        let members = futures_util::future::join_all(status.members.keys().map(|id| ask(*id))).await;
-        Report { leader: 0, term: status.term, last_log: status.last_log.unwrap_or(0), members }
+        let members = futures_util::future::join_all(status.members.keys().map(|id| probe(*id))).await;
+        ClusterReport { leader: 0, term: status.term, last_log: status.last_log.unwrap_or(0), members }
     }
 
     /// Queries the wall clock of the leader, which must be another server.
-    pub async fn leaders_clock(&self, within: Duration) -> Result<Timestamp, AdminError> {
+    pub async fn leader_clock(&self, within: Duration) -> Result<Timestamp, AdminError> {
         let body = Bytes::from(codec::to_msgpack(&Request::Clock));
-        let bytes = self.0.ask_leader(PeerRpc::Admin, body, within).await.map_err(|e| AdminError::NoLeader(e.to_string()))?;
+        let bytes = self.0.call_leader(PeerRpc::Admin, body, within).await.map_err(|e| AdminError::NoLeader(e.to_string()))?;
         match codec::from_msgpack(&bytes) {
             Ok(Reply::Clock(at)) => Ok(at),
             _ => Err(AdminError::Refused("the leader did not tell its clock".into())),
@@ -234,17 +235,17 @@ impl<M: Machine> RaftAdmin<M> {
     /// Handles a request from a peer that believes this server is the leader.
     pub async fn handle(&self, body: &[u8]) -> Result<Bytes, PeerError> {
         let request = codec::from_msgpack(body).map_err(|e| PeerError::Refused(format!("admin request: {e}")))?;
-        Ok(codec::to_msgpack(&self.answer(request).await).into())
+        Ok(codec::to_msgpack(&self.execute(request).await).into())
     }
 
-    async fn answer(&self, request: Request) -> Reply {
+    async fn execute(&self, request: Request) -> Reply {
         if !*self.0.is_leader().borrow() {
             return Reply::NotLeader;
         }
         match request {
             // Once the server has started, these are handled before they reach this point.
             Request::Clock | Request::HoldRootKey(_) | Request::Rates(_) => Reply::Refused("this server is still starting".into()),
-            Request::Report => Reply::Report(report(&self.0.status())),
+            Request::Report => Reply::Report(report_from_status(&self.0.status())),
             Request::Transfer { to } => match self.0.transfer_leader(to).await {
                 Ok(leader) => Reply::Leader(leader),
                 Err(error) => Reply::Refused(error.to_string()),
@@ -254,20 +255,20 @@ impl<M: Machine> RaftAdmin<M> {
 }
 
 impl<M: Machine> ClusterAdmin for RaftAdmin<M> {
-    fn report(&self) -> Answer<'_, Report> {
+    fn report(&self) -> AdminFuture<'_, ClusterReport> {
         Box::pin(async {
-            match self.ask(Request::Report, REPORT_WITHIN).await {
+            match self.call_leader(Request::Report, REPORT_TIMEOUT).await {
                 Ok(Reply::Report(report)) => Ok(report),
-                Ok(Reply::NotLeader) | Err(AdminError::NoLeader(_)) => Ok(self.survey().await),
+                Ok(Reply::NotLeader) | Err(AdminError::NoLeader(_)) => Ok(self.probe_members().await),
                 Ok(other) => Err(unexpected(other)),
                 Err(error) => Err(error),
             }
         })
     }
 
-    fn transfer(&self, to: Option<u64>) -> Answer<'_, u64> {
+    fn transfer(&self, to: Option<u64>) -> AdminFuture<'_, u64> {
         Box::pin(async move {
-            match self.ask(Request::Transfer { to }, ANSWER_WITHIN).await? {
+            match self.call_leader(Request::Transfer { to }, REQUEST_TIMEOUT).await? {
                 Reply::Leader(leader) => Ok(leader),
                 other => Err(unexpected(other)),
             }
@@ -285,7 +286,7 @@ fn unexpected(reply: Reply) -> AdminError {
     }
 }
 
-fn report(status: &crate::raft::Status) -> Report {
+fn report_from_status(status: &crate::raft::Status) -> ClusterReport {
     let end = status.last_log.unwrap_or(0);
     let member = |id: &u64| {
         let me = *id == status.node_id;
@@ -296,11 +297,11 @@ fn report(status: &crate::raft::Status) -> Report {
             behind: if me { Some(0) } else { status.replicated.get(id).copied().flatten().map(|at| end.saturating_sub(at)) },
         }
     };
-    Report { leader: status.node_id, term: status.term, last_log: end, members: status.members.keys().map(member).collect() }
+    ClusterReport { leader: status.node_id, term: status.term, last_log: end, members: status.members.keys().map(member).collect() }
 }
 
 /// Combines the leader's report with the state. Returns `None` before the cluster exists.
-pub fn view(state: &State, report: &Report) -> Option<ClusterView> {
+pub fn view(state: &State, report: &ClusterReport) -> Option<ClusterView> {
     let cluster = state.cluster.as_ref()?;
     let servers: Vec<ServerView> = state
         .servers
@@ -322,7 +323,7 @@ pub fn view(state: &State, report: &Report) -> Option<ClusterView> {
                     Some(m) if m.voter => ServerRole::Voter,
                     Some(_) => ServerRole::Learner,
                 },
-                alive: silent_ms.is_some_and(|ms| ms <= ALIVE.as_millis() as u64),
+                alive: silent_ms.is_some_and(|ms| ms <= ALIVE_WINDOW.as_millis() as u64),
                 silent_ms,
                 behind: member.and_then(|m| m.behind),
                 joined_at: row.joined_at,
@@ -330,10 +331,10 @@ pub fn view(state: &State, report: &Report) -> Option<ClusterView> {
             }
         })
         .collect();
-    let mut warnings = warnings(cluster.version, &servers, report);
-    warnings.extend(clocks(state));
-    warnings.extend(no_recovery_key(state));
-    warnings.extend(at_rest(state));
+    let mut warnings = membership_warnings(cluster.version, &servers, report);
+    warnings.extend(clock_skew_warnings(state));
+    warnings.extend(recovery_key_warning(state));
+    warnings.extend(recovery_hold_warning(state));
     Some(ClusterView {
         cluster: cluster.id,
         leader: Some(report.leader).filter(|id| *id != 0),
@@ -343,21 +344,21 @@ pub fn view(state: &State, report: &Report) -> Option<ClusterView> {
         servers,
         ca: cluster.authorities.signing,
         ca_pem: cluster.roots().into_iter().map(pem).collect(),
-        rotation: rotation(state),
+        rotation: ca_rotation_view(state),
         warnings,
     })
 }
 
 /// Maximum number of nodes named in a warning.
-const NODES_NAMED: usize = 5;
+const MAX_NODES_LISTED: usize = 5;
 
 /// Warns that a restored cluster is on hold, and lists the unknown replicas that resuming will stop.
-fn at_rest(state: &State) -> Option<String> {
+fn recovery_hold_warning(state: &State) -> Option<String> {
     let rest = state.cluster.as_ref()?.rest.as_ref()?;
     let mut nodes: BTreeMap<NodeId, usize> = BTreeMap::new();
     rest.strangers.iter().for_each(|(node, _)| *nodes.entry(*node).or_default() += 1);
     let name = |id: &NodeId| state.nodes.get(id).map_or_else(|| id.to_string(), |node| node.facts.name.clone());
-    let there: Vec<String> = nodes.iter().take(NODES_NAMED).map(|(node, count)| format!("{count} on {}", name(node))).collect();
+    let there: Vec<String> = nodes.iter().take(MAX_NODES_LISTED).map(|(node, count)| format!("{count} on {}", name(node))).collect();
     let strangers = match rest.strangers.len() {
         0 => "no copy runs that it does not know".to_owned(),
         count => format!("it does not know {count} of the copies that run, and will stop them: {}", there.join(", ")),
@@ -369,14 +370,14 @@ fn at_rest(state: &State) -> Option<String> {
 }
 
 /// Warns that, without a recovery key, losing the servers would make the backups unreadable.
-fn no_recovery_key(state: &State) -> Option<String> {
+fn recovery_key_warning(state: &State) -> Option<String> {
     let lost = state.recovery_key.is_none() && state.backups.values().any(|row| !row.points.is_empty());
     lost.then(|| {
         "there is no recovery key: without these servers nobody could read the backups; `optimus backup keys create` makes one".into()
     })
 }
 
-fn rotation(state: &State) -> Option<CaRotation> {
+fn ca_rotation_view(state: &State) -> Option<CaRotation> {
     let held = state.cluster.as_ref()?.authorities.rotation.as_ref()?;
     Some(CaRotation {
         from: held.from,
@@ -388,7 +389,7 @@ fn rotation(state: &State) -> Option<CaRotation> {
         started_at: held.started_at,
         phase_since: held.phase_at,
         waited: held.waited,
-        left: held.left(),
+        left: held.remaining(),
         overlap: held.overlap,
         waits_for: rotation_waits_for(state),
         text: explain_rotation(state)?,
@@ -396,24 +397,24 @@ fn rotation(state: &State) -> Option<CaRotation> {
 }
 
 /// Maximum number of clock skew warnings that name a host.
-const CLOCKS_MAX: usize = 5;
+const MAX_CLOCKS_LISTED: usize = 5;
 
 /// Warns about servers and nodes with clock skew, largest first.
-fn clocks(state: &State) -> Vec<String> {
+fn clock_skew_warnings(state: &State) -> Vec<String> {
     let servers = state.servers.values().filter_map(|s| Some((format!("server {} ({})", s.id, s.name), s.clock_skew_ms?)));
     let nodes = state.nodes.values().filter(|n| n.up).filter_map(|n| Some((n.facts.name.clone(), n.clock_skew_ms?)));
     let mut off: Vec<(String, i64)> = servers.chain(nodes).collect();
     off.sort_by_key(|(_, skew)| std::cmp::Reverse(skew.unsigned_abs()));
-    let more = off.len().saturating_sub(CLOCKS_MAX);
+    let more = off.len().saturating_sub(MAX_CLOCKS_LISTED);
     let mut out: Vec<String> =
-        off.iter().take(CLOCKS_MAX).map(|(who, skew)| format!("the clock of {who} is {}", clock_skew::in_words(*skew))).collect();
+        off.iter().take(MAX_CLOCKS_LISTED).map(|(who, skew)| format!("the clock of {who} is {}", clock_skew::format_skew(*skew))).collect();
     if more > 0 {
         out.push(format!("the clocks of {more} more are off; `optimus nodes` tells whose"));
     }
     out
 }
 
-fn warnings(version: u32, servers: &[ServerView], report: &Report) -> Vec<String> {
+fn membership_warnings(version: u32, servers: &[ServerView], report: &ClusterReport) -> Vec<String> {
     let voters: Vec<u64> = report.members.iter().filter(|m| m.voter).map(|m| m.id).collect();
     let dead: Vec<&ServerView> = servers.iter().filter(|s| voters.contains(&s.id) && !s.alive).collect();
     let mut out = Vec::new();
@@ -480,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_life_and_warnings_come_from_state_and_leader_together() {
+    fn view_combines_state_and_leader_report() {
         let cluster = Cluster {
             id: ClusterId(uuid::Uuid::nil()),
             created_at: Timestamp(0),
@@ -495,25 +496,29 @@ mod tests {
         state.servers = [row(1, false), row(2, false), row(3, true), row(9, false)].into_iter().collect();
         let member = |id, voter, silent_ms| MemberReport { id, voter, silent_ms, behind: Some(0) };
         let members = vec![member(1, true, Some(0)), member(2, true, Some(60_000)), member(3, true, Some(10))];
-        let shown = view(&state, &Report { leader: 1, term: 4, last_log: 10, members }).unwrap_or_else(|| panic!("a cluster"));
-        let roles: Vec<_> = shown.servers.iter().map(|s| (s.id, s.role, s.alive)).collect();
+        let cluster_view =
+            view(&state, &ClusterReport { leader: 1, term: 4, last_log: 10, members }).unwrap_or_else(|| panic!("a cluster"));
+        let roles: Vec<_> = cluster_view.servers.iter().map(|s| (s.id, s.role, s.alive)).collect();
         use ServerRole::*;
         assert_eq!(roles, [(1, Leader, true), (2, Voter, false), (3, Leaving, true), (9, Joining, false)]);
-        assert_eq!(shown.warnings, ["server 2 (s2) does not answer", "the loss of one more server stops all changes"]);
+        assert_eq!(cluster_view.warnings, ["server 2 (s2) does not answer", "the loss of one more server stops all changes"]);
         let alone = vec![member(1, true, Some(0)), member(2, true, None), member(3, true, None)];
-        let shown = view(&state, &Report { leader: 0, term: 4, last_log: 10, members: alone }).unwrap_or_else(|| panic!("a cluster"));
-        assert_eq!((shown.leader, shown.servers[0].role), (None, Voter));
+        let cluster_view =
+            view(&state, &ClusterReport { leader: 0, term: 4, last_log: 10, members: alone }).unwrap_or_else(|| panic!("a cluster"));
+        assert_eq!((cluster_view.leader, cluster_view.servers[0].role), (None, Voter));
         assert!(
-            shown.warnings[0].starts_with("no quorum: 1 of 3 servers with a vote can be reached and 2 are needed"),
+            cluster_view.warnings[0].starts_with("no quorum: 1 of 3 servers with a vote can be reached and 2 are needed"),
             "{:?}",
-            shown.warnings
+            cluster_view.warnings
         );
-        assert_eq!(shown.warnings.len(), 3, "nothing about one more loss");
+        assert_eq!(cluster_view.warnings.len(), 3, "nothing about one more loss");
         let electing = vec![member(1, true, Some(0)), member(2, true, Some(0)), member(3, true, None)];
-        let shown = view(&state, &Report { leader: 0, term: 4, last_log: 10, members: electing }).unwrap_or_else(|| panic!("a cluster"));
-        assert!(shown.warnings.iter().any(|w| w.starts_with("no server leads at the moment")), "{:?}", shown.warnings);
+        let cluster_view =
+            view(&state, &ClusterReport { leader: 0, term: 4, last_log: 10, members: electing }).unwrap_or_else(|| panic!("a cluster"));
+        assert!(cluster_view.warnings.iter().any(|w| w.starts_with("no server leads at the moment")), "{:?}", cluster_view.warnings);
         let two = vec![member(1, true, Some(0)), member(2, true, Some(0))];
-        let shown = view(&state, &Report { leader: 1, term: 4, last_log: 10, members: two }).unwrap_or_else(|| panic!("a cluster"));
-        assert!(shown.warnings[0].contains("join a third"), "{:?}", shown.warnings);
+        let cluster_view =
+            view(&state, &ClusterReport { leader: 1, term: 4, last_log: 10, members: two }).unwrap_or_else(|| panic!("a cluster"));
+        assert!(cluster_view.warnings[0].contains("join a third"), "{:?}", cluster_view.warnings);
     }
 }

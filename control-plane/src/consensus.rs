@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use optimus_common::{Bytes, Span};
-use optimus_core::state::{Applied, Command, Proposal, State};
+use optimus_core::state::{ApplyResult, Command, Proposal, State};
 use tokio::sync::watch;
 
 use crate::raft::{self, Machine, RaftNode};
@@ -22,20 +22,20 @@ const READ_DEADLINE: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Span = Span::secs(1);
 
 /// Number of recent states to keep, one per log entry. They share all unchanged data.
-const STEPS_KEPT: usize = 128;
+const HISTORY_LEN: usize = 128;
 
 /// The state that readers see. It is replaced after each batch of entries is applied.
-struct Published {
+struct PublishedState {
     state: RwLock<Arc<State>>,
     /// The state after each recent log entry, including the newest.
-    steps: Mutex<VecDeque<Arc<State>>>,
+    history: Mutex<VecDeque<Arc<State>>>,
     index: watch::Sender<u64>,
 }
 
 /// Observes every change to one server's state. Used by the simulator.
 pub trait Observer: Send + Sync + 'static {
     /// A proposal was applied; `state` is the state after it.
-    fn applied(&self, index: u64, proposal: &Proposal, answer: &Applied, state: &State);
+    fn applied(&self, index: u64, proposal: &Proposal, answer: &ApplyResult, state: &State);
     /// The state was restored from a snapshot.
     fn restored(&self, state: &State);
 }
@@ -44,23 +44,23 @@ pub trait Observer: Send + Sync + 'static {
 pub struct CoreMachine {
     state: State,
     /// Whether `state` has changes that are not yet published.
-    ahead: bool,
+    unpublished: bool,
     /// The states after each log entry of the current batch, except the last.
-    passed: VecDeque<Arc<State>>,
-    published: Arc<Published>,
+    batch_states: VecDeque<Arc<State>>,
+    published: Arc<PublishedState>,
     observer: Option<Arc<dyn Observer>>,
 }
 
 impl Machine for CoreMachine {
     type Command = Proposal;
-    type Answer = Applied;
+    type Response = ApplyResult;
 
-    fn apply(&mut self, index: u64, proposal: Proposal) -> Applied {
+    fn apply(&mut self, index: u64, proposal: Proposal) -> ApplyResult {
         // Several commands share one entry, so the entry's final state is known only when the next entry begins.
-        if self.ahead && index > self.state.index {
-            push_bounded(&mut self.passed, Arc::new(self.state.clone()));
+        if self.unpublished && index > self.state.index {
+            push_bounded(&mut self.batch_states, Arc::new(self.state.clone()));
         }
-        self.ahead = true;
+        self.unpublished = true;
         let Some(observer) = &self.observer else { return self.state.apply(index, proposal) };
         let answer = self.state.apply(index, proposal.clone());
         observer.applied(index, &proposal, &answer, &self.state);
@@ -70,7 +70,7 @@ impl Machine for CoreMachine {
     fn retry_safe(proposal: &Proposal) -> bool {
         // A command is not safe to retry if it sets a value that another command may have changed since (a down node is
         // up again, a certificate was renewed). Its proposer must check the state before repeating it.
-        let by_nature = match &proposal.command {
+        let idempotent = match &proposal.command {
             // A status older than the stored one is ignored.
             Command::Report { .. } => true,
             // If the node is not actually up, its lease expires.
@@ -79,7 +79,7 @@ impl Machine for CoreMachine {
             Command::RevokeToken { .. } => true,
             _ => false,
         };
-        by_nature || proposal.request.is_some()
+        idempotent || proposal.request.is_some()
     }
 
     fn snapshot(&self) -> Box<dyn FnOnce() -> Vec<u8> + Send> {
@@ -97,17 +97,17 @@ impl Machine for CoreMachine {
         Ok(())
     }
 
-    fn outgrown(&self) -> Option<String> {
+    fn version_error(&self) -> Option<String> {
         self.state.check_version().err().map(|e| e.to_string())
     }
 
     fn published(&mut self, index: u64) {
-        self.ahead = false;
+        self.unpublished = false;
         let newest = Arc::new(self.state.clone());
         // A poisoned lock is harmless: its other holders only read.
         *self.published.state.write().unwrap_or_else(|e| e.into_inner()) = newest.clone();
-        let mut steps = self.published.steps.lock().unwrap_or_else(|e| e.into_inner());
-        for state in self.passed.drain(..).chain([newest]) {
+        let mut steps = self.published.history.lock().unwrap_or_else(|e| e.into_inner());
+        for state in self.batch_states.drain(..).chain([newest]) {
             if steps.back().is_none_or(|last| last.index < state.index) {
                 push_bounded(&mut steps, state);
             }
@@ -118,7 +118,7 @@ impl Machine for CoreMachine {
 }
 
 fn push_bounded(steps: &mut VecDeque<Arc<State>>, state: Arc<State>) {
-    if steps.len() >= STEPS_KEPT {
+    if steps.len() >= HISTORY_LEN {
         steps.pop_front();
     }
     steps.push_back(state);
@@ -127,20 +127,27 @@ fn push_bounded(steps: &mut VecDeque<Arc<State>>, state: Arc<State>) {
 /// The Raft implementation of [`Consensus`].
 pub struct RaftConsensus {
     node: RaftNode<CoreMachine>,
-    published: Arc<Published>,
+    published: Arc<PublishedState>,
 }
 
 impl RaftConsensus {
     /// Returns a state machine for [`raft::RaftConfig`], and a function that turns the started node into the consensus.
     pub fn machine() -> (CoreMachine, impl FnOnce(RaftNode<CoreMachine>) -> RaftConsensus) {
-        Self::machine_seen_by(None)
+        Self::machine_with_observer(None)
     }
 
     /// Like [`Self::machine`], with an observer of every state change.
-    pub fn machine_seen_by(observer: Option<Arc<dyn Observer>>) -> (CoreMachine, impl FnOnce(RaftNode<CoreMachine>) -> RaftConsensus) {
-        let published = Arc::new(Published { state: RwLock::default(), steps: Mutex::default(), index: watch::Sender::new(0) });
-        let machine =
-            CoreMachine { state: State::default(), ahead: false, passed: VecDeque::new(), published: published.clone(), observer };
+    pub fn machine_with_observer(
+        observer: Option<Arc<dyn Observer>>,
+    ) -> (CoreMachine, impl FnOnce(RaftNode<CoreMachine>) -> RaftConsensus) {
+        let published = Arc::new(PublishedState { state: RwLock::default(), history: Mutex::default(), index: watch::Sender::new(0) });
+        let machine = CoreMachine {
+            state: State::default(),
+            unpublished: false,
+            batch_states: VecDeque::new(),
+            published: published.clone(),
+            observer,
+        };
         (machine, move |node| RaftConsensus { node, published })
     }
 
@@ -150,17 +157,17 @@ impl RaftConsensus {
 }
 
 impl Consensus for RaftConsensus {
-    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<Applied, ProposeError>> + Send + '_>> {
+    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
         Box::pin(async move {
             let proposed = tokio::time::timeout(WRITE_DEADLINE, self.node.propose(proposal)).await;
-            answer(proposed.unwrap_or(Err(raft::ProposeError::Timeout)))
+            map_propose_result(proposed.unwrap_or(Err(raft::ProposeError::Timeout)))
         })
     }
 
-    fn propose_leading(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<Applied, ProposeError>> + Send + '_>> {
+    fn propose_as_leader(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
         Box::pin(async move {
-            let proposed = tokio::time::timeout(WRITE_DEADLINE, self.node.propose_here(proposal)).await;
-            answer(proposed.unwrap_or(Err(raft::ProposeError::Timeout)))
+            let proposed = tokio::time::timeout(WRITE_DEADLINE, self.node.propose_local(proposal)).await;
+            map_propose_result(proposed.unwrap_or(Err(raft::ProposeError::Timeout)))
         })
     }
 
@@ -168,8 +175,8 @@ impl Consensus for RaftConsensus {
         self.published.state.read().unwrap_or_else(|e| e.into_inner()).clone()
     }
 
-    fn steps(&self, after: u64) -> Vec<Arc<State>> {
-        let steps = self.published.steps.lock().unwrap_or_else(|e| e.into_inner());
+    fn states_after(&self, after: u64) -> Vec<Arc<State>> {
+        let steps = self.published.history.lock().unwrap_or_else(|e| e.into_inner());
         let first = steps.partition_point(|state| state.index <= after);
         steps.range(first..).cloned().collect()
     }
@@ -178,8 +185,8 @@ impl Consensus for RaftConsensus {
         self.published.index.subscribe()
     }
 
-    fn is_newest(&self) -> bool {
-        self.node.is_newest()
+    fn is_up_to_date(&self) -> bool {
+        self.node.is_up_to_date()
     }
 
     fn linearizable(&self) -> Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send + '_>> {
@@ -220,7 +227,7 @@ impl Consensus for RaftConsensus {
 }
 
 /// Converts Raft's result into the result type of [`Consensus`].
-fn answer(proposed: Result<(u64, Applied), raft::ProposeError>) -> Result<Applied, ProposeError> {
+fn map_propose_result(proposed: Result<(u64, ApplyResult), raft::ProposeError>) -> Result<ApplyResult, ProposeError> {
     let error = match proposed {
         Ok((_, applied)) => return Ok(applied),
         Err(error) => error,
@@ -249,14 +256,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_that_fits_no_entry_is_said_to_be_too_large() {
+    fn oversized_proposal_is_reported_as_too_large() {
         let refused = raft::ProposeError::TooLarge { commands: 1, bytes: 3 << 20, max_commands: 512, max_bytes: 1 << 20 };
-        assert_eq!(answer(Err(refused)), Err(ProposeError::TooLarge { size: Bytes(3 << 20), most: Bytes(1 << 20) }));
+        assert_eq!(map_propose_result(Err(refused)), Err(ProposeError::TooLarge { size: Bytes(3 << 20), most: Bytes(1 << 20) }));
     }
 
     /// Simulates a downgrade after all servers have run the next version.
     #[test]
-    fn a_state_that_has_outgrown_this_build_is_refused() {
+    fn state_newer_than_this_build_is_refused() {
         let (mut machine, _) = RaftConsensus::machine();
         let text = || "s:1".to_owned();
         let next = ServerFacts { name: text(), address: text(), api: text(), version: text(), level: LEVEL + 1 };
@@ -267,17 +274,17 @@ mod tests {
             Command::RaiseVersion { to: LEVEL + 1 },
         ];
         for (index, command) in (1..).zip(commands) {
-            assert_eq!(machine.outgrown(), None, "before entry {index}");
+            assert_eq!(machine.version_error(), None, "before entry {index}");
             machine.apply(index, Proposal { at: Timestamp(0), request: None, command });
         }
-        let reason = machine.outgrown().unwrap_or_default();
+        let reason = machine.version_error().unwrap_or_default();
         assert!(reason.contains(&format!("version {} and this build understands none above {LEVEL}", LEVEL + 1)), "{reason}");
         let (mut older, _) = RaftConsensus::machine();
         assert_eq!(older.restore(&machine.snapshot()()), Err(reason));
     }
 
     #[test]
-    fn only_what_may_be_applied_twice_is_sent_twice() {
+    fn only_idempotent_proposals_are_retried() {
         let node = NodeId(uuid::Uuid::from_u128(1));
         let safe = |command: &Command, request| CoreMachine::retry_safe(&Proposal { at: Timestamp(0), request, command: command.clone() });
         let report = Command::Report { node, statuses: vec![], gone: vec![] };

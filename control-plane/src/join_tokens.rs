@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 use optimus_common::Span;
-use optimus_common::api::v1::JoinTokenAnswer;
+use optimus_common::api::v1::JoinTokenResponse;
 use optimus_common::join_token::Role;
 use optimus_core::state::Command;
 
@@ -29,7 +29,7 @@ pub trait JoinTokens: Send + Sync + 'static {
         role: Role,
         ttl: Span,
         uses: u32,
-    ) -> Pin<Box<dyn Future<Output = Result<JoinTokenAnswer, JoinTokenError>> + Send + '_>>;
+    ) -> Pin<Box<dyn Future<Output = Result<JoinTokenResponse, JoinTokenError>> + Send + '_>>;
 
     /// Builds the command that announces a new CA. Both CAs are trusted for at most `overlap`.
     fn next_ca(&self, _overlap: Span) -> Result<Command, JoinTokenError> {

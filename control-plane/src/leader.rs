@@ -5,71 +5,71 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use optimus_common::injected_bugs::is_injected;
 use optimus_common::lease::FENCED_AFTER;
-use optimus_common::planted::planted;
 use optimus_common::{AllocId, NodeId, Timestamp};
-use optimus_core::deployments::Findings;
-use optimus_core::reconciler::{self, Restless};
-use optimus_core::state::{Applied, Command, Plan, State};
+use optimus_core::deployments::LeaderObservations;
+use optimus_core::reconciler::{self, WorkloadTracker};
+use optimus_core::state::{ApplyResult, Command, Plan, State};
 use tokio_util::sync::CancellationToken;
 
 use crate::agent_calls::AgentCalls;
-use crate::fetches::Fetches;
+use crate::prefetch::Prefetcher;
 use crate::store::{ConsensusStatus, ProposeError, Store};
 
 /// Maximum time between passes. A lost wake-up delays a pass by this much, but never affects correctness.
-const LOOK_AT_LEAST_EVERY: Duration = Duration::from_secs(1);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a failed proposal, so that a stuck disk is not retried in a tight loop.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
 
 /// A pass that takes longer than this is followed by an equally long pause, which limits the loop to half a core.
-const LONG_LOOK: Duration = Duration::from_millis(5);
+const SLOW_PASS_THRESHOLD: Duration = Duration::from_millis(5);
 
 /// Number of consecutive ineffective plans before the loop pauses. Planning and applying use the same checks, so more
 /// than one or two indicate a bug, which must not fill the log.
-const IN_VAIN_MAX: u32 = 3;
+const MAX_INEFFECTIVE_PLANS: u32 = 3;
 
 /// Runs until `shutdown`. `agents` is used to prefetch the images and artifacts of new releases.
 pub async fn run(store: Store, agents: Option<Arc<dyn AgentCalls>>, shutdown: CancellationToken) {
-    let mut fetches = Fetches::new(store.clone(), agents);
+    let mut prefetcher = Prefetcher::new(store.clone(), agents);
     let mut applied = store.applied();
     let mut in_vain = 0;
-    let mut seen = Seen::default();
+    let mut progress = LoopState::default();
     loop {
         applied.mark_unchanged();
-        let wait = match step(&store, &mut fetches, &mut seen).await {
-            Ok(Next::At(wake_at)) => {
+        let wait = match reconcile_pass(&store, &mut prefetcher, &mut progress).await {
+            Ok(NextPass::At(wake_at)) => {
                 in_vain = 0;
-                until(store.env.clock.now(), wake_at)
+                time_until(store.env.clock.now(), wake_at)
             }
-            Ok(Next::Again) => {
+            Ok(NextPass::Again) => {
                 in_vain += 1;
-                if in_vain < IN_VAIN_MAX {
+                if in_vain < MAX_INEFFECTIVE_PLANS {
                     continue; // the state changed meanwhile
                 }
                 tracing::error!(plans = in_vain, "plans have no effect when they are applied; pausing");
-                if shutdown.run_until_cancelled(store.env.clock.sleep(LOOK_AT_LEAST_EVERY)).await.is_none() {
+                if shutdown.run_until_cancelled(store.env.clock.sleep(MAX_POLL_INTERVAL)).await.is_none() {
                     return;
                 }
                 continue;
             }
             Err(error) => {
                 tracing::warn!(%error, "plan not committed");
-                (seen.begun, seen.is_unsure) = (None, true);
+                (progress.barrier, progress.has_unresolved_proposal) = (None, true);
                 PAUSE_AFTER_FAILURE
             }
         };
         tokio::select! {
             () = shutdown.cancelled() => return,
             changed = applied.changed() => if changed.is_err() { return },
-            () = fetches.found() => {}
+            () = prefetcher.next_result() => {}
             () = store.env.clock.sleep(wait) => {}
         }
     }
 }
 
 /// When to run the next pass.
-enum Next {
+enum NextPass {
     /// On the next state change, or at this time.
     At(Option<Timestamp>),
     /// Immediately, because no part of the plan took effect.
@@ -78,21 +78,21 @@ enum Next {
 
 /// State that the leader keeps between passes.
 #[derive(Debug, Default)]
-struct Seen {
-    silent: Silent,
-    restless: Restless,
+struct LoopState {
+    down_nodes: DownNodes,
+    restless: WorkloadTracker,
     /// The term, and the last log index at the first pass of that term or the first pass after a failed proposal.
-    begun: Option<(u64, u64)>,
+    barrier: Option<(u64, u64)>,
     /// A proposal failed with an unknown outcome, and may not even be in the log yet.
-    is_unsure: bool,
+    has_unresolved_proposal: bool,
 }
 
-impl Seen {
+impl LoopState {
     /// Whether every plan that may be in flight has been applied: those of the previous leader, and an unacknowledged
     /// one of this leader. A concurrent plan could stop the replica that those plans left running.
-    fn knows_all_plans(&mut self, status: &ConsensusStatus, applied: u64) -> bool {
-        let begun = self.begun.filter(|(term, _)| *term == status.term);
-        let (_, end) = *self.begun.insert(begun.unwrap_or((status.term, status.last_log)));
+    fn all_plans_applied(&mut self, status: &ConsensusStatus, applied: u64) -> bool {
+        let begun = self.barrier.filter(|(term, _)| *term == status.term);
+        let (_, end) = *self.barrier.insert(begun.unwrap_or((status.term, status.last_log)));
         applied >= end
     }
 }
@@ -101,11 +101,11 @@ impl Seen {
 /// it cannot know its clock's offset from the previous leader's. Delaying an exclusive replica is better than running
 /// it twice.
 #[derive(Debug, Default)]
-struct Silent(BTreeMap<NodeId, (Timestamp, Duration)>);
+struct DownNodes(BTreeMap<NodeId, (Timestamp, Duration)>);
 
-impl Silent {
+impl DownNodes {
     /// Updates the tracking and returns the fenced nodes, on which no exclusive replica can still be running.
-    fn look(&mut self, state: &State, now: Duration) -> BTreeSet<NodeId> {
+    fn fenced_nodes(&mut self, state: &State, now: Duration) -> BTreeSet<NodeId> {
         let mut down = BTreeMap::new();
         for node in state.nodes.values().filter(|node| !node.up) {
             // A node that was up in between has a different `changed_at`, which restarts its timer.
@@ -117,66 +117,67 @@ impl Silent {
     }
 }
 
-async fn step(store: &Store, fetches: &mut Fetches, seen: &mut Seen) -> Result<Next, ProposeError> {
+async fn reconcile_pass(store: &Store, prefetcher: &mut Prefetcher, progress: &mut LoopState) -> Result<NextPass, ProposeError> {
     let status = store.status();
     if !status.is_leader {
-        *seen = Seen::default();
-        return Ok(Next::At(None));
+        *progress = LoopState::default();
+        return Ok(NextPass::At(None));
     }
-    if !seen.knows_all_plans(&status, *store.applied().borrow()) {
-        return Ok(Next::At(None)); // the next applied entry wakes the loop
+    if !progress.all_plans_applied(&status, *store.applied().borrow()) {
+        return Ok(NextPass::At(None)); // the next applied entry wakes the loop
     }
-    if seen.is_unsure {
+    if progress.has_unresolved_proposal {
         // Propose an empty plan as a barrier: once it is applied, so is any earlier proposal that a slow disk delayed.
-        store.propose_leading(Command::Plan(Plan::default())).await?;
-        seen.is_unsure = false;
+        store.propose_as_leader(Command::Plan(Plan::default())).await?;
+        progress.has_unresolved_proposal = false;
     }
     let state = store.state();
-    if state.is_at_rest() {
-        return Ok(Next::At(None));
+    if state.is_in_recovery_hold() {
+        return Ok(NextPass::At(None));
     }
     let env = &store.env;
     let began = env.clock.monotonic();
-    let findings = Findings { fenced: seen.silent.look(&state, began), ..fetches.findings().clone() };
-    let look = || reconciler::reconcile_next(&mut seen.restless, &state, &findings, env.clock.now(), &mut || AllocId(env.new_id()));
-    let outcome = match catch_unwind(AssertUnwindSafe(look)) {
+    let findings = LeaderObservations { fenced: progress.down_nodes.fenced_nodes(&state, began), ..prefetcher.findings().clone() };
+    let decide =
+        || reconciler::reconcile_incremental(&mut progress.restless, &state, &findings, env.clock.now(), &mut || AllocId(env.new_id()));
+    let outcome = match catch_unwind(AssertUnwindSafe(decide)) {
         Ok(outcome) => outcome,
         // In debug builds, surface the bug immediately.
         Err(panic) if cfg!(debug_assertions) => resume_unwind(panic),
         Err(_) => {
-            let about = seen.restless.blame().map_or_else(|| "the nodes".to_owned(), |key| key.to_string());
+            let about = progress.restless.quarantine_current().map_or_else(|| "the nodes".to_owned(), |key| key.to_string());
             tracing::error!(about, "a decision panicked: this is a fault of ours; all others go on");
-            return Ok(Next::Again);
+            return Ok(NextPass::Again);
         }
     };
-    fetches.ask(&state, outcome.fetch);
+    prefetcher.request(&state, outcome.fetch);
     let mut acted = false;
     let took = env.clock.monotonic().saturating_sub(began);
     for command in outcome.commands {
-        acted |= matches!(store.propose_leading(command).await?, Applied::Done { .. });
+        acted |= matches!(store.propose_as_leader(command).await?, ApplyResult::Done { .. });
     }
-    if planted("plan-unchecked") {
+    if is_injected("plan-unchecked") {
         // Injected bug: plan again as if the last plan were unknown. The slot check that would catch this is disabled
         // too.
         let twice = reconciler::reconcile_with(&state, &findings, env.clock.now(), &mut || AllocId(env.new_id()));
-        store.propose_leading(Command::Plan(twice.plan)).await?;
+        store.propose_as_leader(Command::Plan(twice.plan)).await?;
     }
     if !outcome.plan.is_empty() {
         // Applying the plan advances the applied index, which triggers the next pass.
-        if let Applied::Unchanged { .. } = store.propose_leading(Command::Plan(outcome.plan)).await?
+        if let ApplyResult::Unchanged { .. } = store.propose_as_leader(Command::Plan(outcome.plan)).await?
             && !acted
         {
-            return Ok(Next::Again);
+            return Ok(NextPass::Again);
         }
-    } else if took > LONG_LOOK {
+    } else if took > SLOW_PASS_THRESHOLD {
         // Coalesce many changes into one pass. A small cluster never waits here.
         env.clock.sleep(took).await;
     }
-    Ok(Next::At(outcome.wake_at))
+    Ok(NextPass::At(outcome.wake_at))
 }
 
-fn until(now: Timestamp, wake_at: Option<Timestamp>) -> Duration {
-    wake_at.map_or(LOOK_AT_LEAST_EVERY, |at| at.since(now).as_duration().max(Duration::from_millis(1)).min(LOOK_AT_LEAST_EVERY))
+fn time_until(now: Timestamp, wake_at: Option<Timestamp>) -> Duration {
+    wake_at.map_or(MAX_POLL_INTERVAL, |at| at.since(now).as_duration().max(Duration::from_millis(1)).min(MAX_POLL_INTERVAL))
 }
 
 #[cfg(test)]
@@ -195,7 +196,7 @@ mod tests {
     use crate::store::Consensus;
 
     /// Wraps a consensus to reproduce states that are hard to hit by chance.
-    struct Odd {
+    struct LaggingConsensus {
         inner: Arc<dyn Consensus>,
         /// The log is ahead of the state up to this index, as on a new leader.
         last_log: u64,
@@ -205,13 +206,13 @@ mod tests {
 
     const LAST_LOG: u64 = 3;
 
-    impl Consensus for Odd {
-        fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<Applied, ProposeError>> + Send + '_>> {
+    impl Consensus for LaggingConsensus {
+        fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
             self.inner.propose(proposal)
         }
 
-        fn propose_leading(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<Applied, ProposeError>> + Send + '_>> {
-            let Some(late) = &self.late else { return self.inner.propose_leading(proposal) };
+        fn propose_as_leader(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+            let Some(late) = &self.late else { return self.inner.propose_as_leader(proposal) };
             let mut all = late.lock().unwrap();
             all.push(proposal.clone());
             let first = all.first().filter(|_| all.len() == 2).cloned();
@@ -246,32 +247,32 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_new_leader_decides_nothing_before_its_state_holds_what_the_one_before_left_in_the_log() {
-        let store = memory_store(HostEnv::new()).wrapped(|inner| Arc::new(Odd { inner, last_log: LAST_LOG, late: None }));
-        let (mut fetches, mut seen) = (Fetches::new(store.clone(), None), Seen::default());
+    async fn new_leader_waits_until_the_previous_leaders_entries_are_applied() {
+        let store = memory_store(HostEnv::new()).wrapped(|inner| Arc::new(LaggingConsensus { inner, last_log: LAST_LOG, late: None }));
+        let (mut prefetcher, mut progress) = (Prefetcher::new(store.clone(), None), LoopState::default());
         // Creates immediate work: a rebalance is due as soon as this is set.
         store.propose(Command::SetRebalance { automatic: true, moves: 1, every: Span::secs(1) }).await.unwrap();
         for index in 1..LAST_LOG {
-            step(&store, &mut fetches, &mut seen).await.unwrap();
+            reconcile_pass(&store, &mut prefetcher, &mut progress).await.unwrap();
             assert_eq!(store.state().index, index, "it proposed something");
             store.propose(Command::AckEvents { subscriber: "root/test".to_owned(), seq: 0 }).await.unwrap();
         }
-        step(&store, &mut fetches, &mut seen).await.unwrap();
+        reconcile_pass(&store, &mut prefetcher, &mut progress).await.unwrap();
         assert_eq!(store.state().index, LAST_LOG + 1, "it proposes what is due");
     }
 
     #[tokio::test]
-    async fn what_has_no_answer_is_not_decided_again_while_it_may_be_on_its_way() {
+    async fn timed_out_proposal_is_not_repeated_while_it_may_be_in_flight() {
         let proposed: Arc<Mutex<Vec<Proposal>>> = Arc::default();
         let late = Some(proposed.clone());
-        let store = memory_store(HostEnv::new()).wrapped(|inner| Arc::new(Odd { inner, last_log: 0, late }));
+        let store = memory_store(HostEnv::new()).wrapped(|inner| Arc::new(LaggingConsensus { inner, last_log: 0, late }));
         store.propose(Command::SetRebalance { automatic: true, moves: 1, every: Span::secs(3600) }).await.unwrap();
         let end = CancellationToken::new();
         let mut applied = store.applied();
         tokio::select! {
             () = run(store.clone(), None, end) => unreachable!("it runs until it is told to stop"),
             // Wait for the delayed proposal and the one after it.
-            seen = applied.wait_for(|index| *index >= 3) => drop(seen.unwrap()),
+            progress = applied.wait_for(|index| *index >= 3) => drop(progress.unwrap()),
         }
         let decided = proposed.lock().unwrap().iter().filter(|p| matches!(p.command, Command::Rebalance { .. })).count();
         assert_eq!(decided, 1);

@@ -7,32 +7,32 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use optimus_common::planted::planted;
-use optimus_core::state::{Applied, Command, State};
+use optimus_common::injected_bugs::is_injected;
+use optimus_core::state::{ApplyResult, Command, State};
 use tokio_util::sync::CancellationToken;
 
 use crate::raft::{Machine, RaftNode, Status};
 use crate::store::Store;
 
 /// Interval between passes.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of voters. More would slow down writes without adding safety in practice. Additional servers stay
 /// learners.
 pub const VOTERS_MAX: usize = 5;
 /// A learner within this many entries of the end of the log has caught up.
-const CAUGHT_UP: u64 = 64;
+const MAX_PROMOTION_LAG: u64 = 64;
 /// A server is alive if it has responded within this time.
-const ALIVE: Duration = Duration::from_secs(3);
+const ALIVE_WINDOW: Duration = Duration::from_secs(3);
 /// A voter that has been silent for this long is removed if a server that joined since can replace it.
 const REPLACED_AFTER: Duration = Duration::from_secs(10);
 /// Without a replacement, a voter is removed only after this long, and only while enough others are alive.
 const DEAD_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// Automatic removal requires at least this many live voters.
-const LIVING_MIN: usize = 3;
+const MIN_LIVE_VOTERS: usize = 3;
 
 /// The leader's inputs to a membership decision.
 #[derive(Debug, Clone, Default)]
-struct View {
+struct MembershipView {
     me: u64,
     /// The servers in the state: whether each is leaving, and an upper bound on the time since it joined.
     servers: BTreeMap<u64, (bool, Duration)>,
@@ -42,7 +42,7 @@ struct View {
     /// Members without a vote.
     learners: BTreeSet<u64>,
     /// Members whose log contains the current membership.
-    told: BTreeSet<u64>,
+    up_to_date: BTreeSet<u64>,
     /// Each member's replication lag in entries; absent if unknown.
     behind: BTreeMap<u64, u64>,
     /// Time since each other member responded; absent if it never has.
@@ -66,20 +66,20 @@ enum Step {
     ForgetServer(u64),
 }
 
-impl View {
+impl MembershipView {
     /// Returns how long a member has been silent, counting only this leadership. Before it, this server sent no
     /// requests, and a response may date from an earlier term.
     fn silent_for(&self, id: u64) -> Duration {
         if id == self.me { Duration::ZERO } else { self.silent.get(&id).map_or(self.leading, |silent| self.leading.min(*silent)) }
     }
 
-    fn alive(&self, id: u64) -> bool {
-        id == self.me || self.silent.get(&id).is_some_and(|s| *s <= ALIVE)
+    fn is_alive(&self, id: u64) -> bool {
+        id == self.me || self.silent.get(&id).is_some_and(|s| *s <= ALIVE_WINDOW)
     }
 }
 
 /// Returns the next step, if any.
-fn decide(v: &View) -> Option<Step> {
+fn decide(v: &MembershipView) -> Option<Step> {
     if v.version.0 < v.version.1 {
         return Some(Step::RaiseVersion(v.version.1));
     }
@@ -90,7 +90,7 @@ fn decide(v: &View) -> Option<Step> {
     if !v.servers.is_empty() {
         // A demoted server must learn of its demotion from the log, because nothing tells it later. Unresponsive
         // servers are not waited for.
-        let is_over = |id: &u64| v.told.contains(id) || v.silent_for(*id) > ALIVE;
+        let is_over = |id: &u64| v.up_to_date.contains(id) || v.silent_for(*id) > ALIVE_WINDOW;
         if let Some(id) = v.learners.iter().find(|id| leaving(id) && is_over(id)) {
             return Some(Step::RemoveLearner(*id));
         }
@@ -101,7 +101,7 @@ fn decide(v: &View) -> Option<Step> {
                 stay.insert(v.me);
             }
             // A majority of the remaining voters must be alive to commit the change.
-            let living = stay.iter().filter(|id| v.alive(**id)).count();
+            let living = stay.iter().filter(|id| v.is_alive(**id)).count();
             if living * 2 > stay.len() {
                 return Some(if stay.contains(&v.me) { Step::SetVoters(stay) } else { Step::HandOver });
             }
@@ -109,7 +109,7 @@ fn decide(v: &View) -> Option<Step> {
     }
     // Finish a change that a lost leader left behind or that took too long. Until then, both the old and the new voters
     // must agree: when growing from two to three, losing one of the original two would halt the cluster.
-    if v.changing && !planted("change-half-done") {
+    if v.changing && !is_injected("change-half-done") {
         return Some(Step::SetVoters(v.voters.clone()));
     }
     if let Some(id) = v.servers.iter().find(|(id, (leaving, _))| *leaving && !member(id)).map(|(id, _)| *id) {
@@ -120,7 +120,7 @@ fn decide(v: &View) -> Option<Step> {
     if let Some(id) = v.servers.iter().find(|(id, (leaving, _))| !*leaving && !member(id)).map(|(id, _)| *id) {
         return Some(Step::AddLearner(id));
     }
-    let ready = |id: &&u64| !leaving(id) && v.alive(**id) && v.behind.get(id).is_some_and(|b| *b <= CAUGHT_UP);
+    let ready = |id: &&u64| !leaving(id) && v.is_alive(**id) && v.behind.get(id).is_some_and(|b| *b <= MAX_PROMOTION_LAG);
     if v.voters.len() < VOTERS_MAX
         && let Some(id) = v.learners.iter().find(ready)
     {
@@ -131,16 +131,16 @@ fn decide(v: &View) -> Option<Step> {
 
     // Remove a dead voter once it has been replaced or has been dead for very long. Enough voters must be alive without
     // it.
-    let living = v.voters.iter().filter(|id| v.alive(**id)).count();
-    if living >= LIVING_MIN {
+    let living = v.voters.iter().filter(|id| v.is_alive(**id)).count();
+    if living >= MIN_LIVE_VOTERS {
         let replaced = |id: u64, silent: Duration| {
             let came_since = |(leaving, joined): &(bool, Duration)| !*leaving && *joined < silent;
-            let newer = |other: &u64| *other != id && v.alive(*other) && v.servers.get(other).is_some_and(came_since);
+            let newer = |other: &u64| *other != id && v.is_alive(*other) && v.servers.get(other).is_some_and(came_since);
             v.voters.iter().chain(&v.learners).any(newer)
         };
         let dead = v.voters.iter().copied().find(|id| {
             let silent = v.silent_for(*id);
-            !v.alive(*id) && (silent > DEAD_AFTER || (silent > REPLACED_AFTER && replaced(*id, silent)))
+            !v.is_alive(*id) && (silent > DEAD_AFTER || (silent > REPLACED_AFTER && replaced(*id, silent)))
         });
         if let Some(id) = dead {
             return Some(Step::RemoveServer(id));
@@ -153,7 +153,7 @@ fn decide(v: &View) -> Option<Step> {
 /// server appear to have just joined.
 struct Tenure {
     began: Duration,
-    looked: Duration,
+    last_pass: Duration,
     /// The earliest time at which each server can have joined. Servers that already existed count from the start of the
     /// leadership.
     joined: BTreeMap<u64, Duration>,
@@ -161,34 +161,34 @@ struct Tenure {
 
 impl Tenure {
     fn new(now: Duration) -> Self {
-        Tenure { began: now, looked: now, joined: BTreeMap::new() }
+        Tenure { began: now, last_pass: now, joined: BTreeMap::new() }
     }
 
-    fn look(&mut self, now: Duration, servers: impl Iterator<Item = u64>) {
-        let before = self.looked;
+    fn observe(&mut self, now: Duration, servers: impl Iterator<Item = u64>) {
+        let before = self.last_pass;
         self.joined = servers.map(|id| (id, self.joined.get(&id).copied().unwrap_or(before))).collect();
-        self.looked = now;
+        self.last_pass = now;
     }
 
     /// Returns an upper bound on the time since a server joined.
     fn since_joined(&self, id: u64) -> Duration {
-        self.looked.saturating_sub(self.joined.get(&id).copied().unwrap_or(self.began))
+        self.last_pass.saturating_sub(self.joined.get(&id).copied().unwrap_or(self.began))
     }
 }
 
-fn view(state: &State, status: &Status, tenure: &Tenure) -> View {
+fn view(state: &State, status: &Status, tenure: &Tenure) -> MembershipView {
     let voters: BTreeSet<u64> = status.voters.iter().copied().collect();
     let end = status.last_log.unwrap_or(0);
-    View {
+    MembershipView {
         me: status.node_id,
         servers: state.servers.iter().map(|(id, row)| (*id, (row.leaving, tenure.since_joined(*id)))).collect(),
         learners: status.members.keys().copied().filter(|id| !voters.contains(id)).collect(),
         voters,
         changing: status.changing,
-        told: status.replicated.iter().filter(|(_, at)| **at >= status.members_since).map(|(id, _)| *id).collect(),
+        up_to_date: status.replicated.iter().filter(|(_, at)| **at >= status.members_since).map(|(id, _)| *id).collect(),
         behind: status.replicated.iter().filter_map(|(id, at)| Some((*id, end.saturating_sub((*at)?)))).collect(),
         silent: status.contact_age_ms.iter().map(|(id, ms)| (*id, Duration::from_millis(*ms))).collect(),
-        leading: tenure.looked.saturating_sub(tenure.began),
+        leading: tenure.last_pass.saturating_sub(tenure.began),
         version: (state.cluster.as_ref().map_or(u32::MAX, |c| c.version), state.servers.values().map(|s| s.level).min().unwrap_or(0)),
     }
 }
@@ -201,7 +201,7 @@ pub async fn run<M: Machine>(store: Store, node: RaftNode<M>, shutdown: Cancella
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = clock.sleep(LOOK_EVERY) => {}
+            () = clock.sleep(POLL_INTERVAL) => {}
         }
         if !*node.is_leader().borrow() {
             tenure = None;
@@ -209,14 +209,14 @@ pub async fn run<M: Machine>(store: Store, node: RaftNode<M>, shutdown: Cancella
         }
         let (now, state, status) = (clock.monotonic(), store.state(), node.status());
         let tenure = tenure.get_or_insert_with(|| Tenure::new(now));
-        tenure.look(now, state.servers.keys().copied());
+        tenure.observe(now, state.servers.keys().copied());
         let Some(next) = decide(&view(&state, &status, tenure)) else {
             failed = None;
             continue;
         };
         let done = tokio::select! {
             () = shutdown.cancelled() => return,
-            done = act(&store, &node, &state, &next) => done,
+            done = execute_step(&store, &node, &state, &next) => done,
         };
         match done {
             Ok(()) => tracing::info!(step = ?next, "cluster membership"),
@@ -230,7 +230,7 @@ pub async fn run<M: Machine>(store: Store, node: RaftNode<M>, shutdown: Cancella
     }
 }
 
-async fn act<M: Machine>(store: &Store, node: &RaftNode<M>, state: &State, step: &Step) -> Result<(), String> {
+async fn execute_step<M: Machine>(store: &Store, node: &RaftNode<M>, state: &State, step: &Step) -> Result<(), String> {
     let text = |e: crate::raft::AdminError| e.to_string();
     match step {
         Step::AddLearner(id) => {
@@ -248,7 +248,7 @@ async fn act<M: Machine>(store: &Store, node: &RaftNode<M>, state: &State, step:
 
 async fn propose(store: &Store, command: Command) -> Result<(), String> {
     match store.propose(command).await {
-        Ok(Applied::Refused(refusal)) => Err(refusal.to_string()),
+        Ok(ApplyResult::Refused(refusal)) => Err(refusal.to_string()),
         Ok(_) => Ok(()),
         Err(error) => Err(error.to_string()),
     }
@@ -262,15 +262,15 @@ mod tests {
     const LONG: Duration = Duration::from_secs(100 * 24 * 3600);
 
     /// A cluster of live voters that leader 1 has known for a long time.
-    fn cluster(voters: &[u64]) -> View {
-        View {
+    fn cluster(voters: &[u64]) -> MembershipView {
+        MembershipView {
             me: 1,
             servers: voters.iter().map(|id| (*id, (false, LONG))).collect(),
             voters: voters.iter().copied().collect(),
             silent: voters.iter().filter(|id| **id != 1).map(|id| (*id, Duration::ZERO)).collect(),
             leading: LONG,
             version: (2, 2),
-            ..View::default()
+            ..MembershipView::default()
         }
     }
 
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_joined_learns_first_and_votes_when_it_has_caught_up() {
+    fn new_server_is_a_learner_until_it_catches_up() {
         let mut v = cluster(&[1]);
         assert_eq!(decide(&v), None);
         v.servers.insert(5, (false, Duration::ZERO));
@@ -287,16 +287,16 @@ mod tests {
         v.learners.insert(5);
         assert_eq!(decide(&v), None, "not heard of yet");
         v.silent.insert(5, Duration::ZERO);
-        v.behind.insert(5, CAUGHT_UP + 1);
+        v.behind.insert(5, MAX_PROMOTION_LAG + 1);
         assert_eq!(decide(&v), None, "behind");
-        v.behind.insert(5, CAUGHT_UP);
+        v.behind.insert(5, MAX_PROMOTION_LAG);
         assert_eq!(decide(&v), voters(&[1, 5]));
-        v.silent.insert(5, ALIVE + Duration::from_millis(1));
+        v.silent.insert(5, ALIVE_WINDOW + Duration::from_millis(1));
         assert_eq!(decide(&v), None, "silent again");
     }
 
     #[test]
-    fn a_sixth_server_stands_by() {
+    fn sixth_server_stays_a_learner() {
         let mut v = cluster(&[1, 2, 3, 4, 5]);
         v.servers.insert(6, (false, Duration::ZERO));
         v.learners.insert(6);
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_another_leader_began_is_ended() {
+    fn change_started_by_a_previous_leader_is_finished() {
         let mut v = cluster(&[1, 2, 3]);
         v.changing = true;
         assert_eq!(decide(&v), voters(&[1, 2, 3]));
@@ -323,14 +323,14 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_leaves_hands_over_first() {
+    fn leaving_leader_transfers_leadership_first() {
         let mut v = cluster(&[1, 2, 3]);
         v.servers.insert(1, (true, LONG));
         assert_eq!(decide(&v), Some(Step::HandOver));
     }
 
     #[test]
-    fn of_several_that_leave_the_leader_goes_last() {
+    fn leader_leaves_after_the_other_leaving_servers() {
         let mut v = cluster(&[1, 2, 3, 4, 5]);
         v.servers.insert(1, (true, LONG));
         v.servers.insert(2, (true, LONG));
@@ -340,22 +340,22 @@ mod tests {
     }
 
     #[test]
-    fn who_has_lost_its_vote_is_told_before_it_is_taken_out() {
+    fn demoted_server_learns_of_its_demotion_before_removal() {
         let mut v = cluster(&[1, 3, 4]);
         v.servers.insert(2, (true, LONG));
         v.learners.insert(2);
         v.silent.insert(2, Duration::ZERO);
         v.behind.insert(2, 1);
         assert_eq!(decide(&v), None, "it is not given its vote again either");
-        v.told.insert(2);
+        v.up_to_date.insert(2);
         assert_eq!(decide(&v), Some(Step::RemoveLearner(2)));
-        v.told.clear();
-        v.silent.insert(2, ALIVE + Duration::from_millis(1));
+        v.up_to_date.clear();
+        v.silent.insert(2, ALIVE_WINDOW + Duration::from_millis(1));
         assert_eq!(decide(&v), Some(Step::RemoveLearner(2)), "it does not answer");
     }
 
     #[test]
-    fn a_vote_is_not_taken_while_too_few_of_the_others_live() {
+    fn voter_is_not_removed_without_a_live_majority() {
         let mut v = cluster(&[1, 2, 3]);
         v.servers.insert(2, (true, LONG));
         v.silent.insert(3, Duration::from_secs(60));
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_server_goes_when_another_has_taken_its_place_and_never_below_three() {
+    fn dead_voter_is_removed_when_replaced_but_never_below_three() {
         let mut v = cluster(&[1, 2, 3]);
         v.silent.insert(2, DEAD_AFTER + Duration::from_secs(1));
         assert_eq!(decide(&v), None, "two living are too few");
@@ -375,7 +375,7 @@ mod tests {
         assert_eq!(decide(&v), None, "9 joined long before 2 died");
         v.servers.insert(9, (false, Duration::from_secs(1)));
         assert_eq!(decide(&v), Some(Step::RemoveServer(2)));
-        v.silent.insert(2, ALIVE);
+        v.silent.insert(2, ALIVE_WINDOW);
         assert_eq!(decide(&v), None);
         let mut five = cluster(&[1, 2, 3, 4, 5]);
         five.silent.insert(2, REPLACED_AFTER * 2);
@@ -394,18 +394,18 @@ mod tests {
     }
 
     #[test]
-    fn when_a_server_joined_is_told_by_the_leaders_own_clock() {
+    fn join_times_use_the_leaders_monotonic_clock() {
         let at = Duration::from_secs;
         let mut tenure = Tenure::new(at(100));
-        tenure.look(at(100), [1, 2].into_iter());
-        tenure.look(at(130), [1, 2].into_iter());
-        tenure.look(at(150), [1, 2, 9].into_iter());
+        tenure.observe(at(100), [1, 2].into_iter());
+        tenure.observe(at(130), [1, 2].into_iter());
+        tenure.observe(at(150), [1, 2, 9].into_iter());
         let joined = [1, 2, 9].map(|id| tenure.since_joined(id));
         assert_eq!(joined, [at(50), at(50), at(20)], "9 may have joined right after the look before");
     }
 
     #[test]
-    fn the_version_rises_when_all_understand_it() {
+    fn version_is_raised_when_all_servers_support_it() {
         let mut v = cluster(&[1]);
         v.version = (1, 2);
         assert_eq!(decide(&v), Some(Step::RaiseVersion(2)));

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use optimus_common::env::Env;
-use optimus_core::state::{Applied, Proposal, State};
+use optimus_core::state::{ApplyResult, Proposal, State};
 use tokio::sync::watch;
 
 use crate::store::{Consensus, ConsensusStatus, ProposeError, Store};
@@ -22,7 +22,7 @@ pub fn memory_store(env: Env) -> Store {
 }
 
 impl Consensus for MemoryConsensus {
-    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<Applied, ProposeError>> + Send + '_>> {
+    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
         let (answer, index) = {
             let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
             let index = state.index + 1;

@@ -24,15 +24,15 @@ pub struct Metrics {
     clocks_off: IntGauge,
     server_clocks: IntGaugeVec,
     workloads: IntGauge,
-    copies: IntGaugeVec,
+    replicas: IntGaugeVec,
     deployments_running: IntGauge,
-    backups: BackupFigures,
+    backups: BackupMetrics,
     process: GaugeVec,
     panics: IntCounter,
 }
 
 /// Backup metrics for each workload that has backups.
-struct BackupFigures {
+struct BackupMetrics {
     newest: IntGaugeVec,
     bytes: IntGaugeVec,
     count: IntGaugeVec,
@@ -46,10 +46,10 @@ struct BackupFigures {
     missed: IntGaugeVec,
 }
 
-impl BackupFigures {
+impl BackupMetrics {
     fn new(registry: &Registry) -> Self {
         let gauge = |name, help| register(registry, gauges(name, help, "workload"));
-        BackupFigures {
+        BackupMetrics {
             newest: gauge("optimus_backup_newest_timestamp_seconds", "When the data of the newest backup was so; 0: there is none."),
             bytes: gauge("optimus_backup_newest_bytes", "Size of the newest backup, restored."),
             count: gauge("optimus_backups", "Backups that can be restored."),
@@ -88,15 +88,15 @@ impl BackupFigures {
         }
     }
 
-    fn look(&self, state: &State) {
-        let BackupFigures { newest, bytes, count, failed, uncopied, repositories, late, proved, restore, frozen, missed } = self;
+    fn update(&self, state: &State) {
+        let BackupMetrics { newest, bytes, count, failed, uncopied, repositories, late, proved, restore, frozen, missed } = self;
         [newest, bytes, count, failed, uncopied, repositories, late, proved, restore, frozen, missed]
             .iter()
             .for_each(|gauge| gauge.reset());
         for (id, row) in &view::repositories(state) {
-            let (environment, place) = id.split_once(' ').unwrap_or((id, ""));
+            let (environment, destination) = id.split_once(' ').unwrap_or((id, ""));
             for (what, value) in [("stored", row.stored_bytes), ("unique", row.unique_bytes), ("restored", row.restored_bytes)] {
-                repositories.with_label_values(&[environment, place, what]).set(signed(value));
+                repositories.with_label_values(&[environment, destination, what]).set(signed(value));
             }
         }
         for (key, row) in &state.backups {
@@ -114,7 +114,7 @@ impl BackupFigures {
             frozen.with_label_values(&[&key]).set(signed(point.and_then(|point| point.frozen).map_or(0, |frozen| frozen.0)));
             missed.with_label_values(&[&key]).set(signed(point.map_or(0, |point| point.missed)));
             for to in policy.iter().flat_map(|policy| &policy.copies_to) {
-                uncopied.with_label_values(&[&key, to]).set(signed(backups::copies(row, to).missing as u64));
+                uncopied.with_label_values(&[&key, to]).set(signed(backups::replication_status(row, to).missing as u64));
             }
             late.with_label_values(&[&key]).set(i64::from(row.late || row.unsaved.is_some()));
             if let Some(proof) = &row.proof {
@@ -166,9 +166,9 @@ impl Metrics {
             ),
             clocks_off: register(&registry, IntGauge::new("optimus_clocks_off", "Servers and nodes whose clock is off by more than 1 s.")),
             workloads: register(&registry, IntGauge::new("optimus_workloads", "Workloads.")),
-            copies: register(&registry, gauges("optimus_copies", "Copies, by phase.", "phase")),
+            replicas: register(&registry, gauges("optimus_copies", "Copies, by phase.", "phase")),
             deployments_running: register(&registry, IntGauge::new("optimus_deployments_running", "Deployments under way.")),
-            backups: BackupFigures::new(&registry),
+            backups: BackupMetrics::new(&registry),
             process: register(
                 &registry,
                 GaugeVec::new(
@@ -194,20 +194,20 @@ impl Metrics {
 
     /// Records a request. `route` must be the route template, because paths have unbounded cardinality.
     pub fn observe_request(&self, method: &Method, route: &'static str, status: StatusCode, took: Duration) {
-        let method = method_word(method);
+        let method = method_label(method);
         self.requests.with_label_values(&[method, route, status.as_str()]).inc();
         self.latency.with_label_values(&[method, route]).observe(took.as_secs_f64());
     }
 
     /// Renders all metrics, updating those derived from this server's current state.
     pub fn render(&self, store: &Store) -> Result<Vec<u8>, prometheus::Error> {
-        self.look(store);
+        self.update(store);
         let mut text = Vec::new();
         TextEncoder::new().encode(&self.registry.gather(), &mut text)?;
         Ok(text)
     }
 
-    fn look(&self, store: &Store) {
+    fn update(&self, store: &Store) {
         let status = store.status();
         for (what, value) in [
             ("is_leader", u64::from(status.is_leader)),
@@ -247,7 +247,7 @@ impl Metrics {
         self.clocks_off.set(signed((servers_off + nodes_off) as u64));
         self.workloads.set(signed(state.workloads.len() as u64));
         self.deployments_running.set(signed(state.deployments.values().filter(|deployment| !deployment.phase.is_final()).count() as u64));
-        self.backups.look(&state);
+        self.backups.update(&state);
         let mut counts = [0u64; Phase::ALL.len()];
         let mut ready = 0;
         for alloc in state.allocs.values() {
@@ -255,11 +255,11 @@ impl Metrics {
             ready += u64::from(alloc.status.as_ref().is_some_and(|status| status.ready));
         }
         for (phase, count) in Phase::ALL.into_iter().zip(counts) {
-            self.copies.with_label_values(&[phase_name(phase)]).set(signed(count));
+            self.replicas.with_label_values(&[phase_name(phase)]).set(signed(count));
         }
-        self.copies.with_label_values(&["ready"]).set(signed(ready));
-        self.panics.inc_by(spawn::panics().saturating_sub(self.panics.get()));
-        if let Some((cpu, memory)) = own_process() {
+        self.replicas.with_label_values(&["ready"]).set(signed(ready));
+        self.panics.inc_by(spawn::panic_count().saturating_sub(self.panics.get()));
+        if let Some((cpu, memory)) = process_usage() {
             self.process.with_label_values(&["cpu_seconds"]).set(cpu);
             self.process.with_label_values(&["resident_bytes"]).set(memory);
         }
@@ -273,7 +273,7 @@ impl Default for Metrics {
 }
 
 /// Returns the metric label for an HTTP method. Methods that no route uses share one label, to bound cardinality.
-pub(crate) fn method_word(method: &Method) -> &'static str {
+pub(crate) fn method_label(method: &Method) -> &'static str {
     const KNOWN: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "OPTIONS"];
     KNOWN.into_iter().find(|known| method == *known).unwrap_or("other")
 }
@@ -305,7 +305,7 @@ fn signed(value: u64) -> i64 {
 }
 
 /// Returns this process's CPU seconds and resident bytes.
-fn own_process() -> Option<(f64, f64)> {
+fn process_usage() -> Option<(f64, f64)> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     // The command name in parentheses may contain spaces and parentheses, so count fields from the last one.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
@@ -326,8 +326,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_check_of_backups_that_has_failed_shows_in_a_figure_until_one_goes_well() {
-        let (figures, mut state) = (BackupFigures::new(&Registry::new()), State::default());
+    fn failed_backup_check_sets_the_gauge_until_one_succeeds() {
+        let (metrics, mut state) = (BackupMetrics::new(&Registry::new()), State::default());
         let name = |text: &str| text.parse::<Name>().unwrap();
         let key = WorkloadKey { project: name("shop"), environment: name("prod"), workload: name("db") };
         let run = |number, task, phase| {
@@ -352,8 +352,8 @@ mod tests {
             let check = BackupTask::Check { part: None, copies_in: None };
             let runs = vec![run(1, check, phase), run(2, BackupTask::Backup, BackupPhase::Succeeded)];
             state.backups.insert(key.clone(), Arc::new(BackupRow { runs, ..BackupRow::default() }));
-            figures.look(&state);
-            assert_eq!(figures.failed.with_label_values(&["shop/prod/db"]).get(), value);
+            metrics.update(&state);
+            assert_eq!(metrics.failed.with_label_values(&["shop/prod/db"]).get(), value);
         }
     }
 
@@ -372,7 +372,7 @@ mod tests {
 
     #[test]
     fn a_process_has_memory() {
-        let (cpu, memory) = own_process().unwrap();
+        let (cpu, memory) = process_usage().unwrap();
         assert!(cpu >= 0.0 && memory > 100_000.0);
     }
 }

@@ -7,32 +7,33 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use optimus_common::Network;
+use optimus_common::Cidr;
 use optimus_common::disk::Disk;
 use optimus_common::env::Env;
 use optimus_core::state::{LEVEL, ServerFacts};
+use optimus_host::dedicated_runtime::DedicatedRuntime;
 use optimus_host::disk::HostDisk;
 use optimus_host::files::DataDirLock;
-use optimus_host::home::Home;
-use optimus_host::spawn::keep_up;
-use optimus_host::telemetry::Chain;
-use optimus_host::tls::OperatorsCertificate;
+use optimus_host::spawn::restart_on_panic;
+use optimus_host::telemetry::ErrorChain;
+use optimus_host::tls::CustomCertificate;
 use rustls::server::ResolvesServerCert;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::announce::{self, Announcement};
 use crate::api::{self, ApiConfig, ApiDeps, RootSocket};
-use crate::artifacts::{self, Artifacts, Files};
+use crate::artifacts::{self, ArtifactFiles, Artifacts};
 use crate::auth::{self, Auth};
 use crate::backups;
 use crate::builds;
+use crate::ca_rotation;
+use crate::clock_skew;
 use crate::cluster_admin::{self, RaftAdmin, ServerAdmin};
 use crate::consensus::{CoreMachine, RaftConsensus};
 use crate::gateway::{Gateway, GatewayConfig};
-use crate::identity::record::Record;
+use crate::identity::record::IdentityRecord;
 use crate::identity::{Identity, ServerNames, host_name, joining};
 use crate::leader;
 use crate::membership;
@@ -40,23 +41,22 @@ use crate::metrics::Metrics;
 use crate::peer_link::PeerLink;
 use crate::peers::{PeerServer, QuicPeers};
 use crate::raft::{self, PeerError, PeerHandler, PeerRpc, RaftConfig, RaftNode, Tuning};
-use crate::rate_shares::RateShares;
-use crate::rescue::{self, archive, archiver::Archiver, schedule::Figures, schedule::Schedule};
-use crate::rotation;
-use crate::server_clock;
+use crate::rate_limit_sync::RateLimitSync;
+use crate::recovery::{self, archive, archiver::Archiver, schedule::RecoveryMetrics, schedule::Schedule};
+use crate::self_registration::{self, ServerRegistration};
 use crate::sources::Sources;
 use crate::store::Store;
 use crate::webhooks;
 
 /// Timeout for a sole voter to become the leader after startup. Taking longer means that its disk is broken.
-const LEAD_WITHIN: Duration = Duration::from_secs(30);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long shutdown waits for responses to other servers.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between checks of the operator's certificate file.
-const CERTIFICATE_LOOK: Duration = Duration::from_secs(5);
+const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Raft id of the server that creates the cluster. Others get their ids when they join, and a restored server from its
 /// store.
-const FOUNDER: u64 = 1;
+const BOOTSTRAP_SERVER_ID: u64 = 1;
 /// The artifact directory within the server's data directory.
 const ARTIFACTS_DIR: &str = "artifacts";
 
@@ -74,17 +74,17 @@ pub struct ServerConfig {
     /// Join token of the cluster to join. Ignored if the server is already a member.
     pub join: Option<String>,
     /// Scheduled exports and the archive.
-    pub rescue: rescue::Options,
-    pub edge: Edge,
+    pub recovery: recovery::RecoveryOptions,
+    pub http: HttpOptions,
 }
 
 /// Settings for the API's external interface.
 #[derive(Debug, Clone, Default)]
-pub struct Edge {
+pub struct HttpOptions {
     /// PEM files of the operator's certificate and key, used for the names that the certificate covers.
     pub certificate: Option<(PathBuf, PathBuf)>,
     /// Proxies that are trusted to report the client's address.
-    pub trusted_proxies: Vec<Network>,
+    pub trusted_proxies: Vec<Cidr>,
     /// Overrides [`api::Limits::default`].
     pub limits: Option<api::Limits>,
     /// Allows webhooks to loopback addresses.
@@ -116,13 +116,13 @@ pub struct Server {
     pub api_addr: SocketAddr,
     pub admin_token: String,
     raft: RaftNode<CoreMachine>,
-    calls: Arc<QuicPeers>,
+    peer_transport: Arc<QuicPeers>,
     serve_peers: PeerServer,
     left: watch::Sender<Option<String>>,
     shutdown: CancellationToken,
     tasks: Vec<(&'static str, JoinHandle<()>)>,
     /// The runtime for consensus and QUIC, and the data directory's lock. Dropped last.
-    base: Option<(Home, DataDirLock)>,
+    base: Option<(DedicatedRuntime, DataDirLock)>,
 }
 
 impl Server {
@@ -131,11 +131,11 @@ impl Server {
         optimus_host::files::create_private_dir(dir).map_err(step("create the data directory"))?;
         let lock = DataDirLock::acquire(dir).map_err(step("lock the data directory"))?;
 
-        let record = match (Record::load(dir).map_err(step("read who this server is"))?, &config.join) {
+        let record = match (IdentityRecord::load(dir).map_err(step("read who this server is"))?, &config.join) {
             (Some(record), _) => Some(record),
             (None, None) => None,
             (None, Some(token)) => {
-                let facts = facts(&config, None);
+                let facts = server_facts(&config, None);
                 Some(joining::join(token, &facts, dir, &env).await.map_err(step("join the cluster"))?)
             }
         };
@@ -145,9 +145,9 @@ impl Server {
         let record = record.filter(|r| owner.is_none_or(|id| id == r.server));
         let (machine, consensus) = RaftConsensus::machine();
         let peers = Arc::new(PeerLink::default());
-        let home = Home::new("consensus").map_err(step("start the thread of consensus"))?;
+        let home = DedicatedRuntime::new("consensus").map_err(step("start the thread of consensus"))?;
         let starting = RaftNode::start(RaftConfig {
-            node_id: owner.or(record.as_ref().map(|r| r.server)).unwrap_or(FOUNDER),
+            node_id: owner.or(record.as_ref().map(|r| r.server)).unwrap_or(BOOTSTRAP_SERVER_ID),
             disk,
             machine,
             tuning: Tuning::default(),
@@ -155,7 +155,7 @@ impl Server {
         });
         let raft = Box::pin(home.run(starting)).await.map_err(step("start consensus"))?;
         let consensus = consensus(raft.clone());
-        match Self::on_raft(&config, env, record, peers, raft.clone(), consensus, &home).await {
+        match Self::start_services(&config, env, record, peers, raft.clone(), consensus, &home).await {
             Ok(mut server) => {
                 server.base = Some((home, lock));
                 Ok(server)
@@ -168,14 +168,14 @@ impl Server {
     }
 
     /// Starts the components that depend on consensus.
-    async fn on_raft(
+    async fn start_services(
         config: &ServerConfig,
         env: Env,
-        record: Option<Record>,
+        record: Option<IdentityRecord>,
         peers: Arc<PeerLink>,
         raft: RaftNode<CoreMachine>,
         consensus: RaftConsensus,
-        home: &Home,
+        home: &DedicatedRuntime,
     ) -> Result<Server, StartError> {
         let dir = &config.data_dir;
         if record.is_none() {
@@ -183,15 +183,15 @@ impl Server {
         }
         let store = Store::new(Arc::new(consensus), env.clone());
         // A server with peers starts serving without waiting for a leader.
-        let alone = raft.is_alone().await;
+        let alone = raft.is_sole_voter().await;
         if alone {
-            lead(&raft).await?;
+            wait_for_leadership(&raft).await?;
         }
 
-        let names = ServerNames { server: raft.id(), names: names_of(config) };
+        let names = ServerNames { server: raft.id(), names: certificate_names(config) };
         let identity = match record {
             Some(record) => Identity::open(dir, record, &names, &env),
-            None => Identity::found(dir, &store, &names).await,
+            None => Identity::bootstrap(dir, &store, &names).await,
         }
         .map_err(step("open the cluster's identity"))?;
         let token = auth::load_or_create(&dir.join(auth::TOKEN_FILE), &*env.entropy).map_err(step("open the admin token"))?;
@@ -201,8 +201,8 @@ impl Server {
             let dir = archive::server_dir(dir, raft.id());
             Ok(Arc::new(HostDisk::open(&dir).map_err(step(format!("open {} for exports", dir.display())))?))
         };
-        let schedule = config.rescue.schedule.clone().map(|o| own_dir(&o.dir).map(|disk| (o, disk))).transpose()?;
-        let archive = config.rescue.archive.clone().map(|o| own_dir(&o.dir).map(|disk| (o, disk))).transpose()?;
+        let schedule = config.recovery.schedule.clone().map(|o| own_dir(&o.dir).map(|disk| (o, disk))).transpose()?;
+        let archive = config.recovery.archive.clone().map(|o| own_dir(&o.dir).map(|disk| (o, disk))).transpose()?;
 
         let settings = identity.peer_settings(Arc::new(identity.members().clone()));
         let agents = GatewayConfig { listen: config.agent_listen, advertise: config.advertise.clone(), admin: token.clone() };
@@ -215,15 +215,15 @@ impl Server {
             (calls, serve_peers, gateway)
         };
         gateway.set_peers(Arc::new(raft.clone()));
-        let files = Files::open(&dir.join(ARTIFACTS_DIR)).map_err(step("open the directory of artifacts"))?;
+        let files = ArtifactFiles::open(&dir.join(ARTIFACTS_DIR)).map_err(step("open the directory of artifacts"))?;
         let artifacts = Artifacts::new(files, store.clone());
         artifacts.set_peers(Arc::new(raft.clone()));
         gateway.set_artifacts(artifacts.clone());
         let listener = TcpListener::bind(config.api_listen).await.map_err(step(format!("listen for the API on {}", config.api_listen)))?;
         let api_addr = listener.local_addr().map_err(step("listen for the API"))?;
         peers.connect(calls.clone(), identity.members().clone());
-        let shares = Arc::new(RateShares::new(env.clock.clone()));
-        raft.set_handler(Arc::new(PeerCalls {
+        let shares = Arc::new(RateLimitSync::new(env.clock.clone()));
+        raft.set_handler(Arc::new(PeerDispatcher {
             admin: RaftAdmin(raft.clone()),
             leases: gateway.lease_handler(),
             artifacts: artifacts.files.clone(),
@@ -232,29 +232,34 @@ impl Server {
             shares: shares.clone(),
         }));
         let listening = Some((gateway.local_addr(), api_addr));
-        let own = Announcement { server: raft.id(), facts: facts(config, listening), key_fingerprint: identity.key_fingerprint(), alone };
-        let certificate = match &config.edge.certificate {
+        let own = ServerRegistration {
+            server: raft.id(),
+            facts: server_facts(config, listening),
+            key_fingerprint: identity.key_fingerprint(),
+            sole_voter: alone,
+        };
+        let certificate = match &config.http.certificate {
             Some((certificate, key)) => {
-                let opened = OperatorsCertificate::open(certificate, key, identity.api_certificate());
+                let opened = CustomCertificate::open(certificate, key, identity.api_certificate());
                 Some(Arc::new(opened.map_err(step("use the certificate given for the API"))?))
             }
             None => None,
         };
-        let shown = certificate.clone().map_or_else(|| identity.api_certificate(), |own| own as Arc<dyn ResolvesServerCert>);
+        let resolver = certificate.clone().map_or_else(|| identity.api_certificate(), |own| own as Arc<dyn ResolvesServerCert>);
         // A full disk, or a file system without socket support, must not keep the server from starting.
         let root = RootSocket::bind(dir, &own.facts.name)
             .inspect_err(|error| tracing::warn!(%error, "there is no socket for root of this host in the data directory"));
         let api_config = ApiConfig {
             listeners: vec![listener],
             root: root.ok(),
-            tls: identity.api_tls(shown).map_err(step("prepare TLS for the API"))?,
+            tls: identity.api_tls(resolver).map_err(step("prepare TLS for the API"))?,
             allowed_hosts: config.allow_hosts.clone(),
-            trusted_proxies: config.edge.trusted_proxies.clone(),
-            limits: config.edge.limits.unwrap_or_default(),
+            trusted_proxies: config.http.trusted_proxies.clone(),
+            limits: config.http.limits.unwrap_or_default(),
         };
         let metrics = Arc::new(Metrics::new());
-        let (exports, archived) = Figures::register(metrics.registry());
-        let sender = webhooks::Sender::new(identity.clone(), config.edge.local_webhooks);
+        let (exports, archived) = RecoveryMetrics::register(metrics.registry());
+        let sender = webhooks::WebhookSender::new(identity.clone(), config.http.local_webhooks);
         let deps = ApiDeps {
             store: store.clone(),
             agents: gateway.clone(),
@@ -266,7 +271,7 @@ impl Server {
             metrics,
             breakers: gateway.breakers(),
             webhooks: sender.clone(),
-            sources: config.edge.sources.clone(),
+            sources: config.http.sources.clone(),
         };
 
         let mut server = Server {
@@ -276,48 +281,52 @@ impl Server {
             api_addr,
             admin_token: token.expose().to_owned(),
             raft: raft.clone(),
-            calls,
+            peer_transport: calls,
             serve_peers,
             left: watch::Sender::new(None),
             shutdown: CancellationToken::new(),
             tasks: Vec::new(),
             base: None,
         };
-        let (agents, keys) = (gateway.clone(), backups::Keys(identity.clone()));
+        let (agents, keys) = (gateway.clone(), backups::BackupKeys(identity.clone()));
         let breakers = gateway.breakers();
-        server.keep("identity", (identity, store.clone()), |(identity, store), end| async move { identity.run(store, end).await });
-        server.keep("CA rotation", store.clone(), rotation::run);
-        server.rely_on("gateway", |end| async move { gateway.run(end).await });
-        server.keep("artifacts", artifacts, artifacts::keeper::run);
-        server.keep("leader", (store.clone(), agents.clone()), |(store, agents), end| leader::run(store, Some(agents), end));
-        server.keep("builds", (store.clone(), agents.clone()), |(store, agents), end| builds::run(store, agents, end));
+        server.spawn_supervised(
+            "identity",
+            (identity, store.clone()),
+            |(identity, store), end| async move { identity.run(store, end).await },
+        );
+        server.spawn_supervised("CA rotation", store.clone(), ca_rotation::run);
+        server.spawn_essential("gateway", |end| async move { gateway.run(end).await });
+        server.spawn_supervised("artifacts", artifacts, artifacts::reconciler::run);
+        server.spawn_supervised("leader", (store.clone(), agents.clone()), |(store, agents), end| leader::run(store, Some(agents), end));
+        server.spawn_supervised("builds", (store.clone(), agents.clone()), |(store, agents), end| builds::run(store, agents, end));
         let with = (store.clone(), agents, keys);
-        server.keep("database logs", with.clone(), |(store, agents, keys), end| backups::logs::run(store, agents, keys, end));
-        server.keep("backups", with, |(store, agents, keys), end| backups::run(store, agents, keys, end));
+        server.spawn_supervised("database logs", with.clone(), |(store, agents, keys), end| backups::wal::run(store, agents, keys, end));
+        server.spawn_supervised("backups", with, |(store, agents, keys), end| backups::run(store, agents, keys, end));
         let with = (store.clone(), sender, breakers);
-        server.keep("webhooks", with, |(store, sender, breakers), end| webhooks::run(store, sender, breakers, end));
-        server.keep("clock", (store.clone(), raft.clone()), |(store, raft), end| {
+        server.spawn_supervised("webhooks", with, |(store, sender, breakers), end| webhooks::run(store, sender, breakers, end));
+        server.spawn_supervised("clock", (store.clone(), raft.clone()), |(store, raft), end| {
             let me = raft.id();
-            server_clock::run(store, RaftAdmin(raft), me, end)
+            clock_skew::run(store, RaftAdmin(raft), me, end)
         });
-        server.keep("membership", (store.clone(), raft.clone()), |(store, raft), end| membership::run(store, raft, end));
-        server.keep("announce", (store.clone(), own, server.left.clone()), |(store, own, left), end| async move {
-            if let Some(why) = announce::run(store, own, end).await {
+        server.spawn_supervised("membership", (store.clone(), raft.clone()), |(store, raft), end| membership::run(store, raft, end));
+        server.spawn_supervised("announce", (store.clone(), own, server.left.clone()), |(store, own, left), end| async move {
+            if let Some(why) = self_registration::run(store, own, end).await {
                 left.send_replace(Some(why));
             }
         });
-        server.rely_on("API", |end| serve(api_config, deps, end));
+        server.spawn_essential("API", |end| serve(api_config, deps, end));
         if let Some(certificate) = certificate {
-            server.keep("API certificate", certificate, keep_fresh);
+            server.spawn_supervised("API certificate", certificate, reload_certificate);
         }
         if let Some((options, disk)) = schedule {
-            let rescue::schedule::ScheduleOptions { dir: _, lock, every, keep } = options;
-            let schedule = Schedule { store: store.clone(), disk, lock, every, keep, figures: exports };
-            server.keep("exports", schedule, Schedule::run);
+            let recovery::schedule::ScheduleOptions { dir: _, lock, every, keep } = options;
+            let schedule = Schedule { store: store.clone(), disk, lock, every, keep, metrics: exports };
+            server.spawn_supervised("exports", schedule, Schedule::run);
         }
         if let Some((options, disk)) = archive {
-            let rescue::archiver::ArchiveOptions { dir: _, lock, keep } = options;
-            server.keep("archive", (raft, store, disk, lock, archived), move |(raft, store, disk, lock, archived), end| {
+            let recovery::archiver::ArchiveOptions { dir: _, lock, keep } = options;
+            server.spawn_supervised("archive", (raft, store, disk, lock, archived), move |(raft, store, disk, lock, archived), end| {
                 Archiver::new(raft, store, disk, lock, keep, archived).run(end)
             });
         }
@@ -326,7 +335,7 @@ impl Server {
 
     /// Spawns a loop that is restarted if it panics. Each loop works from the current state, so a restart continues
     /// where it left off.
-    fn keep<S, F>(&mut self, name: &'static str, with: S, run: impl Fn(S, CancellationToken) -> F + Send + 'static)
+    fn spawn_supervised<S, F>(&mut self, name: &'static str, with: S, run: impl Fn(S, CancellationToken) -> F + Send + 'static)
     where
         S: Clone + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
@@ -334,15 +343,15 @@ impl Server {
         let (clock, end) = (self.store.env.clock.clone(), self.shutdown.child_token());
         let until = end.clone();
         let begin = move || run(with.clone(), until.clone());
-        self.tasks.push((name, tokio::spawn(async move { keep_up(name, &*clock, &end, begin).await })));
+        self.tasks.push((name, tokio::spawn(async move { restart_on_panic(name, &*clock, &end, begin).await })));
     }
 
     /// Spawns a task that cannot be restarted because it owns a port. If it ends early, the server must stop so that
     /// its supervisor starts a new one.
-    fn rely_on<F: Future<Output = ()> + Send + 'static>(&mut self, name: &'static str, run: impl FnOnce(CancellationToken) -> F) {
+    fn spawn_essential<F: Future<Output = ()> + Send + 'static>(&mut self, name: &'static str, run: impl FnOnce(CancellationToken) -> F) {
         let (raft, end) = (self.raft.clone(), self.shutdown.child_token());
         let part = run(end.clone());
-        self.tasks.push((name, tokio::spawn(async move { raft.rely_on(name, end, part).await })));
+        self.tasks.push((name, tokio::spawn(async move { raft.run_essential(name, end, part).await })));
     }
 
     /// Resolves with the reason when this server has left or been removed from the cluster, and so has nothing more to
@@ -370,43 +379,43 @@ impl Server {
         }
         self.raft.shutdown().await;
         // Close the peer connections last, because the leadership transfer needs them.
-        self.serve_peers.close(CLOSE_PATIENCE).await;
-        self.calls.close_endpoint().await;
+        self.serve_peers.close(CLOSE_TIMEOUT).await;
+        self.peer_transport.close_endpoint().await;
         drop(self.base.take());
     }
 }
 
 /// Dispatches peer requests other than Raft's own.
-struct PeerCalls {
+struct PeerDispatcher {
     admin: RaftAdmin<CoreMachine>,
     leases: Arc<dyn PeerHandler>,
-    artifacts: Arc<Files>,
+    artifacts: Arc<ArtifactFiles>,
     identity: Arc<Identity>,
     env: Env,
-    shares: Arc<RateShares>,
+    shares: Arc<RateLimitSync>,
 }
 
-impl PeerHandler for PeerCalls {
+impl PeerHandler for PeerDispatcher {
     fn handle(&self, from: u64, kind: PeerRpc, body: Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         match kind {
             PeerRpc::Leases => self.leases.handle(from, kind, body),
             PeerRpc::Artifact => {
                 let files = self.artifacts.clone();
                 Box::pin(async move {
-                    let read = tokio::task::spawn_blocking(move || artifacts::answer(&files, &body)).await;
+                    let read = tokio::task::spawn_blocking(move || artifacts::serve_chunk(&files, &body)).await;
                     read.unwrap_or_else(|_| Err(PeerError::Stopped("this server is stopping".to_owned())))
                 })
             }
             PeerRpc::Admin => {
-                if let Some(answer) = cluster_admin::clock_answer(&body, self.env.clock.now()) {
+                if let Some(answer) = cluster_admin::handle_clock_request(&body, self.env.clock.now()) {
                     return Box::pin(async { Ok(answer) });
                 }
-                if let Some(answer) = cluster_admin::rates_answer(from, &body, &self.shares) {
+                if let Some(answer) = cluster_admin::handle_rates_request(from, &body, &self.shares) {
                     return Box::pin(async { Ok(answer) });
                 }
                 let (admin, identity) = (RaftAdmin(self.admin.0.clone()), self.identity.clone());
                 Box::pin(async move {
-                    match cluster_admin::key_answer(&body, &identity) {
+                    match cluster_admin::handle_root_key_request(&body, &identity) {
                         Some(answer) => Ok(answer),
                         None => admin.handle(&body).await,
                     }
@@ -418,16 +427,16 @@ impl PeerHandler for PeerCalls {
 }
 
 /// Reloads the operator's certificate when it is renewed.
-async fn keep_fresh(certificate: Arc<OperatorsCertificate>, shutdown: CancellationToken) {
+async fn reload_certificate(certificate: Arc<CustomCertificate>, shutdown: CancellationToken) {
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(CERTIFICATE_LOOK) => {}
+            () = tokio::time::sleep(CERTIFICATE_POLL_INTERVAL) => {}
         }
         match certificate.refresh() {
             Ok(false) => {}
             Ok(true) => tracing::info!("the API shows its new certificate"),
-            Err(error) => tracing::error!(error = %Chain(&error), "the API's new certificate cannot be used; the old one stays"),
+            Err(error) => tracing::error!(error = %ErrorChain(&error), "the API's new certificate cannot be used; the old one stays"),
         }
     }
 }
@@ -439,7 +448,7 @@ async fn serve(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken) {
 }
 
 /// Waits until this server is the leader. A sole voter is, as soon as its vote is durable.
-async fn lead(raft: &RaftNode<CoreMachine>) -> Result<(), StartError> {
+async fn wait_for_leadership(raft: &RaftNode<CoreMachine>) -> Result<(), StartError> {
     let mut leading = raft.is_leader();
     let wait = async {
         while !*leading.borrow_and_update() {
@@ -449,7 +458,7 @@ async fn lead(raft: &RaftNode<CoreMachine>) -> Result<(), StartError> {
         }
         Ok(())
     };
-    match tokio::time::timeout(LEAD_WITHIN, wait).await {
+    match tokio::time::timeout(ELECTION_TIMEOUT, wait).await {
         Ok(result) => result.map_err(step("become leader"))?,
         Err(_) => return Err(step("become leader")("no vote was stored in time")),
     }
@@ -458,7 +467,7 @@ async fn lead(raft: &RaftNode<CoreMachine>) -> Result<(), StartError> {
     Ok(())
 }
 
-fn names_of(config: &ServerConfig) -> Vec<String> {
+fn certificate_names(config: &ServerConfig) -> Vec<String> {
     let mut names = config.allow_hosts.clone();
     names.push(config.api_listen.ip().to_string());
     for address in &config.advertise {
@@ -468,7 +477,7 @@ fn names_of(config: &ServerConfig) -> Vec<String> {
 }
 
 /// Builds the facts that this server registers. `listening` holds its bound UDP and API addresses, once they are known.
-fn facts(config: &ServerConfig, listening: Option<(SocketAddr, SocketAddr)>) -> ServerFacts {
+fn server_facts(config: &ServerConfig, listening: Option<(SocketAddr, SocketAddr)>) -> ServerFacts {
     let (agents, api) = listening.unwrap_or((config.agent_listen, config.api_listen));
     let address = config.advertise.first().cloned().unwrap_or_else(|| agents.to_string());
     let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);

@@ -5,25 +5,25 @@ use std::fs::File;
 use std::sync::Arc;
 
 use optimus_common::Bytes;
-use optimus_common::api::v1::{FieldError, ReadFileAnswer, ReadFileRequest};
+use optimus_common::api::v1::{FieldError, ReadFileRequest, ReadFileResponse};
 use tokio::sync::Semaphore;
 
 /// Maximum size of an uploaded folder, which is held in memory while it is analyzed. `optimus deploy` accepts larger
 /// ones.
 pub const UPLOADED_MAX: Bytes = Bytes::mib(64);
 /// Maximum number of concurrent analyses. The rest wait.
-const AT_ONCE: usize = 1;
+const MAX_CONCURRENT: usize = 1;
 
 /// Analyzes a folder as `optimus deploy` does.
-pub trait ReadSources: Send + Sync + 'static {
+pub trait SourceAnalyzer: Send + Sync + 'static {
     /// `bundle` is the artifact that `request.files` names, and `containers` is whether any node can run containers.
     /// Blocking.
-    fn read(&self, bundle: File, asked: &ReadFileRequest, containers: bool) -> Result<ReadFileAnswer, Unreadable>;
+    fn read(&self, bundle: File, asked: &ReadFileRequest, containers: bool) -> Result<ReadFileResponse, SourceAnalysisError>;
 }
 
 /// A problem with a folder or its project file.
 #[derive(Debug, Clone, Default)]
-pub struct Unreadable {
+pub struct SourceAnalysisError {
     pub detail: String,
     pub hint: Option<String>,
     pub errors: Vec<FieldError>,
@@ -32,8 +32,8 @@ pub struct Unreadable {
 /// A [`SourceAnalyzer`] with a concurrency limit.
 #[derive(Clone)]
 pub struct Sources {
-    reader: Arc<dyn ReadSources>,
-    places: Arc<Semaphore>,
+    reader: Arc<dyn SourceAnalyzer>,
+    permits: Arc<Semaphore>,
 }
 
 impl std::fmt::Debug for Sources {
@@ -43,14 +43,16 @@ impl std::fmt::Debug for Sources {
 }
 
 impl Sources {
-    pub fn new(reader: impl ReadSources) -> Self {
-        Sources { reader: Arc::new(reader), places: Arc::new(Semaphore::new(AT_ONCE)) }
+    pub fn new(reader: impl SourceAnalyzer) -> Self {
+        Sources { reader: Arc::new(reader), permits: Arc::new(Semaphore::new(MAX_CONCURRENT)) }
     }
 
-    pub async fn read(&self, bundle: File, asked: ReadFileRequest, containers: bool) -> Result<ReadFileAnswer, Unreadable> {
-        let _place = self.places.acquire().await;
+    pub async fn read(&self, bundle: File, request: ReadFileRequest, containers: bool) -> Result<ReadFileResponse, SourceAnalysisError> {
+        let _permit = self.permits.acquire().await;
         let reader = self.reader.clone();
-        let read = tokio::task::spawn_blocking(move || reader.read(bundle, &asked, containers)).await;
-        read.unwrap_or_else(|error| Err(Unreadable { detail: format!("reading it broke off: {error}"), ..Unreadable::default() }))
+        let read = tokio::task::spawn_blocking(move || reader.read(bundle, &request, containers)).await;
+        read.unwrap_or_else(|error| {
+            Err(SourceAnalysisError { detail: format!("reading it broke off: {error}"), ..SourceAnalysisError::default() })
+        })
     }
 }

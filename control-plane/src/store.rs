@@ -11,7 +11,7 @@ use std::time::Duration;
 use optimus_common::env::Env;
 use optimus_common::ids::RequestId;
 use optimus_common::{Bytes, Span};
-use optimus_core::state::{Actor, Applied, Command, Proposal, State};
+use optimus_core::state::{Actor, ApplyResult, Command, Proposal, State};
 use tokio::sync::watch;
 
 pub use crate::raft::Traffic;
@@ -19,18 +19,18 @@ pub use crate::raft::Traffic;
 tokio::task_local! {
     /// The actor on whose behalf the current task proposes. It applies to every proposal that a handler makes, at any
     /// call depth.
-    static ACTING: Arc<Acting>;
+    static AUDIT_CONTEXT: Arc<AuditContext>;
 }
 
 /// The actor to which proposals are attributed in the audit log.
-pub struct Acting {
+pub struct AuditContext {
     actor: Actor,
     proposed: AtomicBool,
 }
 
-impl Acting {
+impl AuditContext {
     pub fn new(actor: Actor) -> Self {
-        Acting { actor, proposed: AtomicBool::new(false) }
+        AuditContext { actor, proposed: AtomicBool::new(false) }
     }
 
     pub fn actor(&self) -> &Actor {
@@ -43,8 +43,8 @@ impl Acting {
     }
 
     /// Runs `work`, attributing all its proposals to the actor.
-    pub async fn answers_for<F: Future>(self: &Arc<Self>, work: F) -> F::Output {
-        ACTING.scope(self.clone(), work).await
+    pub async fn scope<F: Future>(self: &Arc<Self>, work: F) -> F::Output {
+        AUDIT_CONTEXT.scope(self.clone(), work).await
     }
 }
 
@@ -69,23 +69,23 @@ pub enum ProposeError {
 /// The consensus operations that a [`Store`] needs. Raft implements them, and tests may use an in-memory version.
 pub trait Consensus: Send + Sync + 'static {
     /// Commits a command through the leader and returns its result, which is then visible in [`Consensus::state`].
-    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<Applied, ProposeError>> + Send + '_>>;
+    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>>;
     /// Commits a command only if this server is the leader.
-    fn propose_leading(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<Applied, ProposeError>> + Send + '_>> {
+    fn propose_as_leader(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
         self.propose(proposal)
     }
     /// The newest state applied on this server. Costs one pointer copy.
     fn state(&self) -> Arc<State>;
     /// Returns the state after each log entry beyond `after`, oldest first, for callers that need per-entry changes.
     /// Old states are not retained, so the first one may span many entries.
-    fn steps(&self, after: u64) -> Vec<Arc<State>> {
+    fn states_after(&self, after: u64) -> Vec<Arc<State>> {
         let state = self.state();
         if state.index > after { vec![state] } else { vec![] }
     }
     /// Watches the last applied index. Its changes wake the loops.
     fn applied(&self) -> watch::Receiver<u64>;
     /// A cheap check of whether [`Consensus::linearizable`] would resolve immediately. False is inconclusive.
-    fn is_newest(&self) -> bool {
+    fn is_up_to_date(&self) -> bool {
         false
     }
     /// Resolves when this server may answer a linearizable read from [`Consensus::state`].
@@ -136,31 +136,33 @@ impl Store {
     }
 
     /// Commits a command that has no idempotency key.
-    pub async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
-        let command = self.answerable(command);
+    pub async fn propose(&self, command: Command) -> Result<ApplyResult, ProposeError> {
+        let command = self.with_actor(command);
         self.consensus.propose(Proposal { at: self.env.clock.now(), request: None, command }).await
     }
 
     /// Commits a leader's decision, unless this server is no longer the leader.
-    pub async fn propose_leading(&self, command: Command) -> Result<Applied, ProposeError> {
-        self.consensus.propose_leading(Proposal { at: self.env.clock.now(), request: None, command }).await
+    pub async fn propose_as_leader(&self, command: Command) -> Result<ApplyResult, ProposeError> {
+        self.consensus.propose_as_leader(Proposal { at: self.env.clock.now(), request: None, command }).await
     }
 
     /// Commits a user's command. A retry with the same id takes effect only once and gets the same response.
-    pub async fn propose_for(&self, request: RequestId, digest: Vec<u8>, command: Command) -> Result<Applied, ProposeError> {
-        let command = self.answerable(command);
+    pub async fn propose_idempotent(&self, request: RequestId, digest: Vec<u8>, command: Command) -> Result<ApplyResult, ProposeError> {
+        let command = self.with_actor(command);
         self.consensus.propose(Proposal { at: self.env.clock.now(), request: Some((request, digest)), command }).await
     }
 
     /// Wraps the command with its actor for the audit log, once every server supports that.
-    fn answerable(&self, command: Command) -> Command {
-        let Ok(acting) = ACTING.try_with(Arc::clone) else { return command };
+    fn with_actor(&self, command: Command) -> Command {
+        let Ok(context) = AUDIT_CONTEXT.try_with(Arc::clone) else { return command };
         let acted = |by| Command::Acted { by: Box::new(by), command: Box::new(command.clone()) };
-        if !command.is_a_deed() || self.state().cluster.as_ref().is_none_or(|c| c.version < optimus_core::state::command::ACTED_SINCE) {
+        if !command.is_auditable()
+            || self.state().cluster.as_ref().is_none_or(|c| c.version < optimus_core::state::command::AUDIT_SINCE_VERSION)
+        {
             return command;
         }
-        acting.proposed.store(true, Ordering::Relaxed);
-        acted(acting.actor.clone())
+        context.proposed.store(true, Ordering::Relaxed);
+        acted(context.actor.clone())
     }
 
     pub fn state(&self) -> Arc<State> {
@@ -168,8 +170,8 @@ impl Store {
     }
 
     /// See [`Consensus::states_after`].
-    pub fn steps(&self, after: u64) -> Vec<Arc<State>> {
-        self.consensus.steps(after)
+    pub fn states_after(&self, after: u64) -> Vec<Arc<State>> {
+        self.consensus.states_after(after)
     }
 
     pub fn applied(&self) -> watch::Receiver<u64> {
@@ -178,13 +180,13 @@ impl Store {
 
     /// Linearizable read: returns a state that includes every write acknowledged before the call.
     pub async fn read(&self) -> Result<Arc<State>, ProposeError> {
-        self.confirm().await?;
+        self.read_barrier().await?;
         Ok(self.consensus.state())
     }
 
     /// Waits until [`Store::state`] includes every write acknowledged before the call.
-    pub async fn confirm(&self) -> Result<(), ProposeError> {
-        if self.consensus.is_newest() {
+    pub async fn read_barrier(&self) -> Result<(), ProposeError> {
+        if self.consensus.is_up_to_date() {
             return Ok(());
         }
         self.consensus.linearizable().await

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::stream_client::StreamAccess;
 
 /// Connection timeout.
-const CONNECT: Duration = Duration::from_millis(1000);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
 
 /// The CA certificate and API token from a CLI context file.
 #[derive(serde::Deserialize)]
@@ -31,14 +31,14 @@ pub struct ApiClient {
 
 /// An API response with any status code.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct ApiResponse {
     pub status: u16,
     pub body: Value,
     /// The state index at which the response was produced.
     pub index: Option<u64>,
 }
 
-impl Answer {
+impl ApiResponse {
     pub fn is_success(&self) -> bool {
         (200..300).contains(&self.status)
     }
@@ -64,7 +64,7 @@ impl ApiClient {
             .tls_certs_only(reqwest::Certificate::from_pem_bundle(ca_pem.as_bytes())?)
             .https_only(true)
             .no_proxy()
-            .connect_timeout(CONNECT)
+            .connect_timeout(CONNECT_TIMEOUT)
             .build()?;
         Ok(Self { http, ca_pem, token, servers })
     }
@@ -82,12 +82,12 @@ impl ApiClient {
     }
 
     /// The number of servers this client knows.
-    pub fn servers(&self) -> usize {
+    pub fn server_count(&self) -> usize {
         self.servers.len()
     }
 
     /// Returns a client that knows only the first `servers` servers.
-    pub fn of_first(&self, servers: usize) -> Self {
+    pub fn with_first_servers(&self, servers: usize) -> Self {
         Self { servers: self.servers[..servers].to_vec(), ..self.clone() }
     }
 
@@ -104,17 +104,17 @@ impl ApiClient {
     ///
     /// # Errors
     /// Fails if no complete response arrives within `timeout`.
-    pub async fn get(&self, server: usize, path: &str, patience: Duration) -> anyhow::Result<Answer> {
-        answer(self.http.get(self.url(server, path)).bearer_auth(&self.token).timeout(patience)).await
+    pub async fn get(&self, server: usize, path: &str, timeout: Duration) -> anyhow::Result<ApiResponse> {
+        send_request(self.http.get(self.url(server, path)).bearer_auth(&self.token).timeout(timeout)).await
     }
 
     /// Sends `POST path` to a server. Requests with the same idempotency `key` take effect only once.
     ///
     /// # Errors
     /// Fails if no complete response arrives within `timeout`. The request may still have taken effect.
-    pub async fn post(&self, server: usize, path: &str, key: &str, body: &Value, patience: Duration) -> anyhow::Result<Answer> {
-        let request = self.http.post(self.url(server, path)).bearer_auth(&self.token).timeout(patience);
-        answer(request.header("Idempotency-Key", key).json(body)).await
+    pub async fn post(&self, server: usize, path: &str, key: &str, body: &Value, timeout: Duration) -> anyhow::Result<ApiResponse> {
+        let request = self.http.post(self.url(server, path)).bearer_auth(&self.token).timeout(timeout);
+        send_request(request.header("Idempotency-Key", key).json(body)).await
     }
 
     /// Opens a streaming response. Read the body with [`reqwest::Response::chunk`] for as long as the server sends.
@@ -126,11 +126,11 @@ impl ApiClient {
     }
 }
 
-async fn answer(request: reqwest::RequestBuilder) -> anyhow::Result<Answer> {
+async fn send_request(request: reqwest::RequestBuilder) -> anyhow::Result<ApiResponse> {
     let response = request.send().await?;
     let status = response.status().as_u16();
     let index = response.headers().get("optimus-index").and_then(|v| v.to_str().ok()?.parse().ok());
     let bytes = response.bytes().await?;
     let body = if bytes.is_empty() { Value::Null } else { serde_json::from_slice(&bytes).context("the answer is not JSON")? };
-    Ok(Answer { status, body, index })
+    Ok(ApiResponse { status, body, index })
 }

@@ -15,11 +15,11 @@ use serde_json::{Value, json};
 
 use crate::api_client::ApiClient;
 use crate::chaos_proxy::ChaosProxy;
-use crate::harness::{PATIENCE, Said, bin_dir, end_copies, free_tcp_port, free_udp_port};
+use crate::harness::{CliOutput, WAIT_TIMEOUT, bin_dir, free_tcp_port, free_udp_port, kill_replicas};
 use crate::netns::Network;
 
 /// Timeout for a request to a healthy server.
-const ANSWER: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Ports inside a namespace can be fixed, because nothing else runs there.
 const API_PORT: u16 = 7600;
 const PEER_PORT: u16 = 7601;
@@ -29,7 +29,7 @@ const WORKLOAD_PORTS: u16 = 50;
 const TAIL: usize = 30;
 
 /// The network that the processes run on.
-pub enum Place {
+pub enum Topology {
     /// One namespace per process: servers first, then agents.
     Namespaces(Network),
     /// Loopback ports, with each server behind its own separately seeded proxy.
@@ -95,13 +95,13 @@ impl Member {
     /// Sends SIGTERM and returns the exit code.
     pub fn stop(&mut self) -> Option<i32> {
         self.signal(libc::SIGTERM);
-        self.wait_ended()
+        self.wait_exit()
     }
 
     /// Waits for the process to exit and returns the exit code.
-    pub fn wait_ended(&mut self) -> Option<i32> {
+    pub fn wait_exit(&mut self) -> Option<i32> {
         let mut child = self.child.take()?;
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + WAIT_TIMEOUT;
         loop {
             if let Ok(Some(status)) = child.try_wait() {
                 return status.code();
@@ -119,7 +119,7 @@ impl Member {
 /// A running cluster.
 pub struct Cluster {
     dir: tempfile::TempDir,
-    place: Place,
+    topology: Topology,
     ports: Ports,
     pub servers: Vec<Member>,
     pub agents: Vec<Member>,
@@ -130,14 +130,14 @@ pub struct Cluster {
 impl Cluster {
     /// Starts `servers` servers in namespaces, and reserves namespaces for `agents` agents.
     pub async fn in_namespaces(servers: usize, agents: usize) -> Self {
-        crate::netns::sweep();
-        Self::start(servers, Place::Namespaces(Network::new(servers + agents).expect("network namespaces"))).await
+        crate::netns::remove_stale();
+        Self::start(servers, Topology::Namespaces(Network::new(servers + agents).expect("network namespaces"))).await
     }
 
     /// Starts one server and reserves namespaces for `servers` in total. Add the others with [`Cluster::join_server`].
-    pub async fn alone_in_namespaces(servers: usize) -> Self {
-        crate::netns::sweep();
-        Self::found(servers, Place::Namespaces(Network::new(servers).expect("network namespaces"))).await
+    pub async fn single_in_namespaces(servers: usize) -> Self {
+        crate::netns::remove_stale();
+        Self::bootstrap(servers, Topology::Namespaces(Network::new(servers).expect("network namespaces"))).await
     }
 
     /// Starts `servers` servers on loopback. Each advertises the address of its proxy.
@@ -147,11 +147,11 @@ impl Cluster {
             let upstream = SocketAddr::from(([127, 0, 0, 1], free_udp_port()));
             proxies.push(ChaosProxy::start(seed.wrapping_add(n), upstream).await.expect("a proxy"));
         }
-        Self::start(servers, Place::Proxies(proxies)).await
+        Self::start(servers, Topology::Proxies(proxies)).await
     }
 
-    async fn start(servers: usize, place: Place) -> Self {
-        let mut cluster = Self::found(servers, place).await;
+    async fn start(servers: usize, topology: Topology) -> Self {
+        let mut cluster = Self::bootstrap(servers, topology).await;
         for n in 1..servers {
             cluster.join_server(n).await;
             cluster.wait_voters(n + 1).await;
@@ -159,7 +159,7 @@ impl Cluster {
         cluster
     }
 
-    async fn found(servers: usize, place: Place) -> Self {
+    async fn bootstrap(servers: usize, place: Topology) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut members: Vec<Member> = (0..servers).map(|n| member(dir.path(), "server", n, &place)).collect();
         let args = server_args(&members[0], &place, 0, None);
@@ -167,7 +167,7 @@ impl Cluster {
         let config = members[0].dir.join("config");
         let addresses = members.iter().map(|m| m.api).collect();
         let api = poll("the founder's credentials", || ApiClient::new(&config, Vec::clone(&addresses)).ok()).await;
-        let mut cluster = Self { dir, place, ports: Ports::claim(), servers: members, agents: Vec::new(), api };
+        let mut cluster = Self { dir, topology: place, ports: Ports::claim(), servers: members, agents: Vec::new(), api };
         cluster.wait_ready(0).await;
         cluster
     }
@@ -176,7 +176,7 @@ impl Cluster {
     pub async fn add_agent(&mut self) {
         let n = self.agents.len();
         let token = self.join_token("agent").await;
-        let agent = member(self.dir.path(), "agent", n, &self.place);
+        let agent = member(self.dir.path(), "agent", n, &self.topology);
         self.agents.push(agent);
         self.start_agent(n, Some(&token));
         self.wait_nodes_up(n + 1).await;
@@ -184,7 +184,7 @@ impl Cluster {
 
     /// Waits until exactly `nodes` nodes are up.
     pub async fn wait_nodes_up(&mut self, nodes: usize) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let up = self.nodes_up().await;
             if up == Some(nodes) {
@@ -206,13 +206,13 @@ impl Cluster {
                 .to_vec();
         args.extend(["--name".to_owned(), format!("host-{n}")]);
         args.extend(token.map(|t| format!("--join={t}")));
-        launch(&self.place, self.servers.len() + n, &mut self.agents[n], &args);
+        launch(&self.topology, self.servers.len() + n, &mut self.agents[n], &args);
     }
 
     /// Starts an agent with another agent's identity, as on a host cloned from its disk.
-    pub fn copy_agent(&mut self, of: usize) {
+    pub fn clone_agent(&mut self, of: usize) {
         let n = self.agents.len();
-        let agent = member(self.dir.path(), "agent", n, &self.place);
+        let agent = member(self.dir.path(), "agent", n, &self.topology);
         let (from, to) = (self.agents[of].data().join("identity"), agent.data().join("identity"));
         fs::create_dir_all(&to).expect("a directory");
         for file in fs::read_dir(from).expect("an identity") {
@@ -225,8 +225,8 @@ impl Cluster {
 
     /// Restarts a server that was killed or has exited.
     pub fn start_server(&mut self, n: usize) {
-        let args = server_args(&self.servers[n], &self.place, n, None);
-        launch(&self.place, n, &mut self.servers[n], &args);
+        let args = server_args(&self.servers[n], &self.topology, n, None);
+        launch(&self.topology, n, &mut self.servers[n], &args);
     }
 
     /// Deletes the state of a stopped server. To come back, it must join again under a new id.
@@ -238,34 +238,34 @@ impl Cluster {
     /// Joins a new or wiped server to the cluster.
     pub async fn join_server(&mut self, n: usize) {
         let token = self.join_token("server").await;
-        let args = server_args(&self.servers[n], &self.place, n, Some(&token));
-        launch(&self.place, n, &mut self.servers[n], &args);
+        let args = server_args(&self.servers[n], &self.topology, n, Some(&token));
+        launch(&self.topology, n, &mut self.servers[n], &args);
     }
 
     /// Creates a join token on the first server that accepts the request.
     async fn join_token(&self, role: &str) -> String {
         // The role defaults to agent, so it is omitted.
         let body = if role == "agent" { json!({ "uses": 1 }) } else { json!({ "role": role, "uses": 1 }) };
-        self.ask(
+        self.request_until(
             "a join token",
             |answer| answer["token"].as_str().map(str::to_owned),
             async |server| {
                 let key = format!("token-{}", uuid::Uuid::now_v7());
-                self.api.post(server, "/v1/join-tokens", &key, &body, ANSWER).await
+                self.api.post(server, "/v1/join-tokens", &key, &body, REQUEST_TIMEOUT).await
             },
         )
         .await
     }
 
     /// Tries the servers in turn until `wanted` extracts a value from a successful response.
-    async fn ask<T>(
+    async fn request_until<T>(
         &self,
         what: &str,
         wanted: impl Fn(&Value) -> Option<T>,
-        request: impl AsyncFn(usize) -> anyhow::Result<crate::api_client::Answer>,
+        request: impl AsyncFn(usize) -> anyhow::Result<crate::api_client::ApiResponse>,
     ) -> T {
-        let end = Instant::now() + PATIENCE;
-        for server in (0..self.api.servers()).cycle() {
+        let end = Instant::now() + WAIT_TIMEOUT;
+        for server in (0..self.api.server_count()).cycle() {
             let last = match request(server).await {
                 Ok(answer) if answer.is_success() => match wanted(&answer.body) {
                     Some(found) => return found,
@@ -283,9 +283,9 @@ impl Cluster {
 
     /// Waits until a server answers linearizable reads.
     pub async fn wait_ready(&mut self, n: usize) {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + WAIT_TIMEOUT;
         loop {
-            if let Ok(answer) = self.api.get(n, "/v1/status", ANSWER).await
+            if let Ok(answer) = self.api.get(n, "/v1/status", REQUEST_TIMEOUT).await
                 && answer.is_success()
             {
                 return;
@@ -304,7 +304,8 @@ impl Cluster {
             // Without a leader, the response only reflects which servers the responder itself can reach.
             (view["leader"].is_u64() && voting.count() == voters).then_some(())
         };
-        self.ask(&format!("{voters} voters"), all, async |server| self.api.get(server, "/v1/cluster", ANSWER).await).await;
+        self.request_until(&format!("{voters} voters"), all, async |server| self.api.get(server, "/v1/cluster", REQUEST_TIMEOUT).await)
+            .await;
     }
 
     /// The index of the leader, according to the first server whose response names one.
@@ -313,7 +314,7 @@ impl Cluster {
             let leader = view["servers"].as_array()?.iter().find(|s| s["role"] == "leader")?;
             leader["api"].as_str().map(str::to_owned)
         };
-        let address = self.ask("a leader", api, async |server| self.api.get(server, "/v1/cluster", ANSWER).await).await;
+        let address = self.request_until("a leader", api, async |server| self.api.get(server, "/v1/cluster", REQUEST_TIMEOUT).await).await;
         // Behind proxies all servers share a host, and only the port differs.
         let port = |text: &str| text.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
         let host = |text: &str| text.rsplit_once(':').map(|(host, _)| host.to_owned());
@@ -325,13 +326,13 @@ impl Cluster {
     pub async fn server_id(&self, n: usize) -> u64 {
         let api = self.servers[n].api.to_string();
         let id = |view: &Value| view["servers"].as_array()?.iter().find(|s| s["api"] == api.as_str())?["id"].as_u64();
-        self.ask("a server's id", id, async |server| self.api.get(server, "/v1/cluster", ANSWER).await).await
+        self.request_until("a server's id", id, async |server| self.api.get(server, "/v1/cluster", REQUEST_TIMEOUT).await).await
     }
 
     /// The number of nodes that are up, or `None` if no server responds.
     pub async fn nodes_up(&self) -> Option<usize> {
-        for server in 0..self.api.servers() {
-            if let Ok(answer) = self.api.get(server, "/v1/status", ANSWER).await
+        for server in 0..self.api.server_count() {
+            if let Ok(answer) = self.api.get(server, "/v1/status", REQUEST_TIMEOUT).await
                 && answer.is_success()
             {
                 return answer.body["nodes_up"].as_u64().map(|n| n as usize);
@@ -342,31 +343,31 @@ impl Cluster {
 
     /// Runs `optimus ARGS` on the host of server `n` with that server's credentials. The command must exit on its own
     /// within seconds.
-    pub fn cli(&self, n: usize, args: &[&str]) -> Said {
+    pub fn cli(&self, n: usize, args: &[&str]) -> CliOutput {
         let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
-        let output = command(&self.place, n, &self.servers[n], &args).stdin(Stdio::null()).output().expect("the CLI runs");
-        Said::of(output)
+        let output = command(&self.topology, n, &self.servers[n], &args).stdin(Stdio::null()).output().expect("the CLI runs");
+        CliOutput::from_output(output)
     }
 
     /// The network, when the processes are in namespaces.
     pub fn network(&self) -> &Network {
-        match &self.place {
-            Place::Namespaces(network) => network,
-            Place::Proxies(_) => panic!("this cluster is on loopback"),
+        match &self.topology {
+            Topology::Namespaces(network) => network,
+            Topology::Proxies(_) => panic!("this cluster is on loopback"),
         }
     }
 
     /// The proxies, when the servers are on loopback.
     pub fn proxies(&self) -> &[ChaosProxy] {
-        match &self.place {
-            Place::Proxies(proxies) => proxies,
-            Place::Namespaces(_) => panic!("this cluster is in namespaces"),
+        match &self.topology {
+            Topology::Proxies(proxies) => proxies,
+            Topology::Namespaces(_) => panic!("this cluster is in namespaces"),
         }
     }
 }
 
 async fn poll<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Some(value) = condition() {
             return value;
@@ -376,17 +377,17 @@ async fn poll<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-fn member(root: &Path, role: &str, n: usize, place: &Place) -> Member {
+fn member(root: &Path, role: &str, n: usize, topology: &Topology) -> Member {
     let name = format!("{role}-{n}");
     let dir = root.join(&name);
     fs::create_dir_all(&dir).expect("a directory");
-    let (api, peers) = match place {
-        Place::Namespaces(network) => {
+    let (api, peers) = match topology {
+        Topology::Namespaces(network) => {
             // Only servers advertise addresses. An agent's addresses are never used.
             let ip = network.address(n).into();
             (SocketAddr::new(ip, API_PORT), SocketAddr::new(ip, PEER_PORT))
         }
-        Place::Proxies(proxies) => {
+        Topology::Proxies(proxies) => {
             let peers = proxies.get(n).map_or(SocketAddr::from(([127, 0, 0, 1], 0)), ChaosProxy::upstream);
             (SocketAddr::from(([127, 0, 0, 1], free_tcp_port())), peers)
         }
@@ -395,10 +396,10 @@ fn member(root: &Path, role: &str, n: usize, place: &Place) -> Member {
 }
 
 /// Builds the arguments of `optimus server`.
-fn server_args(member: &Member, place: &Place, n: usize, join: Option<&str>) -> Vec<String> {
-    let advertise = match place {
-        Place::Namespaces(_) => member.peers,
-        Place::Proxies(proxies) => proxies[n].addr(),
+fn server_args(member: &Member, topology: &Topology, n: usize, join: Option<&str>) -> Vec<String> {
+    let advertise = match topology {
+        Topology::Namespaces(_) => member.peers,
+        Topology::Proxies(proxies) => proxies[n].addr(),
     };
     let mut args = vec!["server".to_owned()];
     let flags = [
@@ -412,20 +413,20 @@ fn server_args(member: &Member, place: &Place, n: usize, join: Option<&str>) -> 
     args
 }
 
-fn launch(place: &Place, host: usize, member: &mut Member, args: &[String]) {
+fn launch(topology: &Topology, host: usize, member: &mut Member, args: &[String]) {
     assert!(!member.is_running(), "{} runs already", member.name);
     let log = fs::File::options().create(true).append(true).open(member.log()).expect("a log file");
-    let mut command = command(place, host, member, args);
+    let mut command = command(topology, host, member, args);
     command.stdin(Stdio::null()).stdout(log.try_clone().expect("a second handle")).stderr(log);
     member.child = Some(command.spawn().unwrap_or_else(|e| panic!("{} does not start: {e}", member.name)));
 }
 
 /// Builds an `optimus` command that runs on a host with a member's configuration.
-fn command(place: &Place, host: usize, member: &Member, args: &[String]) -> Command {
+fn command(topology: &Topology, host: usize, member: &Member, args: &[String]) -> Command {
     let program = bin_dir().join("optimus");
-    let mut command = match place {
-        Place::Namespaces(network) => network.command(host, &program),
-        Place::Proxies(_) => Command::new(&program),
+    let mut command = match topology {
+        Topology::Namespaces(network) => network.command(host, &program),
+        Topology::Proxies(_) => Command::new(&program),
     };
     command
         .args(args)
@@ -451,6 +452,6 @@ impl Drop for Cluster {
                 eprintln!("---- {} (last lines)\n{}", member.name, lines[lines.len().saturating_sub(TAIL)..].join("\n"));
             }
         }
-        end_copies(self.dir.path(), self.agents.iter().map(Member::output));
+        kill_replicas(self.dir.path(), self.agents.iter().map(Member::output));
     }
 }

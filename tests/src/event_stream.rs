@@ -45,7 +45,7 @@ pub struct Stream {
 
 /// A violation of the stream rules.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
+pub enum StreamViolation {
     #[error("{stream}: {at} came twice")]
     Repeat { stream: String, at: Position },
     #[error("{stream}: {at} came after {after}")]
@@ -62,7 +62,7 @@ pub enum Fault {
 ///
 /// # Errors
 /// Returns the first [`StreamViolation`]. Violations within a stream come before those between streams.
-pub fn check(streams: &[Stream]) -> Result<(), Fault> {
+pub fn check(streams: &[Stream]) -> Result<(), StreamViolation> {
     streams.iter().try_for_each(check_order)?;
     let mut all: BTreeMap<Position, (&str, &str)> = BTreeMap::new();
     for stream in streams {
@@ -71,7 +71,7 @@ pub fn check(streams: &[Stream]) -> Result<(), Fault> {
             let (one, said) = *all.entry(*at).or_insert((&stream.source, body));
             if said != body {
                 let (one, said_one) = (one.to_owned(), said.to_owned());
-                return Err(Fault::Disagree { at: *at, one, said_one, other: stream.source.clone(), said_other: body.clone() });
+                return Err(StreamViolation::Disagree { at: *at, one, said_one, other: stream.source.clone(), said_other: body.clone() });
             }
         }
     }
@@ -79,7 +79,7 @@ pub fn check(streams: &[Stream]) -> Result<(), Fault> {
 }
 
 /// Checks that positions increase, and that events of one entry are consecutive.
-fn check_order(stream: &Stream) -> Result<(), Fault> {
+fn check_order(stream: &Stream) -> Result<(), StreamViolation> {
     let name = || stream.source.clone();
     let mut last: Option<Position> = None;
     let mut marked = true; // A stream may begin anywhere.
@@ -89,13 +89,13 @@ fn check_order(stream: &Stream) -> Result<(), Fault> {
             continue;
         };
         match last {
-            Some(last) if *at == last => return Err(Fault::Repeat { stream: name(), at: *at }),
-            Some(last) if *at < last => return Err(Fault::GoesBack { stream: name(), after: last, at: *at }),
+            Some(last) if *at == last => return Err(StreamViolation::Repeat { stream: name(), at: *at }),
+            Some(last) if *at < last => return Err(StreamViolation::GoesBack { stream: name(), after: last, at: *at }),
             _ => {}
         }
         let follows = at.n == 0 || last.is_some_and(|l| l.index == at.index && l.n + 1 == at.n);
         if !marked && !follows {
-            return Err(Fault::StartsLate { stream: name(), index: at.index, n: at.n });
+            return Err(StreamViolation::StartsLate { stream: name(), index: at.index, n: at.n });
         }
         (last, marked) = (Some(*at), false);
     }
@@ -103,7 +103,7 @@ fn check_order(stream: &Stream) -> Result<(), Fault> {
 }
 
 /// Checks that the stream skips no event seen by another stream, except at a gap marker.
-fn check_gaps(stream: &Stream, all: &BTreeMap<Position, (&str, &str)>) -> Result<(), Fault> {
+fn check_gaps(stream: &Stream, all: &BTreeMap<Position, (&str, &str)>) -> Result<(), StreamViolation> {
     let mut last: Option<Position> = None;
     for item in &stream.items {
         let Item::Event { at, .. } = item else {
@@ -114,7 +114,7 @@ fn check_gaps(stream: &Stream, all: &BTreeMap<Position, (&str, &str)>) -> Result
             use std::ops::Bound::Excluded;
             if let Some((missing, (seen_by, _))) = all.range((Excluded(from), Excluded(*at))).next() {
                 let (stream, seen_by) = (stream.source.clone(), (*seen_by).to_owned());
-                return Err(Fault::Missing { stream, at: *missing, before: *at, seen_by });
+                return Err(StreamViolation::Missing { stream, at: *missing, before: *at, seen_by });
             }
         }
         last = Some(*at);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_streams_later_starts_and_marked_gaps_are_good() {
+    fn complete_streams_late_starts_and_marked_gaps_pass() {
         let all = [event(3, 0), event(3, 1), event(5, 0), event(9, 0)];
         let late = [event(3, 1), event(5, 0), event(9, 0)];
         let marked = [event(3, 0), Item::Gap, event(9, 0)];
@@ -147,28 +147,28 @@ mod tests {
     }
 
     #[test]
-    fn repeats_and_going_back_are_faults_also_over_a_marker() {
+    fn repeated_and_decreasing_positions_fail_even_across_a_marker() {
         let repeat = stream("a", &[event(3, 0), event(3, 0)]);
-        assert_eq!(check(&[repeat]), Err(Fault::Repeat { stream: "a".to_owned(), at: at(3, 0) }));
+        assert_eq!(check(&[repeat]), Err(StreamViolation::Repeat { stream: "a".to_owned(), at: at(3, 0) }));
         let back = stream("a", &[event(3, 0), event(5, 0), Item::Gap, event(4, 0)]);
-        assert_eq!(check(&[back]), Err(Fault::GoesBack { stream: "a".to_owned(), after: at(5, 0), at: at(4, 0) }));
+        assert_eq!(check(&[back]), Err(StreamViolation::GoesBack { stream: "a".to_owned(), after: at(5, 0), at: at(4, 0) }));
     }
 
     #[test]
-    fn a_gap_without_a_marker_shows_inside_an_entry_and_beside_another_stream() {
+    fn unmarked_gaps_are_detected_within_an_entry_and_across_streams() {
         let inside = stream("a", &[event(3, 0), event(5, 1)]);
-        assert_eq!(check(&[inside]), Err(Fault::StartsLate { stream: "a".to_owned(), index: 5, n: 1 }));
+        assert_eq!(check(&[inside]), Err(StreamViolation::StartsLate { stream: "a".to_owned(), index: 5, n: 1 }));
         let skipped = stream("a", &[event(3, 0), event(3, 2)]);
-        assert_eq!(check(&[skipped]), Err(Fault::StartsLate { stream: "a".to_owned(), index: 3, n: 2 }));
+        assert_eq!(check(&[skipped]), Err(StreamViolation::StartsLate { stream: "a".to_owned(), index: 3, n: 2 }));
         let (whole, holed) = (stream("a", &[event(3, 0), event(4, 0), event(5, 0)]), stream("b", &[event(3, 0), event(5, 0)]));
-        let missing = Fault::Missing { stream: "b".to_owned(), at: at(4, 0), before: at(5, 0), seen_by: "a".to_owned() };
+        let missing = StreamViolation::Missing { stream: "b".to_owned(), at: at(4, 0), before: at(5, 0), seen_by: "a".to_owned() };
         assert_eq!(check(&[whole, holed]), Err(missing));
     }
 
     #[test]
-    fn servers_that_tell_different_histories_are_caught() {
+    fn diverging_histories_are_detected() {
         let other = Item::Event { at: at(3, 0), body: "something else".to_owned() };
         let found = check(&[stream("a", &[event(3, 0)]), stream("b", &[other])]);
-        assert!(matches!(found, Err(Fault::Disagree { at: Position { index: 3, n: 0 }, .. })), "{found:?}");
+        assert!(matches!(found, Err(StreamViolation::Disagree { at: Position { index: 3, n: 0 }, .. })), "{found:?}");
     }
 }

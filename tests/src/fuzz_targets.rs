@@ -6,9 +6,9 @@
 
 use optimus_common::codec::{self, DecodeError};
 use optimus_common::join_token::JoinToken;
-use optimus_common::protocol::{AllocStatus, Blob, Desired, DesiredAlloc, DesiredChange, Message, NodeFacts};
+use optimus_common::protocol::{AllocStatus, Blob, DesiredAlloc, DesiredSetDelta, DesiredSetFrame, Message, NodeFingerprint};
 use optimus_common::reason::Reason;
-use optimus_common::spec::{self, Context, Parsed, ProjectSpec, SpecErrors, WorkloadSpec};
+use optimus_common::spec::{self, ParseContext, ParsedProject, ProjectSpec, SpecErrors, WorkloadSpec};
 use optimus_common::{Bytes, Millicores, Name, Span};
 use optimus_core::state::{Proposal, State};
 use optimus_runner::{ExitRecord, Request, RunRecord, StartFile, Status};
@@ -42,11 +42,11 @@ pub fn frame(data: &[u8]) {
     let back = Message::decode(kind, version, &again[codec::FRAME_HEAD..]).expect("our own frame");
     assert_eq!(back.encode(), again);
     match &message {
-        Message::Desired(Desired { allocs, .. }) | Message::DesiredChange(DesiredChange { allocs, .. }) => {
+        Message::DesiredSetFrame(DesiredSetFrame { allocs, .. }) | Message::DesiredSetDelta(DesiredSetDelta { allocs, .. }) => {
             allocs.iter().for_each(|alloc| drop(DesiredAlloc::spec(alloc)));
         }
-        Message::Report(report) => report.statuses.iter().for_each(|status| drop(status.open::<AllocStatus>())),
-        Message::Hello(hello) => drop(hello.facts.open::<NodeFacts>()),
+        Message::Report(report) => report.statuses.iter().for_each(|status| drop(status.decode::<AllocStatus>())),
+        Message::Hello(hello) => drop(hello.facts.decode::<NodeFingerprint>()),
         _ => {}
     }
 }
@@ -66,38 +66,38 @@ pub fn envelope(data: &[u8]) {
 /// Decodes the MessagePack values that envelopes and frames carry.
 pub fn msgpack(data: &[u8]) {
     let blob = Blob(data.to_vec());
-    if let Ok(workload) = blob.open::<WorkloadSpec>() {
+    if let Ok(workload) = blob.decode::<WorkloadSpec>() {
         let project = ProjectSpec { project: name("p"), environment: name("e"), workloads: [(name("w"), workload.clone())].into() };
         let faults = spec::check(&project);
-        let _ = spec::not_available(&project);
+        let _ = spec::unimplemented_fields(&project);
         if faults.is_empty() {
-            let again = Blob::of(&workload).open::<WorkloadSpec>().expect("our own bytes");
+            let again = Blob::encode(&workload).decode::<WorkloadSpec>().expect("our own bytes");
             assert_eq!(again, workload);
         }
     }
-    if let Ok(status) = blob.open::<AllocStatus>() {
+    if let Ok(status) = blob.decode::<AllocStatus>() {
         let _ = status.reason.as_ref().map(ToString::to_string);
     }
-    if let Ok(reason) = blob.open::<Reason>() {
-        let _ = (reason.to_string(), reason.root().code());
+    if let Ok(reason) = blob.decode::<Reason>() {
+        let _ = (reason.to_string(), reason.root_cause().code());
     }
-    let _ = blob.open::<NodeFacts>();
-    let _ = blob.open::<ProjectSpec>();
+    let _ = blob.decode::<NodeFingerprint>();
+    let _ = blob.decode::<ProjectSpec>();
 }
 
 /// Parses a TOML project file.
 pub fn spec_toml(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     for environment in [None, Name::new("prod").ok()] {
-        let context = Context { environment, ..context() };
-        judge(spec::parse_toml("optimus.toml", text, &context), Some(text));
+        let context = ParseContext { environment, ..context() };
+        check_parse_result(spec::parse_toml("optimus.toml", text, &context), Some(text));
     }
 }
 
 /// Parses a JSON project file.
 pub fn spec_json(data: &[u8]) {
     let Ok(json) = serde_json::from_slice::<serde_json::Value>(data) else { return };
-    judge(spec::parse_json(&json, &context()), None);
+    check_parse_result(spec::parse_json(&json, &context()), None);
     // The typed form that the API accepts.
     if let Ok(project) = serde_json::from_value::<ProjectSpec>(json) {
         let faults = spec::check(&project);
@@ -129,7 +129,7 @@ pub fn quantities(data: &[u8]) {
 }
 
 /// Checks that an accepted spec is valid and round-trips, and that each error has a location and a message.
-fn judge(read: Result<Parsed, SpecErrors>, text: Option<&str>) {
+fn check_parse_result(read: Result<ParsedProject, SpecErrors>, text: Option<&str>) {
     match read {
         Ok(parsed) => {
             assert_eq!(spec::check(&parsed.spec), [], "read, but breaks a rule");
@@ -154,8 +154,8 @@ fn judge(read: Result<Parsed, SpecErrors>, text: Option<&str>) {
     }
 }
 
-fn context() -> Context {
-    Context { default_project: Some(name("shop")), base_dir: "/srv/shop".into(), environment: None }
+fn context() -> ParseContext {
+    ParseContext { default_project: Some(name("shop")), base_dir: "/srv/shop".into(), environment: None }
 }
 
 fn name(text: &str) -> Name {

@@ -13,19 +13,19 @@ use optimus_agent::testing::Ports;
 use serde_json::Value;
 
 /// Default timeout for any condition. It is generous because the machine may be busy; a passing test never reaches it.
-pub const PATIENCE: Duration = Duration::from_secs(180);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Exit code of a command whose target does not exist.
 const NOT_FOUND: i32 = 3;
 
 /// Polls until `condition` returns a value. On timeout, panics with a message that names `what`.
 pub fn wait_for<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
-    wait_long_for(PATIENCE, what, condition)
+    wait_for_within(WAIT_TIMEOUT, what, condition)
 }
 
 /// Like [`wait_for`] with a custom timeout, for operations that are slow even on an idle machine.
-pub fn wait_long_for<T>(patience: Duration, what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let end = Instant::now() + patience;
+pub fn wait_for_within<T>(timeout: Duration, what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
+    let end = Instant::now() + timeout;
     loop {
         if let Some(value) = condition() {
             return value;
@@ -53,16 +53,16 @@ pub fn repo_root() -> PathBuf {
 /// Returns an unused TCP port. It stays reserved for this process, so its listener can be restarted any number of
 /// times.
 pub fn free_tcp_port() -> u16 {
-    own_port(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
+    next_reserved_port(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
 }
 
 /// Like [`free_tcp_port`], for UDP.
 pub fn free_udp_port() -> u16 {
-    own_port(|port| UdpSocket::bind(("127.0.0.1", port)).is_ok())
+    next_reserved_port(|port| UdpSocket::bind(("127.0.0.1", port)).is_ok())
 }
 
 /// Returns the next free port in this process's reserved range. Ports are reused round-robin.
-fn own_port(is_free: impl Fn(u16) -> bool) -> u16 {
+fn next_reserved_port(is_free: impl Fn(u16) -> bool) -> u16 {
     static OWN: LazyLock<Ports> = LazyLock::new(Ports::claim);
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let mut ports = (0..Ports::COUNT).map(|_| OWN.first + NEXT.fetch_add(1, Ordering::Relaxed) % Ports::COUNT);
@@ -96,7 +96,7 @@ impl Process {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
     pub fn signal(&self, signal: i32) {
-        send(self.child.id() as i32, signal);
+        send_signal(self.child.id() as i32, signal);
     }
     pub fn kill(&mut self) {
         let _ = self.child.kill();
@@ -112,15 +112,15 @@ impl Process {
 }
 
 /// The exit code and output of a finished command.
-pub struct Said {
+pub struct CliOutput {
     pub code: i32,
     pub stdout: String,
     pub stderr: String,
 }
 
-impl Said {
-    pub(crate) fn of(output: Output) -> Self {
-        Said {
+impl CliOutput {
+    pub(crate) fn from_output(output: Output) -> Self {
+        CliOutput {
             code: output.status.code().unwrap_or(-1),
             stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
             stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
@@ -178,11 +178,11 @@ impl Sandbox {
 
     /// Builds the command `optimus ARGS` with this sandbox's configuration.
     pub fn command(&self, args: &[&str]) -> Command {
-        self.command_of(&self.bin, args)
+        self.command_with_bin(&self.bin, args)
     }
 
     /// Like [`command`](Self::command), with the binaries in `bin`.
-    pub fn command_of(&self, bin: &Path, args: &[&str]) -> Command {
+    pub fn command_with_bin(&self, bin: &Path, args: &[&str]) -> Command {
         let mut command = Command::new(bin.join("optimus"));
         command
             .args(args)
@@ -197,8 +197,8 @@ impl Sandbox {
     }
 
     /// Runs a client command to completion.
-    pub fn run(&self, args: &[&str]) -> Said {
-        Said::of(self.command(args).output().expect("optimus runs"))
+    pub fn run(&self, args: &[&str]) -> CliOutput {
+        CliOutput::from_output(self.command(args).output().expect("optimus runs"))
     }
 
     /// Starts a long-running process and returns its index. Its output goes to `NAME-INDEX.log`.
@@ -257,15 +257,15 @@ impl Sandbox {
     }
 
     /// Restarts the joined agent without waiting for its node to be up, since the server may be down.
-    pub fn agent_alone(&mut self) -> usize {
+    pub fn restart_agent(&mut self) -> usize {
         let ports = self.ports();
         self.start_agent("agent", &ports, &[])
     }
 
     /// Like [`restart_agent`](Self::restart_agent), with the binaries in `bin`.
-    pub fn agent_of(&mut self, bin: &Path) -> usize {
+    pub fn restart_agent_with_bin(&mut self, bin: &Path) -> usize {
         let (data, ports) = (self.path("agent").display().to_string(), self.ports());
-        let command = self.command_of(bin, &["agent", "--data-dir", &data, "--ports", &ports, "--workload-user", "root"]);
+        let command = self.command_with_bin(bin, &["agent", "--data-dir", &data, "--ports", &ports, "--workload-user", "root"]);
         self.start_command("agent", command)
     }
 
@@ -310,18 +310,18 @@ impl Sandbox {
     }
 
     /// Returns the workload's desired replicas from `ps --json`, or an empty list if the workload does not exist yet.
-    pub fn copies(&self, workload: &str) -> Vec<Value> {
-        let said = self.run(&["ps", workload, "--json"]);
-        if said.code == NOT_FOUND {
+    pub fn replicas(&self, workload: &str) -> Vec<Value> {
+        let captured = self.run(&["ps", workload, "--json"]);
+        if captured.code == NOT_FOUND {
             return Vec::new();
         }
-        said.expect(0).json()["items"].as_array().expect("a list").clone()
+        captured.expect(0).json()["items"].as_array().expect("a list").clone()
     }
 
     /// Waits until `n` replicas of a workload are ready, and returns them.
-    pub fn ready_copies(&self, workload: &str, n: usize) -> Vec<Value> {
+    pub fn ready_replicas(&self, workload: &str, n: usize) -> Vec<Value> {
         wait_for(&format!("{n} ready copies of {workload}"), || {
-            let copies = self.copies(workload);
+            let copies = self.replicas(workload);
             (copies.len() == n && copies.iter().all(|c| c["ready"] == true)).then_some(copies)
         })
     }
@@ -350,13 +350,13 @@ impl Drop for Sandbox {
             }
             process.kill();
         }
-        end_copies(self.dir.path(), self.processes.iter().map(Process::output));
+        kill_replicas(self.dir.path(), self.processes.iter().map(Process::output));
     }
 }
 
 /// Kills the replicas started by agents under `root` and removes their cgroups. Replicas outlive their agent by design,
 /// but must not outlive a test. The iterator yields the agents' logs.
-pub fn end_copies(root: &Path, said: impl Iterator<Item = String>) {
+pub fn kill_replicas(root: &Path, captured: impl Iterator<Item = String>) {
     let left = pids_with(&root.display().to_string());
     for &pid in &left {
         // SAFETY: plain kill(2).
@@ -366,9 +366,9 @@ pub fn end_copies(root: &Path, said: impl Iterator<Item = String>) {
     while left.iter().any(|pid| Path::new(&format!("/proc/{pid}")).exists()) && Instant::now() < end {
         std::thread::sleep(Duration::from_millis(5));
     }
-    for owner in said.filter_map(|output| cgroup_owner(&output)) {
-        remove_groups(&owner);
-        remove_groups(&format!("{owner}-containers"));
+    for owner in captured.filter_map(|output| cgroup_owner(&output)) {
+        remove_cgroups(&owner);
+        remove_cgroups(&format!("{owner}-containers"));
         for memory in ["/run", "/dev/shm"] {
             let _ = fs::remove_dir_all(Path::new(memory).join(format!("{owner}.files")));
         }
@@ -377,13 +377,13 @@ pub fn end_copies(root: &Path, said: impl Iterator<Item = String>) {
 
 /// Derives the name of an agent's cgroup directory from its startup log line.
 fn cgroup_owner(output: &str) -> Option<String> {
-    let said = output.lines().find(|line| line.starts_with("Optimus agent "))?;
-    let node: optimus_common::NodeId = said.rsplit(", node ").next()?.trim().parse().ok()?;
+    let captured = output.lines().find(|line| line.starts_with("Optimus agent "))?;
+    let node: optimus_common::NodeId = captured.rsplit(", node ").next()?.trim().parse().ok()?;
     Some(format!("optimus-{}", node.short()))
 }
 
 /// Removes an agent's directory, and the empty cgroups in it, from every cgroup hierarchy.
-fn remove_groups(owner: &str) {
+fn remove_cgroups(owner: &str) {
     let trees = fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten().map(|entry| entry.path().join(owner));
     for tree in trees.filter(|tree| tree.is_dir()) {
         for group in fs::read_dir(&tree).into_iter().flatten().flatten() {
@@ -418,7 +418,7 @@ pub fn pids_with(text: &str) -> Vec<i32> {
 pub fn http_get(port: u16, path: &str) -> std::io::Result<(u16, String)> {
     use std::io::Write;
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     write!(stream, "GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n")?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
@@ -428,17 +428,17 @@ pub fn http_get(port: u16, path: &str) -> std::io::Result<(u16, String)> {
 }
 
 /// Returns the first port of a replica.
-pub fn port_of(copy: &Value) -> u16 {
-    let ports = copy["ports"].as_object().expect("ports");
+pub fn port_of(replica: &Value) -> u16 {
+    let ports = replica["ports"].as_object().expect("ports");
     ports.values().next().and_then(Value::as_u64).expect("a port") as u16
 }
 
-pub fn pid_of(copy: &Value) -> i32 {
-    copy["pid"].as_i64().expect("a pid") as i32
+pub fn pid_of(replica: &Value) -> i32 {
+    replica["pid"].as_i64().expect("a pid") as i32
 }
 
 /// Sends a signal to a process, if it exists.
-pub fn send(pid: i32, signal: i32) {
+pub fn send_signal(pid: i32, signal: i32) {
     // SAFETY: plain kill(2).
     unsafe { libc::kill(pid, signal) };
 }

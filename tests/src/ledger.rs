@@ -21,7 +21,7 @@ pub struct Write {
 
 impl Write {
     pub fn new(client: u64, sequence: u64) -> Self {
-        Self { client, sequence, filling: filling(client, sequence) }
+        Self { client, sequence, filling: payload(client, sequence) }
     }
 }
 
@@ -31,7 +31,7 @@ pub const LARGE_FROM: u64 = 100;
 const LARGE: u64 = 96 << 10;
 
 /// Generates bytes unique to this write: up to 2 KiB, or [`LARGE`].
-fn filling(client: u64, sequence: u64) -> Vec<u8> {
+fn payload(client: u64, sequence: u64) -> Vec<u8> {
     let mut seed = client.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ sequence.wrapping_mul(0xd6e8_feb8_6659_fd93);
     let length = if (LARGE_FROM..LARGE_FROM * 2).contains(&client) { LARGE } else { (seed >> 7) % 2048 };
     let byte = |_| {
@@ -43,7 +43,7 @@ fn filling(client: u64, sequence: u64) -> Vec<u8> {
 
 /// An applied write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Done {
+pub struct AppliedWrite {
     /// Index of the log entry.
     pub index: u64,
     pub client: u64,
@@ -53,7 +53,7 @@ pub struct Done {
 /// The replicated state: every applied write, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger {
-    pub history: Vec<Done>,
+    pub history: Vec<AppliedWrite>,
     pub last: BTreeMap<u64, u64>,
     /// Invariant violations found while applying writes.
     pub faults: Vec<String>,
@@ -61,7 +61,7 @@ pub struct Ledger {
 
 impl Ledger {
     /// Checks a recovered ledger against the writes acknowledged before the crash, and returns all violations.
-    pub fn faults_against(&self, acknowledged: &[Done]) -> Vec<String> {
+    pub fn faults_against(&self, acknowledged: &[AppliedWrite]) -> Vec<String> {
         let mut faults = self.faults.clone();
         if let Some(pair) = self.history.windows(2).find(|pair| pair[0].index > pair[1].index) {
             faults.push(format!("the order is wrong: {:?} before {:?}", pair[0], pair[1]));
@@ -72,7 +72,8 @@ impl Ledger {
                 faults.push(format!("{done:?} is there twice"));
             }
         }
-        let lost: Vec<&Done> = acknowledged.iter().filter(|done| held.get(&(done.client, done.sequence)) != Some(&done.index)).collect();
+        let lost: Vec<&AppliedWrite> =
+            acknowledged.iter().filter(|done| held.get(&(done.client, done.sequence)) != Some(&done.index)).collect();
         if let Some(first) = lost.first() {
             faults.push(format!("{} of {} acknowledged writes are lost, the first is {first:?}", lost.len(), acknowledged.len()));
         }
@@ -98,7 +99,7 @@ impl LedgerMachine {
 
 impl Machine for LedgerMachine {
     type Command = Write;
-    type Answer = ();
+    type Response = ();
 
     fn apply(&mut self, index: u64, write: Write) {
         let Write { client, sequence, filling: has } = write;
@@ -107,10 +108,10 @@ impl Machine for LedgerMachine {
         if sequence != last + 1 && state.faults.len() < FAULTS_MAX {
             state.faults.push(format!("entry {index}: write {sequence} of client {client} after {last}"));
         }
-        if has != filling(client, sequence) && state.faults.len() < FAULTS_MAX {
+        if has != payload(client, sequence) && state.faults.len() < FAULTS_MAX {
             state.faults.push(format!("entry {index}: write {sequence} of client {client} has another content"));
         }
-        state.history.push(Done { index, client, sequence });
+        state.history.push(AppliedWrite { index, client, sequence });
     }
 
     fn snapshot(&self) -> Capture {
@@ -130,8 +131,8 @@ impl Machine for LedgerMachine {
 mod tests {
     use super::*;
 
-    fn done(index: u64, client: u64, sequence: u64) -> Done {
-        Done { index, client, sequence }
+    fn done(index: u64, client: u64, sequence: u64) -> AppliedWrite {
+        AppliedWrite { index, client, sequence }
     }
 
     fn applied(writes: &[(u64, Write)]) -> Ledger {
@@ -141,13 +142,13 @@ mod tests {
     }
 
     #[test]
-    fn whole_histories_are_fine_also_with_more_than_was_acknowledged() {
+    fn complete_history_passes_even_with_unacknowledged_writes() {
         let ledger = applied(&[(3, Write::new(1, 1)), (3, Write::new(2, 1)), (4, Write::new(1, 2))]);
         assert_eq!(ledger.faults_against(&[done(3, 1, 1), done(3, 2, 1)]), Vec::<String>::new());
     }
 
     #[test]
-    fn lost_doubled_reordered_torn_and_moved_writes_are_named() {
+    fn lost_duplicated_reordered_torn_and_moved_writes_are_reported() {
         let lost = applied(&[(3, Write::new(1, 1))]).faults_against(&[done(3, 1, 1), done(4, 1, 2)]);
         assert!(lost[0].contains("1 of 2 acknowledged writes are lost"), "{lost:?}");
         let moved = applied(&[(3, Write::new(1, 1))]).faults_against(&[done(9, 1, 1)]);

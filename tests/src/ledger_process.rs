@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use optimus_host::failpoint;
 
-use crate::harness::PATIENCE;
-use crate::ledger::{Done, Ledger};
+use crate::harness::WAIT_TIMEOUT;
+use crate::ledger::{AppliedWrite, Ledger};
 
 /// A running writer process. Dropping it kills the process.
 pub struct Writer {
     child: Child,
-    acknowledged: Arc<Mutex<Vec<Done>>>,
+    acknowledged: Arc<Mutex<Vec<AppliedWrite>>>,
     reader: Option<JoinHandle<()>>,
 }
 
@@ -25,17 +25,17 @@ impl Writer {
     pub fn start(program: &Path, dir: &Path, seed: u64, syncs: Option<u64>, failpoints: &str) -> Self {
         let mut command = Command::new(program);
         command.arg(if failpoints.contains("compact.") { "large" } else { "write" }).arg(dir).arg(seed.to_string());
-        command.args(syncs.map(|n| n.to_string())).env(failpoint::VARIABLE, failpoints).env("RUST_BACKTRACE", "0");
+        command.args(syncs.map(|n| n.to_string())).env(failpoint::FAILPOINTS_ENV, failpoints).env("RUST_BACKTRACE", "0");
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("the writer starts");
         let output = BufReader::new(child.stdout.take().expect("a pipe"));
-        let acknowledged: Arc<Mutex<Vec<Done>>> = Arc::default();
+        let acknowledged: Arc<Mutex<Vec<AppliedWrite>>> = Arc::default();
         let list = acknowledged.clone();
         let reader = std::thread::spawn(move || {
             for line in output.lines() {
                 let line = line.expect("lines of text");
                 let mut numbers = line.split(' ').map(|n| n.parse().expect("numbers"));
                 let mut next = || numbers.next().expect("index, client and sequence");
-                let done = Done { index: next(), client: next(), sequence: next() };
+                let done = AppliedWrite { index: next(), client: next(), sequence: next() };
                 list.lock().unwrap_or_else(PoisonError::into_inner).push(done);
             }
         });
@@ -48,7 +48,7 @@ impl Writer {
     }
 
     fn poll(&mut self, what: &str, mut condition: impl FnMut(&mut Self) -> bool) {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + WAIT_TIMEOUT;
         while !condition(self) {
             if let Some(status) = self.child.try_wait().expect("a child") {
                 panic!("the writer ended ({status}) while waiting for {what}");
@@ -79,8 +79,8 @@ impl Writer {
     }
 
     /// Waits for the process to exit.
-    pub fn wait_ended(&mut self) -> ExitStatus {
-        let end = Instant::now() + PATIENCE;
+    pub fn wait_exit(&mut self) -> ExitStatus {
+        let end = Instant::now() + WAIT_TIMEOUT;
         loop {
             if let Some(status) = self.child.try_wait().expect("a child") {
                 return status;
@@ -91,12 +91,12 @@ impl Writer {
     }
 
     /// Kills the process and returns every write it acknowledged.
-    pub fn kill(mut self) -> Vec<Done> {
-        self.end();
+    pub fn kill(mut self) -> Vec<AppliedWrite> {
+        self.terminate();
         std::mem::take(&mut *self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn end(&mut self) {
+    fn terminate(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
         if let Some(reader) = self.reader.take() {
@@ -107,7 +107,7 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.end();
+        self.terminate();
     }
 }
 

@@ -3,8 +3,7 @@
 pub mod api_client;
 pub mod chaos_proxy;
 pub mod cluster;
-pub mod dice;
-pub mod edge;
+pub mod edge_router;
 pub mod event_stream;
 pub mod fuzz_targets;
 pub mod harness;
@@ -14,6 +13,7 @@ pub mod linearizability;
 pub mod load;
 pub mod loop_image;
 pub mod netns;
+pub mod rng;
 pub mod router;
 pub mod scenario;
 pub mod sim_agents;

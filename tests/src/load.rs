@@ -14,16 +14,16 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::api_client::ApiClient;
-use crate::dice::Dice;
 use crate::event_stream::{Item, Position, Stream};
-use crate::linearizability::{Kind, Op, check};
+use crate::linearizability::{Op, OpKind, check};
+use crate::rng::TestRng;
 
 /// Timeout of one request. After it, the client tries another server.
-const TRY: Duration = Duration::from_secs(1);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Total time a write is retried before its outcome is recorded as unknown.
-const GIVE_UP: Duration = Duration::from_secs(15);
+const WRITE_DEADLINE: Duration = Duration::from_secs(15);
 /// Delay before retrying a failed request.
-const AGAIN: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Maximum pause between two operations of a client.
 const PACE_MS: u64 = 10;
 const PROJECT: &str = "chaos";
@@ -56,11 +56,11 @@ impl History {
 
     /// The number of answered reads.
     pub fn reads(&self) -> usize {
-        self.ops.iter().filter(|op| matches!(op.kind, Kind::Read(_)) && op.end.is_some()).count()
+        self.ops.iter().filter(|op| matches!(op.kind, OpKind::Read(_)) && op.end.is_some()).count()
     }
 
     fn writes(&self) -> impl Iterator<Item = &Op> {
-        self.ops.iter().filter(|op| matches!(op.kind, Kind::Write(_)))
+        self.ops.iter().filter(|op| matches!(op.kind, OpKind::Write(_)))
     }
 
     /// The longest interval without an acknowledged write, among intervals that end in `within` (microseconds since the
@@ -85,23 +85,23 @@ impl History {
 impl Load {
     /// Starts `clients` clients on `registers` registers. Each client has its own random generator.
     pub fn start(api: &ApiClient, clients: u32, registers: u64, seed: u64) -> Self {
-        Self::reading(api, clients, registers, seed, "linearizable")
+        Self::start_with_consistency(api, clients, registers, seed, "linearizable")
     }
 
     /// Like [`start`](Self::start), but with stale reads. The checker must reject such a history, which proves that it
     /// works.
     pub fn start_stale(api: &ApiClient, clients: u32, registers: u64, seed: u64) -> Self {
-        Self::reading(api, clients, registers, seed, "stale")
+        Self::start_with_consistency(api, clients, registers, seed, "stale")
     }
 
-    fn reading(api: &ApiClient, clients: u32, registers: u64, seed: u64, consistency: &'static str) -> Self {
+    fn start_with_consistency(api: &ApiClient, clients: u32, registers: u64, seed: u64, consistency: &'static str) -> Self {
         let (stop, acknowledged): (Arc<AtomicBool>, Arc<AtomicU64>) = Default::default();
         let (values, started) = (Arc::new(AtomicU64::new(1)), Instant::now());
         let mut tasks = JoinSet::new();
         for client in 0..clients {
-            let dice = Dice(seed.wrapping_add(u64::from(client)).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+            let rng = TestRng(seed.wrapping_add(u64::from(client)).wrapping_mul(0x9e37_79b9_7f4a_7c15));
             let (stop, acknowledged, values) = (stop.clone(), acknowledged.clone(), values.clone());
-            let run = Client { api: api.clone(), client, registers, dice, started, stop, acknowledged, values, consistency };
+            let run = Client { api: api.clone(), client, registers, dice: rng, started, stop, acknowledged, values, consistency };
             tasks.spawn(run.run());
         }
         Self { stop, acknowledged, clients: tasks, api: api.clone(), registers, started }
@@ -119,7 +119,7 @@ impl Load {
 
     /// Waits until `writes` more writes are acknowledged.
     pub async fn wait_more(&self, writes: u64) {
-        let (end, wanted) = (Instant::now() + crate::harness::PATIENCE, self.acknowledged() + writes);
+        let (end, wanted) = (Instant::now() + crate::harness::WAIT_TIMEOUT, self.acknowledged() + writes);
         while self.acknowledged() < wanted {
             assert!(Instant::now() < end, "the cluster acknowledges no writes");
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -134,8 +134,8 @@ impl Load {
             ops.extend(seen.expect("a client ends well"));
         }
         for register in 0..self.registers {
-            for server in 0..self.api.servers() {
-                let end = Instant::now() + crate::harness::PATIENCE;
+            for server in 0..self.api.server_count() {
+                let end = Instant::now() + crate::harness::WAIT_TIMEOUT;
                 loop {
                     let call = self.now();
                     if let Some(kind) = read(&self.api, server, register, "linearizable").await {
@@ -143,7 +143,7 @@ impl Load {
                         break;
                     }
                     assert!(Instant::now() < end, "server {server} does not answer reads");
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -155,7 +155,7 @@ struct Client {
     api: ApiClient,
     client: u32,
     registers: u64,
-    dice: Dice,
+    dice: TestRng,
     started: Instant,
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
@@ -169,7 +169,7 @@ impl Client {
     }
 
     fn server(&mut self) -> usize {
-        self.dice.below(self.api.servers() as u64) as usize
+        self.dice.below(self.api.server_count() as u64) as usize
     }
 
     async fn run(mut self) -> Vec<Op> {
@@ -190,21 +190,21 @@ impl Client {
         let call = self.now();
         let mut end = None;
         // Some writes are not retried, so that the history contains unknown outcomes.
-        let patience = if self.dice.below(4) == 0 { Duration::ZERO } else { GIVE_UP };
+        let retry_for = if self.dice.below(4) == 0 { Duration::ZERO } else { WRITE_DEADLINE };
         while end.is_none() {
             let server = self.server();
-            match self.api.post(server, "/v1/deploy", &key, &body, TRY).await {
+            match self.api.post(server, "/v1/deploy", &key, &body, ATTEMPT_TIMEOUT).await {
                 Ok(answer) if answer.is_success() => end = Some(self.now()),
-                Ok(answer) if answer.is_retryable() => tokio::time::sleep(AGAIN).await,
+                Ok(answer) if answer.is_retryable() => tokio::time::sleep(RETRY_DELAY).await,
                 Ok(answer) => panic!("write {value} was refused: {} {}", answer.status, answer.body),
-                Err(_) => tokio::time::sleep(AGAIN).await,
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
-            if self.now() >= call + patience.as_micros() as u64 {
+            if self.now() >= call + retry_for.as_micros() as u64 {
                 break;
             }
         }
         self.acknowledged.fetch_add(u64::from(end.is_some()), Ordering::Relaxed);
-        Some(Op { client: self.client, key: name(register), call, end, kind: Kind::Write(value) })
+        Some(Op { client: self.client, key: name(register), call, end, kind: OpKind::Write(value) })
     }
 
     async fn read(&mut self, register: u64) -> Option<Op> {
@@ -219,15 +219,15 @@ fn name(register: u64) -> String {
 }
 
 /// Reads a register. Returns `None` if the server did not answer.
-async fn read(api: &ApiClient, server: usize, register: u64, consistency: &str) -> Option<Kind> {
+async fn read(api: &ApiClient, server: usize, register: u64, consistency: &str) -> Option<OpKind> {
     let path = format!("/v1/projects/{PROJECT}/envs/dev/workloads/{}?consistency={consistency}", name(register));
-    let answer = api.get(server, &path, TRY).await.ok()?;
+    let answer = api.get(server, &path, ATTEMPT_TIMEOUT).await.ok()?;
     match answer.status {
         200 => {
             let value = answer.body["spec"]["env"]["VALUE"].as_str().and_then(|v| v.parse().ok());
-            Some(Kind::Read(Some(value.unwrap_or_else(|| panic!("no value in {}", answer.body)))))
+            Some(OpKind::Read(Some(value.unwrap_or_else(|| panic!("no value in {}", answer.body)))))
         }
-        404 => Some(Kind::Read(None)),
+        404 => Some(OpKind::Read(None)),
         _ if answer.is_retryable() => None,
         other => panic!("a read was refused: {other} {}", answer.body),
     }
@@ -235,10 +235,10 @@ async fn read(api: &ApiClient, server: usize, register: u64, consistency: &str) 
 
 /// Builds the deploy request that sets a register.
 pub fn spec(register: u64, value: u64) -> Value {
-    use optimus_common::spec::{Context, parse_toml};
+    use optimus_common::spec::{ParseContext, parse_toml};
     let text =
         format!("project = \"{PROJECT}\"\n[service.{}]\nrun = \"true\"\ncopies = 0\nenv = {{ VALUE = \"{value}\" }}\n", name(register));
-    let context = Context { default_project: None, base_dir: "/".into(), environment: None };
+    let context = ParseContext { default_project: None, base_dir: "/".into(), environment: None };
     let parsed = parse_toml("registers", &text, &context).unwrap_or_else(|e| panic!("{e:?}"));
     json!(parsed.spec)
 }
@@ -250,13 +250,13 @@ pub struct Listeners {
 }
 
 /// A listener reconnects after this much silence. Servers send a blank line every 10 s.
-const SILENCE: Duration = Duration::from_secs(15);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Listeners {
     pub fn start(api: &ApiClient) -> Self {
         let stop: Arc<AtomicBool> = Arc::default();
         let mut listeners = JoinSet::new();
-        for server in 0..api.servers() {
+        for server in 0..api.server_count() {
             listeners.spawn(listen(api.clone(), server, stop.clone()));
         }
         Self { stop, listeners }
@@ -286,7 +286,7 @@ async fn listen(api: ApiClient, server: usize, stop: Arc<AtomicBool>) -> Stream 
                 stream.items.push(Item::Gap);
                 last = None;
             }
-            _ => tokio::time::sleep(AGAIN).await,
+            _ => tokio::time::sleep(RETRY_DELAY).await,
         }
     }
     stream
@@ -296,7 +296,7 @@ async fn listen(api: ApiClient, server: usize, stop: Arc<AtomicBool>) -> Stream 
 async fn follow(mut response: reqwest::Response, stream: &mut Stream, last: &mut Option<Position>, stop: &AtomicBool) {
     let resumed = *last;
     let (mut text, mut heard) = (Vec::new(), Instant::now());
-    while !stop.load(Ordering::Relaxed) && heard.elapsed() < SILENCE {
+    while !stop.load(Ordering::Relaxed) && heard.elapsed() < IDLE_TIMEOUT {
         let chunk = match tokio::time::timeout(Duration::from_millis(200), response.chunk()).await {
             Err(_) => continue,
             Ok(Ok(Some(chunk))) => chunk,
@@ -323,11 +323,11 @@ async fn follow(mut response: reqwest::Response, stream: &mut Stream, last: &mut
 
 /// Waits until all servers have applied the same entries, then asserts that their state digests match.
 pub async fn expect_same_state(api: &ApiClient) {
-    let end = Instant::now() + crate::harness::PATIENCE;
+    let end = Instant::now() + crate::harness::WAIT_TIMEOUT;
     loop {
         let mut seen: Vec<(Option<u64>, String)> = Vec::new();
-        for server in 0..api.servers() {
-            let answer = api.get(server, "/v1/cluster/digest", GIVE_UP).await.ok().filter(|answer| answer.is_success());
+        for server in 0..api.server_count() {
+            let answer = api.get(server, "/v1/cluster/digest", WRITE_DEADLINE).await.ok().filter(|answer| answer.is_success());
             let body = answer.map(|answer| answer.body).unwrap_or_default();
             seen.push((body["index"].as_u64(), body["digest"].as_str().unwrap_or_default().to_owned()));
         }
@@ -346,8 +346,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gap_begins_with_the_last_acknowledgement_before_it() {
-        let write = |end: u64| Op { client: 0, key: name(0), call: 0, end: Some(end), kind: Kind::Write(end) };
+    fn gap_starts_at_the_last_acknowledgement_before_the_range() {
+        let write = |end: u64| Op { client: 0, key: name(0), call: 0, end: Some(end), kind: OpKind::Write(end) };
         let history = History { ops: [10, 20, 900, 910, 2000].map(write).to_vec() };
         assert_eq!(history.longest_gap(25..950), Duration::from_micros(880));
         assert_eq!(history.longest_gap(25..800), Duration::from_micros(780), "it is not over yet");

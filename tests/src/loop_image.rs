@@ -26,8 +26,8 @@ const ATTACH_ATTEMPTS: usize = 10;
 pub fn run(program: &str, args: &[&str]) -> io::Result<Output> {
     let output = Command::new(program).args(args).output()?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        return Err(io::Error::other(format!("{program} {}: {}: {}", args.join(" "), output.status, said.trim())));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        return Err(io::Error::other(format!("{program} {}: {}: {}", args.join(" "), output.status, stderr.trim())));
     }
     Ok(output)
 }
@@ -95,32 +95,32 @@ impl LoopImage {
     ///
     /// # Errors
     /// Fails if a system tool fails or the kernel does not stop writing.
-    pub fn cut(&self) -> io::Result<LoopImage> {
+    pub fn power_cut(&self) -> io::Result<LoopImage> {
         for _ in 0..COPY_ATTEMPTS {
-            let before = self.writes()?;
+            let before = self.write_stats()?;
             let copy = Self::prepare()?;
             run("cp", &["--sparse=always", &self.file().display().to_string(), &copy.file().display().to_string()])?;
             // A copy that overlaps a write is not a point-in-time image, and no power cut could produce it.
-            if before.in_flight == 0 && self.writes()? == before {
+            if before.in_flight == 0 && self.write_stats()? == before {
                 return copy.mount();
             }
         }
         Err(io::Error::other(format!("{} never was at rest", self.dir.display())))
     }
 
-    fn writes(&self) -> io::Result<Writes> {
+    fn write_stats(&self) -> io::Result<WriteStats> {
         let device = self.device.as_deref().and_then(|d| d.strip_prefix("/dev/")).unwrap_or_default();
         let text = fs::read_to_string(format!("/sys/block/{device}/stat"))?;
         let field = |n: usize| text.split_whitespace().nth(n).and_then(|f| f.parse().ok());
         match (field(4), field(6), field(8)) {
-            (Some(requests), Some(sectors), Some(in_flight)) => Ok(Writes { requests, sectors, in_flight }),
+            (Some(requests), Some(sectors), Some(in_flight)) => Ok(WriteStats { requests, sectors, in_flight }),
             _ => Err(io::Error::other(format!("/sys/block/{device}/stat is not understood: {text}"))),
         }
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Writes {
+struct WriteStats {
     requests: u64,
     sectors: u64,
     in_flight: u64,
@@ -157,7 +157,7 @@ fn detach(device: &str) {
 }
 
 /// Removes the mounts, loop devices and files left behind by killed test processes.
-pub fn sweep() {
+pub fn remove_stale() {
     let root = std::env::temp_dir();
     let Ok(entries) = fs::read_dir(&root) else { return };
     for entry in entries.flatten() {

@@ -155,7 +155,7 @@ impl Network {
     ///
     /// # Errors
     /// Fails if iptables fails.
-    pub fn mute(&self, host: usize) -> io::Result<()> {
+    pub fn drop_outgoing(&self, host: usize) -> io::Result<()> {
         (0..self.hosts).filter(|other| *other != host).try_for_each(|other| self.cut(host, other))
     }
 
@@ -163,7 +163,7 @@ impl Network {
     ///
     /// # Errors
     /// Fails if iptables fails.
-    pub fn deafen(&self, host: usize) -> io::Result<()> {
+    pub fn drop_incoming(&self, host: usize) -> io::Result<()> {
         (0..self.hosts).filter(|other| *other != host).try_for_each(|other| self.cut(other, host))
     }
 
@@ -171,7 +171,7 @@ impl Network {
     ///
     /// # Errors
     /// Fails if iptables fails.
-    pub fn lose(&self, share: f64) -> io::Result<()> {
+    pub fn set_packet_loss(&self, share: f64) -> io::Result<()> {
         let (client, share) = (self.client().to_string(), format!("{share:.4}"));
         (0..self.hosts).try_for_each(|host| {
             let random = ["-m", "statistic", "--mode", "random", "--probability", &share, "-j", "DROP"];
@@ -215,8 +215,8 @@ fn letter(n: u32) -> char {
 fn in_use(prefix: [u8; 3]) -> io::Result<bool> {
     let [a, b, c] = prefix;
     let start = format!("{a}.{b}.{c}.");
-    let said = |args: &[&str]| run("ip", args).map(|o| String::from_utf8_lossy(&o.stdout).into_owned());
-    let text = said(&["-o", "-4", "address"])? + &said(&["-4", "route"])?;
+    let ip_output = |args: &[&str]| run("ip", args).map(|o| String::from_utf8_lossy(&o.stdout).into_owned());
+    let text = ip_output(&["-o", "-4", "address"])? + &ip_output(&["-4", "route"])?;
     Ok(text.split_whitespace().any(|word| word.starts_with(&start)))
 }
 
@@ -228,7 +228,7 @@ fn owner(name: &str) -> Option<u32> {
 }
 
 /// Removes the namespaces left behind by killed test processes.
-pub fn sweep() {
+pub fn remove_stale() {
     let stale = |name: &String| owner(name).is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists());
     let entries = fs::read_dir("/run/netns").into_iter().flatten().flatten();
     entries.filter_map(|e| e.file_name().into_string().ok()).filter(stale).for_each(|name| remove(&name));
@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_tell_their_process_and_fit() {
+    fn names_encode_the_pid_and_fit_the_length_limit() {
         let name = format!("{PREFIX}{:x}{}c", 0x3f_ffff, letter(17));
         assert!(name.len() <= 15, "{name}");
         assert_eq!(owner(&name), Some(0x3f_ffff));

@@ -60,7 +60,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    fn note(&mut self, took: Duration, failed: bool) {
+    fn record(&mut self, took: Duration, failed: bool) {
         self.requests += 1;
         self.errors += u64::from(failed);
         let bucket = (u64::BITS - (took.as_millis() as u64).leading_zeros()).min(31) as usize;
@@ -107,7 +107,7 @@ impl Router {
                 let (table, ended) = (Arc::clone(&accepting), counting.clone());
                 let service = service_fn(move |request| {
                     let (table, ended) = (Arc::clone(&table), ended.clone());
-                    async move { Ok::<_, Infallible>(pass(&table, &ended, request).await) }
+                    async move { Ok::<_, Infallible>(route_request(&table, &ended, request).await) }
                 });
                 clients.spawn(async move {
                     let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
@@ -120,7 +120,7 @@ impl Router {
 
     /// Applies an endpoint set unless it is older than the current one. Waits until removed endpoints have no requests
     /// in flight, or for at most [`DRAIN_MAX`], and returns the generation to acknowledge.
-    pub async fn take(&self, set: EndpointSet) -> u64 {
+    pub async fn apply(&self, set: EndpointSet) -> u64 {
         let removed: Vec<String> = {
             let mut table = lock(&self.table);
             if set.generation < table.set.generation {
@@ -160,25 +160,25 @@ impl Router {
     }
 }
 
-async fn pass(table: &Mutex<Table>, ended: &watch::Sender<u64>, request: Request<Incoming>) -> Response<Full<Bytes>> {
+async fn route_request(table: &Mutex<Table>, ended: &watch::Sender<u64>, request: Request<Incoming>) -> Response<Full<Bytes>> {
     let endpoint = {
         let mut table = lock(table);
         let Some(endpoint) = table.next() else {
             let generation = table.set.generation;
             table.failed.push(format!("generation {generation} has no endpoint"));
-            return answer(StatusCode::SERVICE_UNAVAILABLE, "no endpoint");
+            return text_response(StatusCode::SERVICE_UNAVAILABLE, "no endpoint");
         };
         *table.open.entry(endpoint.id.clone()).or_default() += 1;
         endpoint
     };
     let began = std::time::Instant::now();
-    let answered = ask(endpoint.address, request).await;
+    let answered = forward(endpoint.address, request).await;
     let response = {
         let mut table = lock(table);
         let open = table.open.entry(endpoint.id.clone()).or_default();
         *open = open.saturating_sub(1);
         let failed = answered.as_ref().map_or(true, |response| response.status().is_server_error());
-        table.counts.entry(endpoint.id.clone()).or_default().note(began.elapsed(), failed);
+        table.counts.entry(endpoint.id.clone()).or_default().record(began.elapsed(), failed);
         match answered {
             Ok(response) => {
                 if response.status().is_server_error() {
@@ -189,7 +189,7 @@ async fn pass(table: &Mutex<Table>, ended: &watch::Sender<u64>, request: Request
             }
             Err(error) => {
                 table.failed.push(format!("{} at {}: {error:#}", endpoint.id, endpoint.address));
-                answer(StatusCode::BAD_GATEWAY, "the endpoint did not answer")
+                text_response(StatusCode::BAD_GATEWAY, "the endpoint did not answer")
             }
         }
     };
@@ -197,7 +197,7 @@ async fn pass(table: &Mutex<Table>, ended: &watch::Sender<u64>, request: Request
     response
 }
 
-async fn ask(address: SocketAddr, request: Request<Incoming>) -> anyhow::Result<Response<Full<Bytes>>> {
+async fn forward(address: SocketAddr, request: Request<Incoming>) -> anyhow::Result<Response<Full<Bytes>>> {
     let (mut parts, body) = request.into_parts();
     let body = http_body_util::Limited::new(body, BODY_MAX).collect().await.map_err(|e| anyhow::anyhow!(e))?.to_bytes();
     // One request per connection, so that a stale connection is never reused.
@@ -212,7 +212,7 @@ async fn ask(address: SocketAddr, request: Request<Incoming>) -> anyhow::Result<
     Ok(Response::from_parts(parts, Full::new(body)))
 }
 
-fn answer(status: StatusCode, text: &'static str) -> Response<Full<Bytes>> {
+fn text_response(status: StatusCode, text: &'static str) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(Bytes::from_static(text.as_bytes())));
     *response.status_mut() = status;
     response
@@ -276,11 +276,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_set_is_acknowledged_when_the_endpoint_that_left_has_answered() {
+    async fn set_is_acknowledged_after_the_removed_endpoint_drains() {
         let (go, held) = oneshot::channel();
         let (slow, quick) = (upstream("slow", Some(held)).await, upstream("quick", None).await);
         let router = Arc::new(Router::start().await.unwrap());
-        router.take(EndpointSet { generation: 1, endpoints: vec![endpoint("slow", slow, 1)] }).await;
+        router.apply(EndpointSet { generation: 1, endpoints: vec![endpoint("slow", slow, 1)] }).await;
         let first = tokio::spawn(get(router.address));
         while !lock(&router.table).open.contains_key("slow") {
             assert!(!first.is_finished(), "it waits for the endpoint");
@@ -288,7 +288,7 @@ mod tests {
         }
         let taking = tokio::spawn({
             let router = Arc::clone(&router);
-            async move { router.take(EndpointSet { generation: 2, endpoints: vec![endpoint("quick", quick, 1)] }).await }
+            async move { router.apply(EndpointSet { generation: 2, endpoints: vec![endpoint("quick", quick, 1)] }).await }
         });
         while lock(&router.table).set.generation < 2 {
             tokio::task::yield_now().await;
@@ -299,15 +299,15 @@ mod tests {
         assert_eq!(taking.await.unwrap(), 2);
         assert_eq!(first.await.unwrap().1, "slow");
         assert_eq!(router.failed(), Vec::<String>::new());
-        assert_eq!(router.take(EndpointSet { generation: 1, endpoints: vec![] }).await, 2, "an older set changes nothing");
+        assert_eq!(router.apply(EndpointSet { generation: 1, endpoints: vec![] }).await, 2, "an older set changes nothing");
     }
 
     #[tokio::test]
-    async fn a_failure_is_seen_and_not_tried_again() {
+    async fn failed_requests_are_recorded_and_not_retried() {
         let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         let router = Router::start().await.unwrap();
         assert_eq!(get(router.address).await.0, 503);
-        router.take(EndpointSet { generation: 1, endpoints: vec![endpoint("dead", closed, 1)] }).await;
+        router.apply(EndpointSet { generation: 1, endpoints: vec![endpoint("dead", closed, 1)] }).await;
         assert_eq!(get(router.address).await.0, 502);
         assert_eq!(router.failed().len(), 2);
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use futures_util::{SinkExt, StreamExt};
-use optimus_common::api::stream::{FromServer, PROTOCOL};
+use optimus_common::api::stream::{PROTOCOL, StreamServerMessage};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
 /// Timeout for opening a stream.
-const OPEN: Duration = Duration::from_secs(30);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Read buffer size. It is small because one process runs thousands of clients.
 const BUFFER: usize = 4096;
 
@@ -51,7 +51,7 @@ impl StreamAccess {
     /// # Errors
     /// Fails if the server is unreachable or rejects the client.
     pub async fn open(&self, server: SocketAddr) -> anyhow::Result<Stream> {
-        tokio::time::timeout(OPEN, self.open_now(server)).await.context("no stream in time")?
+        tokio::time::timeout(OPEN_TIMEOUT, self.open_now(server)).await.context("no stream in time")?
     }
 
     async fn open_now(&self, server: SocketAddr) -> anyhow::Result<Stream> {
@@ -65,9 +65,9 @@ impl StreamAccess {
         let config = WebSocketConfig::default().read_buffer_size(BUFFER).write_buffer_size(0);
         let (socket, _) = tokio_tungstenite::client_async_with_config(request, tls, Some(config)).await?;
         let mut stream = Stream(socket);
-        stream.say(&json!({"type": "hello", "client": "optimus-tests"})).await?;
+        stream.send_json(&json!({"type": "hello", "client": "optimus-tests"})).await?;
         match stream.next().await? {
-            FromServer::Welcome { .. } => Ok(stream),
+            StreamServerMessage::Welcome { .. } => Ok(stream),
             other => bail!("no welcome, but {other:?}"),
         }
     }
@@ -76,7 +76,7 @@ impl StreamAccess {
 impl Stream {
     /// # Errors
     /// Fails if the connection is broken.
-    pub async fn say(&mut self, message: &Value) -> anyhow::Result<()> {
+    pub async fn send_json(&mut self, message: &Value) -> anyhow::Result<()> {
         Ok(self.0.send(Message::text(message.to_string())).await?)
     }
 
@@ -84,7 +84,7 @@ impl Stream {
     ///
     /// # Errors
     /// Fails if the connection is broken or closed.
-    pub async fn next(&mut self) -> anyhow::Result<FromServer> {
+    pub async fn next(&mut self) -> anyhow::Result<StreamServerMessage> {
         Ok(serde_json::from_str(&self.text().await?)?)
     }
 

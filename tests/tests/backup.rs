@@ -7,7 +7,10 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use optimus_common::backup::{Answer, Backup, Copying, Job, Line, Repository, Restore, Source, Task, WORKER};
+use optimus_common::backup::{
+    BackupEvent, BackupParams, BackupSource, BackupTaskOutput, CopyParams, RepositoryConfig, RestoreParams, WORKER_SUBCOMMAND, WorkerJob,
+    WorkerTask,
+};
 use optimus_common::secret::SecretValue;
 use optimus_common::{Span, Timestamp};
 use optimus_tests::harness::*;
@@ -59,11 +62,11 @@ impl Bank {
         let bank = Bank { sandbox };
         wait_for("the cluster takes backups", || (bank.deploy(backup).code == 0).then_some(()));
         wait_for("its database", || bank.sandbox.run(&["logs", "db"]).stdout.contains("open").then_some(()));
-        bank.sandbox.ready_copies("db", 1);
+        bank.sandbox.ready_replicas("db", 1);
         bank
     }
 
-    fn deploy(&self, backup: &str) -> Said {
+    fn deploy(&self, backup: &str) -> CliOutput {
         let file = format!(
             "name = \"db\"\nproject = \"shop\"\nrun = \"python3 bank.py\"\nmemory = \"64M..256M\"\ncpu = 1\nvolumes = [\"data\"]\n{backup}\n"
         );
@@ -105,7 +108,7 @@ impl Bank {
     }
 }
 
-fn ask(database: &std::path::Path, query: &str) -> String {
+fn sqlite_query(database: &std::path::Path, query: &str) -> String {
     let mut sqlite = Command::new("sqlite3");
     // The workload may hold the database lock.
     let output =
@@ -115,10 +118,10 @@ fn ask(database: &std::path::Path, query: &str) -> String {
 }
 
 #[test]
-fn a_database_under_load_is_backed_up_whole_and_comes_back_with_the_recovery_key_alone() {
+fn database_under_load_is_backed_up_consistently_and_restored_with_only_the_recovery_key() {
     let bank = Bank::new("");
-    let said = bank.sandbox.run(&["backup", "keys", "create"]).expect(0);
-    let key = said.stdout.trim().to_owned();
+    let captured = bank.sandbox.run(&["backup", "keys", "create"]).expect(0);
+    let key = captured.stdout.trim().to_owned();
     assert_eq!(key.len(), 39, "{key}");
     let copies: usize = std::env::var("OPTIMUS_FROZEN_COPIES").ok().and_then(|n| n.parse().ok()).unwrap_or(5);
     let snapshots: Vec<String> = (0..copies).map(|_| bank.back_up()).collect();
@@ -130,9 +133,9 @@ fn a_database_under_load_is_backed_up_whole_and_comes_back_with_the_recovery_key
         let out = bank.sandbox.path(&format!("out-{snapshot}"));
         bank.restic(&key, &["restore", snapshot, "--target", out.to_str().unwrap()]);
         let database = out.join("data/bank.db");
-        assert_eq!(ask(&database, INVARIANT), "1000000 0", "torn");
-        assert_eq!(ask(&database, "pragma integrity_check"), "ok");
-        let more: u64 = ask(&database, "select count(*) from transfer").parse().unwrap();
+        assert_eq!(sqlite_query(&database, INVARIANT), "1000000 0", "torn");
+        assert_eq!(sqlite_query(&database, "pragma integrity_check"), "ok");
+        let more: u64 = sqlite_query(&database, "select count(*) from transfer").parse().unwrap();
         assert!(more > transfers, "it was under load: {more} after {transfers}");
         transfers = more;
     }
@@ -149,24 +152,24 @@ fn a_database_under_load_is_backed_up_whole_and_comes_back_with_the_recovery_key
 }
 
 #[test]
-fn a_dropped_table_comes_back_in_place_and_what_was_there_is_kept() {
+fn in_place_restore_recovers_a_dropped_table_and_keeps_the_previous_data() {
     let bank = Bank::new("");
     let sandbox = &bank.sandbox;
     let good = bank.back_up();
-    let pid = pid_of(&sandbox.ready_copies("db", 1)[0]);
-    wait_for("more transfers", || (ask(&bank.database(), "select count(*) > 100 from transfer") == "1").then_some(()));
+    let pid = pid_of(&sandbox.ready_replicas("db", 1)[0]);
+    wait_for("more transfers", || (sqlite_query(&bank.database(), "select count(*) > 100 from transfer") == "1").then_some(()));
     // Simulate a user error. The workload fails from now on.
-    ask(&bank.database(), "drop table transfer");
+    sqlite_query(&bank.database(), "drop table transfer");
     let refused = sandbox.run(&["backup", "restore", "db"]);
     assert!(refused.code != 0 && refused.all().contains("--yes"), "{}", refused.all());
     let dry = sandbox.run(&["backup", "restore", "db", "--backup", &good[..8], "--dry-run", "--json"]).expect(0).json();
     assert!(dry["files"].as_u64() >= Some(1) && dry["backup"]["id"] == good.as_str(), "{dry}");
     let said = sandbox.run(&["backup", "restore", "db", "--backup", &good[..8], "--yes"]).expect(0).all();
     assert!(said.contains("what was there before is in"), "{said}");
-    let copies = sandbox.ready_copies("db", 1);
+    let copies = sandbox.ready_replicas("db", 1);
     assert_ne!(pid_of(&copies[0]), pid);
     // If the table had been recreated empty, the balances would not match it.
-    assert_eq!(ask(&bank.database(), INVARIANT), "1000000 0");
+    assert_eq!(sqlite_query(&bank.database(), INVARIANT), "1000000 0");
     let kept: Vec<_> = fs::read_dir(bank.agent().join("volumes/shop/prod")).unwrap().flatten().map(|e| e.file_name()).collect();
     assert!(kept.iter().any(|name| name.to_string_lossy().starts_with(".before-db.")), "{kept:?}");
 
@@ -195,26 +198,26 @@ fn a_dropped_table_comes_back_in_place_and_what_was_there_is_kept() {
 }
 
 #[test]
-fn a_workload_that_does_not_run_on_what_was_restored_gets_back_what_it_had() {
+fn restore_is_rolled_back_if_the_workload_fails_to_start() {
     // Without a health check, a replica is ready after `min_ready`, so leave a margin for a busy machine.
     let bank = Bank::new("update = { min_ready = \"5s\" }\nrestart = { delay = \"500ms\" }");
     let (broken, volumes) = (bank.database().with_file_name("broken"), bank.agent().join("volumes/shop/prod"));
     fs::write(&broken, "").unwrap(); // checked only at startup
     let bad = bank.back_up();
     fs::remove_file(&broken).unwrap();
-    let transfers = || ask(&bank.database(), "select count(*) from transfer").parse::<u64>().unwrap();
+    let transfers = || sqlite_query(&bank.database(), "select count(*) from transfer").parse::<u64>().unwrap();
     let least = wait_for("transfers", || Some(transfers()).filter(|now| *now > 100));
     let failed = bank.sandbox.run(&["backup", "restore", "db", "--backup", &bad[..8], "--yes"]);
     assert!(failed.code != 0 && failed.all().contains("did not start on what was restored"), "{}", failed.all());
     assert!(failed.all().contains("what was there before is back"), "{}", failed.all());
-    bank.sandbox.ready_copies("db", 1);
+    bank.sandbox.ready_replicas("db", 1);
     assert!(transfers() >= least && !broken.exists());
     let kept = fs::read_dir(&volumes).unwrap().flatten().find(|entry| entry.file_name().to_string_lossy().ends_with(".undone"));
     assert!(kept.unwrap().path().join("data/broken").exists(), "what was restored is there to be looked at");
 }
 
 #[test]
-fn directories_of_the_host_are_backed_up_as_far_as_its_operator_allows() {
+fn host_directories_are_backed_up_only_where_the_node_config_allows() {
     let mut sandbox = Sandbox::new();
     let (site, agent) = (sandbox.path("site"), sandbox.path("dev/agent"));
     fs::create_dir(&site).unwrap();
@@ -236,7 +239,7 @@ fn directories_of_the_host_are_backed_up_as_far_as_its_operator_allows() {
     let file = format!("name = \"web\"\nproject = \"shop\"\nrun = \"exec sleep 6000\"\nbackup = {{ directories = [{path:?}] }}\n");
     let dir = sandbox.project("web", &[("optimus.toml", &file)]).display().to_string();
     sandbox.run(&["deploy", &dir, "--env", "prod"]).expect(0);
-    sandbox.ready_copies("web", 1);
+    sandbox.ready_replicas("web", 1);
     sandbox.run(&["backup", "run", "web"]).expect(0);
     sandbox.run(&["backup", "restore", "web", "--beside"]).expect(0);
     let volumes = fs::read_dir(agent.join("volumes/shop/prod")).unwrap().flatten().map(|entry| entry.path());
@@ -254,35 +257,35 @@ fn directories_of_the_host_are_backed_up_as_far_as_its_operator_allows() {
 }
 
 #[test]
-fn a_database_under_load_comes_back_as_it_was_after_its_backup() {
+fn point_in_time_recovery_restores_changes_made_after_the_backup() {
     let bank = Bank::new("backup = { continuous = \"sqlite\" }");
     bank.back_up();
-    let transfers = || ask(&bank.database(), "select count(*) from transfer").parse::<u64>().unwrap();
+    let transfers = || sqlite_query(&bank.database(), "select count(*) from transfer").parse::<u64>().unwrap();
     let backed_up = transfers();
     let least = wait_for("more transfers", || Some(transfers()).filter(|now| *now > backed_up + 100));
     let since = Timestamp(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64).to_string();
     // Changes are shipped every 7 s, and a new backup may be needed first.
-    let last = wait_long_for(Duration::from_secs(240), "its changes to be kept", || {
+    let last = wait_for_within(Duration::from_secs(240), "its changes to be kept", || {
         let would = bank.sandbox.run(&["backup", "restore", "db", "--at", "0s", "--dry-run", "--json"]).expect(0).json();
         if would["reached"]["missing"].is_string() {
             bank.back_up(); // on a slow machine, WAL changes were missed
         }
         would["reached"]["last"].as_str().filter(|last| *last >= since.as_str()).map(str::to_owned)
     });
-    ask(&bank.database(), "drop table transfer");
+    sqlite_query(&bank.database(), "drop table transfer");
     let said = bank.sandbox.run(&["backup", "restore", "db", "--at", &last, "--yes"]).expect(0).all();
     assert!(said.contains(&format!("the last change in it is of {last}")), "{said}");
-    bank.sandbox.ready_copies("db", 1);
-    assert_eq!(ask(&bank.database(), INVARIANT), "1000000 0");
+    bank.sandbox.ready_replicas("db", 1);
+    assert_eq!(sqlite_query(&bank.database(), INVARIANT), "1000000 0");
     assert!(transfers() >= least, "{} of {least}", transfers());
 }
 
 #[test]
-fn a_schedule_makes_backups_and_a_workload_that_is_killed_with_its_agent_frozen_goes_on() {
+fn scheduled_backup_runs_and_a_frozen_workload_thaws_when_its_agent_is_killed() {
     let mut bank = Bank::new("backup = \"* * * * *\"");
-    wait_long_for(Duration::from_secs(240), "a backup that nobody asked for", || (!bank.points().is_empty()).then_some(()));
+    wait_for_within(Duration::from_secs(240), "a backup that nobody asked for", || (!bank.points().is_empty()).then_some(()));
     // Kill the agent while the workload is frozen, or as close to that moment as polling allows.
-    let pid = pid_of(&bank.sandbox.ready_copies("db", 1)[0]);
+    let pid = pid_of(&bank.sandbox.ready_replicas("db", 1)[0]);
     let frozen = || {
         let group = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
         let freezer = group.lines().find_map(|line| line.split_once(":freezer:/"));
@@ -316,11 +319,11 @@ fn a_schedule_makes_backups_and_a_workload_that_is_killed_with_its_agent_frozen_
     wait_for("it to go on", || (!frozen()).then_some(()));
     assert!(dead.elapsed() < Duration::from_secs(2), "thawed after {:?}", dead.elapsed());
     let _ = asking.wait();
-    assert_eq!(ask(&bank.database(), "select count(*) > 0 from account"), "1");
+    assert_eq!(sqlite_query(&bank.database(), "select count(*) > 0 from account"), "1");
 }
 
 #[test]
-fn a_backup_that_is_called_off_leaves_nothing_and_the_next_one_is_made() {
+fn cancelled_backup_leaves_nothing_behind_and_the_next_one_succeeds() {
     let bank = Bank::new("");
     let large = bank.database().with_file_name("large");
     fs::File::create(&large).unwrap().set_len(64 << 30).unwrap(); // sparse, but takes minutes to read
@@ -341,7 +344,7 @@ fn a_backup_that_is_called_off_leaves_nothing_and_the_next_one_is_made() {
 }
 
 #[test]
-fn commands_run_in_a_copy_around_a_backup_and_without_the_first_there_is_none() {
+fn hooks_run_in_a_replica_and_a_failing_pre_hook_aborts_the_backup() {
     let bank = Bank::new("backup = { pre = \"date > $OPTIMUS_VOLUME_DATA/dumped\", post = \"rm $OPTIMUS_VOLUME_DATA/dumped\" }");
     let id = bank.back_up();
     let files = bank.sandbox.run(&["backup", "show", "db", &id[..8], "/data"]).expect(0).stdout;
@@ -354,22 +357,22 @@ fn commands_run_in_a_copy_around_a_backup_and_without_the_first_there_is_none() 
 }
 
 /// Runs a job in a new worker process, killing it after `life` if set. Returns the worker's last event, if any.
-fn work(sandbox: &Sandbox, job: &Job, life: Option<Duration>) -> Option<Line> {
-    let mut worker = sandbox.command(&[WORKER]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+fn run_worker(sandbox: &Sandbox, job: &WorkerJob, life: Option<Duration>) -> Option<BackupEvent> {
+    let mut worker = sandbox.command(&[WORKER_SUBCOMMAND]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut input = worker.stdin.take().unwrap();
     writeln!(input, "{}", serde_json::to_string(job).unwrap()).unwrap();
     if let Some(life) = life {
         std::thread::sleep(life);
         worker.kill().unwrap();
     }
-    let said = worker.wait_with_output().unwrap(); // stdin stays open until the worker has exited
+    let captured = worker.wait_with_output().unwrap(); // stdin stays open until the worker has exited
     drop(input);
-    String::from_utf8_lossy(&said.stdout).lines().last().and_then(|line| serde_json::from_str(line).ok())
+    String::from_utf8_lossy(&captured.stdout).lines().last().and_then(|line| serde_json::from_str(line).ok())
 }
 
 /// Runs a job in a new worker process. Returns its last event and its peak memory use in bytes.
-fn weigh(sandbox: &Sandbox, job: &Job) -> (Option<Line>, u64) {
-    let mut worker = sandbox.command(&[WORKER]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+fn run_worker_measuring_memory(sandbox: &Sandbox, job: &WorkerJob) -> (Option<BackupEvent>, u64) {
+    let mut worker = sandbox.command(&[WORKER_SUBCOMMAND]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let (mut input, mut output) = (worker.stdin.take().unwrap(), worker.stdout.take().unwrap());
     writeln!(input, "{}", serde_json::to_string(job).unwrap()).unwrap();
     let status = format!("/proc/{}/status", worker.id());
@@ -377,20 +380,20 @@ fn weigh(sandbox: &Sandbox, job: &Job) -> (Option<Line>, u64) {
         let text = fs::read_to_string(&status).ok()?;
         text.lines().find_map(|line| line.strip_prefix("RssAnon:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok())
     };
-    let mut most = 0;
+    let mut peak = 0;
     let ended = wait_for("the worker", || {
-        most = most.max(kibibytes().unwrap_or(0));
+        peak = peak.max(kibibytes().unwrap_or(0));
         worker.try_wait().unwrap()
     });
-    let mut said = String::new();
-    output.read_to_string(&mut said).unwrap();
-    assert!(ended.success() && most > 0, "{ended}: {said}");
-    (said.lines().last().and_then(|line| serde_json::from_str(line).ok()), most * 1024)
+    let mut captured = String::new();
+    output.read_to_string(&mut captured).unwrap();
+    assert!(ended.success() && peak > 0, "{ended}: {captured}");
+    (captured.lines().last().and_then(|line| serde_json::from_str(line).ok()), peak * 1024)
 }
 
 /// Covers defect 5 of ADR 0055: on its own, the engine uses as much memory as the data it restores.
 #[test]
-fn backups_and_restores_take_memory_for_parts_of_files_and_not_for_all_of_them() {
+fn backup_and_restore_memory_is_bounded() {
     const MIB: u64 = 1 << 20;
     let sandbox = Sandbox::new();
     let (data, directory, target) = (sandbox.path("data"), sandbox.path("repository"), sandbox.path("restored"));
@@ -399,31 +402,32 @@ fn backups_and_restores_take_memory_for_parts_of_files_and_not_for_all_of_them()
         let mut noise = fs::File::open("/dev/urandom").unwrap().take(30 * MIB);
         std::io::copy(&mut noise, &mut fs::File::create(data.join(n.to_string())).unwrap()).unwrap();
     }
-    let repository = Repository::in_directory(&directory, SecretValue::new("secret".to_owned()).unwrap());
-    let sources = vec![Source { name: "data".into(), path: data }];
+    let repository = RepositoryConfig::in_directory(&directory, SecretValue::new("secret".to_owned()).unwrap());
+    let sources = vec![BackupSource { name: "data".into(), path: data }];
     let (id, workload, host) = (String::new(), "a/b/c".into(), "h".into());
-    let backup = Backup { id, workload, host, sources, may_create: true, freeze: None, wal: None, tolerate: vec![], exclude: vec![] };
-    let (made, most) = weigh(&sandbox, &Job { repository: repository.clone(), task: Task::Backup(backup) });
-    let Some(Line::Done(Answer::Backup(made))) = made else { panic!("{made:?}") };
-    assert!(most < 110 * MIB, "the backup took {most} bytes for 300 MiB");
-    let order = Restore { snapshot: made.snapshot, paths: vec![], target, dry_run: false, replay: None, durable: false };
-    let (_, most) = weigh(&sandbox, &Job { repository, task: Task::Restore(order) });
-    assert!(most < 200 * MIB, "the restore took {most} bytes for 300 MiB");
+    let backup = BackupParams { id, workload, host, sources, may_create: true, freeze: None, wal: None, tolerate: vec![], exclude: vec![] };
+    let (made, peak) =
+        run_worker_measuring_memory(&sandbox, &WorkerJob { repository: repository.clone(), task: WorkerTask::Backup(backup) });
+    let Some(BackupEvent::Done(BackupTaskOutput::Backup(made))) = made else { panic!("{made:?}") };
+    assert!(peak < 110 * MIB, "the backup took {peak} bytes for 300 MiB");
+    let order = RestoreParams { snapshot: made.snapshot, paths: vec![], target, dry_run: false, replay: None, durable: false };
+    let (_, peak) = run_worker_measuring_memory(&sandbox, &WorkerJob { repository, task: WorkerTask::Restore(order) });
+    assert!(peak < 200 * MIB, "the restore took {peak} bytes for 300 MiB");
 }
 
 /// Covers defect 8 of ADR 0055, among other cases.
 #[test]
-fn killed_at_any_moment_a_repository_stays_whole_and_no_lock_is_in_the_way() {
+fn killing_a_worker_at_any_moment_leaves_the_repository_intact_and_unlocked() {
     let sandbox = Sandbox::new();
     let (data, directory) = (sandbox.path("data"), sandbox.path("repository"));
     fs::create_dir(&data).unwrap();
     let password = SecretValue::new("secret".to_owned()).unwrap();
-    let repository = Repository::in_directory(&directory, password);
-    let job = |task: Task| Job { repository: repository.clone(), task };
+    let repository = RepositoryConfig::in_directory(&directory, password);
+    let job = |task: WorkerTask| WorkerJob { repository: repository.clone(), task };
     let backup = || {
-        let sources = vec![Source { name: "data".into(), path: data.clone() }];
+        let sources = vec![BackupSource { name: "data".into(), path: data.clone() }];
         let (id, workload, host) = (String::new(), "a/b/c".into(), "h".into());
-        job(Task::Backup(Backup {
+        job(WorkerTask::Backup(BackupParams {
             id,
             workload,
             host,
@@ -449,8 +453,8 @@ fn killed_at_any_moment_a_repository_stays_whole_and_no_lock_is_in_the_way() {
     };
     let copies = sandbox.path("copies");
     let copy = || {
-        let to = Repository::in_directory(&copies, SecretValue::new("secret".to_owned()).unwrap());
-        job(Task::Copy(Copying { snapshots: ids(), to, may_create: true, workload: "a/b/c".into() }))
+        let to = RepositoryConfig::in_directory(&copies, SecretValue::new("secret".to_owned()).unwrap());
+        job(WorkerTask::Copy(CopyParams { snapshots: ids(), to, may_create: true, workload: "a/b/c".into() }))
     };
     let change = |round: u64| {
         for n in 0..6 {
@@ -464,7 +468,7 @@ fn killed_at_any_moment_a_repository_stays_whole_and_no_lock_is_in_the_way() {
     };
     change(0);
     let began = Instant::now();
-    assert!(matches!(work(&sandbox, &backup(), None), Some(Line::Done(_))));
+    assert!(matches!(run_worker(&sandbox, &backup(), None), Some(BackupEvent::Done(_))));
     let usual = began.elapsed();
     let rounds: u64 = std::env::var("OPTIMUS_BACKUP_KILLS").ok().and_then(|n| n.parse().ok()).unwrap_or(12);
     for round in 1..=rounds {
@@ -474,8 +478,8 @@ fn killed_at_any_moment_a_repository_stays_whole_and_no_lock_is_in_the_way() {
         match round % 5 {
             4 => {
                 let (snapshot, target) = (ids().pop().unwrap(), sandbox.path(&format!("restored-{round}")));
-                let order = Restore { snapshot, paths: vec![], target: target.clone(), dry_run: false, replay: None, durable: true };
-                work(&sandbox, &job(Task::Restore(order)), Some(life));
+                let order = RestoreParams { snapshot, paths: vec![], target: target.clone(), dry_run: false, replay: None, durable: true };
+                run_worker(&sandbox, &job(WorkerTask::Restore(order)), Some(life));
                 // Every file that exists under its final name is complete.
                 for entry in fs::read_dir(target.join("data")).into_iter().flatten().flatten() {
                     assert_eq!(entry.metadata().unwrap().len(), 400_000, "{entry:?}");
@@ -484,20 +488,24 @@ fn killed_at_any_moment_a_repository_stays_whole_and_no_lock_is_in_the_way() {
             0 => {
                 let ids = ids();
                 let (_, old) = ids.split_last().unwrap();
-                work(&sandbox, &job(Task::Forget { snapshots: old.to_vec(), hold: Span(0), log: None, last: false }), Some(life));
+                run_worker(
+                    &sandbox,
+                    &job(WorkerTask::Forget { snapshots: old.to_vec(), hold: Span(0), log: None, last: false }),
+                    Some(life),
+                );
             }
-            1 => drop(work(&sandbox, &copy(), Some(life))),
-            _ => drop(work(&sandbox, &backup(), Some(life))),
+            1 => drop(run_worker(&sandbox, &copy(), Some(life))),
+            _ => drop(run_worker(&sandbox, &backup(), Some(life))),
         }
         restic(&["check", "--read-data"]);
     }
-    let last = work(&sandbox, &backup(), None);
-    assert!(matches!(last, Some(Line::Done(_))), "{last:?}");
-    let last = work(&sandbox, &job(Task::Forget { snapshots: vec![], hold: Span(0), log: None, last: false }), None);
-    assert!(matches!(last, Some(Line::Done(_))), "{last:?}");
+    let last = run_worker(&sandbox, &backup(), None);
+    assert!(matches!(last, Some(BackupEvent::Done(_))), "{last:?}");
+    let last = run_worker(&sandbox, &job(WorkerTask::Forget { snapshots: vec![], hold: Span(0), log: None, last: false }), None);
+    assert!(matches!(last, Some(BackupEvent::Done(_))), "{last:?}");
     restic(&["check", "--read-data"]);
-    let last = work(&sandbox, &copy(), None);
-    assert!(matches!(last, Some(Line::Done(_))), "{last:?}");
+    let last = run_worker(&sandbox, &copy(), None);
+    assert!(matches!(last, Some(BackupEvent::Done(_))), "{last:?}");
     restic_in(&copies, &["check", "--read-data"]);
     let out = sandbox.path("out");
     restic(&["restore", "latest", "--target", out.to_str().unwrap()]);

@@ -10,7 +10,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use optimus_common::Name;
-use optimus_common::spec::{self, Context};
+use optimus_common::spec::{self, ParseContext};
 use optimus_tests::harness::repo_root;
 
 /// A lower bound on the number of files, to detect missing ones.
@@ -18,10 +18,10 @@ const FILES_MIN: usize = 200;
 
 fn message(text: &str) -> String {
     let environment = text.lines().next().and_then(|l| l.strip_prefix("# env: ")).map(|n| Name::new(n.trim()).unwrap());
-    let context = Context { default_project: Name::new("shop").ok(), base_dir: PathBuf::from("/srv/shop"), environment };
+    let context = ParseContext { default_project: Name::new("shop").ok(), base_dir: PathBuf::from("/srv/shop"), environment };
     match spec::parse_toml("optimus.toml", text, &context) {
         Err(errors) => errors.to_string(),
-        Ok(parsed) => spec::not_available(&parsed.spec).iter().map(|e| format!("{}: {}\n", e.pointer, e.message)).collect(),
+        Ok(parsed) => spec::unimplemented_fields(&parsed.spec).iter().map(|e| format!("{}: {}\n", e.pointer, e.message)).collect(),
     }
 }
 
@@ -56,7 +56,7 @@ fn every_bad_spec_says_what_is_wrong_and_where() {
 }
 
 #[test]
-fn a_file_beyond_the_limit_is_refused_unread() {
+fn oversized_file_is_rejected_without_parsing() {
     let text = format!("name = \"web\"\nrun = \"x\"\n#{}", "x".repeat(spec::FILE_MAX));
     assert!(message(&text).contains("at most 262144 are read"));
 }

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use optimus_agent::isolation::network::Network;
-use optimus_host::bundle::digest_of;
+use optimus_agent::isolation::network::NetworkNamespace;
+use optimus_host::bundle::compute_digest;
 use optimus_tests::harness::{Sandbox, http_get, port_of, wait_for};
 use serde_json::Value;
 
@@ -37,7 +37,7 @@ const HOME: [&str; 5] = [".npmrc", ".cargo/config.toml", ".config/pip/pip.conf",
 
 /// Configures Maven to take its plugins from Debian's packages, which are laid out as a repository. Maven adds
 /// plexus-utils 1.1 to every plugin, so Debian's version is installed under that number.
-fn plugins_of_debian(maven: &Path) {
+fn use_debian_maven_plugins(maven: &Path) {
     const REPOSITORY: &str = "/usr/share/maven-repo";
     let mirror = format!("<mirror><id>debian</id><mirrorOf>*</mirrorOf><url>file://{REPOSITORY}</url></mirror>");
     let utils = maven.join("repository/org/codehaus/plexus/plexus-utils/1.1");
@@ -62,7 +62,7 @@ fn cluster() -> Sandbox {
         fs::copy(own.join(file), home.join(file)).unwrap();
     }
     if !home.join(".m2/settings.xml").exists() {
-        plugins_of_debian(&home.join(".m2"));
+        use_debian_maven_plugins(&home.join(".m2"));
     }
     let env = std::env::vars().filter(|(key, _)| SETTINGS.iter().any(|begin| key.starts_with(begin)));
     let env: String = env.map(|(key, value)| format!("{key} = {value:?}\n")).collect();
@@ -86,14 +86,14 @@ fn builds(sandbox: &Sandbox) -> Vec<Value> {
 }
 
 /// Deploys a directory without an `optimus.toml` and returns the service's HTTP response body.
-fn deployed(sandbox: &Sandbox, name: &str, files: &[(&str, &str)]) -> String {
+fn deploy_and_get(sandbox: &Sandbox, name: &str, files: &[(&str, &str)]) -> String {
     let dir = sandbox.path(name);
     fs::create_dir_all(&dir).unwrap();
     write(&dir, files);
-    let said = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
-    let copies = sandbox.ready_copies(name, 1);
+    let out = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
+    let copies = sandbox.ready_replicas(name, 1);
     let (status, body) = wait_for("an answer", || http_get(port_of(&copies[0]), "/").ok().filter(|(status, _)| *status > 0));
-    assert_eq!(status, 200, "{body}\n{}", said.all());
+    assert_eq!(status, 200, "{body}\n{}", out.all());
     body
 }
 
@@ -105,10 +105,10 @@ const BOTTLE: &str = "import os\nfrom bottle import route, run\n@route('/')\ndef
     run(host='0.0.0.0', port=int(os.environ['PORT']))\n";
 
 #[test]
-fn python_is_built_once_and_keeps_its_dependencies() {
+fn python_is_built_once_and_caches_its_dependencies() {
     let sandbox = cluster();
     let files = [("requirements.txt", "bottle==0.13.2\n"), ("app.py", BOTTLE)];
-    assert_eq!(deployed(&sandbox, "snake", &files), "built");
+    assert_eq!(deploy_and_get(&sandbox, "snake", &files), "built");
     assert_eq!(builds(&sandbox).len(), 1);
 
     let dir = sandbox.path("snake");
@@ -117,7 +117,7 @@ fn python_is_built_once_and_keeps_its_dependencies() {
     assert_eq!(builds(&sandbox).len(), 1, "an unchanged source is not built again");
 
     let changed = BOTTLE.replace("'built'", "'other'");
-    assert_eq!(deployed(&sandbox, "snake", &[("app.py", &changed)]), "other");
+    assert_eq!(deploy_and_get(&sandbox, "snake", &[("app.py", &changed)]), "other");
     let log = sandbox.run(&["builds", "snake"]).expect(0).stdout;
     assert!(log.contains("# pip install -r requirements.txt: as before, nothing to do"), "{log}");
 }
@@ -130,7 +130,7 @@ fn lock(dir: &Path, command: &[&str]) {
 }
 
 #[test]
-fn each_package_manager_of_node_builds() {
+fn npm_pnpm_and_yarn_projects_build() {
     let sandbox = cluster();
     let locks: [(&str, &[&str]); 3] = [
         ("npm", &["npm", "install", "--package-lock-only"]),
@@ -141,7 +141,7 @@ fn each_package_manager_of_node_builds() {
         let dir = sandbox.path(name);
         write(&dir, &[("package.json", PACKAGE), ("server.js", NODE_SERVER), (".gitignore", "node_modules")]);
         lock(&dir, command);
-        assert_eq!(deployed(&sandbox, name, &[]), "a day is 86400000");
+        assert_eq!(deploy_and_get(&sandbox, name, &[]), "a day is 86400000");
         let log = sandbox.run(&["builds", name]).expect(0).stdout;
         assert!(log.contains(&format!("$ {name} ")), "{log}");
     }
@@ -154,7 +154,7 @@ fn uv_builds_from_its_lock_file() {
     let dir = sandbox.path("fast");
     write(&dir, &[("pyproject.toml", project), ("app.py", BOTTLE)]);
     lock(&dir, &["uv", "lock", "--no-python-downloads"]);
-    assert_eq!(deployed(&sandbox, "fast", &[]), "built");
+    assert_eq!(deploy_and_get(&sandbox, "fast", &[]), "built");
 }
 
 const GO: &str = r#"package main
@@ -216,16 +216,16 @@ public class Main {
 #[test]
 fn go_and_rust_are_compiled() {
     let sandbox = cluster();
-    assert_eq!(deployed(&sandbox, "gopher", &[("go.mod", "module example.com/gopher\n\ngo 1.19\n"), ("main.go", GO)]), "built");
+    assert_eq!(deploy_and_get(&sandbox, "gopher", &[("go.mod", "module example.com/gopher\n\ngo 1.19\n"), ("main.go", GO)]), "built");
     let manifest = "[package]\nname = \"crab\"\nversion = \"0.1.0\"\nedition = \"2021\"\n";
     let lock = "version = 3\n\n[[package]]\nname = \"crab\"\nversion = \"0.1.0\"\n";
-    assert_eq!(deployed(&sandbox, "crab", &[("Cargo.toml", manifest), ("Cargo.lock", lock), ("src/main.rs", RUST)]), "built");
+    assert_eq!(deploy_and_get(&sandbox, "crab", &[("Cargo.toml", manifest), ("Cargo.lock", lock), ("src/main.rs", RUST)]), "built");
 }
 
 #[test]
 fn maven_builds_a_jar() {
     let sandbox = cluster();
-    assert_eq!(deployed(&sandbox, "coffee", &[("pom.xml", POM), ("src/main/java/app/Main.java", JAVA)]), "built");
+    assert_eq!(deploy_and_get(&sandbox, "coffee", &[("pom.xml", POM), ("src/main/java/app/Main.java", JAVA)]), "built");
 }
 
 const SOLUTION: &str = r#"Project("{FAE04EC0}") = "Web", "src\Web\Web.csproj", "{1}""#;
@@ -237,10 +237,10 @@ app.Run();
 
 #[test]
 fn dotnet_publishes_the_web_project_of_a_solution() {
-    let said = Command::new("dotnet").arg("--version").output();
-    let said = said.unwrap_or_else(|error| panic!("dotnet: {error}; scripts/setup test installs it"));
+    let out = Command::new("dotnet").arg("--version").output();
+    let out = out.unwrap_or_else(|error| panic!("dotnet: {error}; scripts/setup test installs it"));
     // An SDK needs no extra packages to target its own version.
-    let version = String::from_utf8_lossy(&said.stdout);
+    let version = String::from_utf8_lossy(&out.stdout);
     let framework = format!("<TargetFramework>net{}.0</TargetFramework>", version.split('.').next().unwrap());
     let project = format!(
         "<Project Sdk=\"Microsoft.NET.Sdk.Web\"><PropertyGroup>{framework}<ImplicitUsings>enable</ImplicitUsings></PropertyGroup></Project>"
@@ -252,28 +252,28 @@ fn dotnet_publishes_the_web_project_of_a_solution() {
         // This file is published beside the program, and is found only from that directory.
         ("src/Web/appsettings.json", "{ \"Said\": \"built\" }"),
     ];
-    assert_eq!(deployed(&cluster(), "sharp", &files), "built");
+    assert_eq!(deploy_and_get(&cluster(), "sharp", &files), "built");
 }
 
 #[test]
 fn sites_and_procfiles_need_no_build() {
     let sandbox = cluster();
-    assert_eq!(deployed(&sandbox, "site", &[("index.html", "<p>hello")]), "<p>hello");
-    assert_eq!(deployed(&sandbox, "web", &[("Procfile", "web: python3 -m http.server $PORT\n"), ("index.html", "x")]), "x");
+    assert_eq!(deploy_and_get(&sandbox, "site", &[("index.html", "<p>hello")]), "<p>hello");
+    assert_eq!(deploy_and_get(&sandbox, "web", &[("Procfile", "web: python3 -m http.server $PORT\n"), ("index.html", "x")]), "x");
     assert!(builds(&sandbox).is_empty());
 }
 
 /// Deploys a project with custom build steps that must fail, and returns the CLI output.
-fn refused(sandbox: &Sandbox, name: &str, build: &str) -> String {
+fn deploy_failing_build(sandbox: &Sandbox, name: &str, build: &str) -> String {
     let text = format!("name = \"{name}\"\nrun = \"true\"\nbuild = {build}\n");
     let dir = sandbox.project(name, &[("optimus.toml", &text), ("file", "x")]);
-    let said = sandbox.run(&["deploy", dir.to_str().unwrap()]);
-    assert_ne!(said.code, 0, "{}", said.all());
-    said.all()
+    let out = sandbox.run(&["deploy", dir.to_str().unwrap()]);
+    assert_ne!(out.code, 0, "{}", out.all());
+    out.all()
 }
 
 #[test]
-fn steps_find_optimus_also_where_they_cannot_look() {
+fn build_steps_can_run_optimus_from_an_inaccessible_directory() {
     let mut sandbox = Sandbox::new();
     // Put the binaries in the host's /tmp, which builds cannot see, in a directory closed to the build user.
     let hidden = sandbox.project("bin", &[]);
@@ -283,27 +283,27 @@ fn steps_find_optimus_also_where_they_cannot_look() {
     assert!(put("--link") || put("--force"));
     sandbox.bin = hidden;
     sandbox.dev(&[]);
-    let said = refused(&sandbox, "asking", r#"["optimus --version", "exit 3"]"#);
+    let said = deploy_failing_build(&sandbox, "asking", r#"["optimus --version", "exit 3"]"#);
     assert!(said.contains("step 2 of 2 (exit 3)"), "{said}");
 }
 
 #[test]
-fn a_build_that_misbehaves_is_contained_and_leaves_nothing() {
+fn misbehaving_build_is_contained_and_cleaned_up() {
     let sandbox = cluster();
-    let said = refused(&sandbox, "failing", r#"["echo one", "echo the cause; exit 3"]"#);
+    let said = deploy_failing_build(&sandbox, "failing", r#"["echo one", "echo the cause; exit 3"]"#);
     assert!(said.contains("step 2 of 2 (echo the cause; exit 3): exited with status 3"), "{said}");
     assert!(said.contains("the cause") && said.contains("OPT-2802"), "{said}");
 
-    let said = refused(&sandbox, "writing", r#"["id -u; echo x > /etc/optimus-was-here; exit 1"]"#);
+    let said = deploy_failing_build(&sandbox, "writing", r#"["id -u; echo x > /etc/optimus-was-here; exit 1"]"#);
     let user = |line: &str| line.split_whitespace().last()?.parse::<u32>().ok();
     let users = 60_600..60_700;
     assert!(said.lines().filter_map(user).any(|user| users.contains(&user)) && said.contains("Permission denied"), "{said}");
     assert!(!Path::new("/etc/optimus-was-here").exists());
 
-    let said = refused(&sandbox, "sleeping", r#"{ steps = ["sleep 1000"], timeout = "2s" }"#);
+    let said = deploy_failing_build(&sandbox, "sleeping", r#"{ steps = ["sleep 1000"], timeout = "2s" }"#);
     assert!(said.contains("was not done within `build.timeout`, 2s"), "{said}");
 
-    let said = refused(&sandbox, "forking", r#"{ steps = ["f() { f | f & }; f; sleep 1000"], timeout = "3s" }"#);
+    let said = deploy_failing_build(&sandbox, "forking", r#"{ steps = ["f() { f | f & }; f; sleep 1000"], timeout = "3s" }"#);
     // Either the process limit or the timeout stops the fork bomb.
     let ended = said.contains("exited with status") || said.contains("was not done within `build.timeout`");
     assert!(said.contains("step 1 of 1 (f()") && ended, "{said}");
@@ -318,7 +318,7 @@ fn a_build_that_misbehaves_is_contained_and_leaves_nothing() {
     let kept = sandbox.run(&["builds", "printing"]).expect(0).stdout;
     assert!((1 << 20..20 << 20).contains(&kept.len()), "{} bytes were kept", kept.len());
 
-    let said = refused(&sandbox, "greedy", r#"{ steps = ["head -c 200M /dev/zero | tail"], memory = "32M" }"#);
+    let said = deploy_failing_build(&sandbox, "greedy", r#"{ steps = ["head -c 200M /dev/zero | tail"], memory = "32M" }"#);
     assert!(said.contains("out of memory"), "{said}");
 
     // A tool that no node has is reported, with the available version, while the build waits for it to be installed.
@@ -344,7 +344,7 @@ fn a_build_that_misbehaves_is_contained_and_leaves_nothing() {
 }
 
 /// Creates malicious archives that `optimus` never would: a path traversal, a symlink escape and a decompression bomb.
-const ENEMY: &str = r#"
+const MALICIOUS_PACKER: &str = r#"
 import io, subprocess, sys, tarfile
 def entry(name, size=1, link=None):
     info = tarfile.TarInfo(name)
@@ -363,12 +363,12 @@ subprocess.run(["zstd", "-qc"], input=packed.getvalue(), check=True)
 "#;
 
 #[test]
-fn a_source_that_is_too_large_or_packed_by_an_enemy_goes_nowhere() {
+fn oversized_and_malicious_sources_are_rejected() {
     let sandbox = cluster();
     let large = sandbox.project("large", &[("Procfile", "worker: sleep 600\n")]);
     fs::File::create(large.join("data")).unwrap().set_len(2 << 30).unwrap();
-    let said = sandbox.run(&["deploy", large.to_str().unwrap()]);
-    assert!(said.code != 0 && said.stderr.contains("the largest: data (2 GiB)"), "{}", said.all());
+    let out = sandbox.run(&["deploy", large.to_str().unwrap()]);
+    assert!(out.code != 0 && out.stderr.contains("the largest: data (2 GiB)"), "{}", out.all());
 
     let kinds = [("slip", "leads out of the bundle"), ("link", "leads out of the bundle"), ("bomb", "100 times its own size")];
     let file: String = kinds.iter().map(|(kind, _)| format!("[service.{kind}]\nrun = \"exec sleep 600\"\n")).collect();
@@ -378,9 +378,9 @@ fn a_source_that_is_too_large_or_packed_by_an_enemy_goes_nowhere() {
     // Deploy the same spec with the artifacts replaced.
     let mut spec = plan["spec"].clone();
     for (kind, _) in kinds {
-        let packed = Command::new("python3").args(["-c", ENEMY, kind]).output().unwrap();
+        let packed = Command::new("python3").args(["-c", MALICIOUS_PACKER, kind]).output().unwrap();
         assert!(packed.status.success(), "{}", String::from_utf8_lossy(&packed.stderr));
-        let (digest, size) = digest_of(packed.stdout.as_slice()).unwrap();
+        let (digest, size) = compute_digest(packed.stdout.as_slice()).unwrap();
         let bundle = sandbox.path(&format!("{kind}.bundle"));
         fs::write(&bundle, &packed.stdout).unwrap();
         let path = format!("/v1/artifacts/{digest}?offset=0&size={}", size.0);
@@ -390,9 +390,9 @@ fn a_source_that_is_too_large_or_packed_by_an_enemy_goes_nowhere() {
     }
     spec["workloads"]["built"]["artifact"] = spec["workloads"]["slip"]["artifact"].clone();
     sandbox.run(&["api", "POST", "/v1/deploy", &spec.to_string()]).expect(0);
-    for (kind, why) in kinds {
-        let told = || sandbox.copies(kind).iter().any(|copy| copy.to_string().contains(why)).then_some(());
-        wait_for(&format!("what is wrong with the source of {kind}"), told);
+    for (kind, expected) in kinds {
+        let is_reported = || sandbox.replicas(kind).iter().any(|copy| copy.to_string().contains(expected)).then_some(());
+        wait_for(&format!("what is wrong with the source of {kind}"), is_reported);
     }
     wait_for("the end of the build", || {
         let build = builds(&sandbox).into_iter().find(|build| build["phase"] == "failed")?;
@@ -404,7 +404,7 @@ fn a_source_that_is_too_large_or_packed_by_an_enemy_goes_nowhere() {
 }
 
 /// Waits for a running build and returns its id and node name.
-fn working(sandbox: &Sandbox) -> (String, String) {
+fn wait_running_build(sandbox: &Sandbox) -> (String, String) {
     wait_for("a build that has begun", || {
         let build = builds(sandbox).into_iter().find(|build| build["phase"] == "working" && build["step"] == 1)?;
         Some((build["id"].as_str()?.to_owned(), build["node_name"].as_str()?.to_owned()))
@@ -412,7 +412,7 @@ fn working(sandbox: &Sandbox) -> (String, String) {
 }
 
 #[test]
-fn a_build_goes_on_elsewhere_when_its_node_dies_and_ends_when_called_off() {
+fn build_moves_to_another_node_on_failure_and_can_be_cancelled() {
     let mut sandbox = Sandbox::new();
     sandbox.server();
     let first = sandbox.workload_ports;
@@ -428,12 +428,12 @@ fn a_build_goes_on_elsewhere_when_its_node_dies_and_ends_when_called_off() {
     let file = format!("name = \"slow\"\nrun = \"sh -c 'cat made; exec sleep 600'\"\nhealth = \"none\"\nbuild = {build}\n");
     let dir = sandbox.project("slow", &[("optimus.toml", &file)]);
     let deploy = sandbox.start("deploy", &["deploy", dir.to_str().unwrap()]);
-    let (id, node) = working(&sandbox);
+    let (id, node) = wait_running_build(&sandbox);
     wait_for("what it prints, while it builds", || sandbox.process(deploy).output().contains("| begun").then_some(()));
     let index = agents.iter().find(|(name, _)| *name == node).unwrap().1;
     sandbox.process(index).kill();
     fs::write(open, "").unwrap();
-    sandbox.ready_copies("slow", 1);
+    sandbox.ready_replicas("slow", 1);
     assert_eq!(sandbox.process(deploy).wait(), Some(0), "who deployed it has waited for all of it");
     wait_for("what was made", || sandbox.run(&["logs", "slow"]).stdout.contains("done").then_some(()));
     let build = &builds(&sandbox)[0];
@@ -443,7 +443,7 @@ fn a_build_goes_on_elsewhere_when_its_node_dies_and_ends_when_called_off() {
     let file = "name = \"endless\"\nrun = \"true\"\nbuild = \"sleep 1000\"\n";
     let dir = sandbox.project("endless", &[("optimus.toml", file)]);
     sandbox.run(&["deploy", "--no-wait", dir.to_str().unwrap()]).expect(0);
-    let (id, node) = working(&sandbox);
+    let (id, node) = wait_running_build(&sandbox);
     sandbox.run(&["builds", "endless", "--cancel"]).expect(0);
     let app = sandbox.path(&node).join("builds").join(id).join("app");
     wait_for("its directories to go", || (!app.exists()).then_some(()));
@@ -480,10 +480,10 @@ fn a_build_reaches_neither_the_host_nor_the_control_plane() {
 }
 
 #[test]
-fn connections_to_anywhere_arrive_with_where_they_were_meant_to_go() {
-    let (network, way) = Network::new(true).unwrap();
-    let way = way.unwrap();
-    way.connections.set_nonblocking(false).unwrap();
+fn intercepted_connections_keep_their_original_destination() {
+    let (network, egress) = NetworkNamespace::new(true).unwrap();
+    let egress = egress.unwrap();
+    egress.connections.set_nonblocking(false).unwrap();
     let inside = std::thread::spawn(move || {
         network.enter().unwrap();
         let own = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -493,14 +493,14 @@ fn connections_to_anywhere_arrive_with_where_they_were_meant_to_go() {
         let mut stream = TcpStream::connect_timeout(&"203.0.113.7:8443".parse().unwrap(), Duration::from_secs(5)).unwrap();
         stream.write_all(b"x").unwrap();
     });
-    let (mut stream, _) = way.connections.accept().unwrap();
+    let (mut stream, _) = egress.connections.accept().unwrap();
     assert_eq!(stream.local_addr().unwrap().to_string(), "203.0.113.7:8443");
     let mut byte = [0];
     stream.read_exact(&mut byte).unwrap();
     inside.join().unwrap();
 
-    let (network, way) = Network::new(false).unwrap();
-    assert!(way.is_none());
+    let (network, egress) = NetworkNamespace::new(false).unwrap();
+    assert!(egress.is_none());
     let inside = std::thread::spawn(move || {
         network.enter().unwrap();
         TcpStream::connect("203.0.113.7:80").unwrap_err()

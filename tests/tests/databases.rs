@@ -19,8 +19,8 @@ use serde_json::Value;
 mod support {
     use optimus_common::secret::SecretValue;
 
-    pub fn until<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
-        optimus_tests::harness::wait_for(what, look)
+    pub fn until<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
+        optimus_tests::harness::wait_for(what, condition)
     }
 
     pub const PASSWORD: &str = "of no repository here";
@@ -36,11 +36,11 @@ struct Postgres {
 
 impl Postgres {
     fn new() -> Self {
-        Postgres::with("")
+        Postgres::with_policy("")
     }
 
     /// Deploys the example with extra lines appended to its backup policy.
-    fn with(policy: &str) -> Self {
+    fn with_policy(policy: &str) -> Self {
         let mut sandbox = Sandbox::new();
         // PostgreSQL runs as its own user, which must be able to reach the volume.
         fs::create_dir(sandbox.path("dev")).unwrap();
@@ -69,9 +69,9 @@ impl Postgres {
         let files: Vec<(&str, &str)> = files.iter().map(|(name, text)| (name.as_str(), text.as_str())).collect();
         let example = sandbox.project("example", &files).display().to_string();
         wait_for("the cluster takes backups", || {
-            let said = sandbox.run(&["deploy", &example, "--project", "shop", "--env", "prod"]);
-            eprintln!("{}", said.all());
-            (said.code == 0).then_some(())
+            let captured = sandbox.run(&["deploy", &example, "--project", "shop", "--env", "prod"]);
+            eprintln!("{}", captured.all());
+            (captured.code == 0).then_some(())
         });
         let postgres = Postgres { sandbox };
         postgres.ready();
@@ -79,10 +79,10 @@ impl Postgres {
     }
 
     fn ready(&self) -> Value {
-        self.sandbox.ready_copies("db", 1).remove(0)
+        self.sandbox.ready_replicas("db", 1).remove(0)
     }
 
-    fn ask(&self, query: &str) -> String {
+    fn sql(&self, query: &str) -> String {
         let port = port_of(&self.ready()).to_string();
         let output = Command::new("psql").args(["-h", "127.0.0.1", "-p", &port, "-U", "postgres", "-qAtc", query]).output();
         let output = output.expect("psql is installed (scripts/setup test)");
@@ -91,18 +91,18 @@ impl Postgres {
     }
 
     /// Returns a timestamp strictly after all earlier changes and strictly before all later ones.
-    fn moment(&self) -> String {
+    fn recovery_target(&self) -> String {
         let now = "select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.MS\"Z\"')";
-        let before = self.ask(now);
-        let moment = wait_for("the clock to go on", || Some(self.ask(now)).filter(|now| *now != before));
-        wait_for("the clock to go on", || (self.ask(now) != moment).then_some(()));
+        let before = self.sql(now);
+        let moment = wait_for("the clock to go on", || Some(self.sql(now)).filter(|now| *now != before));
+        wait_for("the clock to go on", || (self.sql(now) != moment).then_some(()));
         moment
     }
 
     fn restore(&self, more: &[&str]) -> String {
-        let said = self.sandbox.run(&[&["backup", "restore", "db"], more].concat()).expect(0).all();
+        let captured = self.sandbox.run(&[&["backup", "restore", "db"], more].concat()).expect(0).all();
         self.ready();
-        said
+        captured
     }
 
     fn wal(&self) -> std::path::PathBuf {
@@ -125,21 +125,21 @@ fn shell(line: &str) -> String {
 }
 
 #[test]
-fn a_database_comes_back_as_it_was_between_a_row_and_the_loss_of_its_table() {
+fn point_in_time_recovery_undoes_a_dropped_table() {
     let db = Postgres::new();
     let key = db.sandbox.run(&["backup", "keys", "create"]).expect(0).stdout.trim().to_owned();
-    db.ask("create table orders (what text); insert into orders values ('before the backup')");
+    db.sql("create table orders (what text); insert into orders values ('before the backup')");
     db.sandbox.run(&["backup", "run", "db"]).expect(0);
-    db.ask("insert into orders values ('after the backup')");
-    let good = db.moment();
-    db.ask("drop table orders");
+    db.sql("insert into orders values ('after the backup')");
+    let good = db.recovery_target();
+    db.sql("drop table orders");
     wait_for("a preview that knows what the server still holds", || {
-        db.ask("select pg_logical_emit_message(true, 'test', 'a change')");
+        db.sql("select pg_logical_emit_message(true, 'test', 'a change')");
         let would = db.sandbox.run(&["backup", "restore", "db", "--at", "0s", "--dry-run", "--json"]).expect(0).json();
         would["reached"]["pending"].as_str().map(drop)
     });
-    db.ask("select pg_switch_wal()");
-    let handed = || db.ask("select last_archived_wal is not null and failed_count = 0 from pg_stat_archiver") == "t";
+    db.sql("select pg_switch_wal()");
+    let handed = || db.sql("select last_archived_wal is not null and failed_count = 0 from pg_stat_archiver") == "t";
     wait_for("the log to be handed over", || handed().then_some(()));
 
     let would = wait_for("a preview that knows of the drop", || {
@@ -149,19 +149,19 @@ fn a_database_comes_back_as_it_was_between_a_row_and_the_loss_of_its_table() {
     assert!(would["reached"]["last"].as_str() <= Some(&good) && would["reached"]["next"].as_str() >= Some(&good), "{would}");
     let said = db.restore(&["--at", &good, "--yes"]);
     assert!(said.contains("the last change in it is of") && said.contains("the first one left out of"), "{said}");
-    assert_eq!(db.ask("select string_agg(what, ', ' order by what) from orders"), "after the backup, before the backup");
-    assert_eq!(db.ask("select pg_is_in_recovery()"), "f");
+    assert_eq!(db.sql("select string_agg(what, ', ' order by what) from orders"), "after the backup, before the backup");
+    assert_eq!(db.sql("select pg_is_in_recovery()"), "f");
 
     // The restored database is on a new timeline, which can also be recovered from the original backup.
-    db.ask("insert into orders values ('a second life')");
-    let second = db.moment();
-    db.ask("delete from orders");
+    db.sql("insert into orders values ('a second life')");
+    let second = db.recovery_target();
+    db.sql("delete from orders");
     db.restore(&["--at", &second, "--yes"]);
-    assert_eq!(db.ask("select count(*) from orders"), "3");
+    assert_eq!(db.sql("select count(*) from orders"), "3");
     // The first timeline is still available too.
     db.restore(&["--at", &good, "--yes"]);
-    assert_eq!(db.ask("select count(*) from orders"), "2");
-    assert_eq!(db.ask("select failed_count from pg_stat_archiver"), "0", "each history has names of its own");
+    assert_eq!(db.sql("select count(*) from orders"), "2");
+    assert_eq!(db.sql("select failed_count from pg_stat_archiver"), "0", "each history has names of its own");
 
     // Read the WAL archive without Optimus, using only the recovery key, restic, age and zstd.
     let (repository, wal) = (db.sandbox.path("dev/agent/backups/shop/prod"), db.wal());
@@ -184,30 +184,30 @@ fn a_database_comes_back_as_it_was_between_a_row_and_the_loss_of_its_table() {
 }
 
 #[test]
-fn what_a_database_has_not_handed_over_yet_is_restored_all_the_same() {
+fn unarchived_wal_is_restored_too() {
     let db = Postgres::new();
-    db.ask("create table orders (what text)");
+    db.sql("create table orders (what text)");
     db.sandbox.run(&["backup", "run", "db"]).expect(0);
-    let before = db.moment();
-    db.ask("insert into orders values ('just now')"); // the WAL segment is far from full
-    let first = db.moment();
-    let said = db.sandbox.run(&["backup", "restore", "db", "--beside", "--at", "0s"]).expect(0).all();
-    let last = said.split("the last change in it is of ").nth(1).and_then(|rest| rest.split([',', ';']).next());
-    assert!(last.is_some_and(|last| last >= before.as_str()), "{before}: {said}");
+    let before = db.recovery_target();
+    db.sql("insert into orders values ('just now')"); // the WAL segment is far from full
+    let first = db.recovery_target();
+    let captured = db.sandbox.run(&["backup", "restore", "db", "--beside", "--at", "0s"]).expect(0).all();
+    let last = captured.split("the last change in it is of ").nth(1).and_then(|rest| rest.split([',', ';']).next());
+    assert!(last.is_some_and(|last| last >= before.as_str()), "{before}: {captured}");
     db.restore(&["--at", "0s", "--yes"]);
-    assert_eq!(db.ask("select what from orders"), "just now");
+    assert_eq!(db.sql("select what from orders"), "just now");
     // Recovery also works on the first timeline, whose WAL was only partly archived.
-    db.ask("insert into orders values ('a second life')");
+    db.sql("insert into orders values ('a second life')");
     db.restore(&["--at", "0s", "--yes"]);
-    assert_eq!(db.ask("select count(*) from orders"), "2");
+    assert_eq!(db.sql("select count(*) from orders"), "2");
     db.restore(&["--at", &first, "--yes"]);
-    assert_eq!(db.ask("select what from orders"), "just now");
+    assert_eq!(db.sql("select what from orders"), "just now");
 }
 
 #[test]
-fn a_backup_is_proved_by_a_server_that_starts_on_it() {
+fn restore_drill_starts_a_server_on_the_backup() {
     let db = Postgres::new();
-    db.ask("create table orders (what text); insert into orders select 'x' from generate_series(1, 1000)");
+    db.sql("create table orders (what text); insert into orders select 'x' from generate_series(1, 1000)");
     db.sandbox.run(&["backup", "run", "db"]).expect(0);
     // The policy triggers a restore drill as soon as there is a backup.
     let proved = wait_for("the first trial", || {
@@ -223,24 +223,24 @@ fn a_backup_is_proved_by_a_server_that_starts_on_it() {
     let left = |dir: &str| fs::read_dir(db.sandbox.path(dir)).unwrap().flatten().map(|e| e.file_name()).collect::<Vec<_>>();
     assert_eq!(left("dev/agent/volumes/shop"), ["prod"]);
     assert_eq!(left("dev/agent/allocs").len(), 1);
-    assert_eq!(db.ask("select count(*) from orders"), "1000");
+    assert_eq!(db.sql("select count(*) from orders"), "1000");
 }
 
 #[test]
-fn changes_since_the_last_backup_are_where_the_copies_are() {
+fn wal_is_replicated_to_all_copy_destinations() {
     let server = bucket::Server::new();
     let (bucket, disk) = (format!("s3://{BUCKET}/optimus"), tempfile::tempdir().unwrap());
     let disk = disk.path();
-    let db = Postgres::with(&format!("copies_to = [\"{bucket}?endpoint={}\", \"{}\"]", server.endpoint(), disk.display()));
-    db.ask("create table orders (what text)");
+    let db = Postgres::with_policy(&format!("copies_to = [\"{bucket}?endpoint={}\", \"{}\"]", server.endpoint(), disk.display()));
+    db.sql("create table orders (what text)");
     db.sandbox.run(&["backup", "run", "db"]).expect(0);
     wait_for("both copies", || {
         let backups = db.sandbox.run(&["backup", "ls", "--json"]).expect(0).json()["items"][0].clone();
         backups["copies"].as_array()?.iter().all(|copy| copy["missing"] == 0).then_some(())
     });
-    let after = db.moment();
-    db.ask("insert into orders values ('after the backup')"); // the WAL segment is far from full and not archived
-    let file = db.ask("select pg_walfile_name(pg_current_wal_lsn())");
+    let after = db.recovery_target();
+    db.sql("insert into orders values ('after the backup')"); // the WAL segment is far from full and not archived
+    let file = db.sql("select pg_walfile_name(pg_current_wal_lsn())");
     wait_for("a part of the file in the last place", || {
         let repository = disk.join("shop/prod");
         let there = repository.join("wal/db").exists().then(|| fs::read_dir(database_in(&repository)).ok())??;
@@ -248,8 +248,8 @@ fn changes_since_the_last_backup_are_where_the_copies_are() {
     });
     // Restore the backup, the WAL key and the WAL from the bucket alone.
     wait_for("the change in the bucket", || {
-        let said = db.sandbox.run(&["backup", "drill", "db", "--copies-in", &bucket]).expect(0).all();
-        let last = said.split("the last change in it is of ").nth(1).and_then(|rest| rest.split([',', ';']).next());
+        let captured = db.sandbox.run(&["backup", "drill", "db", "--copies-in", &bucket]).expect(0).all();
+        let last = captured.split("the last change in it is of ").nth(1).and_then(|rest| rest.split([',', ';']).next());
         last.is_some_and(|last| last >= after.as_str()).then_some(())
     });
 }
@@ -291,7 +291,7 @@ backup = { continuous = "postgres" }
 "#;
 
 #[test]
-fn a_database_in_a_container_comes_back_as_it_was_at_a_moment() {
+fn point_in_time_recovery_works_in_a_container() {
     let engine = engine::Engine::new();
     let root = tempfile::tempdir().unwrap();
     shell(&format!("set -- {} {}; {IMAGE}", root.path().display(), engine.socket().display()));
@@ -311,7 +311,7 @@ fn a_database_in_a_container_comes_back_as_it_was_at_a_moment() {
     let dir = sandbox.project("db", &[("optimus.toml", &file)]).display().to_string();
     sandbox.run(&["deploy", &dir, "--env", "prod"]).expect(0);
     let ask = |query: &str| {
-        sandbox.ready_copies("db", 1);
+        sandbox.ready_replicas("db", 1);
         let running = engine.docker(&["ps", "--format", "{{.Names}}"]);
         engine.docker(&["exec", running.lines().next().unwrap(), "psql", "-h", "/tmp", "-U", "postgres", "-qAtc", query])
     };
@@ -345,14 +345,14 @@ load = "cat > STATE"
 
 /// Covers defect 6 of ADR 0055.
 #[test]
-fn a_dump_is_a_backup_if_its_command_ends_well_and_is_taken_back_by_another() {
+fn dump_is_kept_only_if_its_command_succeeds_and_is_restored_by_load() {
     let mut sandbox = Sandbox::new();
     sandbox.dev(&[]);
     let state = sandbox.path("state");
     fs::write(&state, "first").unwrap();
     let dir = sandbox.project("notes", &[("optimus.toml", &NOTES.replace("STATE", &state.display().to_string()))]).display().to_string();
     wait_for("the cluster takes backups", || (sandbox.run(&["deploy", &dir, "--env", "prod"]).code == 0).then_some(()));
-    sandbox.ready_copies("notes", 1);
+    sandbox.ready_replicas("notes", 1);
     sandbox.run(&["backup", "run", "notes"]).expect(0);
     fs::write(state.with_extension("broken"), "").unwrap();
     let failed = sandbox.run(&["backup", "run", "notes"]);
@@ -363,9 +363,9 @@ fn a_dump_is_a_backup_if_its_command_ends_well_and_is_taken_back_by_another() {
     assert!(status.contains("the last backup failed"), "{status}");
     fs::remove_file(state.with_extension("broken")).unwrap();
     fs::write(&state, "second").unwrap();
-    let said = sandbox.run(&["backup", "restore", "notes", "--yes"]).expect(0).all();
+    let captured = sandbox.run(&["backup", "restore", "notes", "--yes"]).expect(0).all();
     assert_eq!(fs::read_to_string(&state).unwrap(), "first");
     let kept = sandbox.path("dev/agent/backups/shop/prod/before/notes/dump");
-    assert!(said.contains(&kept.display().to_string()), "{said}");
+    assert!(captured.contains(&kept.display().to_string()), "{captured}");
     assert_eq!(fs::read_to_string(kept).unwrap(), "second");
 }

@@ -24,7 +24,7 @@ use std::path::PathBuf;
 
 use optimus_agent::launcher::detect::{self, Detected, Directory, Entry, Listing, Options};
 use optimus_common::Name;
-use optimus_common::spec::{self, Context};
+use optimus_common::spec::{self, ParseContext};
 use optimus_tests::harness::repo_root;
 
 /// A lower bound on the number of cases, to detect missing files.
@@ -59,7 +59,7 @@ struct Case {
     everything: bool,
 }
 
-fn read(text: &str) -> Case {
+fn parse_case(text: &str) -> Case {
     let mut case = Case { files: Files::default(), options: Options::default(), everything: false };
     let (mut windows, mut wide, mut last) = (false, false, String::new());
     let mut texts: BTreeMap<String, String> = BTreeMap::new();
@@ -96,7 +96,7 @@ fn read(text: &str) -> Case {
 }
 
 /// Runs detection and renders the output that a user sees.
-fn shown(case: &Case) -> String {
+fn render(case: &Case) -> String {
     let found = match detect::detect(&case.files, &case.options) {
         Err(error) => return format!("error: {}\nhint: {}\n", error.message, error.hint),
         Ok(found) => found,
@@ -118,7 +118,7 @@ fn shown(case: &Case) -> String {
 
 /// Checks that the generated project file is valid, and so is every suggested override.
 fn check(found: &Detected, file: &str) {
-    let context = Context { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None };
+    let context = ParseContext { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None };
     let mut parsed = spec::parse_toml("optimus.toml", file, &context).unwrap_or_else(|errors| panic!("{errors}\n{file}"));
     assert_eq!(parsed.spec.workloads.len(), found.processes.len());
     for (name, source) in &parsed.sources {
@@ -136,7 +136,7 @@ fn check(found: &Detected, file: &str) {
 }
 
 #[test]
-fn each_source_directory_is_taken_for_what_it_is() {
+fn each_source_directory_is_detected_as_expected() {
     let dir = repo_root().join("tests/detection");
     let mut paths: Vec<PathBuf> = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
@@ -145,8 +145,8 @@ fn each_source_directory_is_taken_for_what_it_is() {
     for path in &paths {
         let text = fs::read_to_string(path).unwrap();
         let (tree, expected) = text.split_once("----\n").unwrap_or((&text, ""));
-        let case = read(tree);
-        let found = shown(&case);
+        let case = parse_case(tree);
+        let found = render(&case);
         if found != expected {
             wrong.push(format!("{}: expected\n{expected}\nfound\n{found}", path.file_stem().unwrap().to_string_lossy()));
             if update {

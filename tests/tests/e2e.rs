@@ -13,11 +13,11 @@ fn dev_deploys_the_example_and_ctrl_c_leaves_nothing_behind() {
     let mut sandbox = Sandbox::new();
     let example = repo_root().join("examples/python-web").display().to_string();
     let dev = sandbox.dev(&[&example]);
-    let copies = sandbox.ready_copies("web", 3);
-    for copy in &copies {
-        let (status, body) = http_get(port_of(copy), "/").unwrap();
+    let copies = sandbox.ready_replicas("web", 3);
+    for replica in &copies {
+        let (status, body) = http_get(port_of(replica), "/").unwrap();
         assert_eq!(status, 200, "{body}");
-        let url = format!(":{}", port_of(copy));
+        let url = format!(":{}", port_of(replica));
         wait_for("dev to print the URLs", || sandbox.process(dev).output().contains(&url).then_some(()));
     }
 
@@ -53,17 +53,17 @@ fn dev_deploys_the_example_and_ctrl_c_leaves_nothing_behind() {
 }
 
 #[test]
-fn dev_keep_leaves_the_copies_and_finds_them_again() {
+fn dev_keep_leaves_replicas_running_and_readopts_them() {
     let mut sandbox = Sandbox::new();
     let example = repo_root().join("examples/python-web").display().to_string();
     let dev = sandbox.dev(&["--keep", &example]);
-    let before: Vec<i32> = sandbox.ready_copies("web", 3).iter().map(pid_of).collect();
+    let before: Vec<i32> = sandbox.ready_replicas("web", 3).iter().map(pid_of).collect();
     sandbox.process(dev).signal(libc::SIGINT);
     assert_eq!(sandbox.process(dev).wait(), Some(0));
     assert!(before.iter().all(|&pid| alive(pid)), "--keep must leave the copies running");
 
     let dev = sandbox.dev(&["--keep"]);
-    let after = sandbox.ready_copies("web", 3);
+    let after = sandbox.ready_replicas("web", 3);
     assert_eq!(after.iter().map(pid_of).collect::<Vec<_>>(), before);
     assert!(after.iter().all(|c| c["restarts"] == 0));
     sandbox.run(&["rm", "web", "--yes"]).expect(0);
@@ -80,12 +80,12 @@ fn a_directory_without_a_project_file_is_deployed() {
     let app = sandbox.project("hello", &[("main.py", source), ("up.txt", "from main.py")]);
     let site = sandbox.project("pages", &[("index.html", "<h1>home</h1>"), (".env", "SECRET=1")]);
     for (dir, name, path, body) in [(&app, "hello", "/up.txt", "from main.py"), (&site, "pages", "/", "<h1>home</h1>")] {
-        let said = sandbox.run(&["deploy", &dir.display().to_string()]).expect(0);
-        assert!(said.all().contains("no optimus.toml: taken for"), "{}", said.all());
-        let port = port_of(&sandbox.ready_copies(name, 1)[0]);
+        let out = sandbox.run(&["deploy", &dir.display().to_string()]).expect(0);
+        assert!(out.all().contains("no optimus.toml: taken for"), "{}", out.all());
+        let port = port_of(&sandbox.ready_replicas(name, 1)[0]);
         assert_eq!(http_get(port, path).unwrap(), (200, body.to_owned()));
     }
-    let pages = port_of(&sandbox.ready_copies("pages", 1)[0]);
+    let pages = port_of(&sandbox.ready_replicas("pages", 1)[0]);
     assert_eq!(http_get(pages, "/.env").unwrap().0, 404);
     // The node reports its toolchains shortly after it starts.
     let python = wait_for("the node's toolchains", || {
@@ -96,7 +96,7 @@ fn a_directory_without_a_project_file_is_deployed() {
 }
 
 #[test]
-fn a_run_gets_what_it_was_given_and_a_daemon_is_on_its_node() {
+fn job_run_receives_its_params_and_payload_and_a_daemon_runs() {
     let mut sandbox = Sandbox::new();
     sandbox.dev(&[]);
     let jobs = r#"project = "jobs"
@@ -108,7 +108,7 @@ run = "sleep 1000"
 "#;
     let dir = sandbox.project("jobs", &[("optimus.toml", jobs), ("order.txt", "eleven hammers")]);
     sandbox.run(&["deploy", &dir.display().to_string()]).expect(0);
-    assert_eq!(sandbox.ready_copies("logger", 1)[0]["desired_run"], true);
+    assert_eq!(sandbox.ready_replicas("logger", 1)[0]["desired_run"], true);
     let payload = dir.join("order.txt").display().to_string();
     sandbox.run(&["run", "invoice", "-p", "CUSTOMER=7", "--payload", &payload]).expect(0);
     wait_for("what the run printed", || sandbox.run(&["logs", "invoice"]).stdout.contains("for 7: eleven hammers").then_some(()));
@@ -120,11 +120,11 @@ fn a_memory_hog_is_shown_as_out_of_memory_with_limit_and_peak() {
     sandbox.dev(&[]);
     let example = repo_root().join("examples/memory-hog").display().to_string();
     sandbox.run(&["deploy", &example, "--no-wait"]).expect(0);
-    let copy = wait_for("an out-of-memory end", || {
-        let copies = sandbox.copies("memory-hog");
+    let replica = wait_for("an out-of-memory end", || {
+        let copies = sandbox.replicas("memory-hog");
         copies.into_iter().find(|c| c["last_exit"]["oom"].is_object())
     });
-    let oom = &copy["last_exit"]["oom"];
+    let oom = &replica["last_exit"]["oom"];
     assert_eq!(oom["limit"], 64 << 20);
     let peak = oom["peak"].as_u64().unwrap();
     assert!(peak <= 64 << 20 && peak > 60 << 20, "peak {peak}");
@@ -135,14 +135,14 @@ fn a_memory_hog_is_shown_as_out_of_memory_with_limit_and_peak() {
 }
 
 #[test]
-fn a_burner_gets_half_a_core() {
+fn cpu_limit_throttles_a_replica_to_half_a_core() {
     let mut sandbox = Sandbox::new();
     sandbox.dev(&[]);
     let example = repo_root().join("examples/cpu-burner").display().to_string();
     sandbox.run(&["deploy", &example]).expect(0);
-    let copy = &sandbox.ready_copies("cpu-burner", 1)[0];
-    favour(pid_of(copy));
-    let used = || cgroup_file(pid_of(copy), "cpuacct", "cpuacct.usage").unwrap().trim().parse::<u64>().unwrap();
+    let replica = &sandbox.ready_replicas("cpu-burner", 1)[0];
+    maximize_cpu_weight(pid_of(replica));
+    let used = || cgroup_file(pid_of(replica), "cpuacct", "cpuacct.usage").unwrap().trim().parse::<u64>().unwrap();
     let (at, before) = (Instant::now(), used());
     std::thread::sleep(Duration::from_secs(10)); // the measurement interval, not a wait for a condition
     let cores = (used() - before) as f64 / at.elapsed().as_nanos() as f64;
@@ -151,12 +151,12 @@ fn a_burner_gets_half_a_core() {
 }
 
 #[test]
-fn what_copies_and_hosts_use_is_seen_by_top() {
+fn top_shows_replica_and_node_usage() {
     let mut sandbox = Sandbox::new();
     sandbox.dev(&[]);
     let example = repo_root().join("examples/cpu-burner").display().to_string();
     sandbox.run(&["deploy", &example]).expect(0);
-    favour(pid_of(&sandbox.ready_copies("cpu-burner", 1)[0]));
+    maximize_cpu_weight(pid_of(&sandbox.ready_replicas("cpu-burner", 1)[0]));
     let row = wait_for("the burner's use of CPU", || {
         let top = sandbox.run(&["top", "--json"]).expect(0).json();
         let row = top["items"].as_array()?.first()?.clone();
@@ -178,7 +178,7 @@ fn the_server_and_the_agent_may_be_killed_and_nothing_is_lost() {
     let agent = sandbox.agent();
     let example = repo_root().join("examples/python-web").display().to_string();
     sandbox.run(&["deploy", &example]).expect(0);
-    let before: Vec<i32> = sandbox.ready_copies("web", 3).iter().map(pid_of).collect();
+    let before: Vec<i32> = sandbox.ready_replicas("web", 3).iter().map(pid_of).collect();
 
     // Acknowledged writes survive the kill.
     let revision = sandbox.run(&["scale", "web", "2", "--json", "--no-wait"]).expect(0).json()["index"].as_u64().unwrap();
@@ -189,7 +189,7 @@ fn the_server_and_the_agent_may_be_killed_and_nothing_is_lost() {
     sandbox.server();
     let status = sandbox.run(&["status", "--json"]).expect(0).json();
     assert!(status["status"]["index"].as_u64().unwrap() >= revision);
-    let after = sandbox.ready_copies("web", 2);
+    let after = sandbox.ready_replicas("web", 2);
     assert_eq!(after.iter().map(pid_of).collect::<Vec<_>>(), before[..2]);
 
     // While the agent is down, one replica dies. The restarted agent adopts the other unchanged.
@@ -199,7 +199,7 @@ fn the_server_and_the_agent_may_be_killed_and_nothing_is_lost() {
     wait_for("the killed copy to be gone", || (!alive(before[1])).then_some(()));
     sandbox.agent();
     let found = wait_for("one old and one new copy", || {
-        let copies = sandbox.copies("web");
+        let copies = sandbox.replicas("web");
         let ready = copies.iter().filter(|c| c["ready"] == true).count() == 2;
         (ready && pid_of(&copies[0]) == before[0] && pid_of(&copies[1]) != before[1]).then_some(copies)
     });
@@ -211,14 +211,14 @@ fn the_server_and_the_agent_may_be_killed_and_nothing_is_lost() {
 
 /// Simulates an agent upgrade and its rollback, with two different pairs of agent and runner binaries.
 #[test]
-fn an_agent_of_another_binary_takes_over_what_runs_and_gives_it_back() {
+fn replicas_survive_an_agent_upgrade_and_rollback() {
     let mut sandbox = Sandbox::new();
     sandbox.server();
     let old = sandbox.agent();
     let file = "name = \"count\"\ncopies = 2\nmemory = \"32M\"\nrun = 'n=0; while :; do n=$((n+1)); echo $n; sleep 0.05; done'\n";
     let dir = sandbox.project("count", &[("optimus.toml", file)]).display().to_string();
     sandbox.run(&["deploy", &dir]).expect(0);
-    let before: Vec<i32> = sandbox.ready_copies("count", 2).iter().map(pid_of).collect();
+    let before: Vec<i32> = sandbox.ready_replicas("count", 2).iter().map(pid_of).collect();
     let other = sandbox.path("other-binaries");
     fs::create_dir(&other).unwrap();
     for name in ["optimus", "optimus-runner"] {
@@ -230,10 +230,10 @@ fn an_agent_of_another_binary_takes_over_what_runs_and_gives_it_back() {
     // Stop the agent gracefully, as an upgrade does. New replicas use the new runner, and running ones are untouched.
     sandbox.process(old).signal(libc::SIGTERM);
     assert_eq!(sandbox.process(old).wait(), Some(0), "{}", sandbox.process(old).output());
-    let new = sandbox.agent_of(&other);
+    let new = sandbox.restart_agent_with_bin(&other);
     kill(before[1]);
     let mixed = wait_for("the killed copy to be back", || {
-        let pids: Vec<i32> = sandbox.copies("count").iter().filter(|c| c["ready"] == true && c["pid"].is_number()).map(pid_of).collect();
+        let pids: Vec<i32> = sandbox.replicas("count").iter().filter(|c| c["ready"] == true && c["pid"].is_number()).map(pid_of).collect();
         (pids.len() == 2 && !pids.contains(&before[1])).then_some(pids)
     });
     assert_eq!(mixed[0], before[0]);
@@ -243,27 +243,27 @@ fn an_agent_of_another_binary_takes_over_what_runs_and_gives_it_back() {
 
     // Roll back with a kill. Each agent thus has to adopt a runner of the other version.
     sandbox.process(new).kill();
-    sandbox.agent_alone();
+    sandbox.restart_agent();
     wait_for("the node to be heard again", || {
-        let copies = sandbox.copies("count");
-        let told = sandbox.run(&["exec", "count-1", "--", "true"]).code == 0;
-        (told && copies.iter().map(pid_of).collect::<Vec<_>>() == mixed).then_some(())
+        let copies = sandbox.replicas("count");
+        let exec_works = sandbox.run(&["exec", "count-1", "--", "true"]).code == 0;
+        (exec_works && copies.iter().map(pid_of).collect::<Vec<_>>() == mixed).then_some(())
     });
-    let said = sandbox.run(&["logs", "count-0", "--tail", "all"]).expect(0).stdout;
-    let numbers: Vec<u64> = said.lines().filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
-    assert!(numbers.len() > 10 && numbers.iter().zip(1..).all(|(found, wanted)| *found == wanted), "{said}");
+    let out = sandbox.run(&["logs", "count-0", "--tail", "all"]).expect(0).stdout;
+    let numbers: Vec<u64> = out.lines().filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
+    assert!(numbers.len() > 10 && numbers.iter().zip(1..).all(|(found, wanted)| *found == wanted), "{out}");
     sandbox.run(&["rm", "count", "--yes"]).expect(0);
     wait_for("both to end", || mixed.iter().all(|&pid| !alive(pid)).then_some(()));
 }
 
 #[test]
-fn an_agent_without_its_ledger_is_told_again_what_runs_here() {
+fn agent_that_lost_its_ledger_readopts_running_replicas() {
     let mut sandbox = Sandbox::new();
     sandbox.server();
     let agent = sandbox.agent();
     let example = repo_root().join("examples/python-web").display().to_string();
     sandbox.run(&["deploy", &example]).expect(0);
-    let before: Vec<i32> = sandbox.ready_copies("web", 3).iter().map(pid_of).collect();
+    let before: Vec<i32> = sandbox.ready_replicas("web", 3).iter().map(pid_of).collect();
     sandbox.process(agent).kill();
     for file in ["ledger.redb", "ledger.key"] {
         fs::remove_file(sandbox.path("agent").join(file)).unwrap();
@@ -273,7 +273,7 @@ fn an_agent_without_its_ledger_is_told_again_what_runs_here() {
     sandbox.run(&["scale", "web", "2"]).expect(0);
     wait_for("the third copy to end", || (!alive(before[2])).then_some(()));
     sandbox.run(&["scale", "web", "3"]).expect(0);
-    let after: Vec<i32> = sandbox.ready_copies("web", 3).iter().map(pid_of).collect();
+    let after: Vec<i32> = sandbox.ready_replicas("web", 3).iter().map(pid_of).collect();
     assert_eq!(after[..2], before[..2]);
     assert!(!before.contains(&after[2]));
     sandbox.run(&["rm", "web", "--yes"]).expect(0);
@@ -281,24 +281,27 @@ fn an_agent_without_its_ledger_is_told_again_what_runs_here() {
 }
 
 #[test]
-fn a_killed_copy_is_started_again() {
+fn killed_replica_is_restarted() {
     let mut sandbox = Sandbox::new();
     sandbox.dev(&[]);
     let example = repo_root().join("examples/python-web").display().to_string();
     sandbox.run(&["deploy", &example]).expect(0);
-    let victim = pid_of(&sandbox.ready_copies("web", 3)[1]);
+    let victim = pid_of(&sandbox.ready_replicas("web", 3)[1]);
     kill(victim);
-    let copy = wait_for("the copy to be back", || {
-        sandbox.copies("web").into_iter().find(|c| c["name"] == "web-1" && c["ready"] == true && c["pid"] != victim && c["pid"].is_number())
+    let replica = wait_for("the copy to be back", || {
+        sandbox
+            .replicas("web")
+            .into_iter()
+            .find(|c| c["name"] == "web-1" && c["ready"] == true && c["pid"] != victim && c["pid"].is_number())
     });
-    assert_eq!(copy["restarts"], 1);
-    assert_eq!(copy["last_exit"]["signal"], 9);
+    assert_eq!(replica["restarts"], 1);
+    assert_eq!(replica["last_exit"]["signal"], 9);
     assert!(sandbox.run(&["events"]).expect(0).stdout.contains("SIGKILL"));
 }
 
 /// Each failure mode gives one clear reason in `deploy`, `status`, `explain` and the API.
 #[test]
-fn failures_say_why() {
+fn failures_report_their_reason() {
     let mut sandbox = Sandbox::new();
     sandbox.dev(&[]);
     let taken = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
@@ -317,16 +320,16 @@ fn failures_say_why() {
     for (name, body, code, word) in cases {
         let text = format!("name = \"{name}\"\n{body}\n{rest}");
         let dir = sandbox.project(name, &[("optimus.toml", &text), ("app.py", silent)]);
-        let said = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(6);
-        assert!(said.stderr.contains(code) && said.stderr.contains(word), "{name}: deploy\n{}", said.all());
+        let out = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(6);
+        assert!(out.stderr.contains(code) && out.stderr.contains(word), "{name}: deploy\n{}", out.all());
         // The reason is also shown between restarts. Poll, because it is absent during the moment the replica runs.
-        let copy = format!("{name}-0");
-        for (asked, words) in
-            [(vec!["status"], [name, code]), (vec!["explain", copy.as_str()], [code, word]), (vec!["ps", "--json"], [name, word])]
+        let replica = format!("{name}-0");
+        for (args, words) in
+            [(vec!["status"], [name, code]), (vec!["explain", replica.as_str()], [code, word]), (vec!["ps", "--json"], [name, word])]
         {
-            wait_for(&format!("{words:?} in the answer of {asked:?}"), || {
-                let said = sandbox.run(&asked).expect(0).all();
-                words.iter().all(|word| said.contains(word)).then_some(())
+            wait_for(&format!("{words:?} in the answer of {args:?}"), || {
+                let out = sandbox.run(&args).expect(0).all();
+                words.iter().all(|word| out.contains(word)).then_some(())
             });
         }
         sandbox.run(&["rm", name, "--yes"]).expect(0);
@@ -335,7 +338,7 @@ fn failures_say_why() {
 }
 
 #[test]
-fn a_broken_update_goes_back_to_the_release_that_ran() {
+fn broken_update_is_rolled_back() {
     let mut sandbox = Sandbox::new();
     sandbox.dev(&[]);
     let app = fs::read_to_string(repo_root().join("examples/python-web/app.py")).unwrap();
@@ -343,21 +346,21 @@ fn a_broken_update_goes_back_to_the_release_that_ran() {
     let dir = sandbox.project("web", &[("optimus.toml", good), ("app.py", &app)]);
     let dir = dir.to_str().unwrap().to_owned();
     sandbox.run(&["deploy", &dir]).expect(0);
-    let before: Vec<i32> = sandbox.ready_copies("web", 2).iter().map(pid_of).collect();
+    let before: Vec<i32> = sandbox.ready_replicas("web", 2).iter().map(pid_of).collect();
 
     let again = sandbox.run(&["deploy", &dir]).expect(0);
     assert!(again.all().contains("already as the file says"), "{}", again.all());
 
     let broken = good.replace("python3 app.py", "python3 nothing-here.py") + "[update]\ndeadline = \"15s\"\n";
     fs::write(format!("{dir}/optimus.toml"), broken).unwrap();
-    let said = sandbox.run(&["deploy", &dir]).expect(6);
-    assert!(said.stderr.contains("nothing-here.py"), "the last lines say why:\n{}", said.stderr);
-    let after = sandbox.ready_copies("web", 2);
+    let out = sandbox.run(&["deploy", &dir]).expect(6);
+    assert!(out.stderr.contains("nothing-here.py"), "the last lines say why:\n{}", out.stderr);
+    let after = sandbox.ready_replicas("web", 2);
     assert_eq!(after.iter().map(pid_of).collect::<Vec<_>>(), before, "the old copies were kept to the end");
 }
 
 #[test]
-fn output_that_finds_no_disk_is_told_and_harms_nothing() {
+fn full_log_disk_is_reported_and_the_replica_keeps_running() {
     let mut sandbox = Sandbox::new();
     let data = sandbox.path("dev");
     fs::create_dir_all(data.join("agent")).unwrap();
@@ -371,7 +374,7 @@ fn output_that_finds_no_disk_is_told_and_harms_nothing() {
     sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
     fs::write(data.join("agent/ballast"), vec![0u8; 18 << 20]).ok();
     let copy = wait_for("the full disk to be told", || {
-        sandbox.copies("chatty").into_iter().find(|c| c["reason"].to_string().contains("OPT-2108"))
+        sandbox.replicas("chatty").into_iter().find(|c| c["reason"].to_string().contains("OPT-2108"))
     });
     assert_eq!(copy["phase"], "running", "it keeps running: {copy}");
     let explain = sandbox.run(&["explain", "chatty-0"]).expect(0).all();
@@ -385,7 +388,7 @@ fn output_that_finds_no_disk_is_told_and_harms_nothing() {
 }
 
 #[test]
-fn without_root_everything_runs_and_says_what_is_not_enforced() {
+fn rootless_mode_runs_workloads_and_reports_unenforced_limits() {
     let mut sandbox = Sandbox::new();
     // Give the sandbox to the user `nobody`, with a copy of the binaries that this user can read.
     let bins = sandbox.path("bin");
@@ -417,7 +420,7 @@ fn without_root_everything_runs_and_says_what_is_not_enforced() {
         assert!(sandbox.process(dev).is_running(), "dev ended:\n{}", sandbox.process(dev).output());
         (sandbox.run(&["status", "--json"]).code == 0).then_some(())
     });
-    let copies = sandbox.ready_copies("web", 3);
+    let copies = sandbox.ready_replicas("web", 3);
     assert_eq!(http_get(port_of(&copies[0]), "/").unwrap().0, 200);
     assert!(!copies[0]["unenforced"].as_array().unwrap().is_empty(), "{}", copies[0]);
     wait_for("dev to say what is not enforced", || sandbox.process(dev).output().contains("not enforced").then_some(()));
@@ -438,7 +441,7 @@ fn cgroup_file(pid: i32, controller: &str, file: &str) -> Option<String> {
 }
 
 /// Gives a replica the highest CPU weight on this machine, so that the test measures its limit and not its weight.
-fn favour(pid: i32) {
+fn maximize_cpu_weight(pid: i32) {
     for dir in cgroup_dir(pid, "cpu").unwrap().ancestors().take(2) {
         fs::write(dir.join("cpu.shares"), "262144").unwrap();
     }

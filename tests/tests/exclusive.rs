@@ -7,7 +7,7 @@ use std::fs;
 use optimus_tests::harness::*;
 
 /// Returns the nodes that wrote to the log, in timestamp order, with one entry per change of writer.
-fn turns(log: &std::path::Path) -> Vec<String> {
+fn writer_sequence(log: &std::path::Path) -> Vec<String> {
     let text = fs::read_to_string(log).unwrap_or_default();
     // Skip a line without a newline: it is still being written.
     let mut lines: Vec<(u128, &str)> = text
@@ -22,7 +22,7 @@ fn turns(log: &std::path::Path) -> Vec<String> {
 }
 
 #[test]
-fn a_copy_never_runs_twice_whether_its_agent_is_stopped_or_killed_or_its_host_sleeps() {
+fn exclusive_replica_never_runs_twice_when_its_agent_stops_or_dies_or_its_host_sleeps() {
     let mut sandbox = Sandbox::new();
     sandbox.server();
     let first_port = sandbox.workload_ports;
@@ -37,15 +37,15 @@ fn a_copy_never_runs_twice_whether_its_agent_is_stopped_or_killed_or_its_host_sl
     let dir = sandbox.project("db", &[("optimus.toml", &file)]).display().to_string();
     let deploy = |sandbox: &Sandbox| (sandbox.run(&["deploy", &dir]).code == 0).then_some(());
     wait_for("the cluster takes it", || deploy(&sandbox));
-    let holder = |sandbox: &Sandbox| sandbox.ready_copies("db", 1)[0]["node_name"].as_str().unwrap().to_owned();
+    let holder = |sandbox: &Sandbox| sandbox.ready_replicas("db", 1)[0]["node_name"].as_str().unwrap().to_owned();
     let moved = |from: &str| {
-        wait_for("another one writes", || turns(&log).last().filter(|last| *last != from).cloned());
+        wait_for("another one writes", || writer_sequence(&log).last().filter(|last| *last != from).cloned());
     };
 
     // Freeze the agent, so that it cannot notice its lease expiring.
     let first = holder(&sandbox);
     let stopped = agents.iter().find(|(name, _)| *name == first).unwrap().1;
-    let pid = pid_of(&sandbox.copies("db")[0]);
+    let pid = pid_of(&sandbox.replicas("db")[0]);
     sandbox.process(stopped).signal(libc::SIGSTOP);
     moved(&first);
     assert!(!alive(pid), "the runner ended it without its agent");
@@ -62,22 +62,22 @@ fn a_copy_never_runs_twice_whether_its_agent_is_stopped_or_killed_or_its_host_sl
 
     // Freeze the whole host, as if it were suspended. Nothing there can kill the replica, but it does not run either.
     let asleep = agents.iter().find(|(name, _)| *name == second).unwrap().1;
-    let pid = pid_of(&sandbox.copies("db")[0]);
+    let pid = pid_of(&sandbox.replicas("db")[0]);
     let (agent, runner) = (sandbox.process(asleep).pid() as i32, parent_of(pid));
     for pid in [agent, runner, pid] {
-        send(pid, libc::SIGSTOP);
+        send_signal(pid, libc::SIGSTOP);
     }
     moved(&second);
     assert!(alive(pid));
     // On wake-up, the runner checks the clock before contacting anything else.
-    send(runner, libc::SIGCONT);
+    send_signal(runner, libc::SIGCONT);
     wait_for("it is ended", || (!alive(pid)).then_some(()));
-    send(agent, libc::SIGCONT);
+    send_signal(agent, libc::SIGCONT);
     both_up(&sandbox);
 
     // Kill the agent that now holds the replica, which could otherwise keep running.
     let killed = agents.iter().find(|(name, _)| *name == first).unwrap().1;
     sandbox.process(killed).kill();
     moved(&first);
-    assert_eq!(turns(&log), [first.clone(), second.clone(), first, second], "each wrote only while no other did");
+    assert_eq!(writer_sequence(&log), [first.clone(), second.clone(), first, second], "each wrote only while no other did");
 }

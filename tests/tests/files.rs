@@ -28,16 +28,16 @@ fn project(sandbox: &Sandbox) -> PathBuf {
     dir
 }
 
-fn secret(sandbox: &Sandbox, verb: &str, name: &str, value: &str) -> String {
-    let args = ["secret", verb, &format!("shop/dev/{name}")].map(str::to_owned);
+fn secret(sandbox: &Sandbox, subcommand: &str, name: &str, value: &str) -> String {
+    let args = ["secret", subcommand, &format!("shop/dev/{name}")].map(str::to_owned);
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     // Retry, because a cluster that has just started does not accept secrets yet.
     wait_for(&format!("secret {name}"), || {
         let mut child = sandbox.command(&args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         child.stdin.take().unwrap().write_all(value.as_bytes()).unwrap();
-        let said = child.wait_with_output().unwrap();
-        let text = format!("{}{}", String::from_utf8_lossy(&said.stdout), String::from_utf8_lossy(&said.stderr));
-        said.status.success().then_some(text)
+        let out = child.wait_with_output().unwrap();
+        let text = format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
+        out.status.success().then_some(text)
     })
 }
 
@@ -53,9 +53,9 @@ fn variable(pid: i32, name: &str) -> Option<String> {
 
 /// Returns the workload's running replica and the directory of its config files.
 fn running(sandbox: &Sandbox, workload: &str) -> (Value, PathBuf) {
-    let copy = sandbox.ready_copies(workload, 1).remove(0);
-    let files = wait_for("the variable of its files", || variable(pid_of(&copy), "OPTIMUS_FILES"));
-    (copy, PathBuf::from(files))
+    let replica = sandbox.ready_replicas(workload, 1).remove(0);
+    let files = wait_for("the variable of its files", || variable(pid_of(&replica), "OPTIMUS_FILES"));
+    (replica, PathBuf::from(files))
 }
 
 fn reloads(sandbox: &Sandbox) -> usize {
@@ -63,11 +63,11 @@ fn reloads(sandbox: &Sandbox) -> usize {
 }
 
 /// Collects the files under `dir` that contain `text`.
-fn holding(dir: &Path, text: &str, found: &mut Vec<String>) {
+fn find_files_containing(dir: &Path, text: &str, found: &mut Vec<String>) {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         let path = entry.path();
         match entry.file_type() {
-            Ok(kind) if kind.is_dir() => holding(&path, text, found),
+            Ok(kind) if kind.is_dir() => find_files_containing(&path, text, found),
             Ok(kind) if kind.is_file() => {
                 let bytes = std::fs::read(&path).unwrap_or_default();
                 if bytes.windows(text.len()).any(|w| w == text.as_bytes()) {
@@ -80,7 +80,7 @@ fn holding(dir: &Path, text: &str, found: &mut Vec<String>) {
 }
 
 #[test]
-fn a_copy_has_its_secrets_in_files_and_goes_on_with_others_as_it_runs() {
+fn config_files_and_secrets_are_updated_while_the_replica_runs() {
     let mut sandbox = Sandbox::new();
     sandbox.dev(&[]);
     let dir = project(&sandbox).display().to_string();
@@ -89,10 +89,10 @@ fn a_copy_has_its_secrets_in_files_and_goes_on_with_others_as_it_runs() {
     secret(&sandbox, "set", "TLS_KEY", "zebra-one");
     secret(&sandbox, "set", "DB_PASSWORD", "zebra-two");
     wait_for("the cluster takes files", || (sandbox.run(&["deploy", &dir, "--no-wait"]).code == 0).then_some(()));
-    sandbox.ready_copies("db", 1);
-    sandbox.ready_copies("old", 1);
-    let (copy, files) = running(&sandbox, "web");
-    let (pid, read) = (pid_of(&copy), |name: &str| std::fs::read_to_string(files.join(name)).unwrap_or_default());
+    sandbox.ready_replicas("db", 1);
+    sandbox.ready_replicas("old", 1);
+    let (replica, files) = running(&sandbox, "web");
+    let (pid, read) = (pid_of(&replica), |name: &str| std::fs::read_to_string(files.join(name)).unwrap_or_default());
     assert_eq!(read("key"), "zebra-one");
     assert_eq!(variable(pid, "TLS_KEY"), None);
     assert_eq!(variable(pid, "OPTIMUS_IDENTITY_VAULT"), Some(files.join("identity/vault").display().to_string()));
@@ -103,7 +103,7 @@ fn a_copy_has_its_secrets_in_files_and_goes_on_with_others_as_it_runs() {
     assert_eq!(String::from_utf8_lossy(&kind.stdout).trim(), "tmpfs");
 
     // When a service moves or a secret is rotated, the same process reloads its files.
-    let port = |sandbox: &Sandbox| port_of(&sandbox.ready_copies("db", 1)[0]);
+    let port = |sandbox: &Sandbox| port_of(&sandbox.ready_replicas("db", 1)[0]);
     let before = port(&sandbox);
     wait_for("the address of the database", || read("app.conf").contains(&format!(":{before}\npassword = zebra-two\n")).then_some(()));
     sandbox.run(&["restart", "db"]).expect(0);
@@ -111,12 +111,12 @@ fn a_copy_has_its_secrets_in_files_and_goes_on_with_others_as_it_runs() {
     assert_ne!(before, after);
     wait_for("its new address", || read("app.conf").contains(&format!(":{after}\n")).then_some(()));
     wait_for("a signal", || (reloads(&sandbox) > 0).then_some(()));
-    let told = reloads(&sandbox);
+    let reloads_before = reloads(&sandbox);
     let said = secret(&sandbox, "rotate", "TLS_KEY", "zebra-three");
     assert!(said.contains("web gets it in its files as it runs"), "{said}");
     wait_for("the new key", || (read("key") == "zebra-three").then_some(()));
-    wait_for("another signal", || (reloads(&sandbox) > told).then_some(()));
-    assert!(alive(pid) && pid_of(&sandbox.ready_copies("web", 1)[0]) == pid);
+    wait_for("another signal", || (reloads(&sandbox) > reloads_before).then_some(()));
+    assert!(alive(pid) && pid_of(&sandbox.ready_replicas("web", 1)[0]) == pid);
     let seen = std::fs::read_to_string(format!("/proc/{pid}/root/etc/optimus-test-app.conf")).unwrap();
     assert!(seen.contains(&format!(":{after}\n")), "{seen}");
     // A rollback also updates the files without a restart.
@@ -134,7 +134,7 @@ fn a_copy_has_its_secrets_in_files_and_goes_on_with_others_as_it_runs() {
     sandbox.run(&["support-bundle", "--out", &bundle]).expect(0);
     assert!(std::fs::read_to_string(&bundle).unwrap().contains("\"web-0\""));
     let mut found = Vec::new();
-    holding(sandbox.dir.path(), "zebra-", &mut found);
+    find_files_containing(sandbox.dir.path(), "zebra-", &mut found);
     assert!(found.is_empty(), "in the clear: {found:?}");
     let shows = |pid: &i32| String::from_utf8_lossy(&std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default()).contains("zebra-");
     assert!(!pids_with("zebra-").iter().any(shows), "in the arguments of a process");
@@ -174,17 +174,17 @@ fn a_repository_and_an_image_are_deployed_without_a_directory() {
     wait_for("what the tag says", || sandbox.run(&["logs", "app"]).stdout.contains("first").then_some(()));
     let commit = git(&["rev-parse", "v1"]);
     assert!(sandbox.run(&["releases", "app", "--json"]).all().contains(&commit), "the release says which commit it is");
-    let said = sandbox.run(&["deploy", "--git", &url, "--ref", "nowhere"]);
-    assert!(said.code == 1 && said.stderr.contains("nowhere"), "{}", said.stderr);
-    let said = sandbox.run(&["deploy", "--git", &url, "--ref=--upload-pack=touch x"]);
-    assert!(said.code == 2 && said.stderr.contains("is no branch, tag or commit"), "{}", said.stderr);
+    let out = sandbox.run(&["deploy", "--git", &url, "--ref", "nowhere"]);
+    assert!(out.code == 1 && out.stderr.contains("nowhere"), "{}", out.stderr);
+    let out = sandbox.run(&["deploy", "--git", &url, "--ref=--upload-pack=touch x"]);
+    assert!(out.code == 2 && out.stderr.contains("is no branch, tag or commit"), "{}", out.stderr);
     // A dry run shows the plan even if no node has a container engine.
     let planned = sandbox.run(&["deploy", "--image", "registry.example/team/Nginx:1.27", "--port", "80", "--project", "edge", "--dry-run"]);
     assert!(planned.all().contains("edge/dev/nginx"), "{}", planned.all());
 }
 
 #[test]
-fn a_root_key_is_locked_with_a_passphrase_and_opens_with_no_other() {
+fn locked_root_key_opens_only_with_its_passphrase() {
     let mut sandbox = Sandbox::new();
     let plain = sandbox.server();
     let path = sandbox.path("server").join("root.key");
@@ -204,11 +204,11 @@ fn a_root_key_is_locked_with_a_passphrase_and_opens_with_no_other() {
     assert!(text.starts_with("optimus-root-key-locked-1:") && !text.contains(before.trim().rsplit(':').next().unwrap()), "{text}");
     secret(&sandbox, "set", "TOKEN", "x");
     sandbox.process(locked).kill();
-    for (command, why) in [(None, "is locked; say what opens it"), (Some("echo another-passphrase"), "the passphrase does not open")] {
+    for (command, expected) in [(None, "is locked; say what opens it"), (Some("echo another-passphrase"), "the passphrase does not open")] {
         let refused = start(&mut sandbox, command);
         assert_ne!(sandbox.process(refused).wait(), Some(0));
         let said = sandbox.process(refused).output();
-        assert!(said.contains(why), "{said}");
+        assert!(said.contains(expected), "{said}");
     }
     start(&mut sandbox, Some("echo correct-horse-battery"));
     ready(&sandbox);

@@ -7,11 +7,11 @@ use std::fs;
 use std::path::Path;
 
 use optimus_common::protocol::{
-    AllocStatus, Blob, Desired, DesiredAlloc, Hello, JoinAnswer, JoinRequest, LogChunk, LogLine, LogRequest, Message, NodeFacts, Phase,
-    Ping, Pong, Refused, RenewAnswer, RenewRequest, Report, Welcome,
+    AllocStatus, Blob, DesiredAlloc, DesiredSetFrame, Hello, JoinRequest, JoinResponse, LogChunk, LogLine, LogRequest, Message,
+    NodeFingerprint, PeerRejection, Phase, Ping, Pong, RenewRequest, RenewResponse, Report, Welcome,
 };
 use optimus_common::reason::{Exit, Oom, Reason};
-use optimus_common::spec::{self, Context};
+use optimus_common::spec::{self, ParseContext};
 use optimus_common::{AllocId, Bytes, ClusterId, Name, NodeId, Span, Timestamp, WorkloadKey, codec};
 use optimus_tests::fuzz_targets::TARGETS;
 use optimus_tests::harness::repo_root;
@@ -36,8 +36,8 @@ secrets = ["DATABASE_URL"]
 copies = 5
 "#;
 
-fn context() -> Context {
-    Context { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None }
+fn context() -> ParseContext {
+    ParseContext { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None }
 }
 
 /// One valid input for each code path of each target.
@@ -82,23 +82,23 @@ fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         release: 7,
         run: true,
         ports: vec![("http".into(), 20_000), ("admin".into(), 9000)],
-        spec: Blob::of(workload),
+        spec: Blob::encode(workload),
     };
-    let facts = NodeFacts { name: "node-1".into(), ports: (20_000, 32_000), ..NodeFacts::default() };
+    let facts = NodeFingerprint { name: "node-1".into(), ports: (20_000, 32_000), ..NodeFingerprint::default() };
     let messages: Vec<Message> = vec![
-        Hello { versions: (1, 1), node: NodeId(id(2)), generation: 5, facts: Blob::of(&facts) }.into(),
+        Hello { versions: (1, 1), node: NodeId(id(2)), generation: 5, facts: Blob::encode(&facts) }.into(),
         Welcome { version: 1, cluster: ClusterId(id(3)), heartbeat: Span::secs(1) }.into(),
-        Refused { code: "OPT-1201".into(), message: "expired".into() }.into(),
-        Desired { generation: 5, allocs: vec![alloc] }.into(),
-        Report { generation: 5, statuses: vec![Blob::of(&status)], gone: vec![AllocId(id(4))] }.into(),
+        PeerRejection { code: "OPT-1201".into(), message: "expired".into() }.into(),
+        DesiredSetFrame { generation: 5, allocs: vec![alloc] }.into(),
+        Report { generation: 5, statuses: vec![Blob::encode(&status)], gone: vec![AllocId(id(4))] }.into(),
         Ping { n: 1 }.into(),
         Pong { n: 300 }.into(),
         JoinRequest { versions: (1, 1), token_id: "a".into(), secret: "b".into(), csr: vec![48, 0], name: "node-1".into() }.into(),
-        JoinAnswer { cluster: ClusterId(id(3)), node: NodeId(id(2)), certificate: vec![48, 0], ca: vec![48, 0] }.into(),
+        JoinResponse { cluster: ClusterId(id(3)), node: NodeId(id(2)), certificate: vec![48, 0], ca: vec![48, 0] }.into(),
         LogRequest { alloc: AllocId(id(1)), since: Some(Timestamp(5)), tail: Some(10), follow: true, grep: None }.into(),
         LogChunk { lines: vec![LogLine { at: Timestamp(5), stderr: true, text: "boom".into() }] }.into(),
         RenewRequest { csr: vec![48, 0] }.into(),
-        RenewAnswer { certificate: vec![48, 0], ca: vec![48, 0] }.into(),
+        RenewResponse { certificate: vec![48, 0], ca: vec![48, 0] }.into(),
     ];
     let mut seeds: Vec<(&str, String, Vec<u8>)> = Vec::new();
     for message in &messages {
@@ -149,7 +149,7 @@ fn the_corpus_breaks_no_target() {
 }
 
 #[test]
-fn what_we_write_today_breaks_no_target() {
+fn freshly_encoded_seeds_break_no_target() {
     for (target, name, bytes) in seeds() {
         let (_, body) = TARGETS.iter().find(|(t, _)| *t == target).unwrap();
         if std::panic::catch_unwind(|| body(&bytes)).is_err() {

@@ -9,17 +9,17 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use optimus_common::api::webhooks::WebhookForm;
+use optimus_common::api::webhooks::WebhookFormat;
 use optimus_common::artifact::{ArtifactHead, ArtifactRequest, Digest};
-use optimus_common::attach::Ask;
-use optimus_common::backup::{Unsaved, Usage};
+use optimus_common::attach::AttachRequest;
+use optimus_common::backup::{RepositoryUsage, UnarchivedChanges};
 use optimus_common::codec::{self, FRAME_HEAD};
-use optimus_common::environment::{Defaults, EnvironmentRules, FrozenUntil, Maximum};
+use optimus_common::environment::{EnvironmentRules, FrozenUntil, ResourceDefaults, ResourceMaximum};
 use optimus_common::ids::RequestId;
 use optimus_common::join_token::Role;
 use optimus_common::protocol::*;
-use optimus_common::reason::{Exit, NodeRefusal, Oom, Refusal};
-use optimus_common::spec::{self, Context, WorkloadSpec};
+use optimus_common::reason::{Exit, InfeasibleNode, InfeasibleReason, Oom};
+use optimus_common::spec::{self, ParseContext, WorkloadSpec};
 use optimus_common::{
     AllocId, BuildId, Bytes, ClusterId, DeploymentId, Millicores, Name, NodeId, Reason, RunId, Span, Timestamp, TokenId, UserName,
     WorkloadKey,
@@ -29,9 +29,14 @@ use optimus_core::state::BuildStep;
 use optimus_core::state::access::PasswordHash;
 use optimus_core::state::command::*;
 use optimus_core::state::{AccessChange, Actor, AuditEntry, AuditResult};
-use optimus_core::state::{ArtifactChange, Due, MadeOf, Member, Origin, Proposal, RotationPhase, RunPhase, SkipReason, State};
-use optimus_core::state::{BackupOutcome, BackupPhase, BackupStep, BackupTask, Proof, RecoveryPoint, RepositoryUse, Trigger};
-use optimus_core::state::{Layout, Pool, Quota, QuotaKey, Rewrap, Row, SecretKey, Vault, VaultKey, Volume, VolumeKey};
+use optimus_core::state::{
+    ArtifactChange, ArtifactProvenance, ClusterMember, Proposal, ReleaseOriginRecord, RotationPhase, RunPhase, ScheduledTime, SkipReason,
+    State,
+};
+use optimus_core::state::{BackupOutcome, BackupPhase, BackupStep, BackupTask, DrillRecord, RecoveryPoint, RepositoryUsageRecord, Trigger};
+use optimus_core::state::{
+    ObjectRef, PlacementStrategy, Pool, Quota, QuotaKey, Rewrap, SecretKey, SecretScope, Volume, VolumeKey, WrappedDataKey,
+};
 use optimus_core::state::{SecretVersion, Webhook, WebhookChange};
 use optimus_tests::harness::repo_root;
 use uuid::Uuid;
@@ -46,7 +51,7 @@ fn key() -> WorkloadKey {
 }
 
 fn spec_of(text: &str) -> WorkloadSpec {
-    let context = Context { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None };
+    let context = ParseContext { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None };
     spec::parse_toml("optimus.toml", text, &context).unwrap().spec.workloads.into_values().next().unwrap()
 }
 
@@ -83,8 +88,8 @@ fn status() -> AllocStatus {
     }
 }
 
-fn facts() -> NodeFacts {
-    NodeFacts {
+fn facts() -> NodeFingerprint {
+    NodeFingerprint {
         name: "host-1".into(),
         version: "0.1.0".into(),
         cpu: Millicores(4000),
@@ -98,13 +103,14 @@ fn facts() -> NodeFacts {
         address: "10.0.0.5".into(),
         boot_id: "b".into(),
         labels: BTreeMap::from([("zone".into(), "a".into())]),
-        ..NodeFacts::default()
+        ..NodeFingerprint::default()
     }
 }
 
 fn commands() -> Vec<(&'static str, Command)> {
     let (node, alloc, deployment) = (NodeId(uuid(1)), AllocId(uuid(7)), DeploymentId(uuid(3)));
-    let nodes = vec![NodeRefusal { node: "host-1".into(), refusal: Refusal::Cpu { asked: Millicores(500), free: Millicores(0) } }];
+    let nodes =
+        vec![InfeasibleNode { node: "host-1".into(), refusal: InfeasibleReason::Cpu { asked: Millicores(500), free: Millicores(0) } }];
     let plan = Plan {
         place: vec![Placement { alloc, key: key(), index: 1, release: 2, node, ports: vec![("http".into(), 20_001)] }],
         stop: vec![(alloc, Reason::Replaced { release: 2 })],
@@ -167,8 +173,8 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("force_rotation", Command::ForceRotation),
         ("resume_cluster", Command::ResumeCluster),
         ("step_rotation", Command::StepRotation { number: 1, from: RotationPhase::Announce }),
-        ("member_ca", Command::MemberCa { member: Member::Node(node), trusted: 1, signer: 0 }),
-        ("member_clock", Command::MemberClock { member: Member::Server(7), skew_ms: Some(-14_000) }),
+        ("member_ca", Command::MemberCa { member: ClusterMember::Node(node), trusted: 1, signer: 0 }),
+        ("member_clock", Command::MemberClock { member: ClusterMember::Server(7), skew_ms: Some(-14_000) }),
         ("deploy_if", Command::DeployIf { items: vec![item.clone()], revision: 41 }),
         (
             "resize",
@@ -216,7 +222,7 @@ fn commands() -> Vec<(&'static str, Command)> {
                 times: 3,
             }]),
         ),
-        ("steer", Command::Steer { key: key(), act: Steering::RollBack { to: Some(1) }, why: Some("slow".into()), deployment }),
+        ("steer", Command::Steer { key: key(), act: DeploymentAction::RollBack { to: Some(1) }, why: Some("slow".into()), deployment }),
         ("plan_migrate", Command::Plan(Plan { migrate: vec![alloc], ..Plan::default() })),
         ("start_run", Command::StartRun(run_order())),
         ("cancel_run", Command::CancelRun { key: key(), number: 3 }),
@@ -232,13 +238,13 @@ fn commands() -> Vec<(&'static str, Command)> {
             Command::SetQuota { key: quota_key(), quota: Quota { cpu: Some(Millicores(5)), copies: Some(7), ..Quota::default() } },
         ),
         ("remove_quota", Command::RemoveQuota { key: quota_key() }),
-        ("set_pool", Command::SetPool { pool: Pool { name: Name::new("gpu").unwrap(), layout: Layout::BinPack } }),
+        ("set_pool", Command::SetPool { pool: Pool { name: Name::new("gpu").unwrap(), layout: PlacementStrategy::BinPack } }),
         ("remove_pool", Command::RemovePool { name: Name::new("gpu").unwrap() }),
         ("set_volume", Command::SetVolume { volume: Volume { key: volume_key(), node } }),
         ("remove_volume", Command::RemoveVolume { key: volume_key() }),
         ("set_secret", Command::SetSecret { key: secret_key(), sealed: vec![3; 60], vault: vault() }),
         ("remove_secret", Command::RemoveSecret { key: secret_key() }),
-        ("if", Command::If { row: Row::Workload(key()), stamp: Some(41), then: Box::new(Command::StopWorkload { key: key() }) }),
+        ("if", Command::If { row: ObjectRef::Workload(key()), stamp: Some(41), then: Box::new(Command::StopWorkload { key: key() }) }),
         ("ack_events", Command::AckEvents { subscriber: "admin/ci-42".into(), seq: 300 }),
         ("enter_copy", Command::EnterCopy { alloc, by: "admin".into(), what: "ran `sh`".into() }),
         (
@@ -254,7 +260,10 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("backup_end", backup(BackupStep::End { number: 1, outcome: Ok(backup_outcome(node)), start: Some(deployment) })),
         ("backup_cancel", backup(BackupStep::Cancel { number: 1, start: deployment })),
         ("backup_late", backup(BackupStep::Late { late: true })),
-        ("backup_log", backup(BackupStep::Log { unsaved: Some(Unsaved { since: Timestamp(7), why: "the disk is full".into() }) })),
+        (
+            "backup_log",
+            backup(BackupStep::Log { unsaved: Some(UnarchivedChanges { since: Timestamp(7), why: "the disk is full".into() }) }),
+        ),
         ("backup_let_go", backup(BackupStep::LetGo { snapshots: vec!["4f1a".into(), "77c0".into()] })),
         ("backup_ask_until", backup(BackupStep::Ask { id: RunId(uuid(17)), task: restore_until(), trigger: Trigger::Request })),
         ("backup_ask_drill", backup(BackupStep::Ask { id: RunId(uuid(18)), task: drill_task(), trigger: Trigger::Schedule })),
@@ -270,11 +279,17 @@ fn commands() -> Vec<(&'static str, Command)> {
             "promote",
             Command::Promote {
                 items: vec![item.clone()],
-                origins: BTreeMap::from([(key().workload, Origin { environment: Name::new("staging").unwrap(), release: 12 })]),
+                origins: BTreeMap::from([(
+                    key().workload,
+                    ReleaseOriginRecord { environment: Name::new("staging").unwrap(), release: 12 },
+                )]),
                 revision: 41,
             },
         ),
-        ("approve", Command::Steer { key: key(), act: Steering::Approve { by: "ana".into() }, why: Some("hotfix".into()), deployment }),
+        (
+            "approve",
+            Command::Steer { key: key(), act: DeploymentAction::Approve { by: "ana".into() }, why: Some("hotfix".into()), deployment },
+        ),
         (
             "plan_held",
             Command::Plan(Plan {
@@ -329,7 +344,7 @@ fn drill_task() -> BackupTask {
 }
 
 fn drill_outcome() -> BackupOutcome {
-    let proof = Proof { snapshot: "4f1a".into(), of: Timestamp(60_500), at: Timestamp(80_000), took: Span(900), checked: true };
+    let proof = DrillRecord { snapshot: "4f1a".into(), of: Timestamp(60_500), at: Timestamp(80_000), took: Span(900), checked: true };
     BackupOutcome { said: "7 files".into(), proof: Some(proof), ..BackupOutcome::default() }
 }
 
@@ -357,18 +372,19 @@ fn copied_outcome(node: NodeId) -> BackupOutcome {
     let original = backup_outcome(node).point.unwrap();
     let to = Some("s3://acme/optimus".to_owned());
     let copy = RecoveryPoint { snapshot: "77ab".into(), to: to.clone(), copy_of: Some("4f1a".into()), ..original };
-    let usage = Usage { stored_bytes: 300, snapshots: 1, restored_bytes: 70_000, unique_bytes: 900 };
-    let repository = Some(RepositoryUse { node, to, usage, at: Timestamp(0) });
+    let usage = RepositoryUsage { stored_bytes: 300, snapshots: 1, restored_bytes: 70_000, unique_bytes: 900 };
+    let repository = Some(RepositoryUsageRecord { node, to, usage, at: Timestamp(0) });
     BackupOutcome { said: "1 copied".into(), copies: vec![copy], repository, ..BackupOutcome::default() }
 }
 
-fn run_order() -> RunOrder {
+fn run_order() -> JobRunRequest {
     let params = BTreeMap::from([("CUSTOMER".to_owned(), "7".to_owned())]);
-    RunOrder { key: key(), id: RunId(uuid(12)), params, payload: Some(Arc::new(vec![1, 2, 255])) }
+    JobRunRequest { key: key(), id: RunId(uuid(12)), params, payload: Some(Arc::new(vec![1, 2, 255])) }
 }
 
 fn run_steps(alloc: AllocId) -> Vec<RunStep> {
-    let due = Due { at: Timestamp(60_000), local: "1970-01-01T01:01:00+01:00[Europe/Berlin]".into(), start_at: Timestamp(61_000) };
+    let due =
+        ScheduledTime { at: Timestamp(60_000), local: "1970-01-01T01:01:00+01:00[Europe/Berlin]".into(), start_at: Timestamp(61_000) };
     let key = key();
     vec![
         RunStep::Arm { key: key.clone(), release: 2, decided: Timestamp(5), next: Some(due.clone()) },
@@ -382,8 +398,8 @@ fn run_steps(alloc: AllocId) -> Vec<RunStep> {
     ]
 }
 
-fn made_of() -> MadeOf {
-    MadeOf { source: Digest([8; 32]), plan: Digest([9; 32]), tools: BTreeMap::from([("python".into(), "3.11.2".into())]) }
+fn made_of() -> ArtifactProvenance {
+    ArtifactProvenance { source: Digest([8; 32]), plan: Digest([9; 32]), tools: BTreeMap::from([("python".into(), "3.11.2".into())]) }
 }
 
 fn quota_key() -> QuotaKey {
@@ -393,8 +409,8 @@ fn quota_key() -> QuotaKey {
 fn environment_rules() -> EnvironmentRules {
     EnvironmentRules {
         description: "what customers see".into(),
-        defaults: Defaults { cpu: Some(Millicores(100)), memory_request: None, memory_limit: Some(Bytes::mib(64)) },
-        maximum: Maximum { cpu: None, memory: Some(Bytes::mib(4096)), copies: Some(9) },
+        defaults: ResourceDefaults { cpu: Some(Millicores(100)), memory_request: None, memory_limit: Some(Bytes::mib(64)) },
+        maximum: ResourceMaximum { cpu: None, memory: Some(Bytes::mib(4096)), copies: Some(9) },
         protected: true,
         approve_within: Span::secs(3600),
         windows: vec!["0 18 * * 5 for 62h in Europe/Berlin".parse().unwrap()],
@@ -404,11 +420,11 @@ fn environment_rules() -> EnvironmentRules {
 
 fn secret_key() -> SecretKey {
     let VolumeKey { project, environment, .. } = volume_key();
-    SecretKey { vault: VaultKey { project, environment }, name: "DATABASE_URL".into() }
+    SecretKey { vault: SecretScope { project, environment }, name: "DATABASE_URL".into() }
 }
 
-fn vault() -> Vault {
-    Vault { id: vec![5; 16], key_sealed: vec![6; 73], root_key: vec![] }
+fn vault() -> WrappedDataKey {
+    WrappedDataKey { id: vec![5; 16], key_sealed: vec![6; 73], root_key: vec![] }
 }
 
 fn volume_key() -> VolumeKey {
@@ -423,7 +439,7 @@ fn webhook() -> WebhookChange {
     let hook = Webhook {
         sealed: Arc::new(SecretVersion { number: 1, sealed: vec![1, 2], created_at: Timestamp(5) }),
         host: "hooks.example.com".into(),
-        form: WebhookForm::Text,
+        form: WebhookFormat::Text,
         filter: "kind = node_down".into(),
         revision: 0,
         changed_at: Timestamp(5),
@@ -431,7 +447,11 @@ fn webhook() -> WebhookChange {
         last_told_at: None,
         failing: None,
     };
-    WebhookChange::Set { name: Name::new("chat").unwrap(), hook, vault: Some(Vault { id: vec![3], key_sealed: vec![4], root_key: vec![] }) }
+    WebhookChange::Set {
+        name: Name::new("chat").unwrap(),
+        hook,
+        vault: Some(WrappedDataKey { id: vec![3], key_sealed: vec![4], root_key: vec![] }),
+    }
 }
 
 /// Returns the golden file name of a command. The exhaustive match stops compiling when a command is added without one.
@@ -473,7 +493,7 @@ fn name_of(command: &Command) -> &'static str {
         Command::StepRotation { .. } => "step_rotation",
         Command::MemberCa { .. } => "member_ca",
         Command::MemberClock { .. } => "member_clock",
-        Command::Steer { act: Steering::Approve { .. }, .. } => "approve",
+        Command::Steer { act: DeploymentAction::Approve { .. }, .. } => "approve",
         Command::Steer { .. } => "steer",
         Command::SetEnvironment { .. } => "set_environment",
         Command::RemoveEnvironment { .. } => "remove_environment",
@@ -541,70 +561,73 @@ fn messages() -> Vec<(&'static str, Message)> {
         release: 2,
         run: true,
         ports: vec![("http".into(), 20_001)],
-        spec: Blob::of(&full_spec()),
+        spec: Blob::encode(&full_spec()),
     };
     vec![
-        ("hello", Hello { versions: (1, 1), node: NodeId(uuid(1)), generation: 5, facts: Blob::of(&facts()) }.into()),
+        ("hello", Hello { versions: (1, 1), node: NodeId(uuid(1)), generation: 5, facts: Blob::encode(&facts()) }.into()),
         ("welcome", Welcome { version: 1, cluster: ClusterId(uuid(2)), heartbeat: Span::secs(1) }.into()),
-        ("refused", Refused { code: "OPT-1201".into(), message: "used up".into() }.into()),
-        ("desired", Desired { generation: 300, allocs: vec![alloc.clone()] }.into()),
-        ("desired_change", DesiredChange { generation: 301, allocs: vec![alloc], gone: vec![AllocId(uuid(8))] }.into()),
-        ("report", Report { generation: 300, statuses: vec![Blob::of(&status())], gone: vec![AllocId(uuid(8))] }.into()),
+        ("refused", PeerRejection { code: "OPT-1201".into(), message: "used up".into() }.into()),
+        ("desired", DesiredSetFrame { generation: 300, allocs: vec![alloc.clone()] }.into()),
+        ("desired_change", DesiredSetDelta { generation: 301, allocs: vec![alloc], gone: vec![AllocId(uuid(8))] }.into()),
+        ("report", Report { generation: 300, statuses: vec![Blob::encode(&status())], gone: vec![AllocId(uuid(8))] }.into()),
         ("ping", Ping { n: 300 }.into()),
         ("pong", Pong { n: 70_000 }.into()),
         (
             "join_request",
             JoinRequest { versions: (1, 1), token_id: "t".into(), secret: "s".into(), csr: vec![1], name: "host-1".into() }.into(),
         ),
-        ("join_answer", JoinAnswer { cluster: ClusterId(uuid(2)), node: NodeId(uuid(1)), certificate: vec![1], ca: vec![2] }.into()),
+        ("join_answer", JoinResponse { cluster: ClusterId(uuid(2)), node: NodeId(uuid(1)), certificate: vec![1], ca: vec![2] }.into()),
         ("log_request", LogRequest { alloc: AllocId(uuid(7)), since: Some(Timestamp(5)), tail: Some(10), follow: true, grep: None }.into()),
         ("log_chunk", LogChunk { lines: vec![LogLine { at: Timestamp(5), stderr: true, text: "boom".into() }] }.into()),
-        ("attach", Attach { alloc: AllocId(uuid(7)), ask: Blob::of(&Ask::Forward { port: 80 }) }.into()),
-        ("piece", Piece { channel: 1, bytes: vec![1, 2, 255] }.into()),
-        ("fetch", Fetch { spec: Blob::of(&full_spec()) }.into()),
-        ("fetched", Fetched { error: Some("no such image".into()) }.into()),
-        ("facts_now", FactsNow { facts: Blob::of(&facts()) }.into()),
+        ("attach", Attach { alloc: AllocId(uuid(7)), ask: Blob::encode(&AttachRequest::Forward { port: 80 }) }.into()),
+        ("piece", StreamChunk { channel: 1, bytes: vec![1, 2, 255] }.into()),
+        ("fetch", PrefetchRequestFrame { spec: Blob::encode(&full_spec()) }.into()),
+        ("fetched", PrefetchResponseFrame { error: Some("no such image".into()) }.into()),
+        ("facts_now", FingerprintUpdate { facts: Blob::encode(&facts()) }.into()),
         ("renew_request", RenewRequest { csr: vec![1] }.into()),
-        ("servers", Servers { addresses: vec!["10.0.0.1:7443".into(), "b.example:7443".into()] }.into()),
-        ("trust", Trust { progress: 5, roots: vec![vec![1], vec![2, 3]] }.into()),
-        ("trusting", Trusting { roots: vec![[1; 32]], signer: [1; 32] }.into()),
+        ("servers", ServerList { addresses: vec!["10.0.0.1:7443".into(), "b.example:7443".into()] }.into()),
+        ("trust", TrustBundle { progress: 5, roots: vec![vec![1], vec![2, 3]] }.into()),
+        ("trusting", TrustBundleAck { roots: vec![[1; 32]], signer: [1; 32] }.into()),
         ("artifact_request", ArtifactRequest { digest: Digest([7; 32]), offset: 70_000 }.into()),
         ("artifact_head", ArtifactHead { size: Bytes(70_000), built: true }.into()),
         ("clock_pong", ClockPong { n: 300, at: Timestamp(70_000) }.into()),
-        ("backup_order", BackupOrder { order: Blob::of(&7) }.into()),
-        ("backup_word", BackupWord { line: Blob::of(&7) }.into()),
+        ("backup_order", BackupRequestFrame { order: Blob::encode(&7) }.into()),
+        ("backup_word", BackupEventFrame { line: Blob::encode(&7) }.into()),
         ("repository_open", RepositoryOpen { workload: key(), run: RunId(uuid(16)), to: "node:backup-1".into() }.into()),
         ("repository_serve", RepositoryServe { project: key().project, environment: key().environment }.into()),
         ("repository_ready", RepositoryReady {}.into()),
-        ("volume_erase", VolumeErase { project: key().project, environment: key().environment, name: Name::new("data").unwrap() }.into()),
-        ("volume_erased", VolumeErased { error: Some("another run has it".into()) }.into()),
-        ("services", Services { services: Blob::of(&7) }.into()),
-        ("lease_ask", LeaseAsk { at: 70_000 }.into()),
+        (
+            "volume_erase",
+            VolumeDeleteRequest { project: key().project, environment: key().environment, name: Name::new("data").unwrap() }.into(),
+        ),
+        ("volume_erased", VolumeDeleteResponse { error: Some("another run has it".into()) }.into()),
+        ("services", ServiceList { services: Blob::encode(&7) }.into()),
+        ("lease_ask", LeaseRequest { at: 70_000 }.into()),
         ("lease_grant", LeaseGrant { at: 70_000 }.into()),
         ("log_search", {
             let request = LogRequest { alloc: AllocId(uuid(7)), since: None, tail: Some(10), follow: false, grep: None };
             LogSearch { request, grep: "time(d )?out".into() }.into()
         }),
-        ("build_order", BuildOrder { ask: Blob::of(&7) }.into()),
-        ("build_word", BuildWord { word: Blob::of(&7) }.into()),
+        ("build_order", BuildRequestFrame { ask: Blob::encode(&7) }.into()),
+        ("build_word", BuildUpdateFrame { word: Blob::encode(&7) }.into()),
         ("build_log_request", BuildLogRequest { build: BuildId(uuid(7)), tail: Some(10), follow: true }.into()),
         ("artifact_offer", ArtifactOffer { build: BuildId(uuid(7)), digest: Digest([7; 32]), size: Bytes(70_000) }.into()),
-        ("artifact_wanted", ArtifactWanted { offset: 70_000 }.into()),
-        ("artifact_taken", ArtifactTaken {}.into()),
-        ("renew_answer", RenewAnswer { certificate: vec![1], ca: vec![2] }.into()),
+        ("artifact_wanted", ArtifactAccept { offset: 70_000 }.into()),
+        ("artifact_taken", ArtifactAck {}.into()),
+        ("renew_answer", RenewResponse { certificate: vec![1], ca: vec![2] }.into()),
         (
             "server_join_request",
-            ServerJoinRequest { versions: (1, 1), token_id: "t".into(), secret: "s".into(), csr: vec![1], server: Blob::of(&server()) }
+            ServerJoinRequest { versions: (1, 1), token_id: "t".into(), secret: "s".into(), csr: vec![1], server: Blob::encode(&server()) }
                 .into(),
         ),
         (
             "server_join_answer",
-            ServerJoinAnswer {
+            ServerJoinResponse {
                 server: 7,
-                cluster: Blob::of(&1),
+                cluster: Blob::encode(&1),
                 root_key: vec![1, 2],
                 admin_token: "a".into(),
-                servers: Blob::of(&Vec::<u8>::new()),
+                servers: Blob::encode(&Vec::<u8>::new()),
             }
             .into(),
         ),

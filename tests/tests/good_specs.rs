@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use optimus_common::Name;
-use optimus_common::spec::{self, Context, ProjectSpec};
+use optimus_common::spec::{self, ParseContext, ProjectSpec};
 use optimus_tests::harness::repo_root;
 
 #[test]
@@ -21,7 +21,7 @@ fn each_good_spec_is_read_as_expected() {
     for path in &specs {
         let text = fs::read_to_string(path).unwrap();
         let environment = text.lines().next().and_then(|line| line.strip_prefix("# environment: ")).map(|name| Name::new(name).unwrap());
-        let context = Context { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment };
+        let context = ParseContext { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment };
         let parsed = spec::parse_toml("optimus.toml", &text, &context).unwrap_or_else(|errors| panic!("{}:\n{errors}", path.display()));
         assert_eq!(spec::check(&parsed.spec), [], "{}", path.display());
         let stored = serde_json::to_string(&parsed.spec).unwrap();
@@ -30,7 +30,7 @@ fn each_good_spec_is_read_as_expected() {
             "spec": parsed.spec,
             "warnings": parsed.warnings,
             "environments": parsed.environments,
-            "not_available": spec::not_available(&parsed.spec),
+            "not_available": spec::unimplemented_fields(&parsed.spec),
         });
         let shown = format!("{}\n", serde_json::to_string_pretty(&shown).unwrap());
         let expected = path.with_extension("json");
@@ -48,7 +48,7 @@ fn each_good_spec_is_read_as_expected() {
 /// A snippet that is not a complete file is parsed with a minimal header prepended.
 #[test]
 fn the_project_files_in_the_guides_are_read() {
-    let context = Context { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None };
+    let context = ParseContext { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None };
     for page in ["docs/deployments.md", "docs/guides/jobs.md"] {
         let text = fs::read_to_string(repo_root().join(page)).unwrap();
         let shown: Vec<&str> = text.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();

@@ -70,7 +70,7 @@ fn context(sandbox: &Sandbox) -> serde_json::Value {
 }
 
 impl Target {
-    fn of(sandbox: &Sandbox) -> Self {
+    fn from_sandbox(sandbox: &Sandbox) -> Self {
         use rustls_pki_types::pem::PemObject;
         let context = context(sandbox);
         let mut roots = rustls::RootCertStore::empty();
@@ -94,11 +94,11 @@ impl Target {
     }
 
     /// Sends bytes over a valid TLS connection and returns the response.
-    fn in_tls(&self, bytes: &[u8]) -> Vec<u8> {
-        self.over(TcpStream::connect(("127.0.0.1", self.api)).unwrap(), bytes)
+    fn send_tls(&self, bytes: &[u8]) -> Vec<u8> {
+        self.send_tls_over(TcpStream::connect(("127.0.0.1", self.api)).unwrap(), bytes)
     }
 
-    fn over(&self, tcp: TcpStream, bytes: &[u8]) -> Vec<u8> {
+    fn send_tls_over(&self, tcp: TcpStream, bytes: &[u8]) -> Vec<u8> {
         tcp.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
         let name = rustls_pki_types::ServerName::try_from("localhost").unwrap();
         let mut stream = rustls::StreamOwned::new(rustls::ClientConnection::new(self.tls.clone(), name).unwrap(), tcp);
@@ -146,7 +146,7 @@ impl Target {
             // A TLS record header gets the noise past the first check.
             self.raw_tcp(&[&[22, 3, 1, 2, 0, 1, 0, 1, 252, 3, 3][..], &noise].concat());
             let mutant = random.mutate(&seeds[n as usize % seeds.len()]);
-            let answer = self.in_tls(&mutant);
+            let answer = self.send_tls(&mutant);
             let text = String::from_utf8_lossy(&answer);
             assert!(!text.starts_with("HTTP/1.1 500"), "{}\n{text}", String::from_utf8_lossy(&mutant));
             for _ in 0..4 {
@@ -166,10 +166,10 @@ fn rss_kib(pid: u32) -> u64 {
 }
 
 #[test]
-fn garbage_on_the_ports_is_refused_and_costs_no_memory() {
+fn garbage_on_the_ports_is_rejected_without_memory_growth() {
     let mut sandbox = Sandbox::new();
     let server = sandbox.server();
-    let target = Target::of(&sandbox);
+    let target = Target::from_sandbox(&sandbox);
     let mut random = Random(2026);
     target.round(&mut random, ROUNDS / 2);
     let pid = sandbox.process(server).pid();
@@ -201,16 +201,16 @@ fn connect_from(source: [u8; 4], port: u16) -> TcpStream {
 }
 
 #[test]
-fn one_address_does_not_take_every_connection() {
-    open_files::raise();
+fn connections_are_limited_per_address() {
+    open_files::raise_limit();
     let mut sandbox = Sandbox::new();
     sandbox.server();
-    let target = Target::of(&sandbox);
-    let ask = target.request("GET", "/healthz", "");
+    let target = Target::from_sandbox(&sandbox);
+    let request = target.request("GET", "/healthz", "");
     let is_served = |connect: &dyn Fn() -> TcpStream| {
         let began = Instant::now();
         // Give up before the silent connections hit the handshake timeout.
-        while !target.over(connect(), &ask).starts_with(b"HTTP/1.1 200") {
+        while !target.send_tls_over(connect(), &request).starts_with(b"HTTP/1.1 200") {
             if began.elapsed() > HANDSHAKE_TIMEOUT / 2 {
                 return false;
             }

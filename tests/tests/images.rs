@@ -11,8 +11,8 @@ use serde_json::Value;
 
 /// The helper that the `engine` module expects from the agent's tests.
 mod support {
-    pub fn until<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
-        optimus_tests::harness::wait_for(what, look)
+    pub fn until<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
+        optimus_tests::harness::wait_for(what, condition)
     }
 }
 
@@ -49,7 +49,7 @@ fn cluster(engine: &Engine, ports: u16) -> Sandbox {
 }
 
 /// The newest build's id.
-fn newest(sandbox: &Sandbox) -> String {
+fn newest_build_id(sandbox: &Sandbox) -> String {
     wait_for("a build", || Some(sandbox.run(&["builds", "--json"]).json()["items"][0]["id"].as_str()?.to_owned()))
 }
 
@@ -62,7 +62,7 @@ fn processes(id: &str) -> Vec<String> {
 }
 
 /// Lists the cgroups, mounts, processes and files that a build has left behind.
-fn left(sandbox: &Sandbox, id: &str) -> Vec<String> {
+fn leftovers(sandbox: &Sandbox, id: &str) -> Vec<String> {
     let groups = Command::new("find").args(["/sys/fs/cgroup", "-name", &format!("build.{id}*")]).output().unwrap();
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
     let mounts = mounts.lines().filter(|mount| mount.contains("/run/optimus/"));
@@ -74,7 +74,7 @@ fn left(sandbox: &Sandbox, id: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_directory_with_a_dockerfile_is_built_and_answers() {
+fn directory_with_a_dockerfile_is_built_and_serves_requests() {
     let engine = Engine::new();
     let sandbox = cluster(&engine, 50);
     let text = format!(
@@ -85,16 +85,16 @@ fn a_directory_with_a_dockerfile_is_built_and_answers() {
     );
     let dir = sandbox.project("boxed", &[("Dockerfile", &text)]);
     sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
-    let copy = &sandbox.ready_copies("boxed", 1)[0];
-    assert_eq!(http_get(port_of(copy), "/index.html").unwrap(), (200, "built\n".to_owned()));
+    let replica = &sandbox.ready_replicas("boxed", 1)[0];
+    assert_eq!(http_get(port_of(replica), "/index.html").unwrap(), (200, "built\n".to_owned()));
     let again = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
     assert!(again.stderr.contains("already as the file says"), "{}", again.all());
     // The build steps ran as root in their container, mapped to an unprivileged host uid.
-    let who = http_get(port_of(copy), "/who").unwrap().1;
+    let who = http_get(port_of(replica), "/who").unwrap().1;
     let words: Vec<&str> = who.split_whitespace().collect();
     assert!(words[..3] == ["0", "0", "2013265920"] && words[5..].contains(&"1000"), "{who}");
-    let id = newest(&sandbox);
-    wait_for("nothing to be left of it", || left(&sandbox, &id).is_empty().then_some(()));
+    let id = newest_build_id(&sandbox);
+    wait_for("nothing to be left of it", || leftovers(&sandbox, &id).is_empty().then_some(()));
     let ours = fs::read_to_string(sandbox.path("agent").join("images.json")).unwrap();
     assert!(ours.contains("optimus-build:"), "once unused for long, it is ours to delete: {ours}");
 
@@ -102,7 +102,7 @@ fn a_directory_with_a_dockerfile_is_built_and_answers() {
     let images = engine.docker(&["images", "--format", "{{.Repository}}:{{.Tag}}"]);
     engine.docker(&["tag", images.lines().find(|image| image.starts_with("optimus-build:")).unwrap(), "optimus-test/boxed:1"]);
     sandbox.run(&["deploy", "--image", "optimus-test/boxed:1", "--name", "plain", "--port", "8080"]).expect(0);
-    assert_eq!(http_get(port_of(&sandbox.ready_copies("plain", 1)[0]), "/index.html").unwrap().1, "built\n");
+    assert_eq!(http_get(port_of(&sandbox.ready_replicas("plain", 1)[0]), "/index.html").unwrap().1, "built\n");
 }
 
 /// A build step that tries to exceed the process limit and records whether it could.
@@ -119,49 +119,49 @@ fn the_steps_of_a_dockerfile_are_limited_and_do_not_reach_the_host() {
     let own = UdpSocket::bind("0.0.0.0:0").unwrap();
     own.connect("203.0.113.1:9").unwrap();
     let own = own.local_addr().unwrap().ip();
-    for (name, network, told) in [("curious", "internet", "was not reached"), ("alone", "none", "unreachable")] {
+    for (name, network, expected) in [("curious", "internet", "was not reached"), ("alone", "none", "unreachable")] {
         let file = format!(
             "name = \"{name}\"\nbuild = {{ dockerfile = \"Dockerfile\", network = \"{network}\" }}\nport = \"auto\"\ncontainer.ports.http = 8080\n"
         );
-        let ask = |to: &str, port: u16| format!("RUN nc -w 3 {to} {port} < /dev/null || true\n");
+        let probe_step = |to: &str, port: u16| format!("RUN nc -w 3 {to} {port} < /dev/null || true\n");
         let text = format!(
             "FROM {IMAGE}\nRUN : {name} # no layer of another build\n{}{}{LIMITED}CMD [\"httpd\", \"-f\", \"-p\", \"8080\", \"-h\", \"/\"]\n",
-            ask(&own.to_string(), port),
-            ask("169.254.169.254", 80)
+            probe_step(&own.to_string(), port),
+            probe_step("169.254.169.254", 80)
         );
         let dir = sandbox.project(name, &[("optimus.toml", &file), ("Dockerfile", &text)]);
         sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
-        let copy = &sandbox.ready_copies(name, 1)[0];
+        let replica = &sandbox.ready_replicas(name, 1)[0];
         let log = sandbox.run(&["builds", name]).expect(0).all();
-        assert_eq!(http_get(port_of(copy), "/processes").unwrap(), (200, "limited\n".to_owned()), "{log}");
-        assert_eq!(log.matches(told).count(), 2, "{log}");
+        assert_eq!(http_get(port_of(replica), "/processes").unwrap(), (200, "limited\n".to_owned()), "{log}");
+        assert_eq!(log.matches(expected).count(), 2, "{log}");
         assert!(host.accept().is_err(), "nobody came");
     }
     // The builder itself cannot fetch from the host either.
     let dir = sandbox.project("thief", &[("Dockerfile", &format!("FROM {IMAGE}\nADD http://{own}:{port}/x /x\n"))]);
-    let said = sandbox.run(&["deploy", dir.to_str().unwrap()]);
-    assert!(said.code != 0 && said.all().contains("ADD failed"), "{}", said.all());
+    let out = sandbox.run(&["deploy", dir.to_str().unwrap()]);
+    assert!(out.code != 0 && out.all().contains("ADD failed"), "{}", out.all());
     assert!(host.accept().is_err(), "nobody came");
 }
 
 #[test]
-fn an_image_that_was_being_built_leaves_nothing_when_its_agent_is_killed() {
+fn image_build_is_cleaned_up_after_its_agent_is_killed() {
     let engine = Engine::new();
     let mut sandbox = cluster(&engine, 50);
     let dir = sandbox.project("endless", &[("Dockerfile", &format!("FROM {IMAGE}\nRUN exec sleep 1234\n"))]);
     sandbox.run(&["deploy", "--no-wait", dir.to_str().unwrap()]).expect(0);
-    let id = newest(&sandbox);
+    let id = newest_build_id(&sandbox);
     let runs = |command: &str| processes(&id).iter().any(|line| line.starts_with(command));
     wait_for("its step to run", || runs("sleep 1234").then_some(()));
     sandbox.process(AGENT).kill();
     assert!(runs("dockerd"), "what builds it outlives the agent");
     sandbox.run(&["builds", "endless", "--cancel"]).expect(0);
     start_agent(&mut sandbox, &engine, 50);
-    wait_for("nothing to be left of it", || left(&sandbox, &id).is_empty().then_some(()));
+    wait_for("nothing to be left of it", || leftovers(&sandbox, &id).is_empty().then_some(()));
 }
 
 #[test]
-fn an_image_that_cannot_be_had_is_found_out_while_the_old_copy_runs() {
+fn unavailable_image_fails_the_deployment_while_the_old_replica_keeps_running() {
     let engine = Engine::new();
     let sandbox = cluster(&engine, 1);
     let deploy = |image: &str, more: &[&str]| {
@@ -176,16 +176,16 @@ fn an_image_that_cannot_be_had_is_found_out_while_the_old_copy_runs() {
         sandbox.run(&args)
     };
     deploy(IMAGE, &[]).expect(0);
-    let before = sandbox.ready_copies("web", 1);
+    let before = sandbox.ready_replicas("web", 1);
 
     // Nothing listens on this port, so the pull fails immediately.
     let said = deploy("127.0.0.1:9/shop/web:2", &[]).expect(6).all();
     assert!(said.contains("127.0.0.1:9/shop/web:2"), "{said}");
-    let after = sandbox.ready_copies("web", 1);
-    let same = |copy: &Value| (copy["id"].clone(), copy["started_at"].clone(), copy["restarts"].clone());
+    let after = sandbox.ready_replicas("web", 1);
+    let same = |replica: &Value| (replica["id"].clone(), replica["started_at"].clone(), replica["restarts"].clone());
     assert_eq!(after.iter().map(same).collect::<Vec<_>>(), before.iter().map(same).collect::<Vec<_>>(), "{said}");
 
     engine.import_with("optimus-test/busybox:2", "two");
     deploy("optimus-test/busybox:2", &[]).expect(0);
-    assert_ne!(sandbox.ready_copies("web", 1)[0]["id"], before[0]["id"]);
+    assert_ne!(sandbox.ready_replicas("web", 1)[0]["id"], before[0]["id"]);
 }

@@ -33,21 +33,21 @@ fn deployed() -> Sandbox {
     sandbox.dev(&[]);
     let dir = sandbox.project("box", &[("optimus.toml", SPEC), ("app.py", APP)]);
     sandbox.run(&["deploy", &dir.display().to_string()]).expect(0);
-    sandbox.ready_copies("box", 1);
+    sandbox.ready_replicas("box", 1);
     sandbox
 }
 
 #[test]
-fn a_command_runs_as_the_copy_does_and_leaves_with_its_own_status() {
+fn exec_runs_in_the_replicas_context_and_returns_the_exit_code() {
     let sandbox = deployed();
-    let pid = pid_of(&sandbox.copies("box")[0]);
-    let said =
+    let pid = pid_of(&sandbox.replicas("box")[0]);
+    let captured =
         sandbox.run(&["exec", "box-0", "--", "sh", "-c", "echo $COLOUR; pwd; cat /proc/self/cgroup; echo oops >&2; exit 7"]).expect(7);
     let dir = fs::read_link(format!("/proc/{pid}/cwd")).unwrap().display().to_string();
-    assert!(said.stdout.starts_with(&format!("green\n{dir}\n")), "{}", said.all());
+    assert!(captured.stdout.starts_with(&format!("green\n{dir}\n")), "{}", captured.all());
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
-    assert!(said.stdout.ends_with(&groups), "in the same groups:\n{}\n{groups}", said.stdout);
-    assert_eq!(said.stderr, "oops\n");
+    assert!(captured.stdout.ends_with(&groups), "in the same groups:\n{}\n{groups}", captured.stdout);
+    assert_eq!(captured.stderr, "oops\n");
 
     // Input of any length, and its EOF, reach the command.
     let mut big = vec![0u8; 3 << 20];
@@ -71,19 +71,19 @@ fn a_command_runs_as_the_copy_does_and_leaves_with_its_own_status() {
     let unknown = sandbox.run(&["action", "box", "dance"]).expect(3);
     assert!(unknown.stderr.contains("greet"), "{}", unknown.stderr);
     let events = sandbox.run(&["events"]).expect(0).stdout;
-    for told in ["admin ran `cat`", "admin ran action greet", "exit 7"] {
-        assert!(events.contains(told), "{told}: {events}");
+    for expected in ["admin ran `cat`", "admin ran action greet", "exit 7"] {
+        assert!(events.contains(expected), "{expected}: {events}");
     }
 }
 
 /// Runs `optimus ARGS` on a pseudo-terminal, to type input and read output.
-struct Typist {
+struct PtySession {
     child: Child,
     terminal: File,
     seen: String,
 }
 
-impl Typist {
+impl PtySession {
     fn start(sandbox: &Sandbox, args: &[&str]) -> Self {
         let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
         grantpt(&ours).unwrap();
@@ -102,21 +102,21 @@ impl Typist {
         }
         let child = command.spawn().unwrap();
         drop(command); // closes our handles to the child's side of the terminal
-        Typist { child, terminal: File::from(ours), seen: String::new() }
+        PtySession { child, terminal: File::from(ours), seen: String::new() }
     }
-    fn types(&mut self, text: &str) {
+    fn type_text(&mut self, text: &str) {
         self.terminal.write_all(text.as_bytes()).unwrap();
     }
     /// Reads until `text` appears, and discards the output up to its end.
-    fn sees(&mut self, text: &str) {
+    fn expect_output(&mut self, text: &str) {
         let mut buffer = [0; 4096];
-        let patience = Timespec { tv_sec: 60, tv_nsec: 0 };
+        let timeout = Timespec { tv_sec: 60, tv_nsec: 0 };
         loop {
             if let Some(at) = self.seen.find(text) {
                 self.seen.drain(..at + text.len());
                 return;
             }
-            let ready = poll(&mut [PollFd::new(&self.terminal, PollFlags::IN)], Some(&patience)).unwrap();
+            let ready = poll(&mut [PollFd::new(&self.terminal, PollFlags::IN)], Some(&timeout)).unwrap();
             assert!(ready > 0, "{text:?} was never seen, and nothing else for a minute: {:?}", self.seen);
             match self.terminal.read(&mut buffer) {
                 Ok(n) if n > 0 => self.seen.push_str(&String::from_utf8_lossy(&buffer[..n])),
@@ -131,32 +131,32 @@ fn resize(terminal: impl AsFd, rows: u16, columns: u16) {
 }
 
 #[test]
-fn a_shell_has_a_terminal_that_follows_ours() {
+fn interactive_exec_has_a_terminal_that_follows_resizes() {
     let sandbox = deployed();
-    let mut typist = Typist::start(&sandbox, &["exec", "-it", "box-0", "--", "sh", "-i"]);
-    typist.types("stty size; echo term=$TERM; tty\r");
-    typist.sees("33 99");
-    typist.sees("term=vt100");
-    typist.sees("/dev/pts/");
-    resize(&typist.terminal, 20, 50);
-    typist.types("until [ \"$(stty size)\" = '20 50' ]; do sleep 0.05; done; echo resi''zed\r");
-    typist.sees("resized");
+    let mut session = PtySession::start(&sandbox, &["exec", "-it", "box-0", "--", "sh", "-i"]);
+    session.type_text("stty size; echo term=$TERM; tty\r");
+    session.expect_output("33 99");
+    session.expect_output("term=vt100");
+    session.expect_output("/dev/pts/");
+    resize(&session.terminal, 20, 50);
+    session.type_text("until [ \"$(stty size)\" = '20 50' ]; do sleep 0.05; done; echo resi''zed\r");
+    session.expect_output("resized");
     // Ctrl-C interrupts the foreground command, not the shell. That command prints `begun` itself, so it is known to be
     // running.
-    typist.types("sh -c 'echo be\"\"gun; exec sleep 1000'\r");
-    typist.sees("begun");
-    typist.types("\x03");
-    typist.types("echo still h''ere; exit 5\r");
-    typist.sees("still here");
-    let status = wait_for("the verb to leave", || typist.child.try_wait().unwrap());
+    session.type_text("sh -c 'echo be\"\"gun; exec sleep 1000'\r");
+    session.expect_output("begun");
+    session.type_text("\x03");
+    session.type_text("echo still h''ere; exit 5\r");
+    session.expect_output("still here");
+    let status = wait_for("the verb to leave", || session.child.try_wait().unwrap());
     assert_eq!(status.code(), Some(5));
 }
 
 #[test]
-fn who_leaves_ends_the_command_with_all_of_its_session() {
+fn client_disconnect_kills_the_whole_exec_session() {
     let sandbox = deployed();
     let group = |pid| fs::read_to_string(cgroup_dir(pid, "pids").unwrap().join("cgroup.procs")).unwrap().lines().count();
-    let main = pid_of(&sandbox.copies("box")[0]);
+    let main = pid_of(&sandbox.replicas("box")[0]);
     let before = group(main);
     let mut child = sandbox
         .command(&["exec", "box-0", "--", "sh", "-c", "trap '' TERM HUP INT; sleep 1000 & sleep 1000 & wait"])
@@ -171,9 +171,9 @@ fn who_leaves_ends_the_command_with_all_of_its_session() {
 }
 
 #[test]
-fn ports_files_and_signals_go_through_too() {
+fn port_forward_cp_and_signal_reach_the_replica() {
     let sandbox = deployed();
-    let copy = &sandbox.copies("box")[0];
+    let replica = &sandbox.replicas("box")[0];
     let mut forward = sandbox.command(&["port-forward", "box-0", "0:http"]).stdout(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();
     std::io::BufRead::read_line(&mut std::io::BufReader::new(forward.stdout.take().unwrap()), &mut line).unwrap();
@@ -206,16 +206,16 @@ fn ports_files_and_signals_go_through_too() {
     assert_eq!(fs::read_to_string(&out).unwrap(), APP);
     let tree = sandbox.project("tree", &[("a", "1"), ("b", "2")]);
     sandbox.run(&["cp", &tree.display().to_string(), "box-0:copied"]).expect(0);
-    assert_eq!(fs::read_to_string(format!("/proc/{}/cwd/copied/b", pid_of(copy))).unwrap(), "2");
+    assert_eq!(fs::read_to_string(format!("/proc/{}/cwd/copied/b", pid_of(replica))).unwrap(), "2");
     let missing = sandbox.run(&["cp", "box-0:/no/such", &out]).expect(1);
     assert!(missing.stderr.contains("No such file"), "{}", missing.stderr);
 
     sandbox.run(&["signal", "box-0", "HUP"]).expect(0);
     wait_for("the copy to say so", || sandbox.run(&["logs", "box"]).stdout.contains("reloaded").then_some(()));
-    assert!(alive(pid_of(copy)));
+    assert!(alive(pid_of(replica)));
     let events = sandbox.run(&["events"]).expect(0).stdout;
-    assert_eq!(events.matches(&format!("connected to port {}", port_of(copy))).count(), 1, "once for many connections: {events}");
-    for told in ["read app.py", "wrote copied", "sent SIGHUP"] {
-        assert!(events.contains(told), "{told}: {events}");
+    assert_eq!(events.matches(&format!("connected to port {}", port_of(replica))).count(), 1, "once for many connections: {events}");
+    for expected in ["read app.py", "wrote copied", "sent SIGHUP"] {
+        assert!(events.contains(expected), "{expected}: {events}");
     }
 }

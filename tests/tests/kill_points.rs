@@ -8,8 +8,8 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 
 use optimus_host::failpoint::POINTS;
-use optimus_tests::dice::{Dice, number_from_env, seed_from_env};
 use optimus_tests::ledger_process::{Writer, read};
+use optimus_tests::rng::{TestRng, number_from_env, seed_from_env};
 
 /// Default number of kills per failpoint.
 const KILLS: u64 = 2;
@@ -24,7 +24,7 @@ fn program() -> &'static Path {
 fn a_kill_at_any_point_loses_no_acknowledged_write() {
     let (kills, seed) = (number_from_env("OPTIMUS_KILLS", KILLS), seed_from_env("OPTIMUS_KILL_SEED"));
     println!("{kills} kills at each of {} points; again: OPTIMUS_KILL_SEED={seed} OPTIMUS_KILLS={kills}", POINTS.len());
-    let mut dice = Dice(seed);
+    let mut rng = TestRng(seed);
     for point in POINTS {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (mut acknowledged, mut n) = (Vec::new(), 0);
@@ -32,13 +32,13 @@ fn a_kill_at_any_point_loses_no_acknowledged_write() {
             // Votes are rare: a few at startup, then one every few hundred writes. Snapshots and purges happen every 60
             // entries.
             let pass = match point.split('.').next() {
-                Some("vote") => 3 + dice.below(3),
+                Some("vote") => 3 + rng.below(3),
                 Some("compact") => 1,
-                Some("snapshot" | "purge") => 1 + dice.below(8),
-                _ => 1 + dice.below(300),
+                Some("snapshot" | "purge") => 1 + rng.below(8),
+                _ => 1 + rng.below(300),
             };
-            let mut writer = Writer::start(program(), dir.path(), dice.draw(), None, &format!("{point}=kill@{pass}"));
-            let status = writer.wait_ended();
+            let mut writer = Writer::start(program(), dir.path(), rng.next_u64(), None, &format!("{point}=kill@{pass}"));
+            let status = writer.wait_exit();
             assert_eq!(status.signal(), Some(libc::SIGKILL), "{point}@{pass}: {status}");
             acknowledged.extend(writer.kill());
             let verdict = read(program(), dir.path()).map(|ledger| (ledger.history.len(), ledger.faults_against(&acknowledged)));
@@ -52,12 +52,12 @@ fn a_kill_at_any_point_loses_no_acknowledged_write() {
 
 #[test]
 fn a_failed_flush_ends_the_process_and_loses_nothing() {
-    let mut dice = Dice(seed_from_env("OPTIMUS_KILL_SEED"));
+    let mut rng = TestRng(seed_from_env("OPTIMUS_KILL_SEED"));
     for point in ["log.before_sync", "vote.before_sync", "purge.before_sync", "snapshot.before_sync"] {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let pass = 2 + dice.below(3);
-        let mut writer = Writer::start(program(), dir.path(), dice.draw(), None, &format!("{point}=error@{pass}"));
-        let status = writer.wait_ended();
+        let pass = 2 + rng.below(3);
+        let mut writer = Writer::start(program(), dir.path(), rng.next_u64(), None, &format!("{point}=error@{pass}"));
+        let status = writer.wait_exit();
         assert_eq!(status.code(), Some(1), "{point}@{pass}: {status}");
         let acknowledged = writer.kill();
         let ledger = read(program(), dir.path()).unwrap_or_else(|e| panic!("{point}@{pass}: {e}"));

@@ -8,7 +8,7 @@ use std::process::Command;
 use optimus_tests::harness::repo_root;
 
 /// The names of all crates that a workspace crate depends on, including itself.
-fn tree(package: &str) -> Vec<String> {
+fn dependency_tree(package: &str) -> Vec<String> {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".into());
     let args = ["tree", "--offline", "--package", package, "--edges", "normal", "--prefix", "none", "--format", "{p}"];
     let output = Command::new(cargo).args(args).current_dir(repo_root()).output().unwrap();
@@ -19,35 +19,35 @@ fn tree(package: &str) -> Vec<String> {
     names
 }
 
-fn holds_none(package: &str, banned: &[&str]) {
-    let names = tree(package);
+fn assert_no_dependency_on(package: &str, banned: &[&str]) {
+    let names = dependency_tree(package);
     let found: Vec<&&str> = banned.iter().filter(|b| names.iter().any(|n| n == **b)).collect();
     assert!(found.is_empty(), "{package} stands on {found:?}");
 }
 
 #[test]
-fn core_cannot_touch_the_world() {
-    holds_none("optimus-core", &["tokio", "quinn", "rustls", "redb", "sled", "openraft", "axum", "rustix", "optimus-host"]);
+fn core_has_no_io_dependencies() {
+    assert_no_dependency_on("optimus-core", &["tokio", "quinn", "rustls", "redb", "sled", "openraft", "axum", "rustix", "optimus-host"]);
 }
 
 #[test]
-fn the_agent_knows_nothing_of_the_control_plane() {
-    holds_none("optimus-agent", &["optimus-core", "optimus-control-plane", "openraft", "axum"]);
+fn agent_does_not_depend_on_the_control_plane() {
+    assert_no_dependency_on("optimus-agent", &["optimus-core", "optimus-control-plane", "openraft", "axum"]);
 }
 
 #[test]
-fn the_engine_of_backups_is_a_process_of_its_own() {
-    holds_none("optimus-agent", &["optimus-backup", "rustic_core"]);
+fn agent_does_not_link_the_backup_engine() {
+    assert_no_dependency_on("optimus-agent", &["optimus-backup", "rustic_core"]);
 }
 
 #[test]
-fn a_runner_stays_small() {
-    assert_eq!(tree("optimus-runner"), ["optimus-runner", "libc"]);
+fn runner_depends_only_on_libc() {
+    assert_eq!(dependency_tree("optimus-runner"), ["optimus-runner", "libc"]);
 }
 
 /// The build script that embeds the console has no dependencies, so this test compiles it on its own.
 #[test]
-fn who_asks_for_the_console_gets_no_binary_without_it() {
+fn build_fails_if_the_console_is_required_but_missing() {
     let dir = tempfile::tempdir().unwrap();
     let [script, own, out, site] = ["script", "control-plane", "out", "web/dist/site"].map(|name| dir.path().join(name));
     let source = repo_root().join("control-plane/build.rs");
@@ -56,9 +56,9 @@ fn who_asks_for_the_console_gets_no_binary_without_it() {
     for made in [&own, &out] {
         fs::create_dir(made).unwrap();
     }
-    let refuses = |asked: &str| {
+    let refuses = |required: &str| {
         let mut run = Command::new(&script);
-        let run = run.env("CARGO_MANIFEST_DIR", &own).env("OUT_DIR", &out).env("OPTIMUS_REQUIRE_CONSOLE", asked).output().unwrap();
+        let run = run.env("CARGO_MANIFEST_DIR", &own).env("OUT_DIR", &out).env("OPTIMUS_REQUIRE_CONSOLE", required).output().unwrap();
         assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
         String::from_utf8(run.stdout).unwrap().contains("cargo::error=the console is not built")
     };
@@ -71,7 +71,7 @@ fn who_asks_for_the_console_gets_no_binary_without_it() {
 
 /// On that page, any snake_case name in backticks with four or more parts is taken to be a test name.
 #[test]
-fn every_test_that_the_page_on_reliability_names_exists() {
+fn tests_named_in_the_reliability_doc_exist() {
     let git = Command::new("git").args(["grep", "-hoE", "fn [a-z0-9_]+", "--", "*.rs"]).current_dir(repo_root()).output().unwrap();
     let functions = String::from_utf8(git.stdout).unwrap();
     let functions: BTreeSet<&str> = functions.lines().filter_map(|line| line.strip_prefix("fn ")).collect();

@@ -45,14 +45,14 @@ fn project(sandbox: &Sandbox, name: &str, lines: &str) -> String {
     sandbox.project(name, &[("optimus.toml", &file)]).display().to_string()
 }
 
-fn deploy(sandbox: &Sandbox, name: &str, lines: &str, more: &[&str]) -> Said {
+fn deploy(sandbox: &Sandbox, name: &str, lines: &str, more: &[&str]) -> CliOutput {
     let dir = project(sandbox, name, lines);
     let mut args = vec!["deploy", &dir, "--env", "prod"];
     args.extend_from_slice(more);
     sandbox.run(&args)
 }
 
-fn opener(device: &Path) -> String {
+fn device_probe(device: &Path) -> String {
     let opens = format!("if (exec 3<{}) 2>/dev/null; then echo it opens; else echo it is refused; fi", device.display());
     format!("run = {:?}", format!("{opens}; echo told ${{OPTIMUS_DEVICE_FPGA:-nothing}}; exec sleep 600"))
 }
@@ -65,7 +65,7 @@ fn logs_with(sandbox: &Sandbox, workload: &str, wanted: &str) -> String {
 }
 
 #[test]
-fn a_copy_over_its_quota_waits_and_is_told_by_how_much() {
+fn replica_over_quota_waits_and_explains_the_shortfall() {
     let mut sandbox = Sandbox::new();
     dev(&mut sandbox);
     sandbox.run(&["quota", "set", "shop/prod", "--copies", "2", "--memory", "1G"]).expect(0);
@@ -75,15 +75,15 @@ fn a_copy_over_its_quota_waits_and_is_told_by_how_much() {
         said.contains("quota of shop/prod").then_some(said)
     });
     assert!(explain.contains("1 copies asked") || explain.contains("0 left") || explain.contains("copies"), "{explain}");
-    wait_for("two copies run", || (sandbox.copies("web").len() == 2).then_some(()));
+    wait_for("two copies run", || (sandbox.replicas("web").len() == 2).then_some(()));
     let quota = sandbox.run(&["quota", "show", "shop/prod"]).expect(0).stdout;
     assert!(quota.contains("2 of 2 reserved") && quota.contains("32 MiB of 1 GiB reserved"), "{quota}");
     sandbox.run(&["quota", "set", "shop/prod", "--copies", "3"]).expect(0);
-    sandbox.ready_copies("web", 3);
+    sandbox.ready_replicas("web", 3);
 }
 
 #[test]
-fn a_rule_that_no_node_meets_is_told_node_by_node() {
+fn unsatisfiable_constraint_is_explained_per_node() {
     let sandbox = with_devices();
     deploy(&sandbox, "web", "run = \"exec sleep 600\"\nconstraints = [\"label.zone = b\"]", &["--no-wait"]).expect(0);
     let node = sandbox.run(&["nodes", "--json"]).expect(0).json()["items"][0]["name"].as_str().unwrap().to_owned();
@@ -93,15 +93,15 @@ fn a_rule_that_no_node_meets_is_told_node_by_node() {
     });
     assert!(explain.contains(&format!("could not run on {node}")), "{explain}");
     sandbox.run(&["nodes", "label", &node, "zone=b"]).expect(0);
-    sandbox.ready_copies("web", 1);
+    sandbox.ready_replicas("web", 1);
 }
 
 #[test]
-fn a_device_is_given_to_who_asks_and_kept_from_who_does_not() {
+fn device_is_accessible_only_to_the_replica_that_requests_it() {
     let sandbox = with_devices();
     let device = sandbox.path("devices/acme0");
-    deploy(&sandbox, "with", &format!("{}\ndevices = [\"acme/fpga\"]", opener(&device)), &[]).expect(0);
-    deploy(&sandbox, "without", &opener(&device), &[]).expect(0);
+    deploy(&sandbox, "with", &format!("{}\ndevices = [\"acme/fpga\"]", device_probe(&device)), &[]).expect(0);
+    deploy(&sandbox, "without", &device_probe(&device), &[]).expect(0);
     let with = logs_with(&sandbox, "with", "told");
     assert!(with.contains("it opens") && with.contains(&format!("told {}", device.display())), "{with}");
     let without = logs_with(&sandbox, "without", "told");
@@ -118,7 +118,7 @@ fn a_device_is_given_to_who_asks_and_kept_from_who_does_not() {
 }
 
 #[test]
-fn a_volume_outlives_its_copies_and_is_removed_only_by_hand() {
+fn volume_outlives_its_replicas_and_is_removed_only_explicitly() {
     let sandbox = with_devices();
     let node = sandbox.run(&["nodes", "--json"]).expect(0).json()["items"][0]["name"].as_str().unwrap().to_owned();
     sandbox.run(&["volume", "create", "shop/prod/data", "--node", &node]).expect(0);
@@ -133,7 +133,7 @@ fn a_volume_outlives_its_copies_and_is_removed_only_by_hand() {
     let refused = sandbox.run(&["volume", "rm", "shop/prod/data", "--yes"]);
     assert!(refused.code != 0 && refused.stderr.contains("used by shop/prod/db-0"), "{}", refused.stderr);
     sandbox.run(&["rm", "db", "--yes"]).expect(0);
-    wait_for("the copy to end", || sandbox.copies("db").is_empty().then_some(()));
+    wait_for("the copy to end", || sandbox.replicas("db").is_empty().then_some(()));
     assert!(sandbox.run(&["volume", "ls", "--orphans"]).expect(0).stdout.contains("shop/prod/data"));
     // The workload is deleted shortly after its last replica. Until then, its name cannot be reused.
     wait_for("the workload to be gone", || (sandbox.run(&["ps", "db"]).code == 3).then_some(()));
@@ -149,7 +149,7 @@ fn a_volume_outlives_its_copies_and_is_removed_only_by_hand() {
 }
 
 #[test]
-fn a_deploy_does_what_was_planned_or_refuses_and_a_drain_by_force_waits_for_nobody() {
+fn stale_plan_is_rejected_and_forced_drain_does_not_wait() {
     let mut sandbox = Sandbox::new();
     dev(&mut sandbox);
     let (one, two) = ("run = \"exec sleep 601\" # ten minutes\ncopies = 2", "run = \"exec sleep 602\"\ncopies = 2");
@@ -162,9 +162,9 @@ fn a_deploy_does_what_was_planned_or_refuses_and_a_drain_by_force_waits_for_nobo
     };
     let (said, _) = plan(one);
     assert!(said.contains("create shop/prod/web: release 1") && said.contains("places 2 copies"), "{said}");
-    assert!(sandbox.copies("web").is_empty(), "a plan changes nothing");
+    assert!(sandbox.replicas("web").is_empty(), "a plan changes nothing");
     sandbox.run(&["deploy", "--plan", &out]).expect(0);
-    sandbox.ready_copies("web", 2);
+    sandbox.ready_replicas("web", 2);
     assert!(
         sandbox.run(&["releases", "web", "1"]).expect(0).stdout.contains("# ten minutes"),
         "its release keeps the file as it was written"
@@ -176,16 +176,16 @@ fn a_deploy_does_what_was_planned_or_refuses_and_a_drain_by_force_waits_for_nobo
     sandbox.run(&["scale", "web", "3"]).expect(0);
     let drift = sandbox.run(&["releases", "web", "1"]).expect(0).stderr;
     assert!(drift.contains("copies is no longer as the file says: 3, not 2"), "{drift}");
-    let copies = sandbox.ready_copies("web", 3);
+    let copies = sandbox.ready_replicas("web", 3);
     let refused = sandbox.run(&["deploy", "--plan", &out]).expect(5).stderr;
     assert!(refused.contains("no longer do what was planned") && refused.contains("plan again"), "{refused}");
     let refused = deploy(&sandbox, "web", two, &["--if-revision", &revision]).expect(5).stderr;
     assert!(refused.contains(&format!("after revision {revision}")), "{refused}");
     let pids = |copies: &[serde_json::Value]| copies.iter().map(pid_of).collect::<Vec<_>>();
-    assert_eq!(pids(&sandbox.copies("web")), pids(&copies));
+    assert_eq!(pids(&sandbox.replicas("web")), pids(&copies));
     let (_, revision) = plan(two);
     deploy(&sandbox, "web", two, &["--if-revision", &revision]).expect(0);
-    let copies = sandbox.ready_copies("web", 2);
+    let copies = sandbox.ready_replicas("web", 2);
     assert!(copies.iter().all(|c| c["release"] == 2), "{copies:?}");
 
     // With no other node, a drain waits until it is forced.
@@ -195,5 +195,5 @@ fn a_deploy_does_what_was_planned_or_refuses_and_a_drain_by_force_waits_for_nobo
     sandbox.run(&["nodes", "drain", node, "--force"]).expect(0);
     assert!(!copies.iter().any(|c| alive(pid_of(c))), "it is empty");
     sandbox.run(&["nodes", "uncordon", node]).expect(0);
-    sandbox.ready_copies("web", 2);
+    sandbox.ready_replicas("web", 2);
 }

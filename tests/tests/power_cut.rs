@@ -12,16 +12,16 @@ use optimus_agent::metrics::Metric;
 use optimus_agent::metrics::chunk::Row;
 use optimus_agent::metrics::history::{History, HistoryConfig, Query, Subject};
 use optimus_common::{Bytes, Span, Timestamp};
-use optimus_tests::dice::{Dice, number_from_env, seed_from_env};
 use optimus_tests::ledger_process::{Writer, read};
-use optimus_tests::loop_image::{LoopImage, sweep};
+use optimus_tests::loop_image::{LoopImage, remove_stale};
+use optimus_tests::rng::{TestRng, number_from_env, seed_from_env};
 
 /// Default number of power cuts.
 const CUTS: u64 = 10;
 
 /// The moment of a power cut.
 #[derive(Debug)]
-enum When {
+enum CutTrigger {
     /// After this many acknowledgements, plus a delay.
     Acknowledged(usize, Duration),
     /// At the nth hit of a failpoint.
@@ -29,39 +29,39 @@ enum When {
 }
 
 /// Every sixth cut hits a random moment. Each of the others targets one kind of operation.
-fn plan(n: u64, dice: &mut Dice) -> When {
+fn plan(n: u64, rng: &mut TestRng) -> CutTrigger {
     match n % 6 {
-        0 => When::Acknowledged(1 + dice.below(2500) as usize, Duration::from_micros(dice.below(5000))),
-        1 => When::Point(dice.pick(&["log.before_sync", "log.after_sync"]), 20 + dice.below(500)),
-        2 => When::Point(dice.pick(&["vote.before_sync", "vote.after_sync"]), 2 + dice.below(4)),
+        0 => CutTrigger::Acknowledged(1 + rng.below(2500) as usize, Duration::from_micros(rng.below(5000))),
+        1 => CutTrigger::Point(rng.pick(&["log.before_sync", "log.after_sync"]), 20 + rng.below(500)),
+        2 => CutTrigger::Point(rng.pick(&["vote.before_sync", "vote.after_sync"]), 2 + rng.below(4)),
         3 => {
             let points = ["snapshot.before_sync", "snapshot.before_rename", "snapshot.after_rename", "snapshot.durable"];
-            When::Point(dice.pick(&points), 1 + dice.below(10))
+            CutTrigger::Point(rng.pick(&points), 1 + rng.below(10))
         }
-        4 => When::Point(dice.pick(&["compact.before_rename", "compact.after_rename", "compact.durable"]), 1),
-        _ => When::Point(dice.pick(&["purge.before_sync", "purge.after_sync"]), 1 + dice.below(15)),
+        4 => CutTrigger::Point(rng.pick(&["compact.before_rename", "compact.after_rename", "compact.durable"]), 1),
+        _ => CutTrigger::Point(rng.pick(&["purge.before_sync", "purge.after_sync"]), 1 + rng.below(15)),
     }
 }
 
 /// Runs one power cut. Returns the number of acknowledged writes, and either the number of recovered writes or the
 /// faults.
-fn cut(seed: u64, when: &When, syncs: Option<u64>) -> (usize, Result<usize, Vec<String>>) {
+fn cut(seed: u64, when: &CutTrigger, syncs: Option<u64>) -> (usize, Result<usize, Vec<String>>) {
     let program = Path::new(env!("CARGO_BIN_EXE_optimus-test-ledger"));
     let image = LoopImage::new().expect("a loop image");
     let failpoints = match when {
-        When::Acknowledged(..) => String::new(),
-        When::Point(point, pass) => format!("{point}=stop@{pass}"),
+        CutTrigger::Acknowledged(..) => String::new(),
+        CutTrigger::Point(point, pass) => format!("{point}=stop@{pass}"),
     };
     let mut writer = Writer::start(program, &image.path().join("raft"), seed, syncs, &failpoints);
     match when {
-        When::Acknowledged(n, moment) => {
+        CutTrigger::Acknowledged(n, moment) => {
             writer.wait_acknowledged(*n);
             std::thread::sleep(*moment);
             writer.stop();
         }
-        When::Point(..) => writer.wait_stopped(),
+        CutTrigger::Point(..) => writer.wait_stopped(),
     }
-    let after = image.cut().expect("a copy of the disk");
+    let after = image.power_cut().expect("a copy of the disk");
     let acknowledged = writer.kill();
     let verdict = match read(program, &after.path().join("raft")) {
         Err(reason) => Err(vec![reason]),
@@ -74,15 +74,15 @@ fn cut(seed: u64, when: &When, syncs: Option<u64>) -> (usize, Result<usize, Vec<
 }
 
 #[test]
-fn no_acknowledged_write_is_lost_when_the_power_goes() {
-    sweep();
+fn power_loss_loses_no_acknowledged_write() {
+    remove_stale();
     let (cuts, seed) = (number_from_env("OPTIMUS_POWER_CUTS", CUTS), seed_from_env("OPTIMUS_POWER_SEED"));
     println!("{cuts} power cuts; again: OPTIMUS_POWER_SEED={seed} OPTIMUS_POWER_CUTS={cuts}");
-    let mut dice = Dice(seed);
+    let mut rng = TestRng(seed);
     let mut total = 0;
     for n in 0..cuts {
-        let when = plan(n, &mut dice);
-        let (acknowledged, verdict) = cut(dice.draw(), &when, None);
+        let when = plan(n, &mut rng);
+        let (acknowledged, verdict) = cut(rng.next_u64(), &when, None);
         println!("cut {n}: {when:?}, {acknowledged} acknowledged, recovered {verdict:?}");
         assert!(verdict.is_ok(), "cut {n} of OPTIMUS_POWER_SEED={seed}, {when:?}: {verdict:?}");
         total += acknowledged;
@@ -92,11 +92,11 @@ fn no_acknowledged_write_is_lost_when_the_power_goes() {
 
 /// Proves that the test above can fail.
 #[test]
-fn a_disk_that_only_says_it_synced_loses_writes() {
-    sweep();
+fn disk_that_ignores_syncs_loses_writes() {
+    remove_stale();
     let lost = (0..3u64)
         .filter(|n| {
-            let when = When::Acknowledged(600 + 100 * *n as usize, Duration::ZERO);
+            let when = CutTrigger::Acknowledged(600 + 100 * *n as usize, Duration::ZERO);
             let (acknowledged, verdict) = cut(*n, &when, Some(60));
             println!("lying disk {n}: {acknowledged} acknowledged, {verdict:?}");
             verdict.is_err()
@@ -108,11 +108,11 @@ fn a_disk_that_only_says_it_synced_loses_writes() {
 /// An agent's metrics history may lose data, but must never block the agent. After any power cut it opens, accepts new
 /// samples and returns no wrong values.
 #[test]
-fn a_history_of_metrics_opens_after_a_power_cut_and_tells_nothing_wrong() {
-    sweep();
+fn metrics_history_reopens_after_power_loss_without_wrong_values() {
+    remove_stale();
     let seed = seed_from_env("OPTIMUS_POWER_SEED");
     println!("again: OPTIMUS_POWER_SEED={seed}");
-    let mut dice = Dice(seed);
+    let mut rng = TestRng(seed);
     let image = LoopImage::new().expect("a loop image");
     let of = |image: &LoopImage, now| {
         let config = HistoryConfig { dir: image.path().join("metrics"), keep: Span::secs(4 * 3600), bytes_max: Bytes::mib(64) };
@@ -127,14 +127,14 @@ fn a_history_of_metrics_opens_after_a_power_cut_and_tells_nothing_wrong() {
     };
     let (mut history, mut now, mut found) = (of(&image, at(0)), 0, 0);
     for cut in 0..6 {
-        for _ in 0..200 + dice.below(800) {
+        for _ in 0..200 + rng.below(800) {
             history.append(Subject::Host, row(now));
             now += 1;
             if now % 60 == 0 {
                 history.save(at(now));
             }
         }
-        let after = image.cut().expect("a copy of the disk");
+        let after = image.power_cut().expect("a copy of the disk");
         let mut history = of(&after, at(now));
         history.append(Subject::Host, row(now));
         let from = now.saturating_sub(1800);

@@ -9,7 +9,7 @@ use optimus_tests::harness::*;
 use serde_json::Value;
 
 /// Runs an instant query against Prometheus on loopback and returns the series.
-fn ask(port: u16, query: &str) -> Option<Vec<Value>> {
+fn instant_query(port: u16, query: &str) -> Option<Vec<Value>> {
     let encoded: String =
         query.bytes().map(|b| if b.is_ascii_alphanumeric() { (b as char).to_string() } else { format!("%{b:02X}") }).collect();
     let (status, body) = http_get(port, &format!("/api/v1/query?query={encoded}")).ok()?;
@@ -23,7 +23,7 @@ fn value(series: &Value) -> f64 {
 }
 
 #[test]
-fn a_prometheus_scrapes_what_nodes_and_copies_use_and_sees_when_a_node_goes() {
+fn prometheus_scrapes_node_and_replica_metrics_and_sees_a_node_go_down() {
     let mut sandbox = Sandbox::new();
     sandbox.server();
     let agent = sandbox.agent();
@@ -58,26 +58,26 @@ fn a_prometheus_scrapes_what_nodes_and_copies_use_and_sees_when_a_node_goes() {
     let prometheus = sandbox.start_command("prometheus", command);
     wait_for("the scrape succeeds", || {
         assert!(sandbox.process(prometheus).is_running(), "{}", sandbox.process(prometheus).output());
-        ask(port, "up{job=\"optimus\"}")?.iter().any(|series| value(series) == 1.0).then_some(())
+        instant_query(port, "up{job=\"optimus\"}")?.iter().any(|series| value(series) == 1.0).then_some(())
     });
 
     let busy = "rate(optimus_allocation_cpu_seconds_total{workload=\"web\",environment=\"prod\"}[30s])";
-    let series = wait_for("the copy's use of CPU", || ask(port, busy)?.into_iter().find(|series| value(series) > 0.05));
+    let series = wait_for("the copy's use of CPU", || instant_query(port, busy)?.into_iter().find(|series| value(series) > 0.05));
     let labels = &series["metric"];
     assert_eq!((labels["project"].as_str(), labels["allocation"].as_str()), (Some("shop"), Some("web-0")), "{labels}");
     assert!(labels["node"].is_string() && value(&series) < 0.3, "its limit is 0.2 cores: {series}");
     wait_for("the node is said to be measured", || {
-        let measured = value(ask(port, "optimus_node_measured")?.first()?) == 1.0;
-        (measured && !ask(port, "optimus_node_memory_bytes > 0")?.is_empty()).then_some(())
+        let measured = value(instant_query(port, "optimus_node_measured")?.first()?) == 1.0;
+        (measured && !instant_query(port, "optimus_node_memory_bytes > 0")?.is_empty()).then_some(())
     });
 
     // Without its agent, the node is reported as unmeasured, and no stale value appears with a new timestamp.
     sandbox.process(agent).kill();
     let killed_at = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs_f64();
     wait_for("the node is said to be unmeasured", || {
-        let measured = ask(port, "optimus_node_measured")?;
+        let measured = instant_query(port, "optimus_node_measured")?;
         (measured.len() == 1 && value(&measured[0]) == 0.0).then_some(())
     });
-    let measured_at = ask(port, "timestamp(optimus_allocation_cpu_seconds_total)").unwrap();
+    let measured_at = instant_query(port, "timestamp(optimus_allocation_cpu_seconds_total)").unwrap();
     assert!(measured_at.iter().all(|series| value(series) <= killed_at), "killed at {killed_at}: {measured_at:?}");
 }

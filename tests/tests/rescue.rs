@@ -37,7 +37,7 @@ fn server_with(sandbox: &mut Sandbox, more: &[&str]) -> usize {
     index
 }
 
-fn end(sandbox: &mut Sandbox, process: usize) {
+fn stop_gracefully(sandbox: &mut Sandbox, process: usize) {
     sandbox.process(process).signal(libc::SIGTERM);
     assert_eq!(sandbox.process(process).wait(), Some(0), "{}", sandbox.process(process).output());
 }
@@ -59,14 +59,14 @@ fn workloads(sandbox: &Sandbox) -> Vec<String> {
 }
 
 #[test]
-fn a_lost_server_comes_back_from_its_export_and_its_agent_with_it() {
+fn lost_server_is_restored_from_an_export_and_its_agent_reconnects() {
     let mut sandbox = Sandbox::new();
     let (recipient, key) = identity(&sandbox, "key.txt");
     let server = sandbox.server();
     sandbox.agent();
     let example = text(repo_root().join("examples/python-web"));
     sandbox.run(&["deploy", &example]).expect(0);
-    let before = sandbox.ready_copies("web", 3);
+    let before = sandbox.ready_replicas("web", 3);
 
     let data = text(sandbox.path("server"));
     let (root, export) = (text(sandbox.path("root.key.age")), text(sandbox.path("state.age")));
@@ -80,12 +80,12 @@ fn a_lost_server_comes_back_from_its_export_and_its_agent_with_it() {
     // Changes after the export are lost with the server, although the agent has seen them.
     sandbox.run(&["scale", "web", "2"]).expect(0);
     deploy(&sandbox, "one");
-    let later = format!("/proc/{}", pid_of(&sandbox.ready_copies("one", 1)[0]));
+    let later = format!("/proc/{}", pid_of(&sandbox.ready_replicas("one", 1)[0]));
     sandbox.process(server).kill();
     fs::remove_dir_all(sandbox.path("server")).unwrap();
 
-    let said = sandbox.run(&["cluster", "restore", &export, "--data-dir", &data, "--identity", &key, "--root-key", &root]).expect(0);
-    assert!(said.stdout.contains("1 workloads, 1 nodes") && said.stdout.contains("lost"), "{}", said.all());
+    let out = sandbox.run(&["cluster", "restore", &export, "--data-dir", &data, "--identity", &key, "--root-key", &root]).expect(0);
+    assert!(out.stdout.contains("1 workloads, 1 nodes") && out.stdout.contains("lost"), "{}", out.all());
     let server = sandbox.server();
     // The agent reconnects automatically. Its replicas keep running, including unknown ones, until an operator resumes
     // the cluster.
@@ -96,21 +96,21 @@ fn a_lost_server_comes_back_from_its_export_and_its_agent_with_it() {
     sandbox.run(&["cluster", "resume"]).expect(0);
     wait_for("what nobody knows to be stopped", || (!Path::new(&later).exists()).then_some(()));
     // The restored desired state replaces the agent's newer one: three replicas, two of them untouched.
-    let after = sandbox.ready_copies("web", 3);
+    let after = sandbox.ready_replicas("web", 3);
     let (before, after): (Vec<i32>, Vec<i32>) = (before.iter().map(pid_of).collect(), after.iter().map(pid_of).collect());
     assert_eq!(after[..2], before[..2], "copies must not care");
     // The restored cluster accepts writes.
     sandbox.run(&["scale", "web", "1"]).expect(0);
-    sandbox.ready_copies("web", 1);
+    sandbox.ready_replicas("web", 1);
     sandbox.process(server).kill();
     sandbox.server();
-    assert_eq!(sandbox.ready_copies("web", 1).len(), 1);
+    assert_eq!(sandbox.ready_replicas("web", 1).len(), 1);
     sandbox.run(&["rm", "web", "--yes"]).expect(0);
     wait_for("the copies to end", || sandbox.run(&["ps", "--json"]).json()["items"].as_array().is_some_and(Vec::is_empty).then_some(()));
 }
 
 /// Sends a request to the admin socket as user `uid` and returns the response.
-fn asked_by(uid: libc::uid_t, socket: PathBuf) -> String {
+fn request_as(uid: libc::uid_t, socket: PathBuf) -> String {
     let asking = std::thread::spawn(move || {
         // SAFETY: the arguments are plain integers. Unlike the libc wrapper, the raw system call affects only this
         // thread, which ends with the closure.
@@ -126,24 +126,24 @@ fn asked_by(uid: libc::uid_t, socket: PathBuf) -> String {
 }
 
 #[test]
-fn root_of_a_servers_host_needs_neither_context_nor_token_and_nobody_else_gets_in_that_way() {
+fn admin_socket_admits_only_root_and_needs_no_token() {
     const NOBODY: libc::uid_t = 65534;
     let mut sandbox = Sandbox::new();
     sandbox.server();
     let (dir, socket) = (sandbox.path("server"), sandbox.path("server/admin.sock"));
     assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o600);
-    let said = sandbox.run(&["whoami"]).expect(0);
-    assert!(said.stdout.contains("root on the host"), "{}", said.all());
-    assert!(asked_by(0, socket.clone()).starts_with("HTTP/1.1 200"));
+    let out = sandbox.run(&["whoami"]).expect(0);
+    assert!(out.stdout.contains("root on the host"), "{}", out.all());
+    assert!(request_as(0, socket.clone()).starts_with("HTTP/1.1 200"));
     // The server must reject other users even if the file modes allow access.
     for (path, mode) in [(sandbox.dir.path(), 0o755), (dir.as_path(), 0o755), (socket.as_path(), 0o666)] {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
     }
-    assert_eq!(asked_by(NOBODY, socket), "");
+    assert_eq!(request_as(NOBODY, socket), "");
 }
 
 #[test]
-fn a_passphrase_opens_an_export_and_without_a_lock_there_is_none() {
+fn export_requires_encryption_and_opens_with_its_passphrase() {
     let mut sandbox = Sandbox::new();
     sandbox.server();
     deploy(&sandbox, "one");
@@ -168,7 +168,7 @@ fn a_passphrase_opens_an_export_and_without_a_lock_there_is_none() {
 }
 
 #[test]
-fn whatever_is_wrong_is_named_and_nothing_is_written() {
+fn failed_restore_names_the_problem_and_writes_nothing() {
     let mut sandbox = Sandbox::new();
     let (recipient, key) = identity(&sandbox, "key.txt");
     let (_, other_key) = identity(&sandbox, "other.txt");
@@ -180,8 +180,8 @@ fn whatever_is_wrong_is_named_and_nothing_is_written() {
     let restore = |sandbox: &Sandbox, file: &str, key: &str, root: &str, dir: &str| {
         sandbox.run(&["cluster", "restore", file, "--data-dir", dir, "--identity", key, "--root-key", root])
     };
-    let refused = |sandbox: &Sandbox, said: Said, words: &str| {
-        assert!(said.code != 0 && said.stderr.contains(words), "{words}: {}", said.all());
+    let refused = |sandbox: &Sandbox, out: CliOutput, words: &str| {
+        assert!(out.code != 0 && out.stderr.contains(words), "{words}: {}", out.all());
         assert!(!sandbox.path("target").exists(), "{words}: something was written");
     };
 
@@ -202,20 +202,20 @@ fn whatever_is_wrong_is_named_and_nothing_is_written() {
     sandbox.run(&["cluster", "snapshot", "verify", &export, "-i", &key, "--root-key", &bad]).expect(1);
 
     // A restore never overwrites a server's data, whether it is running or stopped.
-    let said = restore(&sandbox, &export, &key, &root, &data);
-    assert!(said.code != 0 && said.stderr.contains("is not empty"), "{}", said.all());
+    let out = restore(&sandbox, &export, &key, &root, &data);
+    assert!(out.code != 0 && out.stderr.contains("is not empty"), "{}", out.all());
     // `recover` refuses a running server, and a single-server cluster, which cannot lose quorum.
-    let said = sandbox.run(&["cluster", "recover", "--data-dir", &data, "--yes"]);
-    assert!(said.code != 0 && said.stderr.contains("already runs"), "{}", said.all());
-    end(&mut sandbox, server);
-    let said = sandbox.run(&["cluster", "recover", "--data-dir", &data, "--yes"]);
-    assert!(said.code != 0 && said.stderr.contains("only one with a vote"), "{}", said.all());
-    let said = restore(&sandbox, &export, &key, &root, &target).expect(0);
-    assert!(said.stdout.contains("1 workloads"), "{}", said.all());
+    let out = sandbox.run(&["cluster", "recover", "--data-dir", &data, "--yes"]);
+    assert!(out.code != 0 && out.stderr.contains("already runs"), "{}", out.all());
+    stop_gracefully(&mut sandbox, server);
+    let out = sandbox.run(&["cluster", "recover", "--data-dir", &data, "--yes"]);
+    assert!(out.code != 0 && out.stderr.contains("only one with a vote"), "{}", out.all());
+    let out = restore(&sandbox, &export, &key, &root, &target).expect(0);
+    assert!(out.stdout.contains("1 workloads"), "{}", out.all());
 }
 
 #[test]
-fn the_archive_brings_back_any_point_and_a_missing_segment_is_noticed() {
+fn log_archive_restores_any_point_and_detects_a_missing_segment() {
     let mut sandbox = Sandbox::new();
     let (recipient, key) = identity(&sandbox, "key.txt");
     let (archive, exports) = (text(sandbox.path("archive")), text(sandbox.path("exports")));
@@ -239,7 +239,7 @@ fn the_archive_brings_back_any_point_and_a_missing_segment_is_noticed() {
         let server = server_with(&mut sandbox, &flags);
         indexes.push(deploy(&sandbox, name));
         wait_for("a scheduled export", || (!files(&sandbox.path("exports/server-1"), "export-").is_empty()).then_some(()));
-        end(&mut sandbox, server);
+        stop_gracefully(&mut sandbox, server);
     }
     let segments = files(&sandbox.path("archive/server-1"), "segment-");
     let bases = files(&sandbox.path("archive/server-1"), "base-");
@@ -248,8 +248,8 @@ fn the_archive_brings_back_any_point_and_a_missing_segment_is_noticed() {
 
     let root = text(sandbox.path("server/root.key"));
     let base = text(bases[0].clone());
-    let said = sandbox.run(&["cluster", "archive", &archive, "--from", &base, "-i", &key]).expect(0);
-    assert!(said.stdout.contains("whole and in order"), "{}", said.all());
+    let out = sandbox.run(&["cluster", "archive", &archive, "--from", &base, "-i", &key]).expect(0);
+    assert!(out.stdout.contains("whole and in order"), "{}", out.all());
     let restore = |sandbox: &Sandbox, dir: &str, more: &[&str]| {
         let dir = text(sandbox.path(dir));
         let mut args =
@@ -274,7 +274,7 @@ fn the_archive_brings_back_any_point_and_a_missing_segment_is_noticed() {
     fs::rename(sandbox.path("second"), sandbox.path("server")).unwrap();
     let server = server_with(&mut sandbox, &flags);
     assert_eq!(workloads(&sandbox), ["one", "two"]);
-    end(&mut sandbox, server);
+    stop_gracefully(&mut sandbox, server);
     let dirs = fs::read_dir(sandbox.path("archive")).unwrap().count();
     assert_eq!(dirs, 2, "a directory for each server");
     fs::rename(sandbox.path("archive"), sandbox.path("both")).unwrap();

@@ -11,15 +11,15 @@ pub trait Clock: Sync {
 }
 
 /// The system's monotonic clock.
-pub struct Real(Instant);
+pub struct SystemClock(Instant);
 
-impl Default for Real {
+impl Default for SystemClock {
     fn default() -> Self {
-        Real(Instant::now())
+        SystemClock(Instant::now())
     }
 }
 
-impl Clock for Real {
+impl Clock for SystemClock {
     fn now(&self) -> Duration {
         self.0.elapsed()
     }
@@ -29,7 +29,7 @@ impl Clock for Real {
 }
 
 /// Returns the current wall-clock time.
-pub fn today() -> Timestamp {
+pub fn wall_time() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
@@ -43,15 +43,15 @@ pub mod testing {
 
     /// A clock that advances only on `sleep`, and then instantly. It calls a callback with the new time after each
     /// sleep.
-    pub struct Waited<F>(Mutex<(Duration, F)>);
+    pub struct FakeClock<F>(Mutex<(Duration, F)>);
 
-    impl<F: FnMut(Duration) + Send> Waited<F> {
+    impl<F: FnMut(Duration) + Send> FakeClock<F> {
         pub fn new(then: F) -> Self {
-            Waited(Mutex::new((Duration::ZERO, then)))
+            FakeClock(Mutex::new((Duration::ZERO, then)))
         }
     }
 
-    impl<F: FnMut(Duration) + Send> Clock for Waited<F> {
+    impl<F: FnMut(Duration) + Send> Clock for FakeClock<F> {
         fn now(&self) -> Duration {
             self.0.lock().unwrap().0
         }

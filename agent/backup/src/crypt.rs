@@ -19,17 +19,17 @@ const TAG: usize = 16;
 /// Bytes that encryption adds to a message.
 pub const OVERHEAD: usize = NONCE + TAG;
 /// The tag is computed over multiples of this many bytes, which is much faster than block by block.
-const TOGETHER: usize = 64;
+const TAG_STRIDE: usize = 64;
 
 /// A SHA-256 hash.
-pub type Sum = [u8; 32];
+pub type Checksum = [u8; 32];
 
-pub fn sum_of(content: &[u8]) -> Sum {
+pub fn sha256(content: &[u8]) -> Checksum {
     digest(&SHA256, content).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
 pub fn id_of(content: &[u8]) -> Id {
-    Id::new(sum_of(content))
+    Id::new(sha256(content))
 }
 
 /// A 64-byte key: 32 bytes for encryption and 32 for authentication (the AES key `k` and the Poly1305 key `r`).
@@ -41,7 +41,7 @@ impl Cipher {
     }
 
     /// Returns `None` if `key` has the wrong length.
-    pub fn of(key: &MasterKey) -> Option<Self> {
+    pub fn from_master_key(key: &MasterKey) -> Option<Self> {
         let parts = [key.encrypt.as_slice(), &key.mac.k, &key.mac.r].concat();
         Some(Cipher(Zeroizing::new(parts.try_into().ok()?)))
     }
@@ -57,7 +57,7 @@ impl Cipher {
         once.copy_from_slice(nonce);
         Aes128::new((&self.0[32..48]).into()).encrypt_block(once.into());
         let mut sum = Poly1305::new((&key[..]).into());
-        let (most, rest) = content.split_at(content.len() - content.len() % TOGETHER);
+        let (most, rest) = content.split_at(content.len() - content.len() % TAG_STRIDE);
         sum.update_padded(most); // whole blocks: nothing is padded
         sum.compute_unpadded(rest).into()
     }
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_sealed_as_the_library_does_it_whatever_its_length() {
+    fn ciphertext_matches_the_reference_library_for_any_length() {
         let (ours, theirs) = (Cipher::new([7; 64]), Aes256CtrPoly1305Aes::new(Key::from_slice(&[7; 64])));
         for length in [0, 1, 15, 16, 17, 63, 64, 65, 200, 1000] {
             let mut plain: Vec<u8> = (0..length).map(|n| n as u8).collect();
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sealed_opens_with_its_key_only() {
+    fn sealed_message_opens_only_with_its_key() {
         let key = Cipher::new([7; 64]);
         let mut sealed = key.seal(b"lock");
         assert_eq!(**key.open(&sealed).unwrap(), *b"lock");

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use optimus_common::backup::{Answer, Backup, Copying, Failure, FailureKind, Made, Part, Restore, Restored, Snapshot, Task, Usage};
+use optimus_common::backup::{
+    BackupFailure, BackupParams, BackupTaskOutput, CopyParams, CreatedSnapshot, DataSubset, FailureKind, RepositoryUsage, RestoreParams,
+    RestoreSummary, SnapshotInfo, WorkerTask,
+};
 use optimus_common::time::{Span, Timestamp};
 
 use crate::source::Counters;
@@ -10,51 +13,51 @@ use crate::source::Counters;
 /// An open repository. A method that fails leaves existing data unchanged.
 pub trait Engine: Send {
     /// Creates a snapshot of all requested sources, or no snapshot at all.
-    fn backup(&self, order: &Backup) -> Result<Made, Failure>;
-    fn snapshots(&self) -> Result<Vec<Snapshot>, Failure>;
-    fn list(&self, snapshot: &str, path: &str) -> Result<Answer, Failure>;
+    fn backup(&self, order: &BackupParams) -> Result<CreatedSnapshot, BackupFailure>;
+    fn snapshots(&self) -> Result<Vec<SnapshotInfo>, BackupFailure>;
+    fn list(&self, snapshot: &str, path: &str) -> Result<BackupTaskOutput, BackupFailure>;
     /// Restores the requested paths. Files that cannot be restored are skipped and listed in the failure, and the rest
     /// is written.
-    fn restore(&self, order: &Restore) -> Result<Restored, Failure>;
-    fn check(&self, part: Option<Part>) -> Result<Answer, Failure>;
+    fn restore(&self, order: &RestoreParams) -> Result<RestoreSummary, BackupFailure>;
+    fn check(&self, part: Option<DataSubset>) -> Result<BackupTaskOutput, BackupFailure>;
     /// Removes snapshots and, after `hold`, the data that only they needed. If no snapshot remains, the data is kept
     /// unless `last` is set.
-    fn let_go(&self, snapshots: &[String], hold: Span, last: bool) -> Result<Answer, Failure>;
+    fn forget_and_prune(&self, snapshots: &[String], hold: Span, last: bool) -> Result<BackupTaskOutput, BackupFailure>;
     /// Like [`Engine::forget_and_prune`], for when some snapshots remain.
-    fn forget(&self, snapshots: &[String], hold: Span) -> Result<Answer, Failure> {
-        self.let_go(snapshots, hold, false)
+    fn forget(&self, snapshots: &[String], hold: Span) -> Result<BackupTaskOutput, BackupFailure> {
+        self.forget_and_prune(snapshots, hold, false)
     }
     /// Removes the files of a WAL stored in the repository that backups from `oldest` onwards do not need.
-    fn trim_log(&self, name: &str, oldest: Timestamp) -> Result<(), Failure>;
-    fn usage(&self) -> Result<Usage, Failure>;
+    fn trim_log(&self, name: &str, oldest: Timestamp) -> Result<(), BackupFailure>;
+    fn usage(&self) -> Result<RepositoryUsage, BackupFailure>;
     /// Copies snapshots to another repository, each one atomically. Skips those that the target already has and those
     /// that this repository lacks.
-    fn copy(&self, order: &Copying) -> Result<Answer, Failure>;
+    fn copy(&self, order: &CopyParams) -> Result<BackupTaskOutput, BackupFailure>;
     fn counters(&self) -> Arc<Counters>;
 }
 
 /// Runs one task.
-pub fn perform(engine: &dyn Engine, task: &Task) -> Result<Answer, Failure> {
+pub fn perform(engine: &dyn Engine, task: &WorkerTask) -> Result<BackupTaskOutput, BackupFailure> {
     // Cancelled work does not know why it was cancelled, so prefer the recorded reason.
-    work_on(engine, task).map_err(|failure| engine.counters().given_up().unwrap_or(failure))
+    dispatch(engine, task).map_err(|failure| engine.counters().abort_reason().unwrap_or(failure))
 }
 
-fn work_on(engine: &dyn Engine, task: &Task) -> Result<Answer, Failure> {
+fn dispatch(engine: &dyn Engine, task: &WorkerTask) -> Result<BackupTaskOutput, BackupFailure> {
     match task {
-        Task::Backup(order) => engine.backup(order).map(Answer::Backup),
-        Task::Snapshots => engine.snapshots().map(Answer::Snapshots),
-        Task::List { snapshot, path } => engine.list(snapshot, path),
-        Task::Restore(order) => engine.restore(order).map(Answer::Restored),
-        Task::Check { part } => engine.check(*part),
-        Task::Forget { snapshots, hold, log, last } => {
-            let forgotten = engine.let_go(snapshots, *hold, *last)?;
+        WorkerTask::Backup(request) => engine.backup(request).map(BackupTaskOutput::Backup),
+        WorkerTask::Snapshots => engine.snapshots().map(BackupTaskOutput::Snapshots),
+        WorkerTask::List { snapshot, path } => engine.list(snapshot, path),
+        WorkerTask::Restore(request) => engine.restore(request).map(BackupTaskOutput::Restored),
+        WorkerTask::Check { part } => engine.check(*part),
+        WorkerTask::Forget { snapshots, hold, log, last } => {
+            let forgotten = engine.forget_and_prune(snapshots, *hold, *last)?;
             if let Some((name, oldest)) = log {
                 let _ = engine.trim_log(name, *oldest); // retried on the next prune
             }
             Ok(forgotten)
         }
-        Task::Usage => engine.usage().map(Answer::Usage),
-        Task::Copy(order) => engine.copy(order),
-        Task::Take(_) => Err(Failure::new(FailureKind::Refused, "for a log no repository is opened")),
+        WorkerTask::Usage => engine.usage().map(BackupTaskOutput::Usage),
+        WorkerTask::Copy(request) => engine.copy(request),
+        WorkerTask::Take(_) => Err(BackupFailure::new(FailureKind::Refused, "for a log no repository is opened")),
     }
 }

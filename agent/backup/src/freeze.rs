@@ -11,11 +11,11 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use optimus_common::backup::{Freeze, FreezeSwitch};
+use optimus_common::backup::{FreezeParams, FreezeSwitch};
 
 const POLL: Duration = Duration::from_millis(2);
 /// Maximum wait for the agent's reply. The agent polls several times a second.
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
 pub enum FreezeError {
@@ -27,10 +27,10 @@ pub enum FreezeError {
 
 /// Asks the agent which cgroups must be frozen now, if `freeze` names a query file. Switches that lift this process's
 /// own limits are kept.
-pub fn renewed(freeze: &Freeze) -> io::Result<Freeze> {
+pub fn refresh_targets(freeze: &FreezeParams) -> io::Result<FreezeParams> {
     let Some(question) = &freeze.now else { return Ok(freeze.clone()) };
     fs::write(question, "")?;
-    let until = Instant::now() + ANSWER_WITHIN;
+    let until = Instant::now() + REPLY_TIMEOUT;
     let answer = loop {
         let answer = fs::read(question)?;
         if !answer.is_empty() {
@@ -43,19 +43,19 @@ pub fn renewed(freeze: &Freeze) -> io::Result<Freeze> {
     };
     let running: Result<Vec<FreezeSwitch>, String> = serde_json::from_slice(&answer)?;
     let lifts = freeze.switches.iter().filter(|switch| switch.reached.is_empty()).cloned();
-    Ok(Freeze { switches: lifts.chain(running.map_err(io::Error::other)?).collect(), ..freeze.clone() })
+    Ok(FreezeParams { switches: lifts.chain(running.map_err(io::Error::other)?).collect(), ..freeze.clone() })
 }
 
 /// A helper process that thaws the cgroups when this process exits or drops the handle.
-pub struct Helper(Child);
+pub struct ThawHelper(Child);
 
 /// Keeps cgroups frozen until it is dropped.
-pub struct Frozen {
+pub struct FreezeGuard {
     since: Instant,
     expired: Arc<AtomicBool>,
-    over: Option<mpsc::Sender<()>>,
+    stop: Option<mpsc::Sender<()>>,
     timer: Option<JoinHandle<()>>,
-    _helper: Helper,
+    _helper: ThawHelper,
 }
 
 /// Thaws all cgroups, continuing after errors. This process's own limits are restored last, because they could throttle
@@ -75,30 +75,30 @@ pub fn thaw(switches: &[FreezeSwitch]) -> io::Result<()> {
 
 /// Entry point of the helper: waits for stdin to close, which means that the freezing process has finished or died,
 /// then thaws.
-pub fn thaw_at_end(switches: &[FreezeSwitch]) -> io::Result<()> {
+pub fn thaw_on_stdin_close(switches: &[FreezeSwitch]) -> io::Result<()> {
     io::copy(&mut io::stdin().lock(), &mut io::sink())?;
     thaw(switches)
 }
 
-impl Helper {
+impl ThawHelper {
     /// Starts the helper. `program` is this binary, and must call [`thaw_on_stdin_close`] with the switches in its last
     /// argument (JSON). Starting takes a while, so it is done before anything is frozen.
-    pub fn start(freeze: &Freeze, mut program: Command) -> io::Result<Helper> {
+    pub fn start(freeze: &FreezeParams, mut program: Command) -> io::Result<ThawHelper> {
         let program = program.arg(serde_json::to_string(&freeze.switches)?);
-        program.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().map(Helper)
+        program.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().map(ThawHelper)
     }
 }
 
-impl Drop for Helper {
+impl Drop for ThawHelper {
     fn drop(&mut self) {
         drop(self.0.stdin.take());
         let _ = self.0.wait(); // thawing twice is harmless
     }
 }
 
-impl Frozen {
-    pub fn start(freeze: &Freeze, helper: Helper) -> Result<Frozen, FreezeError> {
-        let Freeze { switches, at_most, now: _ } = freeze;
+impl FreezeGuard {
+    pub fn start(freeze: &FreezeParams, helper: ThawHelper) -> Result<FreezeGuard, FreezeError> {
+        let FreezeParams { switches, at_most, now: _ } = freeze;
         let since = Instant::now();
         let expired = Arc::new(AtomicBool::new(false));
         let (over, ended) = mpsc::channel();
@@ -111,18 +111,18 @@ impl Frozen {
                 let _ = thaw(&switches); // the helper retries
             }
         });
-        let frozen = Frozen { since, expired, over: Some(over), timer: Some(timer), _helper: helper };
+        let frozen = FreezeGuard { since, expired, stop: Some(over), timer: Some(timer), _helper: helper };
         // A cgroup that is gone has no processes that could write.
         let gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
         for switch in switches {
             fs::write(&switch.file, &switch.frozen).or_else(|error| if gone(&error) { Ok(()) } else { Err(error) })?;
         }
-        let stands = |switch: &FreezeSwitch| match fs::read_to_string(&switch.state) {
+        let is_frozen = |switch: &FreezeSwitch| match fs::read_to_string(&switch.state) {
             Err(error) if gone(&error) => Ok(true),
             state => state.map(|state| state.contains(&switch.reached)),
         };
         for switch in switches {
-            while !stands(switch)? {
+            while !is_frozen(switch)? {
                 if frozen.is_expired() {
                     return Err(FreezeError::TooSlow);
                 }
@@ -144,14 +144,14 @@ impl Frozen {
     }
 
     fn thaw(&mut self) {
-        drop(self.over.take());
+        drop(self.stop.take());
         if let Some(timer) = self.timer.take() {
             let _ = timer.join(); // a panic has already been reported
         }
     }
 }
 
-impl Drop for Frozen {
+impl Drop for FreezeGuard {
     fn drop(&mut self) {
         self.thaw();
     }

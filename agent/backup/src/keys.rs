@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
-use optimus_common::backup::{Failure, FailureKind};
+use optimus_common::backup::{BackupFailure, FailureKind};
 use optimus_common::secret::SecretValue;
 use rand::TryRngCore as _;
 use rustic_core::Id;
@@ -30,7 +30,7 @@ pub fn derive(password: &[u8], salt: &[u8], params: &Params) -> Zeroizing<[u8; 6
 }
 
 /// Builds a key file. `derived` must have been derived from a password and `salt`.
-pub fn file(name: &str, master: &MasterKey, derived: [u8; 64], salt: Vec<u8>, params: &Params) -> io::Result<KeyFile> {
+pub fn build_key_file(name: &str, master: &MasterKey, derived: [u8; 64], salt: Vec<u8>, params: &Params) -> io::Result<KeyFile> {
     let plain = Zeroizing::new(serde_json::to_vec(master)?);
     Ok(KeyFile {
         hostname: None,
@@ -58,14 +58,14 @@ pub fn add(storage: &dyn Storage, password: &SecretValue, master: &MasterKey) ->
     rand::rngs::OsRng.try_fill_bytes(&mut salt).expect("the kernel gives random bytes");
     let params = Params::new(LOG_N, R, P).expect("they are in its bounds");
     let derived = derive(password.reveal().as_bytes(), &salt, &params);
-    write(storage, &file("optimus", master, *derived, salt, &params)?)
+    write(storage, &build_key_file("optimus", master, *derived, salt, &params)?)
 }
 
 /// Returns the ID and master key of the key file that `password` opens, or `None` if there is none. If `config` is
 /// given, the master key must also decrypt it: a process killed while creating the repository may have left a different
 /// key.
-pub fn find(storage: &dyn Storage, password: &SecretValue, config: Option<&Bytes>) -> Result<Option<(Id, MasterKey)>, Failure> {
-    let failed = |error: io::Error| Failure::new(FailureKind::Storage, format!("the storage of the repository failed: {error}"));
+pub fn find(storage: &dyn Storage, password: &SecretValue, config: Option<&Bytes>) -> Result<Option<(Id, MasterKey)>, BackupFailure> {
+    let failed = |error: io::Error| BackupFailure::new(FailureKind::Storage, format!("the storage of the repository failed: {error}"));
     let (mut files, mut damaged) = (Vec::new(), None);
     for (id, _) in storage.list(Kind::Key).map_err(failed)? {
         let content = storage.read(Kind::Key, &id).map_err(failed)?;
@@ -84,16 +84,17 @@ pub fn find(storage: &dyn Storage, password: &SecretValue, config: Option<&Bytes
         };
         let master = Cipher::new(*derive(password.reveal().as_bytes(), &salt, &params)).open(&data);
         let Some(master) = master.and_then(|json| serde_json::from_slice::<MasterKey>(&json).ok()) else { continue };
-        let opens = |config: &Bytes| Cipher::of(&master).is_some_and(|cipher| cipher.open(config).is_some());
+        let opens = |config: &Bytes| Cipher::from_master_key(&master).is_some_and(|cipher| cipher.open(config).is_some());
         if config.is_none_or(opens) {
             return Ok(Some((id, master)));
         }
     }
     match damaged {
         None => Ok(None),
-        Some(id) => {
-            Err(Failure::new(FailureKind::Damaged, format!("the key file {} is damaged, and no other opens the repository", &*id.to_hex())))
-        }
+        Some(id) => Err(BackupFailure::new(
+            FailureKind::Damaged,
+            format!("the key file {} is damaged, and no other opens the repository", &*id.to_hex()),
+        )),
     }
 }
 
@@ -104,13 +105,13 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
-    use crate::storage::local::Local;
-    use crate::testing::{open, watched};
+    use crate::storage::local::LocalStorage;
+    use crate::testing::{hooked_storage, open};
 
     #[test]
-    fn who_makes_a_repository_takes_up_the_key_of_one_who_was_killed_at_it() {
+    fn init_reuses_the_key_of_an_interrupted_init() {
         let dir = tempfile::tempdir().unwrap();
-        let storage = Arc::new(Local::new(dir.path()));
+        let storage = Arc::new(LocalStorage::new(dir.path()));
         storage.create().unwrap();
         add(&*storage, &SecretValue::new("secret".to_owned()).unwrap(), &MasterKey::new()).unwrap();
         let left = storage.list(Kind::Key).unwrap();
@@ -121,12 +122,12 @@ mod tests {
     }
 
     #[test]
-    fn of_two_who_make_a_repository_the_second_opens_that_of_the_first_and_leaves_no_key() {
+    fn loser_of_an_init_race_opens_the_repository_and_removes_its_key() {
         let dir = tempfile::tempdir().unwrap();
         let (directory, is_first) = (dir.path().to_owned(), AtomicBool::new(true));
-        let storage = watched(dir.path(), move |kind| {
+        let storage = hooked_storage(dir.path(), move |kind| {
             if kind == Kind::Key && is_first.swap(false, Ordering::Relaxed) {
-                open(&directory, Arc::new(Local::new(&directory))).unwrap();
+                open(&directory, Arc::new(LocalStorage::new(&directory))).unwrap();
             }
         });
         open(dir.path(), storage.clone()).unwrap();
@@ -135,9 +136,9 @@ mod tests {
     }
 
     #[test]
-    fn a_password_finds_the_key_of_the_repository_among_others() {
+    fn password_finds_the_repository_key_among_others() {
         let dir = tempfile::tempdir().unwrap();
-        let storage = Local::new(dir.path());
+        let storage = LocalStorage::new(dir.path());
         storage.create().unwrap();
         let password = |text: &str| SecretValue::new(text.to_owned()).unwrap();
         let masters = [MasterKey::new(), MasterKey::new(), MasterKey::new()];
@@ -145,7 +146,7 @@ mod tests {
             add(&storage, &password("secret"), master).unwrap();
         }
         for master in &masters {
-            let config = Cipher::of(master).unwrap().seal(b"{}").into();
+            let config = Cipher::from_master_key(master).unwrap().seal(b"{}").into();
             let (_, found) = find(&storage, &password("secret"), Some(&config)).unwrap().unwrap();
             assert_eq!(found.encrypt, master.encrypt);
         }

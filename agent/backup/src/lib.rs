@@ -16,7 +16,6 @@ pub mod clock;
 mod crypt;
 pub mod engine;
 pub mod freeze;
-mod gate;
 mod keys;
 mod lock;
 pub mod recovery;
@@ -25,6 +24,7 @@ mod restore;
 pub mod source;
 pub mod sqlite;
 pub mod storage;
+mod storage_guard;
 #[cfg(test)]
 mod testing;
 pub mod wal;

@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use optimus_common::backup::{Failure, FailureKind};
+use optimus_common::backup::{BackupFailure, FailureKind};
 use rustic_core::Id;
 use rustic_core::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -55,11 +55,11 @@ pub enum LockError {
     Storage(#[from] io::Error),
 }
 
-impl From<LockError> for Failure {
+impl From<LockError> for BackupFailure {
     fn from(error: LockError) -> Self {
         match error {
-            LockError::Held { .. } | LockError::Lost => Failure::new(FailureKind::Locked, error.to_string()),
-            LockError::Unreadable => Failure::new(FailureKind::Damaged, error.to_string()),
+            LockError::Held { .. } | LockError::Lost => BackupFailure::new(FailureKind::Locked, error.to_string()),
+            LockError::Unreadable => BackupFailure::new(FailureKind::Damaged, error.to_string()),
             LockError::Storage(cause) => storage_failed(cause),
         }
     }
@@ -77,16 +77,16 @@ pub struct Lock {
 impl Lock {
     /// Acquires a lock, waiting at most `timeout` for conflicting ones. If the lock is lost later, the work is aborted
     /// through `counters`.
-    pub fn take(
+    pub fn acquire(
         storage: &Arc<dyn Storage>,
         cipher: Arc<Cipher>,
         exclusive: bool,
-        patience: Duration,
+        timeout: Duration,
         counters: &Arc<Counters>,
     ) -> Result<Lock, LockError> {
-        let until = Instant::now() + patience;
+        let until = Instant::now() + timeout;
         let id = loop {
-            match try_take(&**storage, &cipher, exclusive) {
+            match try_acquire(&**storage, &cipher, exclusive) {
                 Err(LockError::Held { .. }) if Instant::now() < until => std::thread::sleep(Duration::from_secs(1)),
                 taken => break taken?,
             }
@@ -101,7 +101,7 @@ impl Lock {
                     match refresh(&*storage, &cipher, exclusive, &current) {
                         Ok(()) => fresh = Instant::now(),
                         Err(LockError::Storage(_)) if fresh.elapsed() < LOST => {}
-                        Err(error) => return counters.give_up(error.into()),
+                        Err(error) => return counters.abort(error.into()),
                     }
                 }
             }
@@ -140,11 +140,11 @@ fn refresh(storage: &dyn Storage, cipher: &Cipher, exclusive: bool, current: &Mu
     Ok(storage.remove(Kind::Lock, &before)?)
 }
 
-fn try_take(storage: &dyn Storage, cipher: &Cipher, exclusive: bool) -> Result<Id, LockError> {
-    look(storage, cipher, exclusive, None)?;
+fn try_acquire(storage: &dyn Storage, cipher: &Cipher, exclusive: bool) -> Result<Id, LockError> {
+    check_conflicts(storage, cipher, exclusive, None)?;
     let ours = write(storage, cipher, exclusive)?;
     std::thread::sleep(SETTLE);
-    match look(storage, cipher, exclusive, Some(ours)) {
+    match check_conflicts(storage, cipher, exclusive, Some(ours)) {
         Ok(()) => Ok(ours),
         Err(error) => {
             storage.remove(Kind::Lock, &ours)?;
@@ -163,7 +163,7 @@ fn write(storage: &dyn Storage, cipher: &Cipher, exclusive: bool) -> io::Result<
 }
 
 /// Fails if another lock conflicts with ours. Removes stale locks.
-fn look(storage: &dyn Storage, cipher: &Cipher, exclusive: bool, ours: Option<Id>) -> Result<(), LockError> {
+fn check_conflicts(storage: &dyn Storage, cipher: &Cipher, exclusive: bool, ours: Option<Id>) -> Result<(), LockError> {
     for (id, _) in storage.list(Kind::Lock)? {
         if Some(id) == ours {
             continue;
@@ -195,38 +195,38 @@ fn host_name() -> String {
 mod tests {
     use std::process::Command;
 
-    use optimus_common::backup::{Repository, Task};
+    use optimus_common::backup::{RepositoryConfig, WorkerTask};
     use optimus_common::secret::SecretValue;
 
     use super::*;
     use crate::engine::{Engine as _, perform};
     use crate::restic::Restic;
-    use crate::storage::local::Local;
+    use crate::storage::local::LocalStorage;
     use crate::testing::open;
 
     #[test]
-    fn work_that_ends_as_its_lock_is_lost_was_not_cancelled() {
+    fn lost_lock_is_not_reported_as_cancellation() {
         let dir = tempfile::tempdir().unwrap();
-        let engine = open(dir.path(), Arc::new(Local::new(dir.path()))).unwrap();
-        engine.counters().give_up(LockError::Lost.into());
-        let failed = perform(&engine, &Task::Check { part: None }).unwrap_err();
+        let engine = open(dir.path(), Arc::new(LocalStorage::new(dir.path()))).unwrap();
+        engine.counters().abort(LockError::Lost.into());
+        let failed = perform(&engine, &WorkerTask::Check { part: None }).unwrap_err();
         assert!(failed.kind == FailureKind::Locked && failed.message.contains("somebody removed the lock"), "{failed}");
     }
 
     /// Defect 7: without locks, a `restic prune` during a rustic_core backup destroys the repository.
     #[test]
-    fn restic_and_we_respect_each_others_locks_but_not_those_of_the_dead() {
+    fn locks_interoperate_with_restic_and_stale_ones_are_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let storage: Arc<dyn Storage> = Arc::new(Local::new(dir.path()));
+        let storage: Arc<dyn Storage> = Arc::new(LocalStorage::new(dir.path()));
         let password = SecretValue::new("secret".to_owned()).unwrap();
-        let at = Repository::in_directory(dir.path(), password);
+        let at = RepositoryConfig::in_directory(dir.path(), password);
         let cipher = Restic::open(&at, storage.clone(), true, Arc::default()).unwrap().cipher();
         let restic = |args: &[&str]| {
             let mut restic = Command::new("restic");
             let output = restic.env("RESTIC_PASSWORD", "secret").arg("-r").arg(dir.path()).arg("--no-cache").args(args).output().unwrap();
             (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
         };
-        let take = |exclusive| Lock::take(&storage, cipher.clone(), exclusive, Duration::ZERO, &Arc::default());
+        let take = |exclusive| Lock::acquire(&storage, cipher.clone(), exclusive, Duration::ZERO, &Arc::default());
         let (one, two) = (take(false).unwrap(), take(false).unwrap());
         assert!(matches!(take(true), Err(LockError::Held { .. })));
         let (pruned, why) = restic(&["prune"]);

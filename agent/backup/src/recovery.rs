@@ -6,7 +6,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use optimus_common::backup::RecoveryAccess;
+use optimus_common::backup::DerivedRecoveryKey;
 use optimus_common::secret::SecretValue;
 use rand::TryRngCore as _;
 use rustic_core::repofile::{KeyFile, MasterKey};
@@ -25,7 +25,7 @@ const GROUPS: usize = 8;
 const GROUP: usize = 4;
 
 #[derive(Debug, thiserror::Error)]
-pub enum BadAccess {
+pub enum RecoveryKeyError {
     #[error("what the recovery key comes to is damaged")]
     Damaged,
 }
@@ -53,15 +53,15 @@ pub fn normalize(typed: &str) -> Zeroizing<String> {
 }
 
 /// Derives the value to store for a recovery key, using a new salt.
-pub fn access(key: &str) -> RecoveryAccess {
+pub fn access(key: &str) -> DerivedRecoveryKey {
     let mut salt = [0u8; 64];
     rand::rngs::OsRng.try_fill_bytes(&mut salt).expect("the kernel gives random bytes");
     access_with(key, &salt)
 }
 
-/// Derives the secret for `key` using the salt of an existing [`RecoveryAccess`].
-pub fn derive(key: &str, salt: &str) -> Result<SecretValue, BadAccess> {
-    let salt = STANDARD.decode(salt).map_err(|_| BadAccess::Damaged)?;
+/// Derives the secret for `key` using the salt of an existing [`DerivedRecoveryKey`].
+pub fn derive(key: &str, salt: &str) -> Result<SecretValue, RecoveryKeyError> {
+    let salt = STANDARD.decode(salt).map_err(|_| RecoveryKeyError::Damaged)?;
     Ok(access_with(key, &salt).derived)
 }
 
@@ -69,17 +69,17 @@ fn params() -> Params {
     Params::new(LOG_N, R, P).expect("they are restic's")
 }
 
-fn access_with(key: &str, salt: &[u8]) -> RecoveryAccess {
+fn access_with(key: &str, salt: &[u8]) -> DerivedRecoveryKey {
     let derived = keys::derive(key.as_bytes(), salt, &params());
     let derived = SecretValue::new(STANDARD.encode(*derived)).expect("base64 is text");
-    RecoveryAccess { salt: STANDARD.encode(salt), derived }
+    DerivedRecoveryKey { salt: STANDARD.encode(salt), derived }
 }
 
 /// Builds the key file that lets the recovery key open a repository.
-pub(crate) fn key_file(access: &RecoveryAccess, master: &MasterKey) -> Result<KeyFile, BadAccess> {
-    let salt = STANDARD.decode(&access.salt).map_err(|_| BadAccess::Damaged)?;
-    let derived = STANDARD.decode(access.derived.reveal()).ok().and_then(|key| key.try_into().ok()).ok_or(BadAccess::Damaged)?;
-    keys::file("recovery key", master, derived, salt, &params()).map_err(|_| BadAccess::Damaged)
+pub(crate) fn key_file(access: &DerivedRecoveryKey, master: &MasterKey) -> Result<KeyFile, RecoveryKeyError> {
+    let salt = STANDARD.decode(&access.salt).map_err(|_| RecoveryKeyError::Damaged)?;
+    let derived = STANDARD.decode(access.derived.reveal()).ok().and_then(|key| key.try_into().ok()).ok_or(RecoveryKeyError::Damaged)?;
+    keys::build_key_file("recovery key", master, derived, salt, &params()).map_err(|_| RecoveryKeyError::Damaged)
 }
 
 #[cfg(test)]
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_known_again_however_it_is_typed() {
+    fn key_is_recognized_however_it_is_typed() {
         let key = generate();
         assert_eq!((key.len(), key.matches('-').count()), (39, 7));
         assert_ne!(key, generate());

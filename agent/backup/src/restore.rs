@@ -15,32 +15,32 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
-use optimus_common::backup::{Failure, FailureKind, Restore, Restored};
+use optimus_common::backup::{BackupFailure, FailureKind, RestoreParams, RestoreSummary};
 use rustic_core::repofile::{BlobType, Metadata, Node, NodeType};
 use rustic_core::{BlobId, DataId, Id, IndexedFull, Repository, TreeId};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, mknodat, syncfs, utimensat};
 
-use crate::archive::Opener;
+use crate::archive::BlobOpener;
 use crate::crypt::{Cipher, id_of};
 use crate::restic::storage_failed;
-use crate::source::{Counters, Noted, unix_mode};
+use crate::source::{Counters, FileErrors, unix_mode};
 use crate::storage::{Kind, Storage};
 
 /// Name of the staging directory. One move out of it is cheaper than a temporary name for each file.
-const UNFINISHED: &str = ".optimus-restore";
+const STAGING_DIR: &str = ".optimus-restore";
 /// Number of threads that write files.
 const WRITERS: usize = 4;
 /// Files are sent to writers in batches of this many files or `BATCH_BYTES` bytes.
 const BATCH_FILES: usize = 500;
 const BATCH_BYTES: u64 = 4 << 20;
 /// Number of batches queued for the writers.
-const WAITING: usize = 2;
+const QUEUE_DEPTH: usize = 2;
 /// Files up to this size normally consist of one blob.
-const SMALL: u64 = 512 << 10;
+const SMALL_FILE_MAX: u64 = 512 << 10;
 /// Number of blobs of a large file that are read at once.
-const TOGETHER: usize = 4;
+const BLOBS_PER_READ: usize = 4;
 /// A gap of up to this size between two blobs is read as well, to save a request.
-const GAP: u64 = 16 << 10;
+const READ_GAP_MAX: u64 = 16 << 10;
 /// Interval of background syncs. They overlap disk writes with reading, so that the final sync is short.
 const FLUSH_EVERY: Duration = Duration::from_secs(1);
 
@@ -57,91 +57,92 @@ pub fn kind_name(kind: &NodeType) -> &'static str {
 }
 
 /// Looks up `path` in the snapshot whose root tree is `top`.
-pub fn node<S: IndexedFull>(repository: &Repository<S>, top: TreeId, path: &str) -> Result<Node, Failure> {
+pub fn find_node<S: IndexedFull>(repository: &Repository<S>, top: TreeId, path: &str) -> Result<Node, BackupFailure> {
     let mut node = Node { node_type: NodeType::Dir, subtree: Some(top), ..Node::default() };
     for name in components(path)? {
-        let missing = || Failure::new(FailureKind::Refused, format!("there is no {path} in the snapshot"));
+        let missing = || BackupFailure::new(FailureKind::Refused, format!("there is no {path} in the snapshot"));
         let tree = node.subtree.ok_or_else(missing)?;
         node = children(repository, &tree)?.into_iter().find(|child| child.name() == name).ok_or_else(missing)?;
     }
     Ok(node)
 }
 
-pub fn children<S: IndexedFull>(repository: &Repository<S>, tree: &TreeId) -> Result<Vec<Node>, Failure> {
-    let damaged =
-        |error: Box<rustic_core::RusticError>| Failure::new(FailureKind::Damaged, format!("a directory is lost: {}", error.display_log()));
+pub fn children<S: IndexedFull>(repository: &Repository<S>, tree: &TreeId) -> Result<Vec<Node>, BackupFailure> {
+    let damaged = |error: Box<rustic_core::RusticError>| {
+        BackupFailure::new(FailureKind::Damaged, format!("a directory is lost: {}", error.display_log()))
+    };
     Ok(repository.get_tree(tree).map_err(damaged)?.nodes)
 }
 
-fn components(path: &str) -> Result<Vec<OsString>, Failure> {
+fn components(path: &str) -> Result<Vec<OsString>, BackupFailure> {
     let name = |part: Component<'_>| match part {
         Component::Normal(name) => Some(Ok(name.to_owned())),
         Component::RootDir | Component::CurDir => None,
-        _ => Some(Err(Failure::new(FailureKind::Refused, format!("{path:?} is not a path in a snapshot")))),
+        _ => Some(Err(BackupFailure::new(FailureKind::Refused, format!("{path:?} is not a path in a snapshot")))),
     };
     Path::new(path).components().filter_map(name).collect()
 }
 
 /// The snapshot paths to restore. An empty list selects everything.
-struct Choice(Vec<PathBuf>);
+struct PathFilter(Vec<PathBuf>);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Wanted {
+enum PathMatch {
     Yes,
     /// Only something below this path is selected.
     Below,
     No,
 }
 
-impl Choice {
-    fn of(&self, path: &Path) -> Wanted {
+impl PathFilter {
+    fn matches(&self, path: &Path) -> PathMatch {
         if self.0.is_empty() || self.0.iter().any(|wanted| path.starts_with(wanted)) {
-            return Wanted::Yes;
+            return PathMatch::Yes;
         }
-        if self.0.iter().any(|wanted| wanted.starts_with(path)) { Wanted::Below } else { Wanted::No }
+        if self.0.iter().any(|wanted| wanted.starts_with(path)) { PathMatch::Below } else { PathMatch::No }
     }
 }
 
-struct Plan<'a, S> {
+struct Restorer<'a, S> {
     repository: &'a Repository<S>,
     storage: &'a dyn Storage,
-    choice: Choice,
+    filter: PathFilter,
     target: &'a Path,
     /// The staging directory.
-    unfinished: PathBuf,
+    staging: PathBuf,
     counters: &'a Counters,
-    problems: Mutex<Noted>,
+    problems: Mutex<FileErrors>,
 }
 
 type Batch = Vec<(PathBuf, Node)>;
 
 /// Collects files into batches for the writers.
-struct Outbox {
+struct Batcher {
     send: mpsc::SyncSender<Batch>,
     batch: Batch,
     bytes: u64,
 }
 
-impl Outbox {
-    fn put(&mut self, path: PathBuf, node: Node) -> Result<(), Failure> {
+impl Batcher {
+    fn put(&mut self, path: PathBuf, node: Node) -> Result<(), BackupFailure> {
         self.bytes += node.meta.size;
         self.batch.push((path, node));
         if self.bytes >= BATCH_BYTES || self.batch.len() >= BATCH_FILES { self.flush() } else { Ok(()) }
     }
 
-    fn flush(&mut self) -> Result<(), Failure> {
+    fn flush(&mut self) -> Result<(), BackupFailure> {
         self.bytes = 0;
-        self.send.send(std::mem::take(&mut self.batch)).map_err(|_| broke_down())
+        self.send.send(std::mem::take(&mut self.batch)).map_err(|_| thread_failure())
     }
 }
 
-fn broke_down() -> Failure {
-    Failure::new(FailureKind::Incomplete, "the restore broke down")
+fn thread_failure() -> BackupFailure {
+    BackupFailure::new(FailureKind::Incomplete, "the restore broke down")
 }
 
 /// Work that is deferred until all files are written.
 #[derive(Default)]
-struct Later {
+struct Deferred {
     /// Directories whose attributes are still to be set, parents first, by snapshot path.
     dirs: Vec<(PathBuf, Metadata)>,
     /// First path of each hard-linked file, by device and inode. `links` holds the other paths.
@@ -153,36 +154,36 @@ pub fn run<S: IndexedFull + Sync>(
     repository: &Repository<S>,
     (storage, cipher): (&dyn Storage, &Arc<Cipher>),
     top: TreeId,
-    order: &Restore,
+    request: &RestoreParams,
     counters: &Counters,
-) -> Result<Restored, Failure> {
+) -> Result<RestoreSummary, BackupFailure> {
     let began = Instant::now();
     let mut wanted = Vec::new();
-    for path in &order.paths {
-        node(repository, top, path)?; // fails if the path does not exist
+    for path in &request.paths {
+        find_node(repository, top, path)?; // fails if the path does not exist
         wanted.push(components(path)?.iter().collect::<PathBuf>());
     }
     if wanted.iter().any(|path| path.as_os_str().is_empty()) {
         wanted.clear();
     }
-    let target = order.target.as_path();
-    let (unfinished, problems) = (target.join(UNFINISHED), Mutex::default());
-    let plan = Plan { repository, storage, choice: Choice(wanted), target, unfinished, counters, problems };
-    let (files, bytes) = plan.size(&top, Path::new("")).inspect_err(|_| plan.check_storage())?;
+    let target = request.target.as_path();
+    let (unfinished, problems) = (target.join(STAGING_DIR), Mutex::default());
+    let restorer = Restorer { repository, storage, filter: PathFilter(wanted), target, staging: unfinished, counters, problems };
+    let (files, bytes) = restorer.size(&top, Path::new("")).inspect_err(|_| restorer.check_storage())?;
     counters.total_bytes.store(bytes, Ordering::Relaxed);
-    if order.dry_run {
-        return Ok(Restored { files, bytes, took: began.elapsed().into(), ..Restored::default() });
+    if request.dry_run {
+        return Ok(RestoreSummary { files, bytes, took: began.elapsed().into(), ..RestoreSummary::default() });
     }
-    let disk = make_target(target, &plan.unfinished)?;
-    let mut later = Later::default();
-    let openers = (0..WRITERS).map(|_| Opener::new(cipher.clone())).collect::<io::Result<Vec<_>>>();
-    let openers = openers.map_err(|error| Failure::new(FailureKind::Incomplete, error.to_string()))?;
-    let (send, receive) = mpsc::sync_channel::<Batch>(WAITING);
+    let disk = make_target(target, &restorer.staging)?;
+    let mut deferred = Deferred::default();
+    let openers = (0..WRITERS).map(|_| BlobOpener::new(cipher.clone())).collect::<io::Result<Vec<_>>>();
+    let openers = openers.map_err(|error| BackupFailure::new(FailureKind::Incomplete, error.to_string()))?;
+    let (send, receive) = mpsc::sync_channel::<Batch>(QUEUE_DEPTH);
     let receive = Arc::new(Mutex::new(receive));
     let walked = std::thread::scope(|threads| {
-        let plan = &plan;
+        let restorer = &restorer;
         let (written, over) = mpsc::channel::<()>();
-        if order.durable {
+        if request.durable {
             threads.spawn(move || {
                 while over.recv_timeout(FLUSH_EVERY) == Err(mpsc::RecvTimeoutError::Timeout) {
                     let _ = File::open(target).map(syncfs); // only the final sync must succeed
@@ -197,65 +198,65 @@ pub fn run<S: IndexedFull + Sync>(
                     loop {
                         let next = receive.lock().unwrap_or_else(PoisonError::into_inner).recv();
                         let Ok(batch) = next else { return };
-                        plan.files(&batch, &mut opener);
+                        restorer.restore_files(&batch, &mut opener);
                     }
                 })
             })
             .collect();
         drop(receive); // sends must fail, not block, if all writers die
-        let mut outbox = Outbox { send, batch: vec![], bytes: 0 };
-        let walked = plan.dir(&top, Path::new(""), &mut later, &mut outbox).and_then(|()| outbox.flush());
-        drop(outbox);
+        let mut batcher = Batcher { send, batch: vec![], bytes: 0 };
+        let walked = restorer.restore_dir(&top, Path::new(""), &mut deferred, &mut batcher).and_then(|()| batcher.flush());
+        drop(batcher);
         // A writer that panicked may have left a partial file.
         let broken = writers.into_iter().filter_map(|writer| writer.join().err()).count();
         drop(written);
-        if broken == 0 { walked } else { Err(broke_down()) }
+        if broken == 0 { walked } else { Err(thread_failure()) }
     });
     walked?;
     if counters.is_cancelled() {
-        return Err(Failure::new(FailureKind::Cancelled, "cancelled"));
+        return Err(BackupFailure::new(FailureKind::Cancelled, "cancelled"));
     }
-    for (path, first) in &later.links {
-        plan.noted(path, fs::hard_link(first, path));
+    for (path, first) in &deferred.links {
+        restorer.record_error(path, fs::hard_link(first, path));
     }
-    plan.noted(target, plan.finish());
-    for (path, meta) in later.dirs.iter().rev() {
+    restorer.record_error(target, restorer.finish());
+    for (path, meta) in deferred.dirs.iter().rev() {
         let path = target.join(path);
-        plan.noted(&path, attributes(&path, meta, false));
+        restorer.record_error(&path, set_attributes(&path, meta, false));
     }
-    if order.durable {
+    if request.durable {
         // This descriptor was opened before any write, so `syncfs` reports every write error since then, even those
         // already reported on other descriptors.
-        plan.noted(target, syncfs(disk).map_err(io::Error::from));
+        restorer.record_error(target, syncfs(disk).map_err(io::Error::from));
     }
-    let problems = plan.problems.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let restored = Restored { files, bytes, took: began.elapsed().into(), ..Restored::default() };
+    let problems = restorer.problems.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let restored = RestoreSummary { files, bytes, took: began.elapsed().into(), ..RestoreSummary::default() };
     problems.failure(&format!("of {files} could not be restored")).map_or(Ok(restored), Err)
 }
 
 /// Creates the target and staging directories. Returns the open target.
-fn make_target(target: &Path, unfinished: &Path) -> Result<File, Failure> {
+fn make_target(target: &Path, staging: &Path) -> Result<File, BackupFailure> {
     let make = || {
         DirBuilder::new().recursive(true).mode(0o700).create(target)?;
         if fs::read_dir(target)?.next().is_some() {
             return Err(io::Error::other("there is something in it"));
         }
-        DirBuilder::new().mode(0o700).create(unfinished)?;
+        DirBuilder::new().mode(0o700).create(staging)?;
         File::open(target)
     };
-    make().map_err(|error| Failure::new(FailureKind::Refused, format!("cannot restore to {}: {error}", target.display())))
+    make().map_err(|error| BackupFailure::new(FailureKind::Refused, format!("cannot restore to {}: {error}", target.display())))
 }
 
 /// Whether a name cannot escape its directory. The repository's contents are not trusted.
-fn safe(name: &OsStr) -> bool {
+fn is_safe_name(name: &OsStr) -> bool {
     let bytes = name.as_bytes();
     !bytes.is_empty() && bytes != b"." && bytes != b".." && !bytes.iter().any(|b| matches!(b, b'/' | 0))
 }
 
-impl<S: IndexedFull + Sync> Plan<'_, S> {
-    fn noted(&self, path: &Path, result: io::Result<()>) {
+impl<S: IndexedFull + Sync> Restorer<'_, S> {
+    fn record_error(&self, path: &Path, result: io::Result<()>) {
         if let Err(error) = result {
-            let path = path.strip_prefix(&self.unfinished).map_or_else(|_| path.to_owned(), |inside| self.target.join(inside));
+            let path = path.strip_prefix(&self.staging).map_or_else(|_| path.to_owned(), |inside| self.target.join(inside));
             self.problems.lock().unwrap_or_else(PoisonError::into_inner).add(&path, error);
         }
     }
@@ -264,56 +265,56 @@ impl<S: IndexedFull + Sync> Plan<'_, S> {
     /// worse error.
     fn check_storage(&self) {
         if let Err(error) = self.storage.read(Kind::Config, &Id::default()) {
-            self.counters.give_up(storage_failed(error));
+            self.counters.abort(storage_failed(error));
         }
     }
 
     /// Moves everything from the staging directory into the target.
     fn finish(&self) -> io::Result<()> {
-        for entry in fs::read_dir(&self.unfinished)? {
+        for entry in fs::read_dir(&self.staging)? {
             let name = entry?.file_name();
-            fs::rename(self.unfinished.join(&name), self.target.join(&name))?;
+            fs::rename(self.staging.join(&name), self.target.join(&name))?;
         }
-        fs::remove_dir(&self.unfinished)
+        fs::remove_dir(&self.staging)
     }
 
     /// Counts the selected files and bytes below a directory.
-    fn size(&self, tree: &TreeId, path: &Path) -> Result<(u64, u64), Failure> {
+    fn size(&self, tree: &TreeId, path: &Path) -> Result<(u64, u64), BackupFailure> {
         let (mut files, mut bytes) = (0, 0);
         for node in children(self.repository, tree)? {
             let path = path.join(node.name());
-            match (self.choice.of(&path), &node.subtree) {
-                (Wanted::No, _) => {}
+            match (self.filter.matches(&path), &node.subtree) {
+                (PathMatch::No, _) => {}
                 (_, Some(tree)) => {
                     let below = self.size(tree, &path)?;
                     (files, bytes) = (files + below.0, bytes + below.1);
                 }
-                (Wanted::Yes, None) => (files, bytes) = (files + 1, bytes + if node.is_file() { node.meta.size } else { 0 }),
-                (Wanted::Below, None) => {}
+                (PathMatch::Yes, None) => (files, bytes) = (files + 1, bytes + if node.is_file() { node.meta.size } else { 0 }),
+                (PathMatch::Below, None) => {}
             }
         }
         Ok((files, bytes))
     }
 
     /// Restores a directory's entries. Regular files are sent to the writers.
-    fn dir(&self, tree: &TreeId, path: &Path, later: &mut Later, outbox: &mut Outbox) -> Result<(), Failure> {
+    fn restore_dir(&self, tree: &TreeId, path: &Path, deferred: &mut Deferred, batcher: &mut Batcher) -> Result<(), BackupFailure> {
         let nodes = match children(self.repository, tree) {
             Ok(nodes) => nodes,
             Err(lost) => {
                 self.check_storage();
-                self.noted(&self.target.join(path), Err(io::Error::other(lost.message)));
+                self.record_error(&self.target.join(path), Err(io::Error::other(lost.message)));
                 return Ok(());
             }
         };
         for node in nodes {
             let name = node.name().into_owned();
-            let (path, at) = (path.join(&name), self.unfinished.join(path).join(&name));
-            let wanted = self.choice.of(&path);
-            if wanted == Wanted::No {
+            let (path, at) = (path.join(&name), self.staging.join(path).join(&name));
+            let wanted = self.filter.matches(&path);
+            if wanted == PathMatch::No {
                 continue;
             }
-            if !safe(&name) {
-                self.noted(&at, Err(io::Error::other("its name leads out of its directory")));
+            if !is_safe_name(&name) {
+                self.record_error(&at, Err(io::Error::other("its name leads out of its directory")));
                 continue;
             }
             if self.counters.is_cancelled() {
@@ -322,49 +323,49 @@ impl<S: IndexedFull + Sync> Plan<'_, S> {
             match (&node.node_type, &node.subtree) {
                 (NodeType::Dir, Some(tree)) => match DirBuilder::new().mode(0o700).create(&at) {
                     Ok(()) => {
-                        later.dirs.push((path.clone(), node.meta.clone()));
-                        self.dir(tree, &path, later, outbox)?;
+                        deferred.dirs.push((path.clone(), node.meta.clone()));
+                        self.restore_dir(tree, &path, deferred, batcher)?;
                     }
-                    Err(error) => self.noted(&at, Err(error)),
+                    Err(error) => self.record_error(&at, Err(error)),
                 },
                 (NodeType::File, _) => {
                     if node.meta.links > 1 && node.meta.inode != 0 {
                         let inode = (node.meta.device_id, node.meta.inode);
-                        if let Some(first) = later.first.get(&inode) {
-                            later.links.push((at, first.clone()));
+                        if let Some(first) = deferred.first.get(&inode) {
+                            deferred.links.push((at, first.clone()));
                             continue;
                         }
-                        later.first.insert(inode, at.clone());
+                        deferred.first.insert(inode, at.clone());
                     }
-                    outbox.put(at, node)?;
+                    batcher.put(at, node)?;
                 }
-                _ => self.noted(&at, special(&at, &node)),
+                _ => self.record_error(&at, restore_special_file(&at, &node)),
             }
         }
         Ok(())
     }
 
-    fn files(&self, files: &[(PathBuf, Node)], opener: &mut Opener) {
+    fn restore_files(&self, files: &[(PathBuf, Node)], opener: &mut BlobOpener) {
         if self.counters.is_cancelled() {
             return;
         }
-        let small = files.iter().filter(|(_, node)| node.meta.size <= SMALL);
-        let read = self.read(small.flat_map(|(_, node)| node.content.iter().flatten()), opener);
+        let small = files.iter().filter(|(_, node)| node.meta.size <= SMALL_FILE_MAX);
+        let read = self.read_blobs(small.flat_map(|(_, node)| node.content.iter().flatten()), opener);
         for (path, node) in files {
-            self.noted(path, self.file(path, node, &read, opener));
+            self.record_error(path, self.restore_file(path, node, &read, opener));
         }
     }
 
     /// Reads blobs, fetching adjacent ones in one request. A blob missing from the result must be read on its own,
     /// which yields the error.
-    fn read<'p>(&self, parts: impl Iterator<Item = &'p DataId>, opener: &mut Opener) -> BTreeMap<Id, Vec<u8>> {
+    fn read_blobs<'p>(&self, parts: impl Iterator<Item = &'p DataId>, opener: &mut BlobOpener) -> BTreeMap<Id, Vec<u8>> {
         let mut places: Vec<_> = parts.filter_map(|part| Some((**part, self.repository.get_index_entry(part).ok()?))).collect();
         places.sort_by_key(|(_, at)| (at.pack, at.location.offset));
         places.dedup_by_key(|(part, _)| *part);
         let end = |offset: u32, length: u32| u64::from(offset) + u64::from(length);
         let mut read = BTreeMap::new();
         let side_by_side = places.chunk_by(|(_, one), (_, next)| {
-            one.pack == next.pack && u64::from(next.location.offset) <= end(one.location.offset, one.location.length) + GAP
+            one.pack == next.pack && u64::from(next.location.offset) <= end(one.location.offset, one.location.length) + READ_GAP_MAX
         });
         for parts in side_by_side {
             let ([(_, first), ..], [.., (_, last)]) = (parts, parts) else { continue };
@@ -386,20 +387,20 @@ impl<S: IndexedFull + Sync> Plan<'_, S> {
         read
     }
 
-    fn file(&self, path: &Path, node: &Node, known: &BTreeMap<Id, Vec<u8>>, opener: &mut Opener) -> io::Result<()> {
+    fn restore_file(&self, path: &Path, node: &Node, known: &BTreeMap<Id, Vec<u8>>, opener: &mut BlobOpener) -> io::Result<()> {
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-        let written = self.content(file, node, known, opener).and_then(|()| attributes(path, &node.meta, false));
+        let written = self.write_content(file, node, known, opener).and_then(|()| set_attributes(path, &node.meta, false));
         self.counters.files.fetch_add(1, Ordering::Relaxed);
         written.or_else(|error| fs::remove_file(path).and(Err(error))) // the file is incomplete
     }
 
-    fn content(&self, mut file: File, node: &Node, known: &BTreeMap<Id, Vec<u8>>, opener: &mut Opener) -> io::Result<()> {
+    fn write_content(&self, mut file: File, node: &Node, known: &BTreeMap<Id, Vec<u8>>, opener: &mut BlobOpener) -> io::Result<()> {
         let (mut size, mut is_hole) = (0, false);
-        for parts in node.content.as_deref().unwrap_or_default().chunks(TOGETHER) {
+        for parts in node.content.as_deref().unwrap_or_default().chunks(BLOBS_PER_READ) {
             if self.counters.is_cancelled() {
                 return Err(io::Error::other("cancelled"));
             }
-            let read = if node.meta.size > SMALL { self.read(parts.iter(), opener) } else { BTreeMap::new() };
+            let read = if node.meta.size > SMALL_FILE_MAX { self.read_blobs(parts.iter(), opener) } else { BTreeMap::new() };
             for id in parts {
                 let alone;
                 let content: &[u8] = match known.get(&**id).or_else(|| read.get(&**id)) {
@@ -426,7 +427,7 @@ impl<S: IndexedFull + Sync> Plan<'_, S> {
     }
 }
 
-fn special(path: &Path, node: &Node) -> io::Result<()> {
+fn restore_special_file(path: &Path, node: &Node) -> io::Result<()> {
     let make = |kind, device| mknodat(CWD, path, kind, Mode::RUSR | Mode::WUSR, device);
     let link = matches!(node.node_type, NodeType::Symlink { .. });
     match &node.node_type {
@@ -438,11 +439,11 @@ fn special(path: &Path, node: &Node) -> io::Result<()> {
         NodeType::Socket => return Ok(()),
         NodeType::File | NodeType::Dir => return Err(io::Error::other("its content is lost")),
     }
-    attributes(path, &node.meta, link)
+    set_attributes(path, &node.meta, link)
 }
 
 /// Sets owner, permissions, extended attributes and times, in an order in which no step undoes another.
-fn attributes(path: &Path, meta: &Metadata, link: bool) -> io::Result<()> {
+fn set_attributes(path: &Path, meta: &Metadata, link: bool) -> io::Result<()> {
     // Only root can change the owner. Other users own the files they restore.
     if rustix::process::geteuid().is_root() {
         lchown(path, meta.uid, meta.gid)?;
@@ -464,25 +465,25 @@ fn attributes(path: &Path, meta: &Metadata, link: bool) -> io::Result<()> {
 mod tests {
     use super::*;
     use crate::engine::Engine as _;
-    use crate::storage::local::Local;
-    use crate::testing::{back_up, open, watched};
+    use crate::storage::local::LocalStorage;
+    use crate::testing::{back_up, hooked_storage, open};
 
     #[test]
-    fn a_restore_ends_also_when_all_who_write_have_broken_down() {
+    fn restore_returns_when_all_writers_panic() {
         let dir = tempfile::tempdir().unwrap();
         let [data, repository, target] = ["data", "repository", "target"].map(|name| dir.path().join(name));
         fs::create_dir(&data).unwrap();
         for n in 0..10 {
             File::create(data.join(n.to_string())).unwrap().set_len(BATCH_BYTES).unwrap();
         }
-        let made = back_up(data, &repository, Arc::new(Local::new(&repository)), None).unwrap();
-        let storage = watched(&repository, |kind| assert_ne!(kind, Kind::Pack, "nobody gets that"));
-        let (tell, told) = mpsc::channel();
+        let made = back_up(data, &repository, Arc::new(LocalStorage::new(&repository)), None).unwrap();
+        let storage = hooked_storage(&repository, |kind| assert_ne!(kind, Kind::Pack, "nobody gets that"));
+        let (tx, rx) = mpsc::channel();
         std::thread::spawn(move || {
-            let order = Restore { snapshot: made.snapshot, paths: vec![], target, dry_run: false, replay: None, durable: false };
-            let _ = tell.send(open(&repository, storage).and_then(|engine| engine.restore(&order))); // the test may have timed out
+            let request = RestoreParams { snapshot: made.snapshot, paths: vec![], target, dry_run: false, replay: None, durable: false };
+            let _ = tx.send(open(&repository, storage).and_then(|engine| engine.restore(&request))); // the test may have timed out
         });
-        let failed = told.recv_timeout(Duration::from_secs(60)).unwrap().unwrap_err();
+        let failed = rx.recv_timeout(Duration::from_secs(60)).unwrap().unwrap_err();
         assert_eq!(failed.kind, FailureKind::Incomplete, "{failed}");
     }
 }

@@ -13,60 +13,60 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use base64::Engine as _;
-use optimus_common::backup::{Failure, FailureKind, PROBLEMS_MAX, Problem, Source, directory};
+use optimus_common::backup::{BackupFailure, BackupSource, FailureKind, FileProblem, PROBLEMS_MAX, directory};
 use rustic_core::jiff::Timestamp;
 use rustic_core::repofile::{self, Node, NodeType};
 use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, Stat, openat, openat2, readlinkat};
 use xattr::FileExt as _;
 
 /// Some file systems have a timestamp granularity of one or even two seconds, so two changes can share a timestamp.
-const COARSE: Duration = Duration::from_secs(2);
+const COARSE_TIMESTAMP: Duration = Duration::from_secs(2);
 
 /// Start of the year 1. restic cannot read a tree with a time before the year 0, and some file systems accept any time.
-const FIRST: i64 = -62_135_596_800;
+const EARLIEST_TIME: i64 = -62_135_596_800;
 
 /// A count of files that had an error, with details for the first few.
 #[derive(Debug, Default)]
-pub struct Noted {
+pub struct FileErrors {
     pub count: u64,
     /// The first `PROBLEMS_MAX` errors.
-    pub named: Vec<Problem>,
+    pub named: Vec<FileProblem>,
 }
 
-impl Noted {
+impl FileErrors {
     pub(crate) fn add(&mut self, path: &Path, error: impl ToString) {
         self.count += 1;
         if self.named.len() < PROBLEMS_MAX {
-            self.named.push(Problem { path: path.display().to_string(), error: error.to_string() });
+            self.named.push(FileProblem { path: path.display().to_string(), error: error.to_string() });
         }
     }
 
     /// Converts the errors to a failure, or `None` if there are none. `happened` describes what went wrong with the
     /// files.
-    pub(crate) fn failure(self, happened: &str) -> Option<Failure> {
+    pub(crate) fn failure(self, happened: &str) -> Option<BackupFailure> {
         let first = self.named.first()?;
         let files = if self.count == 1 { "1 file".to_owned() } else { format!("{} files", self.count) };
         let message = format!("{files} {happened}: {}: {}", first.path, first.error);
-        Some(Failure { kind: FailureKind::Incomplete, message, problems: self.named })
+        Some(BackupFailure { kind: FailureKind::Incomplete, message, problems: self.named })
     }
 }
 
 /// Files that one pass could not read, not counting those deleted since they were listed.
 #[derive(Debug, Default)]
-pub struct LeftOut {
-    pub problems: Noted,
+pub struct SkippedFiles {
+    pub problems: FileErrors,
     /// Errors below paths where missing files are tolerated.
-    pub missed: Noted,
+    pub missed: FileErrors,
     /// Files that were replaced or truncated while being read. Another pass may succeed.
-    pub changed: Noted,
+    pub changed: FileErrors,
 }
 
-impl LeftOut {
+impl SkippedFiles {
     pub fn add(&mut self, path: &Path, may_miss: bool, error: &io::Error) {
         match error.kind() {
             io::ErrorKind::NotFound => {}
             _ if may_miss => self.missed.add(path, error),
-            _ if error.kind() == io::ErrorKind::UnexpectedEof || is_moved(error) => self.changed.add(path, error),
+            _ if error.kind() == io::ErrorKind::UnexpectedEof || is_replaced(error) => self.changed.add(path, error),
             _ => self.problems.add(path, error),
         }
     }
@@ -81,7 +81,7 @@ pub struct Counters {
     pub total_bytes: AtomicU64,
     /// Set when the task is cancelled or aborted.
     pub cancelled: Arc<AtomicBool>,
-    given_up: OnceLock<Failure>,
+    abort_cause: OnceLock<BackupFailure>,
 }
 
 impl Counters {
@@ -90,37 +90,37 @@ impl Counters {
     }
 
     /// Aborts the task because it cannot continue.
-    pub fn give_up(&self, why: Failure) {
-        let _ = self.given_up.set(why); // the first reason wins
+    pub fn abort(&self, reason: BackupFailure) {
+        let _ = self.abort_cause.set(reason); // the first reason wins
         self.cancelled.store(true, Ordering::Relaxed);
     }
 
     /// Returns the reason for an abort. `None` if the task was cancelled on request or is still running.
-    pub fn given_up(&self) -> Option<Failure> {
-        self.given_up.get().cloned()
+    pub fn abort_reason(&self) -> Option<BackupFailure> {
+        self.abort_cause.get().cloned()
     }
 }
 
 /// The open root directory of a source. Everything in it is opened relative to this handle, without following symlinks:
 /// this process can read any file, so a symlink that replaces a directory during the walk must not lead outside.
-pub(crate) struct Top {
+pub(crate) struct SourceRoot {
     pub dir: File,
 }
 
-impl Top {
+impl SourceRoot {
     pub fn new(path: &Path) -> io::Result<Self> {
-        Ok(Top { dir: File::open(path)? })
+        Ok(SourceRoot { dir: File::open(path)? })
     }
 
     /// Opens a source. A volume's path is trusted because the agent controls it. A host directory's path must not
     /// contain symlinks.
-    pub fn of(source: &Source) -> io::Result<Self> {
-        if directory::path_of(&source.name).is_none() {
-            return Top::new(&source.path);
+    pub fn for_source(source: &BackupSource) -> io::Result<Self> {
+        if directory::from_entry_name(&source.name).is_none() {
+            return SourceRoot::new(&source.path);
         }
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let dir = openat2(CWD, &source.path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)?;
-        Ok(Top { dir: dir.into() })
+        Ok(SourceRoot { dir: dir.into() })
     }
 
     pub fn open(&self, inside: &Path, flags: OFlags) -> io::Result<File> {
@@ -130,13 +130,13 @@ impl Top {
 }
 
 /// Whether the error means that a directory or file was replaced by something else.
-pub(crate) fn is_moved(error: &io::Error) -> bool {
+pub(crate) fn is_replaced(error: &io::Error) -> bool {
     let code = error.raw_os_error();
     code == Some(rustix::io::Errno::LOOP.raw_os_error()) || code == Some(rustix::io::Errno::NOTDIR.raw_os_error())
 }
 
 /// Returns a `/proc/self/fd` path that refers to an open file even if it was renamed or deleted.
-pub(crate) fn by_number(file: &File) -> PathBuf {
+pub(crate) fn fd_path(file: &File) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 
@@ -159,7 +159,7 @@ pub(crate) fn open(dir: &File, name: &OsStr, is_file: bool) -> io::Result<(File,
 pub(crate) fn describe(found: &File, name: &OsStr, is_readable: bool) -> io::Result<Node> {
     let meta = found.metadata()?;
     let mtime = time(meta.mtime(), meta.mtime_nsec());
-    let mut shown = repofile::Metadata {
+    let mut metadata = repofile::Metadata {
         mode: Some(go_mode(meta.mode())),
         mtime,
         atime: mtime,
@@ -176,13 +176,13 @@ pub(crate) fn describe(found: &File, name: &OsStr, is_readable: bool) -> io::Res
     let attributes = if meta.is_symlink() { vec![] } else { attributes(found, is_readable)? };
     if !attributes.is_empty() {
         // rustic_core does not export this field's type.
-        shown.extended_attributes = serde_json::from_value(attributes.into())?;
+        metadata.extended_attributes = serde_json::from_value(attributes.into())?;
     }
-    Ok(Node::new_node(name, node_type(found, &meta)?, shown))
+    Ok(Node::new_node(name, node_type(found, &meta)?, metadata))
 }
 
 /// Whether a file is unchanged since it was stored, judging by `stat` alone. Every change updates its timestamps.
-pub(crate) fn is_as_before(before: &Node, now: &Stat) -> bool {
+pub(crate) fn is_unchanged(before: &Node, now: &Stat) -> bool {
     let repofile::Metadata { mode, mtime, ctime, inode, .. } = before.meta;
     let size = if before.is_file() { u64::try_from(now.st_size).ok() } else { Some(before.meta.size) };
     ctime.is_some()
@@ -198,12 +198,12 @@ pub(crate) fn changed_at(now: &Stat) -> Option<Timestamp> {
 
 /// Whether `changed_at` is old enough that any change after `before` would give a different ctime.
 pub(crate) fn is_settled(changed_at: Option<Timestamp>, before: Timestamp) -> bool {
-    changed_at.is_some_and(|at| at < if at.subsec_nanosecond() == 0 { before - COARSE } else { before })
+    changed_at.is_some_and(|at| at < if at.subsec_nanosecond() == 0 { before - COARSE_TIMESTAMP } else { before })
 }
 
 /// Returns `None` if the format cannot represent the time.
 fn time(seconds: i64, nanoseconds: impl TryInto<i32>) -> Option<Timestamp> {
-    Timestamp::new(seconds, nanoseconds.try_into().ok()?).ok().filter(|at| at.as_second() >= FIRST)
+    Timestamp::new(seconds, nanoseconds.try_into().ok()?).ok().filter(|at| at.as_second() >= EARLIEST_TIME)
 }
 
 fn node_type(found: &File, meta: &Metadata) -> io::Result<NodeType> {
@@ -222,7 +222,7 @@ fn node_type(found: &File, meta: &Metadata) -> io::Result<NodeType> {
 /// Reads a file's extended attributes, including ACLs, in restic's format. A file that is not open for reading is
 /// accessed by path, which is slower.
 fn attributes(found: &File, is_readable: bool) -> io::Result<Vec<serde_json::Value>> {
-    let path = (!is_readable).then(|| by_number(found));
+    let path = (!is_readable).then(|| fd_path(found));
     let names = match path.as_ref().map_or_else(|| found.list_xattr(), xattr::list_deref) {
         Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(vec![]),
         names => names?,
@@ -268,19 +268,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_counted_as_people_do_and_the_first_is_named() {
-        let said = |names: &[&str]| {
-            let mut noted = Noted::default();
-            names.iter().for_each(|name| noted.add(Path::new(name), "it became shorter"));
-            noted.failure("changed at each reading").map(|failure| failure.message)
+    fn failure_message_counts_files_and_names_the_first() {
+        let message = |names: &[&str]| {
+            let mut errors = FileErrors::default();
+            names.iter().for_each(|name| errors.add(Path::new(name), "it became shorter"));
+            errors.failure("changed at each reading").map(|failure| failure.message)
         };
-        assert_eq!(said(&[]), None);
-        assert_eq!(said(&["/data/log"]).unwrap(), "1 file changed at each reading: /data/log: it became shorter");
-        assert_eq!(said(&["/data/log", "/data/other"]).unwrap(), "2 files changed at each reading: /data/log: it became shorter");
+        assert_eq!(message(&[]), None);
+        assert_eq!(message(&["/data/log"]).unwrap(), "1 file changed at each reading: /data/log: it became shorter");
+        assert_eq!(message(&["/data/log", "/data/other"]).unwrap(), "2 files changed at each reading: /data/log: it became shorter");
     }
 
     #[test]
-    fn a_change_is_settled_once_another_would_have_another_time() {
+    fn change_is_settled_once_a_later_one_would_have_a_different_ctime() {
         let at = |seconds, nanoseconds: i32| time(seconds, nanoseconds);
         let before = at(1000, 900_000_000).unwrap();
         assert!(is_settled(at(1000, 899_999_999), before) && !is_settled(at(1000, 900_000_000), before));
@@ -289,9 +289,9 @@ mod tests {
     }
 
     #[test]
-    fn times_are_those_that_restic_reads() {
-        assert_eq!(time(FIRST, 0).unwrap().to_string(), "0001-01-01T00:00:00Z");
-        for beyond in [FIRST - 1, -100_000_000_000, 300_000_000_000, i64::MIN, i64::MAX] {
+    fn times_outside_restics_range_are_dropped() {
+        assert_eq!(time(EARLIEST_TIME, 0).unwrap().to_string(), "0001-01-01T00:00:00Z");
+        for beyond in [EARLIEST_TIME - 1, -100_000_000_000, 300_000_000_000, i64::MIN, i64::MAX] {
             assert_eq!(time(beyond, 0), None, "{beyond}");
         }
     }

@@ -18,9 +18,12 @@ use optimus_backup::engine::Engine as _;
 use optimus_backup::recovery;
 use optimus_backup::restic::Restic;
 use optimus_backup::source::Counters;
-use optimus_backup::storage::local::Local;
+use optimus_backup::storage::local::LocalStorage;
 use optimus_common::RunId;
-use optimus_common::backup::{Answer, Backup, FailureKind, Freeze, FreezeSwitch, Part, Repository, Restore, Site, Source, directory};
+use optimus_common::backup::{
+    BackupParams, BackupSource, BackupTaskOutput, DataSubset, FailureKind, FreezeParams, FreezeSwitch, RepositoryConfig, RepositoryStorage,
+    RestoreParams, directory,
+};
 use optimus_common::time::Span;
 use support::*;
 
@@ -48,7 +51,7 @@ fn restic_checks_lists_and_restores_what_we_write_byte_for_byte() {
 }
 
 #[test]
-fn nothing_of_the_data_is_in_the_repository_and_a_wrong_key_is_named() {
+fn repository_holds_no_plaintext_and_a_wrong_key_is_reported() {
     let world = World::new();
     fs::write(world.data.join("customers-of-acme"), "jane.doe@example.org ".repeat(5000)).unwrap();
     world.open().backup(&world.order()).unwrap();
@@ -61,7 +64,7 @@ fn nothing_of_the_data_is_in_the_repository_and_a_wrong_key_is_named() {
     }
     let mut at = world.at();
     at.password = secret("another");
-    let refused = Restic::open(&at, Arc::new(Local::new(&world.repo)), true, Arc::default()).err().unwrap();
+    let refused = Restic::open(&at, Arc::new(LocalStorage::new(&world.repo)), true, Arc::default()).err().unwrap();
     assert_eq!(refused.kind, FailureKind::WrongKey, "{refused}");
 }
 
@@ -73,7 +76,7 @@ fn the_recovery_key_and_restic_are_enough() {
     let mut at = world.at();
     at.recovery = Some(recovery::access(&key));
     for _ in 0..2 {
-        let engine = Restic::open(&at, Arc::new(Local::new(&world.repo)), true, Arc::default()).unwrap();
+        let engine = Restic::open(&at, Arc::new(LocalStorage::new(&world.repo)), true, Arc::default()).unwrap();
         engine.backup(&world.order()).unwrap();
     }
     assert_eq!(fs::read_dir(world.repo.join("keys")).unwrap().count(), 2, "added once");
@@ -111,14 +114,15 @@ fn a_prune_that_cannot_see_everything_removes_nothing() {
 }
 
 #[test]
-fn what_no_snapshot_needs_is_held_for_a_while_and_then_removed() {
+fn unreferenced_data_is_held_and_then_removed() {
     let world = World::new();
     world.fill();
     let first = world.open().backup(&world.order()).unwrap();
     fs::remove_file(world.data.join("random")).unwrap();
     let second = world.open().backup(&world.order()).unwrap();
     let size = world.open().usage().unwrap().stored_bytes;
-    let Answer::Forgotten { snapshots: 1, freed_bytes: 0, held_bytes } = world.open().forget(&[first.snapshot], Span::secs(3600)).unwrap()
+    let BackupTaskOutput::Forgotten { snapshots: 1, freed_bytes: 0, held_bytes } =
+        world.open().forget(&[first.snapshot], Span::secs(3600)).unwrap()
     else {
         panic!("one is forgotten and nothing is removed yet");
     };
@@ -135,9 +139,9 @@ fn what_no_snapshot_needs_is_held_for_a_while_and_then_removed() {
     world.open().forget(&[second.snapshot], Span(0)).unwrap();
     assert_eq!((files_below(&world.repo.join("data")), world.open().snapshots().unwrap().len()), (packs.clone(), 0));
     // With `last` the data is removed too, after the usual hold.
-    world.open().let_go(&[], Span::secs(3600), true).unwrap();
+    world.open().forget_and_prune(&[], Span::secs(3600), true).unwrap();
     assert_eq!(files_below(&world.repo.join("data")), packs);
-    world.open().let_go(&[], Span(0), true).unwrap();
+    world.open().forget_and_prune(&[], Span(0), true).unwrap();
     assert_eq!(files_below(&world.repo.join("data")).len(), 0);
     let made = world.open().backup(&world.order()).unwrap();
     assert_same(&world.data, &world.restored(&made.snapshot).unwrap().join("data"));
@@ -146,7 +150,7 @@ fn what_no_snapshot_needs_is_held_for_a_while_and_then_removed() {
 
 /// The pack is unindexed until one prune marks it, and the next prune loses its size.
 #[test]
-fn what_a_killed_backup_left_is_held_and_removed_and_stops_nothing_meanwhile() {
+fn pack_of_a_killed_backup_is_held_then_removed_and_blocks_nothing() {
     let (world, hold) = (World::new(), Span::secs(3600));
     world.fill();
     let mut before = world.open().backup(&world.order()).unwrap();
@@ -174,21 +178,21 @@ fn an_unreadable_file_leaves_no_snapshot_and_is_named() {
     // Root can read anything, so use a path that exceeds the maximum length.
     let deep = "import os\nfor name in ['deep'] + 20 * ['0' * 250]: os.mkdir(name); os.chdir(name)";
     assert!(Command::new("python3").args(["-c", deep]).current_dir(&world.data).status().unwrap().success());
-    let mut order = world.order();
-    let failed = world.open().backup(&order).unwrap_err();
+    let mut request = world.order();
+    let failed = world.open().backup(&request).unwrap_err();
     assert_eq!(failed.kind, FailureKind::Incomplete, "{failed}");
     assert!(!failed.problems.is_empty() && failed.message.contains("/deep/"), "{failed:?}");
     assert_eq!(world.open().snapshots().unwrap(), []);
     // The backup succeeds if the policy tolerates that path.
-    order.tolerate = vec!["/data/dee".into()];
-    assert!(world.open().backup(&order).is_err(), "a directory is not the beginning of a name");
-    order.tolerate = vec!["/data/deep".into()];
-    let made = world.open().backup(&order).unwrap();
+    request.tolerate = vec!["/data/dee".into()];
+    assert!(world.open().backup(&request).is_err(), "a directory is not the beginning of a name");
+    request.tolerate = vec!["/data/deep".into()];
+    let made = world.open().backup(&request).unwrap();
     assert!(made.missed == 1 && made.note.contains("/deep/"), "{made:?}");
     world.open().forget(&[made.snapshot], Span(0)).unwrap();
-    let missing = optimus_common::backup::Source { name: "none".into(), path: "/no/such/volume".into() };
-    order.sources = vec![missing];
-    assert_eq!(world.open().backup(&order).unwrap_err().kind, FailureKind::Incomplete);
+    let missing = optimus_common::backup::BackupSource { name: "none".into(), path: "/no/such/volume".into() };
+    request.sources = vec![missing];
+    assert_eq!(world.open().backup(&request).unwrap_err().kind, FailureKind::Incomplete);
     assert_eq!(files_below(&world.repo.join("snapshots")).len() + files_below(&world.repo.join("locks")).len(), 0);
     fs::remove_dir_all(world.data.join("deep")).unwrap();
     world.open().backup(&world.order()).unwrap();
@@ -221,12 +225,12 @@ fn a_flipped_bit_costs_one_file_and_is_found() {
     }
     assert_eq!(lost, 1);
     assert!(world.open().check(None).is_ok(), "its structure is whole");
-    let found = (0..4).filter(|&number| world.open().check(Some(Part { number, of: 4 })).is_err()).count();
+    let found = (0..4).filter(|&number| world.open().check(Some(DataSubset { number, of: 4 })).is_err()).count();
     assert_eq!(found, 1, "one part of the data is damaged");
 }
 
 #[test]
-fn a_flipped_bit_in_an_index_is_said_and_hides_nothing_once_it_is_back() {
+fn damaged_index_is_reported_and_nothing_is_lost_after_repair() {
     let world = World::new();
     world.fill();
     let made = world.open().backup(&world.order()).unwrap();
@@ -245,7 +249,7 @@ fn a_flipped_bit_in_an_index_is_said_and_hides_nothing_once_it_is_back() {
 
 /// Defect 10: concurrent backups may store data twice, but do no other harm.
 #[test]
-fn several_at_once_on_one_repository_harm_nothing() {
+fn concurrent_operations_do_not_damage_the_repository() {
     let world = World::new();
     world.fill();
     let first = world.open().backup(&world.order()).unwrap();
@@ -265,14 +269,14 @@ fn several_at_once_on_one_repository_harm_nothing() {
 
 /// Defects 4 and 9: a full disk gives a clear error, and backups resume once there is space.
 #[test]
-fn a_full_disk_is_said_and_harms_nothing() {
+fn full_disk_is_reported_and_causes_no_damage() {
     let world = World::new();
     fs::write(world.data.join("big"), noise(3, 6_000_000)).unwrap();
     let Some(small) = SmallDisk::new(world.dir.path(), 3) else { panic!("these tests need root: they mount file systems") };
     let at = |dir: &std::path::Path| {
         let mut at = world.at();
-        at.site = Site::Directory(dir.to_owned());
-        Restic::open(&at, Arc::new(Local::new(dir)), true, Arc::default())
+        at.site = RepositoryStorage::Directory(dir.to_owned());
+        Restic::open(&at, Arc::new(LocalStorage::new(dir)), true, Arc::default())
     };
     let repo = small.path().join("repo");
     fs::create_dir(&repo).unwrap();
@@ -293,11 +297,11 @@ fn a_full_disk_is_said_and_harms_nothing() {
 }
 
 #[test]
-fn a_cancelled_backup_leaves_nothing_but_data_that_may_go() {
+fn cancelled_backup_leaves_only_prunable_data() {
     let world = World::new();
     world.fill();
     let counters = Arc::new(Counters::default());
-    let engine = Restic::open(&world.at(), Arc::new(Local::new(&world.repo)), true, counters.clone()).unwrap();
+    let engine = Restic::open(&world.at(), Arc::new(LocalStorage::new(&world.repo)), true, counters.clone()).unwrap();
     counters.cancelled.store(true, Ordering::Relaxed);
     assert_eq!(engine.backup(&world.order()).unwrap_err().kind, FailureKind::Cancelled);
     drop(engine);
@@ -308,16 +312,16 @@ fn a_cancelled_backup_leaves_nothing_but_data_that_may_go() {
 
 /// The worker was killed just before it reported success, or its agent was disconnected for too long.
 #[test]
-fn the_snapshot_of_a_run_that_counts_as_failed_goes_with_the_next_backup_or_removal() {
+fn snapshot_of_a_failed_run_is_removed_by_the_next_backup_or_prune() {
     let world = World::new();
     world.fill();
     let runs = [1, 2, 3].map(|n| format!("00000000-0000-7000-8000-00000000000{n}").parse::<RunId>().unwrap());
     let knowing = |lost: &[RunId]| {
-        let at = Repository { lost: lost.to_vec(), ..world.at() };
-        Restic::open(&at, Arc::new(Local::new(&world.repo)), true, Arc::default()).unwrap()
+        let at = RepositoryConfig { lost: lost.to_vec(), ..world.at() };
+        Restic::open(&at, Arc::new(LocalStorage::new(&world.repo)), true, Arc::default()).unwrap()
     };
     let back_up =
-        |run: usize, lost: &[RunId]| knowing(lost).backup(&Backup { id: runs[run].to_string(), ..world.order() }).unwrap().snapshot;
+        |run: usize, lost: &[RunId]| knowing(lost).backup(&BackupParams { id: runs[run].to_string(), ..world.order() }).unwrap().snapshot;
     let there = || world.open().snapshots().unwrap().into_iter().map(|s| s.id).collect::<Vec<_>>();
     let first = back_up(0, &[]);
     assert_eq!(there(), [first]);
@@ -344,15 +348,15 @@ fn a_file_that_changed_without_a_trace_is_stored_anew() {
 }
 
 #[test]
-fn what_is_excluded_is_left_out_and_its_directory_is_there() {
+fn excluded_paths_are_skipped_and_their_directories_kept() {
     let world = World::new();
     world.fill();
     fs::create_dir_all(world.data.join("cache/deep")).unwrap();
     for unwanted in ["cache/page", "cache/deep/page", "core"] {
         fs::write(world.data.join(unwanted), "unwanted").unwrap();
     }
-    let order = Backup { exclude: vec!["/data/cache/".into(), "/data/core".into(), "/data/none".into()], ..world.order() };
-    let made = world.open().backup(&order).unwrap();
+    let request = BackupParams { exclude: vec!["/data/cache/".into(), "/data/core".into(), "/data/none".into()], ..world.order() };
+    let made = world.open().backup(&request).unwrap();
     let restored = world.restored(&made.snapshot).unwrap().join("data");
     assert_eq!(fs::read_dir(restored.join("cache")).unwrap().count(), 0);
     let (kept, all) = (files_below(&restored).len(), files_below(&world.data).len());
@@ -363,7 +367,7 @@ fn what_is_excluded_is_left_out_and_its_directory_is_there() {
 /// Only changed files are read during the freeze. That includes a page whose second change does not update its
 /// timestamps.
 #[test]
-fn what_changes_until_a_workload_stands_still_is_in_its_backup() {
+fn changes_up_to_the_freeze_are_in_the_backup() {
     let world = World::new();
     world.fill();
     let page = world.data.join("page");
@@ -391,8 +395,8 @@ fn what_changes_until_a_workload_stands_still_is_in_its_backup() {
         }
     });
     let switch = FreezeSwitch { file: file.clone(), frozen: "stop".into(), thawed: "go".into(), state, reached: "stands".into() };
-    let freeze = Some(Freeze { switches: vec![switch], at_most: Span::secs(60), now: None });
-    let made = world.open().backup(&Backup { freeze, ..world.order() }).unwrap();
+    let freeze = Some(FreezeParams { switches: vec![switch], at_most: Span::secs(60), now: None });
+    let made = world.open().backup(&BackupParams { freeze, ..world.order() }).unwrap();
     workload.join().unwrap();
     assert!(made.frozen.is_some() && fs::read_to_string(file).unwrap() == "go", "{made:?}");
     let restored = world.restored(&made.snapshot).unwrap().join("data");
@@ -403,28 +407,30 @@ fn what_changes_until_a_workload_stands_still_is_in_its_backup() {
 }
 
 #[test]
-fn parts_are_restored_alone_and_nothing_is_ever_written_over() {
+fn partial_restore_works_and_never_overwrites() {
     let world = World::new();
     world.fill();
     let made = world.open().backup(&world.order()).unwrap();
     let target = world.dir.path().join("part");
-    let mut order = restore(&made.snapshot[..10], &target);
-    order.paths = vec!["/data/sub/deep".into(), "data/log".into()];
-    order.dry_run = true;
-    let dry = world.open().restore(&order).unwrap();
+    let mut request = restore(&made.snapshot[..10], &target);
+    request.paths = vec!["/data/sub/deep".into(), "data/log".into()];
+    request.dry_run = true;
+    let dry = world.open().restore(&request).unwrap();
     assert!(!target.exists() && dry.files == 2 && dry.bytes > 0, "{dry:?}");
-    order.dry_run = false;
-    assert_eq!(world.open().restore(&order).unwrap().files, 2);
+    request.dry_run = false;
+    assert_eq!(world.open().restore(&request).unwrap().files, 2);
     assert_eq!(fs::read_dir(target.join("data")).unwrap().count(), 2);
-    assert_eq!(world.open().restore(&order).unwrap_err().kind, FailureKind::Refused, "there is something in it");
-    order = Restore { paths: vec!["/data/none".into()], ..restore(&made.snapshot, &world.dir.path().join("other")) };
-    assert_eq!(world.open().restore(&order).unwrap_err().kind, FailureKind::Refused);
-    let Answer::Entries { entries, more: false } = world.open().list(&made.snapshot, "/data/sub").unwrap() else { panic!("a directory") };
+    assert_eq!(world.open().restore(&request).unwrap_err().kind, FailureKind::Refused, "there is something in it");
+    request = RestoreParams { paths: vec!["/data/none".into()], ..restore(&made.snapshot, &world.dir.path().join("other")) };
+    assert_eq!(world.open().restore(&request).unwrap_err().kind, FailureKind::Refused);
+    let BackupTaskOutput::Entries { entries, more: false } = world.open().list(&made.snapshot, "/data/sub").unwrap() else {
+        panic!("a directory")
+    };
     assert_eq!(entries.iter().map(|e| (e.name.as_str(), e.kind.as_str())).collect::<Vec<_>>(), [("deep", "dir")]);
 }
 
 #[test]
-fn all_kinds_of_files_come_back_as_they_were() {
+fn all_file_types_round_trip() {
     let world = World::new();
     let data = &world.data;
     symlink("/nowhere", data.join("link")).unwrap();
@@ -454,16 +460,16 @@ fn all_kinds_of_files_come_back_as_they_were() {
 }
 
 #[test]
-fn a_repository_that_was_there_is_not_made_anew_where_its_disk_is_gone() {
+fn repository_is_not_recreated_on_an_unmounted_disk() {
     let world = World::new();
-    let missing = Restic::open(&world.at(), Arc::new(Local::new(&world.repo)), false, Arc::default()).err().unwrap();
+    let missing = Restic::open(&world.at(), Arc::new(LocalStorage::new(&world.repo)), false, Arc::default()).err().unwrap();
     assert_eq!(missing.kind, FailureKind::NoRepository);
     assert!(missing.message.contains("mounted"), "{missing}");
 }
 
 /// Logs grow and files are replaced while they are read.
 #[test]
-fn a_directory_that_is_written_to_is_backed_up_all_the_same() {
+fn directory_is_backed_up_during_writes() {
     let world = World::new();
     world.fill();
     let writing = Arc::new(std::sync::atomic::AtomicBool::new(true));
@@ -491,7 +497,7 @@ fn a_directory_that_is_written_to_is_backed_up_all_the_same() {
 
 /// A workload that swaps a directory for a symlink during the backup must not gain access to other users' files.
 #[test]
-fn a_link_in_the_place_of_a_directory_leads_nowhere() {
+fn symlink_swapped_for_a_directory_is_not_followed() {
     let world = World::new();
     let (inner, outer) = (world.data.join("dir"), world.dir.path().join("of-others"));
     fs::create_dir(&outer).unwrap();
@@ -524,12 +530,12 @@ fn a_link_in_the_place_of_a_directory_leads_nowhere() {
 }
 
 #[test]
-fn a_directory_of_the_host_is_one_name_and_no_link_leads_to_it() {
+fn host_directory_has_one_name_and_is_not_reached_through_symlinks() {
     let world = World::new();
     world.fill();
     let above = fs::canonicalize(world.dir.path()).unwrap();
-    let (data, name) = (above.join("volume"), directory::name_of(above.join("volume").to_str().unwrap()));
-    let of = |path: &Path| Backup { sources: vec![Source { name: name.clone(), path: path.to_owned() }], ..world.order() };
+    let (data, name) = (above.join("volume"), directory::to_entry_name(above.join("volume").to_str().unwrap()));
+    let of = |path: &Path| BackupParams { sources: vec![BackupSource { name: name.clone(), path: path.to_owned() }], ..world.order() };
     let made = world.open().backup(&of(&data)).unwrap();
     assert_same(&data, &world.restored(&made.snapshot).unwrap().join(&name));
     symlink(&data, above.join("link")).unwrap();

@@ -12,8 +12,8 @@ use std::path::Path;
 
 use optimus_runner::{StartFile, Step, User};
 
-use crate::fence::Fence;
 use crate::output::Output;
+use crate::sandbox::Sandbox;
 use crate::sidecars::Sidecars;
 use crate::sys;
 
@@ -27,20 +27,20 @@ const BUSY_USEC: libc::c_uint = 5_000;
 
 /// The reason a program could not be started.
 #[derive(Debug)]
-pub struct Failure {
+pub struct StartError {
     pub step: Step,
     pub errno: i32,
     pub detail: String,
 }
 
-impl Failure {
+impl StartError {
     pub fn prepare(error: io::Error) -> Self {
-        Failure { step: Step::Prepare, errno: error.raw_os_error().unwrap_or(0), detail: error.to_string() }
+        StartError { step: Step::Prepare, errno: error.raw_os_error().unwrap_or(0), detail: error.to_string() }
     }
 }
 
 /// Everything that the child needs, allocated before the fork.
-struct Prepared {
+struct SpawnPlan {
     main: Command,
     /// Commands to run first, each with the message to print if it fails.
     before: Vec<(Command, CString)>,
@@ -52,11 +52,11 @@ struct Prepared {
     user: Option<User>,
     nofile: Option<u64>,
     umask: u32,
-    gains: bool,
+    allow_new_privs: bool,
     binds: Vec<(CString, CString)>,
     /// Path of a mount namespace to join instead of creating one.
-    mounts_of: Option<CString>,
-    fence: Fence,
+    mount_namespace: Option<CString>,
+    sandbox: Sandbox,
     /// The runner's PID, which lets the child check that the runner is still alive.
     runner: libc::pid_t,
     // Owns the strings that the pointers above refer to.
@@ -69,14 +69,14 @@ struct Command {
     argv: Vec<*const libc::c_char>,
 }
 
-fn c_string(bytes: &[u8]) -> Result<CString, Failure> {
-    CString::new(bytes).map_err(|_| Failure { step: Step::Prepare, errno: libc::EINVAL, detail: "a string holds a NUL".into() })
+fn c_string(bytes: &[u8]) -> Result<CString, StartError> {
+    CString::new(bytes).map_err(|_| StartError { step: Step::Prepare, errno: libc::EINVAL, detail: "a string holds a NUL".into() })
 }
 
-impl Prepared {
-    fn new(start: &StartFile) -> Result<Self, Failure> {
+impl SpawnPlan {
+    fn new(start: &StartFile) -> Result<Self, StartError> {
         let mut strings = Vec::new();
-        let mut pointers = |texts: &mut dyn Iterator<Item = Vec<u8>>| -> Result<Vec<*const libc::c_char>, Failure> {
+        let mut pointers = |texts: &mut dyn Iterator<Item = Vec<u8>>| -> Result<Vec<*const libc::c_char>, StartError> {
             let mut list = Vec::new();
             for text in texts {
                 let text = c_string(&text)?;
@@ -86,14 +86,14 @@ impl Prepared {
             list.push(std::ptr::null());
             Ok(list)
         };
-        let mut command = |argv: &[String]| -> Result<Command, Failure> {
+        let mut command = |argv: &[String]| -> Result<Command, StartError> {
             Ok(Command { programs: programs(start, argv)?, argv: pointers(&mut argv.iter().map(|a| a.clone().into_bytes()))? })
         };
         let main = command(&start.argv)?;
-        let said = |argv: &[String]| c_string(format!("optimus: `{}` of `before` failed\n", argv.join(" ")).as_bytes());
-        let before = start.before.iter().map(|argv| Ok((command(argv)?, said(argv)?))).collect::<Result<_, Failure>>()?;
+        let failure_message = |argv: &[String]| c_string(format!("optimus: `{}` of `before` failed\n", argv.join(" ")).as_bytes());
+        let before = start.before.iter().map(|argv| Ok((command(argv)?, failure_message(argv)?))).collect::<Result<_, StartError>>()?;
         let envp = pointers(&mut start.env.iter().map(|(k, v)| format!("{k}={v}").into_bytes()))?;
-        Ok(Prepared {
+        Ok(SpawnPlan {
             main,
             before,
             waits: start.waits,
@@ -108,14 +108,14 @@ impl Prepared {
             user: start.user.clone(),
             nofile: start.nofile,
             umask: start.umask,
-            gains: start.gains,
+            allow_new_privs: start.allow_new_privs,
             binds: start
                 .binds
                 .iter()
                 .map(|(from, to)| Ok((c_string(from.as_os_str().as_bytes())?, c_string(to.as_os_str().as_bytes())?)))
                 .collect::<Result<_, _>>()?,
-            mounts_of: None,
-            fence: Fence::new(start),
+            mount_namespace: None,
+            sandbox: Sandbox::new(start),
             runner: std::process::id() as libc::pid_t,
             _strings: strings,
         })
@@ -124,7 +124,7 @@ impl Prepared {
 
 /// Returns the candidate paths for a command. A name without a slash is looked up in the workload's `PATH`, and any
 /// other is relative to its working directory.
-fn programs(start: &StartFile, argv: &[String]) -> Result<Vec<CString>, Failure> {
+fn programs(start: &StartFile, argv: &[String]) -> Result<Vec<CString>, StartError> {
     let name = argv.first().map_or("", String::as_str);
     // An empty name must not be found. Joined to a directory, it would name the directory.
     if name.is_empty() || name.contains('/') {
@@ -145,50 +145,50 @@ pub struct Stdio<'a> {
 }
 
 /// Starts the sidecars and then the main program. Returns its PID, its output and the sidecars.
-pub fn start(start: &StartFile) -> Result<(u32, Output, Sidecars), Failure> {
-    let prepared = Prepared::new(start)?;
-    let (out_read, out_write) = sys::pipe().map_err(Failure::prepare)?;
-    let (err_read, err_write) = sys::pipe().map_err(Failure::prepare)?;
+pub fn start(start: &StartFile) -> Result<(u32, Output, Sidecars), StartError> {
+    let prepared = SpawnPlan::new(start)?;
+    let (out_read, out_write) = sys::pipe().map_err(StartError::prepare)?;
+    let (err_read, err_write) = sys::pipe().map_err(StartError::prepare)?;
     let copies = || Ok::<_, io::Error>((out_write.try_clone()?, err_write.try_clone()?));
-    let sidecars = Sidecars::start(start, copies().map_err(Failure::prepare)?)?;
+    let sidecars = Sidecars::start(start, copies().map_err(StartError::prepare)?)?;
     let started = fork(start, &prepared, &Stdio { input: None, output: &out_write, errors: &err_write, terminal: false });
     let pid = started.inspect_err(|_| sidecars.signal(libc::SIGKILL))?;
-    sys::nonblocking(out_read.as_raw_fd()).map_err(Failure::prepare)?;
-    sys::nonblocking(err_read.as_raw_fd()).map_err(Failure::prepare)?;
+    sys::nonblocking(out_read.as_raw_fd()).map_err(StartError::prepare)?;
+    sys::nonblocking(err_read.as_raw_fd()).map_err(StartError::prepare)?;
     Ok((pid, Output::new(out_read, err_read, start.log_segment, start.log_segments, start.log_age_ms), sidecars))
 }
 
 /// Starts a program with its own mount namespace, set up like the main program's.
-pub fn apart(start: &StartFile, stdio: &Stdio<'_>) -> Result<u32, Failure> {
-    fork(start, &Prepared::new(start)?, stdio)
+pub fn spawn_sidecar(start: &StartFile, stdio: &Stdio<'_>) -> Result<u32, StartError> {
+    fork(start, &SpawnPlan::new(start)?, stdio)
 }
 
 /// Starts a program in the mount namespace of the process `main`, which was started from `start`.
-pub fn beside(start: &StartFile, main: u32, stdio: &Stdio<'_>) -> Result<u32, Failure> {
-    let mut prepared = Prepared::new(start)?;
+pub fn spawn_exec(start: &StartFile, main: u32, stdio: &Stdio<'_>) -> Result<u32, StartError> {
+    let mut prepared = SpawnPlan::new(start)?;
     prepared.before.clear();
     if !prepared.binds.is_empty() {
         prepared.binds.clear();
-        prepared.mounts_of = Some(c_string(format!("/proc/{main}/ns/mnt").as_bytes())?);
+        prepared.mount_namespace = Some(c_string(format!("/proc/{main}/ns/mnt").as_bytes())?);
     }
     fork(start, &prepared, stdio)
 }
 
 /// Forks, and returns the PID once the child has executed the program.
-fn fork(start: &StartFile, prepared: &Prepared, stdio: &Stdio<'_>) -> Result<u32, Failure> {
-    let (told, tell) = sys::pipe().map_err(Failure::prepare)?;
+fn fork(start: &StartFile, prepared: &SpawnPlan, stdio: &Stdio<'_>) -> Result<u32, StartError> {
+    let (error_reader, error_writer) = sys::pipe().map_err(StartError::prepare)?;
     // SAFETY: the child makes only plain system calls, on memory prepared above, and ends in exec or _exit. This
     // process has one thread, so no other thread can hold a lock at the fork.
     let pid = unsafe { libc::fork() };
     if pid < 0 {
-        return Err(Failure::prepare(io::Error::last_os_error()));
+        return Err(StartError::prepare(io::Error::last_os_error()));
     }
     if pid == 0 {
         // SAFETY: we are the forked child.
-        unsafe { become_program(prepared, stdio, tell.as_raw_fd()) }
+        unsafe { setup_and_exec(prepared, stdio, error_writer.as_raw_fd()) }
     }
-    drop(tell);
-    let Some((step, errno, which)) = read_failure(&told) else { return Ok(pid as u32) };
+    drop(error_writer);
+    let Some((step, errno, index)) = read_failure(&error_reader) else { return Ok(pid as u32) };
     // SAFETY: waits for our own child, which is exiting.
     unsafe { libc::waitpid(pid, std::ptr::null_mut(), 0) };
     let detail = match step {
@@ -196,25 +196,25 @@ fn fork(start: &StartFile, prepared: &Prepared, stdio: &Stdio<'_>) -> Result<u32
             .cgroup_procs
             .iter()
             .chain(&start.cgroup_enter)
-            .nth(usize::from(which))
+            .nth(usize::from(index))
             .map_or_else(String::new, |p| p.display().to_string()),
         Step::Directory => start.cwd.clone(),
         Step::Exec => start.argv[0].clone(),
         Step::User => start.user.as_ref().map_or_else(String::new, |u| format!("uid {} gid {}", u.uid, u.gid)),
-        Step::Limits if which == 1 => format!("open files {}", start.nofile.unwrap_or(0)),
+        Step::Limits if index == 1 => format!("open files {}", start.nofile.unwrap_or(0)),
         Step::Limits => "core files".to_owned(),
-        Step::Mount => start.binds.get(usize::from(which)).map_or_else(String::new, |(_, to)| to.display().to_string()),
-        Step::Sandbox => crate::fence::part(which).to_owned(),
+        Step::Mount => start.binds.get(usize::from(index)).map_or_else(String::new, |(_, to)| to.display().to_string()),
+        Step::Sandbox => crate::sandbox::mechanism_name(index).to_owned(),
         Step::Prepare => String::new(),
     };
-    Err(Failure { step, errno, detail })
+    Err(StartError { step, errno, detail })
 }
 
 /// Reads the child's failure report. Returns `None` if a successful exec closed the pipe.
-fn read_failure(told: &OwnedFd) -> Option<(Step, i32, u8)> {
+fn read_failure(error_reader: &OwnedFd) -> Option<(Step, i32, u8)> {
     let mut message = [0u8; 6];
     loop {
-        match sys::read(told.as_raw_fd(), &mut message) {
+        match sys::read(error_reader.as_raw_fd(), &mut message) {
             Ok(6) => {
                 return Some((
                     crate::step_of(message[0]),
@@ -230,14 +230,14 @@ fn read_failure(told: &OwnedFd) -> Option<(Step, i32, u8)> {
 }
 
 /// Sets up the forked child and executes the program. Never returns.
-unsafe fn become_program(p: &Prepared, stdio: &Stdio<'_>, tell: i32) -> ! {
+unsafe fn setup_and_exec(p: &SpawnPlan, stdio: &Stdio<'_>, error_writer: i32) -> ! {
     // SAFETY: async-signal-safe calls on prepared, NUL-terminated memory; see `start`.
     unsafe {
-        let fail = |step: Step, which: u8| -> ! {
+        let fail = |step: Step, index: u8| -> ! {
             let errno = *libc::__errno_location();
             let e = errno.to_le_bytes();
-            let message = [step as u8, e[0], e[1], e[2], e[3], which];
-            libc::write(tell, message.as_ptr().cast(), message.len());
+            let message = [step as u8, e[0], e[1], e[2], e[3], index];
+            libc::write(error_writer, message.as_ptr().cast(), message.len());
             libc::_exit(127)
         };
         libc::setsid();
@@ -280,14 +280,14 @@ unsafe fn become_program(p: &Prepared, stdio: &Stdio<'_>, tell: i32) -> ! {
                 }
             }
         }
-        if let Some(path) = &p.mounts_of {
+        if let Some(path) = &p.mount_namespace {
             let fd = libc::open(path.as_ptr(), libc::O_RDONLY | libc::O_CLOEXEC);
             if fd < 0 || libc::setns(fd, libc::CLONE_NEWNS) != 0 {
                 fail(Step::Mount, u8::MAX);
             }
             libc::close(fd);
         }
-        let ruleset = match p.fence.begin() {
+        let ruleset = match p.sandbox.prepare() {
             Ok(ruleset) => ruleset,
             Err(part) => fail(Step::Sandbox, part),
         };
@@ -311,7 +311,7 @@ unsafe fn become_program(p: &Prepared, stdio: &Stdio<'_>, tell: i32) -> ! {
         {
             fail(Step::User, 0);
         }
-        if !p.gains && libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) != 0 {
+        if !p.allow_new_privs && libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) != 0 {
             fail(Step::User, 1);
         }
         // Set this after changing user, which clears it. A process must not outlive its runner unsupervised.
@@ -337,13 +337,13 @@ unsafe fn become_program(p: &Prepared, stdio: &Stdio<'_>, tell: i32) -> ! {
         libc::sigprocmask(libc::SIG_SETMASK, &none, std::ptr::null_mut());
 
         // Enforce the sandbox last, so that it does not restrict the steps above.
-        if let Err(part) = p.fence.end(ruleset) {
+        if let Err(part) = p.sandbox.enforce(ruleset) {
             fail(Step::Sandbox, part);
         }
 
         if !p.before.is_empty() {
-            libc::close(tell); // the run has started; later failures go to its output
-            for (n, (command, said)) in p.before.iter().enumerate() {
+            libc::close(error_writer); // the run has started; later failures go to its output
+            for (n, (command, failure_message)) in p.before.iter().enumerate() {
                 let mut pid;
                 let mut status = 0;
                 loop {
@@ -359,7 +359,7 @@ unsafe fn become_program(p: &Prepared, stdio: &Stdio<'_>, tell: i32) -> ! {
                     libc::usleep(WAIT_USEC);
                 }
                 if pid < 0 || status != 0 {
-                    libc::write(2, said.as_ptr().cast(), said.as_bytes().len());
+                    libc::write(2, failure_message.as_ptr().cast(), failure_message.as_bytes().len());
                     let killed = libc::WIFSIGNALED(status);
                     libc::_exit(if killed { 128 + libc::WTERMSIG(status) } else { libc::WEXITSTATUS(status).max(1) });
                 }

@@ -14,12 +14,12 @@ const ROUNDS: u32 = 400;
 const ROUND: Duration = Duration::from_millis(5);
 
 /// Number of polls of a v1 freezer, with `FREEZE_PAUSE` between them. A process in uninterruptible sleep never freezes.
-const FREEZE_LOOKS: u32 = 50;
+const FREEZE_POLLS: u32 = 50;
 const FREEZE_PAUSE: Duration = Duration::from_micros(200);
 /// Maximum number of cgroup directories scanned per run.
 const TREE_MAX: usize = 4096;
 
-pub struct Group {
+pub struct RunGroup {
     kill: Option<PathBuf>,
     freezer: Option<PathBuf>,
     /// The cgroup's directories: several on v1, none without cgroups.
@@ -30,9 +30,9 @@ pub struct Group {
     peak: Option<PathBuf>,
 }
 
-impl Group {
-    pub fn of(start: &StartFile) -> Self {
-        Group {
+impl RunGroup {
+    pub fn new(start: &StartFile) -> Self {
+        RunGroup {
             kill: start.cgroup_kill.clone(),
             freezer: start.cgroup_freezer.clone(),
             dirs: start.cgroup_procs.iter().filter_map(|p| Some(p.parent()?.to_owned())).collect(),
@@ -94,7 +94,7 @@ impl Group {
         if fs::write(freezer, "FROZEN").is_err() {
             return;
         }
-        for _ in 0..FREEZE_LOOKS {
+        for _ in 0..FREEZE_POLLS {
             if fs::read_to_string(freezer).is_ok_and(|s| s.trim() == "FROZEN") {
                 return;
             }
@@ -109,7 +109,7 @@ impl Group {
         let mut found = self.members();
         found.extend(descendants());
         if let Some(container) = &self.container {
-            found.extend(contained(container));
+            found.extend(container_pids(container));
         }
         found.sort_unstable();
         found.dedup();
@@ -147,10 +147,10 @@ impl Group {
 
 /// Returns a container's live processes. Forks cannot escape: when its init process dies, the kernel kills its whole
 /// PID namespace.
-fn contained(container: &str) -> Vec<u32> {
+fn container_pids(container: &str) -> Vec<u32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    pids.filter(|&pid| optimus_runner::is_inside(pid, container) && is_alive(pid)).collect()
+    pids.filter(|&pid| optimus_runner::is_in_container(pid, container) && is_alive(pid)).collect()
 }
 
 /// Returns the runner's live descendants.

@@ -25,7 +25,7 @@ pub const EXIT_FILE: &str = "exit";
 pub const LOCK_FILE: &str = "lock";
 pub const SOCKET: &str = "sock";
 /// A file that the container in [`StartFile::container`] mounts. Removing it prevents the container from starting.
-pub const GATE: &str = "gate";
+pub const GATE_FILE: &str = "gate";
 /// Log segments are named `log.0`, `log.1` and so on. Each line is `UNIX_MS O|E TEXT`.
 pub const LOG_PREFIX: &str = "log.";
 /// Maximum length of a log line. Longer lines are split.
@@ -81,18 +81,18 @@ pub struct StartFile {
     /// Seccomp filters, as BPF instructions of 8 bytes each.
     pub seccomp: Vec<Vec<u64>>,
     /// Whether writes are restricted to the paths in `writable` and everything below them.
-    pub writes_only: bool,
+    pub restrict_writes: bool,
     pub writable: Vec<PathBuf>,
     /// Bit mask of the capabilities that a root user keeps. `None` keeps all.
     pub capabilities: Option<u64>,
     /// Whether the process may gain privileges through programs such as `sudo`. Its children, including containers,
     /// inherit the restriction.
-    pub gains: bool,
+    pub allow_new_privs: bool,
     /// Lease expiry in milliseconds since boot, including suspend. The whole group is killed then. `None` never
     /// expires.
     pub lease_until_ms: Option<u64>,
     /// Files that are locked for the duration of the run. The run does not start if another one holds any of them.
-    pub alone: Vec<PathBuf>,
+    pub lock_files: Vec<PathBuf>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -120,7 +120,7 @@ pub struct RunRecord {
 pub struct ExitRecord {
     pub attempt: u32,
     pub ended_at_ms: u64,
-    pub end: End,
+    pub end: RunOutcome,
     /// Log lines dropped because the disk was full.
     pub dropped_lines: u64,
     /// Whether the run was killed because its lease expired.
@@ -128,7 +128,7 @@ pub struct ExitRecord {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum End {
+pub enum RunOutcome {
     /// The process exited.
     Exited {
         code: Option<i32>,
@@ -210,7 +210,7 @@ pub const EXEC_MAX: u64 = 256 << 10;
 
 /// A program to run alongside the main process, with the same user, environment, limits, mounts and working directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ExecOrder {
+pub struct ExecSpec {
     pub argv: Vec<String>,
     /// Variables added to the main process's environment.
     pub env: Vec<(String, String)>,
@@ -218,7 +218,7 @@ pub struct ExecOrder {
     pub terminal: bool,
 }
 
-impl ExecOrder {
+impl ExecSpec {
     pub fn encode(&self) -> Vec<u8> {
         let mut w = Writer::new("exec 1");
         for arg in &self.argv {
@@ -232,42 +232,42 @@ impl ExecOrder {
     }
 
     pub fn decode(bytes: &[u8]) -> io::Result<Self> {
-        let mut order = ExecOrder::default();
+        let mut spec = ExecSpec::default();
         let mut reader = Reader::new(bytes, "exec 1")?;
         while let Some((key, value)) = reader.next()? {
             match key {
-                "arg" => order.argv.push(value.into()),
-                "env" => order.env.push(variable(value)?),
-                "terminal" => order.terminal = value == "1",
+                "arg" => spec.argv.push(value.into()),
+                "env" => spec.env.push(variable(value)?),
+                "terminal" => spec.terminal = value == "1",
                 _ => {}
             }
         }
-        if order.argv.is_empty() { Err(record::bad("no command")) } else { Ok(order) }
+        if spec.argv.is_empty() { Err(record::invalid_data("no command")) } else { Ok(spec) }
     }
 }
 
 fn variable(pair: &str) -> io::Result<(String, String)> {
-    pair.split_once('=').map(|(k, v)| (k.into(), v.into())).ok_or_else(|| record::bad("env without ="))
+    pair.split_once('=').map(|(k, v)| (k.into(), v.into())).ok_or_else(|| record::invalid_data("env without ="))
 }
 
 /// Exit status of an `exec` program: `ended code N` or `ended signal N`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ExecEnd {
+pub enum ExecExit {
     Code(i32),
     Signal(i32),
 }
 
-impl ExecEnd {
+impl ExecExit {
     pub fn encode(self) -> String {
         match self {
-            ExecEnd::Code(code) => format!("ended code {code}\n"),
-            ExecEnd::Signal(signal) => format!("ended signal {signal}\n"),
+            ExecExit::Code(code) => format!("ended code {code}\n"),
+            ExecExit::Signal(signal) => format!("ended signal {signal}\n"),
         }
     }
     pub fn decode(line: &str) -> Option<Self> {
         match line.trim_end().strip_prefix("ended ")?.split_once(' ')? {
-            ("code", n) => n.parse().ok().map(ExecEnd::Code),
-            ("signal", n) => n.parse().ok().map(ExecEnd::Signal),
+            ("code", n) => n.parse().ok().map(ExecExit::Code),
+            ("signal", n) => n.parse().ok().map(ExecExit::Signal),
             _ => None,
         }
     }
@@ -395,7 +395,7 @@ impl StartFile {
             let text: Vec<String> = filter.iter().map(|word| format!("{word:x}")).collect();
             w.put("seccomp", text.join(" "));
         }
-        if self.writes_only {
+        if self.restrict_writes {
             w.put("writes_only", 1);
         }
         for path in &self.writable {
@@ -404,13 +404,13 @@ impl StartFile {
         if let Some(capabilities) = self.capabilities {
             w.put("capabilities", capabilities);
         }
-        if self.gains {
+        if self.allow_new_privs {
             w.put("gains", 1);
         }
         if let Some(until) = self.lease_until_ms {
             w.put("lease_until", until);
         }
-        for path in &self.alone {
+        for path in &self.lock_files {
             w.put("alone", path.display());
         }
         w.finish()
@@ -428,11 +428,13 @@ impl StartFile {
                 "container" => start.container = Some(value.into()),
                 "env" => start.env.push(variable(value)?),
                 "before" => start.before.push(Vec::new()),
-                "before_arg" => start.before.last_mut().ok_or_else(|| record::bad("before_arg without before"))?.push(value.into()),
+                "before_arg" => {
+                    start.before.last_mut().ok_or_else(|| record::invalid_data("before_arg without before"))?.push(value.into())
+                }
                 "waits" => start.waits = record::number(key, value)?,
                 "sidecar" => start.sidecars.push(Vec::new()),
                 "sidecar_arg" => {
-                    start.sidecars.last_mut().ok_or_else(|| record::bad("sidecar_arg without sidecar"))?.push(value.into());
+                    start.sidecars.last_mut().ok_or_else(|| record::invalid_data("sidecar_arg without sidecar"))?.push(value.into());
                 }
                 "cwd" => start.cwd = value.into(),
                 "uid" => uid = Some(record::number(key, value)?),
@@ -452,16 +454,16 @@ impl StartFile {
                 "umask" => start.umask = record::number(key, value)?,
                 "seccomp" => {
                     let words = value.split(' ').map(|word| u64::from_str_radix(word, 16)).collect::<Result<_, _>>();
-                    start.seccomp.push(words.map_err(|_| record::bad("not a filter"))?);
+                    start.seccomp.push(words.map_err(|_| record::invalid_data("not a filter"))?);
                 }
-                "writes_only" => start.writes_only = true,
+                "writes_only" => start.restrict_writes = true,
                 "writable" => start.writable.push(value.into()),
                 "capabilities" => start.capabilities = Some(record::number(key, value)?),
-                "gains" => start.gains = true,
+                "gains" => start.allow_new_privs = true,
                 "lease_until" => start.lease_until_ms = Some(record::number(key, value)?),
-                "alone" => start.alone.push(value.into()),
+                "alone" => start.lock_files.push(value.into()),
                 "bind_from" => start.binds.push((value.into(), PathBuf::new())),
-                "bind_to" => start.binds.last_mut().ok_or_else(|| record::bad("bind_to without bind_from"))?.1 = value.into(),
+                "bind_to" => start.binds.last_mut().ok_or_else(|| record::invalid_data("bind_to without bind_from"))?.1 = value.into(),
                 _ => {}
             }
         }
@@ -469,14 +471,14 @@ impl StartFile {
             start.user = Some(User { uid, gid, groups });
         }
         if start.argv.is_empty() && start.container.is_none() {
-            return Err(record::bad("no command"));
+            return Err(record::invalid_data("no command"));
         }
         Ok(start)
     }
 
     /// Writes `start` into a run directory.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
-        record::write_for_now(dir, START_FILE, &self.encode())
+        record::write_unsynced(dir, START_FILE, &self.encode())
     }
 }
 
@@ -527,7 +529,7 @@ impl ExitRecord {
             w.put("lease_over", 1);
         }
         match &self.end {
-            End::Exited { code, signal, oom_kills, peak, limit, ran_for_ms } => {
+            RunOutcome::Exited { code, signal, oom_kills, peak, limit, ran_for_ms } => {
                 for (key, value) in [("code", code), ("signal", signal)] {
                     if let Some(value) = value {
                         w.put(key, value);
@@ -541,7 +543,7 @@ impl ExitRecord {
                 }
                 w.put("ran_for", ran_for_ms);
             }
-            End::NotStarted { step, errno, detail } => {
+            RunOutcome::NotStarted { step, errno, detail } => {
                 w.put("failed_step", step.name());
                 w.put("errno", errno);
                 w.put("detail", detail);
@@ -567,15 +569,15 @@ impl ExitRecord {
                 "peak" => peak = Some(record::number(key, value)?),
                 "limit" => limit = Some(record::number(key, value)?),
                 "ran_for" => ran_for_ms = record::number(key, value)?,
-                "failed_step" => failed = Some(Step::from_name(value).ok_or_else(|| record::bad("unknown step"))?),
+                "failed_step" => failed = Some(Step::from_name(value).ok_or_else(|| record::invalid_data("unknown step"))?),
                 "errno" => errno = record::number(key, value)?,
                 "detail" => detail = value.into(),
                 _ => {}
             }
         }
         let end = match failed {
-            Some(step) => End::NotStarted { step, errno, detail },
-            None => End::Exited { code, signal, oom_kills, peak, limit, ran_for_ms },
+            Some(step) => RunOutcome::NotStarted { step, errno, detail },
+            None => RunOutcome::Exited { code, signal, oom_kills, peak, limit, ran_for_ms },
         };
         Ok(ExitRecord { attempt, ended_at_ms, end, dropped_lines, lease_over })
     }
@@ -598,14 +600,14 @@ pub fn start_time(pid: u32) -> Option<(u64, char)> {
 }
 
 /// Whether a process is in a container, judging by the cgroup that the engine created, wherever it is in the hierarchy.
-pub fn is_inside(pid: u32, container: &str) -> bool {
+pub fn is_in_container(pid: u32, container: &str) -> bool {
     let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
-    names(&groups, container)
+    has_container_cgroup(&groups, container)
 }
 
 /// Whether a cgroup is named after the container. Podman's `conmon` cgroup is excluded, so that the monitor survives to
 /// report the exit status.
-fn names(groups: &str, container: &str) -> bool {
+fn has_container_cgroup(groups: &str, container: &str) -> bool {
     // A partial ID could match any cgroup name.
     let is_id = container.len() == 64 && container.bytes().all(|b| b.is_ascii_hexdigit());
     let watcher = format!("conmon-{container}");
@@ -626,14 +628,14 @@ pub fn oom_kills(text: &str) -> u64 {
 ///
 /// # Errors
 /// Names the file that is already locked or cannot be opened. The caller decides when to retry.
-pub fn hold(files: &[PathBuf]) -> io::Result<Vec<File>> {
+pub fn acquire_locks(files: &[PathBuf]) -> io::Result<Vec<File>> {
     let lock = |path: &PathBuf| {
         let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path);
-        let told = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-        let file = file.map_err(told)?;
+        let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+        let file = file.map_err(with_path)?;
         match file.try_lock() {
             Ok(()) => Ok(file),
-            Err(TryLockError::Error(error)) => Err(told(error)),
+            Err(TryLockError::Error(error)) => Err(with_path(error)),
             Err(TryLockError::WouldBlock) => Err(io::Error::new(io::ErrorKind::WouldBlock, format!("another run has {}", path.display()))),
         }
     };
@@ -651,7 +653,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_survive_the_round_trip_and_cuts_are_refused_or_harmless() {
+    fn files_round_trip_and_truncation_does_not_panic() {
         let start = StartFile {
             alloc: "a".into(),
             attempt: 3,
@@ -675,14 +677,14 @@ mod tests {
             umask: 0o27,
             binds: vec![("/srv/volumes/a b".into(), "/data".into()), ("/x".into(), "/y".into())],
             seccomp: vec![vec![1, u64::MAX], vec![0]],
-            writes_only: true,
+            restrict_writes: true,
             writable: vec!["/w".into()],
             capabilities: Some(1 << 40),
-            gains: true,
+            allow_new_privs: true,
             cgroup_enter: vec!["/reserved/cgroup.procs".into()],
             log_age_ms: Some(8),
             lease_until_ms: Some(10),
-            alone: vec!["/srv/volumes/data.lock".into(), "/l".into()],
+            lock_files: vec!["/srv/volumes/data.lock".into(), "/l".into()],
         };
         let bytes = start.encode();
         assert_eq!(StartFile::decode(&bytes).unwrap(), start);
@@ -693,9 +695,9 @@ mod tests {
             RunRecord { attempt: 1, pid: 2, start_time: 3, runner_pid: 4, runner_start_time: 5, boot_id: "b".into(), started_at_ms: 6 };
         assert_eq!(RunRecord::decode(&run.encode()).unwrap(), run);
         for end in [
-            End::Exited { code: Some(3), signal: None, oom_kills: 0, peak: Some(1), limit: None, ran_for_ms: 9 },
-            End::Exited { code: None, signal: Some(9), oom_kills: 2, peak: None, limit: Some(5), ran_for_ms: 0 },
-            End::NotStarted { step: Step::Exec, errno: 2, detail: "no-such".into() },
+            RunOutcome::Exited { code: Some(3), signal: None, oom_kills: 0, peak: Some(1), limit: None, ran_for_ms: 9 },
+            RunOutcome::Exited { code: None, signal: Some(9), oom_kills: 2, peak: None, limit: Some(5), ran_for_ms: 0 },
+            RunOutcome::NotStarted { step: Step::Exec, errno: 2, detail: "no-such".into() },
         ] {
             let exit = ExitRecord { attempt: 1, ended_at_ms: 2, end, dropped_lines: 3, lease_over: true };
             assert_eq!(ExitRecord::decode(&exit.encode()).unwrap(), exit);
@@ -713,16 +715,16 @@ mod tests {
         }
         let status = Status { pid: 1, attempt: 2, dropped_lines: 3 };
         assert_eq!(Status::decode(&status.encode()), Some(status));
-        for end in [ExecEnd::Code(3), ExecEnd::Signal(9)] {
-            assert_eq!(ExecEnd::decode(&end.encode()), Some(end));
+        for end in [ExecExit::Code(3), ExecExit::Signal(9)] {
+            assert_eq!(ExecExit::decode(&end.encode()), Some(end));
         }
-        let order = ExecOrder { argv: vec!["sh".into(), "-i".into()], env: vec![("TERM".into(), "a=b".into())], terminal: true };
-        assert_eq!(ExecOrder::decode(&order.encode()).unwrap(), order);
-        assert!(ExecOrder::decode(&ExecOrder::default().encode()).is_err());
+        let spec = ExecSpec { argv: vec!["sh".into(), "-i".into()], env: vec![("TERM".into(), "a=b".into())], terminal: true };
+        assert_eq!(ExecSpec::decode(&spec.encode()).unwrap(), spec);
+        assert!(ExecSpec::decode(&ExecSpec::default().encode()).is_err());
     }
 
     #[test]
-    fn one_that_was_killed_with_its_group_is_one() {
+    fn group_oom_kill_is_counted_once() {
         assert_eq!(oom_kills("oom_kill_disable 0\nunder_oom 0\noom_kill 3\n"), 3);
         assert_eq!(oom_kills("low 0\nmax 9\noom 1\noom_kill 2\noom_group_kill 1\n"), 1);
         assert_eq!(oom_kills("oom_kill 1\noom_group_kill 1\n"), 1, "the first was gone before the others were counted");
@@ -731,18 +733,23 @@ mod tests {
     }
 
     #[test]
-    fn a_container_is_known_by_its_group_under_every_engine() {
+    fn container_is_recognized_by_cgroup_for_every_engine() {
         let id = "0123456789abcdef".repeat(4);
         for group in [
             format!("5:memory:/optimus-containers/a.1/{id}\n1:name=systemd:/\n"),
             format!("0::/system.slice/docker-{id}.scope\n"),
             format!("0::/machine.slice/libpod-{id}.scope/container\n"),
         ] {
-            assert!(names(&group, &id), "{group}");
-            assert!(!names(&group, &"f".repeat(64)) && !names(&group, "") && !names(&group, &id[..12]), "{group}");
+            assert!(has_container_cgroup(&group, &id), "{group}");
+            assert!(
+                !has_container_cgroup(&group, &"f".repeat(64))
+                    && !has_container_cgroup(&group, "")
+                    && !has_container_cgroup(&group, &id[..12]),
+                "{group}"
+            );
         }
-        assert!(!names(&format!("0::/machine.slice/libpod-conmon-{id}.scope\n"), &id));
-        assert!(!is_inside(std::process::id(), ""));
+        assert!(!has_container_cgroup(&format!("0::/machine.slice/libpod-conmon-{id}.scope\n"), &id));
+        assert!(!is_in_container(std::process::id(), ""));
     }
 
     #[test]

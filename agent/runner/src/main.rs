@@ -12,10 +12,10 @@
 //! A container is started by its engine, so its runner only enforces the lease: see [`lease_watchdog`].
 
 mod child;
-mod fence;
 mod group;
-mod keep;
+mod lease_watchdog;
 mod output;
+mod sandbox;
 mod serve;
 mod sidecars;
 mod sys;
@@ -28,13 +28,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use optimus_runner::{
-    EXEC_MAX, EXIT_FILE, End, ExecOrder, ExitRecord, LOCK_FILE, RUN_FILE, RunRecord, START_FILE, StartFile, Step, boot_id, hold, record,
-    record::Reserved, start_time,
+    EXEC_MAX, EXIT_FILE, ExecSpec, ExitRecord, LOCK_FILE, RUN_FILE, RunOutcome, RunRecord, START_FILE, StartFile, Step, acquire_locks,
+    boot_id, record, record::ReservedFile, start_time,
 };
 
-use group::Group;
+use group::RunGroup;
 use output::Output;
-use serve::{Order, Server};
+use serve::{Action, Server};
 use sidecars::Sidecars;
 
 /// Maximum time to keep reading output after the whole group has been killed.
@@ -73,24 +73,24 @@ fn run(dir: &Path) -> io::Result<()> {
     sys::leave_service();
     let signals = sys::ChildSignals::block()?;
     let server = Server::listen()?;
-    let exit = ExitFile { room: Reserved::take(EXIT_FILE)?, attempt: start.attempt };
+    let exit = ExitFile { reserved: ReservedFile::reserve(EXIT_FILE)?, attempt: start.attempt };
     // The start file holds the workload's environment, which may contain secrets. If removal fails, the agent retries.
     let _ = fs::remove_file(START_FILE);
-    let group = Group::of(&start);
+    let group = RunGroup::new(&start);
     let ooms_before = group.oom_kills();
-    let starter = sys::leave_stdio()?;
+    let starter = sys::detach_stdio()?;
     if start.container.is_some() {
-        return keep::keep(&start, &group, server, exit, starter);
+        return lease_watchdog::run(&start, &group, server, exit, starter);
     }
 
     // The locks are released when the runner exits, after all processes of the run are gone.
-    let held = hold(&start.alone).map_err(|why| child::Failure { step: Step::Mount, errno: 0, detail: why.to_string() });
+    let held = acquire_locks(&start.lock_files).map_err(|why| child::StartError { step: Step::Mount, errno: 0, detail: why.to_string() });
     let started = held.and_then(|held| Ok((held, child::start(&start)?)));
     let (_held, (child, output, sidecars)) = match started {
         Ok(started) => started,
         Err(failure) => {
             exit.write(failure_end(failure), 0, false)?;
-            tell(starter, "failed\n");
+            notify_starter(starter, "failed\n");
             return Ok(());
         }
     };
@@ -99,21 +99,21 @@ fn run(dir: &Path) -> io::Result<()> {
         // Without a run record the process could not be found again, so kill it.
         group.kill_all();
         sys::reap_others();
-        exit.write(failure_end(child::Failure::prepare(error)), 0, false)?;
-        tell(starter, "failed\n");
+        exit.write(failure_end(child::StartError::prepare(error)), 0, false)?;
+        notify_starter(starter, "failed\n");
         return Ok(());
     }
-    tell(starter, "started\n");
+    notify_starter(starter, "started\n");
 
     let lease = start.lease_until_ms.map(sys::BootTimer::at).transpose()?;
     let mut supervisor = Supervisor { start, child, group, signals, server, output, kill_at: None, lease, lease_over: false, sidecars };
     let status = supervisor.watch();
     let ran_for = started.elapsed();
-    supervisor.end_sidecars();
+    supervisor.stop_sidecars();
     supervisor.group.kill_all();
     supervisor.drain();
     let Supervisor { start, group, mut server, output, lease_over, .. } = supervisor;
-    let end = End::Exited {
+    let end = RunOutcome::Exited {
         code: sys::exit_code(status),
         signal: sys::exit_signal(status),
         oom_kills: group.oom_kills().saturating_sub(ooms_before),
@@ -122,7 +122,7 @@ fn run(dir: &Path) -> io::Result<()> {
         ran_for_ms: ran_for.as_millis() as u64,
     };
     exit.write(end, output.dropped(), lease_over)?;
-    server.say_exit();
+    server.notify_exit();
     Ok(())
 }
 
@@ -144,17 +144,17 @@ fn write_run(attempt: u32, child: u32) -> io::Result<()> {
 
 /// The exit record's file. Its space is reserved at startup, so that a full disk cannot lose the record.
 struct ExitFile {
-    room: Reserved,
+    reserved: ReservedFile,
     attempt: u32,
 }
 
 impl ExitFile {
-    fn write(self, end: End, dropped_lines: u64, lease_over: bool) -> io::Result<()> {
+    fn write(self, end: RunOutcome, dropped_lines: u64, lease_over: bool) -> io::Result<()> {
         let bytes = ExitRecord { attempt: self.attempt, ended_at_ms: sys::unix_ms(), end, dropped_lines, lease_over }.encode();
-        if bytes.len() <= Reserved::BYTES && self.room.write(&bytes).is_ok() {
+        if bytes.len() <= ReservedFile::BYTES && self.reserved.write(&bytes).is_ok() {
             return Ok(());
         }
-        drop(self.room);
+        drop(self.reserved);
         let here = Path::new(".");
         let mut tries = 0;
         loop {
@@ -172,21 +172,21 @@ impl ExitFile {
     }
 }
 
-fn failure_end(failure: child::Failure) -> End {
-    let child::Failure { step, errno, detail } = failure;
-    End::NotStarted { step, errno, detail }
+fn failure_end(failure: child::StartError) -> RunOutcome {
+    let child::StartError { step, errno, detail } = failure;
+    RunOutcome::NotStarted { step, errno, detail }
 }
 
 /// Reports the start result to the agent, which waits on the runner's original stdout.
-fn tell(starter: OwnedFd, word: &str) {
+fn notify_starter(starter: OwnedFd, message: &str) {
     // A failure only means that the agent has died.
-    let _ = File::from(starter).write_all(word.as_bytes());
+    let _ = File::from(starter).write_all(message.as_bytes());
 }
 
 struct Supervisor {
     start: StartFile,
     child: u32,
-    group: Group,
+    group: RunGroup,
     signals: sys::ChildSignals,
     server: Server,
     output: Output,
@@ -203,7 +203,7 @@ impl Supervisor {
     fn watch(&mut self) -> i32 {
         loop {
             let mut wait = self.kill_at.map(|at| at.saturating_duration_since(Instant::now()));
-            for other in [self.output.retry_in(), self.sidecars.next_in()].into_iter().flatten() {
+            for other in [self.output.retry_in(), self.sidecars.next_restart_in()].into_iter().flatten() {
                 wait = Some(wait.map_or(other, |w| w.min(other)));
             }
             let mut set = sys::PollSet::new();
@@ -214,7 +214,7 @@ impl Supervisor {
             set.wait(wait);
 
             // Check the lease first: the allocation may soon be started on another node.
-            if self.lease.as_ref().is_some_and(sys::BootTimer::is_over) {
+            if self.lease.as_ref().is_some_and(sys::BootTimer::is_expired) {
                 (self.lease, self.lease_over) = (None, true);
                 self.group.kill_all();
             }
@@ -226,17 +226,17 @@ impl Supervisor {
             if let Some(status) = self.reap() {
                 return status;
             }
-            self.sidecars.look(&self.start);
+            self.sidecars.restart_due(&self.start);
             let status = optimus_runner::Status { pid: self.child, attempt: self.start.attempt, dropped_lines: self.output.dropped() };
-            for order in self.server.orders(&set, &status) {
+            for order in self.server.poll_actions(&set, &status) {
                 match order {
-                    Order::Obey(request) => self.obey(request),
-                    Order::Exec { files } => {
+                    Action::Handle(request) => self.handle_request(request),
+                    Action::Exec { files } => {
                         let started = self.exec(files);
-                        self.server.started(started);
+                        self.server.reply_exec(started);
                     }
                     // Kill the whole session, so that a shell's background jobs end with the terminal.
-                    Order::EndExec { pid } => self.group.kill_session(pid),
+                    Action::KillExec { pid } => self.group.kill_session(pid),
                 }
             }
             if self.kill_at.is_some_and(|at| at <= Instant::now()) {
@@ -250,17 +250,17 @@ impl Supervisor {
     fn reap(&mut self) -> Option<i32> {
         let (server, sidecars) = (&mut self.server, &mut self.sidecars);
         sys::reap(self.child, |pid, status| {
-            sidecars.ended(pid);
-            server.ended(pid, status);
+            sidecars.on_child_exit(pid);
+            server.on_child_exit(pid, status);
         })
     }
 
     /// Asks the sidecars to stop after the main process has exited. Those that remain are killed with the group.
-    fn end_sidecars(&mut self) {
+    fn stop_sidecars(&mut self) {
         self.sidecars.signal(libc::SIGTERM);
         let end = Instant::now() + SIDECARS_MAX;
         let end = self.kill_at.map_or(end, |at| at.min(end));
-        while self.sidecars.any_lives() && !self.lease_over && Instant::now() < end {
+        while self.sidecars.any_running() && !self.lease_over && Instant::now() < end {
             let mut set = sys::PollSet::new();
             set.add(Some(self.signals.fd()));
             self.output.register(&mut set);
@@ -272,7 +272,7 @@ impl Supervisor {
         self.sidecars.close();
     }
 
-    fn obey(&mut self, request: optimus_runner::Request) {
+    fn handle_request(&mut self, request: optimus_runner::Request) {
         use optimus_runner::Request::*;
         match request {
             Status | Exec | ExecSignal { .. } => {} // handled by the socket server
@@ -296,14 +296,14 @@ impl Supervisor {
     fn exec(&self, files: Vec<OwnedFd>) -> Result<u32, String> {
         let [order, input, output, errors] = <[OwnedFd; 4]>::try_from(files).map_err(|_| "four descriptors belong to it".to_owned())?;
         let mut bytes = Vec::new();
-        let read = File::from(order).take(EXEC_MAX).read_to_end(&mut bytes).and_then(|_| ExecOrder::decode(&bytes));
-        let ExecOrder { argv, env, terminal } = read.map_err(|e| e.to_string())?;
+        let read = File::from(order).take(EXEC_MAX).read_to_end(&mut bytes).and_then(|_| ExecSpec::decode(&bytes));
+        let ExecSpec { argv, env, terminal } = read.map_err(|e| e.to_string())?;
         let mut start = StartFile { argv, ..self.start.clone() };
         start.env.retain(|(key, _)| env.iter().all(|(other, _)| other != key));
         start.env.extend(env);
         let stdio = child::Stdio { input: Some(&input), output: &output, errors: &errors, terminal };
-        child::beside(&start, self.child, &stdio).map_err(|failure| {
-            let child::Failure { step, errno, detail } = failure;
+        child::spawn_exec(&start, self.child, &stdio).map_err(|failure| {
+            let child::StartError { step, errno, detail } = failure;
             let cause = if errno == 0 { String::new() } else { format!(": {}", io::Error::from_raw_os_error(errno)) };
             format!("{}: {detail}{cause}", step.name()).replace('\n', " ")
         })

@@ -14,7 +14,7 @@ use optimus_runner::{LINE_MAX, LOG_PREFIX};
 use crate::sys::{self, PollSet};
 
 /// Bytes read from a pipe at a time.
-const READ: usize = 16 << 10;
+const READ_SIZE: usize = 16 << 10;
 /// Minimum interval between write attempts while the disk is full.
 const RETRY: Duration = Duration::from_millis(200);
 
@@ -26,7 +26,7 @@ struct Stream {
     partial: Vec<u8>,
     /// Whether the last line was split at the length limit.
     cut: bool,
-    place: usize,
+    poll_index: usize,
 }
 
 pub struct Output {
@@ -37,7 +37,7 @@ pub struct Output {
 
 impl Output {
     pub fn new(out: OwnedFd, err: OwnedFd, segment: u64, segments: u32, age_ms: Option<u64>) -> Self {
-        let stream = |fd, letter| Stream { fd: Some(fd), letter, partial: Vec::new(), cut: false, place: usize::MAX };
+        let stream = |fd, letter| Stream { fd: Some(fd), letter, partial: Vec::new(), cut: false, poll_index: usize::MAX };
         Output {
             streams: [stream(out, b'O'), stream(err, b'E')],
             log: Log {
@@ -49,23 +49,23 @@ impl Output {
                 begun: Instant::now(),
                 age: age_ms.map(Duration::from_millis),
                 dropped: 0,
-                untold: 0,
+                unreported: 0,
                 full_since: None,
             },
-            buffer: vec![0; READ].into_boxed_slice(),
+            buffer: vec![0; READ_SIZE].into_boxed_slice(),
         }
     }
 
     pub fn register(&mut self, set: &mut PollSet) {
         for stream in &mut self.streams {
-            stream.place = set.add(stream.fd.as_ref().map(AsRawFd::as_raw_fd));
+            stream.poll_index = set.add(stream.fd.as_ref().map(AsRawFd::as_raw_fd));
         }
     }
 
     /// Reads once from each pipe that is ready.
     pub fn pump(&mut self, set: &PollSet) {
         for stream in &mut self.streams {
-            if !set.ready(stream.place) {
+            if !set.ready(stream.poll_index) {
                 continue;
             }
             let Some(fd) = &stream.fd else { continue };
@@ -79,7 +79,7 @@ impl Output {
                 Err(_) => stream.fd = None,
             }
         }
-        self.log.tell();
+        self.log.report_dropped();
     }
 
     pub fn is_open(&self) -> bool {
@@ -93,7 +93,7 @@ impl Output {
             stream.fd = None;
         }
         self.log.full_since = None;
-        self.log.tell();
+        self.log.report_dropped();
         // Close the file, so that deleting the segment frees its space.
         self.log.file = None;
     }
@@ -104,13 +104,13 @@ impl Output {
 
     /// Returns the delay until the next attempt to report dropped lines, if any are unreported.
     pub fn retry_in(&self) -> Option<Duration> {
-        (self.log.untold > 0).then_some(RETRY)
+        (self.log.unreported > 0).then_some(RETRY)
     }
 }
 
 impl Stream {
     fn take(&mut self, mut bytes: &[u8], log: &mut Log) {
-        let mut lines = Lines { now: sys::unix_ms(), letter: self.letter, out: Vec::with_capacity(bytes.len() + 256), count: 0 };
+        let mut lines = LineBatch { now: sys::unix_ms(), letter: self.letter, out: Vec::with_capacity(bytes.len() + 256), count: 0 };
         while !bytes.is_empty() {
             let room = LINE_MAX - self.partial.len();
             let (piece, rest) = match newline(&bytes[..bytes.len().min(room)]) {
@@ -135,7 +135,7 @@ impl Stream {
 
     fn flush(&mut self, log: &mut Log) {
         if !self.partial.is_empty() {
-            let mut lines = Lines { now: sys::unix_ms(), letter: self.letter, out: Vec::new(), count: 0 };
+            let mut lines = LineBatch { now: sys::unix_ms(), letter: self.letter, out: Vec::new(), count: 0 };
             lines.add(&self.partial, b"", log);
             self.partial = Vec::new();
             lines.write(log);
@@ -150,21 +150,21 @@ fn newline(bytes: &[u8]) -> Option<usize> {
 }
 
 /// A batch of lines that is written to the log together.
-struct Lines {
+struct LineBatch {
     now: u64,
     letter: u8,
     out: Vec<u8>,
     count: u64,
 }
 
-impl Lines {
+impl LineBatch {
     fn add(&mut self, first: &[u8], second: &[u8], log: &mut Log) {
         let before = self.out.len();
         line(&mut self.out, self.now, self.letter, first, second);
         self.count += 1;
         // Timestamps make empty lines twenty times larger. Write early, so that neither the segment nor memory
         // overflows.
-        if self.out.len() as u64 > log.room() && before > 0 {
+        if self.out.len() as u64 > log.remaining() && before > 0 {
             let last = self.out.split_off(before);
             self.count -= 1;
             self.write(log);
@@ -202,7 +202,7 @@ struct Log {
     /// Lines dropped because the disk was full.
     dropped: u64,
     /// Dropped lines that the log does not mention yet.
-    untold: u64,
+    unreported: u64,
     full_since: Option<Instant>,
 }
 
@@ -211,19 +211,19 @@ impl Log {
     fn write(&mut self, lines: &[u8], count: u64) {
         // Report dropped lines before writing later ones. While the disk is full, most output is dropped without
         // another write attempt.
-        self.tell();
-        if self.untold == 0 && self.try_write(lines).is_ok() {
+        self.report_dropped();
+        if self.unreported == 0 && self.try_write(lines).is_ok() {
             return;
         }
         if self.full_since.is_none() {
             self.full_since = Some(Instant::now());
         }
         self.dropped += count;
-        self.untold += count;
+        self.unreported += count;
     }
 
     /// Returns the bytes that still fit in the current segment.
-    fn room(&self) -> u64 {
+    fn remaining(&self) -> u64 {
         // A segment that is not open yet may have earlier content. A new one is started in that case.
         self.segment.saturating_sub(self.size)
     }
@@ -260,13 +260,13 @@ impl Log {
     }
 
     /// Writes the number of dropped lines to the log, once there is space.
-    fn tell(&mut self) {
-        if self.untold == 0 || self.full_since.is_some_and(|since| since.elapsed() < RETRY) {
+    fn report_dropped(&mut self) {
+        if self.unreported == 0 || self.full_since.is_some_and(|since| since.elapsed() < RETRY) {
             return;
         }
-        let text = format!("{} E [optimus: {} lines dropped, the disk was full]\n", sys::unix_ms(), self.untold);
+        let text = format!("{} E [optimus: {} lines dropped, the disk was full]\n", sys::unix_ms(), self.unreported);
         if self.try_write(text.as_bytes()).is_ok() {
-            self.untold = 0;
+            self.unreported = 0;
             self.full_since = None;
         } else {
             self.full_since = Some(Instant::now());

@@ -38,13 +38,13 @@ pub struct Reader<'a>(&'a str);
 
 impl<'a> Reader<'a> {
     pub fn new(bytes: &'a [u8], head: &str) -> io::Result<Self> {
-        let text = std::str::from_utf8(bytes).map_err(|_| bad("not UTF-8"))?;
-        let (found, rest) = text.split_once('\0').ok_or_else(|| bad("no head"))?;
+        let text = std::str::from_utf8(bytes).map_err(|_| invalid_data("not UTF-8"))?;
+        let (found, rest) = text.split_once('\0').ok_or_else(|| invalid_data("no head"))?;
         if found.strip_prefix("optimus-runner ") != Some(head) {
-            return Err(bad("another kind or version of file"));
+            return Err(invalid_data("another kind or version of file"));
         }
         if !rest.is_empty() && !rest.ends_with('\0') {
-            return Err(bad("cut off"));
+            return Err(invalid_data("cut off"));
         }
         Ok(Reader(rest))
     }
@@ -53,19 +53,19 @@ impl<'a> Reader<'a> {
         if self.0.is_empty() {
             return Ok(None);
         }
-        let (key, rest) = self.0.split_once('\0').ok_or_else(|| bad("cut off"))?;
-        let (value, rest) = rest.split_once('\0').ok_or_else(|| bad("cut off"))?;
+        let (key, rest) = self.0.split_once('\0').ok_or_else(|| invalid_data("cut off"))?;
+        let (value, rest) = rest.split_once('\0').ok_or_else(|| invalid_data("cut off"))?;
         self.0 = rest;
         Ok(Some((key, value)))
     }
 }
 
-pub fn bad(what: &str) -> io::Error {
+pub fn invalid_data(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
 }
 
 pub fn number<T: std::str::FromStr>(key: &str, value: &str) -> io::Result<T> {
-    value.parse().map_err(|_| bad(&format!("`{key}` is not a number in range: {value:?}")))
+    value.parse().map_err(|_| invalid_data(&format!("`{key}` is not a number in range: {value:?}")))
 }
 
 /// Reads a file. Returns `None` if it does not exist.
@@ -82,20 +82,20 @@ pub fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
 
 /// Disk space reserved for a file that must be written even when the disk is full.
 #[derive(Debug)]
-pub struct Reserved {
+pub struct ReservedFile {
     name: &'static str,
     file: File,
 }
 
-impl Reserved {
+impl ReservedFile {
     /// Number of bytes reserved.
     pub const BYTES: usize = 4096;
 
     /// Reserves the space in the current directory.
-    pub fn take(name: &'static str) -> io::Result<Self> {
+    pub fn reserve(name: &'static str) -> io::Result<Self> {
         let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(temporary(name))?;
         file.write_all(&[0; Self::BYTES])?; // no sync needed: an accepted write has its space
-        Ok(Reserved { name, file })
+        Ok(ReservedFile { name, file })
     }
 
     /// Writes the file atomically into the reserved space.
@@ -115,19 +115,19 @@ fn temporary(name: &str) -> String {
 /// Writes a temporary file, syncs it, renames it and syncs the directory. Readers see the whole file or none, even
 /// after a power failure.
 pub fn write_atomic(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    write_beside(dir, name, bytes)?.sync_all()?;
+    write_temporary(dir, name, bytes)?.sync_all()?;
     fs::rename(dir.join(temporary(name)), dir.join(name))?;
     File::open(dir)?.sync_all()
 }
 
 /// Like [`write_atomic`] without the syncs, so it is atomic only while the host stays up. Use it for files that are
 /// meaningless after a power failure: a sync would cost more than starting the process.
-pub fn write_for_now(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    write_beside(dir, name, bytes)?;
+pub fn write_unsynced(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    write_temporary(dir, name, bytes)?;
     fs::rename(dir.join(temporary(name)), dir.join(name))
 }
 
-fn write_beside(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<File> {
+fn write_temporary(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<File> {
     let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(dir.join(temporary(name)))?;
     file.write_all(bytes)?;
     Ok(file)

@@ -9,7 +9,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 
-use optimus_runner::{ExecEnd, Request, SOCKET, Status};
+use optimus_runner::{ExecExit, Request, SOCKET, Status};
 
 use crate::sys::{self, PollSet};
 
@@ -26,44 +26,44 @@ const LINE_MAX: usize = 128;
 struct Client {
     stream: UnixStream,
     line: Vec<u8>,
-    place: usize,
+    poll_index: usize,
     gone: bool,
     /// Descriptors received with the current request.
     files: Vec<OwnedFd>,
-    exec: Exec,
+    exec: ExecState,
 }
 
 /// State of a connection's `exec` program.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Exec {
+enum ExecState {
     None,
-    Asked,
-    Runs(u32),
+    Requested,
+    Running(u32),
     Ended,
 }
 
 impl Client {
     fn new(stream: UnixStream) -> Self {
-        Client { stream, line: Vec::new(), place: usize::MAX, gone: false, files: Vec::new(), exec: Exec::None }
+        Client { stream, line: Vec::new(), poll_index: usize::MAX, gone: false, files: Vec::new(), exec: ExecState::None }
     }
 }
 
 /// An action that a client has requested from the supervisor.
-pub enum Order {
-    Obey(Request),
+pub enum Action {
+    Handle(Request),
     /// Start an `exec` program. [`Server::reply_exec`] sends the reply.
     Exec {
         files: Vec<OwnedFd>,
     },
     /// Kill an `exec` program whose connection has closed.
-    EndExec {
+    KillExec {
         pid: u32,
     },
 }
 
 pub struct Server {
     listener: UnixListener,
-    place: usize,
+    poll_index: usize,
     clients: Vec<Client>,
 }
 
@@ -77,35 +77,35 @@ impl Server {
         let listener = UnixListener::bind(SOCKET)?;
         fs::set_permissions(SOCKET, fs::Permissions::from_mode(0o600))?;
         listener.set_nonblocking(true)?;
-        Ok(Server { listener, place: usize::MAX, clients: Vec::new() })
+        Ok(Server { listener, poll_index: usize::MAX, clients: Vec::new() })
     }
 
     pub fn register(&mut self, set: &mut PollSet) {
-        self.place = set.add(Some(self.listener.as_raw_fd()));
+        self.poll_index = set.add(Some(self.listener.as_raw_fd()));
         for client in &mut self.clients {
-            client.place = set.add(Some(client.stream.as_raw_fd()));
+            client.poll_index = set.add(Some(client.stream.as_raw_fd()));
         }
     }
 
     /// Accepts connections, reads requests and returns the resulting actions. All requests but `exec` have been
     /// answered already.
-    pub fn orders(&mut self, set: &PollSet, status: &Status) -> Vec<Order> {
-        let mut orders = Vec::new();
-        let mut execs = self.clients.iter().filter(|c| matches!(c.exec, Exec::Asked | Exec::Runs(_))).count();
+    pub fn poll_actions(&mut self, set: &PollSet, status: &Status) -> Vec<Action> {
+        let mut actions = Vec::new();
+        let mut execs = self.clients.iter().filter(|c| matches!(c.exec, ExecState::Requested | ExecState::Running(_))).count();
         for client in &mut self.clients {
-            if set.ready(client.place) {
-                client.read(&mut orders, status, &mut execs);
+            if set.ready(client.poll_index) {
+                client.read(&mut actions, status, &mut execs);
             }
-            if let (true, Exec::Runs(pid)) = (client.gone, client.exec) {
-                orders.push(Order::EndExec { pid });
+            if let (true, ExecState::Running(pid)) = (client.gone, client.exec) {
+                actions.push(Action::KillExec { pid });
             }
         }
         self.clients.retain(|c| !c.gone);
-        if set.ready(self.place)
+        if set.ready(self.poll_index)
             && let Ok((stream, _)) = self.listener.accept()
             && stream.set_nonblocking(true).is_ok()
         {
-            let plain = |c: &Client| c.exec == Exec::None;
+            let plain = |c: &Client| c.exec == ExecState::None;
             if self.clients.iter().filter(|c| plain(c)).count() >= CLIENTS_MAX
                 && let Some(oldest) = self.clients.iter().position(plain)
             {
@@ -113,34 +113,34 @@ impl Server {
             }
             self.clients.push(Client::new(stream));
         }
-        orders
+        actions
     }
 
     /// Replies to the first connection with a pending `exec`.
-    pub fn started(&mut self, result: Result<u32, String>) {
-        let Some(client) = self.clients.iter_mut().find(|c| c.exec == Exec::Asked) else { return };
-        let answer = match &result {
+    pub fn reply_exec(&mut self, result: Result<u32, String>) {
+        let Some(client) = self.clients.iter_mut().find(|c| c.exec == ExecState::Requested) else { return };
+        let reply = match &result {
             Ok(pid) => format!("ok {pid}\n"),
             Err(why) => format!("error {why}\n"),
         };
-        client.exec = result.map_or(Exec::Ended, Exec::Runs);
+        client.exec = result.map_or(ExecState::Ended, ExecState::Running);
         // A closed connection is noticed at the next read.
-        let _ = client.stream.write_all(answer.as_bytes());
+        let _ = client.stream.write_all(reply.as_bytes());
     }
 
     /// Sends the exit status to the client, if `pid` was an `exec` program.
-    pub fn ended(&mut self, pid: u32, wait_status: i32) {
-        let Some(client) = self.clients.iter_mut().find(|c| c.exec == Exec::Runs(pid)) else { return };
+    pub fn on_child_exit(&mut self, pid: u32, wait_status: i32) {
+        let Some(client) = self.clients.iter_mut().find(|c| c.exec == ExecState::Running(pid)) else { return };
         let end = match sys::exit_signal(wait_status) {
-            Some(signal) => ExecEnd::Signal(signal),
-            None => ExecEnd::Code(sys::exit_code(wait_status).unwrap_or(0)),
+            Some(signal) => ExecExit::Signal(signal),
+            None => ExecExit::Code(sys::exit_code(wait_status).unwrap_or(0)),
         };
-        client.exec = Exec::Ended;
+        client.exec = ExecState::Ended;
         let _ = client.stream.write_all(end.encode().as_bytes());
     }
 
     /// Notifies all clients that the exit record is written, and removes the socket.
-    pub fn say_exit(&mut self) {
+    pub fn notify_exit(&mut self) {
         // Include clients that connected during shutdown.
         while self.clients.len() < LAST_CLIENTS_MAX
             && let Ok((stream, _)) = self.listener.accept()
@@ -155,7 +155,7 @@ impl Server {
 }
 
 impl Client {
-    fn read(&mut self, orders: &mut Vec<Order>, status: &Status, execs: &mut usize) {
+    fn read(&mut self, actions: &mut Vec<Action>, status: &Status, execs: &mut usize) {
         let mut buffer = [0u8; LINE_MAX];
         match sys::receive(self.stream.as_raw_fd(), &mut buffer, &mut self.files) {
             Ok(0) => self.gone = true,
@@ -167,30 +167,30 @@ impl Client {
             let line: Vec<u8> = self.line.drain(..=at).collect();
             let request = std::str::from_utf8(&line).ok().and_then(|l| Request::decode(l.trim_end()));
             let files = std::mem::take(&mut self.files);
-            let answer = match request {
+            let reply = match request {
                 Some(Request::Status) => status.encode(),
-                Some(Request::Exec) if self.exec != Exec::None => "error one program for each connection\n".to_owned(),
+                Some(Request::Exec) if self.exec != ExecState::None => "error one program for each connection\n".to_owned(),
                 Some(Request::Exec) if *execs >= EXECS_MAX => format!("error {EXECS_MAX} commands run beside the process already\n"),
                 Some(Request::Exec) => {
-                    self.exec = Exec::Asked;
+                    self.exec = ExecState::Requested;
                     *execs += 1;
-                    orders.push(Order::Exec { files });
+                    actions.push(Action::Exec { files });
                     continue;
                 }
                 Some(Request::ExecSignal { signal }) => {
-                    if let Exec::Runs(pid) = self.exec {
+                    if let ExecState::Running(pid) = self.exec {
                         sys::kill(-(pid as i32), signal);
                     }
                     "ok\n".to_owned()
                 }
                 Some(request) => {
-                    orders.push(Order::Obey(request));
+                    actions.push(Action::Handle(request));
                     "ok\n".to_owned()
                 }
                 None => "error not a request\n".to_owned(),
             };
             // Drop a client that does not read its replies.
-            self.gone |= self.stream.write_all(answer.as_bytes()).is_err();
+            self.gone |= self.stream.write_all(reply.as_bytes()).is_err();
         }
         self.gone |= self.line.len() >= LINE_MAX;
     }

@@ -5,20 +5,20 @@ use std::time::{Duration, Instant};
 
 use optimus_runner::StartFile;
 
-use crate::child::{self, Failure, Stdio};
+use crate::child::{self, StartError, Stdio};
 use crate::sys;
 
 /// Initial restart delay. It doubles after each restart.
-const PAUSE_FIRST: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// Uptime after which the restart delay is reset.
-const STEADY: Duration = Duration::from_secs(60);
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
 
 struct Sidecar {
     argv: Vec<String>,
     pid: Option<u32>,
     since: Instant,
-    pause: Duration,
+    backoff: Duration,
 }
 
 pub struct Sidecars {
@@ -30,55 +30,55 @@ pub struct Sidecars {
 
 impl Sidecars {
     /// Starts all sidecars. If one fails, the others are killed.
-    pub fn start(start: &StartFile, output: (OwnedFd, OwnedFd)) -> Result<Self, Failure> {
+    pub fn start(start: &StartFile, output: (OwnedFd, OwnedFd)) -> Result<Self, StartError> {
         if start.sidecars.is_empty() {
             return Ok(Sidecars { all: vec![], output: None });
         }
         let mut sidecars = Sidecars { all: vec![], output: Some(output) };
         for argv in &start.sidecars {
-            let pid = match sidecars.begin(start, argv) {
+            let pid = match sidecars.spawn(start, argv) {
                 Ok(pid) => Some(pid),
                 Err(failure) => {
                     sidecars.signal(libc::SIGKILL);
                     return Err(failure);
                 }
             };
-            sidecars.all.push(Sidecar { argv: argv.clone(), pid, since: Instant::now(), pause: PAUSE_FIRST });
+            sidecars.all.push(Sidecar { argv: argv.clone(), pid, since: Instant::now(), backoff: BACKOFF_MIN });
         }
         Ok(sidecars)
     }
 
-    fn begin(&self, start: &StartFile, argv: &[String]) -> Result<u32, Failure> {
-        let Some((output, errors)) = &self.output else { return Err(Failure::prepare(std::io::ErrorKind::BrokenPipe.into())) };
+    fn spawn(&self, start: &StartFile, argv: &[String]) -> Result<u32, StartError> {
+        let Some((output, errors)) = &self.output else { return Err(StartError::prepare(std::io::ErrorKind::BrokenPipe.into())) };
         let own = StartFile { argv: argv.to_vec(), before: vec![], ..start.clone() };
-        child::apart(&own, &Stdio { input: None, output, errors, terminal: false })
+        child::spawn_sidecar(&own, &Stdio { input: None, output, errors, terminal: false })
     }
 
     /// Schedules a restart if `pid` was a sidecar.
-    pub fn ended(&mut self, pid: u32) {
+    pub fn on_child_exit(&mut self, pid: u32) {
         if let Some(sidecar) = self.all.iter_mut().find(|sidecar| sidecar.pid == Some(pid)) {
-            let steady = sidecar.since.elapsed() >= STEADY;
-            sidecar.pause = if steady { PAUSE_FIRST } else { sidecar.pause };
+            let steady = sidecar.since.elapsed() >= BACKOFF_RESET_AFTER;
+            sidecar.backoff = if steady { BACKOFF_MIN } else { sidecar.backoff };
             (sidecar.pid, sidecar.since) = (None, Instant::now());
         }
     }
 
     /// Returns the time until the next restart.
-    pub fn next_in(&self) -> Option<Duration> {
+    pub fn next_restart_in(&self) -> Option<Duration> {
         let waiting = self.all.iter().filter(|sidecar| sidecar.pid.is_none());
-        waiting.map(|sidecar| sidecar.pause.saturating_sub(sidecar.since.elapsed())).min()
+        waiting.map(|sidecar| sidecar.backoff.saturating_sub(sidecar.since.elapsed())).min()
     }
 
     /// Restarts the sidecars whose delay has passed.
-    pub fn look(&mut self, start: &StartFile) {
+    pub fn restart_due(&mut self, start: &StartFile) {
         for n in 0..self.all.len() {
-            let Sidecar { argv, pid: None, since, pause } = &self.all[n] else { continue };
+            let Sidecar { argv, pid: None, since, backoff: pause } = &self.all[n] else { continue };
             if since.elapsed() < *pause {
                 continue;
             }
-            let pid = self.begin(start, argv).ok(); // a failed start is retried
+            let pid = self.spawn(start, argv).ok(); // a failed start is retried
             let sidecar = &mut self.all[n];
-            (sidecar.pid, sidecar.since, sidecar.pause) = (pid, Instant::now(), (sidecar.pause * 2).min(PAUSE_MAX));
+            (sidecar.pid, sidecar.since, sidecar.backoff) = (pid, Instant::now(), (sidecar.backoff * 2).min(BACKOFF_MAX));
         }
     }
 
@@ -89,7 +89,7 @@ impl Sidecars {
         }
     }
 
-    pub fn any_lives(&self) -> bool {
+    pub fn any_running(&self) -> bool {
         self.all.iter().any(|sidecar| sidecar.pid.is_some())
     }
 

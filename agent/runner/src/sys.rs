@@ -35,7 +35,7 @@ pub fn detach(lock: RawFd) -> io::Result<()> {
 pub fn leave_service() {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let only_v2 = Path::new("/sys/fs/cgroup/cgroup.procs").exists();
-    for top in groups.lines().filter_map(|line| way_out(line, only_v2)) {
+    for top in groups.lines().filter_map(|line| escape_cgroup(line, only_v2)) {
         // If this is not permitted, `KillMode=process` on the service also spares the runner.
         let left = OpenOptions::new().write(true).open(format!("{top}/cgroup.procs"));
         let _ = left.and_then(|mut procs| procs.write_all(b"0"));
@@ -44,7 +44,7 @@ pub fn leave_service() {
 
 /// Returns the root cgroup to move to, if the `ID:CONTROLLERS:/PATH` line places the process in a service. systemd
 /// tracks services in the v2 hierarchy or in its own named one.
-fn way_out(line: &str, only_v2: bool) -> Option<&'static str> {
+fn escape_cgroup(line: &str, only_v2: bool) -> Option<&'static str> {
     let mut parts = line.splitn(3, ':').skip(1);
     let (controllers, path) = (parts.next()?, parts.next()?);
     let top = match controllers {
@@ -58,7 +58,7 @@ fn way_out(line: &str, only_v2: bool) -> Option<&'static str> {
 
 /// Redirects stdio to `/dev/null`. Returns the original stdout, on which the agent waits for the start result. Earlier
 /// errors still reach stderr.
-pub fn leave_stdio() -> io::Result<OwnedFd> {
+pub fn detach_stdio() -> io::Result<OwnedFd> {
     // SAFETY: as in `detach`; `starter` and `null` are fresh descriptors.
     unsafe {
         let starter = OwnedFd::from_raw_fd(check(libc::fcntl(1, libc::F_DUPFD_CLOEXEC, 3))?);
@@ -196,7 +196,7 @@ impl BootTimer {
     pub fn fd(&self) -> RawFd {
         self.fd.as_raw_fd()
     }
-    pub fn is_over(&self) -> bool {
+    pub fn is_expired(&self) -> bool {
         // SAFETY: the call fills `now`.
         let now = unsafe {
             let mut now: libc::timespec = std::mem::zeroed();
@@ -296,8 +296,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_is_left_by_the_tree_that_systemd_knows_it_by() {
-        let out = |text: &str, only_v2| text.lines().filter_map(|line| way_out(line, only_v2)).collect::<Vec<_>>();
+    fn service_is_left_in_the_hierarchy_that_systemd_tracks() {
+        let out = |text: &str, only_v2| text.lines().filter_map(|line| escape_cgroup(line, only_v2)).collect::<Vec<_>>();
         assert_eq!(out("0::/system.slice/optimus-agent.service\n", true), ["/sys/fs/cgroup"]);
         let hybrid = "5:memory:/system.slice/a.service\n1:name=systemd:/system.slice/a.service\n0::/system.slice/a.service\n";
         assert_eq!(out(hybrid, false), ["/sys/fs/cgroup/systemd", "/sys/fs/cgroup/unified"]);

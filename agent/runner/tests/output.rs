@@ -17,7 +17,7 @@ fn texts(run: &Run, letter: char) -> Vec<String> {
 }
 
 #[test]
-fn stdout_and_stderr_are_told_apart_and_each_keeps_its_order() {
+fn stdout_and_stderr_are_separate_and_ordered() {
     let mut run = Run::start(&shell("for i in $(seq 200); do echo out $i; echo err $i >&2; done"));
     run.ended();
     for (letter, word) in [('O', "out"), ('E', "err")] {
@@ -27,7 +27,7 @@ fn stdout_and_stderr_are_told_apart_and_each_keeps_its_order() {
 }
 
 #[test]
-fn lines_in_pieces_empty_lines_and_a_last_line_without_an_end_are_kept() {
+fn partial_empty_and_unterminated_lines_are_kept() {
     let mut run = Run::start(&shell(
         "printf 'one '; sleep 0.05; printf 'line\\n\\n'; printf 'err' >&2; sleep 0.05; printf ' too\\nrest' >&2; printf 'the end'",
     ));
@@ -37,7 +37,7 @@ fn lines_in_pieces_empty_lines_and_a_last_line_without_an_end_are_kept() {
 }
 
 #[test]
-fn a_line_of_a_mebibyte_becomes_pieces_and_loses_nothing() {
+fn long_line_is_split_without_loss() {
     let mut run =
         Run::start(&StartFile { log_segment: 4 << 20, ..shell("head -c 1048576 /dev/zero | tr '\\0' x; sleep 0.05; echo; echo next") });
     run.ended();
@@ -55,7 +55,7 @@ fn a_line_of_a_mebibyte_becomes_pieces_and_loses_nothing() {
 }
 
 #[test]
-fn what_is_no_text_is_kept_as_it_is() {
+fn binary_output_is_preserved() {
     let mut run = Run::start(&shell("printf 'a\\000b\\377c\\r\\n'"));
     run.ended();
     let bytes = &run.segments()[0].1;
@@ -63,7 +63,7 @@ fn what_is_no_text_is_kept_as_it_is() {
 }
 
 #[test]
-fn two_hundred_megabytes_at_once_take_bounded_room_and_the_last_lines_are_there() {
+fn output_flood_takes_bounded_space_and_keeps_the_last_lines() {
     let start = StartFile { log_segment: 256 << 10, log_segments: 3, ..program("flood 200") };
     let begun = Instant::now();
     let mut run = Run::start(&start);
@@ -91,7 +91,7 @@ fn two_hundred_megabytes_at_once_take_bounded_room_and_the_last_lines_are_there(
 }
 
 #[test]
-fn a_segment_that_was_begun_long_ago_is_followed_by_another_however_small_it_is() {
+fn old_segment_is_rotated_even_if_small() {
     let run = Run::start(&StartFile { log_age_ms: Some(200), ..shell("n=0; while :; do n=$((n+1)); echo $n; sleep 0.05; done") });
     let segments =
         until("the first one has gone", || Some(run.segments()).filter(|segments| segments.first().is_some_and(|first| first.0 > 0)));
@@ -157,7 +157,7 @@ fn dropped(run: &Run) -> u64 {
 }
 
 #[test]
-fn a_full_disk_costs_lines_that_are_counted_and_told_of_and_nothing_else() {
+fn full_disk_only_drops_lines_and_reports_their_count() {
     let disk = SmallDisk::new(1 << 20);
     // Prints a numbered line for each signal it receives.
     let mut run = disk.run(&shell("n=0; trap 'n=$((n+1)); echo line $n' USR1; echo begin; while :; do sleep 0.01; done"));
@@ -179,12 +179,12 @@ fn a_full_disk_costs_lines_that_are_counted_and_told_of_and_nothing_else() {
         (run.lines().len() > before).then_some(())
     });
     let lines = run.lines();
-    let told = lines.iter().position(|(_, text)| text.starts_with("[optimus: ")).unwrap();
-    let count: u64 = lines[told].1.trim_start_matches("[optimus: ").split(' ').next().unwrap().parse().unwrap();
+    let notice = lines.iter().position(|(_, text)| text.starts_with("[optimus: ")).unwrap();
+    let count: u64 = lines[notice].1.trim_start_matches("[optimus: ").split(' ').next().unwrap().parse().unwrap();
     assert!(count >= lost);
     // The reported count is exactly the number of lines missing at that point.
     let number = |(_, text): &(char, String)| text.strip_prefix("line ").map_or(0, |n| n.parse::<u64>().unwrap());
-    assert_eq!(number(&lines[told + 1]) - number(&lines[told - 1]) - 1, count, "{lines:#?}");
+    assert_eq!(number(&lines[notice + 1]) - number(&lines[notice - 1]) - 1, count, "{lines:#?}");
     assert_eq!(dropped(&run), count);
     run.ask(Request::Kill);
     let exit = run.exit();
@@ -193,7 +193,7 @@ fn a_full_disk_costs_lines_that_are_counted_and_told_of_and_nothing_else() {
 }
 
 #[test]
-fn the_end_is_recorded_on_a_disk_that_somebody_else_has_filled() {
+fn exit_is_recorded_on_a_full_disk() {
     let disk = SmallDisk::new(1 << 20);
     // There is no log segment to delete, and no free byte.
     let mut run = disk.run(&program("sleep"));
@@ -205,7 +205,7 @@ fn the_end_is_recorded_on_a_disk_that_somebody_else_has_filled() {
 }
 
 #[test]
-fn a_start_on_a_full_disk_fails_with_words_and_leaves_no_process() {
+fn start_on_a_full_disk_reports_an_error_and_leaves_no_process() {
     let disk = SmallDisk::new(256 << 10);
     let dir = disk.dir.join("run");
     fs::create_dir(&dir).unwrap();
@@ -218,7 +218,7 @@ fn a_start_on_a_full_disk_fails_with_words_and_leaves_no_process() {
 }
 
 #[test]
-fn a_run_that_cannot_be_recorded_is_no_run() {
+fn run_fails_if_its_record_cannot_be_written() {
     let disk = SmallDisk::new(256 << 10);
     let dir = disk.dir.join("run");
     fs::create_dir(&dir).unwrap();
@@ -230,7 +230,7 @@ fn a_run_that_cannot_be_recorded_is_no_run() {
     assert_eq!(run.word(), "failed");
     let exit = run.ended();
     assert!(
-        matches!(&exit.end, optimus_runner::End::NotStarted { step: optimus_runner::Step::Prepare, errno: libc::EISDIR, .. }),
+        matches!(&exit.end, optimus_runner::RunOutcome::NotStarted { step: optimus_runner::Step::Prepare, errno: libc::EISDIR, .. }),
         "{exit:?}"
     );
     if let Ok(pid) = fs::read_to_string(mark) {

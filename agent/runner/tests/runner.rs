@@ -9,11 +9,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
 
-use optimus_runner::{End, ExitRecord, GATE, Request, SOCKET, StartFile, Status, Step, User, start_time};
+use optimus_runner::{ExitRecord, GATE_FILE, Request, RunOutcome, SOCKET, StartFile, Status, Step, User, start_time};
 use support::{Run, code_of, command, descendants, gone, leak_descriptors, proc_number, program, runner_command, shell, signal_of, until};
 
 #[test]
-fn a_program_that_ignores_the_stop_is_killed_after_the_grace_with_all_it_has_started() {
+fn program_ignoring_stop_is_killed_with_its_descendants_after_the_grace() {
     let mut run = Run::start(&program("stubborn 5"));
     run.says("escaped");
     // The program, one child and five processes that left its session. Their intermediate parents are exiting.
@@ -30,7 +30,7 @@ fn a_program_that_ignores_the_stop_is_killed_after_the_grace_with_all_it_has_sta
 }
 
 #[test]
-fn a_program_that_obeys_leaves_at_once_and_its_detached_children_with_it() {
+fn program_obeying_stop_exits_at_once_with_its_detached_children() {
     let mut run = Run::start(&program("escape 5"));
     run.says("escaped");
     let pids = descendants(run.runner.id());
@@ -43,7 +43,7 @@ fn a_program_that_obeys_leaves_at_once_and_its_detached_children_with_it() {
 }
 
 #[test]
-fn a_later_stop_brings_the_end_nearer_only() {
+fn later_stop_only_shortens_the_deadline() {
     let mut run = Run::start(&program("stubborn 0"));
     run.says("escaped");
     // Send all at once, because the runner is gone after the first grace period.
@@ -63,7 +63,7 @@ fn since_boot() -> u64 {
 }
 
 #[test]
-fn one_with_a_lease_is_killed_at_its_end_and_lives_on_while_it_is_renewed() {
+fn run_is_killed_when_its_renewed_lease_expires() {
     let began = since_boot();
     let mut run = Run::start(&StartFile { lease_until_ms: Some(began + 5_000), ..program("stubborn 5") });
     run.says("escaped");
@@ -79,27 +79,27 @@ fn one_with_a_lease_is_killed_at_its_end_and_lives_on_while_it_is_renewed() {
 }
 
 #[test]
-fn the_lease_of_a_container_is_kept_without_a_program_and_nothing_may_start_after_it() {
+fn container_lease_is_enforced_and_blocks_later_starts() {
     let began = since_boot();
-    let keeper = |until_ms| {
+    let watchdog = |until_ms| {
         let container = Some("0".repeat(64)); // no such container
         let run = Run::start(&StartFile { attempt: 1, container, lease_until_ms: Some(until_ms), ..StartFile::default() });
-        fs::write(run.dir.join(GATE), "").unwrap();
+        fs::write(run.dir.join(GATE_FILE), "").unwrap();
         run
     };
-    let mut run = keeper(began + 5_000);
+    let mut run = watchdog(began + 5_000);
     assert_eq!(run.ask(Request::Lease { until_ms: began + 6_000 }), "ok");
     assert!(run.ended().lease_over);
     assert!(since_boot() >= began + 5_990, "the second lease counts");
-    assert!(!run.dir.join(GATE).exists());
-    let mut told = keeper(began + 3_600_000);
-    assert_eq!(told.ask(Request::Kill), "ok");
-    assert!(!told.ended().lease_over && !told.dir.join(GATE).exists());
+    assert!(!run.dir.join(GATE_FILE).exists());
+    let mut killed = watchdog(began + 3_600_000);
+    assert_eq!(killed.ask(Request::Kill), "ok");
+    assert!(!killed.ended().lease_over && !killed.dir.join(GATE_FILE).exists());
 }
 
 /// Simulates ten minutes of suspend: the boot clock is ahead of the monotonic clock.
 #[test]
-fn time_that_the_host_slept_counts_for_a_lease() {
+fn suspend_time_counts_towards_a_lease() {
     const SLEPT_SECONDS: u64 = 600;
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path().to_owned();
@@ -115,19 +115,19 @@ fn time_that_the_host_slept_counts_for_a_lease() {
 }
 
 #[test]
-fn what_a_run_has_alone_no_other_has_until_nothing_of_it_is_left() {
+fn lock_files_are_held_until_all_processes_are_gone() {
     let dir = tempfile::tempdir().unwrap();
     let alone = vec![dir.path().join("data.lock"), dir.path().join("more.lock")];
-    let mut first = Run::start(&StartFile { alone: alone.clone(), ..program("stubborn 5") });
+    let mut first = Run::start(&StartFile { lock_files: alone.clone(), ..program("stubborn 5") });
     first.says("escaped");
-    let mut second = Run::spawn(&StartFile { alone: alone[1..].to_vec(), ..program("sleep") });
+    let mut second = Run::spawn(&StartFile { lock_files: alone[1..].to_vec(), ..program("sleep") });
     assert_eq!(second.word(), "failed");
-    let End::NotStarted { step: Step::Mount, errno: 0, detail } = second.ended().end else { panic!("{:?}", second.exit()) };
+    let RunOutcome::NotStarted { step: Step::Mount, errno: 0, detail } = second.ended().end else { panic!("{:?}", second.exit()) };
     assert!(detail.contains("another run") && detail.contains("more.lock"), "{detail}");
     let pids = descendants(first.runner.id());
     first.ask(Request::Kill);
     let third = until("it can be had", || {
-        let mut next = Run::spawn(&StartFile { alone: alone.clone(), ..program("sleep") });
+        let mut next = Run::spawn(&StartFile { lock_files: alone.clone(), ..program("sleep") });
         (next.word() == "started").then_some(next)
     });
     assert!(pids.iter().all(|&pid| gone(pid)), "{pids:?}");
@@ -136,7 +136,7 @@ fn what_a_run_has_alone_no_other_has_until_nothing_of_it_is_left() {
 }
 
 #[test]
-fn a_program_whose_first_thread_has_left_is_killed_all_the_same() {
+fn program_whose_main_thread_exited_is_still_killed() {
     let mut run = Run::start(&program("headless"));
     run.says("headless");
     let pid = run.pid();
@@ -147,7 +147,7 @@ fn a_program_whose_first_thread_has_left_is_killed_all_the_same() {
 }
 
 #[test]
-fn a_stop_that_comes_while_it_starts_is_not_lost() {
+fn stop_during_startup_is_not_lost() {
     let mut run = Run::spawn(&program("stubborn 0"));
     let socket = run.dir.join(SOCKET);
     until("the socket", || socket.exists().then_some(()));
@@ -171,7 +171,7 @@ fn the_program_dies_with_its_runner_also_under_another_user() {
 }
 
 #[test]
-fn the_exit_is_kept_when_nobody_listens_and_tells_code_and_signal() {
+fn exit_code_and_signal_are_recorded_without_a_client() {
     let mut run = Run::start(&shell("exit 7"));
     let exit = run.ended();
     assert_eq!((code_of(&exit), signal_of(&exit)), (Some(7), None));
@@ -179,13 +179,13 @@ fn the_exit_is_kept_when_nobody_listens_and_tells_code_and_signal() {
     // Exit code 137 is not interpreted as a signal.
     let mut run = Run::start(&shell("exit 137"));
     let exit = run.ended();
-    assert!(matches!(exit.end, End::Exited { code: Some(137), signal: None, oom_kills: 0, .. }), "{exit:?}");
+    assert!(matches!(exit.end, RunOutcome::Exited { code: Some(137), signal: None, oom_kills: 0, .. }), "{exit:?}");
     let mut run = Run::start(&shell("kill -SEGV $$"));
     assert_eq!(signal_of(&run.ended()), Some(libc::SIGSEGV));
 }
 
 #[test]
-fn out_of_memory_is_what_the_kernel_counted_in_this_run() {
+fn oom_kills_are_counted_for_this_run_only() {
     let dir = tempfile::tempdir().unwrap();
     let (events, peak) = (dir.path().join("memory.events"), dir.path().join("memory.peak"));
     fs::write(&events, "low 0\noom_kill_group 9\noom_kill 3\n").unwrap();
@@ -193,11 +193,11 @@ fn out_of_memory_is_what_the_kernel_counted_in_this_run() {
     let counted = format!("echo 'oom_kill 5' > {}; kill -9 $$", events.display());
     let start = StartFile { oom_file: Some(events), peak_file: Some(peak), memory_limit: Some(99), ..shell(&counted) };
     let exit = Run::start(&start).ended();
-    let End::Exited { signal: Some(9), oom_kills: 2, peak: Some(12345), limit: Some(99), .. } = exit.end else { panic!("{exit:?}") };
+    let RunOutcome::Exited { signal: Some(9), oom_kills: 2, peak: Some(12345), limit: Some(99), .. } = exit.end else { panic!("{exit:?}") };
 }
 
 #[test]
-fn a_client_that_stays_is_told_of_the_end_after_it_is_written() {
+fn connected_client_is_notified_after_the_exit_record_is_written() {
     let mut run = Run::start(&program("sleep"));
     let mut client = run.connect();
     client.send(b"status\n");
@@ -227,13 +227,13 @@ fn a_second_runner_on_the_same_directory_is_refused() {
 
 /// The start file holds secrets, so the runner deletes it without relying on an agent.
 #[test]
-fn what_a_runner_was_told_is_on_no_disk_any_more_once_it_runs() {
+fn start_file_is_deleted_once_the_run_starts() {
     let run = Run::start(&program("sleep"));
     assert!(!run.dir.join("start").exists());
 }
 
 #[test]
-fn a_socket_of_a_runner_that_died_is_no_obstacle() {
+fn stale_socket_does_not_block_a_runner() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path().to_owned();
     drop(UnixListener::bind(dir.join(SOCKET)).unwrap());
@@ -243,22 +243,22 @@ fn a_socket_of_a_runner_that_died_is_no_obstacle() {
 }
 
 #[test]
-fn what_goes_wrong_before_the_program_is_said_on_stderr() {
+fn setup_errors_are_printed_to_stderr() {
     let dir = tempfile::tempdir().unwrap();
-    let said = |expected: &str| {
+    let assert_stderr = |expected: &str| {
         let out = runner_command(dir.path()).output().unwrap();
         assert_eq!((out.status.code(), out.stdout.as_slice()), (Some(1), &b""[..]));
         let text = String::from_utf8_lossy(&out.stderr).into_owned();
         assert!(text.contains(expected), "{expected}: {text}");
     };
-    said("no start file");
+    assert_stderr("no start file");
     fs::write(dir.path().join("start"), "garbage").unwrap();
-    said("no head");
+    assert_stderr("no head");
     fs::write(dir.path().join("start"), StartFile::default().encode()).unwrap();
-    said("no command");
+    assert_stderr("no command");
     command(&["true"]).write(dir.path()).unwrap();
     fs::create_dir_all(dir.path().join(SOCKET).join("in the way")).unwrap();
-    said("directory");
+    assert_stderr("directory");
 }
 
 #[test]
@@ -293,7 +293,7 @@ fn every_failure_to_start_has_its_step_and_errno() {
         let mut run = Run::spawn(&start);
         assert_eq!(run.word(), "failed", "{detail}");
         let exit = run.ended();
-        assert_eq!(exit.end, End::NotStarted { step, errno, detail: detail.to_owned() });
+        assert_eq!(exit.end, RunOutcome::NotStarted { step, errno, detail: detail.to_owned() });
         assert_eq!(descendants(std::process::id()).iter().filter(|&&p| p == run.runner.id()).count(), 0);
     }
     let mut run = Run::spawn(&path(&format!("{here}:/usr/bin:/bin"), "true"));
@@ -302,7 +302,7 @@ fn every_failure_to_start_has_its_step_and_errno() {
 }
 
 #[test]
-fn a_program_that_was_just_written_is_started_once_nobody_has_it_open() {
+fn freshly_written_program_starts_once_its_writer_closes_it() {
     let dir = tempfile::tempdir().unwrap();
     let fresh = dir.path().join("echo");
     fs::copy("/bin/echo", &fresh).unwrap();
@@ -316,7 +316,7 @@ fn a_program_that_was_just_written_is_started_once_nobody_has_it_open() {
 }
 
 #[test]
-fn the_program_is_started_with_exactly_what_was_said() {
+fn program_starts_with_exactly_the_requested_state() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path().to_owned();
     let mut start = program("look");
@@ -374,7 +374,7 @@ fn the_program_is_started_with_exactly_what_was_said() {
 }
 
 #[test]
-fn the_program_becomes_the_user_that_was_said() {
+fn program_runs_as_the_requested_user() {
     let user = User { uid: 12345, gid: 23456, groups: vec![34567, 34568] };
     let mut run = Run::start(&StartFile { user: Some(user), ..shell("exec cat /proc/self/status") });
     run.ended();
@@ -387,7 +387,7 @@ fn the_program_becomes_the_user_that_was_said() {
 }
 
 #[test]
-fn orphans_that_end_are_buried() {
+fn exited_orphans_are_reaped() {
     let run = Run::start(&program("orphans 10000"));
     run.says("all orphaned");
     let runner = run.runner.id();
@@ -417,7 +417,7 @@ fn a_runner_is_small_and_idle() {
 }
 
 #[test]
-fn garbage_and_many_clients_disturb_nobody() {
+fn garbage_and_many_clients_do_not_disturb_the_run() {
     let mut run = Run::start(&program("sleep"));
     let mut client = run.connect();
     for garbage in ["dance\n", "\n", "stop\n", "stop 0 0\n", "signal 65\n", "kill now\n", "status please\n", "\u{e9}\n"] {
@@ -451,7 +451,7 @@ fn garbage_and_many_clients_disturb_nobody() {
 }
 
 #[test]
-fn how_long_a_start_takes() {
+fn measure_start_latency() {
     let mut times: Vec<Duration> = (0..20)
         .map(|_| {
             let start = program("sleep");

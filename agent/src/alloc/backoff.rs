@@ -10,7 +10,7 @@ pub const DELAY_MIN: Duration = Duration::from_millis(100);
 
 /// Number of consecutive restarts from which the delay is at least [`LOOP_DELAY_MIN`], regardless of the spec. Keeps a
 /// crash loop from loading the agent.
-const LOOP_FROM: u32 = 20;
+const LOOP_THRESHOLD: u32 = 20;
 
 /// Minimum delay in a crash loop, and the minimum uptime that resets the count of consecutive restarts. A start costs
 /// the agent well under 50 ms of CPU time, so a crash loop uses under 1% of a core.
@@ -23,14 +23,14 @@ const JITTER: f64 = 0.2;
 ///
 /// The first restart is immediate. Later ones start at the spec's delay and double, with up to 20% jitter, capped at
 /// `delay_max`. In a crash loop, [`LOOP_DELAY_MIN`] overrides that cap.
-pub fn delay(policy: &Restart, row: u32, jitter: f64) -> Duration {
-    let Some(doublings) = row.checked_sub(1) else { return Duration::ZERO };
+pub fn delay(policy: &Restart, streak: u32, jitter: f64) -> Duration {
+    let Some(doublings) = streak.checked_sub(1) else { return Duration::ZERO };
     let first = policy.delay.as_duration().max(DELAY_MIN);
     let max = policy.delay_max.as_duration().max(DELAY_MIN);
     // 2^20 times the smallest delay is over a day: beyond any limit, and far from overflow.
     let base = first.checked_mul(1 << doublings.min(20)).unwrap_or(max).min(max);
     let pause = base.mul_f64(1.0 + JITTER * jitter.clamp(0.0, 1.0)).min(max);
-    if row < LOOP_FROM { pause } else { pause.max(LOOP_DELAY_MIN) }
+    if streak < LOOP_THRESHOLD { pause } else { pause.max(LOOP_DELAY_MIN) }
 }
 
 #[cfg(test)]
@@ -42,25 +42,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_restart_is_at_once_then_the_pause_doubles_to_its_limit() {
+    fn first_restart_is_immediate_then_delay_doubles_up_to_max() {
         let policy = Restart { delay: Span::secs(1), delay_max: Span::secs(10), reset_after: Span::secs(60) };
-        let seconds: Vec<u64> = (0..7).map(|row| delay(&policy, row, 0.0).as_secs()).collect();
+        let seconds: Vec<u64> = (0..7).map(|streak| delay(&policy, streak, 0.0).as_secs()).collect();
         assert_eq!(seconds, [0, 1, 2, 4, 8, 10, 10]);
     }
 
     proptest! {
         #[test]
-        fn pauses_never_shrink_and_never_pass_their_limit(
+        fn delays_never_shrink_or_exceed_max(
             first in 0u64..100_000_000, max in 0u64..100_000_000, jitters in prop::collection::vec(0.0f64..1.0, 1..80),
         ) {
             let policy = Restart { delay: Span(first), delay_max: Span(max), reset_after: Span(0) };
             let mut before = Duration::ZERO;
-            for (row, jitter) in jitters.into_iter().enumerate() {
-                let pause = delay(&policy, row as u32, jitter);
+            for (streak, jitter) in jitters.into_iter().enumerate() {
+                let pause = delay(&policy, streak as u32, jitter);
                 prop_assert!(pause >= before, "{pause:?} after {before:?}");
-                let least = if row < LOOP_FROM as usize { DELAY_MIN } else { LOOP_DELAY_MIN };
+                let least = if streak < LOOP_THRESHOLD as usize { DELAY_MIN } else { LOOP_DELAY_MIN };
                 prop_assert!(pause <= Duration::from_millis(max).max(least));
-                prop_assert!(row == 0 || pause >= DELAY_MIN.min(Duration::from_millis(max).max(DELAY_MIN)));
+                prop_assert!(streak == 0 || pause >= DELAY_MIN.min(Duration::from_millis(max).max(DELAY_MIN)));
                 before = pause;
             }
         }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use optimus_common::env::Clock;
-use optimus_common::lease::START_LEFT;
+use optimus_common::lease::MIN_LEASE_TO_START;
 use optimus_common::reason::Reason;
 use tokio::sync::watch;
 
@@ -30,20 +30,20 @@ impl Default for Leases {
 }
 
 /// Guard held while an allocation needs the lease.
-pub struct Wanted(watch::Sender<usize>);
+pub struct LeaseDemand(watch::Sender<usize>);
 
-impl Drop for Wanted {
+impl Drop for LeaseDemand {
     fn drop(&mut self) {
         self.0.send_modify(|n| *n -= 1);
     }
 }
 
 impl Leases {
-    pub fn want(&self) -> Wanted {
+    pub fn register_demand(&self) -> LeaseDemand {
         self.wanted.send_modify(|n| *n += 1);
-        Wanted(self.wanted.clone())
+        LeaseDemand(self.wanted.clone())
     }
-    pub async fn wanted(&self) {
+    pub async fn wait_for_demand(&self) {
         // Cannot fail: `self` owns the sender.
         let _ = self.wanted.subscribe().wait_for(|n| *n > 0).await;
     }
@@ -61,14 +61,14 @@ impl Leases {
     }
 
     /// Waits for a lease with enough time left to start a run.
-    pub async fn enough(mut renewals: watch::Receiver<Duration>, clock: &dyn Clock) -> Result<Duration, StartError> {
-        let enough = async { renewals.wait_for(|until| *until >= clock.monotonic() + START_LEFT).await.map(|until| *until) };
+    pub async fn wait_until_startable(mut renewals: watch::Receiver<Duration>, clock: &dyn Clock) -> Result<Duration, StartError> {
+        let enough = async { renewals.wait_for(|until| *until >= clock.monotonic() + MIN_LEASE_TO_START).await.map(|until| *until) };
         tokio::select! {
             // Fails only at agent shutdown, when there is no one to report the error to.
             Ok(until) = enough => Ok(until),
             () = clock.sleep(WAIT_MAX) => {
                 let error = "no server has confirmed it, and an exclusive copy runs only while one does".to_owned();
-                Err(StartError::here(Reason::StartFailed { step: "get its lease".into(), error }))
+                Err(StartError::retryable(Reason::StartFailed { step: "get its lease".into(), error }))
             }
         }
     }
@@ -81,24 +81,24 @@ mod tests {
     use crate::testing::test_env;
 
     #[tokio::test]
-    async fn a_start_waits_for_a_lease_that_is_long_enough() {
+    async fn start_waits_for_long_enough_lease() {
         let (leases, env) = (Leases::default(), test_env());
         let now = env.clock.monotonic();
-        leases.renew(now + START_LEFT / 2);
-        let enough = Leases::enough(leases.renewals(), &*env.clock);
+        leases.renew(now + MIN_LEASE_TO_START / 2);
+        let enough = Leases::wait_until_startable(leases.renewals(), &*env.clock);
         tokio::pin!(enough);
         assert!(tokio::time::timeout(Duration::from_millis(20), &mut enough).await.is_err());
-        leases.renew(now + 3 * START_LEFT);
-        leases.renew(now + 2 * START_LEFT); // out of order
-        assert_eq!(enough.await.unwrap(), now + 3 * START_LEFT);
+        leases.renew(now + 3 * MIN_LEASE_TO_START);
+        leases.renew(now + 2 * MIN_LEASE_TO_START); // out of order
+        assert_eq!(enough.await.unwrap(), now + 3 * MIN_LEASE_TO_START);
     }
 
     #[tokio::test]
-    async fn it_is_wanted_while_a_copy_wants_it() {
+    async fn lease_is_in_demand_while_any_allocation_needs_it() {
         let leases = Leases::default();
-        let wanted = |for_ms| tokio::time::timeout(Duration::from_millis(for_ms), leases.wanted());
+        let wanted = |for_ms| tokio::time::timeout(Duration::from_millis(for_ms), leases.wait_for_demand());
         assert!(wanted(5).await.is_err());
-        let (one, other) = (leases.want(), leases.want());
+        let (one, other) = (leases.register_demand(), leases.register_demand());
         drop(one);
         assert!(wanted(1000).await.is_ok());
         drop(other);

@@ -26,7 +26,7 @@ use optimus_common::spec::{Driver, Kind, WorkloadSpec};
 use optimus_common::time::{Span, Timestamp};
 
 use super::backoff;
-use crate::artifacts::FETCH_WITHIN;
+use crate::artifacts::FETCH_TIMEOUT;
 
 /// Maximum time for the driver to complete a start. The driver's own timeouts are shorter, so this only fires when the
 /// driver is stuck.
@@ -34,9 +34,9 @@ pub const START_DEADLINE: Duration = Duration::from_secs(30);
 /// Extra time after the stop grace period before the agent itself kills the remaining processes.
 pub const STOP_MARGIN: Duration = Duration::from_secs(5);
 /// Interval between attempts to kill a run that does not exit.
-pub const KILL_AGAIN: Duration = Duration::from_secs(5);
+pub const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of consecutive restarts from which the reason is reported as a crash loop.
-pub const CRASH_LOOP_FROM: u32 = 3;
+pub const CRASH_LOOP_THRESHOLD: u32 = 3;
 
 /// Both clocks, read once by the caller. Deadlines use the monotonic one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,9 +60,9 @@ pub struct Policy {
 }
 
 impl Policy {
-    pub fn of(spec: &WorkloadSpec) -> Self {
+    pub fn from_spec(spec: &WorkloadSpec) -> Self {
         let fetching = match &spec.driver {
-            Driver::Process if spec.artifact.is_some() => FETCH_WITHIN,
+            Driver::Process if spec.artifact.is_some() => FETCH_TIMEOUT,
             Driver::Process => Duration::ZERO,
             Driver::Container(container) => container.pull_timeout.as_duration(),
         };
@@ -159,7 +159,7 @@ pub enum Action {
 /// An event that is invalid in the current state. The machine is unchanged.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[error("event {event:?} does not fit state {state:?}")]
-pub struct Illegal {
+pub struct IllegalTransition {
     pub state: Box<State>,
     pub event: Box<Event>,
 }
@@ -170,32 +170,32 @@ pub struct Machine {
     policy: Policy,
     state: State,
     /// Restarts since the allocation last stayed up for `reset_after`.
-    row: u32,
+    restart_streak: u32,
 }
 
 impl Machine {
     /// Creates a machine with no known run. `streak` is the number of consecutive restarts so far, from the ledger.
-    pub fn new(policy: Policy, row: u32) -> Self {
-        Machine { policy, state: State::Pending, row }
+    pub fn new(policy: Policy, streak: u32) -> Self {
+        Machine { policy, state: State::Pending, restart_streak: streak }
     }
 
     /// Creates a machine for an allocation that has already ended, so that its final state is still reported.
-    pub fn ended(policy: Policy, state: State, row: u32) -> Self {
-        Machine { policy, state, row }
+    pub fn ended(policy: Policy, state: State, streak: u32) -> Self {
+        Machine { policy, state, restart_streak: streak }
     }
 
     pub fn state(&self) -> &State {
         &self.state
     }
     /// Number of consecutive restarts.
-    pub fn row(&self) -> u32 {
-        self.row
+    pub fn restart_streak(&self) -> u32 {
+        self.restart_streak
     }
     pub fn is_final(&self) -> bool {
         matches!(self.state, State::Stopped { .. } | State::Failed { .. })
     }
     /// Returns the attempt that may have live processes.
-    pub fn live(&self) -> Option<u32> {
+    pub fn live_attempt(&self) -> Option<u32> {
         match &self.state {
             State::Starting { attempt, .. } | State::Running { attempt, .. } | State::Ending { attempt, .. } => Some(*attempt),
             _ => None,
@@ -213,7 +213,7 @@ impl Machine {
 
     /// Applies an event and returns the actions to perform. A new run starts only after the previous run's
     /// [`Event::Ended`].
-    pub fn on(&mut self, event: Event, now: Now) -> Result<Vec<Action>, Illegal> {
+    pub fn handle(&mut self, event: Event, now: Now) -> Result<Vec<Action>, IllegalTransition> {
         use State::*;
         let (state, actions) = match (self.state.clone(), event) {
             (Pending, Event::Launch { attempt }) => self.start(attempt, now),
@@ -221,7 +221,7 @@ impl Machine {
                 (Running { attempt, since: now.mono.saturating_sub(up) }, vec![])
             }
             // A previous agent's run ended while no agent was watching.
-            (Pending, Event::Ended { attempt, reason, jitter }) => self.ended_run(attempt, Duration::ZERO, reason, jitter, now),
+            (Pending, Event::Ended { attempt, reason, jitter }) => self.on_run_ended(attempt, Duration::ZERO, reason, jitter, now),
             (Pending, Event::StopRequested) => (Stopped { reason: Reason::StopRequested }, vec![]),
             (Backoff { .. }, Event::StopRequested) => (Stopped { reason: Reason::StopRequested }, vec![]),
 
@@ -229,7 +229,7 @@ impl Machine {
                 (Running { attempt, since: now.mono }, vec![])
             }
             (Starting { attempt, stop: true, .. }, Event::Started { attempt: started }) if attempt == started => {
-                self.ending(attempt, Some(now.mono), Goal::Stop, now)
+                self.begin_stop(attempt, Some(now.mono), Goal::Stop, now)
             }
             (Starting { attempt, stop, .. }, Event::StartFailed { attempt: failed, reason, elsewhere, jitter }) if attempt == failed => {
                 match (stop, elsewhere || self.policy.run_once) {
@@ -247,21 +247,21 @@ impl Machine {
                     step: "start the process".into(),
                     error: format!("no answer within {:?}", self.policy.start_max),
                 };
-                let goal = if stop { Goal::Stop } else { self.again(stuck) };
-                (Ending { attempt, since: None, deadline: now.mono + KILL_AGAIN, goal }, vec![Action::Kill { attempt }])
+                let goal = if stop { Goal::Stop } else { self.goal_after_failure(stuck) };
+                (Ending { attempt, since: None, deadline: now.mono + KILL_RETRY_INTERVAL, goal }, vec![Action::Kill { attempt }])
             }
 
             (Running { attempt, since }, Event::Ended { attempt: ended, reason, jitter }) if attempt == ended => {
-                self.ended_run(attempt, now.mono.saturating_sub(since), reason, jitter, now)
+                self.on_run_ended(attempt, now.mono.saturating_sub(since), reason, jitter, now)
             }
             (Running { attempt, since }, Event::LivenessFailed { attempt: failed, reason }) if attempt == failed => {
-                self.ending(attempt, Some(since), self.again(reason), now)
+                self.begin_stop(attempt, Some(since), self.goal_after_failure(reason), now)
             }
             (Running { attempt, since }, Event::Tick) if self.policy.timeout.is_some_and(|most| now.mono >= since + most.as_duration()) => {
                 let after = self.policy.timeout.unwrap_or_default();
-                self.ending(attempt, Some(since), Goal::Fail(Reason::TimedOut { after }), now)
+                self.begin_stop(attempt, Some(since), Goal::Fail(Reason::TimedOut { after }), now)
             }
-            (Running { attempt, since }, Event::StopRequested) => self.ending(attempt, Some(since), Goal::Stop, now),
+            (Running { attempt, since }, Event::StopRequested) => self.begin_stop(attempt, Some(since), Goal::Stop, now),
 
             (Ending { attempt, goal: Goal::Stop, .. }, Event::Ended { attempt: ended, .. }) if attempt == ended => {
                 (Stopped { reason: Reason::StopRequested }, vec![])
@@ -270,7 +270,7 @@ impl Machine {
                 (Failed { reason }, vec![])
             }
             (Ending { attempt, since, goal: Goal::Restart(why), .. }, Event::Ended { attempt: ended, jitter, .. }) if attempt == ended => {
-                self.note_uptime(since.map_or(Duration::ZERO, |s| now.mono.saturating_sub(s)));
+                self.reset_streak_if_stable(since.map_or(Duration::ZERO, |s| now.mono.saturating_sub(s)));
                 self.back_off(attempt, why, jitter, now)
             }
             // An abandoned start may still complete before it is cancelled.
@@ -286,7 +286,7 @@ impl Machine {
                 (Ending { attempt, since, deadline, goal: Goal::Stop }, vec![])
             }
             (Ending { attempt, since, deadline, goal }, Event::Tick) if now.mono >= deadline => {
-                (Ending { attempt, since, deadline: now.mono + KILL_AGAIN, goal }, vec![Action::Kill { attempt }])
+                (Ending { attempt, since, deadline: now.mono + KILL_RETRY_INTERVAL, goal }, vec![Action::Kill { attempt }])
             }
             // A probe result for a run that is already stopping.
             (state @ Ending { attempt, .. }, Event::LivenessFailed { attempt: failed, .. }) if attempt == failed => (state, vec![]),
@@ -299,7 +299,7 @@ impl Machine {
                 Event::StopRequested,
             ) => (state, vec![]),
             (state, Event::Tick) => (state, vec![]),
-            (state, event) => return Err(Illegal { state: Box::new(state), event: Box::new(event) }),
+            (state, event) => return Err(IllegalTransition { state: Box::new(state), event: Box::new(event) }),
         };
         self.state = state;
         Ok(actions)
@@ -309,23 +309,23 @@ impl Machine {
         (State::Starting { attempt, deadline: now.mono + self.policy.start_max, stop: false }, vec![Action::Start { attempt }])
     }
 
-    fn ending(&self, attempt: u32, since: Option<Duration>, goal: Goal, now: Now) -> (State, Vec<Action>) {
+    fn begin_stop(&self, attempt: u32, since: Option<Duration>, goal: Goal, now: Now) -> (State, Vec<Action>) {
         let deadline = now.mono + self.policy.stop_grace.as_duration() + STOP_MARGIN;
         (State::Ending { attempt, since, deadline, goal }, vec![Action::Stop { attempt }])
     }
 
     /// Returns the goal after a failed run: jobs fail, services restart.
-    fn again(&self, why: Reason) -> Goal {
+    fn goal_after_failure(&self, why: Reason) -> Goal {
         if self.policy.run_once { Goal::Fail(why) } else { Goal::Restart(why) }
     }
 
-    fn note_uptime(&mut self, up: Duration) {
+    fn reset_streak_if_stable(&mut self, up: Duration) {
         if up >= self.policy.restart.reset_after.as_duration().max(backoff::LOOP_DELAY_MIN) {
-            self.row = 0;
+            self.restart_streak = 0;
         }
     }
 
-    fn ended_run(&mut self, attempt: u32, up: Duration, reason: Reason, jitter: f64, now: Now) -> (State, Vec<Action>) {
+    fn on_run_ended(&mut self, attempt: u32, up: Duration, reason: Reason, jitter: f64, now: Now) -> (State, Vec<Action>) {
         let (up, done) = match &reason {
             // Prefer the uptime in the exit record: the run may have ended while the agent was down.
             Reason::Exited { exit } | Reason::OutOfMemory { exit, .. } | Reason::LeaseEnded { exit } => {
@@ -336,20 +336,20 @@ impl Machine {
         if self.policy.run_once {
             return (if done { State::Stopped { reason } } else { State::Failed { reason } }, vec![]);
         }
-        self.note_uptime(up);
+        self.reset_streak_if_stable(up);
         self.back_off(attempt, reason, jitter, now)
     }
 
     /// Counts the restart and enters backoff, or starts immediately if the delay is zero.
     fn back_off(&mut self, attempt: u32, reason: Reason, jitter: f64, now: Now) -> (State, Vec<Action>) {
-        let pause = backoff::delay(&self.policy.restart, self.row, jitter);
-        self.row = self.row.saturating_add(1);
+        let pause = backoff::delay(&self.policy.restart, self.restart_streak, jitter);
+        self.restart_streak = self.restart_streak.saturating_add(1);
         let attempt = attempt.saturating_add(1);
         if pause.is_zero() {
             return self.start(attempt, now);
         }
-        let reason = if self.row > CRASH_LOOP_FROM {
-            Reason::CrashLoop { restarts: self.row - 1, next_start: now.wall + Span::from(pause), last: Box::new(reason) }
+        let reason = if self.restart_streak > CRASH_LOOP_THRESHOLD {
+            Reason::CrashLoop { restarts: self.restart_streak - 1, next_start: now.wall + Span::from(pause), last: Box::new(reason) }
         } else {
             reason
         };

@@ -30,32 +30,32 @@ fn ended(attempt: u32, code: i32) -> Event {
 }
 
 #[test]
-fn a_killed_copy_is_started_again_at_once_and_then_ever_later() {
+fn first_restart_is_immediate_and_later_ones_back_off() {
     let mut m = Machine::new(policy(), 0);
-    assert_eq!(m.on(Event::Launch { attempt: 1 }, at(0)).unwrap(), [Action::Start { attempt: 1 }]);
-    m.on(Event::Started { attempt: 1 }, at(1)).unwrap();
-    assert_eq!(m.on(ended(1, 1), at(2)).unwrap(), [Action::Start { attempt: 2 }], "the first restart is at once");
-    m.on(Event::Started { attempt: 2 }, at(3)).unwrap();
-    assert_eq!(m.on(ended(2, 1), at(4)).unwrap(), []);
+    assert_eq!(m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap(), [Action::Start { attempt: 1 }]);
+    m.handle(Event::Started { attempt: 1 }, at(1)).unwrap();
+    assert_eq!(m.handle(ended(1, 1), at(2)).unwrap(), [Action::Start { attempt: 2 }], "the first restart is at once");
+    m.handle(Event::Started { attempt: 2 }, at(3)).unwrap();
+    assert_eq!(m.handle(ended(2, 1), at(4)).unwrap(), []);
     assert_eq!(m.deadline(), Some(Duration::from_millis(1004)));
-    assert_eq!(m.on(Event::Tick, at(1003)).unwrap(), [], "too early");
-    assert_eq!(m.on(Event::Tick, at(1004)).unwrap(), [Action::Start { attempt: 3 }]);
-    m.on(Event::Started { attempt: 3 }, at(1005)).unwrap();
-    m.on(ended(3, 1), at(1006)).unwrap();
+    assert_eq!(m.handle(Event::Tick, at(1003)).unwrap(), [], "too early");
+    assert_eq!(m.handle(Event::Tick, at(1004)).unwrap(), [Action::Start { attempt: 3 }]);
+    m.handle(Event::Started { attempt: 3 }, at(1005)).unwrap();
+    m.handle(ended(3, 1), at(1006)).unwrap();
     assert_eq!(m.deadline(), Some(Duration::from_millis(3006)));
 }
 
 #[test]
 fn a_crash_loop_shows_after_three_restarts_and_names_the_last_cause() {
     let mut m = Machine::new(policy(), 0);
-    m.on(Event::Launch { attempt: 1 }, at(0)).unwrap();
+    m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
     let mut now = 0;
     for attempt in 1..=4 {
-        m.on(Event::Started { attempt }, at(now)).unwrap();
-        m.on(ended(attempt, 7), at(now)).unwrap();
+        m.handle(Event::Started { attempt }, at(now)).unwrap();
+        m.handle(ended(attempt, 7), at(now)).unwrap();
         if attempt < 4 {
             now = m.deadline().unwrap().as_millis() as u64;
-            m.on(Event::Tick, at(now)).unwrap();
+            m.handle(Event::Tick, at(now)).unwrap();
         }
     }
     let State::Backoff { reason: Reason::CrashLoop { restarts, next_start, last }, .. } = m.state() else { panic!("{:?}", m.state()) };
@@ -65,29 +65,29 @@ fn a_crash_loop_shows_after_three_restarts_and_names_the_last_cause() {
 }
 
 #[test]
-fn a_copy_that_was_up_for_long_starts_its_back_off_afresh() {
+fn long_uptime_resets_backoff() {
     let mut m = Machine::new(policy(), 5);
-    m.on(Event::Recovered { attempt: 6, up: Duration::from_secs(3) }, at(0)).unwrap();
+    m.handle(Event::Recovered { attempt: 6, up: Duration::from_secs(3) }, at(0)).unwrap();
     let after_an_hour = Event::Ended { attempt: 6, reason: exited(1, Span::secs(3600)), jitter: 0.9 };
-    assert_eq!(m.on(after_an_hour, at(3_600_000)).unwrap(), [Action::Start { attempt: 7 }]);
-    assert_eq!(m.row(), 1);
+    assert_eq!(m.handle(after_an_hour, at(3_600_000)).unwrap(), [Action::Start { attempt: 7 }]);
+    assert_eq!(m.restart_streak(), 1);
 }
 
 /// The bound holds for any restart policy and any uptime.
 #[test]
-fn what_ends_for_ever_is_started_twelve_times_a_minute_at_most() {
+fn crash_loop_restarts_at_most_twelve_times_a_minute() {
     let hasty = Restart { delay: Span(0), delay_max: Span(0), reset_after: Span(0) };
     for lives in [0, 10, 4_999, 5_000] {
         let mut m = Machine::new(Policy { restart: hasty, ..policy() }, 0);
-        m.on(Event::Launch { attempt: 1 }, at(0)).unwrap();
+        m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
         let (mut now, mut attempt) = (0, 1);
         while now < 3_600_000 {
-            m.on(Event::Started { attempt }, at(now)).unwrap();
+            m.handle(Event::Started { attempt }, at(now)).unwrap();
             now += lives;
             let ended = Event::Ended { attempt, reason: exited(1, Span(lives)), jitter: 0.0 };
-            if m.on(ended, at(now)).unwrap().is_empty() {
+            if m.handle(ended, at(now)).unwrap().is_empty() {
                 now = m.deadline().unwrap().as_millis() as u64;
-                m.on(Event::Tick, at(now)).unwrap();
+                m.handle(Event::Tick, at(now)).unwrap();
             }
             attempt += 1;
         }
@@ -98,60 +98,60 @@ fn what_ends_for_ever_is_started_twelve_times_a_minute_at_most() {
 #[test]
 fn a_stop_while_starting_waits_for_the_start_and_ends_it() {
     let mut m = Machine::new(policy(), 0);
-    m.on(Event::Launch { attempt: 1 }, at(0)).unwrap();
-    assert_eq!(m.on(Event::StopRequested, at(1)).unwrap(), []);
-    assert_eq!(m.on(Event::Started { attempt: 1 }, at(2)).unwrap(), [Action::Stop { attempt: 1 }]);
-    assert_eq!(m.on(Event::Tick, at(15_002)).unwrap(), [Action::Kill { attempt: 1 }], "grace and margin have passed");
-    assert_eq!(m.on(Event::Tick, at(20_002)).unwrap(), [Action::Kill { attempt: 1 }], "and again");
-    m.on(ended(1, 0), at(20_003)).unwrap();
+    m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
+    assert_eq!(m.handle(Event::StopRequested, at(1)).unwrap(), []);
+    assert_eq!(m.handle(Event::Started { attempt: 1 }, at(2)).unwrap(), [Action::Stop { attempt: 1 }]);
+    assert_eq!(m.handle(Event::Tick, at(15_002)).unwrap(), [Action::Kill { attempt: 1 }], "grace and margin have passed");
+    assert_eq!(m.handle(Event::Tick, at(20_002)).unwrap(), [Action::Kill { attempt: 1 }], "and again");
+    m.handle(ended(1, 0), at(20_003)).unwrap();
     assert_eq!(*m.state(), State::Stopped { reason: Reason::StopRequested });
 }
 
 #[test]
-fn a_start_that_never_answers_is_killed_and_tried_again() {
+fn stuck_start_is_killed_and_retried() {
     let mut m = Machine::new(policy(), 1);
-    m.on(Event::Launch { attempt: 1 }, at(0)).unwrap();
-    assert_eq!(m.on(Event::Tick, at(30_000)).unwrap(), [Action::Kill { attempt: 1 }]);
+    m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
+    assert_eq!(m.handle(Event::Tick, at(30_000)).unwrap(), [Action::Kill { attempt: 1 }]);
     let gone = Event::Ended { attempt: 1, reason: Reason::ExitUnknown { what: "killed".into() }, jitter: 0.0 };
-    m.on(gone, at(30_001)).unwrap();
+    m.handle(gone, at(30_001)).unwrap();
     assert!(matches!(m.state(), State::Backoff { attempt: 2, reason: Reason::StartFailed { .. }, .. }), "{:?}", m.state());
 }
 
 #[test]
-fn a_port_taken_by_a_stranger_fails_the_copy_for_good() {
+fn taken_dynamic_port_fails_the_allocation() {
     let mut m = Machine::new(policy(), 0);
-    m.on(Event::Launch { attempt: 1 }, at(0)).unwrap();
+    m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
     let reason = Reason::PortTaken { port: 20_001, holder: None };
-    m.on(Event::StartFailed { attempt: 1, reason: reason.clone(), elsewhere: true, jitter: 0.0 }, at(1)).unwrap();
+    m.handle(Event::StartFailed { attempt: 1, reason: reason.clone(), elsewhere: true, jitter: 0.0 }, at(1)).unwrap();
     assert_eq!(*m.state(), State::Failed { reason });
-    assert_eq!(m.on(Event::StopRequested, at(2)).unwrap(), []);
+    assert_eq!(m.handle(Event::StopRequested, at(2)).unwrap(), []);
 }
 
 #[test]
 fn a_job_that_exits_zero_is_done() {
     let mut m = Machine::new(Policy { run_once: true, ..policy() }, 0);
-    m.on(Event::Launch { attempt: 1 }, at(0)).unwrap();
-    m.on(Event::Started { attempt: 1 }, at(1)).unwrap();
-    assert_eq!(m.on(ended(1, 0), at(2)).unwrap(), []);
+    m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
+    m.handle(Event::Started { attempt: 1 }, at(1)).unwrap();
+    assert_eq!(m.handle(ended(1, 0), at(2)).unwrap(), []);
     assert!(m.is_final());
 }
 
 fn job(timeout: Option<Span>) -> Machine {
     let mut m = Machine::new(Policy { run_once: true, timeout, ..policy() }, 0);
-    m.on(Event::Launch { attempt: 1 }, at(0)).unwrap();
-    m.on(Event::Started { attempt: 1 }, at(1)).unwrap();
+    m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
+    m.handle(Event::Started { attempt: 1 }, at(1)).unwrap();
     m
 }
 
 #[test]
-fn a_job_that_fails_is_not_started_again_here() {
+fn failed_job_is_not_restarted_locally() {
     let mut m = job(None);
-    assert_eq!((m.deadline(), m.on(ended(1, 3), at(2)).unwrap()), (None, vec![]));
+    assert_eq!((m.deadline(), m.handle(ended(1, 3), at(2)).unwrap()), (None, vec![]));
     assert_eq!(*m.state(), State::Failed { reason: exited(3, Span::millis(5)) });
     let mut m = Machine::new(Policy { run_once: true, ..policy() }, 0);
-    m.on(Event::Launch { attempt: 1 }, at(0)).unwrap();
+    m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
     let reason = Reason::CommandNotFound { command: "x".into() };
-    m.on(Event::StartFailed { attempt: 1, reason: reason.clone(), elsewhere: false, jitter: 0.0 }, at(1)).unwrap();
+    m.handle(Event::StartFailed { attempt: 1, reason: reason.clone(), elsewhere: false, jitter: 0.0 }, at(1)).unwrap();
     assert_eq!(*m.state(), State::Failed { reason });
 }
 
@@ -159,25 +159,25 @@ fn a_job_that_fails_is_not_started_again_here() {
 fn a_job_that_takes_too_long_is_stopped_and_has_failed() {
     let mut m = job(Some(Span::secs(60)));
     assert_eq!(m.deadline(), Some(Duration::from_millis(60_001)));
-    assert_eq!(m.on(Event::Tick, at(60_000)).unwrap(), []);
-    assert_eq!(m.on(Event::Tick, at(60_001)).unwrap(), [Action::Stop { attempt: 1 }]);
-    assert_eq!(m.on(Event::Tick, at(75_001)).unwrap(), [Action::Kill { attempt: 1 }], "grace and margin have passed");
-    m.on(ended(1, 0), at(75_002)).unwrap(); // too late to count as success
+    assert_eq!(m.handle(Event::Tick, at(60_000)).unwrap(), []);
+    assert_eq!(m.handle(Event::Tick, at(60_001)).unwrap(), [Action::Stop { attempt: 1 }]);
+    assert_eq!(m.handle(Event::Tick, at(75_001)).unwrap(), [Action::Kill { attempt: 1 }], "grace and margin have passed");
+    m.handle(ended(1, 0), at(75_002)).unwrap(); // too late to count as success
     assert_eq!(*m.state(), State::Failed { reason: Reason::TimedOut { after: Span::secs(60) } });
     // Uptime from before the agent restarted counts towards the timeout.
     let mut m = Machine::new(Policy { run_once: true, timeout: Some(Span::secs(60)), ..policy() }, 0);
-    m.on(Event::Recovered { attempt: 1, up: Duration::from_secs(50) }, at(100_000)).unwrap();
-    assert_eq!(m.on(Event::Tick, at(110_000)).unwrap(), [Action::Stop { attempt: 1 }]);
+    m.handle(Event::Recovered { attempt: 1, up: Duration::from_secs(50) }, at(100_000)).unwrap();
+    assert_eq!(m.handle(Event::Tick, at(110_000)).unwrap(), [Action::Stop { attempt: 1 }]);
 }
 
 #[test]
 fn an_event_of_an_older_run_is_refused_and_changes_nothing() {
     let mut m = Machine::new(policy(), 0);
-    m.on(Event::Launch { attempt: 1 }, at(0)).unwrap();
-    m.on(Event::Started { attempt: 1 }, at(1)).unwrap();
+    m.handle(Event::Launch { attempt: 1 }, at(0)).unwrap();
+    m.handle(Event::Started { attempt: 1 }, at(1)).unwrap();
     let before = m.clone();
-    assert!(m.on(ended(9, 0), at(2)).is_err());
-    assert!(m.on(Event::Launch { attempt: 1 }, at(2)).is_err());
+    assert!(m.handle(ended(9, 0), at(2)).is_err());
+    assert!(m.handle(Event::Launch { attempt: 1 }, at(2)).is_err());
     assert_eq!(m, before);
 }
 
@@ -253,7 +253,7 @@ proptest! {
         for (event, pause) in events {
             now += pause;
             let before = m.clone();
-            if m.on(event, at(now)).is_err() {
+            if m.handle(event, at(now)).is_err() {
                 prop_assert_eq!(&m, &before);
             }
             // A final state is never left, and every transient state has a deadline.
@@ -271,20 +271,20 @@ proptest! {
         ending in prop::collection::vec((any::<u8>(), 0.0f64..1.0), 1..20),
     ) {
         let (mut m, mut host, mut now) = (Machine::new(policy(), 0), Host::default(), 0);
-        host.perform(&m.on(Event::Launch { attempt: 1 }, at(now)).unwrap());
+        host.perform(&m.handle(Event::Launch { attempt: 1 }, at(now)).unwrap());
         for (dice, jitter, pause) in steps {
             if m.is_final() { break }
             now += pause;
-            let actions = m.on(host.event(dice, jitter), at(now)).unwrap();
+            let actions = m.handle(host.event(dice, jitter), at(now)).unwrap();
             host.perform(&actions);
         }
-        host.perform(&m.on(Event::StopRequested, at(now)).unwrap());
+        host.perform(&m.handle(Event::StopRequested, at(now)).unwrap());
         // The host may be slow, but eventually obeys.
         let dice = ending.into_iter().chain(std::iter::repeat_n((2, 0.0), 4));
         for (dice, jitter) in dice {
             if m.is_final() { break }
             now = m.deadline().map_or(now, |d| d.as_millis() as u64);
-            let actions = m.on(host.event(dice, jitter), at(now)).unwrap();
+            let actions = m.handle(host.event(dice, jitter), at(now)).unwrap();
             prop_assert!(!actions.iter().any(|a| matches!(a, Action::Start { .. })), "started after a stop");
         }
         prop_assert!(m.is_final(), "{:?}", m.state());

@@ -21,7 +21,7 @@ pub fn describe(state: &State, running: Option<Reason>) -> (Phase, Option<Reason
 
 /// Reconstructs the final state from a reported phase and reason, including one reported while `after_stop` was
 /// running.
-pub fn end(phase: Phase, reason: Option<Reason>) -> State {
+pub fn final_state(phase: Phase, reason: Option<Reason>) -> State {
     let reason = match reason {
         Some(Reason::AfterStopRuns { last }) => *last,
         other => other.unwrap_or(Reason::StopRequested),

@@ -33,10 +33,10 @@ pub fn copy_tree(from: &Path, to: &Path, owner: Option<Owner>) -> io::Result<()>
 }
 
 /// Returns the total size of the files below `dir`. Unreadable ones count as 0. Blocking.
-pub fn size_of(dir: &Path) -> u64 {
+pub fn dir_size(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().filter_map(Result::ok);
     let size = |entry: fs::DirEntry| match entry.metadata() {
-        Ok(meta) if meta.is_dir() => size_of(&entry.path()),
+        Ok(meta) if meta.is_dir() => dir_size(&entry.path()),
         Ok(meta) => meta.len(),
         Err(_) => 0,
     };
@@ -50,7 +50,7 @@ mod tests {
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
     #[test]
-    fn a_copy_is_whole_and_its_users_own() {
+    fn copy_is_complete_and_owned_by_the_user() {
         let dir = tempfile::tempdir().unwrap();
         let (from, to) = (dir.path().join("from"), dir.path().join("to"));
         fs::create_dir_all(from.join("bin")).unwrap();
@@ -67,6 +67,6 @@ mod tests {
         }
         assert_eq!(fs::metadata(to.join("bin/run")).unwrap().mode() & 0o777, 0o755);
         assert_eq!(fs::metadata("/etc/passwd").unwrap().uid(), 0, "what a link leads to is not touched");
-        assert_eq!(size_of(&from), 9 + "/etc/passwd".len() as u64);
+        assert_eq!(dir_size(&from), 9 + "/etc/passwd".len() as u64);
     }
 }

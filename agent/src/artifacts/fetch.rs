@@ -6,24 +6,24 @@ use std::time::Duration;
 
 use optimus_common::Bytes;
 use optimus_common::artifact::{ArtifactHead, ArtifactRequest, Digest};
-use optimus_common::protocol::{Message, Refused, VERSION_ARTIFACTS};
-use optimus_host::bundle::digest_of;
-use optimus_host::telemetry::Chain;
+use optimus_common::protocol::{Message, PeerRejection, VERSION_ARTIFACTS};
+use optimus_host::bundle::compute_digest;
+use optimus_host::telemetry::ErrorChain;
 use optimus_host::transport::{FrameReader, FrameWriter};
 use tokio::io::AsyncWriteExt as _;
 
 use super::{Artifacts, ServerLink};
 
 /// Time limit for a download, including the time the server needs to fetch the artifact itself.
-pub const FETCH_WITHIN: Duration = Duration::from_secs(900);
+pub const FETCH_TIMEOUT: Duration = Duration::from_secs(900);
 /// Maximum wait for the next data from the server.
-const SILENT: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay after a failed attempt.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Maximum size of the response that precedes the file.
 const HEAD_MAX: usize = 4 << 10;
 /// Bytes read from the stream at a time.
-const STEP: usize = 256 << 10;
+const CHUNK_SIZE: usize = 256 << 10;
 
 impl Artifacts {
     /// Downloads and verifies the whole file. Returns whether a build produced it. The error describes the last
@@ -31,51 +31,51 @@ impl Artifacts {
     pub(super) async fn fetch(&self, digest: Digest) -> Result<bool, String> {
         let clock = &self.env.clock;
         let mut link = self.link.subscribe();
-        let mut why = "not connected to a server".to_owned();
+        let mut last_error = "not connected to a server".to_owned();
         let fetched = async {
             loop {
                 let Ok(server) = link.wait_for(Option::is_some).await.map(|link| link.clone()) else { std::future::pending().await };
                 let Some(server) = server else { continue };
                 match self.fetch_from(&server, digest).await {
                     Ok(built) => {
-                        self.set_trouble(digest, None);
+                        self.set_fetch_error(digest, None);
                         return built;
                     }
                     Err(error) => {
                         tracing::debug!(artifact = %digest, error, "an artifact was not fetched; trying again");
-                        self.set_trouble(digest, Some(error.clone()));
-                        why = error;
+                        self.set_fetch_error(digest, Some(error.clone()));
+                        last_error = error;
                     }
                 }
-                clock.sleep(PAUSE).await;
+                clock.sleep(RETRY_DELAY).await;
             }
         };
         tokio::select! {
             built = fetched => return Ok(built),
-            () = clock.sleep(FETCH_WITHIN) => {}
+            () = clock.sleep(FETCH_TIMEOUT) => {}
         }
-        Err(format!("artifact {digest} was not here within {} minutes: {why}", FETCH_WITHIN.as_secs() / 60))
+        Err(format!("artifact {digest} was not here within {} minutes: {last_error}", FETCH_TIMEOUT.as_secs() / 60))
     }
 
     async fn fetch_from(&self, server: &ServerLink, digest: Digest) -> Result<bool, String> {
         if server.version < VERSION_ARTIFACTS {
             return Err("the server is too old to give artifacts".into());
         }
-        let text = |error: &(dyn std::error::Error + 'static)| Chain(error).to_string();
+        let text = |error: &(dyn std::error::Error + 'static)| ErrorChain(error).to_string();
         let unwritten = |error: io::Error| format!("it cannot be written on this node: {error}");
         let path = self.partial_path(digest);
         let offset = fs::metadata(&path).map_or(0, |meta| meta.len());
         let (send, receive) = server.connection.open_bi().await.map_err(|e| text(&e))?;
         let (mut writer, mut reader) = (FrameWriter::new(send), FrameReader::new(receive, HEAD_MAX));
-        let asked = async {
+        let response = async {
             writer.send(ArtifactRequest { digest, offset }).await?;
             writer.finish()?;
             reader.next().await
         };
         // The server may have to fetch the artifact first.
-        let head = match tokio::time::timeout(FETCH_WITHIN, asked).await.map_err(|_| "the server does not answer")? {
+        let head = match tokio::time::timeout(FETCH_TIMEOUT, response).await.map_err(|_| "the server does not answer")? {
             Ok(Some(Message::ArtifactHead(head))) => head,
-            Ok(Some(Message::Refused(Refused { message, .. }))) => return Err(message),
+            Ok(Some(Message::PeerRejection(PeerRejection { message, .. }))) => return Err(message),
             Ok(_) => return Err("the server answered with something else".into()),
             Err(error) => return Err(text(&error)),
         };
@@ -85,7 +85,8 @@ impl Artifacts {
         let mut have = offset;
         self.set_progress(digest, Some((Bytes(have), size)));
         loop {
-            let chunk = tokio::time::timeout(SILENT, stream.read_chunk(STEP, true)).await.map_err(|_| "the server fell silent")?;
+            let chunk =
+                tokio::time::timeout(IDLE_TIMEOUT, stream.read_chunk(CHUNK_SIZE, true)).await.map_err(|_| "the server fell silent")?;
             let Some(chunk) = chunk.map_err(|e| text(&e))? else { break };
             file.write_all(&chunk.bytes).await.map_err(unwritten)?;
             have += chunk.bytes.len() as u64;
@@ -98,7 +99,7 @@ impl Artifacts {
         drop(file);
         let checked = tokio::task::spawn_blocking({
             let path = path.clone();
-            move || fs::File::open(path).and_then(digest_of)
+            move || fs::File::open(path).and_then(compute_digest)
         });
         match checked.await.map_err(|e| text(&e))? {
             Ok(found) if found == (digest, size) => Ok(built),

@@ -8,7 +8,7 @@
 
 mod copy;
 mod fetch;
-mod offer;
+mod upload;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -21,18 +21,18 @@ use optimus_common::Bytes;
 use optimus_common::artifact::Digest;
 use optimus_common::env::Env;
 use optimus_host::bundle::{UnpackLimits, unpack};
-use optimus_host::telemetry::Chain;
+use optimus_host::telemetry::ErrorChain;
 use tokio::sync::watch;
 
-pub use self::copy::{Owner, copy_tree, size_of};
-pub use self::fetch::FETCH_WITHIN;
+pub use self::copy::{Owner, copy_tree, dir_size};
+pub use self::fetch::FETCH_TIMEOUT;
 
 const TREES: &str = "trees";
 const PARTIAL: &str = "partial";
 /// Size limit of all trees together. Trees in use are not evicted.
 const TREES_BYTES_MAX: Bytes = Bytes::mib(20 * 1024);
 /// A tree that is unused for this long is evicted.
-const TREE_KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
+const TREE_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The current connection to a server.
 #[derive(Debug, Clone)]
@@ -57,7 +57,7 @@ struct Entry {
     /// Bytes fetched and total bytes.
     progress: Option<(Bytes, Bytes)>,
     /// The last fetch error, and the most bytes that had been fetched by then.
-    trouble: Option<(String, Bytes)>,
+    last_error: Option<(String, Bytes)>,
 }
 
 /// Fetches artifacts and caches them unpacked.
@@ -92,7 +92,7 @@ impl Artifacts {
     }
 
     /// Sets or clears the connection to the servers.
-    pub fn connected(&self, link: Option<ServerLink>) {
+    pub fn set_link(&self, link: Option<ServerLink>) {
         self.link.send_replace(link);
     }
 
@@ -108,12 +108,12 @@ impl Artifacts {
     }
 
     /// Returns the last error of a fetch that is being retried, until the fetch gets further than it was at that error.
-    pub fn trouble(&self, digest: Digest) -> Option<String> {
+    pub fn fetch_error(&self, digest: Digest) -> Option<String> {
         let entries = self.lock();
         let entry = entries.get(&digest)?;
-        let (why, had) = entry.trouble.as_ref()?;
+        let (reason, had) = entry.last_error.as_ref()?;
         let (have, _) = entry.progress.unwrap_or_default();
-        (have <= *had).then(|| why.clone())
+        (have <= *had).then(|| reason.clone())
     }
 
     /// Whether the artifact is being fetched or is waiting for a server. The start can still be abandoned safely then.
@@ -127,23 +127,23 @@ impl Artifacts {
         }
     }
 
-    fn set_trouble(&self, digest: Digest, why: Option<String>) {
+    fn set_fetch_error(&self, digest: Digest, reason: Option<String>) {
         if let Some(entry) = self.lock().get_mut(&digest) {
             let (have, _) = entry.progress.unwrap_or_default();
-            let had = entry.trouble.take().map_or(Bytes(0), |(_, had)| had);
-            entry.trouble = why.map(|why| (why, have.max(had)));
+            let had = entry.last_error.take().map_or(Bytes(0), |(_, had)| had);
+            entry.last_error = reason.map(|reason| (reason, have.max(had)));
         }
     }
 
-    fn hold(self: &Arc<Self>, digest: Digest) -> (Tree, Arc<tokio::sync::Mutex<()>>) {
+    fn hold(self: &Arc<Self>, digest: Digest) -> (ArtifactTree, Arc<tokio::sync::Mutex<()>>) {
         let mut entries = self.lock();
         let entry = entries.entry(digest).or_default();
         entry.users += 1;
-        (Tree { artifacts: self.clone(), digest }, entry.work.clone())
+        (ArtifactTree { artifacts: self.clone(), digest }, entry.work.clone())
     }
 
     /// Returns the unpacked artifact, fetching it if necessary.
-    pub async fn tree(self: &Arc<Self>, digest: Digest) -> Result<Tree, ArtifactError> {
+    pub async fn tree(self: &Arc<Self>, digest: Digest) -> Result<ArtifactTree, ArtifactError> {
         let (tree, work) = self.hold(digest);
         let _one_at_a_time = work.lock().await;
         if !tree.path().is_dir() {
@@ -183,7 +183,7 @@ impl Artifacts {
         let (partial, path) = (self.partial_path(digest), self.tree_path(digest));
         let fresh = path.with_extension("new");
         let failed =
-            |error: &(dyn std::error::Error + 'static)| ArtifactError(format!("failed to unpack artifact {digest}: {}", Chain(error)));
+            |error: &(dyn std::error::Error + 'static)| ArtifactError(format!("failed to unpack artifact {digest}: {}", ErrorChain(error)));
         let limits = if built { UnpackLimits::BUILT } else { UnpackLimits::SOURCE };
         if let Err(error) = self.sweep() {
             tracing::warn!(%error, "failed to delete unused artifacts");
@@ -224,9 +224,9 @@ impl Artifacts {
         let mut kept = 0;
         for (used_at, digest) in trees.into_iter().rev() {
             let path = self.tree_path(digest);
-            kept += copy::size_of(&path);
+            kept += copy::dir_size(&path);
             let unused = SystemTime::now().duration_since(used_at).unwrap_or_default();
-            if kept <= TREES_BYTES_MAX.0 && unused < TREE_KEPT {
+            if kept <= TREES_BYTES_MAX.0 && unused < TREE_TTL {
                 continue;
             }
             // Rename under the lock, so that no run starts to copy the tree.
@@ -247,7 +247,7 @@ impl Artifacts {
 pub struct ArtifactFile {
     path: PathBuf,
     _one_at_a_time: tokio::sync::OwnedMutexGuard<()>,
-    _held: Tree,
+    _held: ArtifactTree,
 }
 
 impl ArtifactFile {
@@ -266,18 +266,18 @@ impl Drop for ArtifactFile {
 
 /// An unpacked artifact. It is not evicted while this handle exists.
 #[derive(Debug)]
-pub struct Tree {
+pub struct ArtifactTree {
     artifacts: Arc<Artifacts>,
     digest: Digest,
 }
 
-impl Tree {
+impl ArtifactTree {
     pub fn path(&self) -> PathBuf {
         self.artifacts.tree_path(self.digest)
     }
 }
 
-impl Drop for Tree {
+impl Drop for ArtifactTree {
     fn drop(&mut self) {
         let mut entries = self.artifacts.lock();
         if let Some(entry) = entries.get_mut(&self.digest) {
@@ -296,7 +296,7 @@ mod tests {
     use crate::testing::test_env;
 
     #[test]
-    fn what_was_half_fetched_for_nobody_goes_also_with_the_next_agent() {
+    fn abandoned_partial_files_are_deleted_also_after_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let artifacts = Artifacts::open(dir.path(), test_env()).unwrap();
         let (wanted, given_up) = (Digest([1; 32]), Digest([2; 32]));
@@ -315,21 +315,21 @@ mod tests {
     }
 
     #[test]
-    fn why_an_artifact_does_not_come_is_known_while_it_is_tried_again() {
+    fn fetch_error_is_reported_during_retries() {
         let dir = tempfile::tempdir().unwrap();
         let artifacts = Artifacts::open(dir.path(), test_env()).unwrap();
         let digest = Digest([1; 32]);
         let _held = artifacts.hold(digest);
         let came = |done| artifacts.set_progress(digest, Some((Bytes(done), Bytes(100))));
         came(40);
-        assert_eq!(artifacts.trouble(digest), None);
-        artifacts.set_trouble(digest, Some("no space".to_owned()));
+        assert_eq!(artifacts.fetch_error(digest), None);
+        artifacts.set_fetch_error(digest, Some("no space".to_owned()));
         came(30); // restarted
-        assert_eq!(artifacts.trouble(digest).as_deref(), Some("no space"));
+        assert_eq!(artifacts.fetch_error(digest).as_deref(), Some("no space"));
         came(50);
-        assert_eq!(artifacts.trouble(digest), None, "there is room again");
-        artifacts.set_trouble(digest, Some("no space".to_owned()));
-        artifacts.set_trouble(digest, None);
-        assert_eq!(artifacts.trouble(digest), None, "all of it is here");
+        assert_eq!(artifacts.fetch_error(digest), None, "there is room again");
+        artifacts.set_fetch_error(digest, Some("no space".to_owned()));
+        artifacts.set_fetch_error(digest, None);
+        assert_eq!(artifacts.fetch_error(digest), None, "all of it is here");
     }
 }

@@ -3,18 +3,18 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use optimus_common::attach::{PIECE_MAX, channel};
-use optimus_common::protocol::Piece;
-use optimus_host::tree::{Root, Sink, Source};
+use optimus_common::attach::{STREAM_CHUNK_MAX, channel};
+use optimus_common::protocol::StreamChunk;
+use optimus_host::safe_tar::{CallbackReader, CallbackWriter, ConfinedDir};
 use tokio::sync::mpsc;
 
-use super::{Pieces, inside, output};
+use super::{AttachChannels, namespaces, output_chunk};
 use crate::driver::Run;
 
 /// Opens the root directory of the process and resolves `path` in it. A relative path starts at the working directory.
 /// This uses the agent's privileges, because a process can hide both from its own user.
-fn place(pid: u32, path: &str) -> io::Result<(Root, PathBuf)> {
-    let root = Root::open(Path::new(&format!("/proc/{pid}/root")))?;
+fn resolve_path(pid: u32, path: &str) -> io::Result<(ConfinedDir, PathBuf)> {
+    let root = ConfinedDir::open(Path::new(&format!("/proc/{pid}/root")))?;
     let path = Path::new(path);
     if path.is_absolute() {
         return Ok((root, path.to_owned()));
@@ -22,30 +22,30 @@ fn place(pid: u32, path: &str) -> io::Result<(Root, PathBuf)> {
     Ok((root, std::fs::read_link(format!("/proc/{pid}/cwd"))?.join(path)))
 }
 
-pub(super) async fn download(run: &dyn Run, path: String, pieces: Pieces) -> Result<(), String> {
-    let (pid, Pieces { mut from_client, to_client }) = (run.pid(), pieces);
-    let (root, inner) = place(pid, &path).map_err(|e| e.to_string())?;
-    let pack = inside::with_rights(pid, move || {
-        let give = |bytes| to_client.blocking_send(output(bytes)).is_ok();
-        root.pack(&inner, io::BufWriter::with_capacity(PIECE_MAX, Sink { piece_max: PIECE_MAX, give }))
+pub(super) async fn download(run: &dyn Run, path: String, channels: AttachChannels) -> Result<(), String> {
+    let (pid, AttachChannels { mut from_client, to_client }) = (run.pid(), channels);
+    let (root, inner) = resolve_path(pid, &path).map_err(|e| e.to_string())?;
+    let pack = namespaces::with_credentials(pid, move || {
+        let give = |bytes| to_client.blocking_send(output_chunk(bytes)).is_ok();
+        root.pack(&inner, io::BufWriter::with_capacity(STREAM_CHUNK_MAX, CallbackWriter { chunk_max: STREAM_CHUNK_MAX, send: give }))
     });
     tokio::select! {
         packed = pack => packed.map_err(|error| format!("{path}: {error}")),
-        () = gone(&mut from_client) => Err("nobody waits for it any more".to_owned()),
+        () = wait_for_disconnect(&mut from_client) => Err("nobody waits for it any more".to_owned()),
     }
 }
 
-pub(super) async fn upload(run: &dyn Run, path: String, pieces: Pieces) -> Result<(), String> {
-    let (pid, Pieces { mut from_client, to_client: _still_there }) = (run.pid(), pieces);
-    let (root, inner) = place(pid, &path).map_err(|e| e.to_string())?;
-    let unpack = inside::with_rights(pid, move || {
+pub(super) async fn upload(run: &dyn Run, path: String, channels: AttachChannels) -> Result<(), String> {
+    let (pid, AttachChannels { mut from_client, to_client: _still_there }) = (run.pid(), channels);
+    let (root, inner) = resolve_path(pid, &path).map_err(|e| e.to_string())?;
+    let unpack = namespaces::with_credentials(pid, move || {
         let take = || loop {
-            let piece = from_client.blocking_recv()?;
-            if piece.channel == channel::INPUT {
-                return Some(piece.bytes);
+            let chunk = from_client.blocking_recv()?;
+            if chunk.channel == channel::INPUT {
+                return Some(chunk.bytes);
             }
         };
-        root.unpack(&inner, Source::new(take))
+        root.unpack(&inner, CallbackReader::new(take))
     });
     match unpack.await {
         Ok(0) => Err(format!("{path}: the archive is empty")),
@@ -54,6 +54,6 @@ pub(super) async fn upload(run: &dyn Run, path: String, pieces: Pieces) -> Resul
     }
 }
 
-async fn gone(from_client: &mut mpsc::Receiver<Piece>) {
+async fn wait_for_disconnect(from_client: &mut mpsc::Receiver<StreamChunk>) {
     while from_client.recv().await.is_some() {}
 }

@@ -15,7 +15,7 @@ use optimus_common::{Name, WorkloadKey};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 
 /// The directories that each project may access, including everything below them.
-pub type Allowed = BTreeMap<Name, Vec<PathBuf>>;
+pub type AllowedDirectories = BTreeMap<Name, Vec<PathBuf>>;
 
 /// Opens a directory, refusing any symlink in its path.
 pub(super) fn open(path: &Path) -> io::Result<File> {
@@ -25,7 +25,7 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
 
 /// Checks that the workload `key` may access the directory `path`, and returns its real location. The error is
 /// human-readable.
-pub(super) fn find(allowed: &Allowed, data_dir: &Path, key: &WorkloadKey, path: &str) -> Result<PathBuf, String> {
+pub(super) fn resolve(allowed: &AllowedDirectories, data_dir: &Path, key: &WorkloadKey, path: &str) -> Result<PathBuf, String> {
     directory::check(path)?;
     let below = |root: &PathBuf| Some((root.clone(), Path::new(path).strip_prefix(root).ok()?.to_owned()));
     let Some((root, rest)) = allowed.get(&key.project).into_iter().flatten().find_map(below) else {
@@ -44,7 +44,7 @@ pub(super) fn find(allowed: &Allowed, data_dir: &Path, key: &WorkloadKey, path: 
 }
 
 /// Checks that a directory can be swapped with one restored below `volumes`. The error is human-readable.
-pub(super) fn may_change_places(at: &Path, volumes: &Path) -> Result<(), String> {
+pub(super) fn check_swappable(at: &Path, volumes: &Path) -> Result<(), String> {
     let device = |path: &Path| Some(open(path).ok()?.metadata().ok()?.dev());
     // A missing directory is recreated in its parent.
     let there = device(at).or_else(|| device(at.parent()?));
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_the_operator_allows_is_found_and_no_link_leads_out_of_it() {
+    fn only_allowed_directories_resolve_and_symlinks_do_not_escape() {
         let dir = tempfile::tempdir().unwrap();
         let root = fs::canonicalize(dir.path()).unwrap();
         let (disk, data) = (root.join("disk"), root.join("disk/agent"));
@@ -73,9 +73,9 @@ mod tests {
         symlink(&disk, root.join("srv")).unwrap();
         symlink(root.join("secret"), disk.join("site/link")).unwrap();
         let name = |text: &str| text.parse::<Name>().unwrap();
-        let allowed = Allowed::from([(name("shop"), vec![root.join("srv")])]);
+        let allowed = AllowedDirectories::from([(name("shop"), vec![root.join("srv")])]);
         let key = |project: &str| WorkloadKey { project: name(project), environment: name("prod"), workload: name("db") };
-        let at = |project: &str, path: &str| find(&allowed, &data, &key(project), &root.join(path).display().to_string());
+        let at = |project: &str, path: &str| resolve(&allowed, &data, &key(project), &root.join(path).display().to_string());
         assert_eq!(at("shop", "srv/site"), Ok(disk.join("site")));
         assert!(at("bank", "srv/site").unwrap_err().contains("does not let bank have"));
         for refused in ["secret", "srvx", "srv/../secret", "srv", "srv/agent", "srv/agent/volumes"] {
@@ -83,8 +83,8 @@ mod tests {
         }
         assert!(open(&at("shop", "srv/site/files").unwrap()).is_ok());
         assert!(open(&at("shop", "srv/site/link").unwrap()).is_err());
-        assert_eq!(may_change_places(&disk.join("site"), &data), Ok(()));
-        assert_eq!(may_change_places(&disk.join("site/gone"), &data), Ok(()));
-        assert!(may_change_places(Path::new("/proc/self"), &data).is_err());
+        assert_eq!(check_swappable(&disk.join("site"), &data), Ok(()));
+        assert_eq!(check_swappable(&disk.join("site/gone"), &data), Ok(()));
+        assert!(check_swappable(Path::new("/proc/self"), &data).is_err());
     }
 }

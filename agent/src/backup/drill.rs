@@ -10,17 +10,20 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use optimus_common::backup::place::Place;
-use optimus_common::backup::{Answer, Drill, Drilled, FailureKind, Job, Line, Order, Progress, Replay, Repository, Restore, Task};
+use optimus_common::backup::destination::BackupDestination;
+use optimus_common::backup::{
+    BackupEvent, BackupRequest, BackupTaskOutput, DrillParams, DrillSummary, FailureKind, Progress, ReplayParams, RepositoryConfig,
+    RestoreParams, WorkerJob, WorkerTask,
+};
 use optimus_common::protocol::{Blob, DesiredAlloc};
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::{AllocId, Name, Timestamp};
 use tokio_util::sync::CancellationToken;
 
 use super::dump::Spool;
-use super::{Asker, Backups, failed};
+use super::{Backups, Requester, failed};
 use crate::alloc::worker::{Context, alloc_dir};
-use crate::driver::{Driver, Ended, StartRequest};
+use crate::driver::{Driver, RunEnd, StartRequest};
 use crate::logs;
 
 /// Prefix of scratch environment names. No user's environment has it followed by `ID_DIGITS` hex digits.
@@ -28,7 +31,7 @@ const SCRATCH: &str = "drill-";
 const ID_DIGITS: usize = 32;
 
 /// The allocation that a drill's check is modelled on, and its driver.
-pub struct Copy {
+pub struct DrillTarget {
     pub alloc: Arc<DesiredAlloc>,
     pub driver: Arc<dyn Driver>,
 }
@@ -67,47 +70,47 @@ pub(super) fn sweep(volumes_dir: &Path) {
 }
 
 impl Backups {
-    fn replay_alone(&self, order: &Order, until: Timestamp) -> Result<(Replay, Option<Spool>), String> {
-        if Place::is_local(order.to.as_deref()) {
-            let wal = self.wal_dir(&order.workload, order.to.as_deref())?;
-            return Ok((Replay { wal, until, far: None, goes_on: false }, None));
+    fn replay_from_destination(&self, request: &BackupRequest, until: Timestamp) -> Result<(ReplayParams, Option<Spool>), String> {
+        if BackupDestination::is_local(request.to.as_deref()) {
+            let wal = self.wal_dir(&request.workload, request.to.as_deref())?;
+            return Ok((ReplayParams { wal, until, far: None, goes_on: false }, None));
         }
-        let (wal, spool) = self.scratch_log(order)?;
-        Ok((Replay { wal, until, far: Some(order.workload.workload.to_string()), goes_on: false }, Some(spool)))
+        let (wal, spool) = self.scratch_wal_dir(request)?;
+        Ok((ReplayParams { wal, until, far: Some(request.workload.workload.to_string()), goes_on: false }, Some(spool)))
     }
 
     pub(super) async fn drill(
         &self,
-        order: &Order,
-        drill: &Drill,
-        repository: Repository,
-        copy: Option<Copy>,
+        request: &BackupRequest,
+        drill: &DrillParams,
+        repository: RepositoryConfig,
+        drill_target: Option<DrillTarget>,
         ctx: &Context,
-        asker: &Asker,
-    ) -> Line {
-        let environment = Name::new(format!("{SCRATCH}{}", order.id.0.simple()));
+        requester: &Requester,
+    ) -> BackupEvent {
+        let environment = Name::new(format!("{SCRATCH}{}", request.id.0.simple()));
         let environment = environment.expect("letters, a dash and hexadecimal digits");
-        let dir = self.volumes_dir.join(order.workload.project.as_str()).join(environment.as_str());
+        let dir = self.volumes_dir.join(request.workload.project.as_str()).join(environment.as_str());
         let left = dir.clone();
         let _ = tokio::task::spawn_blocking(move || remove(&left)).await; // `remove` logs failures
         let scratch = Scratch(dir);
         // Use only the WAL stored with the backup, so that the drill tests it too.
-        let replay = match drill.until.map(|until| self.replay_alone(order, until)).transpose() {
+        let replay = match drill.until.map(|until| self.replay_from_destination(request, until)).transpose() {
             Ok(replay) => replay,
-            Err(why) => return failed(FailureKind::Storage, why),
+            Err(reason) => return failed(FailureKind::Storage, reason),
         };
         let (replay, _log) = replay.unzip();
         let (snapshot, target) = (drill.snapshot.clone(), scratch.0.clone());
-        let restore = Restore { snapshot, paths: vec![], target, dry_run: false, replay, durable: false };
-        let restored = match self.ask(Job { repository, task: Task::Restore(restore) }, asker).await {
-            Line::Done(Answer::Restored(restored)) => restored,
+        let restore = RestoreParams { snapshot, paths: vec![], target, dry_run: false, replay, durable: false };
+        let restored = match self.run_job(WorkerJob { repository, task: WorkerTask::Restore(restore) }, requester).await {
+            BackupEvent::Done(BackupTaskOutput::Restored(restored)) => restored,
             other => return other,
         };
         if !drill.check.is_empty() {
-            let Some(copy) = copy else {
+            let Some(drill_target) = drill_target else {
                 return failed(FailureKind::Refused, "all was restored, but its check needs a copy on this node, and there is none");
             };
-            asker.tell.send_replace(Line::Progress(Progress {
+            requester.events.send_replace(BackupEvent::Progress(Progress {
                 files: restored.files,
                 bytes: restored.bytes,
                 total_bytes: Some(restored.bytes),
@@ -116,25 +119,25 @@ impl Backups {
             if let Err(error) = fs::set_permissions(&scratch.0, fs::Permissions::from_mode(0o711)) {
                 return failed(FailureKind::Storage, format!("{}: {error}", scratch.0.display()));
             }
-            if let Err(why) = check(order, drill, &environment, copy, ctx, &asker.called_off).await {
-                return failed(FailureKind::Refused, format!("all was restored, but its check {why}"));
+            if let Err(reason) = run_check(request, drill, &environment, drill_target, ctx, &requester.cancel).await {
+                return failed(FailureKind::Refused, format!("all was restored, but its check {reason}"));
             }
         }
         let made = scratch.0.clone();
         let _ = tokio::task::spawn_blocking(move || remove(&made)).await;
-        Line::Done(Answer::Drilled(Drilled { restored, checked: !drill.check.is_empty() }))
+        BackupEvent::Done(BackupTaskOutput::Drilled(DrillSummary { restored, checked: !drill.check.is_empty() }))
     }
 }
 
-async fn check(
-    order: &Order,
-    drill: &Drill,
+async fn run_check(
+    order: &BackupRequest,
+    drill: &DrillParams,
     environment: &Name,
-    copy: Copy,
+    drill_target: DrillTarget,
     ctx: &Context,
     called_off: &CancellationToken,
 ) -> Result<(), String> {
-    let Copy { alloc, driver } = copy;
+    let DrillTarget { alloc, driver } = drill_target;
     let spec = alloc.spec().map_err(|error| format!("could not be started: {error}"))?;
     let spec = as_check(spec, drill.check.clone());
     let mut alloc = DesiredAlloc::clone(&alloc);
@@ -142,13 +145,13 @@ async fn check(
     alloc.id = id;
     // Render the same config files as for the replica. If one cannot be rendered, a check that needs it fails on its
     // own.
-    let (files, _) = ctx.files.make(&alloc, &spec, 1);
-    (alloc.key.environment, alloc.ports, alloc.spec) = (environment.clone(), vec![], Blob::of(&spec));
+    let (files, _) = ctx.files.render(&alloc, &spec, 1);
+    (alloc.key.environment, alloc.ports, alloc.spec) = (environment.clone(), vec![], Blob::encode(&spec));
     driver.reap(id, 1).await; // left by a previous agent
     let dir = alloc_dir(&ctx.allocs_dir, id);
     let _ = fs::remove_dir_all(&dir); // usually absent
     let (alloc, spec, files, given_up) = (Arc::new(alloc), Arc::new(spec), files.map(Arc::new), CancellationToken::new());
-    let request = StartRequest { alloc, spec, attempt: 1, files, lease: None, given_up };
+    let request = StartRequest { alloc, spec, attempt: 1, files, lease: None, cancel: given_up };
     let started = driver.start(request).await;
     let ended = match started {
         Err(error) => Err(format!("could not be started: {}", error.reason)),
@@ -161,7 +164,7 @@ async fn check(
             };
             match ended {
                 Ok(ended) if ended.exit().is_some_and(|exit| exit.code == Some(0)) => Ok(()),
-                Ok(Ended { reason }) => {
+                Ok(RunEnd { reason }) => {
                     let last = logs::last_lines(&dir, 1).unwrap_or_default();
                     Err(format!("failed: {reason}{}", last.last().map(|line| format!(": {line}")).unwrap_or_default()))
                 }
@@ -174,7 +177,7 @@ async fn check(
     };
     driver.reap(id, 1).await;
     driver.clean_up(id, 1).await;
-    ctx.files.place().remove(id, 1);
+    ctx.files.root().remove(id, 1);
     // The relevant output is already in the result.
     if let Err(error) = fs::remove_dir_all(&dir)
         && error.kind() != io::ErrorKind::NotFound
@@ -187,7 +190,7 @@ async fn check(
 /// Returns the workload's spec with the check as its command, and without anything that would interfere with its
 /// replicas.
 fn as_check(mut spec: WorkloadSpec, argv: Vec<String>) -> WorkloadSpec {
-    spec.run = optimus_common::spec::Run::Argv(argv);
+    spec.run = optimus_common::spec::CommandLine::Argv(argv);
     spec.ports = vec![];
     spec.placement.given = vec![];
     spec.inside.before = vec![];

@@ -10,20 +10,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::RunId;
-use optimus_common::backup::Failure;
+use optimus_common::backup::BackupFailure;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
-use crate::attach::command::{Command, Input, Left, Output};
+use crate::attach::command::{Command, CommandExit, Input, Output};
 use crate::driver::Run;
 
 /// Name of the dump file, which has a directory of its own.
 pub const FILE: &str = "dump";
 /// Timeout of the dump and load commands.
-const LONGEST: Duration = Duration::from_secs(12 * 3600);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 /// Bytes kept from the end of a command's diagnostic output.
-const SAID_MAX: usize = 4 << 10;
-const PIECE: usize = 64 << 10;
+const DIAGNOSTICS_MAX: usize = 4 << 10;
+const CHUNK_SIZE: usize = 64 << 10;
 
 /// A temporary directory, removed with its contents on drop.
 pub struct Spool(pub PathBuf);
@@ -43,33 +43,33 @@ impl Drop for Spool {
 }
 
 /// A dump of the data as it was before a restore. It is kept until the next restore.
-pub struct Kept {
+pub struct SafetyDump {
     dir: PathBuf,
     restore: String,
 }
 
 /// File that holds the ID of the restore that the dump belongs to. It is written last, and before the restore changes
 /// anything.
-const OF: &str = "of";
+const RESTORE_ID_FILE: &str = "of";
 
-impl Kept {
+impl SafetyDump {
     pub fn new(dir: PathBuf, restore: RunId) -> Self {
-        Kept { dir, restore: restore.to_string() }
+        SafetyDump { dir, restore: restore.to_string() }
     }
 
     pub fn path(&self) -> PathBuf {
         self.dir.join(FILE)
     }
 
-    pub fn is_there(&self) -> bool {
-        self.path().exists() && fs::read_to_string(self.dir.join(OF)).is_ok_and(|of| of == self.restore)
+    pub fn exists(&self) -> bool {
+        self.path().exists() && fs::read_to_string(self.dir.join(RESTORE_ID_FILE)).is_ok_and(|of| of == self.restore)
     }
 
     /// Moves a dump into place. It must be on the same file system.
-    pub fn keep(&self, printed: &Path) -> io::Result<()> {
+    pub fn save(&self, printed: &Path) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
         fs::rename(printed, self.path())?;
-        let mut of = fs::File::create(self.dir.join(OF))?;
+        let mut of = fs::File::create(self.dir.join(RESTORE_ID_FILE))?;
         of.write_all(self.restore.as_bytes())?;
         of.sync_all()?;
         fs::File::open(&self.dir)?.sync_all()
@@ -77,18 +77,18 @@ impl Kept {
 
     /// Loads the safety dump back and adds the outcome to `failure`. Used when a previous agent died during a load and
     /// the restore cannot be completed.
-    pub async fn put_back(&self, runs: &[Arc<dyn Run>], argv: &[String], failure: Failure) -> Failure {
+    pub async fn roll_back(&self, runs: &[Arc<dyn Run>], argv: &[String], failure: BackupFailure) -> BackupFailure {
         let path = self.path();
         let (at, said) = (path.display(), &failure.message);
         let message = match load(runs, argv, &path).await {
             Ok(()) => {
                 // Roll back only once: a repeated request would discard later writes.
-                let _ = fs::remove_file(self.dir.join(OF));
+                let _ = fs::remove_file(self.dir.join(RESTORE_ID_FILE));
                 format!("{said}; what was there before is back, and also in {at}")
             }
-            Err(why) => format!("{said}; part of the backup may be there: what was there before is in {at}, but its command {why}"),
+            Err(reason) => format!("{said}; part of the backup may be there: what was there before is in {at}, but its command {reason}"),
         };
-        Failure { message, ..failure }
+        BackupFailure { message, ..failure }
     }
 }
 
@@ -96,10 +96,10 @@ impl Kept {
 pub async fn dump(runs: &[Arc<dyn Run>], argv: &[String], to: &Path) -> Result<(), String> {
     let failed = |error: std::io::Error| format!("{}: {error}", to.display());
     let mut file = tokio::fs::File::create_new(to).await.map_err(failed)?;
-    let (there, input) = mpsc::channel(1);
-    let _ = there.try_send(Input::End); // the channel has capacity for one
-    through(runs, argv, input, Some(&mut file)).await?;
-    drop(there);
+    let (input_tx, input) = mpsc::channel(1);
+    let _ = input_tx.try_send(Input::End); // the channel has capacity for one
+    run_in_replica(runs, argv, input, Some(&mut file)).await?;
+    drop(input_tx);
     file.sync_all().await.map_err(failed)
 }
 
@@ -107,14 +107,14 @@ pub async fn dump(runs: &[Arc<dyn Run>], argv: &[String], to: &Path) -> Result<(
 pub async fn load(runs: &[Arc<dyn Run>], argv: &[String], from: &Path) -> Result<(), String> {
     let failed = |error: std::io::Error| format!("{}: {error}", from.display());
     let mut file = tokio::fs::File::open(from).await.map_err(failed)?;
-    let (give, input) = mpsc::channel(1);
+    let (input_tx, input) = mpsc::channel(1);
     let feed = async {
         loop {
-            let mut piece = vec![0; PIECE];
+            let mut piece = vec![0; CHUNK_SIZE];
             let length = file.read(&mut piece).await.map_err(failed)?;
             piece.truncate(length);
             let input = if length == 0 { Input::End } else { Input::Bytes(piece) };
-            if give.send(input).await.is_err() || length == 0 {
+            if input_tx.send(input).await.is_err() || length == 0 {
                 // The command's exit status decides the result. Keep the sender alive until then.
                 return std::future::pending::<Result<(), String>>().await;
             }
@@ -122,12 +122,12 @@ pub async fn load(runs: &[Arc<dyn Run>], argv: &[String], from: &Path) -> Result
     };
     tokio::select! {
         fed = feed => fed,
-        done = through(runs, argv, input, None) => done,
+        done = run_in_replica(runs, argv, input, None) => done,
     }
 }
 
 /// Runs a command in one of the replicas, and fails unless it succeeds.
-async fn through(
+async fn run_in_replica(
     runs: &[Arc<dyn Run>],
     argv: &[String],
     input: mpsc::Receiver<Input>,
@@ -135,16 +135,16 @@ async fn through(
 ) -> Result<(), String> {
     let run = runs.first().ok_or("needs a copy that runs, and there is none")?;
     let (output, mut take) = mpsc::channel::<Output>(4);
-    let command = run.inside(Command { argv: argv.to_vec(), terminal: None, input, output });
+    let command = run.exec(Command { argv: argv.to_vec(), terminal: None, input, output });
     let collect = async {
         let (mut said, mut written) = (Vec::new(), Ok(()));
-        while let Some(Output { errors, bytes }) = take.recv().await {
+        while let Some(Output { is_stderr: errors, bytes }) = take.recv().await {
             match &mut printed {
                 Some(file) if !errors && written.is_ok() => written = file.write_all(&bytes).await,
                 Some(_) if !errors => {}
                 _ => {
                     said.extend_from_slice(&bytes);
-                    said.drain(..said.len().saturating_sub(SAID_MAX));
+                    said.drain(..said.len().saturating_sub(DIAGNOSTICS_MAX));
                 }
             }
         }
@@ -155,15 +155,15 @@ async fn through(
         }
         (said, written)
     };
-    let (left, (said, written)) = tokio::time::timeout(LONGEST, async { tokio::join!(command, collect) })
+    let (exit, (said, written)) = tokio::time::timeout(COMMAND_TIMEOUT, async { tokio::join!(command, collect) })
         .await
         .map_err(|_| "had not ended after 12 hours".to_owned())?;
     let last = String::from_utf8_lossy(&said).lines().last().map(|line| format!(": {}", line.chars().take(200).collect::<String>()));
-    match left {
-        Ok(Left::Code(0)) => written.map_err(|error| format!("printed what cannot be kept: {error}")),
-        Ok(Left::Code(code)) => Err(format!("ended with {code}{}", last.unwrap_or_default())),
-        Ok(Left::Signal(signal)) => Err(format!("was killed by signal {signal}")),
-        Err(why) => Err(format!("could not run: {why}")),
+    match exit {
+        Ok(CommandExit::Code(0)) => written.map_err(|error| format!("printed what cannot be kept: {error}")),
+        Ok(CommandExit::Code(code)) => Err(format!("ended with {code}{}", last.unwrap_or_default())),
+        Ok(CommandExit::Signal(signal)) => Err(format!("was killed by signal {signal}")),
+        Err(reason) => Err(format!("could not run: {reason}")),
     }
 }
 
@@ -173,18 +173,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_there_before_a_restore_is_kept_once_whoever_dies_at_the_rest() {
+    fn safety_dump_belongs_to_one_restore() {
         let dir = tempfile::tempdir().unwrap();
-        let kept = |restore| Kept::new(dir.path().join("before"), RunId(uuid::Uuid::from_u128(restore)));
+        let kept = |restore| SafetyDump::new(dir.path().join("before"), RunId(uuid::Uuid::from_u128(restore)));
         let keep = |restore, printed: &str| {
             fs::write(dir.path().join("now"), printed).unwrap();
-            kept(restore).keep(&dir.path().join("now")).unwrap();
+            kept(restore).save(&dir.path().join("now")).unwrap();
         };
-        assert!(!kept(1).is_there());
+        assert!(!kept(1).exists());
         keep(1, "first");
-        assert!(kept(1).is_there() && !kept(2).is_there());
+        assert!(kept(1).exists() && !kept(2).exists());
         keep(2, "second");
-        assert!(kept(2).is_there() && !kept(1).is_there());
+        assert!(kept(2).exists() && !kept(1).exists());
         assert_eq!(fs::read_to_string(kept(2).path()).unwrap(), "second");
     }
 }

@@ -13,29 +13,32 @@ use std::time::Duration;
 
 use optimus_common::WorkloadKey;
 use optimus_common::protocol::DesiredAlloc;
-use optimus_common::spec::Continuous;
-use optimus_common::wal::{Answer, FILE_MAX, FOLLOWED, LINE_MAX, Offer, PIECE_MAX, RECIPIENT, RESTORED, SEALED, UNDONE, is_name};
-use optimus_host::spawn::keep_up;
+use optimus_common::spec::ContinuousDatabase;
+use optimus_common::wal::{
+    ENCRYPTED_SUFFIX, FILE_MAX, LINE_MAX, POSITION_FILE, RECIPIENT, RESTORED_PREFIX, UNDONE_PREFIX, WAL_CHUNK_MAX, WalOffer, WalResponse,
+    is_valid_name,
+};
+use optimus_host::spawn::restart_on_panic;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
 use super::Backups;
-use super::sites::mounted;
+use super::repositories::require_mounted;
 use crate::alloc::worker::Context;
 
 /// Name of the socket in the agent's data directory.
 pub const SOCKET: &str = "agent.sock";
 /// Maximum number of concurrent pushes. Others wait.
-const AT_ONCE: usize = 16;
+const CONCURRENT_MAX: usize = 16;
 /// Read and write timeout. A replica may be frozen for a backup in the middle of a push.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const IO_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum overhead of compression and encryption.
 const SEAL_MAX: u64 = 1 << 20;
 
 /// Directory in the agent's backup directory. For each workload whose archive has started in a policy's directory, it
 /// has a file with that path.
-const BEGUN: &str = ".logs";
+const STARTED_DIR: &str = ".logs";
 
 /// Finds the allocation that a process belongs to.
 pub type OwnerOf = Arc<dyn Fn(u32) -> Option<Arc<DesiredAlloc>> + Send + Sync>;
@@ -52,7 +55,7 @@ pub fn listen(data_dir: &Path, backups: &Arc<Backups>, owner_of: OwnerOf, ctx: &
         Ok(socket) => socket,
         Err(error) => return tracing::error!(path = %path.display(), %error, "no database can hand over its log of changes"),
     };
-    let (backups, places) = (Arc::clone(backups), Arc::new(Semaphore::new(AT_ONCE)));
+    let (backups, permits) = (Arc::clone(backups), Arc::new(Semaphore::new(CONCURRENT_MAX)));
     let for_each = Arc::clone(ctx);
     let end = (ctx.detach.clone(), ctx.leave.clone());
     ctx.spawn("wal", async move {
@@ -61,7 +64,7 @@ pub fn listen(data_dir: &Path, backups: &Arc<Backups>, owner_of: OwnerOf, ctx: &
                 let accepted = tokio::select! {
                     () = end.0.cancelled() => return,
                     () = end.1.cancelled() => return,
-                    accepted = async { (Arc::clone(&places).acquire_owned().await, socket.accept().await) } => accepted,
+                    accepted = async { (Arc::clone(&permits).acquire_owned().await, socket.accept().await) } => accepted,
                 };
                 let (Ok(place), Ok((stream, _))) = accepted else {
                     for_each.env.clock.sleep(Duration::from_millis(100)).await; // for example, out of file descriptors
@@ -69,18 +72,18 @@ pub fn listen(data_dir: &Path, backups: &Arc<Backups>, owner_of: OwnerOf, ctx: &
                 };
                 let (backups, owner_of, end) = (Arc::clone(&backups), Arc::clone(&owner_of), end.clone());
                 for_each.spawn("wal file", async move {
-                    let _place = place;
+                    let _permit = place;
                     tokio::select! {
                         () = end.0.cancelled() => {}
                         () = end.1.cancelled() => {}
-                        taken = backups.take(stream, &owner_of) => if let Err(error) = taken {
+                        taken = backups.handle_push(stream, &owner_of) => if let Err(error) = taken {
                             tracing::info!(%error, "a file of a log was not handed over to its end");
                         }
                     }
                 });
             }
         };
-        keep_up("wal", &*for_each.env.clock, &end.0, keep).await;
+        restart_on_panic("wal", &*for_each.env.clock, &end.0, keep).await;
     });
 }
 
@@ -98,7 +101,7 @@ pub(super) fn inbox_of(data_dir: &Path, key: &WorkloadKey) -> PathBuf {
 }
 
 /// Where a pushed file is stored, and the key to encrypt it for.
-struct Place {
+struct PushTarget {
     dir: PathBuf,
     recipient: String,
 }
@@ -107,138 +110,140 @@ impl Backups {
     /// Returns a workload's WAL archive directory: beside its backups if they are in a local directory, otherwise in
     /// the agent's own.
     pub(super) fn wal_dir(&self, key: &WorkloadKey, to: Option<&str>) -> Result<PathBuf, String> {
-        let above = to.filter(|to| to.starts_with('/')).map_or_else(|| Ok(self.own_dir.clone()), mounted)?;
+        let above = to.filter(|to| to.starts_with('/')).map_or_else(|| Ok(self.own_dir.clone()), require_mounted)?;
         Ok(above.join(key.project.as_str()).join(key.environment.as_str()).join("wal").join(key.workload.as_str()))
     }
 
     /// Like `wal_dir`, for writers. Fails if an archive that had started is gone, which means that a disk is not
     /// mounted. That must not be mistaken for a workload without backups, whose WAL is discarded.
-    pub(super) fn log_dir(&self, key: &WorkloadKey, to: Option<&str>) -> Result<PathBuf, String> {
+    pub(super) fn writable_wal_dir(&self, key: &WorkloadKey, to: Option<&str>) -> Result<PathBuf, String> {
         let log = self.wal_dir(key, to)?;
-        let has_begun = to.is_some_and(|to| fs::read_to_string(self.begun(key)).is_ok_and(|noted| noted == to));
+        let has_begun = to.is_some_and(|to| fs::read_to_string(self.started_marker(key)).is_ok_and(|noted| noted == to));
         if has_begun && !log.join(RECIPIENT).exists() {
             return Err(format!("the log of its databases is no longer in {}; is its disk mounted?", log.display()));
         }
         Ok(log)
     }
 
-    fn begun(&self, key: &WorkloadKey) -> PathBuf {
-        self.own_dir.join(BEGUN).join(key.project.as_str()).join(key.environment.as_str()).join(key.workload.as_str())
+    fn started_marker(&self, key: &WorkloadKey) -> PathBuf {
+        self.own_dir.join(STARTED_DIR).join(key.project.as_str()).join(key.environment.as_str()).join(key.workload.as_str())
     }
 
     /// Records that an archive has started, if it is in a policy's directory.
-    pub(super) fn note_log(&self, key: &WorkloadKey, to: Option<&str>) -> io::Result<()> {
+    pub(super) fn mark_wal_started(&self, key: &WorkloadKey, to: Option<&str>) -> io::Result<()> {
         let Some(to) = to.filter(|to| to.starts_with('/')) else { return Ok(()) };
-        let note = self.begun(key);
+        let note = self.started_marker(key);
         fs::DirBuilder::new().recursive(true).mode(0o700).create(note.parent().unwrap_or(&self.own_dir))?;
         fs::write(note, to)
     }
 
-    async fn take(&self, stream: UnixStream, owner_of: &OwnerOf) -> io::Result<()> {
+    async fn handle_push(&self, stream: UnixStream, owner_of: &OwnerOf) -> io::Result<()> {
         let pid = stream.peer_cred()?.pid().and_then(|pid| u32::try_from(pid).ok());
         let (read, mut write) = stream.into_split();
         let mut read = BufReader::with_capacity(64 << 10, read);
         let mut line = String::new();
-        within((&mut read).take(LINE_MAX as u64).read_line(&mut line)).await?;
-        let offer: Offer = serde_json::from_str(&line)?;
+        with_timeout((&mut read).take(LINE_MAX as u64).read_line(&mut line)).await?;
+        let offer: WalOffer = serde_json::from_str(&line)?;
         let (owner_of, looked) = (Arc::clone(owner_of), offer.clone());
         let owner = tokio::task::spawn_blocking(move || pid.and_then(|pid| owner_of(pid))).await.map_err(io::Error::other)?;
-        let answer = match self.place(owner.as_deref(), &looked) {
+        let answer = match self.push_target(owner.as_deref(), &looked) {
             Err(answer) => answer,
             Ok(place) => {
-                say(&mut write, &Answer::Send { recipient: place.recipient.clone() }).await?;
-                match keep(&mut read, &place.dir, &offer).await {
+                send_reply(&mut write, &WalResponse::Send { recipient: place.recipient.clone() }).await?;
+                match receive_file(&mut read, &place.dir, &offer).await {
                     Ok(answer) => answer,
                     Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(error),
-                    Err(error) => Answer::Refused { why: format!("{} cannot be kept in {}: {error}", offer.name, place.dir.display()) },
+                    Err(error) => {
+                        WalResponse::Refused { why: format!("{} cannot be kept in {}: {error}", offer.name, place.dir.display()) }
+                    }
                 }
             }
         };
-        if let Answer::Refused { why } = &answer {
+        if let WalResponse::Refused { why } = &answer {
             tracing::warn!(workload = owner.map(|owner| owner.key.to_string()), why, "a file of a log of changes is refused");
         }
-        say(&mut write, &answer).await
+        send_reply(&mut write, &answer).await
     }
 
-    fn place(&self, owner: Option<&DesiredAlloc>, offer: &Offer) -> Result<Place, Answer> {
-        let refused = |why: String| Answer::Refused { why };
+    fn push_target(&self, owner: Option<&DesiredAlloc>, offer: &WalOffer) -> Result<PushTarget, WalResponse> {
+        let refused = |why: String| WalResponse::Refused { why };
         let owner = owner.ok_or_else(|| refused("only copies of workloads hand over their log".into()))?;
         let spec = owner.spec().map_err(|error| refused(error.to_string()))?;
-        let policy = spec.backup.filter(|policy| policy.continuous == Some(Continuous::Postgres));
+        let policy = spec.backup.filter(|policy| policy.continuous == Some(ContinuousDatabase::Postgres));
         let policy = policy.ok_or_else(|| refused("its project file does not say so: backup = { continuous = \"postgres\" }".into()))?;
-        if !is_name(&offer.name) || offer.bytes > FILE_MAX {
+        if !is_valid_name(&offer.name) || offer.bytes > FILE_MAX {
             return Err(refused(format!("{:?} of {} bytes is no file of a log", offer.name, offer.bytes)));
         }
         // A `.partial` segment belongs to an abandoned timeline and is never read.
         if offer.name.ends_with(".partial") {
-            return Err(Answer::Unneeded);
+            return Err(WalResponse::Unneeded);
         }
-        let log = self.log_dir(&owner.key, policy.to.as_deref()).map_err(refused)?;
+        let log = self.writable_wal_dir(&owner.key, policy.to.as_deref()).map_err(refused)?;
         let dir = log.join(offer.system.to_string());
         match fs::read_to_string(log.join(RECIPIENT)) {
-            Ok(recipient) => match known(&dir, offer) {
+            Ok(recipient) => match check_existing(&dir, offer) {
                 Some(answer) => Err(answer),
-                None => Ok(Place { dir, recipient: recipient.trim().to_owned() }),
+                None => Ok(PushTarget { dir, recipient: recipient.trim().to_owned() }),
             },
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Answer::Unneeded),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(WalResponse::Unneeded),
             Err(error) => Err(refused(format!("{}: {error}", dir.display()))),
         }
     }
 }
 
 /// Returns the reply for a file that is already stored, or `None` if it is new.
-fn known(dir: &Path, offer: &Offer) -> Option<Answer> {
-    if !dir.join(format!("{}{SEALED}", offer.name)).exists() {
+fn check_existing(dir: &Path, offer: &WalOffer) -> Option<WalResponse> {
+    if !dir.join(format!("{}{ENCRYPTED_SUFFIX}", offer.name)).exists() {
         return None;
     }
     let sum = fs::read_to_string(dir.join(format!("{}.sha256", offer.name))).unwrap_or_default();
     if sum.split_whitespace().next() == Some(offer.sha256.as_str()) {
-        return Some(Answer::There);
+        return Some(WalResponse::There);
     }
     let why = format!("{} is there already with other content: two servers write one history", offer.name);
-    Some(Answer::Refused { why })
+    Some(WalResponse::Refused { why })
 }
 
-async fn within<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    tokio::time::timeout(SILENCE_MAX, work).await.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::UnexpectedEof, "nothing more came")))
+async fn with_timeout<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    tokio::time::timeout(IO_TIMEOUT, work).await.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::UnexpectedEof, "nothing more came")))
 }
 
-async fn say(write: &mut tokio::net::unix::OwnedWriteHalf, answer: &Answer) -> io::Result<()> {
+async fn send_reply(write: &mut tokio::net::unix::OwnedWriteHalf, answer: &WalResponse) -> io::Result<()> {
     let mut line = serde_json::to_vec(answer)?;
     line.push(b'\n');
-    within(write.write_all(&line)).await
+    with_timeout(write.write_all(&line)).await
 }
 
 /// Receives a file. It gets its final name once it is complete and synced.
-async fn keep(read: &mut (impl tokio::io::AsyncRead + Unpin), dir: &Path, offer: &Offer) -> io::Result<Answer> {
+async fn receive_file(read: &mut (impl tokio::io::AsyncRead + Unpin), dir: &Path, offer: &WalOffer) -> io::Result<WalResponse> {
     // Gives concurrent writes distinct temporary names. A previous agent's leftovers are overwritten.
     static WRITES: AtomicU64 = AtomicU64::new(0);
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    let unfinished = Unfinished(dir.join(format!(".{}.{}", offer.name, WRITES.fetch_add(1, Ordering::Relaxed))));
+    let unfinished = TempFile(dir.join(format!(".{}.{}", offer.name, WRITES.fetch_add(1, Ordering::Relaxed))));
     let mut file = tokio::fs::File::create(&unfinished.0).await?;
     let (mut piece, mut total) = (Vec::new(), 0);
     loop {
-        let length = within(read.read_u32_le()).await? as usize;
+        let length = with_timeout(read.read_u32_le()).await? as usize;
         total += length as u64;
-        if length > PIECE_MAX || total > offer.bytes + SEAL_MAX {
+        if length > WAL_CHUNK_MAX || total > offer.bytes + SEAL_MAX {
             return Err(io::Error::other("more came than was offered"));
         }
         if length == 0 {
             break;
         }
         piece.resize(length, 0);
-        within(read.read_exact(&mut piece)).await?;
+        with_timeout(read.read_exact(&mut piece)).await?;
         file.write_all(&piece).await?;
     }
     file.flush().await?;
     file.sync_all().await?;
     let (dir, offer) = (dir.to_owned(), offer.clone());
-    tokio::task::spawn_blocking(move || place(&unfinished.0, &dir, &offer)).await.map_err(io::Error::other)?
+    tokio::task::spawn_blocking(move || commit_file(&unfinished.0, &dir, &offer)).await.map_err(io::Error::other)?
 }
 
-fn place(unfinished: &Path, dir: &Path, offer: &Offer) -> io::Result<Answer> {
-    let Offer { system: _, name, sha256, bytes: _ } = offer;
-    if let Some(answer) = known(dir, offer) {
+fn commit_file(unfinished: &Path, dir: &Path, offer: &WalOffer) -> io::Result<WalResponse> {
+    let WalOffer { system: _, name, sha256, bytes: _ } = offer;
+    if let Some(answer) = check_existing(dir, offer) {
         return Ok(answer); // another push was quicker
     }
     // Write the checksum first, so that every stored file can be compared.
@@ -246,7 +251,7 @@ fn place(unfinished: &Path, dir: &Path, offer: &Offer) -> io::Result<Answer> {
     fs::write(&new, format!("{sha256}  {name}\n"))?;
     File::open(&new)?.sync_all()?;
     fs::rename(&new, sum)?;
-    let sealed = dir.join(format!("{name}{SEALED}"));
+    let sealed = dir.join(format!("{name}{ENCRYPTED_SUFFIX}"));
     // Use a hard link, which never replaces an existing file. Fall back to a rename where links are unsupported.
     match fs::hard_link(unfinished, &sealed) {
         Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported) => {
@@ -255,13 +260,13 @@ fn place(unfinished: &Path, dir: &Path, offer: &Offer) -> io::Result<Answer> {
         linked => linked?,
     }
     File::open(dir)?.sync_all()?;
-    Ok(Answer::Kept)
+    Ok(WalResponse::Kept)
 }
 
 /// A temporary file, removed on drop.
-struct Unfinished(PathBuf);
+struct TempFile(PathBuf);
 
-impl Drop for Unfinished {
+impl Drop for TempFile {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.0); // the final name, if any, is a separate link
     }
@@ -270,18 +275,18 @@ impl Drop for Unfinished {
 /// Marks a restore to an earlier time: the database's later writes belong to a new timeline.
 pub(super) fn note_restore(dir: &Path, number: u64) -> io::Result<()> {
     fs::create_dir_all(dir)?;
-    let _ = fs::remove_file(dir.join(FOLLOWED)); // progress in the replaced data; usually absent
-    File::create(dir.join(format!("{RESTORED}{number}")))?;
+    let _ = fs::remove_file(dir.join(POSITION_FILE)); // progress in the replaced data; usually absent
+    File::create(dir.join(format!("{RESTORED_PREFIX}{number}")))?;
     File::open(dir)?.sync_all()
 }
 
 /// Marks such a restore as undone: nothing continues from the writes made after it.
 pub(super) fn note_undone(dir: &Path, number: u64) -> io::Result<()> {
-    if !dir.join(format!("{RESTORED}{number}")).exists() {
+    if !dir.join(format!("{RESTORED_PREFIX}{number}")).exists() {
         return Ok(()); // the restore had no WAL archive
     }
-    let _ = fs::remove_file(dir.join(FOLLOWED)); // progress in the restored data; usually absent
-    File::create(dir.join(format!("{UNDONE}{number}")))?;
+    let _ = fs::remove_file(dir.join(POSITION_FILE)); // progress in the restored data; usually absent
+    File::create(dir.join(format!("{UNDONE_PREFIX}{number}")))?;
     File::open(dir)?.sync_all()
 }
 
@@ -293,46 +298,46 @@ mod tests {
     use super::*;
     use crate::testing::{desired, spec};
 
-    fn offer(sha256: &str) -> Offer {
-        Offer { system: 7, name: "000000010000000000000001".into(), bytes: 5, sha256: sha256.into() }
+    fn offer(sha256: &str) -> WalOffer {
+        WalOffer { system: 7, name: "000000010000000000000001".into(), bytes: 5, sha256: sha256.into() }
     }
 
-    async fn handed(dir: &Path, offer: &Offer, pieces: &[&[u8]]) -> io::Result<Answer> {
+    async fn push(dir: &Path, offer: &WalOffer, pieces: &[&[u8]]) -> io::Result<WalResponse> {
         let mut all = Vec::new();
         for piece in pieces {
             all.extend((piece.len() as u32).to_le_bytes());
             all.extend(*piece);
         }
-        keep(&mut all.as_slice(), dir, offer).await
+        receive_file(&mut all.as_slice(), dir, offer).await
     }
 
     #[tokio::test]
-    async fn a_file_is_kept_whole_or_not_at_all_and_never_changed() {
+    async fn file_is_stored_atomically_and_never_changed() {
         let dir = tempfile::tempdir().unwrap();
         let sealed = dir.path().join("000000010000000000000001.zst.age");
-        let cut = handed(dir.path(), &offer("aa"), &[b"he"]).await;
+        let cut = push(dir.path(), &offer("aa"), &[b"he"]).await;
         assert!(cut.is_err() && fs::read_dir(dir.path()).unwrap().count() == 0, "nothing is left of one that was cut off");
-        assert_eq!(handed(dir.path(), &offer("aa"), &[b"he", b"llo", b""]).await.unwrap(), Answer::Kept);
-        assert_eq!(handed(dir.path(), &offer("aa"), &[b"again", b""]).await.unwrap(), Answer::There);
-        assert!(matches!(handed(dir.path(), &offer("bb"), &[b"other", b""]).await.unwrap(), Answer::Refused { .. }));
+        assert_eq!(push(dir.path(), &offer("aa"), &[b"he", b"llo", b""]).await.unwrap(), WalResponse::Kept);
+        assert_eq!(push(dir.path(), &offer("aa"), &[b"again", b""]).await.unwrap(), WalResponse::There);
+        assert!(matches!(push(dir.path(), &offer("bb"), &[b"other", b""]).await.unwrap(), WalResponse::Refused { .. }));
         assert_eq!(fs::read(&sealed).unwrap(), b"hello");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
-        let much = vec![0; PIECE_MAX];
-        assert!(handed(dir.path(), &Offer { name: "2".into(), ..offer("aa") }, &[&much, &much, b""]).await.is_err());
+        let much = vec![0; WAL_CHUNK_MAX];
+        assert!(push(dir.path(), &WalOffer { name: "2".into(), ..offer("aa") }, &[&much, &much, b""]).await.is_err());
     }
 
     #[test]
-    fn a_log_whose_disk_is_not_mounted_is_not_taken_for_one_that_nobody_needs() {
+    fn unmounted_archive_is_not_treated_as_unneeded() {
         let (dir, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let backups = Backups::new(dir.path(), &dir.path().join("volumes"), "\0", Default::default());
         let to = disk.path().display().to_string();
-        let policy = BackupPolicy { continuous: Some(Continuous::Postgres), to: Some(to.clone()), ..BackupPolicy::default() };
+        let policy = BackupPolicy { continuous: Some(ContinuousDatabase::Postgres), to: Some(to.clone()), ..BackupPolicy::default() };
         let copy = desired(1, &WorkloadSpec { backup: Some(Box::new(policy)), ..spec(&["postgres"]) });
-        let refused = || backups.place(Some(&copy), &offer("aa")).err();
-        assert_eq!(refused(), Some(Answer::Unneeded), "there is no backup yet");
-        backups.note_log(&copy.key, Some(&to)).unwrap();
-        assert!(matches!(refused(), Some(Answer::Refused { why }) if why.contains("is its disk mounted?")));
-        assert!(backups.log_dir(&copy.key, None).is_ok(), "elsewhere none has begun");
+        let refused = || backups.push_target(Some(&copy), &offer("aa")).err();
+        assert_eq!(refused(), Some(WalResponse::Unneeded), "there is no backup yet");
+        backups.mark_wal_started(&copy.key, Some(&to)).unwrap();
+        assert!(matches!(refused(), Some(WalResponse::Refused { why }) if why.contains("is its disk mounted?")));
+        assert!(backups.writable_wal_dir(&copy.key, None).is_ok(), "elsewhere none has begun");
         let log = backups.wal_dir(&copy.key, Some(&to)).unwrap();
         fs::create_dir_all(&log).unwrap();
         fs::write(log.join(RECIPIENT), "age1").unwrap();

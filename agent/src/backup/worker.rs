@@ -5,45 +5,45 @@ use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
-use optimus_common::backup::{Backup, FailureKind, Job, Line, Share, Task, WORKER};
+use optimus_common::backup::{BackupEvent, BackupLimits, BackupParams, FailureKind, WORKER_SUBCOMMAND, WorkerJob, WorkerTask};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
-use super::{Asker, Backups, cancelled, failed};
-use crate::isolation::{Disk, Group, Limits};
-use crate::ledger::chain;
+use super::{Backups, Requester, cancelled, failed};
+use crate::isolation::{ControlGroup, Disk, Limits};
+use crate::ledger::error_chain;
 
 /// A worker's memory limit. Its usage grows with the number of files in a repository, not with their size.
 const WORKER_MEMORY: u64 = 1 << 30;
 const WORKER_PIDS: u32 = 256;
 /// Time that a cancelled worker gets to finish its writes and release its lock before it is killed.
-const END_WITHIN: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum length of a worker's output line. Directory listings are the longest.
 const LINE_MAX: usize = 4 << 20;
 
 /// A backup worker process in its own cgroup.
 pub(super) struct Worker {
     pub child: tokio::process::Child,
-    group: Option<Group>,
+    group: Option<ControlGroup>,
 }
 
 impl Backups {
     /// Runs a job in a worker, forwards its progress and returns its final event.
-    pub(super) async fn ask(&self, job: Job, asker: &Asker) -> Line {
-        match self.worker(job, asker).await {
+    pub(super) async fn run_job(&self, job: WorkerJob, requester: &Requester) -> BackupEvent {
+        match self.try_run_job(job, requester).await {
             Ok(last) => last,
             Err(error) => failed(FailureKind::Refused, format!("the worker for backups broke down: {error}")),
         }
     }
 
-    async fn worker(&self, mut job: Job, asker: &Asker) -> io::Result<Line> {
+    async fn try_run_job(&self, mut job: WorkerJob, requester: &Requester) -> io::Result<BackupEvent> {
         // Run this same binary, even if its path has since been replaced.
         let mut command = tokio::process::Command::new("/proc/self/exe");
-        command.arg(WORKER).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        let share = if matches!(job.task, Task::Restore(_)) { Share::default() } else { job.repository.share };
-        let mut worker = self.start(&mut command, share)?;
-        if let (Task::Backup(Backup { freeze: Some(freeze), .. }), Some(group)) = (&mut job.task, &worker.group) {
+        command.arg(WORKER_SUBCOMMAND).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        let share = if matches!(job.task, WorkerTask::Restore(_)) { BackupLimits::default() } else { job.repository.share };
+        let mut worker = self.spawn_worker(&mut command, share)?;
+        if let (WorkerTask::Backup(BackupParams { freeze: Some(freeze), .. }), Some(group)) = (&mut job.task, &worker.group) {
             // Lift the worker's limits while the workload is frozen for it.
-            freeze.switches.splice(0..0, group.lifts(Disk::of(&self.volumes_dir).ok().as_ref()));
+            freeze.switches.splice(0..0, group.limit_lift_switches(Disk::from_path(&self.volumes_dir).ok().as_ref()));
         }
         let (mut input, output) =
             worker.child.stdin.take().zip(worker.child.stdout.take()).ok_or_else(|| io::Error::other("it has no standard input"))?;
@@ -58,47 +58,48 @@ impl Backups {
                 if output.read_line(&mut text).await? == 0 || text.len() > LINE_MAX {
                     return Ok::<_, io::Error>(None);
                 }
-                match serde_json::from_str::<Line>(&text)? {
-                    progress @ Line::Progress(_) => drop(asker.tell.send_replace(progress)),
+                match serde_json::from_str::<BackupEvent>(&text)? {
+                    progress @ BackupEvent::Progress(_) => drop(requester.events.send_replace(progress)),
                     last => return Ok(Some(last)),
                 }
             }
         };
-        let calling_off = async move {
-            asker.called_off.cancelled().await;
+        let cancellation = async move {
+            requester.cancel.cancelled().await;
             drop(input); // the worker exits when its stdin closes
-            tokio::time::sleep(END_WITHIN).await;
+            tokio::time::sleep(STOP_TIMEOUT).await;
         };
         let last = tokio::select! {
             last = listening => last?,
-            () = calling_off => {
-                worker.end().await;
-                return Ok(Line::Failed(cancelled()));
+            () = cancellation => {
+                worker.kill().await;
+                return Ok(BackupEvent::Failed(cancelled()));
             }
         };
         let status = worker.child.wait().await?;
         let ran_out = worker.group.as_ref().and_then(|group| group.usage().ok()).is_some_and(|usage| usage.oom_kills > 0);
-        worker.end().await;
+        worker.kill().await;
         last.ok_or_else(|| {
-            let why = if ran_out { "it ran out of memory".to_owned() } else { format!("it ended with {status}") };
-            io::Error::other(why)
+            let reason = if ran_out { "it ran out of memory".to_owned() } else { format!("it ended with {status}") };
+            io::Error::other(reason)
         })
     }
 
-    pub(super) fn start(&self, command: &mut tokio::process::Command, share: Share) -> io::Result<Worker> {
+    pub(super) fn spawn_worker(&self, command: &mut tokio::process::Command, share: BackupLimits) -> io::Result<Worker> {
         let child = command.spawn()?;
-        let group = self.group(child.id().unwrap_or_default(), share);
+        let group = self.create_cgroup(child.id().unwrap_or_default(), share);
         Ok(Worker { child, group })
     }
 
     /// Moves the process into a new cgroup. Without cgroups it runs unlimited, like everything else on such a host.
-    fn group(&self, pid: u32, share: Share) -> Option<Group> {
+    fn create_cgroup(&self, pid: u32, share: BackupLimits) -> Option<ControlGroup> {
         let cpu_millicores = share.cpu.map(|cpu| cpu.0);
         let limits = Limits { cpu_millicores, memory_limit: Some(WORKER_MEMORY), pids: Some(WORKER_PIDS), ..Limits::default() };
         let group = self.cgroups.as_ref()?.create(&format!("backup.{pid}"), &limits);
         let group = group.inspect_err(|error| tracing::warn!(%error, "a worker for backups runs without limits")).ok()?;
         if !share.io.is_unlimited() {
-            let limited = Disk::of(&self.volumes_dir).and_then(|disk| group.limit_io(&disk, &share.io).map_err(|error| chain(&error)));
+            let limited =
+                Disk::from_path(&self.volumes_dir).and_then(|disk| group.limit_io(&disk, &share.io).map_err(|error| error_chain(&error)));
             if let Err(why) = limited {
                 tracing::warn!(why, "a worker for backups uses the disk as fast as it can");
             }
@@ -114,7 +115,7 @@ impl Backups {
 
 impl Worker {
     /// Kills the worker and all its children, and removes its cgroup.
-    pub(super) async fn end(mut self) {
+    pub(super) async fn kill(mut self) {
         let _ = self.child.start_kill(); // it may have exited already
         let _ = self.child.wait().await;
         let Some(group) = self.group else { return };

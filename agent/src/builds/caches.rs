@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use optimus_common::WorkloadKey;
-use optimus_common::build::{Cache, CacheAt};
-use optimus_host::bundle::digest_of;
+use optimus_common::build::{Cache, CacheLocation};
+use optimus_host::bundle::compute_digest;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::artifacts::Owner;
@@ -21,7 +21,7 @@ use crate::manager::make_dir;
 /// Size limit of all caches together.
 const BYTES_MAX: u64 = 20 << 30;
 /// A cache that is unused for this long is evicted.
-const KEPT: Duration = Duration::from_secs(14 * 24 * 3600);
+const CACHE_TTL: Duration = Duration::from_secs(14 * 24 * 3600);
 /// Directory of the image engine's data: Dockerfile layers and base images.
 const IMAGES: &str = "images";
 
@@ -40,33 +40,33 @@ impl Caches {
         Ok(Caches { dir: dir.to_owned(), copying: Mutex::default(), images: Arc::default() })
     }
 
-    fn alone(&self) -> MutexGuard<'_, ()> {
+    fn lock_copying(&self) -> MutexGuard<'_, ()> {
         self.copying.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the storage path of a workload's cache. `source` is the directory where the steps run, and `tools` lists
     /// the toolchain versions.
-    pub fn place(&self, of: &WorkloadKey, cache: &Cache, source: &Path, tools: &str) -> io::Result<PathBuf> {
-        let mut says = format!("{of}\0{}\0{:?}\0", cache.name, cache.at).into_bytes();
+    pub fn path_for(&self, of: &WorkloadKey, cache: &Cache, source: &Path, tools: &str) -> io::Result<PathBuf> {
+        let mut key_material = format!("{of}\0{}\0{:?}\0", cache.name, cache.at).into_bytes();
         if !cache.key.is_empty() {
-            says.extend_from_slice(tools.as_bytes());
+            key_material.extend_from_slice(tools.as_bytes());
         }
         for file in &cache.key {
             // Ignore symlinks, which could point outside the source.
             let is_file = fs::symlink_metadata(source.join(file)).is_ok_and(|meta| meta.is_file());
-            let content = if is_file { digest_of(File::open(source.join(file))?)?.0.to_string() } else { "none".into() };
-            says.extend_from_slice(format!("{file}\0{content}\0").as_bytes());
+            let content = if is_file { compute_digest(File::open(source.join(file))?)?.0.to_string() } else { "none".into() };
+            key_material.extend_from_slice(format!("{file}\0{content}\0").as_bytes());
         }
-        Ok(self.dir.join(digest_of(&says[..])?.0.to_string()))
+        Ok(self.dir.join(compute_digest(&key_material[..])?.0.to_string()))
     }
 
     /// Copies a cache to where the steps expect it. Returns false if the cache does not exist.
-    pub fn lay_out(&self, place: &Path, at: &Path, owner: Owner) -> io::Result<bool> {
-        let _alone = self.alone();
-        if !place.is_dir() {
+    pub fn restore(&self, cache_dir: &Path, at: &Path, owner: Owner) -> io::Result<bool> {
+        let _guard = self.lock_copying();
+        if !cache_dir.is_dir() {
             return Ok(false);
         }
-        File::open(place)?.set_modified(SystemTime::now())?; // mark as recently used
+        File::open(cache_dir)?.set_modified(SystemTime::now())?; // mark as recently used
         if let Some(above) = at.parent() {
             make_dirs(above, owner)?;
         }
@@ -74,17 +74,17 @@ impl Caches {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        copy(place, at, Some(owner), None)?;
+        copy(cache_dir, at, Some(owner), None)?;
         Ok(true)
     }
 
     /// Replaces a cache with the directory that a build left at `from`.
-    pub fn keep(&self, place: &Path, from: &Path, owner: Owner) -> io::Result<()> {
+    pub fn save(&self, cache_dir: &Path, from: &Path, owner: Owner) -> io::Result<()> {
         if !fs::symlink_metadata(from).is_ok_and(|meta| meta.is_dir()) {
             return Ok(());
         }
-        let _alone = self.alone();
-        let (fresh, old) = (place.with_extension("new"), place.with_extension("old"));
+        let _guard = self.lock_copying();
+        let (fresh, old) = (cache_dir.with_extension("new"), cache_dir.with_extension("old"));
         for leftover in [&fresh, &old] {
             match fs::remove_dir_all(leftover) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -92,11 +92,11 @@ impl Caches {
             }
         }
         copy(from, &fresh, None, Some(owner.0))?;
-        match fs::rename(place, &old) {
+        match fs::rename(cache_dir, &old) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        fs::rename(&fresh, place)?;
+        fs::rename(&fresh, cache_dir)?;
         match fs::remove_dir_all(&old) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -113,7 +113,7 @@ impl Caches {
 
     /// Evicts caches, least recently used first, until the rest are within the size and age limits.
     pub fn sweep(&self) -> io::Result<()> {
-        let _alone = self.alone();
+        let _guard = self.lock_copying();
         let images = self.images.try_lock();
         let mut all = Vec::new();
         for entry in fs::read_dir(&self.dir)? {
@@ -123,9 +123,9 @@ impl Caches {
         all.sort_unstable();
         let mut kept = 0;
         for (used_at, path) in all.into_iter().rev() {
-            kept += crate::artifacts::size_of(&path);
+            kept += crate::artifacts::dir_size(&path);
             let is_used = images.is_err() && path.ends_with(IMAGES);
-            if !is_used && (kept > BYTES_MAX || SystemTime::now().duration_since(used_at).unwrap_or_default() >= KEPT) {
+            if !is_used && (kept > BYTES_MAX || SystemTime::now().duration_since(used_at).unwrap_or_default() >= CACHE_TTL) {
                 fs::remove_dir_all(path)?;
             }
         }
@@ -134,17 +134,17 @@ impl Caches {
 }
 
 /// Returns a cache's path within a build's directories.
-pub fn at(cache: &Cache, home: &Path, source: &Path) -> PathBuf {
+pub fn path_in_build(cache: &Cache, home: &Path, source: &Path) -> PathBuf {
     match &cache.at {
-        CacheAt::Home(path) => home.join(path),
-        CacheAt::Source(path) => source.join(path),
+        CacheLocation::Home(path) => home.join(path),
+        CacheLocation::Source(path) => source.join(path),
     }
 }
 
 /// Whether the path from `build_dir` to `at` contains a symlink, by which the source could redirect the copy. No step
 /// has run yet, so the result cannot change.
-pub fn is_behind_a_link(room: &Path, at: &Path) -> bool {
-    let below = at.ancestors().take_while(|dir| *dir != room);
+pub fn is_behind_a_link(build_dir: &Path, at: &Path) -> bool {
+    let below = at.ancestors().take_while(|dir| *dir != build_dir);
     below.into_iter().any(|dir| fs::symlink_metadata(dir).is_ok_and(|meta| meta.is_symlink()))
 }
 
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cache_is_right_for_its_files_and_is_replaced_whole() {
+    fn cache_is_keyed_by_its_files_and_replaced_atomically() {
         let dir = tempfile::tempdir().unwrap();
         let caches = Caches::open(&dir.path().join("caches")).unwrap();
         let (source, home) = (dir.path().join("source"), dir.path().join("home"));
@@ -205,23 +205,24 @@ mod tests {
         fs::write(source.join("node_modules/a/index.js"), "a").unwrap();
         let name = |text: &str| text.parse().unwrap();
         let web = WorkloadKey { project: name("shop"), environment: name("dev"), workload: name("web") };
-        let cache = Cache { name: "modules".into(), at: CacheAt::Source("node_modules".into()), key: vec!["lock".into(), "gone".into()] };
-        let place = || caches.place(&web, &cache, &source, "node 20.1").unwrap();
+        let cache =
+            Cache { name: "modules".into(), at: CacheLocation::Source("node_modules".into()), key: vec!["lock".into(), "gone".into()] };
+        let cache_dir = || caches.path_for(&web, &cache, &source, "node 20.1").unwrap();
         let meta = fs::metadata(&source).unwrap();
         let owner = (meta.uid(), meta.gid());
 
-        let (first, from) = (place(), at(&cache, &home, &source));
-        assert!(!caches.lay_out(&first, &from, owner).unwrap());
-        caches.keep(&first, &from, owner).unwrap();
+        let (first, from) = (cache_dir(), path_in_build(&cache, &home, &source));
+        assert!(!caches.restore(&first, &from, owner).unwrap());
+        caches.save(&first, &from, owner).unwrap();
         fs::remove_file(from.join("a/index.js")).unwrap();
-        assert!(caches.lay_out(&first, &from, owner).unwrap());
+        assert!(caches.restore(&first, &from, owner).unwrap());
         assert_eq!(fs::read_to_string(from.join("a/index.js")).unwrap(), "a");
 
         fs::write(source.join("lock"), "2").unwrap();
-        assert_ne!(place(), first, "another lock file, another cache");
+        assert_ne!(cache_dir(), first, "another lock file, another cache");
         fs::write(source.join("lock"), "1").unwrap();
-        assert_eq!(place(), first);
-        assert_ne!(caches.place(&web, &cache, &source, "node 22.0").unwrap(), first);
+        assert_eq!(cache_dir(), first);
+        assert_ne!(caches.path_for(&web, &cache, &source, "node 22.0").unwrap(), first);
         caches.sweep().unwrap();
         assert!(first.is_dir());
     }
@@ -231,7 +232,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let caches = Caches::open(&dir.path().join("caches")).unwrap();
         let (images, alone) = caches.images().await.unwrap();
-        let long_ago = SystemTime::now() - KEPT;
+        let long_ago = SystemTime::now() - CACHE_TTL;
         File::open(&images).unwrap().set_modified(long_ago).unwrap();
         caches.sweep().unwrap();
         assert!(images.is_dir());
@@ -241,11 +242,11 @@ mod tests {
     }
 
     #[test]
-    fn a_cache_is_of_one_build_when_several_meet() {
+    fn concurrent_builds_do_not_mix_a_cache() {
         const FILES: usize = 30;
         let dir = tempfile::tempdir().unwrap();
         let caches = Caches::open(&dir.path().join("caches")).unwrap();
-        let place = dir.path().join("caches/place");
+        let cache_dir = dir.path().join("caches/place");
         let meta = fs::metadata(dir.path()).unwrap();
         let owner = (meta.uid(), meta.gid());
         let builds = ["one", "two"].map(|name| dir.path().join(name));
@@ -253,15 +254,15 @@ mod tests {
             fs::create_dir(build).unwrap();
             (0..FILES).for_each(|n| fs::write(build.join(n.to_string()), build.display().to_string()).unwrap());
         }
-        let (caches, place) = (&caches, &place);
-        caches.keep(place, &builds[0], owner).unwrap();
+        let (caches, cache_dir) = (&caches, &cache_dir);
+        caches.save(cache_dir, &builds[0], owner).unwrap();
         std::thread::scope(|scope| {
             for build in &builds {
-                scope.spawn(move || (0..20).for_each(|_| caches.keep(place, build, owner).unwrap()));
+                scope.spawn(move || (0..20).for_each(|_| caches.save(cache_dir, build, owner).unwrap()));
             }
             for _ in 0..20 {
                 let at = dir.path().join("out");
-                assert!(caches.lay_out(place, &at, owner).unwrap());
+                assert!(caches.restore(cache_dir, &at, owner).unwrap());
                 let found: Vec<String> = fs::read_dir(&at).unwrap().map(|file| fs::read_to_string(file.unwrap().path()).unwrap()).collect();
                 assert!(found.len() == FILES && found.iter().all(|text| *text == found[0]), "{found:?}");
             }
@@ -269,12 +270,12 @@ mod tests {
     }
 
     #[test]
-    fn a_cache_that_a_source_has_put_elsewhere_is_noticed() {
-        let room = tempfile::tempdir().unwrap();
-        let source = room.path().join("source");
+    fn symlink_in_a_cache_path_is_detected() {
+        let build_dir = tempfile::tempdir().unwrap();
+        let source = build_dir.path().join("source");
         fs::create_dir_all(source.join("web/node_modules")).unwrap();
         symlink("/etc", source.join("away")).unwrap();
-        let behind = |at: &str| is_behind_a_link(room.path(), &source.join(at));
+        let behind = |at: &str| is_behind_a_link(build_dir.path(), &source.join(at));
         assert_eq!(["web/node_modules", "web/not/there/yet"].map(behind), [false; 2]);
         assert_eq!(["away", "away/node_modules"].map(behind), [true; 2]);
     }

@@ -9,7 +9,7 @@ use crate::driver::container::repository_and_tag;
 
 /// An image that a Dockerfile refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Base {
+pub struct BaseImage {
     /// Reference by which the node's engine knows the image.
     pub image: String,
     /// Reference used in the Dockerfile that is built.
@@ -24,8 +24,8 @@ static VARIABLE: LazyLock<Regex> =
 /// the engine to report.
 ///
 /// An image that is loaded rather than pulled cannot be found by digest, so digest references are rewritten to tags.
-pub fn bases(text: &str) -> (Vec<Base>, String) {
-    let (mut read, mut built, mut continues) = (Reader::default(), String::with_capacity(text.len()), false);
+pub fn bases(text: &str) -> (Vec<BaseImage>, String) {
+    let (mut read, mut built, mut continues) = (DockerfileParser::default(), String::with_capacity(text.len()), false);
     for line in text.split_inclusive('\n') {
         let bare = line.trim();
         // Blank lines and comments do not end a continued instruction.
@@ -41,23 +41,23 @@ pub fn bases(text: &str) -> (Vec<Base>, String) {
 }
 
 #[derive(Default)]
-struct Reader {
+struct DockerfileParser {
     /// `ARG` values from before the first stage, which may appear in image references.
     args: BTreeMap<String, String>,
     stages: BTreeSet<String>,
     begun: bool,
-    bases: Vec<Base>,
+    bases: Vec<BaseImage>,
 }
 
-impl Reader {
+impl DockerfileParser {
     /// Returns the word of an instruction that refers to an image, and that image.
-    fn instruction(&mut self, line: &str) -> Option<(String, Base)> {
+    fn instruction(&mut self, line: &str) -> Option<(String, BaseImage)> {
         let (instruction, rest) = line.split_once(char::is_whitespace)?;
         let mut words = rest.split_whitespace();
         match instruction.to_ascii_uppercase().as_str() {
             "ARG" if !self.begun => {
                 for (name, value) in shell_words::split(rest).ok()?.iter().filter_map(|word| word.split_once('=')) {
-                    self.args.insert(name.to_owned(), self.filled_in(value));
+                    self.args.insert(name.to_owned(), self.expand_args(value));
                 }
                 None
             }
@@ -65,7 +65,7 @@ impl Reader {
                 self.begun = true;
                 let mut words = words.skip_while(|word| word.starts_with("--"));
                 let word = words.next()?;
-                let base = self.base(self.filled_in(word));
+                let base = self.base(self.expand_args(word));
                 // Add the stage last, because it may have the same name as its base image.
                 self.stages.extend(words.nth(1).map(str::to_lowercase));
                 Some((word.to_owned(), base?))
@@ -80,7 +80,7 @@ impl Reader {
         }
     }
 
-    fn filled_in(&self, text: &str) -> String {
+    fn expand_args(&self, text: &str) -> String {
         let value = |found: &Captures<'_>| {
             let part = |n: usize| found.get(n).map_or("", |part| part.as_str());
             let value = self.args.get(part(1)).or_else(|| self.args.get(part(2))).map_or("", String::as_str);
@@ -94,7 +94,7 @@ impl Reader {
     }
 
     /// Records an image reference. Returns `None` for an earlier stage, `scratch` or an invalid name.
-    fn base(&mut self, image: String) -> Option<Base> {
+    fn base(&mut self, image: String) -> Option<BaseImage> {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/:@".contains(c);
         let is_name = image.chars().all(is_plain) && image.ends_with(|c: char| c.is_ascii_alphanumeric());
         if !is_name || image == "scratch" || self.stages.contains(&image.to_lowercase()) {
@@ -104,7 +104,7 @@ impl Reader {
             Some((repository, digest)) => format!("{}:{}", repository_and_tag(repository).0, digest.replace(':', "-")),
             None => image.clone(),
         };
-        let base = Base { image, name };
+        let base = BaseImage { image, name };
         if !self.bases.contains(&base) {
             self.bases.push(base.clone());
         }
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dockerfile_says_which_images_it_needs() {
+    fn base_images_are_found() {
         let text = r#"# syntax=docker/dockerfile:1
 ARG NODE=20 OS="bookworm"
 ARG IMAGE=r.example:5000/node:${NODE}-$OS

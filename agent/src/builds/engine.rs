@@ -12,27 +12,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::BuildId;
-use optimus_common::build::Order;
+use optimus_common::build::BuildJob;
 use optimus_common::env::Env;
 use optimus_host::open_files;
 use optimus_runner::StartFile;
 use serde_json::json;
 use tokio::sync::OwnedMutexGuard;
 
-use super::work::{End, Log, blocking, start_in};
-use super::{Builds, room};
+use super::execute::{BuildLogWriter, ExecuteError, blocking, start_in};
+use super::{Builds, sandbox};
 use crate::driver::container::engine::Engine;
 use crate::driver::environment::default_path;
-use crate::driver::{Run, own_user, process, users};
-use crate::isolation::network::{Network, RESOLVER, Way};
-use crate::isolation::{Group, Limits};
-use crate::ledger::chain;
+use crate::driver::{Run, dynamic_user, process, users};
+use crate::isolation::network::{EgressSockets, NetworkNamespace, RESOLVER};
+use crate::isolation::{ControlGroup, Limits};
+use crate::ledger::error_chain;
 use crate::logs;
 use crate::manager::make_dir;
 
 /// Paths at which the engine sees its files and images. Remapped users must be able to reach them, and socket paths are
 /// limited to 107 bytes.
-const HERE: &str = "/run/optimus/engine";
+const ENGINE_MOUNT: &str = "/run/optimus/engine";
 const IMAGES: &str = "/run/optimus/images";
 /// Socket directory of the host's containerd. That containerd cannot see the engine's mounts, so it is hidden and the
 /// engine starts its own.
@@ -45,27 +45,27 @@ const ATTEMPT: u32 = 1;
 const LOG_SEGMENT: u64 = 256 << 10;
 /// Number of log lines quoted in an error.
 const LINES: usize = 3;
-const UP_WITHIN: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A running image engine.
 pub struct ImageEngine {
     pub engine: Engine,
     /// Egress for the engine's own downloads, such as those of `ADD`.
-    pub way: Option<Way>,
+    pub egress: Option<EgressSockets>,
     /// The engine's socket is reached through this descriptor, so it must stay open.
     pub dir: File,
 }
 
 /// Returns the name of the engine's own cgroup. Its steps run in the build's cgroup.
 pub fn group_name(id: BuildId) -> String {
-    format!("{}.engine", room::group_name(id))
+    format!("{}.engine", sandbox::group_name(id))
 }
 
 /// Starts the engine once no other one is using the image directory. It runs until the build is killed.
-pub(super) async fn start(builds: &Arc<Builds>, order: &Order, log: &Log) -> Result<ImageEngine, End> {
+pub(super) async fn start(builds: &Arc<Builds>, order: &BuildJob, log: &BuildLogWriter) -> Result<ImageEngine, ExecuteError> {
     let mut free = std::pin::pin!(builds.caches.images());
-    let (images, alone) = tokio::select! {
+    let (images, images_guard) = tokio::select! {
         biased;
         free = &mut free => free?,
         () = std::future::ready(()) => {
@@ -74,51 +74,51 @@ pub(super) async fn start(builds: &Arc<Builds>, order: &Order, log: &Log) -> Res
         }
     };
     let (this, ordered) = (builds.clone(), order.clone());
-    let (place, way) = blocking(move || Place::make(&this, &ordered)).await?;
+    let (isolation, way) = blocking(move || EngineIsolation::make(&this, &ordered)).await?;
     let (this, id, env) = (builds.clone(), order.id, log.env.clone());
-    let run = blocking(move || launch(&this, id, &place, images, alone, &env)).await?;
+    let run = blocking(move || launch(&this, id, &isolation, images, images_guard, &env)).await?;
 
-    let dir = File::open(builds.dir_of(id).join(room::ENGINE))?;
+    let dir = File::open(builds.dir_of(id).join(sandbox::ENGINE))?;
     let socket = PathBuf::from(format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd()));
     let up = async {
         loop {
             let engine = Engine::open(Some(socket.clone()), log.env.clone()).await;
-            if engine.up().is_ok() {
+            if engine.connection().is_ok() {
                 return engine;
             }
-            log.env.clock.sleep(LOOK_EVERY).await;
+            log.env.clock.sleep(POLL_INTERVAL).await;
         }
     };
-    let why = tokio::select! {
-        engine = up => return Ok(ImageEngine { engine, way, dir }),
+    let reason = tokio::select! {
+        engine = up => return Ok(ImageEngine { engine, egress: way, dir }),
         ended = run.wait() => ended.reason.to_string(),
-        () = log.env.clock.sleep(UP_WITHIN) => format!("no answer within {UP_WITHIN:?}"),
+        () = log.env.clock.sleep(START_TIMEOUT) => format!("no answer within {START_TIMEOUT:?}"),
     };
-    let said = logs::last_lines(&builds.dir_of(id).join(RUN), ATTEMPT).unwrap_or_default();
-    let said = said[said.len().saturating_sub(LINES)..].join("; ");
-    Err(End::Broken(format!("the engine that builds images did not come up: {why}; it said: {said}")))
+    let output = logs::last_lines(&builds.dir_of(id).join(RUN), ATTEMPT).unwrap_or_default();
+    let output = output[output.len().saturating_sub(LINES)..].join("; ");
+    Err(ExecuteError::NodeFault(format!("the engine that builds images did not come up: {reason}; it said: {output}")))
 }
 
 /// The engine's cgroups and network. They are created before it starts, so that killing the build finds everything.
-struct Place {
-    group: Arc<Group>,
-    steps: Arc<Group>,
-    network: Network,
+struct EngineIsolation {
+    group: Arc<ControlGroup>,
+    steps: Arc<ControlGroup>,
+    network: NetworkNamespace,
 }
 
-impl Place {
+impl EngineIsolation {
     /// Creates the cgroups and the network. Blocking.
-    fn make(builds: &Builds, order: &Order) -> Result<(Place, Option<Way>), End> {
-        if users::current().uid != 0 || !own_user::are_there() {
-            return Err(End::Broken("only an agent that is root of its host can build images, not one in a container".into()));
+    fn make(builds: &Builds, order: &BuildJob) -> Result<(EngineIsolation, Option<EgressSockets>), ExecuteError> {
+        if users::current().uid != 0 || !dynamic_user::is_range_available() {
+            return Err(ExecuteError::NodeFault("only an agent that is root of its host can build images, not one in a container".into()));
         }
-        let steps = room::group(builds, order).map_err(End::Broken)?;
+        let steps = sandbox::group(builds, order).map_err(ExecuteError::NodeFault)?;
         let (Some(steps), Some(root)) = (steps, &builds.cgroups) else {
-            return Err(End::Broken("this host has no control groups for us, and images are not built without".into()));
+            return Err(ExecuteError::NodeFault("this host has no control groups for us, and images are not built without".into()));
         };
-        let group = root.create(&group_name(order.id), &Limits::default()).map_err(|error| End::Broken(chain(&error)))?;
-        let (network, way) = room::network(order).map_err(End::Broken)?;
-        Ok((Place { group: Arc::new(group), steps, network }, way))
+        let group = root.create(&group_name(order.id), &Limits::default()).map_err(|error| ExecuteError::NodeFault(error_chain(&error)))?;
+        let (network, egress) = sandbox::network(order).map_err(ExecuteError::NodeFault)?;
+        Ok((EngineIsolation { group: Arc::new(group), steps, network }, egress))
     }
 }
 
@@ -126,12 +126,12 @@ impl Place {
 fn launch(
     builds: &Builds,
     id: BuildId,
-    place: &Place,
+    isolation: &EngineIsolation,
     images: PathBuf,
-    alone: OwnedMutexGuard<()>,
+    images_guard: OwnedMutexGuard<()>,
     env: &Env,
-) -> Result<Arc<dyn Run>, End> {
-    let (dir, own) = (builds.dir_of(id), builds.dir_of(id).join(room::ENGINE));
+) -> Result<Arc<dyn Run>, ExecuteError> {
+    let (dir, own) = (builds.dir_of(id), builds.dir_of(id).join(sandbox::ENGINE));
     let run_dir = dir.join(RUN).join(ATTEMPT.to_string());
     match fs::remove_dir_all(dir.join(RUN)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
@@ -141,16 +141,16 @@ fn launch(
         make_dir(dir)?;
     }
     // Any non-root user works: it only selects the ID range in the subordinate ID files.
-    let nobody = users::by_name("nobody")?.ok_or_else(|| End::Broken("this host has no user nobody".into()))?;
-    let (first, count) = own_user::OF_IMAGES;
+    let nobody = users::by_name("nobody")?.ok_or_else(|| ExecuteError::NodeFault("this host has no user nobody".into()))?;
+    let (first, count) = dynamic_user::IMAGE_BUILD_UIDS;
     // Without a bridge, dockerd deletes `docker0`. The host's is safe, because this is another network namespace.
     let config = json!({
-        "hosts": [format!("unix://{HERE}/{SOCKET}")],
+        "hosts": [format!("unix://{ENGINE_MOUNT}/{SOCKET}")],
         "data-root": IMAGES,
-        "exec-root": format!("{HERE}/exec"),
-        "pidfile": format!("{HERE}/pid"),
+        "exec-root": format!("{ENGINE_MOUNT}/exec"),
+        "pidfile": format!("{ENGINE_MOUNT}/pid"),
         "userns-remap": format!("{}:{}", nobody.uid, nobody.gid),
-        "cgroup-parent": format!("/{}", place.steps.path().trim_start_matches('/')),
+        "cgroup-parent": format!("/{}", isolation.steps.path().trim_start_matches('/')),
         "exec-opts": ["native.cgroupdriver=cgroupfs"],
         "bridge": "none",
         "iptables": false,
@@ -162,7 +162,7 @@ fn launch(
     fs::write(own.join("resolv.conf"), format!("nameserver {RESOLVER}\n"))?;
 
     let mut binds: Vec<(PathBuf, PathBuf)> =
-        vec![(own.clone(), HERE.into()), (images, IMAGES.into()), (own.join("containerd"), CONTAINERD.into())];
+        vec![(own.clone(), ENGINE_MOUNT.into()), (images, IMAGES.into()), (own.join("containerd"), CONTAINERD.into())];
     for (_, at) in &binds {
         fs::create_dir_all(at)?;
     }
@@ -179,29 +179,30 @@ fn launch(
     let start = StartFile {
         alloc: id.to_string(),
         attempt: ATTEMPT,
-        argv: ["dockerd", "--config-file", &format!("{HERE}/config")].map(str::to_owned).to_vec(),
+        argv: ["dockerd", "--config-file", &format!("{ENGINE_MOUNT}/config")].map(str::to_owned).to_vec(),
         env: builds.config.settings.env.clone().into_iter().chain([path]).collect(),
         cwd: "/".into(),
-        cgroup_procs: place.group.procs_files(),
-        cgroup_kill: place.group.kill_file(),
-        cgroup_freezer: place.group.freezer_file(),
+        cgroup_procs: isolation.group.procs_files(),
+        cgroup_kill: isolation.group.kill_file(),
+        cgroup_freezer: isolation.group.freezer_file(),
         log_segment: LOG_SEGMENT,
         log_segments: 2,
-        nofile: open_files::raise(),
+        nofile: open_files::raise_limit(),
         umask: 0o022,
         binds,
-        gains: true,
+        allow_new_privs: true,
         ..StartFile::default()
     };
-    let supervised = start_in(Some(&place.network), &builds.config.runner, &run_dir, &start);
-    let supervised = supervised.map_err(|reason| End::Broken(format!("the engine that builds images did not start: {reason}")))?;
-    let run = process::watch(env.clone(), Some(place.group.clone()), run_dir, ATTEMPT, supervised)?;
+    let supervised = start_in(Some(&isolation.network), &builds.config.runner, &run_dir, &start);
+    let supervised =
+        supervised.map_err(|reason| ExecuteError::NodeFault(format!("the engine that builds images did not start: {reason}")))?;
+    let run = process::adopt_runner(env.clone(), Some(isolation.group.clone()), run_dir, ATTEMPT, supervised)?;
     let it = run.clone();
     env.spawn.spawn(
         "image-engine",
         Box::pin(async move {
             it.wait().await;
-            drop(alone); // release the image directory
+            drop(images_guard); // release the image directory
         }),
     );
     Ok(run)

@@ -12,17 +12,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use optimus_common::artifact::ARTIFACT_MAX;
-use optimus_common::build::{BuildNetwork, Failure, IMAGE_OF_BUILD, Order, Outcome, Word};
+use optimus_common::build::{BuildFailure, BuildJob, BuildNetwork, BuildProduct, BuildUpdate, PLACEHOLDER_IMAGE};
 use optimus_common::protocol::{LAST_LINES_MAX, TEXT_MAX};
 use optimus_common::units::Bytes;
-use optimus_host::bundle::{self, Packed};
+use optimus_host::bundle::{self, PackedBundle};
 use tokio::sync::watch;
 
 use super::engine::{self, ImageEngine};
-use super::work::{End, Log, blocking, disk_is_full, offer};
-use super::{Builds, dockerfile, reach, room};
-use crate::driver::container::build::{BuildError, build_image, hold_network, save_image};
-use crate::isolation::network::{Network, RESOLVER, Way};
+use super::execute::{BuildLogWriter, ExecuteError, blocking, disk_is_full, upload_artifact};
+use super::{Builds, dockerfile, egress_proxy, sandbox};
+use crate::driver::container::build::{BuildError, build_image, save_image, start_network_holder};
+use crate::isolation::network::{EgressSockets, NetworkNamespace, RESOLVER};
 use crate::logs;
 use crate::manager::make_dir;
 
@@ -33,22 +33,28 @@ const IMAGE_MAX: Bytes = Bytes::mib(8 * 1024);
 /// Attempt number under which the engine's output is logged.
 const ATTEMPT: u32 = 2;
 
-impl From<BuildError> for End {
-    fn from(error: BuildError) -> End {
+impl From<BuildError> for ExecuteError {
+    fn from(error: BuildError) -> ExecuteError {
         match error {
-            BuildError::Failed(why) => End::failed(why),
-            error => End::Broken(error.to_string()),
+            BuildError::Failed(why) => ExecuteError::failed(why),
+            error => ExecuteError::NodeFault(error.to_string()),
         }
     }
 }
 
 /// Builds the image and uploads it. `file` is the path of the Dockerfile.
-pub(super) async fn build(builds: &Arc<Builds>, order: &Order, file: &str, tell: &watch::Sender<Word>, log: &Log) -> Result<Outcome, End> {
+pub(super) async fn build(
+    builds: &Arc<Builds>,
+    order: &BuildJob,
+    file: &str,
+    updates: &watch::Sender<BuildUpdate>,
+    log: &BuildLogWriter,
+) -> Result<BuildProduct, ExecuteError> {
     let (dir, plan) = (builds.dir_of(order.id), &order.plan);
     make_dir(&dir)?;
-    room::clear(&dir);
-    let source = builds.config.artifacts.file(order.source).await.map_err(|error| End::Broken(error.to_string()))?;
-    let context = dir.join(room::CONTEXT);
+    sandbox::clear(&dir);
+    let source = builds.config.artifacts.file(order.source).await.map_err(|error| ExecuteError::NodeFault(error.to_string()))?;
+    let context = dir.join(sandbox::CONTEXT);
     let (this, to, path) = (builds.clone(), context.clone(), file.trim_start_matches("./").to_owned());
     let bases = blocking(move || {
         this.sweep_caches();
@@ -58,37 +64,37 @@ pub(super) async fn build(builds: &Arc<Builds>, order: &Order, file: &str, tell:
             bases = found;
             text
         };
-        bundle::write_changed(File::open(source.path())?, &mut File::create(to)?, &path, change)?;
+        bundle::write_tar_with_edit(File::open(source.path())?, &mut File::create(to)?, &path, change)?;
         Ok(bases)
     });
     let bases = bases.await?;
 
-    let ImageEngine { engine, way, dir: _kept } = Box::pin(engine::start(builds, order, log)).await?;
-    tell.send_replace(Word::Step(1));
+    let ImageEngine { engine, egress: way, dir: _kept } = Box::pin(engine::start(builds, order, log)).await?;
+    updates.send_replace(BuildUpdate::Step(1));
     log.remark(ATTEMPT - 1, &format!("$ docker build -f {file}"));
     // The steps join this container's network even if they get no egress. It starts out empty.
-    let (holder, pid) = Box::pin(hold_network(&engine, &RESOLVER.to_string(), hosts())).await?;
-    let steps_way = match plan.network {
+    let (holder, pid) = Box::pin(start_network_holder(&engine, &RESOLVER.to_string(), hosts())).await?;
+    let steps_egress = match plan.network {
         BuildNetwork::None => None,
-        BuildNetwork::Internet => Some(blocking(move || Ok(Network::way_out_of(pid)?)).await?),
+        BuildNetwork::Internet => Some(blocking(move || Ok(NetworkNamespace::egress_for_pid(pid)?)).await?),
     };
     let servers = order.servers.clone();
-    let servers = blocking(move || Ok(room::addresses(&servers))).await?;
+    let servers = blocking(move || Ok(sandbox::addresses(&servers))).await?;
     let (remark_dir, env) = (dir.clone(), log.env.clone());
-    let remark = move |text: String| Log { dir: remark_dir.clone(), env: env.clone() }.remark(u32::MAX - 1, &text);
-    let reaching = |way: Option<Way>| {
+    let remark = move |text: String| BuildLogWriter { dir: remark_dir.clone(), env: env.clone() }.remark(u32::MAX - 1, &text);
+    let run_proxy = |way: Option<EgressSockets>| {
         let (servers, remark) = (servers.clone(), remark.clone());
         async move {
             match way {
-                Some(way) => reach::serve(way, servers, remark).await.map_err(End::from),
+                Some(way) => egress_proxy::serve(way, servers, remark).await.map_err(ExecuteError::from),
                 None => std::future::pending().await,
             }
         }
     };
 
-    let image = format!("{IMAGE_OF_BUILD}:{}", order.id);
+    let image = format!("{PLACEHOLDER_IMAGE}:{}", order.id);
     let printed = AtomicU64::new(0);
-    let say = |text: &str| {
+    let write_log = |text: &str| {
         let before = printed.fetch_add(text.len() as u64, Ordering::Relaxed);
         match before {
             ..OUTPUT_MAX => log.remark(ATTEMPT, text.trim_end_matches('\n')),
@@ -99,21 +105,21 @@ pub(super) async fn build(builds: &Arc<Builds>, order: &Order, file: &str, tell:
     let network = format!("container:{holder}");
     let building = async {
         for base in &bases {
-            say(&format!("{}: as this node has it, or can fetch it", base.image));
-            Box::pin(builds.config.container.lend(&base.image, &base.name, &engine)).await?;
+            write_log(&format!("{}: as this node has it, or can fetch it", base.image));
+            Box::pin(builds.config.container.copy_image_to(&base.image, &base.name, &engine)).await?;
         }
-        build_image(&engine, &context, file, plan, &image, &network, say).await
+        build_image(&engine, &context, file, plan, &image, &network, write_log).await
     };
     let built = tokio::select! {
         built = tokio::time::timeout(plan.timeout.as_duration(), building) => built,
-        Err(broken) = reaching(way) => return Err(broken),
-        Err(broken) = reaching(steps_way) => return Err(broken),
-        full = disk_is_full(log) => return Err(End::Broken(full)),
+        Err(broken) = run_proxy(way) => return Err(broken),
+        Err(broken) = run_proxy(steps_egress) => return Err(broken),
+        full = disk_is_full(log) => return Err(ExecuteError::NodeFault(full)),
     };
     let failed = |why: String| {
         let last_lines = logs::last_lines(&dir, ATTEMPT).unwrap_or_default();
         debug_assert!(last_lines.len() <= LAST_LINES_MAX && last_lines.iter().all(|line| line.len() <= TEXT_MAX));
-        End::Failed(Failure { why, last_lines })
+        ExecuteError::Failed(BuildFailure { why, last_lines })
     };
     match built {
         Err(_) => return Err(failed(format!("the image was not done within `build.timeout`, {}", plan.timeout))),
@@ -121,28 +127,28 @@ pub(super) async fn build(builds: &Arc<Builds>, order: &Order, file: &str, tell:
         Ok(built) => built?,
     }
 
-    tell.send_replace(Word::Step(2));
-    let (tar, file) = (dir.join(room::IMAGE), dir.join(room::ARTIFACT));
+    updates.send_replace(BuildUpdate::Step(2));
+    let (tar, file) = (dir.join(sandbox::IMAGE), dir.join(sandbox::ARTIFACT));
     save_image(&engine, &image, &tar, IMAGE_MAX).await?;
     let (this, id, to) = (builds.clone(), order.id, file.clone());
     let packed = blocking(move || {
-        this.end(id); // the next image build need not wait for this upload
+        this.kill_build(id); // the next image build need not wait for this upload
         let content = Bytes(fs::metadata(&tar)?.len());
         let mut out = File::options().read(true).write(true).create(true).truncate(true).open(&to)?;
         let (digest, size) = bundle::compress(File::open(&tar)?, &mut out)?;
         fs::remove_file(&tar)?;
         if size > ARTIFACT_MAX {
-            return Err(End::failed(format!(
+            return Err(ExecuteError::failed(format!(
                 "the image takes {} compressed, more than the {} possible",
                 size.human(),
                 ARTIFACT_MAX.human()
             )));
         }
-        Ok(Packed { digest, size, files: 1, content })
+        Ok(PackedBundle { digest, size, files: 1, content })
     });
     let packed = packed.await?;
-    offer(builds, order, &packed, &file).await?;
-    Ok(Outcome { artifact: packed.digest, image: Some(image) })
+    upload_artifact(builds, order, &packed, &file).await?;
+    Ok(BuildProduct { artifact: packed.digest, image: Some(image) })
 }
 
 /// Returns the host's `/etc/hosts` entries as `name:address`, for use in the steps.

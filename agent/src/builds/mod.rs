@@ -10,12 +10,12 @@
 
 mod caches;
 mod dockerfile;
+mod egress_proxy;
 mod engine;
+mod execute;
 mod image;
-mod reach;
-mod room;
-mod scripts;
-mod work;
+mod sandbox;
+mod shebang;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use optimus_common::BuildId;
-use optimus_common::build::{Ask, Word};
+use optimus_common::build::{BuildRequest, BuildUpdate};
 use optimus_common::protocol::{BuildLogRequest, LogChunk};
 use serde::Deserialize;
 use tokio::sync::{mpsc, watch};
@@ -42,10 +42,10 @@ use crate::workloads::LogError;
 /// Number of builds whose logs are kept.
 const LOGS_KEPT: usize = 100;
 /// Number of builds whose results are remembered.
-const KEPT: usize = 200;
+const RESULTS_KEPT: usize = 200;
 /// A build that nobody watches for this long is stopped. A leader change takes less time.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The operator's settings for every build on this node, from `[build]` in `node.toml`. They usually point to package
 /// mirrors.
@@ -76,15 +76,15 @@ pub struct Builds {
     dir: PathBuf,
     cgroups: Option<CgroupRoot>,
     caches: Caches,
-    works: Mutex<BTreeMap<BuildId, Work>>,
+    tracked: Mutex<BTreeMap<BuildId, TrackedBuild>>,
     /// UIDs in use by running builds.
     users: Arc<Mutex<BTreeSet<u32>>>,
 }
 
 /// A build that is running or has finished.
-struct Work {
-    told: watch::Receiver<Word>,
-    end: CancellationToken,
+struct TrackedBuild {
+    updates: watch::Receiver<BuildUpdate>,
+    cancel: CancellationToken,
 }
 
 impl Builds {
@@ -94,22 +94,22 @@ impl Builds {
         crate::manager::make_dir(&dir)?;
         let cgroups = CgroupRoot::open(&config.cgroup_owner).ok(); // the driver has already warned if there are none
         let caches = Caches::open(&config.data_dir.join("build-caches"))?;
-        let builds = Builds { dir, cgroups, caches, config, works: Mutex::default(), users: Arc::default() };
+        let builds = Builds { dir, cgroups, caches, config, tracked: Mutex::default(), users: Arc::default() };
         for build in fs::read_dir(&builds.dir)? {
             let build = build?;
             if let Some(id) = build.file_name().to_str().and_then(|name| name.parse().ok()) {
-                builds.end(id);
+                builds.kill_build(id);
             }
-            room::clear(&build.path());
+            sandbox::clear(&build.path());
         }
         Ok(Arc::new(builds))
     }
 
     /// Kills every process of a build and removes its cgroups. Blocking.
-    fn end(&self, id: BuildId) {
+    fn kill_build(&self, id: BuildId) {
         let Some(root) = &self.cgroups else { return };
         // Kill the image engine first, because it could start more steps.
-        for name in [engine::group_name(id), room::group_name(id)] {
+        for name in [engine::group_name(id), sandbox::group_name(id)] {
             let Some(group) = root.open_group(&name) else { continue };
             let end = || {
                 group.kill_all();
@@ -135,50 +135,50 @@ impl Builds {
     }
 
     /// Starts a build or finds it by its ID, and returns its updates. Returns `None` for a stop request.
-    pub fn ask(self: &Arc<Self>, ask: Ask, ctx: &Context) -> Option<watch::Receiver<Word>> {
-        let mut works = self.works.lock().unwrap_or_else(PoisonError::into_inner);
-        let order = match ask {
-            Ask::Make(order) => *order,
-            Ask::Stop(id) => {
-                if let Some(work) = works.get(&id) {
-                    work.end.cancel();
+    pub fn handle_request(self: &Arc<Self>, request: BuildRequest, ctx: &Context) -> Option<watch::Receiver<BuildUpdate>> {
+        let mut tracked = self.tracked.lock().unwrap_or_else(PoisonError::into_inner);
+        let order = match request {
+            BuildRequest::Make(order) => *order,
+            BuildRequest::Stop(id) => {
+                if let Some(work) = tracked.get(&id) {
+                    work.cancel.cancel();
                 }
                 return None;
             }
         };
         // A build that failed through a node fault is run again: the scheduler has chosen to retry it here.
-        if let Some(known) = works.get(&order.id).filter(|work| !matches!(*work.told.borrow(), Word::Broken(_))) {
-            return Some(known.told.clone());
+        if let Some(known) = tracked.get(&order.id).filter(|work| !matches!(*work.updates.borrow(), BuildUpdate::Broken(_))) {
+            return Some(known.updates.clone());
         }
-        while works.len() >= KEPT {
+        while tracked.len() >= RESULTS_KEPT {
             // IDs are roughly ordered by creation time.
-            let over = works.iter().find(|(_, work)| !matches!(*work.told.borrow(), Word::Step(_))).map(|(id, _)| *id);
+            let over = tracked.iter().find(|(_, work)| !matches!(*work.updates.borrow(), BuildUpdate::Step(_))).map(|(id, _)| *id);
             let Some(over) = over else { break };
-            works.remove(&over);
+            tracked.remove(&over);
         }
-        let (tell, told) = watch::channel(Word::Step(0));
+        let (updates_tx, told) = watch::channel(BuildUpdate::Step(0));
         let end = CancellationToken::new();
-        works.insert(order.id, Work { told: told.clone(), end: end.clone() });
-        drop(works);
+        tracked.insert(order.id, TrackedBuild { updates: told.clone(), cancel: end.clone() });
+        drop(tracked);
         let (this, detach, leave, env) = (self.clone(), ctx.detach.clone(), ctx.leave.clone(), ctx.env.clone());
         ctx.spawn("build", async move {
             let abandoned = async {
-                let mut alone = Duration::ZERO;
+                let mut unwatched = Duration::ZERO;
                 // One receiver belongs to the map of tracked builds.
-                while alone < ABANDONED_AFTER {
-                    env.clock.sleep(LOOK_EVERY).await;
-                    alone = if tell.receiver_count() > 1 { Duration::ZERO } else { alone + LOOK_EVERY };
+                while unwatched < ABANDONED_AFTER {
+                    env.clock.sleep(POLL_INTERVAL).await;
+                    unwatched = if updates_tx.receiver_count() > 1 { Duration::ZERO } else { unwatched + POLL_INTERVAL };
                 }
             };
             let last = tokio::select! {
-                last = work::carry_out(&this, &order, &tell, &env) => last,
-                () = end.cancelled() => Word::Broken("it was stopped".into()),
-                () = abandoned => Word::Broken("nobody asked about it any more".into()),
-                () = detach.cancelled() => Word::Broken("the agent ended".into()),
-                () = leave.cancelled() => Word::Broken("the agent ended".into()),
+                last = execute::run_build(&this, &order, &updates_tx, &env) => last,
+                () = end.cancelled() => BuildUpdate::Broken("it was stopped".into()),
+                () = abandoned => BuildUpdate::Broken("nobody asked about it any more".into()),
+                () = detach.cancelled() => BuildUpdate::Broken("the agent ended".into()),
+                () = leave.cancelled() => BuildUpdate::Broken("the agent ended".into()),
             };
             this.clean_up(order.id).await;
-            tell.send_replace(last);
+            updates_tx.send_replace(last);
         });
         Some(told)
     }
@@ -187,9 +187,9 @@ impl Builds {
     async fn clean_up(self: &Arc<Self>, id: BuildId) {
         let this = self.clone();
         let cleaned = tokio::task::spawn_blocking(move || {
-            this.end(id);
-            room::clear(&this.dir_of(id));
-            this.forget_logs();
+            this.kill_build(id);
+            sandbox::clear(&this.dir_of(id));
+            this.prune_logs();
         });
         if let Err(error) = cleaned.await
             && error.is_panic()
@@ -199,13 +199,13 @@ impl Builds {
     }
 
     /// Deletes the logs of the oldest builds. Blocking.
-    fn forget_logs(&self) {
+    fn prune_logs(&self) {
         let names = fs::read_dir(&self.dir).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok());
         let mut ids: Vec<BuildId> = names.filter_map(|name| name.parse().ok()).collect();
         ids.sort_unstable();
         for id in ids.iter().rev().skip(LOGS_KEPT) {
-            let live = self.works.lock().unwrap_or_else(PoisonError::into_inner);
-            if live.get(id).is_some_and(|work| matches!(*work.told.borrow(), Word::Step(_))) {
+            let live = self.tracked.lock().unwrap_or_else(PoisonError::into_inner);
+            if live.get(id).is_some_and(|work| matches!(*work.updates.borrow(), BuildUpdate::Step(_))) {
                 continue;
             }
             drop(live);
@@ -222,16 +222,16 @@ impl Builds {
         if !dir.is_dir() {
             return Err(LogError::NoSuchBuild(build));
         }
-        let told = self.works.lock().unwrap_or_else(PoisonError::into_inner).get(&build).map(|work| work.told.clone());
-        let Some(mut told) = told.filter(|told| follow && matches!(*told.borrow(), Word::Step(_))) else {
+        let updates = self.tracked.lock().unwrap_or_else(PoisonError::into_inner).get(&build).map(|work| work.updates.clone());
+        let Some(mut updates) = updates.filter(|updates| follow && matches!(*updates.borrow(), BuildUpdate::Step(_))) else {
             return logs::stream(dir, None, tail, None, false, clock, out).await.map_err(LogError::Read);
         };
         tokio::select! {
             read = logs::stream(dir, None, tail, None, true, clock, out) => read.map_err(LogError::Read),
             // The last lines are written before the final update, so one more poll reads them.
             _ = async {
-                let _ = told.wait_for(|word| !matches!(word, Word::Step(_))).await;
-                clock.sleep(logs::reader::FOLLOW_PAUSE * 3).await;
+                let _ = updates.wait_for(|update| !matches!(update, BuildUpdate::Step(_))).await;
+                clock.sleep(logs::reader::FOLLOW_POLL_INTERVAL * 3).await;
             } => Ok(()),
             () = ctx.detach.cancelled() => Ok(()),
         }
@@ -239,6 +239,6 @@ impl Builds {
 }
 
 /// Joins an optional relative path to `dir`.
-fn below(dir: &Path, path: Option<&str>) -> PathBuf {
+fn join_optional(dir: &Path, path: Option<&str>) -> PathBuf {
     path.map_or_else(|| dir.to_owned(), |path| dir.join(path))
 }

@@ -19,7 +19,7 @@ pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bi
 /// Returns [`DEFAULT_PATH`] followed by this executable's directory, so that `optimus serve` is found even if Optimus
 /// is not installed.
 pub fn default_path() -> &'static str {
-    static PATH: LazyLock<String> = LazyLock::new(|| match uninstalled().and_then(Path::parent).and_then(Path::to_str) {
+    static PATH: LazyLock<String> = LazyLock::new(|| match uninstalled_executable().and_then(Path::parent).and_then(Path::to_str) {
         Some(dir) => format!("{DEFAULT_PATH}:{dir}"),
         None => DEFAULT_PATH.to_owned(),
     });
@@ -27,7 +27,7 @@ pub fn default_path() -> &'static str {
 }
 
 /// Returns the path of this executable if it is `optimus` and is outside [`DEFAULT_PATH`].
-pub fn uninstalled() -> Option<&'static Path> {
+pub fn uninstalled_executable() -> Option<&'static Path> {
     static OWN: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
         let own = std::env::current_exe().ok().filter(|own| own.ends_with("optimus"));
         own.filter(|own| !DEFAULT_PATH.split(':').any(|known| own.parent() == Some(Path::new(known))))
@@ -53,7 +53,7 @@ pub fn build(
     tmp: &Path,
     node: &str,
     host: &BTreeMap<String, String>,
-    told: &BTreeMap<String, String>,
+    extra: &BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
     let mut env = BTreeMap::new();
     let mut set = |key: &str, value: String| env.insert(key.to_owned(), value);
@@ -84,7 +84,7 @@ pub fn build(
     for (name, port) in &alloc.ports {
         set(&format!("PORT_{}", name.to_ascii_uppercase().replace('-', "_")), port.to_string());
     }
-    for (key, value) in told {
+    for (key, value) in extra {
         set(key, value.clone());
     }
     set("OPTIMUS_ALLOC", alloc.id.to_string());
@@ -96,12 +96,12 @@ pub fn build(
     set("OPTIMUS_WORKLOAD", alloc.key.workload.to_string());
     set("OPTIMUS_RELEASE", alloc.release.to_string());
     set("OPTIMUS_NODE", node.to_owned());
-    env.extend(of_run(spec, &tmp.join(PAYLOAD)));
+    env.extend(job_run_variables(spec, &tmp.join(PAYLOAD)));
     env
 }
 
 /// Returns the variables that describe a job run. `payload` is the payload's path as the workload sees it.
-pub fn of_run(spec: &WorkloadSpec, payload: &Path) -> BTreeMap<String, String> {
+pub fn job_run_variables(spec: &WorkloadSpec, payload: &Path) -> BTreeMap<String, String> {
     let Some(input) = spec.runs.as_ref().and_then(|runs| runs.input.as_ref()) else { return BTreeMap::new() };
     let params = input.params.iter().map(|(name, value)| (format!("OPTIMUS_PARAM_{name}"), value.clone()));
     let mut env: BTreeMap<String, String> = params.collect();
@@ -126,7 +126,7 @@ pub fn payload(spec: &WorkloadSpec) -> Option<&[u8]> {
 /// start without it.
 pub fn missing_secret(spec: &WorkloadSpec) -> Option<StartError> {
     let name = spec.all_secrets().into_iter().find(|name| !spec.secret_values.contains_key(*name))?;
-    Some(StartError::here(Reason::Missing { what: format!("the control plane gave no value of secret {name}") }))
+    Some(StartError::retryable(Reason::Missing { what: format!("the control plane gave no value of secret {name}") }))
 }
 
 #[cfg(test)]
@@ -136,7 +136,7 @@ mod tests {
     use crate::testing::{desired, spec};
 
     #[test]
-    fn nothing_starts_without_a_secret_it_asks_for() {
+    fn missing_secret_prevents_start() {
         let mut spec = spec(&["true"]);
         assert!(missing_secret(&spec).is_none());
         spec.secrets = vec!["A".into(), "B".into()];
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_workload_learns_its_ports_and_place_and_nothing_of_the_agent() {
+    fn environment_has_ports_and_identity_but_no_agent_variables() {
         let mut spec = spec(&["true"]);
         let secret = || optimus_common::secret::SecretValue::new("t0p".to_owned()).unwrap();
         spec.secret_values = BTreeMap::from([("TOKEN".into(), secret()), ("IN_A_FILE".into(), secret())]);
@@ -185,12 +185,12 @@ mod tests {
     }
 
     #[test]
-    fn a_run_learns_what_it_was_given() {
+    fn job_run_input_is_passed_in_environment() {
         use optimus_common::Timestamp;
-        use optimus_common::spec::{Kind, RunInput, Runs};
+        use optimus_common::spec::{Kind, RunInput, RunPolicy};
         let (params, payload) = (BTreeMap::from([("CUSTOMER".into(), "7".into())]), Some(vec![1]));
         let input = RunInput { run: "r".into(), number: 3, scheduled_for: Some(Timestamp(0)), params, payload };
-        let runs = Some(Runs { input: Some(Box::new(input)), ..Runs::of(None) });
+        let runs = Some(RunPolicy { input: Some(Box::new(input)), ..RunPolicy::default_for(None) });
         let spec = WorkloadSpec { kind: Kind::Job, runs, ..spec(&["true"]) };
         let user = User { name: "app".into(), uid: 1, gid: 1, home: "/".into(), groups: vec![] };
         let env = build(&desired(7, &spec), &spec, &user, Path::new("/run/tmp"), "node-1", &BTreeMap::new(), &BTreeMap::new());

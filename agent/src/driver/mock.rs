@@ -13,54 +13,54 @@ use optimus_common::time::{Span, Timestamp};
 use tokio::sync::watch;
 
 use super::script;
-use super::{Boxed, Driver, Ended, Fingerprint, Recovered, Run, RunError, StartError, StartRequest, Stats};
-use crate::attach::command::{Command, Input, Left};
+use super::{BoxFuture, Driver, Fingerprint, RecoveredRun, Run, RunEnd, RunError, StartError, StartRequest, Stats};
+use crate::attach::command::{Command, CommandExit, Input};
 
 /// Commands executed inside runs, each with its argv and stdin.
-pub type Commands = Arc<Mutex<Vec<(Vec<String>, Vec<u8>)>>>;
+pub type RecordedCommands = Arc<Mutex<Vec<(Vec<String>, Vec<u8>)>>>;
 
 #[derive(Default)]
-struct Stage {
+struct MockState {
     runs: BTreeMap<AllocId, Arc<MockRun>>,
     /// Errors for the next starts of any allocation, in order. Later starts succeed.
     failures: Vec<StartError>,
     starts: u32,
     /// Runs ignore the stop signal and end only when killed.
-    stubborn: bool,
+    ignores_stop: bool,
     /// The next start panics.
-    breaks: bool,
+    panic_next: bool,
     /// Log of executed commands. `None` if runs do not support exec.
-    inside: Option<Commands>,
+    exec_log: Option<RecordedCommands>,
 }
 
 /// The mock driver and its test controls. Clones share the runs, so a restarted agent can recover them.
 #[derive(Clone)]
-pub struct Mock {
+pub struct MockDriver {
     env: Env,
-    stage: Arc<Mutex<Stage>>,
+    state: Arc<Mutex<MockState>>,
 }
 
-impl Mock {
+impl MockDriver {
     pub fn new(env: Env) -> Self {
-        Mock { env, stage: Arc::default() }
+        MockDriver { env, state: Arc::default() }
     }
-    fn lock(&self) -> MutexGuard<'_, Stage> {
-        self.stage.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, MockState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
     /// Makes the next start fail with `error`.
     pub fn fail_next(&self, error: StartError) {
         self.lock().failures.push(error);
     }
     /// Makes the next start panic, to simulate a bug in the agent.
-    pub fn break_next(&self) {
-        self.lock().breaks = true;
+    pub fn panic_on_next_start(&self) {
+        self.lock().panic_next = true;
     }
-    pub fn stubborn(&self, stubborn: bool) {
-        self.lock().stubborn = stubborn;
+    pub fn set_ignores_stop(&self, ignores_stop: bool) {
+        self.lock().ignores_stop = ignores_stop;
     }
     /// Enables exec in runs that start from now on. Commands are recorded and succeed.
-    pub fn let_in(&self) -> Commands {
-        self.lock().inside.get_or_insert_default().clone()
+    pub fn enable_exec(&self) -> RecordedCommands {
+        self.lock().exec_log.get_or_insert_default().clone()
     }
     /// Returns the number of starts so far.
     pub fn starts(&self) -> u32 {
@@ -83,16 +83,16 @@ struct MockRun {
     pid: u32,
     started_at: Timestamp,
     started: Duration,
-    stubborn: bool,
+    ignores_stop: bool,
     /// Time to exit after a stop request. `None` if the run ignores it.
     stop: Option<Duration>,
-    inside: Option<Commands>,
-    ended: watch::Sender<Option<Ended>>,
+    exec_log: Option<RecordedCommands>,
+    ended: watch::Sender<Option<RunEnd>>,
 }
 
 impl MockRun {
     /// Ends the run after a delay, unless it is dropped first.
-    fn later(&self, after: Duration, code: Option<i32>, signal: Option<i32>) {
+    fn end_after(&self, after: Duration, code: Option<i32>, signal: Option<i32>) {
         let (run, sleep) = (Weak::clone(&self.me), self.env.clock.sleep(after));
         let task = async move {
             sleep.await;
@@ -104,76 +104,76 @@ impl MockRun {
     }
 
     fn end(&self, code: Option<i32>, signal: Option<i32>) -> bool {
-        let exit = Exit { code, signal, oom: None, at: self.env.clock.now(), ran_for: self.up().into() };
-        self.ended.send_if_modified(|ended| ended.is_none() && ended.replace(Ended { reason: Reason::Exited { exit } }).is_none())
+        let exit = Exit { code, signal, oom: None, at: self.env.clock.now(), ran_for: self.uptime().into() };
+        self.ended.send_if_modified(|ended| ended.is_none() && ended.replace(RunEnd { reason: Reason::Exited { exit } }).is_none())
     }
 }
 
-impl Driver for Mock {
+impl Driver for MockDriver {
     fn name(&self) -> &'static str {
         "mock"
     }
     fn fingerprint(&self) -> Fingerprint {
         Fingerprint { name: "mock", usable: true, unenforced: vec![] }
     }
-    fn start(&self, request: StartRequest) -> Boxed<'static, Result<Arc<dyn Run>, StartError>> {
+    fn start(&self, request: StartRequest) -> BoxFuture<'static, Result<Arc<dyn Run>, StartError>> {
         let this = self.clone();
         Box::pin(async move {
-            let script = script::Script::of(&request.spec).map_err(|e| StartError::step("read the script", e))?;
+            let script = script::Script::from_spec(&request.spec).map_err(|e| StartError::step("read the script", e))?;
             if !script.start.is_zero() {
                 this.env.clock.sleep(script.start).await;
             }
             if script.fail {
                 return Err(StartError { elsewhere: true, ..StartError::step("play the script", "it says so") });
             }
-            let lasts = script.lasts(request.attempt.saturating_sub(1));
-            let mut stage = this.lock();
-            stage.starts += 1;
-            assert!(!std::mem::take(&mut stage.breaks), "a test wants a panic");
-            if !stage.failures.is_empty() {
-                return Err(stage.failures.remove(0));
+            let lasts = script.crash_after(request.attempt.saturating_sub(1));
+            let mut state = this.lock();
+            state.starts += 1;
+            assert!(!std::mem::take(&mut state.panic_next), "a test wants a panic");
+            if !state.failures.is_empty() {
+                return Err(state.failures.remove(0));
             }
             let run = Arc::new_cyclic(|me| MockRun {
                 me: Weak::clone(me),
                 attempt: request.attempt,
-                pid: 1_000_000 + stage.starts,
+                pid: 1_000_000 + state.starts,
                 started_at: this.env.clock.now(),
                 started: this.env.clock.monotonic(),
-                stubborn: stage.stubborn,
+                ignores_stop: state.ignores_stop,
                 stop: script.stop,
-                inside: stage.inside.clone(),
+                exec_log: state.exec_log.clone(),
                 ended: watch::Sender::new(None),
                 env: this.env.clone(),
             });
-            let before = stage.runs.insert(request.alloc.id, Arc::clone(&run));
+            let before = state.runs.insert(request.alloc.id, Arc::clone(&run));
             assert!(before.is_none_or(|b| b.ended.borrow().is_some()), "two live runs of {}", request.alloc.id);
-            drop(stage);
+            drop(state);
             if let Some(lasts) = lasts {
-                run.later(lasts, Some(script.code), None);
+                run.end_after(lasts, Some(script.code), None);
             }
             Ok(run as Arc<dyn Run>)
         })
     }
-    fn recover(&self, alloc: AllocId) -> Boxed<'static, Option<Recovered>> {
+    fn recover(&self, alloc: AllocId) -> BoxFuture<'static, Option<RecoveredRun>> {
         let found = self.lock().runs.get(&alloc).map(|run| match run.ended.borrow().clone() {
-            Some(ended) => Recovered::Ended { attempt: run.attempt, newest: run.attempt, ended },
-            None => Recovered::Alive(Arc::clone(run) as Arc<dyn Run>),
+            Some(ended) => RecoveredRun::Ended { attempt: run.attempt, newest: run.attempt, ended },
+            None => RecoveredRun::Alive(Arc::clone(run) as Arc<dyn Run>),
         });
         Box::pin(async { found })
     }
-    fn reap(&self, alloc: AllocId, attempt: u32) -> Boxed<'static, ()> {
+    fn reap(&self, alloc: AllocId, attempt: u32) -> BoxFuture<'static, ()> {
         if let Some(run) = self.lock().runs.get(&alloc).filter(|r| r.attempt == attempt) {
             run.end(None, Some(libc::SIGKILL));
         }
         Box::pin(async {})
     }
-    fn sweep(&self, _keep: BTreeSet<AllocId>) -> Boxed<'static, ()> {
+    fn sweep(&self, _keep: BTreeSet<AllocId>) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
-    fn resize(&self, _alloc: AllocId, _attempt: u32, _resources: Resources) -> Boxed<'static, Result<(), Reason>> {
+    fn resize(&self, _alloc: AllocId, _attempt: u32, _resources: Resources) -> BoxFuture<'static, Result<(), Reason>> {
         Box::pin(async { Ok(()) })
     }
-    fn clean_up(&self, _alloc: AllocId, _attempt: u32) -> Boxed<'static, ()> {
+    fn clean_up(&self, _alloc: AllocId, _attempt: u32) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
 }
@@ -188,13 +188,13 @@ impl Run for MockRun {
     fn started_at(&self) -> Timestamp {
         self.started_at
     }
-    fn up(&self) -> Duration {
+    fn uptime(&self) -> Duration {
         self.env.clock.monotonic().saturating_sub(self.started)
     }
     fn unenforced(&self) -> Vec<String> {
         vec![]
     }
-    fn wait(&self) -> Boxed<'_, Ended> {
+    fn wait(&self) -> BoxFuture<'_, RunEnd> {
         let mut ended = self.ended.subscribe();
         Box::pin(async move {
             match ended.wait_for(Option::is_some).await.map(|e| e.clone()) {
@@ -203,8 +203,8 @@ impl Run for MockRun {
             }
         })
     }
-    fn stop(&self, signal: i32, grace: Span) -> Boxed<'_, Result<(), RunError>> {
-        if self.stubborn {
+    fn stop(&self, signal: i32, grace: Span) -> BoxFuture<'_, Result<(), RunError>> {
+        if self.ignores_stop {
             return Box::pin(async { Ok(()) });
         }
         let grace = grace.as_duration();
@@ -212,12 +212,12 @@ impl Run for MockRun {
             Some(Duration::ZERO) => {
                 self.end(None, Some(signal));
             }
-            Some(after) => self.later(after, None, Some(signal)),
-            None => self.later(grace, None, Some(libc::SIGKILL)),
+            Some(after) => self.end_after(after, None, Some(signal)),
+            None => self.end_after(grace, None, Some(libc::SIGKILL)),
         }
         Box::pin(async { Ok(()) })
     }
-    fn kill(&self) -> Boxed<'_, Result<(), RunError>> {
+    fn kill(&self) -> BoxFuture<'_, Result<(), RunError>> {
         self.end(None, Some(libc::SIGKILL));
         Box::pin(async { Ok(()) })
     }
@@ -230,22 +230,22 @@ impl Run for MockRun {
     fn dropped_lines(&self) -> u64 {
         0
     }
-    fn lease(&self, _until: Duration) -> Boxed<'_, Result<(), RunError>> {
+    fn extend_lease(&self, _until: Duration) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async { Ok(()) })
     }
-    fn signal(&self, _signal: i32) -> Boxed<'_, Result<(), RunError>> {
+    fn signal(&self, _signal: i32) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async { Ok(()) })
     }
-    fn inside(&self, command: Command) -> Boxed<'_, Result<Left, String>> {
+    fn exec(&self, command: Command) -> BoxFuture<'_, Result<CommandExit, String>> {
         Box::pin(async move {
-            let Some(commands) = &self.inside else { return Err("it is played, and has no inside".to_owned()) };
+            let Some(commands) = &self.exec_log else { return Err("it is played, and has no inside".to_owned()) };
             let Command { argv, mut input, .. } = command;
             let mut given = Vec::new();
             while let Some(Input::Bytes(bytes)) = input.recv().await {
                 given.extend(bytes);
             }
             commands.lock().unwrap_or_else(PoisonError::into_inner).push((argv, given));
-            Ok(Left::Code(0))
+            Ok(CommandExit::Code(0))
         })
     }
 }
@@ -264,12 +264,12 @@ mod tests {
         let mut spec = testing::spec(&["app"]);
         spec.env = BTreeMap::from([(script::VARIABLE.to_owned(), script.to_owned())]);
         let alloc = testing::desired(1, &spec);
-        StartRequest { alloc: Arc::new(alloc), spec: Arc::new(spec), attempt, files: None, lease: None, given_up: CancellationToken::new() }
+        StartRequest { alloc: Arc::new(alloc), spec: Arc::new(spec), attempt, files: None, lease: None, cancel: CancellationToken::new() }
     }
 
     #[tokio::test]
-    async fn a_run_does_what_its_script_says() {
-        let mock = Mock::new(testing::test_env());
+    async fn run_follows_its_script() {
+        let mock = MockDriver::new(testing::test_env());
         let run = mock.start(request("crash=20ms code=3 crashes=1", 1)).await.unwrap();
         assert_eq!(run.wait().await.exit().unwrap().code, Some(3));
         let run = mock.start(request("crash=20ms code=3 crashes=1 stop=20ms", 2)).await.unwrap();

@@ -4,9 +4,9 @@
 //! decisions: the allocation state machine decides whether and when to restart.
 
 pub mod container;
+pub mod dynamic_user;
 pub mod environment;
 pub mod mock;
-pub mod own_user;
 pub mod process;
 pub mod script;
 pub mod users;
@@ -24,10 +24,10 @@ use optimus_common::units::Bytes;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::attach::command::{Command, Input, Left, Output};
-use crate::files::disk::Made;
-use crate::metrics::group::GroupFiles;
-pub use crate::workloads::Boxed;
+use crate::attach::command::{Command, CommandExit, Input, Output};
+use crate::config_files::disk::RenderedFiles;
+use crate::metrics::group::CgroupStatFiles;
+pub use crate::workloads::BoxFuture;
 
 /// Capabilities of a driver on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,12 +45,12 @@ pub struct StartRequest {
     pub spec: Arc<WorkloadSpec>,
     pub attempt: u32,
     /// Rendered config files, to be written for the user that the run executes as.
-    pub files: Option<Arc<Made>>,
+    pub files: Option<Arc<RenderedFiles>>,
     /// Lease expiry of an exclusive allocation, on the agent's monotonic clock.
     pub lease: Option<watch::Receiver<Duration>>,
     /// Cancelled when the start is abandoned and must not proceed. Agent shutdown does not cancel it, because the next
     /// agent recovers whatever starts.
-    pub given_up: CancellationToken,
+    pub cancel: CancellationToken,
 }
 
 /// Failure to start a run. The driver has cleaned up the attempt.
@@ -63,23 +63,23 @@ pub struct StartError {
 
 impl StartError {
     /// Creates an error that allows a retry on this node.
-    pub fn here(reason: Reason) -> Self {
+    pub fn retryable(reason: Reason) -> Self {
         StartError { reason, elsewhere: false }
     }
     /// Creates a retryable error for a start step that failed with a system error.
     pub fn step(step: &str, error: impl std::fmt::Display) -> Self {
-        StartError::here(Reason::StartFailed { step: step.to_owned(), error: error.to_string() })
+        StartError::retryable(Reason::StartFailed { step: step.to_owned(), error: error.to_string() })
     }
 }
 
 /// Outcome of a run whose processes have all exited.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Ended {
+pub struct RunEnd {
     /// [`Reason::Exited`], [`Reason::OutOfMemory`], [`Reason::LeaseEnded`] or [`Reason::ExitUnknown`].
     pub reason: Reason,
 }
 
-impl Ended {
+impl RunEnd {
     /// Sets the memory limit reported for an OOM kill to the current limit, which may differ from the limit at start.
     pub fn with_limit(mut self, limit: Option<Bytes>) -> Self {
         if let (Reason::OutOfMemory { oom, exit }, Some(limit)) = (&mut self.reason, limit) {
@@ -98,13 +98,13 @@ impl Ended {
 }
 
 /// A run left by a previous agent.
-pub enum Recovered {
+pub enum RecoveredRun {
     /// The run is alive and was not affected by the agent restart.
     Alive(Arc<dyn Run>),
     /// The run ended while no agent was running, or its supervisor was lost and the remaining processes were killed.
     /// `newest` is the highest attempt number: a later attempt may have been interrupted before it ran, and its number
     /// is not reused.
-    Ended { attempt: u32, newest: u32, ended: Ended },
+    Ended { attempt: u32, newest: u32, ended: RunEnd },
 }
 
 /// Current resource usage of a run.
@@ -140,28 +140,28 @@ pub trait Driver: Send + Sync + 'static {
     fn name(&self) -> &'static str;
     fn fingerprint(&self) -> Fingerprint;
     /// Starts a run. Dropping the future may leave a half-started run, which [`Driver::reap`] removes.
-    fn start(&self, request: StartRequest) -> Boxed<'static, Result<Arc<dyn Run>, StartError>>;
+    fn start(&self, request: StartRequest) -> BoxFuture<'static, Result<Arc<dyn Run>, StartError>>;
     /// Prefetches the image or artifact of a spec without starting a run.
-    fn fetch(&self, _spec: Arc<WorkloadSpec>) -> Boxed<'static, Result<(), StartError>> {
+    fn fetch(&self, _spec: Arc<WorkloadSpec>) -> BoxFuture<'static, Result<(), StartError>> {
         Box::pin(async { Ok(()) })
     }
     /// Recovers the newest attempt that a previous agent started for an allocation. Returns `None` if nothing was
     /// started.
-    fn recover(&self, alloc: AllocId) -> Boxed<'static, Option<Recovered>>;
+    fn recover(&self, alloc: AllocId) -> BoxFuture<'static, Option<RecoveredRun>>;
     /// Kills the remains of an attempt whose start was abandoned.
-    fn reap(&self, alloc: AllocId, attempt: u32) -> Boxed<'static, ()>;
+    fn reap(&self, alloc: AllocId, attempt: u32) -> BoxFuture<'static, ()>;
     /// Kills and removes crash leftovers of all allocations that are not in `keep`.
-    fn sweep(&self, keep: BTreeSet<AllocId>) -> Boxed<'static, ()>;
+    fn sweep(&self, keep: BTreeSet<AllocId>) -> BoxFuture<'static, ()>;
     /// Changes the limits of a running attempt. On error, the previous limits stay in force and the reason names the
     /// obstacle.
-    fn resize(&self, alloc: AllocId, attempt: u32, resources: Resources) -> Boxed<'static, Result<(), Reason>>;
+    fn resize(&self, alloc: AllocId, attempt: u32, resources: Resources) -> BoxFuture<'static, Result<(), Reason>>;
     /// Whether the limits of a run were changed externally. Returns false if finding out would need a call to the
     /// container engine.
-    fn has_drifted(&self, _alloc: AllocId, _attempt: u32, _resources: Resources) -> Boxed<'static, bool> {
+    fn has_drifted(&self, _alloc: AllocId, _attempt: u32, _resources: Resources) -> BoxFuture<'static, bool> {
         Box::pin(std::future::ready(false))
     }
     /// Removes the state of an ended attempt (limits, private files), except its logs.
-    fn clean_up(&self, alloc: AllocId, attempt: u32) -> Boxed<'static, ()>;
+    fn clean_up(&self, alloc: AllocId, attempt: u32) -> BoxFuture<'static, ()>;
 }
 
 /// One live run.
@@ -171,20 +171,20 @@ pub trait Run: Send + Sync + 'static {
     fn pid(&self) -> u32;
     fn started_at(&self) -> Timestamp;
     /// Uptime, on a monotonic clock.
-    fn up(&self) -> Duration;
+    fn uptime(&self) -> Duration;
     /// Requested limits that are not enforced.
     fn unenforced(&self) -> Vec<String>;
     /// Resolves when the run ends, or immediately if it already has. Cancel-safe, and allows any number of waiters.
-    fn wait(&self) -> Boxed<'_, Ended>;
+    fn wait(&self) -> BoxFuture<'_, RunEnd>;
     /// Sends `signal`, then SIGKILL to all processes after `grace`. Returns once the stop is under way.
-    fn stop(&self, signal: i32, grace: Span) -> Boxed<'_, Result<(), RunError>>;
+    fn stop(&self, signal: i32, grace: Span) -> BoxFuture<'_, Result<(), RunError>>;
     /// Kills all processes of the run immediately.
-    fn kill(&self) -> Boxed<'_, Result<(), RunError>>;
+    fn kill(&self) -> BoxFuture<'_, Result<(), RunError>>;
     /// Returns the run's process ids. Blocks briefly; the list is bounded by the pids limit.
     fn pids(&self) -> Vec<u32>;
     fn stats(&self) -> Result<Stats, RunError>;
     /// Returns the cgroup files for sampling resource usage, if available.
-    fn group_files(&self) -> Option<GroupFiles> {
+    fn group_files(&self) -> Option<CgroupStatFiles> {
         None
     }
     /// Returns the size of the run's private tmp directory, or `None` if it has none or it is unreadable. Blocking.
@@ -194,16 +194,16 @@ pub trait Run: Send + Sync + 'static {
     /// Number of log lines dropped so far because the disk was full.
     fn dropped_lines(&self) -> u64;
     /// Returns the reason that a run that has not ended is degraded or in an unknown state.
-    fn trouble(&self) -> Option<Reason> {
+    fn degraded_reason(&self) -> Option<Reason> {
         None
     }
     /// Extends the lease of an exclusive run to `until`, on the agent's monotonic clock.
-    fn lease(&self, until: Duration) -> Boxed<'_, Result<(), RunError>>;
+    fn extend_lease(&self, until: Duration) -> BoxFuture<'_, Result<(), RunError>>;
     /// Sends a signal to the main process.
-    fn signal(&self, signal: i32) -> Boxed<'_, Result<(), RunError>>;
+    fn signal(&self, signal: i32) -> BoxFuture<'_, Result<(), RunError>>;
     /// Executes a command inside the run until it exits or its input channel closes. Dropping the future kills the
     /// command. The error is a user-facing message.
-    fn inside(&self, command: Command) -> Boxed<'_, Result<Left, String>>;
+    fn exec(&self, command: Command) -> BoxFuture<'_, Result<CommandExit, String>>;
 }
 
 /// Maximum number of bytes kept of a command's output.
@@ -211,22 +211,22 @@ const OUTPUT_MAX: usize = 4 << 10;
 
 /// Executes a command inside a run with a timeout, and captures the start of its output. The error is a user-facing
 /// message.
-pub async fn exec(run: &dyn Run, argv: Vec<String>, longest: Duration) -> Result<ExecOutput, String> {
-    let (there, input) = mpsc::channel(1);
-    let _ = there.try_send(Input::End); // the channel has capacity for one message
-    let (give, mut take) = mpsc::channel::<Output>(1);
-    let command = run.inside(Command { argv, terminal: None, input, output: give });
+pub async fn exec_captured(run: &dyn Run, argv: Vec<String>, longest: Duration) -> Result<ExecOutput, String> {
+    let (input_tx, input) = mpsc::channel(1);
+    let _ = input_tx.try_send(Input::End); // the channel has capacity for one message
+    let (output_tx, mut output_rx) = mpsc::channel::<Output>(1);
+    let command = run.exec(Command { argv, terminal: None, input, output: output_tx });
     let collect = async {
         let mut output = Vec::new();
-        while let Some(Output { bytes, .. }) = take.recv().await {
-            let room = OUTPUT_MAX.saturating_sub(output.len());
-            output.extend_from_slice(&bytes[..bytes.len().min(room)]);
+        while let Some(Output { bytes, .. }) = output_rx.recv().await {
+            let remaining = OUTPUT_MAX.saturating_sub(output.len());
+            output.extend_from_slice(&bytes[..bytes.len().min(remaining)]);
         }
         output
     };
     match tokio::time::timeout(longest, async { tokio::join!(command, collect) }).await {
-        Ok((Ok(Left::Code(code)), output)) => Ok(ExecOutput { code, output }),
-        Ok((Ok(Left::Signal(signal)), _)) => Err(format!("killed by signal {signal}")),
+        Ok((Ok(CommandExit::Code(code)), output)) => Ok(ExecOutput { code, output }),
+        Ok((Ok(CommandExit::Signal(signal)), _)) => Err(format!("killed by signal {signal}")),
         Ok((Err(why), _)) => Err(why),
         Err(_) => Err(format!("no answer within {}", Span::from(longest))),
     }

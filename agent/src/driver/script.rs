@@ -79,12 +79,12 @@ impl Script {
     }
 
     /// Parses the script of a spec. Defaults to a well-behaved allocation.
-    pub fn of(spec: &WorkloadSpec) -> Result<Self, ScriptError> {
+    pub fn from_spec(spec: &WorkloadSpec) -> Result<Self, ScriptError> {
         spec.env.get(VARIABLE).map_or_else(|| Ok(Script::default()), |text| Script::parse(text))
     }
 
     /// Returns how long an attempt (numbered from 0) runs before it crashes, or `None` if it runs until stopped.
-    pub fn lasts(&self, attempt: u32) -> Option<Duration> {
+    pub fn crash_after(&self, attempt: u32) -> Option<Duration> {
         self.crash.filter(|_| self.crashes.is_none_or(|times| attempt < times))
     }
 }
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_word_is_understood_and_no_other() {
+    fn parses_all_directives_and_rejects_others() {
         let script = Script::parse("start=200ms ready=never crash=5s code=3 crashes=2 fail stop=never").unwrap();
         let expected = Script {
             start: Duration::from_millis(200),
@@ -107,7 +107,7 @@ mod tests {
             stop: None,
         };
         assert_eq!(script, expected);
-        assert_eq!([script.lasts(1), script.lasts(2)], [Some(Duration::from_secs(5)), None]);
+        assert_eq!([script.crash_after(1), script.crash_after(2)], [Some(Duration::from_secs(5)), None]);
         assert_eq!(Script::parse("  ").unwrap(), Script::default());
         for bad in ["start", "start=soon", "fail=1", "code=x", "crash=never"] {
             assert_eq!(Script::parse(bad).unwrap_err().word, bad);

@@ -53,7 +53,7 @@ fn lookup(call: impl Fn(*mut libc::passwd, *mut libc::c_char, usize, *mut *mut l
             0 if found.is_null() => return Ok(None),
             0 => {
                 // SAFETY: on success its strings point into `buffer`, which lives until after the copies.
-                let (name, home) = unsafe { (text(record.pw_name), text(record.pw_dir)) };
+                let (name, home) = unsafe { (c_str_to_string(record.pw_name), c_str_to_string(record.pw_dir)) };
                 let groups = groups(&name, record.pw_gid);
                 let home = if home.is_empty() { "/".to_owned() } else { home };
                 return Ok(Some(User { name, uid: record.pw_uid, gid: record.pw_gid, home, groups }));
@@ -68,7 +68,7 @@ fn lookup(call: impl Fn(*mut libc::passwd, *mut libc::c_char, usize, *mut *mut l
 
 /// # Safety
 /// `pointer` is null or points to a string that ends in NUL.
-unsafe fn text(pointer: *const libc::c_char) -> String {
+unsafe fn c_str_to_string(pointer: *const libc::c_char) -> String {
     if pointer.is_null() {
         return String::new();
     }

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use super::{grpc, tls};
-use crate::driver::{ExecOutput, Run, exec};
+use crate::driver::{ExecOutput, Run, exec_captured};
 use crate::ports;
 
 /// Maximum number of response body bytes read.
@@ -37,33 +37,33 @@ pub fn describe(probe: &Probe, port: u16) -> String {
 }
 
 /// Performs a command check inside the run.
-pub async fn ask_inside(run: &dyn Run, argv: &[String], timeout: Duration) -> Result<String, String> {
-    let ExecOutput { code, output } = exec(run, argv.to_vec(), timeout).await?;
+pub async fn run_command_check(run: &dyn Run, argv: &[String], timeout: Duration) -> Result<String, String> {
+    let ExecOutput { code, output } = exec_captured(run, argv.to_vec(), timeout).await?;
     let excerpt = excerpt(&output);
     let text = if excerpt.is_empty() { format!("exit status {code}") } else { format!("exit status {code}: {excerpt}") };
     if code == 0 { Ok(text) } else { Err(text) }
 }
 
 /// Performs an HTTP, HTTPS, TCP or gRPC check.
-pub async fn ask(probe: &Probe, port: u16) -> Result<String, String> {
+pub async fn run_network_check(probe: &Probe, port: u16) -> Result<String, String> {
     let host = probe.host.as_deref();
-    let asked = async {
+    let attempt = async {
         match &probe.check {
-            Check::Http { path } => http(connect(port).await?, port, path, host).await,
-            Check::Https { path } => http(tls::over(connect(port).await?, host).await?, port, path, host).await,
+            Check::Http { path } => http_get(connect(port).await?, port, path, host).await,
+            Check::Https { path } => http_get(tls::handshake(connect(port).await?, host).await?, port, path, host).await,
             Check::Tcp => connect(port).await.map(|_| "connected".to_owned()),
-            Check::Grpc { service } => grpc::ask(connect(port).await?, port, service).await,
+            Check::Grpc { service } => grpc::check_health(connect(port).await?, port, service).await,
             Check::Command { .. } => Err("a command is asked inside its run".to_owned()),
         }
     };
-    match tokio::time::timeout(probe.timeout.as_duration(), asked).await {
+    match tokio::time::timeout(probe.timeout.as_duration(), attempt).await {
         Ok(answer) => answer,
         Err(_) => Err(format!("no answer within {}", probe.timeout)),
     }
 }
 
 /// Checks that a process listens on `port` inside a container. Passes if that cannot be determined.
-pub async fn listens(pid: u32, port: u16) -> Result<(), String> {
+pub async fn check_listening(pid: u32, port: u16) -> Result<(), String> {
     match tokio::task::spawn_blocking(move || ports::is_listened_on(pid, port)).await {
         Ok(Some(false)) => Err(format!("nothing listens on port {port} inside")),
         _ => Ok(()),
@@ -71,10 +71,10 @@ pub async fn listens(pid: u32, port: u16) -> Result<(), String> {
 }
 
 async fn connect(port: u16) -> Result<TcpStream, String> {
-    TcpStream::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await.map_err(|e| plain(&e))
+    TcpStream::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await.map_err(|e| describe_io_error(&e))
 }
 
-async fn http(stream: impl AsyncRead + AsyncWrite + Unpin, port: u16, path: &str, host: Option<&str>) -> Result<String, String> {
+async fn http_get(stream: impl AsyncRead + AsyncWrite + Unpin, port: u16, path: &str, host: Option<&str>) -> Result<String, String> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
     let request = http::Request::get(path)
         .header(http::header::HOST, host.map_or_else(|| format!("127.0.0.1:{port}"), str::to_owned))
@@ -93,8 +93,8 @@ async fn http(stream: impl AsyncRead + AsyncWrite + Unpin, port: u16, path: &str
             match response.body_mut().frame().await {
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {
-                        let room = BODY_MAX - body.len();
-                        body.extend_from_slice(&data[..data.len().min(room)]);
+                        let remaining = BODY_MAX - body.len();
+                        body.extend_from_slice(&data[..data.len().min(remaining)]);
                     }
                 }
                 Some(Err(_)) | None => break,
@@ -127,12 +127,12 @@ fn http_error(error: hyper::Error) -> String {
         return "connection closed without an answer".to_owned();
     }
     match std::error::Error::source(&error).and_then(|e| e.downcast_ref::<std::io::Error>()) {
-        Some(io) => plain(io),
+        Some(io) => describe_io_error(io),
         None => error.to_string(),
     }
 }
 
-fn plain(error: &std::io::Error) -> String {
+fn describe_io_error(error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
         std::io::ErrorKind::ConnectionReset => "connection reset".to_owned(),
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     /// Builds a probe with a five-second timeout.
-    fn of(check: Check) -> Probe {
+    fn probe_for(check: Check) -> Probe {
         Probe { timeout: Span::secs(5), ..crate::testing::probe(check) }
     }
 
@@ -185,7 +185,7 @@ mod tests {
     }
 
     async fn get(port: u16) -> Result<String, String> {
-        ask(&of(Check::Http { path: "/healthz".into() }), port).await
+        run_network_check(&probe_for(Check::Http { path: "/healthz".into() }), port).await
     }
 
     #[tokio::test]
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn over_tls_any_certificate_will_do_and_the_name_is_the_one_asked_for() {
+    async fn https_check_accepts_any_certificate_and_sends_configured_host() {
         let key = rcgen::generate_simple_self_signed(["shop.example".to_owned()]).unwrap();
         let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
         let config = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
@@ -216,33 +216,33 @@ mod tests {
                 stream.write_all(answer.as_bytes()).await.unwrap();
             }
         });
-        let mut probe = of(Check::Https { path: "/".into() });
-        assert_eq!(ask(&probe, port).await, Err("HTTP 400".into()));
+        let mut probe = probe_for(Check::Https { path: "/".into() });
+        assert_eq!(run_network_check(&probe, port).await, Err("HTTP 400".into()));
         probe.host = Some("shop.example".into());
-        assert_eq!(ask(&probe, port).await, Ok("HTTP 204".into()));
+        assert_eq!(run_network_check(&probe, port).await, Ok("HTTP 204".into()));
         assert_eq!(describe(&probe, 1), "GET https://127.0.0.1:1/ for shop.example");
         let plain = server(b"HTTP/1.1 400 Bad Request\r\n\r\n", false).await;
-        assert_eq!(ask(&probe, plain).await, Err("no TLS: it answers something else".into()));
+        assert_eq!(run_network_check(&probe, plain).await, Err("no TLS: it answers something else".into()));
     }
 
     #[tokio::test]
-    async fn a_bad_status_shows_the_beginning_of_its_body() {
+    async fn error_status_includes_body_excerpt() {
         let port = server(b"HTTP/1.1 500 Oops\r\n\r\nno   database\x1b[31m\n", false).await;
         assert_eq!(get(port).await, Err("HTTP 500: no database [31m".into()));
         assert_eq!(get(server(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n", false).await).await, Err("HTTP 404".into()));
     }
 
     #[tokio::test]
-    async fn strange_and_missing_answers_are_named() {
+    async fn malformed_and_missing_responses_are_described() {
         assert_eq!(get(server(b"SSH-2.0-OpenSSH\r\n", false).await).await, Err("the answer is not HTTP".into()));
         assert_eq!(get(server(b"", false).await).await, Err("connection closed without an answer".into()));
         let free = { std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port() };
         assert_eq!(get(free).await, Err("connection refused".into()));
-        assert_eq!(ask(&of(Check::Tcp), free).await, Err("connection refused".into()));
+        assert_eq!(run_network_check(&probe_for(Check::Tcp), free).await, Err("connection refused".into()));
     }
 
     #[tokio::test]
-    async fn an_endless_body_is_cut_and_a_silent_server_times_out() {
+    async fn endless_body_is_truncated_and_silent_server_times_out() {
         static ENDLESS: [u8; 64 << 10] = {
             let mut bytes = [b'x'; 64 << 10];
             let head = b"HTTP/1.1 503 Busy\r\ncontent-length: 99999999\r\n\r\n";
@@ -255,8 +255,8 @@ mod tests {
         };
         let error = get(server(&ENDLESS, true).await).await.unwrap_err();
         assert!(error.starts_with("HTTP 503: xxx") && error.chars().count() < 200, "{error}");
-        let short = Probe { timeout: Span::millis(50), ..of(Check::Http { path: "/".into() }) };
-        let silent = ask(&short, server(b"", true).await).await;
+        let short = Probe { timeout: Span::millis(50), ..probe_for(Check::Http { path: "/".into() }) };
+        let silent = run_network_check(&short, server(b"", true).await).await;
         assert_eq!(silent, Err("no answer within 50ms".into()));
         // A response that trickles in forever also times out.
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -268,6 +268,6 @@ mod tests {
                 tokio::time::sleep(std::time::Duration::from_millis(5)).await;
             }
         });
-        assert_eq!(ask(&short, port).await, Err("no answer within 50ms".into()));
+        assert_eq!(run_network_check(&short, port).await, Err("no answer within 50ms".into()));
     }
 }

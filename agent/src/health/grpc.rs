@@ -9,12 +9,12 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
 
 /// Maximum number of response bytes read.
-const ANSWER_MAX: usize = 4 << 10;
+const RESPONSE_MAX: usize = 4 << 10;
 /// Size of the message prefix: a compression flag and the length.
-const HEAD: usize = 5;
+const PREFIX_LEN: usize = 5;
 
 /// Checks whether `service` is serving. An empty name means the whole server.
-pub async fn ask(stream: TcpStream, port: u16, service: &str) -> Result<String, String> {
+pub async fn check_health(stream: TcpStream, port: u16, service: &str) -> Result<String, String> {
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
     let (mut sender, connection) = handshake.await.map_err(|e| format!("the answer is not HTTP/2: {e}"))?;
     let exchange = async move {
@@ -24,13 +24,13 @@ pub async fn ask(stream: TcpStream, port: u16, service: &str) -> Result<String, 
             .header(header::CONTENT_TYPE, "application/grpc")
             .header(header::TE, "trailers")
             .header(header::USER_AGENT, concat!("optimus-health/", env!("CARGO_PKG_VERSION")))
-            .body(Full::new(Bytes::from(question(service))))
+            .body(Full::new(Bytes::from(encode_request(service))))
             .map_err(|e| e.to_string())?;
         let mut response = sender.send_request(request).await.map_err(|e| format!("the answer is not gRPC: {e}"))?;
         let refused = |headers: &http::HeaderMap| {
             let status = headers.get("grpc-status").and_then(|status| status.to_str().ok()).filter(|status| *status != "0")?;
             let message = headers.get("grpc-message").and_then(|message| message.to_str().ok()).unwrap_or_default();
-            Some(format!("gRPC status {status} {}{message}", name(status)).trim_end().to_owned())
+            Some(format!("gRPC status {status} {}{message}", describe_status_code(status)).trim_end().to_owned())
         };
         if let Some(why) = refused(response.headers()) {
             return Err(why);
@@ -41,7 +41,7 @@ pub async fn ask(stream: TcpStream, port: u16, service: &str) -> Result<String, 
         let mut answer = Vec::new();
         while let Some(frame) = response.body_mut().frame().await {
             match frame.map_err(|e| e.to_string())?.into_data() {
-                Ok(data) if answer.len() + data.len() > ANSWER_MAX => return Err("the answer is too long for a health check".to_owned()),
+                Ok(data) if answer.len() + data.len() > RESPONSE_MAX => return Err("the answer is too long for a health check".to_owned()),
                 Ok(data) => answer.extend_from_slice(&data),
                 Err(trailers) => {
                     if let Some(why) = trailers.trailers_ref().and_then(refused) {
@@ -50,7 +50,7 @@ pub async fn ask(stream: TcpStream, port: u16, service: &str) -> Result<String, 
                 }
             }
         }
-        match status(&answer) {
+        match decode_status(&answer) {
             Some(1) => Ok("SERVING".to_owned()),
             Some(2) => Err("NOT_SERVING".to_owned()),
             Some(3) => Err("SERVICE_UNKNOWN".to_owned()),
@@ -66,7 +66,7 @@ pub async fn ask(stream: TcpStream, port: u16, service: &str) -> Result<String, 
 }
 
 /// Encodes `HealthCheckRequest { service }` with its prefix.
-fn question(service: &str) -> Vec<u8> {
+fn encode_request(service: &str) -> Vec<u8> {
     let mut message = Vec::new();
     if !service.is_empty() {
         message.push(0x0a); // field 1, bytes
@@ -85,9 +85,9 @@ fn question(service: &str) -> Vec<u8> {
 }
 
 /// Decodes the `status` of a `HealthCheckResponse`. An omitted field is 0.
-fn status(answer: &[u8]) -> Option<u64> {
-    let length = u32::from_be_bytes(answer.get(1..HEAD)?.try_into().ok()?) as usize;
-    let message = answer.get(HEAD..HEAD + length).filter(|_| answer[0] == 0)?;
+fn decode_status(answer: &[u8]) -> Option<u64> {
+    let length = u32::from_be_bytes(answer.get(1..PREFIX_LEN)?.try_into().ok()?) as usize;
+    let message = answer.get(PREFIX_LEN..PREFIX_LEN + length).filter(|_| answer[0] == 0)?;
     match message {
         [] => Some(0),
         [0x08, value, ..] if *value < 0x80 => Some(u64::from(*value)),
@@ -95,7 +95,7 @@ fn status(answer: &[u8]) -> Option<u64> {
     }
 }
 
-fn name(status: &str) -> &'static str {
+fn describe_status_code(status: &str) -> &'static str {
     match status {
         "5" => "(not found) ",
         "12" => "(unimplemented: it has no health service) ",
@@ -112,14 +112,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_those_of_the_protocol() {
-        assert_eq!(question(""), [0, 0, 0, 0, 0]);
-        assert_eq!(question("ab"), [0, 0, 0, 0, 4, 0x0a, 2, b'a', b'b']);
-        assert_eq!(question(&"x".repeat(300))[5..8], [0x0a, 0xac, 0x02]);
-        assert_eq!(status(&[0, 0, 0, 0, 2, 8, 1]), Some(1));
-        assert_eq!(status(&[0, 0, 0, 0, 0]), Some(0));
+    fn messages_match_the_wire_format() {
+        assert_eq!(encode_request(""), [0, 0, 0, 0, 0]);
+        assert_eq!(encode_request("ab"), [0, 0, 0, 0, 4, 0x0a, 2, b'a', b'b']);
+        assert_eq!(encode_request(&"x".repeat(300))[5..8], [0x0a, 0xac, 0x02]);
+        assert_eq!(decode_status(&[0, 0, 0, 0, 2, 8, 1]), Some(1));
+        assert_eq!(decode_status(&[0, 0, 0, 0, 0]), Some(0));
         for bad in [&[][..], &[0, 0], &[0, 0, 0, 0, 9, 8, 1], &[1, 0, 0, 0, 2, 8, 1], &[0, 0, 0, 0, 2, 0x12, 0]] {
-            assert_eq!(status(bad), None, "{bad:?}");
+            assert_eq!(decode_status(bad), None, "{bad:?}");
         }
     }
 
@@ -144,15 +144,15 @@ mod tests {
         port
     }
 
-    async fn asked(port: u16) -> Result<String, String> {
-        ask(TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap(), port, "shop").await
+    async fn check_shop(port: u16) -> Result<String, String> {
+        check_health(TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap(), port, "shop").await
     }
 
     #[tokio::test]
-    async fn a_server_says_whether_it_serves() {
-        assert_eq!(asked(server(&[0, 0, 0, 0, 2, 8, 1], "0").await).await, Ok("SERVING".into()));
-        assert_eq!(asked(server(&[0, 0, 0, 0, 2, 8, 2], "0").await).await, Err("NOT_SERVING".into()));
-        let unknown = asked(server(&[], "5").await).await.unwrap_err();
+    async fn serving_status_is_reported() {
+        assert_eq!(check_shop(server(&[0, 0, 0, 0, 2, 8, 1], "0").await).await, Ok("SERVING".into()));
+        assert_eq!(check_shop(server(&[0, 0, 0, 0, 2, 8, 2], "0").await).await, Err("NOT_SERVING".into()));
+        let unknown = check_shop(server(&[], "5").await).await.unwrap_err();
         assert!(unknown.starts_with("gRPC status 5 (not found)"), "{unknown}");
     }
 }

@@ -8,7 +8,7 @@ use optimus_common::spec::Probe;
 ///
 /// It grows by 25% per check, up to the probe's interval. A fast start is thus detected at once, and the detection
 /// delay stays a fraction of any start time.
-const FIRST_PAUSE: Duration = Duration::from_millis(20);
+const INITIAL_INTERVAL: Duration = Duration::from_millis(20);
 const GROWTH: f64 = 1.25;
 
 /// Health verdict from the results so far.
@@ -38,14 +38,14 @@ pub struct ProbeState {
 impl ProbeState {
     /// Creates the state. With `eager` (readiness), checks come at short intervals until the run is first healthy.
     pub fn new(probe: &Probe, eager: bool) -> Self {
-        let interval = probe.interval.as_duration().max(FIRST_PAUSE);
+        let interval = probe.interval.as_duration().max(INITIAL_INTERVAL);
         ProbeState {
             interval,
             grace: probe.grace.as_duration(),
             healthy_after: probe.healthy_after.max(1),
             unhealthy_after: probe.unhealthy_after.max(1),
             eager,
-            pause: FIRST_PAUSE,
+            pause: INITIAL_INTERVAL,
             verdict: Verdict::Unknown,
             good_in_a_row: 0,
             bad_in_a_row: 0,
@@ -62,7 +62,7 @@ impl ProbeState {
     }
 
     /// Records one result, obtained at uptime `up`, and returns the verdict.
-    pub fn answer(&mut self, good: bool, up: Duration) -> Verdict {
+    pub fn record(&mut self, good: bool, up: Duration) -> Verdict {
         if good {
             self.good_in_a_row = self.good_in_a_row.saturating_add(1);
             self.bad_in_a_row = 0;
@@ -84,7 +84,7 @@ impl ProbeState {
     }
 
     /// Returns the delay before the next check.
-    pub fn pause(&mut self) -> Duration {
+    pub fn next_delay(&mut self) -> Duration {
         if !self.eager {
             return self.interval;
         }
@@ -109,45 +109,45 @@ mod tests {
     const LATE: Duration = Duration::from_secs(60);
 
     #[test]
-    fn it_takes_as_many_answers_in_a_row_as_the_thresholds_say() {
+    fn verdict_changes_only_at_thresholds() {
         let mut s = ProbeState::new(&probe(), true);
-        assert_eq!(s.answer(true, LATE), Verdict::Unknown);
-        assert_eq!(s.answer(false, LATE), Verdict::Unknown);
-        assert_eq!(s.answer(true, LATE), Verdict::Unknown);
-        assert_eq!(s.answer(true, LATE), Verdict::Good);
+        assert_eq!(s.record(true, LATE), Verdict::Unknown);
+        assert_eq!(s.record(false, LATE), Verdict::Unknown);
+        assert_eq!(s.record(true, LATE), Verdict::Unknown);
+        assert_eq!(s.record(true, LATE), Verdict::Good);
         for verdict in [Verdict::Good, Verdict::Good, Verdict::Bad] {
-            assert_eq!(s.answer(false, LATE), verdict);
+            assert_eq!(s.record(false, LATE), verdict);
         }
-        assert_eq!(s.answer(true, LATE), Verdict::Bad);
-        assert_eq!(s.answer(true, LATE), Verdict::Good);
+        assert_eq!(s.record(true, LATE), Verdict::Bad);
+        assert_eq!(s.record(true, LATE), Verdict::Good);
     }
 
     #[test]
-    fn failures_in_the_grace_do_not_count() {
+    fn failures_in_grace_period_do_not_count() {
         let mut s = ProbeState::new(&probe(), true);
         for _ in 0..100 {
-            assert_eq!(s.answer(false, Duration::from_secs(9)), Verdict::Unknown);
+            assert_eq!(s.record(false, Duration::from_secs(9)), Verdict::Unknown);
         }
         for verdict in [Verdict::Unknown, Verdict::Unknown, Verdict::Bad] {
-            assert_eq!(s.answer(false, Duration::from_secs(10)), verdict);
+            assert_eq!(s.record(false, Duration::from_secs(10)), verdict);
         }
     }
 
     #[test]
-    fn a_starting_copy_is_asked_often_then_ever_less_and_a_good_one_at_the_interval() {
+    fn check_interval_starts_short_and_grows_to_probe_interval() {
         let mut s = ProbeState::new(&probe(), true);
         let mut total = Duration::ZERO;
         let mut asked = 0;
         while total < Duration::from_millis(500) {
-            total += s.pause();
+            total += s.next_delay();
             asked += 1;
         }
         assert!((5..15).contains(&asked), "{asked}");
         for _ in 0..100 {
-            assert!(s.pause() <= Duration::from_secs(5));
+            assert!(s.next_delay() <= Duration::from_secs(5));
         }
-        s.answer(true, LATE);
-        s.answer(true, LATE);
-        assert_eq!(s.pause(), Duration::from_secs(5));
+        s.record(true, LATE);
+        s.record(true, LATE);
+        assert_eq!(s.next_delay(), Duration::from_secs(5));
     }
 }

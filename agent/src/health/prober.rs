@@ -11,16 +11,16 @@ use tokio::sync::mpsc;
 
 use super::check;
 use super::probe_state::{ProbeState, Verdict};
-use super::results::Results;
+use super::results::CheckHistory;
 use crate::driver::Run;
-use crate::isolation::group_of;
+use crate::isolation::cgroup_of;
 
 /// Failures are not reported before this uptime, because "starting" describes the run better until then.
-pub const QUIET: Duration = Duration::from_secs(1);
+pub const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
 /// Health reported by a prober. Only changes are sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Finding {
+pub enum ProbeOutcome {
     Good,
     /// The check is failing, but has not reached the threshold.
     Failing {
@@ -36,13 +36,13 @@ pub enum Finding {
 
 /// The check that a prober runs, and its target.
 #[derive(Clone)]
-pub struct Question {
+pub struct ProberConfig {
     pub probe: Probe,
     /// Host port. Zero for a command check.
     pub port: u16,
     /// Container port to verify as well, if the engine publishes the host port. The engine accepts connections before
     /// the program listens.
-    pub inside: Option<u16>,
+    pub inner_port: Option<u16>,
     /// The run in which a command check executes.
     pub run: Arc<dyn Run>,
     /// Start time of the run, on the monotonic clock.
@@ -51,33 +51,33 @@ pub struct Question {
     pub eager: bool,
     /// Whether the run was healthy when last checked.
     pub resumed_good: bool,
-    pub tell: Tell,
+    pub sink: ResultSink,
 }
 
 /// Destination for the individual check results.
 #[derive(Clone)]
-pub struct Tell {
+pub struct ResultSink {
     pub alloc: AllocId,
     /// `readiness` or `liveness`.
     pub check: &'static str,
-    pub to: Arc<Results>,
+    pub to: Arc<CheckHistory>,
 }
 
 /// Repeats the check and sends changes to `out`, until `out` closes or the task is dropped.
-pub async fn run(question: Question, clock: Arc<dyn Clock>, out: mpsc::Sender<Finding>) {
-    let Question { probe, port, inside, run, started, eager, resumed_good, tell } = question;
-    let Tell { alloc, check: name, to: results } = tell;
+pub async fn run(config: ProberConfig, clock: Arc<dyn Clock>, out: mpsc::Sender<ProbeOutcome>) {
+    let ProberConfig { probe, port, inner_port: inside, run, started, eager, resumed_good, sink: tell } = config;
+    let ResultSink { alloc, check: name, to: results } = tell;
     let mut state = if resumed_good { ProbeState::resumed_good(&probe) } else { ProbeState::new(&probe, eager) };
-    let mut told: Option<Finding> = resumed_good.then_some(Finding::Good);
+    let mut last_sent: Option<ProbeOutcome> = resumed_good.then_some(ProbeOutcome::Good);
     loop {
-        clock.sleep(state.pause()).await;
+        clock.sleep(state.next_delay()).await;
         let (at, began) = (clock.now(), clock.monotonic());
         let answer = match &probe.check {
-            Check::Command { argv } => check::ask_inside(&*run, argv, probe.timeout.as_duration()).await,
-            _ => check::ask(&probe, port).await,
+            Check::Command { argv } => check::run_command_check(&*run, argv, probe.timeout.as_duration()).await,
+            _ => check::run_network_check(&probe, port).await,
         };
         let answer = match inside {
-            Some(inside) if answer.is_ok() => check::listens(run.pid(), inside).await.and(answer),
+            Some(inside) if answer.is_ok() => check::check_listening(run.pid(), inside).await.and(answer),
             _ => answer,
         };
         let up = clock.monotonic().saturating_sub(started);
@@ -95,23 +95,23 @@ pub async fn run(question: Question, clock: Arc<dyn Clock>, out: mpsc::Sender<Fi
             },
         );
         // Ignore failures while the run is frozen for a backup.
-        if answer.is_err() && group_of(run.pid()).is_some_and(|group| group.is_frozen()) {
+        if answer.is_err() && cgroup_of(run.pid()).is_some_and(|group| group.is_frozen()) {
             continue;
         }
         let before = state.verdict();
-        let verdict = state.answer(answer.is_ok(), up);
-        let finding = match (verdict, answer) {
-            (Verdict::Good, _) => Finding::Good, // isolated failures of a healthy run are not reported
-            (Verdict::Bad, Err(last)) => Finding::Bad { probe: check::describe(&probe, port), last },
-            (Verdict::Unknown, Err(last)) if up >= QUIET => Finding::Failing { probe: check::describe(&probe, port), last },
+        let verdict = state.record(answer.is_ok(), up);
+        let outcome = match (verdict, answer) {
+            (Verdict::Good, _) => ProbeOutcome::Good, // isolated failures of a healthy run are not reported
+            (Verdict::Bad, Err(last)) => ProbeOutcome::Bad { probe: check::describe(&probe, port), last },
+            (Verdict::Unknown, Err(last)) if up >= QUIET_PERIOD => ProbeOutcome::Failing { probe: check::describe(&probe, port), last },
             (Verdict::Unknown | Verdict::Bad, _) => continue,
         };
         // Send the same outcome only once, unless the verdict changed in between.
-        if told.as_ref() != Some(&finding) || verdict != before {
-            if out.send(finding.clone()).await.is_err() {
+        if last_sent.as_ref() != Some(&outcome) || verdict != before {
+            if out.send(outcome.clone()).await.is_err() {
                 return;
             }
-            told = Some(finding);
+            last_sent = Some(outcome);
         }
     }
 }

@@ -11,9 +11,9 @@ pub const RESULTS_KEPT: usize = 50;
 
 /// Bounded history of check results by allocation.
 #[derive(Default)]
-pub struct Results(Mutex<BTreeMap<AllocId, VecDeque<CheckResult>>>);
+pub struct CheckHistory(Mutex<BTreeMap<AllocId, VecDeque<CheckResult>>>);
 
-impl Results {
+impl CheckHistory {
     pub fn add(&self, alloc: AllocId, result: CheckResult) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let results = all.entry(alloc).or_default();
@@ -23,7 +23,7 @@ impl Results {
         results.push_back(result);
     }
     /// Returns the results of an allocation, oldest first.
-    pub fn of(&self, alloc: AllocId) -> Vec<CheckResult> {
+    pub fn for_alloc(&self, alloc: AllocId) -> Vec<CheckResult> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&alloc).into_iter().flatten().cloned().collect()
     }
     pub fn forget(&self, alloc: AllocId) {

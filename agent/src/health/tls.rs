@@ -17,12 +17,12 @@ use tokio_rustls::client::TlsStream;
 static CLIENT: LazyLock<Result<TlsConnector, Error>> = LazyLock::new(|| {
     let provider = Arc::new(ring::default_provider());
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
-    let any = Arc::new(Anybody(provider));
+    let any = Arc::new(AcceptAnyCertificate(provider));
     Ok(TlsConnector::from(Arc::new(config.dangerous().with_custom_certificate_verifier(any).with_no_client_auth())))
 });
 
 /// Performs the TLS handshake. The error is a user-facing message.
-pub async fn over(stream: TcpStream, host: Option<&str>) -> Result<TlsStream<TcpStream>, String> {
+pub async fn handshake(stream: TcpStream, host: Option<&str>) -> Result<TlsStream<TcpStream>, String> {
     let client = CLIENT.as_ref().map_err(ToString::to_string)?;
     // Strip the port that a Host value may include.
     let name = host.map(|host| host.rsplit_once(':').map_or(host, |(name, _)| name).to_owned());
@@ -37,9 +37,9 @@ pub async fn over(stream: TcpStream, host: Option<&str>) -> Result<TlsStream<Tcp
 
 /// Accepts any certificate, as long as the server proves that it holds the key.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,

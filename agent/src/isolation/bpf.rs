@@ -35,7 +35,7 @@ pub const EXIT: u8 = 0x95; // JMP | EXIT
 /// The used part of `union bpf_attr` for `BPF_PROG_LOAD`.
 #[repr(C)]
 #[derive(Default)]
-struct Load {
+struct ProgLoadAttr {
     program_type: u32,
     count: u32,
     instructions: u64,
@@ -59,7 +59,7 @@ pub fn bpf<T>(command: libc::c_int, attributes: &T) -> io::Result<i32> {
 }
 
 /// [`bpf`] for commands that return a file descriptor.
-pub fn make<T>(command: libc::c_int, attributes: &T) -> io::Result<OwnedFd> {
+pub fn bpf_fd<T>(command: libc::c_int, attributes: &T) -> io::Result<OwnedFd> {
     // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
     bpf(command, attributes).map(|made| unsafe { OwnedFd::from_raw_fd(made) })
 }
@@ -67,13 +67,13 @@ pub fn make<T>(command: libc::c_int, attributes: &T) -> io::Result<OwnedFd> {
 /// Loads a program into the kernel, which verifies it. `attached_as` is the expected attach type, or 0 if the program
 /// type needs none.
 pub fn load(program_type: u32, attached_as: u32, program: &[Instruction]) -> io::Result<OwnedFd> {
-    let load = Load {
+    let load = ProgLoadAttr {
         program_type,
         attached_as,
         count: program.len() as u32,
         instructions: program.as_ptr() as u64,
         license: c"Apache-2.0".as_ptr() as u64,
-        ..Load::default()
+        ..ProgLoadAttr::default()
     };
-    make(PROG_LOAD, &load)
+    bpf_fd(PROG_LOAD, &load)
 }

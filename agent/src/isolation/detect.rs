@@ -54,7 +54,7 @@ pub fn detect() -> Detected {
     if hierarchy.version == Version::V2 {
         let Some(mount) = hierarchy.mounts.remove("") else { return Detected::None { why: "no cgroup2 mount".into() } };
         let own = fs::read_to_string("/proc/self/cgroup").ok().and_then(|t| own_v2_path(&t)).unwrap_or_default();
-        hierarchy.delegated = units(&own).find(|unit| is_delegated(&mount.join(unit))).map(Path::to_owned);
+        hierarchy.delegated = candidate_units(&own).find(|unit| is_delegated(&mount.join(unit))).map(Path::to_owned);
         let at = hierarchy.delegated.as_ref().map_or_else(|| mount.clone(), |unit| mount.join(unit));
         let offered = fs::read_to_string(at.join("cgroup.controllers")).unwrap_or_default();
         hierarchy.mounts = offered.split_ascii_whitespace().map(|c| (c.to_owned(), mount.clone())).collect();
@@ -136,7 +136,7 @@ fn own_v2_path(text: &str) -> Option<PathBuf> {
 
 /// Returns the cgroups that may be the delegated unit: this process's own, preceded by its parent if an earlier call
 /// moved the process into the leaf.
-fn units(own: &Path) -> impl Iterator<Item = &Path> {
+fn candidate_units(own: &Path) -> impl Iterator<Item = &Path> {
     let above = own.parent().filter(|_| own.ends_with(LEAF));
     above.into_iter().chain([own]).filter(|unit| !unit.as_os_str().is_empty())
 }
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn joined_controllers_and_a_hybrid_host_are_v1() {
+    fn comounted_controllers_and_hybrid_host_are_v1() {
         let text = "25 24 0:22 / /sys/fs/cgroup ro - tmpfs tmpfs ro,mode=755\n\
                     26 25 0:23 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n\
                     30 25 0:27 / /sys/fs/cgroup/cpu,cpuacct rw,nosuid shared:10 - cgroup cgroup rw,cpu,cpuacct\n\
@@ -181,14 +181,14 @@ mod tests {
     }
 
     #[test]
-    fn none_is_none_and_garbage_is_passed_over() {
+    fn missing_cgroups_and_malformed_lines_yield_none() {
         assert_eq!(from_mountinfo("1 2 0:1 / / rw - ext4 /dev/vda rw\n"), None);
         assert_eq!(from_mountinfo("- - -\n\n - cgroup\nx - cgroup2"), None);
         assert_eq!(unescape(r"/a\040b\\c\9"), r"/a b\\c\9");
     }
 
     #[test]
-    fn own_place_is_read() {
+    fn own_v2_path_is_parsed() {
         assert_eq!(own_v2_path("12:pids:/x\n0::/system.slice/optimus.service\n"), Some("system.slice/optimus.service".into()));
         assert_eq!(own_v2_path("0::/\n"), Some(PathBuf::new()));
         assert_eq!(own_v2_path("3:cpu:/x\n"), None);
@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn a_unit_is_found_again_from_the_leaf() {
-        let units = |own: &str| units(Path::new(own)).map(|unit| unit.display().to_string()).collect::<Vec<_>>();
+        let units = |own: &str| candidate_units(Path::new(own)).map(|unit| unit.display().to_string()).collect::<Vec<_>>();
         assert_eq!(units("user.slice/run-1.scope"), ["user.slice/run-1.scope"]);
         assert_eq!(units("user.slice/run-1.scope/agent"), ["user.slice/run-1.scope", "user.slice/run-1.scope/agent"]);
         assert_eq!(units("agent"), ["agent"]);

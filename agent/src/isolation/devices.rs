@@ -25,7 +25,7 @@ pub struct DeviceNode {
 
 impl DeviceNode {
     /// Returns the device at `path`. Fails if the path is not a device file.
-    pub fn of(path: &Path) -> io::Result<DeviceNode> {
+    pub fn from_path(path: &Path) -> io::Result<DeviceNode> {
         let meta = fs::metadata(path)?;
         let kind = meta.file_type();
         if !kind.is_char_device() && !kind.is_block_device() {
@@ -65,7 +65,7 @@ fn program(nodes: &[DeviceNode]) -> Vec<Instruction> {
 
 #[repr(C)]
 #[derive(Default)]
-struct Attach {
+struct ProgAttachAttr {
     target: u32,
     program: u32,
     kind: u32,
@@ -85,8 +85,12 @@ pub fn attach(dir: &Path, nodes: &[DeviceNode]) -> io::Result<()> {
     }
     let loaded = bpf::load(TYPE_CGROUP_DEVICE, 0, &program(nodes))?;
     let group = File::open(dir)?;
-    let attach =
-        Attach { target: group.as_raw_fd() as u32, program: loaded.as_raw_fd() as u32, kind: ATTACH_CGROUP_DEVICE, flags: ALLOW_MULTI };
+    let attach = ProgAttachAttr {
+        target: group.as_raw_fd() as u32,
+        program: loaded.as_raw_fd() as u32,
+        kind: ATTACH_CGROUP_DEVICE,
+        flags: ALLOW_MULTI,
+    };
     bpf::bpf(PROG_ATTACH, &attach).map(drop)
 }
 
@@ -97,14 +101,14 @@ mod tests {
 
     #[test]
     fn a_device_is_known_by_its_numbers() {
-        let node = DeviceNode::of(Path::new("/dev/null")).unwrap();
+        let node = DeviceNode::from_path(Path::new("/dev/null")).unwrap();
         assert_eq!((node, node.to_string().as_str()), (DeviceNode { block: false, major: 1, minor: 3 }, "c 1:3"));
-        assert!(DeviceNode::of(Path::new("/")).is_err());
-        assert!(DeviceNode::of(Path::new("/nonexistent")).is_err());
+        assert!(DeviceNode::from_path(Path::new("/")).is_err());
+        assert!(DeviceNode::from_path(Path::new("/nonexistent")).is_err());
     }
 
     #[test]
-    fn each_device_is_one_test_of_the_program_and_the_rest_is_let_through() {
+    fn program_denies_each_device_and_allows_the_rest() {
         let node = DeviceNode { block: false, major: 195, minor: 1 };
         let program = program(&[node, node]);
         assert_eq!(program.len(), 4 + 2 * 5 + 2);

@@ -12,7 +12,7 @@ use optimus_common::units::Bytes;
 use rustix::fs::{major, minor};
 
 use super::detect::Version;
-use super::group::{Group, not_written, write};
+use super::group::{ControlGroup, write, write_error};
 use super::{IO, SetLimitError};
 
 /// A whole disk, identified by its device numbers: `8:0`.
@@ -21,10 +21,10 @@ pub struct Disk(String);
 
 impl Disk {
     /// Returns the disk that holds `path`. The error is a user-facing message that says why there is none to limit.
-    pub fn of(path: &Path) -> Result<Disk, String> {
+    pub fn from_path(path: &Path) -> Result<Disk, String> {
         let device = fs::metadata(path).map_err(|error| format!("{}: {error}", path.display()))?.dev();
         // Some file systems (btrfs) report an anonymous device number instead of their disk's.
-        let device = if major(device) == 0 { source(&format!("0:{}", minor(device)))? } else { device };
+        let device = if major(device) == 0 { mount_source_device(&format!("0:{}", minor(device)))? } else { device };
         let known = PathBuf::from(format!("/sys/dev/block/{}:{}", major(device), minor(device)));
         let mut own = fs::canonicalize(&known).map_err(|error| format!("{}: {error}", known.display()))?;
         if own.join("partition").exists() {
@@ -36,7 +36,7 @@ impl Disk {
 }
 
 /// Returns the mount source device of a file system with an anonymous device number.
-fn source(numbers: &str) -> Result<u64, String> {
+fn mount_source_device(numbers: &str) -> Result<u64, String> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").map_err(|error| error.to_string())?;
     let line = mounts.lines().find(|line| line.split(' ').nth(2) == Some(numbers));
     let (kind, source) = line.and_then(|line| line.split_once(" - ")?.1.split_once(' ')).unwrap_or(("a", ""));
@@ -60,7 +60,7 @@ fn values(io: &Io) -> [Option<u64>; 4] {
     [read.map(|b| b.0), write.map(|b| b.0), read_ops.map(u64::from), write_ops.map(u64::from)]
 }
 
-impl Group {
+impl ControlGroup {
     /// Sets the I/O limits for one disk and verifies them by reading them back. Unset values are unlimited.
     pub fn limit_io(&self, disk: &Disk, io: &Io) -> Result<(), SetLimitError> {
         if self.io_limits(disk) == *io {
@@ -72,8 +72,8 @@ impl Group {
         if self.io_limits(disk) == *io {
             return Ok(());
         }
-        let path = self.need(IO, FILES[0], "io.max")?;
-        Err(not_written(&path, &format!("{io:?}"), std::io::ErrorKind::InvalidInput.into()))
+        let path = self.required_file(IO, FILES[0], "io.max")?;
+        Err(write_error(&path, &format!("{io:?}"), std::io::ErrorKind::InvalidInput.into()))
     }
 
     /// Returns the (file, line) writes that set the limits for one disk.
@@ -82,11 +82,12 @@ impl Group {
             Version::V2 => {
                 let set =
                     KEYS.iter().zip(values(io)).map(|(key, value)| format!("{key}={}", value.map_or("max".into(), |v| v.to_string())));
-                Ok(vec![(self.need(IO, "", "io.max")?, format!("{} {}", disk.0, set.collect::<Vec<_>>().join(" ")))])
+                Ok(vec![(self.required_file(IO, "", "io.max")?, format!("{} {}", disk.0, set.collect::<Vec<_>>().join(" ")))])
             }
             Version::V1 => {
-                let line =
-                    |(file, value): (&&str, Option<u64>)| Ok((self.need(IO, file, "")?, format!("{} {}", disk.0, value.unwrap_or(0))));
+                let line = |(file, value): (&&str, Option<u64>)| {
+                    Ok((self.required_file(IO, file, "")?, format!("{} {}", disk.0, value.unwrap_or(0))))
+                };
                 FILES.iter().zip(values(io)).map(line).collect()
             }
         }
@@ -95,7 +96,7 @@ impl Group {
     /// Reads the current limits for one disk from the kernel.
     pub fn io_limits(&self, disk: &Disk) -> Io {
         let line = |file: &str| {
-            let text = fs::read_to_string(self.existing(IO, file, "io.max")?).ok()?;
+            let text = fs::read_to_string(self.existing_file(IO, file, "io.max")?).ok()?;
             text.lines().find_map(|line| Some(line.strip_prefix(&disk.0)?.strip_prefix(' ')?.to_owned()))
         };
         let [read, write, read_ops, write_ops] = match self.version() {
@@ -115,8 +116,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_on_no_disk_is_named() {
-        assert!(Disk::of(Path::new("/proc")).is_err_and(|why| why.contains("proc")));
-        assert!(Disk::of(Path::new("/nonexistent")).is_err());
+    fn path_without_a_disk_is_an_error() {
+        assert!(Disk::from_path(Path::new("/proc")).is_err_and(|why| why.contains("proc")));
+        assert!(Disk::from_path(Path::new("/nonexistent")).is_err());
     }
 }

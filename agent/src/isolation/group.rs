@@ -19,7 +19,7 @@ use super::detect::{CONTROLLERS, DEVICES, Hierarchy, Version};
 use super::devices::{self, DeviceNode};
 use super::disk::Disk;
 use super::{IO, IO_V1, Limits, SetLimitError, Usage};
-use crate::metrics::group::GroupFiles;
+use crate::metrics::group::CgroupStatFiles;
 
 /// CFS period. Short enough that throttling adds no noticeable delay to a request.
 const PERIOD_USEC: u64 = 100_000;
@@ -28,7 +28,7 @@ const QUOTA_MIN_USEC: u64 = 1000;
 /// On v2, `memory.high` is 1/64 below the limit. The kernel then reclaims and throttles first, so a spike is not an
 /// immediate kill and memory pressure is visible earlier. The margin is narrow so that a leak ends in a kill instead of
 /// a crawl.
-const HIGH_BELOW: u64 = 64;
+const MEMORY_HIGH_MARGIN_DIVISOR: u64 = 64;
 /// v1 reports "no limit" as the largest whole number of pages, which exceeds this value for any page size.
 const V1_UNLIMITED: u64 = 1 << 62;
 /// Retries and delay while a killed cgroup empties. An uninterruptible process may outlast them.
@@ -42,16 +42,16 @@ const TREE_MAX: usize = 4096;
 
 /// Handle to one cgroup, on v1 or v2.
 #[derive(Debug)]
-pub struct Group {
+pub struct ControlGroup {
     version: Version,
     /// Directory of the group by controller (all the same on v2).
     dirs: BTreeMap<String, PathBuf>,
     cgroup: Cgroup,
 }
 
-impl Group {
+impl ControlGroup {
     /// Creates a handle. The cgroup need not exist.
-    pub(super) fn load(hierarchy: &Hierarchy, path: &Path) -> Group {
+    pub(super) fn load(hierarchy: &Hierarchy, path: &Path) -> ControlGroup {
         let (kind, controllers): (Box<dyn CrateHierarchy>, Vec<&str>) = match hierarchy.version {
             Version::V1 => (Box::new(hierarchies::V1::new()), [&CONTROLLERS[..], &[DEVICES]].concat()),
             Version::V2 => (Box::new(hierarchies::V2::new()), vec!["cpu", "memory", "pids"]),
@@ -61,15 +61,15 @@ impl Group {
         if hierarchy.version == Version::V1 && hierarchy.mounts.contains_key(IO) {
             controllers.push(IO_V1.to_owned());
         }
-        Group {
+        ControlGroup {
             version: hierarchy.version,
             dirs: hierarchy.mounts.iter().map(|(c, mount)| (c.clone(), mount.join(path))).collect(),
             cgroup: Cgroup::load_with_specified_controllers(kind, path, controllers),
         }
     }
 
-    pub(super) fn create(hierarchy: &Hierarchy, path: &Path) -> Result<Group, SetLimitError> {
-        let group = Group::load(hierarchy, path);
+    pub(super) fn create(hierarchy: &Hierarchy, path: &Path) -> Result<ControlGroup, SetLimitError> {
+        let group = ControlGroup::load(hierarchy, path);
         let failed = |dir: &Path, source: io::Error| SetLimitError::Create { path: dir.to_owned(), source };
         let made = group.cgroup.create().map_err(|e| failed(group.dir(), io::Error::other(e)));
         // The crate ignores some errors, so verify that the directories exist.
@@ -105,12 +105,12 @@ impl Group {
         self.version
     }
 
-    pub(super) fn existing(&self, controller: &str, v1: &str, v2: &str) -> Option<PathBuf> {
+    pub(super) fn existing_file(&self, controller: &str, v1: &str, v2: &str) -> Option<PathBuf> {
         self.file(controller, v1, v2).filter(|p| p.exists())
     }
 
-    pub(super) fn need(&self, controller: &'static str, v1: &str, v2: &str) -> Result<PathBuf, SetLimitError> {
-        self.existing(controller, v1, v2).ok_or(SetLimitError::ControllerMissing { controller })
+    pub(super) fn required_file(&self, controller: &'static str, v1: &str, v2: &str) -> Result<PathBuf, SetLimitError> {
+        self.existing_file(controller, v1, v2).ok_or(SetLimitError::ControllerMissing { controller })
     }
 
     // ---- for the runner ----
@@ -128,30 +128,30 @@ impl Group {
     }
     /// v1: the freezer's state file.
     pub fn freezer_file(&self) -> Option<PathBuf> {
-        if self.version == Version::V1 { self.existing("freezer", "freezer.state", "") } else { None }
+        if self.version == Version::V1 { self.existing_file("freezer", "freezer.state", "") } else { None }
     }
     /// Returns the file that has an `oom_kill N` line.
     pub fn oom_file(&self) -> Option<PathBuf> {
-        self.existing("memory", "memory.oom_control", "memory.events")
+        self.existing_file("memory", "memory.oom_control", "memory.events")
     }
     pub fn peak_file(&self) -> Option<PathBuf> {
-        self.existing("memory", "memory.max_usage_in_bytes", "memory.peak")
+        self.existing_file("memory", "memory.max_usage_in_bytes", "memory.peak")
     }
 
     /// Returns the files for sampling resource usage.
-    pub fn files(&self) -> GroupFiles {
-        let v1_only = |controller, v1| if self.version == Version::V1 { self.existing(controller, v1, "") } else { None };
-        let v2_only = |controller, v2| if self.version == Version::V2 { self.existing(controller, "", v2) } else { None };
-        GroupFiles {
+    pub fn files(&self) -> CgroupStatFiles {
+        let v1_only = |controller, v1| if self.version == Version::V1 { self.existing_file(controller, v1, "") } else { None };
+        let v2_only = |controller, v2| if self.version == Version::V2 { self.existing_file(controller, "", v2) } else { None };
+        CgroupStatFiles {
             cpuacct: v1_only("cpuacct", "cpuacct.usage"),
-            cpu_stat: self.existing("cpu", "cpu.stat", "cpu.stat"),
-            memory: self.existing("memory", "memory.usage_in_bytes", "memory.current"),
-            memory_stat: self.existing("memory", "memory.stat", "memory.stat"),
+            cpu_stat: self.existing_file("cpu", "cpu.stat", "cpu.stat"),
+            memory: self.existing_file("memory", "memory.usage_in_bytes", "memory.current"),
+            memory_stat: self.existing_file("memory", "memory.stat", "memory.stat"),
             memory_peak: self.peak_file(),
             oom: self.oom_file(),
-            pids: self.existing("pids", "pids.current", "pids.current"),
+            pids: self.existing_file("pids", "pids.current", "pids.current"),
             procs: self.procs_files().into_iter().next().filter(|p| p.exists()),
-            io: self.existing(IO, "blkio.throttle.io_service_bytes", "io.stat"),
+            io: self.existing_file(IO, "blkio.throttle.io_service_bytes", "io.stat"),
             pressure_cpu: v2_only("cpu", "cpu.pressure"),
             pressure_memory: v2_only("memory", "memory.pressure"),
             pressure_io: v2_only("cpu", "io.pressure"),
@@ -166,9 +166,9 @@ impl Group {
             return Ok(());
         }
         if self.version == Version::V2 {
-            return devices::attach(self.dir(), nodes).map_err(|error| not_written(self.dir(), "a device program", error));
+            return devices::attach(self.dir(), nodes).map_err(|error| write_error(self.dir(), "a device program", error));
         }
-        let path = self.need(DEVICES, "devices.deny", "")?;
+        let path = self.required_file(DEVICES, "devices.deny", "")?;
         nodes.iter().try_for_each(|node| write(&path, &format!("{node} rwm")))
     }
 
@@ -193,44 +193,47 @@ impl Group {
             self.set_cpu(millicores)?;
         }
         if let Some(pids) = limits.pids {
-            let path = self.need("pids", "pids.max", "pids.max")?;
+            let path = self.required_file("pids", "pids.max", "pids.max")?;
             let controller: &PidController = self.cgroup.controller_of().ok_or(SetLimitError::ControllerMissing { controller: "pids" })?;
             let written = controller.set_pid_max(MaxValue::Value(i64::from(pids)));
-            confirm(&path, &pids.to_string(), written)?;
+            verify_written(&path, &pids.to_string(), written)?;
         }
         Ok(())
     }
 
     fn set_memory(&self, limit: u64, request: Option<u64>) -> Result<(), SetLimitError> {
         let missing = SetLimitError::ControllerMissing { controller: "memory" };
-        let path = self.need("memory", "memory.limit_in_bytes", "memory.max")?;
+        let path = self.required_file("memory", "memory.limit_in_bytes", "memory.max")?;
         let controller: &MemController = self.cgroup.controller_of().ok_or(missing)?;
         // The kernel rounds the limit down to whole pages.
         let wanted = limit & !4095;
         let text = wanted.to_string();
         // The kernel takes a signed value where -1 means no limit, so reject values that would wrap.
-        let bytes = i64::try_from(wanted).map_err(|_| not_written(&path, &text, io::ErrorKind::InvalidInput.into()))?;
+        let bytes = i64::try_from(wanted).map_err(|_| write_error(&path, &text, io::ErrorKind::InvalidInput.into()))?;
         if self.version == Version::V1 {
             // The memory+swap limit can never be below the memory limit, so the write order depends on the direction of
             // the change.
-            let swap = self.existing("memory", "memory.memsw.limit_in_bytes", "");
-            let lowering = number(&path).is_some_and(|now| wanted < now);
+            let swap = self.existing_file("memory", "memory.memsw.limit_in_bytes", "");
+            let lowering = read_number(&path).is_some_and(|now| wanted < now);
             if lowering || swap.is_none() {
-                confirm(&path, &text, controller.set_limit(bytes))?;
+                verify_written(&path, &text, controller.set_limit(bytes))?;
             }
             if let Some(swap) = swap {
-                confirm(&swap, &text, controller.set_memswap_limit(bytes))?;
-                confirm(&path, &text, controller.set_limit(bytes))?;
+                verify_written(&swap, &text, controller.set_memswap_limit(bytes))?;
+                verify_written(&path, &text, controller.set_limit(bytes))?;
             }
         } else {
             self.reclaim_to(&path, wanted)?;
-            confirm(&path, &text, controller.set_limit(bytes))?;
-            write(&self.need("memory", "", "memory.high")?, &((wanted - wanted / HIGH_BELOW) & !4095).to_string())?;
-            if let Some(swap) = self.existing("memory", "", "memory.swap.max") {
-                confirm(&swap, "0", controller.set_memswap_limit(0))?;
+            verify_written(&path, &text, controller.set_limit(bytes))?;
+            write(
+                &self.required_file("memory", "", "memory.high")?,
+                &((wanted - wanted / MEMORY_HIGH_MARGIN_DIVISOR) & !4095).to_string(),
+            )?;
+            if let Some(swap) = self.existing_file("memory", "", "memory.swap.max") {
+                verify_written(&swap, "0", controller.set_memswap_limit(0))?;
             }
             // A partly killed workload is useless, so have the OOM killer take the whole cgroup.
-            write(&self.need("memory", "", "memory.oom.group")?, "1")?;
+            write(&self.required_file("memory", "", "memory.oom.group")?, "1")?;
         }
         let Some(wanted) = request.map(|request| request.min(limit) & !4095) else { return Ok(()) };
         let written = controller.set_soft_limit(wanted as i64); // at most `bytes`
@@ -238,22 +241,22 @@ impl Group {
         if self.version == Version::V1 && self.memory_request().is_none() {
             return Ok(());
         }
-        confirm(&self.need("memory", "memory.soft_limit_in_bytes", "memory.low")?, &wanted.to_string(), written)
+        verify_written(&self.required_file("memory", "memory.soft_limit_in_bytes", "memory.low")?, &wanted.to_string(), written)
     }
 
     fn memory_request(&self) -> Option<u64> {
-        number(&self.file("memory", "memory.soft_limit_in_bytes", "memory.low")?).filter(|bytes| *bytes < V1_UNLIMITED)
+        read_number(&self.file("memory", "memory.soft_limit_in_bytes", "memory.low")?).filter(|bytes| *bytes < V1_UNLIMITED)
     }
 
     /// Reclaims memory down to `wanted` on v2, and fails if usage stays above it. v1 rejects a limit below current
     /// usage, but v2 would OOM-kill to reach it, which a resize must not cause.
     fn reclaim_to(&self, max: &Path, wanted: u64) -> Result<(), SetLimitError> {
         let current = self.dir().join("memory.current");
-        let used = || number(&current).filter(|&used| used > wanted);
+        let used = || read_number(&current).filter(|&used| used > wanted);
         if used().is_none() {
             return Ok(());
         }
-        let high = self.need("memory", "", "memory.high")?;
+        let high = self.required_file("memory", "", "memory.high")?;
         let squeezed = write(&high, &wanted.to_string());
         let left = used();
         write(&high, "max")?;
@@ -270,23 +273,23 @@ impl Group {
         let quota = (u64::from(millicores) * PERIOD_USEC / 1000).max(QUOTA_MIN_USEC);
         let written = controller.set_cfs_quota_and_period(Some(quota as i64), Some(PERIOD_USEC));
         if self.version == Version::V1 {
-            let path = self.need("cpu", "cpu.cfs_quota_us", "")?;
-            confirm(&path, &quota.to_string(), written)?;
-            let shares = self.need("cpu", "cpu.shares", "")?;
+            let path = self.required_file("cpu", "cpu.cfs_quota_us", "")?;
+            verify_written(&path, &quota.to_string(), written)?;
+            let shares = self.required_file("cpu", "cpu.shares", "")?;
             let wanted = (u64::from(millicores) * 1024 / 1000).clamp(2, 262_144);
-            confirm(&shares, &wanted.to_string(), controller.set_shares(wanted))
+            verify_written(&shares, &wanted.to_string(), controller.set_shares(wanted))
         } else {
-            let path = self.need("cpu", "", "cpu.max")?;
-            confirm(&path, &format!("{quota} {PERIOD_USEC}"), written)?;
+            let path = self.required_file("cpu", "", "cpu.max")?;
+            verify_written(&path, &format!("{quota} {PERIOD_USEC}"), written)?;
             // One core corresponds to the default weight of 100.
-            write(&self.need("cpu", "", "cpu.weight")?, &(u64::from(millicores) / 10).clamp(1, 10_000).to_string())
+            write(&self.required_file("cpu", "", "cpu.weight")?, &(u64::from(millicores) / 10).clamp(1, 10_000).to_string())
         }
     }
 
     /// Reads the current limits from the kernel, with `None` for no limit. v1 reports an unlimited memory limit as a
     /// huge value.
     pub fn read_back(&self) -> Limits {
-        let read = |path: Option<PathBuf>| path.and_then(|p| number(&p));
+        let read = |path: Option<PathBuf>| path.and_then(|p| read_number(&p));
         let cpu = match self.version {
             Version::V1 => read(self.file("cpu", "cpu.cfs_quota_us", "")).map(|q| (q, PERIOD_USEC)),
             Version::V2 => self.file("cpu", "", "cpu.max").and_then(|p| fs::read_to_string(p).ok()).and_then(|text| {
@@ -308,7 +311,7 @@ impl Group {
         if !self.exists() {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("cgroup {} is gone", self.dir().display())));
         }
-        let read = |path: Option<PathBuf>| path.and_then(|p| number(&p)).unwrap_or(0);
+        let read = |path: Option<PathBuf>| path.and_then(|p| read_number(&p)).unwrap_or(0);
         let stat = self.file("cpu", "cpu.stat", "cpu.stat").and_then(|p| fs::read_to_string(p).ok()).unwrap_or_default();
         let field = |name: &str| field(&stat, name).unwrap_or(0);
         let (cpu_usec, throttled_usec) = match self.version {
@@ -411,13 +414,13 @@ impl Group {
 
     /// Returns switches that lift and restore the CPU and I/O limits, for use while other cgroups are frozen and
     /// waiting for this one.
-    pub fn lifts(&self, disk: Option<&Disk>) -> Vec<FreezeSwitch> {
+    pub fn limit_lift_switches(&self, disk: Option<&Disk>) -> Vec<FreezeSwitch> {
         let switch = |file: PathBuf, lifted: String, set: String| {
             let is_limited = !set.starts_with(&lifted);
             is_limited.then(|| FreezeSwitch { state: file.clone(), file, frozen: lifted, thawed: set, reached: String::new() })
         };
         let none = if self.version == Version::V1 { "-1" } else { "max" };
-        let cpu = self.existing("cpu", "cpu.cfs_quota_us", "cpu.max").map(|file| (file.clone(), none.to_owned(), actual(&file)));
+        let cpu = self.existing_file("cpu", "cpu.cfs_quota_us", "cpu.max").map(|file| (file.clone(), none.to_owned(), read_value(&file)));
         let limits = disk.map(|disk| (disk, self.io_limits(disk))).filter(|(_, io)| !io.is_unlimited());
         let io = limits.and_then(|(disk, io)| {
             let (lifted, set) = (self.io_lines(disk, &Io::default()).ok()?, self.io_lines(disk, &io).ok()?);
@@ -458,11 +461,11 @@ impl Group {
 }
 
 /// Verifies a limit by reading it back. `written` is the crate's result, used as the cause of an error.
-fn confirm(path: &Path, wanted: &str, written: cgroups_rs::fs::error::Result<()>) -> Result<(), SetLimitError> {
+fn verify_written(path: &Path, wanted: &str, written: cgroups_rs::fs::error::Result<()>) -> Result<(), SetLimitError> {
     if let Err(error) = written {
-        return Err(not_written(path, wanted, io::Error::other(error)));
+        return Err(write_error(path, wanted, io::Error::other(error)));
     }
-    let actual = actual(path);
+    let actual = read_value(path);
     if actual == wanted {
         return Ok(());
     }
@@ -470,18 +473,18 @@ fn confirm(path: &Path, wanted: &str, written: cgroups_rs::fs::error::Result<()>
 }
 
 pub(super) fn write(path: &Path, value: &str) -> Result<(), SetLimitError> {
-    fs::write(path, value).map_err(|source| not_written(path, value, source))
+    fs::write(path, value).map_err(|source| write_error(path, value, source))
 }
 
-pub(super) fn not_written(path: &Path, wanted: &str, source: io::Error) -> SetLimitError {
-    SetLimitError::Write { path: path.to_owned(), wanted: wanted.to_owned(), actual: actual(path), source }
+pub(super) fn write_error(path: &Path, wanted: &str, source: io::Error) -> SetLimitError {
+    SetLimitError::Write { path: path.to_owned(), wanted: wanted.to_owned(), actual: read_value(path), source }
 }
 
-fn actual(path: &Path) -> String {
+fn read_value(path: &Path) -> String {
     fs::read_to_string(path).map_or_else(|e| format!("unreadable ({e})"), |text| text.trim().to_owned())
 }
 
-fn number(path: &Path) -> Option<u64> {
+fn read_number(path: &Path) -> Option<u64> {
     fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 

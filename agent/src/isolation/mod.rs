@@ -17,9 +17,9 @@ pub use devices::DeviceNode;
 pub use disk::Disk;
 
 pub use detect::{Detected, Hierarchy, Version, detect};
-pub use group::Group;
+pub use group::ControlGroup;
 pub use reserve::WHAT as KEPT_FOR_HOST;
-pub use root::{CgroupRoot, OpenError, group_of};
+pub use root::{CgroupRoot, OpenError, cgroup_of};
 
 use std::path::PathBuf;
 
@@ -84,7 +84,7 @@ pub enum SetLimitError {
 
 impl SetLimitError {
     /// Names the limit in the terms of the spec.
-    pub fn what(&self) -> String {
+    pub fn limit_name(&self) -> String {
         match self {
             SetLimitError::ControllerMissing { controller } => format!("the {controller} limit"),
             SetLimitError::Create { .. } => "its limits".into(),

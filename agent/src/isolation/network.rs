@@ -16,30 +16,30 @@ use super::bpf::{self, ADD, AND, CALL, COPY, EXIT, IF_EQUAL, Instruction, LOAD_M
 
 /// Address of the DNS resolver inside the namespace. From a range that no real host uses (RFC 2544).
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 53);
-const DNS: u16 = 53;
+const DNS_PORT: u16 = 53;
 /// The namespace's own non-loopback address.
-const OWN: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
+const OWN_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 
 /// A network namespace.
 #[derive(Debug)]
-pub struct Network {
+pub struct NetworkNamespace {
     namespace: File,
 }
 
 /// Sockets that receive the outbound traffic of a namespace.
 #[derive(Debug)]
-pub struct Way {
+pub struct EgressSockets {
     /// Accepts every connection. The local address of each is its original destination.
     pub connections: TcpListener,
     /// Receives DNS queries.
-    pub questions: UdpSocket,
+    pub dns: UdpSocket,
     /// The eBPF link. Connections are steered to the listener as long as it is open.
     pub steering: OwnedFd,
 }
 
-impl Network {
+impl NetworkNamespace {
     /// Creates a namespace and, with `with_egress`, its egress sockets. Blocking.
-    pub fn new(way_out: bool) -> io::Result<(Network, Option<Way>)> {
+    pub fn new(with_egress: bool) -> io::Result<(NetworkNamespace, Option<EgressSockets>)> {
         // Use a separate thread, so that the caller stays in its own namespace.
         let made = std::thread::Builder::new().name("network".into()).spawn(move || {
             // SAFETY: this affects only the current thread, which exits at the end of this closure.
@@ -47,20 +47,20 @@ impl Network {
                 return Err(io::Error::last_os_error());
             }
             let namespace = File::open("/proc/thread-self/ns/net")?;
-            raise_loopback()?;
-            let way = way_out.then(|| make_way(&namespace)).transpose()?;
-            Ok((Network { namespace }, way))
+            bring_loopback_up()?;
+            let egress = with_egress.then(|| set_up_egress(&namespace)).transpose()?;
+            Ok((NetworkNamespace { namespace }, egress))
         })?;
         made.join().map_err(|_| io::Error::other("making a network broke down"))?
     }
 
     /// Sets up egress in the network namespace of a container, given one of its processes. The namespace must be
     /// otherwise empty. Blocking.
-    pub fn way_out_of(pid: u32) -> io::Result<Way> {
+    pub fn egress_for_pid(pid: u32) -> io::Result<EgressSockets> {
         let made = std::thread::Builder::new().name("network".into()).spawn(move || {
-            let network = Network { namespace: File::open(format!("/proc/{pid}/ns/net"))? };
+            let network = NetworkNamespace { namespace: File::open(format!("/proc/{pid}/ns/net"))? };
             network.enter()?;
-            make_way(&network.namespace)
+            set_up_egress(&network.namespace)
         })?;
         made.join().map_err(|_| io::Error::other("making a way out of a network broke down"))?
     }
@@ -75,7 +75,7 @@ impl Network {
     }
 }
 
-fn raise_loopback() -> io::Result<()> {
+fn bring_loopback_up() -> io::Result<()> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     // SAFETY: all zero is a valid request; its fields are set as SIOCSIFFLAGS reads them.
     let done = unsafe {
@@ -98,7 +98,7 @@ fn add_address() -> io::Result<()> {
         for (to, from) in request.ifr_name.iter_mut().zip(b"lo:1") {
             *to = *from as libc::c_char;
         }
-        let address = libc::in_addr { s_addr: u32::from_ne_bytes(OWN.octets()) };
+        let address = libc::in_addr { s_addr: u32::from_ne_bytes(OWN_ADDRESS.octets()) };
         let address = libc::sockaddr_in { sin_family: libc::AF_INET as u16, sin_port: 0, sin_addr: address, sin_zero: [0; 8] };
         request.ifr_ifru.ifru_addr = std::mem::transmute::<libc::sockaddr_in, libc::sockaddr>(address);
         libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFADDR, &raw const request)
@@ -106,20 +106,20 @@ fn add_address() -> io::Result<()> {
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-fn make_way(namespace: &File) -> io::Result<Way> {
+fn set_up_egress(namespace: &File) -> io::Result<EgressSockets> {
     add_address()?;
-    everything_is_here()?;
+    route_all_to_loopback()?;
     // Any port works, because nothing connects to this address directly.
     let connections = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-    let questions = UdpSocket::bind((RESOLVER, DNS))?;
+    let questions = UdpSocket::bind((RESOLVER, DNS_PORT))?;
     let steering = steer(namespace, &connections)?;
     connections.set_nonblocking(true)?;
     questions.set_nonblocking(true)?;
-    Ok(Way { connections, questions, steering })
+    Ok(EgressSockets { connections, dns: questions, steering })
 }
 
 /// Performs `ip route add local default dev lo` over netlink.
-fn everything_is_here() -> io::Result<()> {
+fn route_all_to_loopback() -> io::Result<()> {
     #[repr(C)]
     struct Request {
         head: libc::nlmsghdr,
@@ -223,14 +223,14 @@ const LOCAL_ADDRESS: i16 = 40;
 /// Steers every TCP connection in the namespace to `listener`, except those to loopback addresses, until the returned
 /// link is closed.
 fn steer(namespace: &File, listener: &TcpListener) -> io::Result<OwnedFd> {
-    let map = bpf::make(MAP_CREATE, &MapCreate { kind: SOCKET_MAP, key_size: 4, value_size: 8, entries: 1, flags: 0 })?;
+    let map = bpf::bpf_fd(MAP_CREATE, &MapCreate { kind: SOCKET_MAP, key_size: 4, value_size: 8, entries: 1, flags: 0 })?;
     let (key, value) = (0u32, listener.as_raw_fd() as u64);
     let update = MapUpdate { map: map.as_raw_fd() as u32, key: (&raw const key) as u64, value: (&raw const value) as u64, flags: 0 };
     bpf::bpf(MAP_UPDATE, &update)?;
     let program = bpf::load(TYPE_SOCKET_LOOKUP, ATTACH_SOCKET_LOOKUP, &program(map.as_raw_fd()))?;
     let link =
         LinkCreate { program: program.as_raw_fd() as u32, target: namespace.as_raw_fd() as u32, kind: ATTACH_SOCKET_LOOKUP, flags: 0 };
-    bpf::make(LINK_CREATE, &link)
+    bpf::bpf_fd(LINK_CREATE, &link)
 }
 
 /// Builds the program that selects the map's socket for TCP to any address outside 127.0.0.0/8. Other traffic is

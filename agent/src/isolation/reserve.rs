@@ -18,10 +18,10 @@ pub const WHAT: &str = "what the host keeps for itself";
 impl CgroupRoot {
     /// Applies the reservation to all of this agent's cgroups. `memory` is the host's total. Returns the `cgroup.procs`
     /// files that processes must join in addition to their own cgroup.
-    pub fn keep_for_host(&self, reserved: &HostReserve, memory: Bytes) -> Result<Vec<PathBuf>, SetLimitError> {
-        self.keep_memory(reserved.memory, memory)?;
-        let dir = self.cores_dir();
-        let all = fs::read_to_string(self.all_cores()).map(|text| cores(&text)).unwrap_or_default();
+    pub fn reserve_for_host(&self, reserved: &HostReserve, memory: Bytes) -> Result<Vec<PathBuf>, SetLimitError> {
+        self.reserve_memory(reserved.memory, memory)?;
+        let dir = self.cpuset_dir();
+        let all = fs::read_to_string(self.all_cores_file()).map(|text| parse_cpu_list(&text)).unwrap_or_default();
         let left = without_first(&all, reserved.cpu.0 / 1000);
         if left.len() == all.len() && !dir.join("cpuset.cpus").exists() {
             return Ok(vec![]); // no cores are or were reserved
@@ -33,20 +33,20 @@ impl CgroupRoot {
                 if let Some(above) = dir.parent() {
                     write(&above.join("cgroup.subtree_control"), "+cpuset")?;
                 }
-                write(&dir.join("cpuset.cpus"), &list(&left))?;
+                write(&dir.join("cpuset.cpus"), &format_cpu_list(&left))?;
                 Ok(vec![])
             }
             Version::V1 => {
                 // A new v1 cpuset has no memory nodes and accepts no process until it gets some.
                 let above = dir.parent().unwrap_or(Path::new("/"));
                 write(&dir.join("cpuset.mems"), fs::read_to_string(above.join("cpuset.mems")).unwrap_or_default().trim())?;
-                write(&dir.join("cpuset.cpus"), &list(&left))?;
+                write(&dir.join("cpuset.cpus"), &format_cpu_list(&left))?;
                 Ok(vec![dir.join("cgroup.procs")])
             }
         }
     }
 
-    fn keep_memory(&self, reserved: Bytes, memory: Bytes) -> Result<(), SetLimitError> {
+    fn reserve_memory(&self, reserved: Bytes, memory: Bytes) -> Result<(), SetLimitError> {
         let (file, none) = match self.version() {
             Version::V1 => ("memory.limit_in_bytes", "-1"),
             Version::V2 => ("memory.max", "max"),
@@ -56,14 +56,14 @@ impl CgroupRoot {
         write(&path, left.as_deref().unwrap_or(none))
     }
 
-    fn all_cores(&self) -> PathBuf {
-        let above = self.cores_dir().parent().map(Path::to_owned).unwrap_or_default();
+    fn all_cores_file(&self) -> PathBuf {
+        let above = self.cpuset_dir().parent().map(Path::to_owned).unwrap_or_default();
         above.join(if self.version() == Version::V1 { "cpuset.cpus" } else { "cpuset.cpus.effective" })
     }
 }
 
 /// Parses a CPU list such as `0-2,5`.
-fn cores(text: &str) -> BTreeSet<u32> {
+fn parse_cpu_list(text: &str) -> BTreeSet<u32> {
     let range = |part: &str| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         Some(first.trim().parse::<u32>().ok()?..=last.trim().parse().ok()?)
@@ -72,11 +72,11 @@ fn cores(text: &str) -> BTreeSet<u32> {
 }
 
 /// Removes the first `reserved` cores, but always leaves at least one.
-fn without_first(all: &BTreeSet<u32>, kept: u32) -> BTreeSet<u32> {
-    all.iter().skip((kept as usize).min(all.len().saturating_sub(1))).copied().collect()
+fn without_first(all: &BTreeSet<u32>, reserved: u32) -> BTreeSet<u32> {
+    all.iter().skip((reserved as usize).min(all.len().saturating_sub(1))).copied().collect()
 }
 
-fn list(cores: &BTreeSet<u32>) -> String {
+fn format_cpu_list(cores: &BTreeSet<u32>) -> String {
     cores.iter().map(u32::to_string).collect::<Vec<_>>().join(",")
 }
 
@@ -85,11 +85,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_cores_are_the_hosts_but_never_all() {
-        let all = cores("0-2,5\n");
-        assert_eq!(list(&all), "0,1,2,5");
-        assert_eq!(list(&without_first(&all, 0)), "0,1,2,5");
-        assert_eq!(list(&without_first(&all, 2)), "2,5");
-        assert_eq!(list(&without_first(&all, 9)), "5");
+    fn first_cores_are_reserved_but_never_all() {
+        let all = parse_cpu_list("0-2,5\n");
+        assert_eq!(format_cpu_list(&all), "0,1,2,5");
+        assert_eq!(format_cpu_list(&without_first(&all, 0)), "0,1,2,5");
+        assert_eq!(format_cpu_list(&without_first(&all, 2)), "2,5");
+        assert_eq!(format_cpu_list(&without_first(&all, 9)), "5");
     }
 }

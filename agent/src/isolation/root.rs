@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::detect::{CONTROLLERS, Detected, Hierarchy, LEAF, Version, detect};
-use super::group::Group;
+use super::group::ControlGroup;
 use super::{IO, Limits, SetLimitError};
 
 /// User-facing reason that cgroups cannot be used on this host.
@@ -61,16 +61,16 @@ impl CgroupRoot {
             }
             let mut at = mount.join(self.hierarchy.delegated.clone().unwrap_or_default());
             let below = self.owner.strip_prefix(self.hierarchy.delegated.clone().unwrap_or_default()).unwrap_or(&self.owner).to_owned();
-            self.hand_down(&at)?;
+            self.enable_controllers(&at)?;
             for part in &below {
                 at.push(part);
-                self.hand_down(&at)?;
+                self.enable_controllers(&at)?;
             }
         }
         Ok(())
     }
 
-    fn hand_down(&self, at: &Path) -> io::Result<()> {
+    fn enable_controllers(&self, at: &Path) -> io::Result<()> {
         for controller in ["cpu", "memory", "pids", IO] {
             if self.hierarchy.mounts.contains_key(controller) {
                 fs::write(at.join("cgroup.subtree_control"), format!("+{controller}"))?;
@@ -92,7 +92,7 @@ impl CgroupRoot {
         self.hierarchy.version
     }
     /// Returns the cpuset directory shared by all runs. On v1 it is in a separate hierarchy.
-    pub(super) fn cores_dir(&self) -> PathBuf {
+    pub(super) fn cpuset_dir(&self) -> PathBuf {
         match self.hierarchy.version {
             Version::V1 => self.mount().parent().map(|trees| trees.join("cpuset")).unwrap_or_default().join(&self.owner),
             Version::V2 => self.mount().join(&self.owner),
@@ -117,8 +117,8 @@ impl CgroupRoot {
     }
 
     /// Creates a cgroup with these limits and verifies them. On error, nothing is left behind.
-    pub fn create(&self, name: &str, limits: &Limits) -> Result<Group, SetLimitError> {
-        let group = Group::create(&self.hierarchy, &self.owner.join(name))?;
+    pub fn create(&self, name: &str, limits: &Limits) -> Result<ControlGroup, SetLimitError> {
+        let group = ControlGroup::create(&self.hierarchy, &self.owner.join(name))?;
         match group.resize(limits) {
             Ok(()) => Ok(group),
             Err(error) => {
@@ -129,19 +129,19 @@ impl CgroupRoot {
     }
 
     /// Opens an existing cgroup, possibly created by a previous agent.
-    pub fn open_group(&self, name: &str) -> Option<Group> {
-        Some(self.group(name)).filter(Group::exists)
+    pub fn open_group(&self, name: &str) -> Option<ControlGroup> {
+        Some(self.group(name)).filter(ControlGroup::exists)
     }
     /// Returns a handle even if the cgroup does not exist, in which case it has no processes.
-    pub fn group(&self, name: &str) -> Group {
-        Group::load(&self.hierarchy, &self.owner.join(name))
+    pub fn group(&self, name: &str) -> ControlGroup {
+        ControlGroup::load(&self.hierarchy, &self.owner.join(name))
     }
 
     /// Thaws all cgroups, in case a previous agent died while some were frozen.
     pub fn thaw(&self) {
         for dir in self.dirs() {
             for entry in fs::read_dir(&dir).into_iter().flatten().flatten().filter(|entry| entry.path().is_dir()) {
-                Group::load(&self.hierarchy, &self.owner.join(entry.file_name())).freeze(false);
+                ControlGroup::load(&self.hierarchy, &self.owner.join(entry.file_name())).freeze(false);
             }
         }
     }
@@ -155,7 +155,7 @@ impl CgroupRoot {
         }
         names.retain(|name| !keep.contains(name));
         let removed = |name: &String| {
-            let group = Group::load(&self.hierarchy, &self.owner.join(name));
+            let group = ControlGroup::load(&self.hierarchy, &self.owner.join(name));
             group.kill_all();
             let deleted = group.delete();
             if let Err(error) = &deleted {
@@ -168,7 +168,7 @@ impl CgroupRoot {
 
     /// Removes the owner directory; fails while groups are left in it.
     pub fn remove(self) -> io::Result<()> {
-        for dir in self.dirs().into_iter().chain([self.cores_dir()]) {
+        for dir in self.dirs().into_iter().chain([self.cpuset_dir()]) {
             match fs::remove_dir(&dir) {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
                 _ => {}
@@ -180,7 +180,7 @@ impl CgroupRoot {
 
 /// Returns the cgroup of a process, wherever it is, or `None` for the root cgroup. Use it to read usage and to kill; of
 /// its limits, the agent may set only the I/O limits.
-pub fn group_of(pid: u32) -> Option<Group> {
+pub fn cgroup_of(pid: u32) -> Option<ControlGroup> {
     let Detected::Usable(hierarchy) = detect() else { return None };
     let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
     // Each line is `ID:CONTROLLERS:/PATH`. On v1, the memory controller's path stands for all.
@@ -193,6 +193,6 @@ pub fn group_of(pid: u32) -> Option<Group> {
         };
         wanted.then(|| path.trim_start_matches('/').to_owned())
     })?;
-    let group = Group::load(&hierarchy, Path::new(&path));
+    let group = ControlGroup::load(&hierarchy, Path::new(&path));
     (!path.is_empty() && group.exists()).then_some(group)
 }

@@ -22,7 +22,7 @@ use crate::driver::environment::DEFAULT_PATH;
 ///
 /// The first run loads it from disk, possibly on a busy host that has just booted. A program that times out is not
 /// counted, and builds that need it cannot be placed until the next discovery, an hour later.
-const ANSWER_MAX: Duration = Duration::from_secs(20);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum length of a reported version.
 const VERSION_MAX: usize = 32;
 
@@ -38,9 +38,9 @@ pub struct Toolchain {
 pub type Toolchains = BTreeMap<&'static str, Toolchain>;
 
 /// How to find a toolchain's version.
-enum Version {
+enum VersionSource {
     /// Run the program with these arguments.
-    Asked(&'static [&'static str]),
+    Command(&'static [&'static str]),
     /// Read `package.json` of the program's package.
     Package,
     /// Read a file beside its `bin`. The fields are the file name and the prefix of the version line.
@@ -50,27 +50,27 @@ enum Version {
 }
 
 /// The known toolchains, as name in a plan, program and version source.
-const KNOWN: [(&str, &str, Version); 20] = [
-    ("python", "python3", Version::Asked(&["--version"])),
-    ("uv", "uv", Version::Asked(&["--version"])),
-    ("poetry", "poetry", Version::Asked(&["--version"])),
-    ("pdm", "pdm", Version::Asked(&["--version"])),
-    ("pipenv", "pipenv", Version::Asked(&["--version"])),
-    ("node", "node", Version::Asked(&["--version"])),
-    ("npm", "npm", Version::Package),
-    ("pnpm", "pnpm", Version::Package),
-    ("yarn", "yarn", Version::Package),
-    ("bun", "bun", Version::Asked(&["--version"])),
-    ("go", "go", Version::File("VERSION", "go")),
-    ("cargo", "cargo", Version::Asked(&["--version"])),
-    ("java", "java", Version::File("release", "JAVA_VERSION=")),
-    ("mvn", "mvn", Version::Newest("../lib")),
-    ("gradle", "gradle", Version::Newest("../lib")),
-    ("dotnet", "dotnet", Version::Newest("sdk")),
-    ("docker", "docker", Version::Asked(&["--version"])),
-    ("dockerd", "dockerd", Version::Asked(&["--version"])),
-    ("bash", "bash", Version::Asked(&["--version"])),
-    ("zsh", "zsh", Version::Asked(&["--version"])),
+const KNOWN: [(&str, &str, VersionSource); 20] = [
+    ("python", "python3", VersionSource::Command(&["--version"])),
+    ("uv", "uv", VersionSource::Command(&["--version"])),
+    ("poetry", "poetry", VersionSource::Command(&["--version"])),
+    ("pdm", "pdm", VersionSource::Command(&["--version"])),
+    ("pipenv", "pipenv", VersionSource::Command(&["--version"])),
+    ("node", "node", VersionSource::Command(&["--version"])),
+    ("npm", "npm", VersionSource::Package),
+    ("pnpm", "pnpm", VersionSource::Package),
+    ("yarn", "yarn", VersionSource::Package),
+    ("bun", "bun", VersionSource::Command(&["--version"])),
+    ("go", "go", VersionSource::File("VERSION", "go")),
+    ("cargo", "cargo", VersionSource::Command(&["--version"])),
+    ("java", "java", VersionSource::File("release", "JAVA_VERSION=")),
+    ("mvn", "mvn", VersionSource::Newest("../lib")),
+    ("gradle", "gradle", VersionSource::Newest("../lib")),
+    ("dotnet", "dotnet", VersionSource::Newest("sdk")),
+    ("docker", "docker", VersionSource::Command(&["--version"])),
+    ("dockerd", "dockerd", VersionSource::Command(&["--version"])),
+    ("bash", "bash", VersionSource::Command(&["--version"])),
+    ("zsh", "zsh", VersionSource::Command(&["--version"])),
 ];
 
 /// Discovers all toolchains. Takes a second or two, plus the timeout for each program that hangs.
@@ -88,15 +88,15 @@ pub async fn find() -> Toolchains {
     }
     let for_others = rustix::process::geteuid().is_root();
     let found = find_in(&dirs, for_others).await;
-    *KNOWN_HERE.lock().unwrap_or_else(PoisonError::into_inner) = found.clone();
+    *DISCOVERED.lock().unwrap_or_else(PoisonError::into_inner) = found.clone();
     found
 }
 
 /// The result of the last discovery. It is global, because it describes the host.
-static KNOWN_HERE: Mutex<Toolchains> = Mutex::new(Toolchains::new());
+static DISCOVERED: Mutex<Toolchains> = Mutex::new(Toolchains::new());
 
-fn of_plan(plan: &BuildPlan) -> Vec<(&Tool, Toolchain)> {
-    let known = KNOWN_HERE.lock().unwrap_or_else(PoisonError::into_inner);
+fn toolchains_for(plan: &BuildPlan) -> Vec<(&Tool, Toolchain)> {
+    let known = DISCOVERED.lock().unwrap_or_else(PoisonError::into_inner);
     plan.tools.iter().filter_map(|tool| Some((tool, known.get(tool.name.as_str())?.clone()))).collect()
 }
 
@@ -104,7 +104,7 @@ fn of_plan(plan: &BuildPlan) -> Vec<(&Tool, Toolchain)> {
 pub fn path(plan: &BuildPlan, dir: &Path, usual: &str) -> String {
     let own = plan.path.iter().map(|below| dir.join(below));
     // Skip directories that are already in `usual`. Moving them forward would also promote unrelated programs.
-    let tools = of_plan(plan).into_iter().map(|(_, tool)| tool.dir);
+    let tools = toolchains_for(plan).into_iter().map(|(_, tool)| tool.dir);
     let tools = tools.filter(|dir| !usual.split(':').any(|known| Path::new(known) == dir));
     let first: Vec<String> = own.chain(tools).map(|dir| dir.display().to_string()).collect();
     first.iter().map(String::as_str).chain([usual]).collect::<Vec<_>>().join(":")
@@ -112,7 +112,7 @@ pub fn path(plan: &BuildPlan, dir: &Path, usual: &str) -> String {
 
 /// Returns the local versions of a plan's tools as one string.
 pub fn versions(plan: &BuildPlan) -> String {
-    of_plan(plan).iter().map(|(tool, here)| format!("{} {}\n", tool.name, here.version)).collect()
+    toolchains_for(plan).iter().map(|(tool, here)| format!("{} {}\n", tool.name, here.version)).collect()
 }
 
 async fn find_in(dirs: &[PathBuf], for_others: bool) -> Toolchains {
@@ -123,7 +123,7 @@ async fn find_in(dirs: &[PathBuf], for_others: bool) -> Toolchains {
             if !is_program(&path) {
                 continue;
             }
-            let Some(path) = behind(&path, program).await.filter(|path| !for_others || reachable(path)) else { continue };
+            let Some(path) = resolve_shim(&path, program).await.filter(|path| !for_others || reachable(path)) else { continue };
             let Some(dir) = path.parent().map(Path::to_owned) else { continue };
             match version_of(name, &path, version).await {
                 Some(version) => {
@@ -148,7 +148,7 @@ fn reachable(path: &Path) -> bool {
 }
 
 /// Resolves a version manager's shim to the real program. Any other path is returned unchanged.
-async fn behind(path: &Path, program: &str) -> Option<PathBuf> {
+async fn resolve_shim(path: &Path, program: &str) -> Option<PathBuf> {
     let dir = path.parent()?;
     let manager = match fs::canonicalize(path).ok()?.file_name()?.to_str()? {
         "rustup" => dir.join("rustup"),
@@ -156,30 +156,30 @@ async fn behind(path: &Path, program: &str) -> Option<PathBuf> {
         _ if dir.ends_with("asdf/shims") || dir.ends_with(".asdf/shims") => dir.parent()?.join("bin/asdf"),
         _ => return Some(path.to_owned()),
     };
-    let answer = ask(&manager, &["which", program]).await?;
+    let answer = program_output(&manager, &["which", program]).await?;
     Some(PathBuf::from(answer.lines().next()?.trim())).filter(|path| path.is_absolute() && is_program(path))
 }
 
-async fn version_of(name: &str, path: &Path, version: &Version) -> Option<String> {
+async fn version_of(name: &str, path: &Path, version: &VersionSource) -> Option<String> {
     let real = fs::canonicalize(path).ok()?;
     let dir = real.parent()?;
     let text = match version {
-        Version::Asked(words) => ask(path, words).await?,
-        Version::Package => {
+        VersionSource::Command(words) => program_output(path, words).await?,
+        VersionSource::Package => {
             let of_package = |dir: &Path| {
                 let json: serde_json::Value = serde_json::from_slice(&fs::read(dir.join("package.json")).ok()?).ok()?;
                 (json.get("name")?.as_str()? == name).then(|| json.get("version")?.as_str().map(str::to_owned))?
             };
             match dir.ancestors().take(4).find_map(of_package) {
                 Some(version) => version,
-                None => ask(path, &["--version"]).await?,
+                None => program_output(path, &["--version"]).await?,
             }
         }
-        Version::File(file, before) => {
+        VersionSource::File(file, before) => {
             let text = fs::read_to_string(dir.parent()?.join(file)).ok()?;
             text.lines().find_map(|line| line.strip_prefix(before))?.to_owned()
         }
-        Version::Newest(below) => {
+        VersionSource::Newest(below) => {
             // A name such as `8.0.404` or `gradle-core-8.10.jar`. A symlink may hide the number.
             let own = |entry: std::io::Result<fs::DirEntry>| {
                 let path = fs::canonicalize(entry.ok()?.path()).ok()?;
@@ -189,20 +189,20 @@ async fn version_of(name: &str, path: &Path, version: &Version) -> Option<String
                     "../lib" => ["gradle-core-", "maven-core-", "maven3-core-"].into_iter().find_map(|core| name.strip_prefix(core))?,
                     _ => name,
                 };
-                own.starts_with(|c: char| c.is_ascii_digit()).then(|| number(own))?
+                own.starts_with(|c: char| c.is_ascii_digit()).then(|| parse_version(own))?
             };
             let parts = |version: &String| version.split('.').map(|part| part.parse().unwrap_or(0)).collect::<Vec<u64>>();
             match fs::read_dir(dir.join(below)).ok().and_then(|names| names.filter_map(own).max_by_key(parts)) {
                 Some(version) => version,
-                None => ask(path, &["--version"]).await?,
+                None => program_output(path, &["--version"]).await?,
             }
         }
     };
-    number(&text)
+    parse_version(&text)
 }
 
 /// Extracts the first version from text such as `Python 3.11.7`.
-fn number(text: &str) -> Option<String> {
+fn parse_version(text: &str) -> Option<String> {
     let in_word = |at: usize| text[..at].ends_with(|c: char| c.is_ascii_alphabetic() && c != 'v');
     let start = text.char_indices().find(|(at, c)| c.is_ascii_digit() && !in_word(*at))?.0;
     let version: String = text[start..].chars().take_while(|c| c.is_ascii_digit() || *c == '.').take(VERSION_MAX).collect();
@@ -210,7 +210,7 @@ fn number(text: &str) -> Option<String> {
 }
 
 /// Runs a program with a clean environment, outside any project directory, and returns its stdout.
-async fn ask(program: &Path, words: &[&str]) -> Option<String> {
+async fn program_output(program: &Path, words: &[&str]) -> Option<String> {
     let mut command = Command::new(program);
     command
         .args(words)
@@ -223,7 +223,7 @@ async fn ask(program: &Path, words: &[&str]) -> Option<String> {
     if let Some(home) = std::env::var_os("HOME") {
         command.env("HOME", home);
     }
-    let output = tokio::time::timeout(ANSWER_MAX, command.output()).await.ok()?.ok()?;
+    let output = tokio::time::timeout(VERSION_TIMEOUT, command.output()).await.ok()?.ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
@@ -236,7 +236,7 @@ mod tests {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
-        crate::testing::until_it_runs(path);
+        crate::testing::wait_until_executable(path);
     }
 
     #[tokio::test]
@@ -257,8 +257,8 @@ mod tests {
         program(&bin.join("dotnet"), "");
 
         let found = find_in(&[dir.path().join("none"), bin.clone()], true).await;
-        let told: Vec<String> = found.iter().map(|(name, t)| format!("{name} {}", t.version)).collect();
-        assert_eq!(told, ["dotnet 10.0.100", "java 17.0.9", "npm 10.2.4", "python 3.11.7"]);
+        let versions_found: Vec<String> = found.iter().map(|(name, t)| format!("{name} {}", t.version)).collect();
+        assert_eq!(versions_found, ["dotnet 10.0.100", "java 17.0.9", "npm 10.2.4", "python 3.11.7"]);
 
         // A toolchain in a directory that other users cannot enter is ignored.
         fs::set_permissions(&bin, fs::Permissions::from_mode(0o700)).unwrap();
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stand_in_of_a_version_manager_is_followed() {
+    async fn version_manager_shims_are_resolved() {
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
         let real = dir.path().join("real");
@@ -284,13 +284,13 @@ mod tests {
         std::os::unix::fs::symlink("rustup", rustup.join("cargo")).unwrap();
 
         let found = find_in(&[mise, asdf, rustup], true).await;
-        let told: Vec<String> = found.iter().map(|(name, t)| format!("{name} {}", t.version)).collect();
-        assert_eq!(told, ["cargo 1.85.0", "node 20.11.1", "python 3.12.1"]);
+        let versions_found: Vec<String> = found.iter().map(|(name, t)| format!("{name} {}", t.version)).collect();
+        assert_eq!(versions_found, ["cargo 1.85.0", "node 20.11.1", "python 3.12.1"]);
         assert!(found.values().all(|tool| tool.dir == real), "others start the program itself");
     }
 
     #[test]
-    fn a_version_is_read_out_of_what_programs_print() {
+    fn version_is_parsed_from_program_output() {
         for (text, version) in [
             ("Python 3.11.7", "3.11.7"),
             ("v20.11.1\n", "20.11.1"),
@@ -300,7 +300,7 @@ mod tests {
             ("1.22.1", "1.22.1"),
             ("Apache Maven 3.8.7 (b89d)", "3.8.7"),
         ] {
-            assert_eq!(number(text).as_deref(), Some(version), "{text}");
+            assert_eq!(parse_version(text).as_deref(), Some(version), "{text}");
         }
     }
 }

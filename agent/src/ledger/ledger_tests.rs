@@ -48,19 +48,19 @@ fn sealer(dir: &Path, env: &Env) -> Sealer {
 }
 
 #[tokio::test]
-async fn what_was_accepted_is_there_after_a_restart_and_sealed() {
+async fn desired_set_survives_restart_and_is_encrypted() {
     let (dir, env) = (tempfile::tempdir().unwrap(), test_env());
     let sealer = sealer(dir.path(), &env);
     let (writer, first) = open(dir.path(), &sealer, &env).unwrap();
-    assert!(writer.accept(5, vec![alloc(1, true), alloc(2, true)], vec![]).await);
-    assert!(writer.accept(6, vec![alloc(2, false)], vec![alloc(1, true).id]).await);
+    assert!(writer.write_desired(5, vec![alloc(1, true), alloc(2, true)], vec![]).await);
+    assert!(writer.write_desired(6, vec![alloc(2, false)], vec![alloc(1, true).id]).await);
     writer.record(alloc(2, true).id, Some(record(2)));
     drop(writer);
-    let (_writer, held) = open(dir.path(), &sealer, &env).unwrap();
-    assert_eq!(held.generation, 6);
-    assert!(held.epoch > first.epoch && !held.rebuilt);
-    assert_eq!(held.desired, BTreeMap::from([(alloc(2, false).id, alloc(2, false))]));
-    assert_eq!(held.records, BTreeMap::from([(record(2).status.id, record(2))]));
+    let (_writer, contents) = open(dir.path(), &sealer, &env).unwrap();
+    assert_eq!(contents.generation, 6);
+    assert!(contents.epoch > first.epoch && !contents.rebuilt);
+    assert_eq!(contents.desired, BTreeMap::from([(alloc(2, false).id, alloc(2, false))]));
+    assert_eq!(contents.records, BTreeMap::from([(record(2).status.id, record(2))]));
     let bytes = fs::read(dir.path().join("ledger.redb")).unwrap();
     assert!(!bytes.windows(10).any(|w| w == b"top secret"));
     assert_eq!(fs::metadata(dir.path().join("ledger.key")).unwrap().permissions().mode() & 0o777, 0o600);
@@ -75,25 +75,25 @@ async fn a_damaged_ledger_is_moved_aside_and_the_epoch_still_grows() {
         [|b| b.truncate(100), |b| b.fill(0xA5), |b| b[..4096].fill(0), |b| b.iter_mut().step_by(97).for_each(|x| *x ^= 0x11)];
     let mut epoch = 0;
     for (n, damage) in damages.into_iter().enumerate() {
-        let (writer, held) = open(dir.path(), &sealer, &env).unwrap();
-        assert!(held.epoch > epoch);
-        epoch = held.epoch;
-        assert!(writer.accept(9, vec![alloc(1, true)], vec![]).await);
+        let (writer, contents) = open(dir.path(), &sealer, &env).unwrap();
+        assert!(contents.epoch > epoch);
+        epoch = contents.epoch;
+        assert!(writer.write_desired(9, vec![alloc(1, true)], vec![]).await);
         drop(writer);
         let mut bytes = fs::read(&path).unwrap();
         damage(&mut bytes);
         fs::write(&path, bytes).unwrap();
-        let (writer, held) = open(dir.path(), &sealer, &env).unwrap();
-        assert!(held.rebuilt && held.desired.is_empty() && held.generation == 0, "damage {n}: {held:?}");
-        assert!(held.epoch >= epoch);
-        epoch = held.epoch;
+        let (writer, contents) = open(dir.path(), &sealer, &env).unwrap();
+        assert!(contents.rebuilt && contents.desired.is_empty() && contents.generation == 0, "damage {n}: {contents:?}");
+        assert!(contents.epoch >= epoch);
+        epoch = contents.epoch;
         drop(writer);
     }
     assert!(fs::read_dir(dir.path()).unwrap().count() > 2);
 }
 
 #[test]
-fn a_value_opens_only_with_its_key_and_in_its_place() {
+fn sealed_value_opens_only_with_same_key_kind_and_allocation() {
     let (dir, env) = (tempfile::tempdir().unwrap(), test_env());
     let sealer = sealer(dir.path(), &env);
     let (a, b) = (alloc(1, true).id, alloc(2, true).id);

@@ -25,7 +25,7 @@ use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub use seal::{SealError, Sealer};
-pub use writer::Writer;
+pub use writer::LedgerWriter;
 
 const DESIRED: TableDefinition<'static, [u8; 16], &'static [u8]> = TableDefinition::new("desired");
 const RECORD: TableDefinition<'static, [u8; 16], &'static [u8]> = TableDefinition::new("record");
@@ -60,7 +60,7 @@ pub struct AllocRecord {
 
 /// The complete contents of a ledger.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Held {
+pub struct LedgerContents {
     pub generation: u64,
     /// Higher than at any previous agent start.
     pub epoch: u64,
@@ -92,57 +92,57 @@ pub enum LedgerError {
     Panicked(String),
 }
 
-pub(crate) fn store(step: &'static str) -> impl Fn(redb::Error) -> LedgerError {
+pub(crate) fn store_error(step: &'static str) -> impl Fn(redb::Error) -> LedgerError {
     move |source| LedgerError::Store { step, source: Box::new(source) }
 }
 
 /// Opens or creates the ledger of a data directory and starts its writer.
 ///
 /// A damaged ledger is moved aside. Fails only if the disk is unusable.
-pub fn open(data_dir: &Path, sealer: &Sealer, env: &Env) -> Result<(Writer, Held), LedgerError> {
+pub fn open(data_dir: &Path, sealer: &Sealer, env: &Env) -> Result<(LedgerWriter, LedgerContents), LedgerError> {
     let path = data_dir.join("ledger.redb");
     let existed = fs::metadata(&path).is_ok_and(|m| m.len() > 0);
-    let (database, mut held) = match guarded(&path, sealer) {
+    let (database, mut contents) = match load_catching_panics(&path, sealer) {
         // Every valid ledger has an epoch, but redb treats a file with a blank header as new. A missing file looks like
         // a new agent with nothing running.
-        Ok((database, held)) if held.epoch == 0 => {
+        Ok((database, contents)) if contents.epoch == 0 => {
             if existed {
                 tracing::error!(path = %path.display(), "the ledger was blank: running copies are found through their run directories");
             }
-            (database, Held { rebuilt: true, ..Held::default() })
+            (database, LedgerContents { rebuilt: true, ..LedgerContents::default() })
         }
         Ok(opened) => opened,
         Err(error) if path.exists() && !matches!(error, LedgerError::File { .. }) => {
             let aside = data_dir.join(format!("ledger.redb.damaged-{}", env.clock.now().0));
-            tracing::error!(error = %chain(&error), moved_to = %aside.display(), "the ledger is damaged: starting a new one, running copies are found through their run directories");
+            tracing::error!(error = %error_chain(&error), moved_to = %aside.display(), "the ledger is damaged: starting a new one, running copies are found through their run directories");
             fs::rename(&path, &aside).map_err(|source| LedgerError::File { step: "move aside", path: path.clone(), source })?;
             drop_old_damaged(data_dir);
-            let (database, held) = guarded(&path, sealer)?;
-            (database, Held { rebuilt: true, ..held })
+            let (database, contents) = load_catching_panics(&path, sealer)?;
+            (database, LedgerContents { rebuilt: true, ..contents })
         }
         Err(error) => return Err(error),
     };
     // Status sequence numbers must not go backwards after a lost ledger, and the wall clock is the best available
     // bound.
-    held.epoch = (held.epoch + 1).max(env.clock.now().0);
-    set_epoch(&database, held.epoch)?;
-    Ok((Writer::start(database, path, sealer.clone()), held))
+    contents.epoch = (contents.epoch + 1).max(env.clock.now().0);
+    set_epoch(&database, contents.epoch)?;
+    Ok((LedgerWriter::start(database, path, sealer.clone()), contents))
 }
 
 /// Loads the ledger and converts panics to errors. redb can panic on unexpected damage, which must not crash the agent.
-fn guarded(path: &Path, sealer: &Sealer) -> Result<(Database, Held), LedgerError> {
-    catch_unwind(AssertUnwindSafe(|| load(path, sealer))).unwrap_or_else(|panic| Err(panicked(&*panic)))
+fn load_catching_panics(path: &Path, sealer: &Sealer) -> Result<(Database, LedgerContents), LedgerError> {
+    catch_unwind(AssertUnwindSafe(|| load(path, sealer))).unwrap_or_else(|panic| Err(panic_error(&*panic)))
 }
 
-fn panicked(panic: &(dyn Any + Send)) -> LedgerError {
+fn panic_error(panic: &(dyn Any + Send)) -> LedgerError {
     let text = panic.downcast_ref::<&str>().map(|s| (*s).to_owned()).or_else(|| panic.downcast_ref::<String>().cloned());
     LedgerError::Panicked(text.unwrap_or_default())
 }
 
-fn load(path: &Path, sealer: &Sealer) -> Result<(Database, Held), LedgerError> {
-    let opening = store("open");
+fn load(path: &Path, sealer: &Sealer) -> Result<(Database, LedgerContents), LedgerError> {
+    let opening = store_error("open");
     let database = Database::create(path).map_err(|e| match e {
-        redb::DatabaseError::Storage(redb::StorageError::Io(source)) if is_of_the_disk(&source) => {
+        redb::DatabaseError::Storage(redb::StorageError::Io(source)) if is_disk_error(&source) => {
             LedgerError::File { step: "open", path: path.to_owned(), source }
         }
         redb::DatabaseError::DatabaseAlreadyOpen => {
@@ -157,34 +157,34 @@ fn load(path: &Path, sealer: &Sealer) -> Result<(Database, Held), LedgerError> {
     write.open_table(META).map_err(|e| opening(e.into()))?;
     write.commit().map_err(|e| opening(e.into()))?;
 
-    let reading = store("read");
+    let reading = store_error("read");
     let read = database.begin_read().map_err(|e| reading(e.into()))?;
     let meta = read.open_table(META).map_err(|e| reading(e.into()))?;
     let number = |key| Ok::<u64, LedgerError>(meta.get(key).map_err(|e| reading(e.into()))?.map_or(0, |v| v.value()));
-    let held = Held {
+    let contents = LedgerContents {
         generation: number(GENERATION)?,
         epoch: number(EPOCH)?,
-        desired: rows(&read, DESIRED, KIND_DESIRED, sealer)?,
-        records: rows(&read, RECORD, KIND_RECORD, sealer)?,
+        desired: read_rows(&read, DESIRED, KIND_DESIRED, sealer)?,
+        records: read_rows(&read, RECORD, KIND_RECORD, sealer)?,
         rebuilt: false,
     };
-    Ok((database, held))
+    Ok((database, contents))
 }
 
 /// Whether an error concerns the disk rather than the file's contents. Moving the file aside would then lose it
 /// needlessly.
-fn is_of_the_disk(error: &io::Error) -> bool {
+fn is_disk_error(error: &io::Error) -> bool {
     use io::ErrorKind::{NotFound, PermissionDenied, ReadOnlyFilesystem, ResourceBusy, StorageFull};
     matches!(error.kind(), NotFound | PermissionDenied | ReadOnlyFilesystem | ResourceBusy | StorageFull)
 }
 
-fn rows<T: DeserializeOwned>(
+fn read_rows<T: DeserializeOwned>(
     read: &redb::ReadTransaction,
     table: TableDefinition<'static, [u8; 16], &'static [u8]>,
     kind: u16,
     sealer: &Sealer,
 ) -> Result<BTreeMap<AllocId, T>, LedgerError> {
-    let reading = store("read");
+    let reading = store_error("read");
     let table = read.open_table(table).map_err(|e| reading(e.into()))?;
     let mut found = BTreeMap::new();
     for row in table.iter().map_err(|e| reading(e.into()))? {
@@ -196,7 +196,7 @@ fn rows<T: DeserializeOwned>(
 }
 
 fn set_epoch(database: &Database, epoch: u64) -> Result<(), LedgerError> {
-    let writing = store("write");
+    let writing = store_error("write");
     let write = database.begin_write().map_err(|e| writing(e.into()))?;
     write.open_table(META).map_err(|e| writing(e.into()))?.insert(EPOCH, epoch).map_err(|e| writing(e.into()))?;
     write.commit().map_err(|e| writing(e.into()))
@@ -216,7 +216,7 @@ fn drop_old_damaged(data_dir: &Path) {
 }
 
 /// Formats an error and its causes on one line.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
+pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(inner) = cause {

@@ -65,7 +65,7 @@ impl Sealer {
         let mut nonce = [0u8; NONCE];
         self.entropy.fill(&mut nonce);
         let plain = Zeroizing::new(codec::to_msgpack(value));
-        let bound = bound(kind, alloc);
+        let bound = associated_data(kind, alloc);
         let sealed = self
             .cipher
             .encrypt(&XNonce::from(nonce), Payload { msg: plain.as_ref(), aad: &bound })
@@ -81,25 +81,25 @@ impl Sealer {
             return Err(SealError::Kind { found, version, wanted: kind });
         }
         let Some((nonce, sealed)) = payload.split_first_chunk::<NONCE>() else { return Err(SealError::Tag) };
-        let bound = bound(kind, alloc);
+        let bound = associated_data(kind, alloc);
         let plain = self.cipher.decrypt(&XNonce::from(*nonce), Payload { msg: sealed, aad: &bound }).map_err(|_| SealError::Tag)?;
         Ok(codec::from_msgpack(&Zeroizing::new(plain))?)
     }
 }
 
-fn bound(kind: u16, alloc: AllocId) -> [u8; 18] {
-    let mut bound = [0; 18];
-    bound[..2].copy_from_slice(&kind.to_le_bytes());
-    bound[2..].copy_from_slice(alloc.0.as_bytes());
-    bound
+fn associated_data(kind: u16, alloc: AllocId) -> [u8; 18] {
+    let mut aad = [0; 18];
+    aad[..2].copy_from_slice(&kind.to_le_bytes());
+    aad[2..].copy_from_slice(alloc.0.as_bytes());
+    aad
 }
 
 /// Writes a private file atomically and durably, so that it is complete or absent after a power loss.
 pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let beside = path.with_extension("new");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&beside)?;
+    let temp_path = path.with_extension("new");
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
     file.write_all(bytes)?;
     file.sync_all()?;
-    fs::rename(&beside, path)?;
+    fs::rename(&temp_path, path)?;
     File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
 }

@@ -15,10 +15,12 @@ use optimus_common::protocol::DesiredAlloc;
 use redb::Database;
 use tokio::sync::oneshot;
 
-use super::{AllocRecord, DESIRED, GENERATION, KIND_DESIRED, KIND_RECORD, LedgerError, META, RECORD, Sealer, chain, panicked, store};
+use super::{
+    AllocRecord, DESIRED, GENERATION, KIND_DESIRED, KIND_RECORD, LedgerError, META, RECORD, Sealer, error_chain, panic_error, store_error,
+};
 
 /// Delay before a failed write is retried, unless new changes arrive first.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Pending writes. Bounded by the number of allocations, because a later value replaces an earlier one.
 #[derive(Default)]
@@ -49,20 +51,20 @@ impl Shared {
 }
 
 /// Handle that queues changes for the writer thread. Dropping it flushes the queue and joins the thread.
-pub struct Writer {
+pub struct LedgerWriter {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Writer {
+impl LedgerWriter {
     /// Starts the writer thread. `path` is the database file.
     pub(super) fn start(database: Database, path: PathBuf, sealer: Sealer) -> Self {
         let mut open = Some(database);
-        Self::with(move |batch| {
+        Self::spawn(move |batch| {
             // After an I/O error, redb rejects all operations until the file is reopened.
             let database = match open.take() {
                 Some(database) => database,
-                None => Database::open(&path).map_err(|e| store("open")(e.into()))?,
+                None => Database::open(&path).map_err(|e| store_error("open")(e.into()))?,
             };
             commit(&database, &sealer, batch)?;
             open = Some(database);
@@ -70,16 +72,16 @@ impl Writer {
         })
     }
 
-    fn with(write: impl FnMut(&Queue) -> Result<(), LedgerError> + Send + 'static) -> Self {
+    fn spawn(write: impl FnMut(&Queue) -> Result<(), LedgerError> + Send + 'static) -> Self {
         let shared = Arc::new(Shared { queue: Mutex::new(Queue::default()), wake: Condvar::new() });
         let theirs = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name("ledger".into()).spawn(move || run(&theirs, write));
         let thread = thread.map_err(|error| tracing::error!(%error, "failed to start the ledger's thread: nothing is remembered")).ok();
-        Writer { shared, thread }
+        LedgerWriter { shared, thread }
     }
 
     /// Writes a change to the desired set. Returns true once it is durable, or false if the write failed.
-    pub async fn accept(&self, generation: u64, put: Vec<DesiredAlloc>, remove: Vec<AllocId>) -> bool {
+    pub async fn write_desired(&self, generation: u64, put: Vec<DesiredAlloc>, remove: Vec<AllocId>) -> bool {
         let (done, written) = oneshot::channel();
         {
             let mut queue = self.shared.lock();
@@ -101,7 +103,7 @@ impl Writer {
 
     /// Writes progress that the run directories do not capture. Returns true once it is durable, or false if the write
     /// failed.
-    pub async fn record_now(&self, alloc: AllocId, record: AllocRecord) -> bool {
+    pub async fn record_durably(&self, alloc: AllocId, record: AllocRecord) -> bool {
         let (done, written) = oneshot::channel();
         {
             let mut queue = self.shared.lock();
@@ -113,7 +115,7 @@ impl Writer {
     }
 }
 
-impl Drop for Writer {
+impl Drop for LedgerWriter {
     fn drop(&mut self) {
         self.shared.lock().stop = true;
         self.shared.wake.notify_one();
@@ -129,7 +131,7 @@ fn run(shared: &Shared, mut write: impl FnMut(&Queue) -> Result<(), LedgerError>
         let batch = {
             let mut queue = shared.lock();
             if refused && !queue.stop && queue.waiting.is_empty() {
-                queue = shared.wake.wait_timeout(queue, RETRY).unwrap_or_else(std::sync::PoisonError::into_inner).0;
+                queue = shared.wake.wait_timeout(queue, RETRY_DELAY).unwrap_or_else(std::sync::PoisonError::into_inner).0;
             }
             loop {
                 if !queue.is_empty() {
@@ -144,10 +146,10 @@ fn run(shared: &Shared, mut write: impl FnMut(&Queue) -> Result<(), LedgerError>
             std::mem::replace(&mut *queue, Queue { stop, ..Queue::default() })
         };
         // Survive a panic: without this thread, callers would wait forever.
-        let written = catch_unwind(AssertUnwindSafe(|| write(&batch))).unwrap_or_else(|panic| Err(panicked(&*panic)));
+        let written = catch_unwind(AssertUnwindSafe(|| write(&batch))).unwrap_or_else(|panic| Err(panic_error(&*panic)));
         match &written {
             Err(error) if !refused => {
-                tracing::error!(error = %chain(error), "failed to write the ledger: tried again; the next agent may know an older set");
+                tracing::error!(error = %error_chain(error), "failed to write the ledger: tried again; the next agent may know an older set");
             }
             Ok(()) if refused => tracing::info!("the ledger is written again"),
             _ => {}
@@ -174,7 +176,7 @@ fn run(shared: &Shared, mut write: impl FnMut(&Queue) -> Result<(), LedgerError>
 }
 
 fn commit(database: &Database, sealer: &Sealer, batch: &Queue) -> Result<(), LedgerError> {
-    let writing = store("write");
+    let writing = store_error("write");
     let write = database.begin_write().map_err(|e| writing(e.into()))?;
     {
         let mut table = write.open_table(DESIRED).map_err(|e| writing(e.into()))?;
@@ -209,45 +211,45 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_the_disk_refused_is_written_with_what_comes_next() {
-        let (tell, told) = mpsc::channel();
+    async fn failed_write_is_retried_with_next_batch() {
+        let (sender, receiver) = mpsc::channel();
         let mut full = true;
-        let writer = Writer::with(move |batch| {
+        let writer = LedgerWriter::spawn(move |batch| {
             let ids: BTreeSet<AllocId> = batch.desired.keys().copied().collect();
-            let _ = tell.send((batch.generation, ids)); // read below
+            let _ = sender.send((batch.generation, ids)); // read below
             if std::mem::take(&mut full) { Err(LedgerError::Panicked("it is full".into())) } else { Ok(()) }
         });
         let [one, other] = [1, 2].map(|n| AllocId(uuid::Uuid::from_u128(n)));
-        assert!(!writer.accept(1, vec![], vec![one]).await);
-        assert!(writer.accept(2, vec![], vec![other]).await);
+        assert!(!writer.write_desired(1, vec![], vec![one]).await);
+        assert!(writer.write_desired(2, vec![], vec![other]).await);
         drop(writer);
-        let writes: Vec<_> = told.iter().collect();
+        let writes: Vec<_> = receiver.iter().collect();
         let taken: BTreeSet<AllocId> = writes.iter().skip(1).flat_map(|(_, ids)| ids.clone()).collect();
         assert_eq!((taken, writes.last().map(|(generation, _)| *generation)), (BTreeSet::from([one, other]), Some(Some(2))));
     }
 
     #[test]
-    fn what_the_disk_refused_is_tried_once_more_at_the_end() {
-        let (tell, told) = mpsc::channel();
-        let writer = Writer::with(move |batch| {
-            let _ = tell.send(batch.records.len()); // read below
+    fn failed_write_is_retried_once_at_shutdown() {
+        let (sender, receiver) = mpsc::channel();
+        let writer = LedgerWriter::spawn(move |batch| {
+            let _ = sender.send(batch.records.len()); // read below
             Err(LedgerError::Panicked("it is full".into()))
         });
         writer.record(AllocId(uuid::Uuid::from_u128(1)), None);
-        assert_eq!(told.recv(), Ok(1));
+        assert_eq!(receiver.recv(), Ok(1));
         drop(writer);
-        assert_eq!(told.recv(), Ok(1));
+        assert_eq!(receiver.recv(), Ok(1));
     }
 
     #[tokio::test]
-    async fn a_panic_of_the_storage_keeps_nobody_waiting() {
+    async fn storage_panic_does_not_block_callers() {
         let mut writes = 0;
-        let writer = Writer::with(move |_| {
+        let writer = LedgerWriter::spawn(move |_| {
             writes += 1;
             assert!(writes > 1, "on purpose");
             Ok(())
         });
-        assert!(!writer.accept(1, vec![], vec![]).await);
-        assert!(writer.accept(2, vec![], vec![]).await);
+        assert!(!writer.write_desired(1, vec![], vec![]).await);
+        assert!(writer.write_desired(2, vec![], vec![]).await);
     }
 }

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use optimus_common::codec::{self, DecodeError};
 use optimus_common::env::Clock;
 use optimus_common::join_token::{JoinToken, SERVERS_MAX, is_host_port};
-use optimus_common::protocol::{JoinAnswer, ROOTS_MAX, Trusting};
+use optimus_common::protocol::{JoinResponse, ROOTS_MAX, TrustBundleAck};
 use optimus_common::{ClusterId, NodeId, Timestamp};
 use optimus_host::files;
-use optimus_host::tls::{self, DER_MAX, Key, PeerIdentity, Role, Roots, TlsError};
+use optimus_host::tls::{self, DER_MAX, Key, PeerIdentity, Role, TlsError, TrustRoots};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -53,7 +53,7 @@ pub enum IdentityError {
 
 /// On-disk form of [`AgentIdentity`].
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct StoredIdentity {
     cluster: ClusterId,
     node: NodeId,
     servers: Vec<String>,
@@ -76,7 +76,7 @@ struct Stored {
     key: Vec<u8>,
 }
 
-impl Drop for Stored {
+impl Drop for StoredIdentity {
     fn drop(&mut self) {
         zeroize::Zeroize::zeroize(&mut self.key);
     }
@@ -99,7 +99,7 @@ pub struct AgentIdentity {
     /// Trusted CAs for verifying servers, DER; 1 to [`ROOTS_MAX`].
     pub(super) roots: Vec<Vec<u8>>,
     pins: Vec<[u8; 32]>,
-    progress: u64,
+    rotation_progress: u64,
     pub(super) key: Arc<Key>,
     pub not_before: Timestamp,
     pub not_after: Timestamp,
@@ -111,17 +111,24 @@ impl AgentIdentity {
         let dir = data_dir.join(DIR);
         let path = dir.join(FILE);
         let Some(bytes) = read(&path)? else { return Ok(None) };
-        let stored: Stored = codec::from_envelope(KIND, VERSION, &bytes).map_err(|source| IdentityError::Damaged { path, source })?;
+        let stored: StoredIdentity =
+            codec::from_envelope(KIND, VERSION, &bytes).map_err(|source| IdentityError::Damaged { path, source })?;
         let key = Arc::new(Key::from_pkcs8(&stored.key)?);
         let (servers, certificate, ca) = (stored.servers.clone(), stored.certificate.clone(), stored.ca.clone());
         let identity = Self::checked(dir, stored.cluster, stored.node, servers, certificate, ca, key)?;
         let roots = if stored.roots.is_empty() { identity.roots.clone() } else { stored.roots.clone() };
-        Ok(Some(AgentIdentity { learned: stored.learned.clone(), roots, pins: stored.pins.clone(), progress: stored.progress, ..identity }))
+        Ok(Some(AgentIdentity {
+            learned: stored.learned.clone(),
+            roots,
+            pins: stored.pins.clone(),
+            rotation_progress: stored.progress,
+            ..identity
+        }))
     }
 
     /// Creates and stores the identity from a join response.
-    pub(super) fn create(data_dir: &Path, token: &JoinToken, answer: JoinAnswer, key: Key) -> Result<Self, IdentityError> {
-        let JoinAnswer { cluster, node, certificate, ca } = answer;
+    pub(super) fn create(data_dir: &Path, token: &JoinToken, answer: JoinResponse, key: Key) -> Result<Self, IdentityError> {
+        let JoinResponse { cluster, node, certificate, ca } = answer;
         let dir = data_dir.join(DIR);
         let mut identity = Self::checked(dir, cluster, node, token.servers.clone(), certificate, ca, Arc::new(key))?;
         identity.pins = vec![token.ca_sha256];
@@ -145,15 +152,29 @@ impl AgentIdentity {
         if servers.is_empty() {
             return Err(IdentityError::NoServers);
         }
-        let peer = check(&certificate, cluster, node, &key)?;
+        let peer = verify_certificate(&certificate, cluster, node, &key)?;
         let (not_before, not_after) = (peer.not_before, peer.not_after);
         let (roots, learned, pins) = (vec![ca.clone()], Vec::new(), Vec::new());
-        Ok(AgentIdentity { dir, cluster, node, servers, learned, certificate, ca, roots, pins, progress: 0, key, not_before, not_after })
+        Ok(AgentIdentity {
+            dir,
+            cluster,
+            node,
+            servers,
+            learned,
+            certificate,
+            ca,
+            roots,
+            pins,
+            rotation_progress: 0,
+            key,
+            not_before,
+            not_after,
+        })
     }
 
     /// Durably stores a renewed certificate for the same node and key, with the CA that signed it.
     pub(super) fn renew(&mut self, certificate: Vec<u8>, ca: Vec<u8>) -> Result<(), IdentityError> {
-        let peer = check(&certificate, self.cluster, self.node, &self.key)?;
+        let peer = verify_certificate(&certificate, self.cluster, self.node, &self.key)?;
         if !tls::issued_by(&certificate, &ca) {
             return Err(IdentityError::NotOurs("it is not signed by the CA that came with it".into()));
         }
@@ -174,14 +195,14 @@ impl AgentIdentity {
     }
 
     /// Durably replaces the trusted CAs. The first is the signing CA. Returns whether anything changed.
-    pub(super) fn trust(&mut self, progress: u64, roots: Vec<Vec<u8>>) -> Result<bool, IdentityError> {
-        if progress < self.progress || (progress == self.progress && roots == self.roots) {
+    pub(super) fn set_trust_bundle(&mut self, progress: u64, roots: Vec<Vec<u8>>) -> Result<bool, IdentityError> {
+        if progress < self.rotation_progress || (progress == self.rotation_progress && roots == self.roots) {
             return Ok(false);
         }
         if roots.len() > ROOTS_MAX || roots.iter().any(|root| root.len() > DER_MAX) {
             return Err(IdentityError::NotOurs(format!("{} CAs, or one that is too long", roots.len())));
         }
-        Roots::new(&roots)?; // validate first: unusable CAs must not replace usable ones
+        TrustRoots::new(&roots)?; // validate first: unusable CAs must not replace usable ones
         let mut pins = self.pins.clone();
         for root in self.roots.iter().chain(&roots).map(|root| tls::sha256(root)) {
             if !pins.contains(&root) {
@@ -189,15 +210,15 @@ impl AgentIdentity {
             }
         }
         pins.drain(..pins.len().saturating_sub(PINS_MAX));
-        let told = AgentIdentity { roots, pins, progress, ..self.clone() };
-        told.store()?;
-        *self = told;
+        let updated = AgentIdentity { roots, pins, rotation_progress: progress, ..self.clone() };
+        updated.store()?;
+        *self = updated;
         Ok(true)
     }
 
     /// Returns the acknowledgement for the control plane: the trusted CAs and the certificate's signer.
-    pub(super) fn trusting(&self) -> Trusting {
-        Trusting { roots: self.roots.iter().map(|root| tls::sha256(root)).collect(), signer: tls::sha256(&self.ca) }
+    pub(super) fn trust_bundle_ack(&self) -> TrustBundleAck {
+        TrustBundleAck { roots: self.roots.iter().map(|root| tls::sha256(root)).collect(), signer: tls::sha256(&self.ca) }
     }
 
     /// Whether the cluster's signing CA differs from the one that signed the certificate.
@@ -206,12 +227,12 @@ impl AgentIdentity {
     }
 
     /// Whether a join token that pins this CA belongs to this node's cluster.
-    pub(super) fn knows(&self, ca_sha256: &[u8; 32]) -> bool {
+    pub(super) fn knows_ca(&self, ca_sha256: &[u8; 32]) -> bool {
         self.pins.contains(ca_sha256) || self.roots.iter().any(|root| tls::sha256(root) == *ca_sha256)
     }
 
     /// Durably stores the servers' addresses. Returns whether they changed.
-    pub(super) fn learn(&mut self, addresses: Vec<String>) -> Result<bool, IdentityError> {
+    pub(super) fn set_learned_servers(&mut self, addresses: Vec<String>) -> Result<bool, IdentityError> {
         let mut learned: Vec<String> = Vec::new();
         for address in addresses.into_iter().filter(|a| is_host_port(a)).take(SERVERS_MAX) {
             if !learned.contains(&address) {
@@ -221,9 +242,9 @@ impl AgentIdentity {
         if learned.is_empty() || learned == self.learned {
             return Ok(false);
         }
-        let told = AgentIdentity { learned, ..self.clone() };
-        told.store()?;
-        *self = told;
+        let updated = AgentIdentity { learned, ..self.clone() };
+        updated.store()?;
+        *self = updated;
         Ok(true)
     }
 
@@ -231,7 +252,7 @@ impl AgentIdentity {
     ///
     /// The order is by a hash of node id and address, so a thousand nodes spread evenly over the servers, and the nodes
     /// of a dead server spread over the others. Token addresses that are not current servers come last.
-    pub fn order(&self) -> Vec<String> {
+    pub fn server_order(&self) -> Vec<String> {
         let by_hash = |addresses: Vec<&String>| {
             let mut ranked: Vec<_> = addresses.into_iter().map(|a| (rank(self.node, a), a.clone())).collect();
             ranked.sort();
@@ -252,12 +273,12 @@ impl AgentIdentity {
             ca,
             roots,
             pins,
-            progress,
+            rotation_progress: progress,
             key,
             not_before: _,
             not_after: _,
         } = self;
-        let stored = Stored {
+        let stored = StoredIdentity {
             cluster: *cluster,
             node: *node,
             servers: servers.clone(),
@@ -329,11 +350,11 @@ fn write(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), IdentityError> {
 }
 
 /// Checks that a certificate is for this cluster, node and key.
-fn check(certificate: &[u8], cluster: ClusterId, node: NodeId, key: &Key) -> Result<PeerIdentity, IdentityError> {
+fn verify_certificate(certificate: &[u8], cluster: ClusterId, node: NodeId, key: &Key) -> Result<PeerIdentity, IdentityError> {
     if certificate.len() > DER_MAX {
         return Err(IdentityError::NotOurs(format!("{} bytes are too long", certificate.len())));
     }
-    let peer = PeerIdentity::of(certificate)?;
+    let peer = PeerIdentity::from_certificate(certificate)?;
     if peer.cluster != cluster || peer.role != Role::Agent(node) {
         return Err(IdentityError::NotOurs(format!("it is for {} of cluster {}", peer.role, peer.cluster)));
     }
@@ -349,7 +370,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_key_of_an_unfinished_join_is_used_again() {
+    fn key_of_unfinished_join_is_reused() {
         let dir = tempfile::tempdir().unwrap();
         assert!(AgentIdentity::open(dir.path()).unwrap().is_none());
         let first = pending_key(dir.path()).unwrap();
@@ -375,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_identity_is_named_and_not_replaced() {
+    fn damaged_identity_is_reported_and_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
         write(&dir.path().join(DIR), FILE, b"OPT1 but no more").unwrap();
         let error = AgentIdentity::open(dir.path()).unwrap_err();

@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use optimus_common::env::Env;
 use optimus_common::join_token::{JoinToken, JoinTokenError};
-use optimus_common::protocol::{ALPN_JOIN, JoinAnswer, JoinRequest, Message, PROTOCOL, Refused};
+use optimus_common::protocol::{ALPN_JOIN, JoinRequest, JoinResponse, Message, PROTOCOL, PeerRejection};
 use optimus_common::reason::code;
 use optimus_host::dial::{DialError, dial};
-use optimus_host::telemetry::Chain;
+use optimus_host::telemetry::ErrorChain;
 use optimus_host::tls::{self, Key, PIN_MISMATCH, TlsError};
 use optimus_host::transport::{self, FrameError, FrameReader, FrameWriter, SetupError, close};
 use quinn::{Connection, Endpoint};
 
-use super::CONNECT_MAX;
+use super::CONNECT_TIMEOUT_MAX;
 use super::identity::{self, AgentIdentity, IdentityError};
 
 /// Timeout for the join response. The server commits the node before it responds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 const ANSWER_MAX: usize = 64 << 10;
 /// How long a new node retries while no server answers or there is no leader. The same as for a new server.
-const PATIENCE: Duration = Duration::from_secs(30);
-const RETRY: Duration = Duration::from_millis(500);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Failure to join a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -54,15 +54,15 @@ pub enum JoinError {
 /// token and does not use one, but a token for another cluster is an error.
 pub async fn join_or_open(token: Option<&str>, name: &str, data_dir: &Path, env: &Env) -> Result<AgentIdentity, JoinError> {
     match (AgentIdentity::open(data_dir)?, token) {
-        (Some(identity), Some(text)) if !identity.knows(&JoinToken::decode(text)?.ca_sha256) => {
+        (Some(identity), Some(text)) if !identity.knows_ca(&JoinToken::decode(text)?.ca_sha256) => {
             Err(JoinError::OtherCluster { has: identity.cluster })
         }
         (Some(identity), _) => Ok(identity),
         (None, Some(text)) => {
-            let deadline = env.clock.monotonic() + PATIENCE;
+            let deadline = env.clock.monotonic() + JOIN_TIMEOUT;
             loop {
                 match Box::pin(join(text, name, data_dir, env)).await {
-                    Err(JoinError::Unreachable { .. }) if env.clock.monotonic() < deadline => env.clock.sleep(RETRY).await,
+                    Err(JoinError::Unreachable { .. }) if env.clock.monotonic() < deadline => env.clock.sleep(RETRY_DELAY).await,
                     done => return done,
                 }
             }
@@ -75,7 +75,7 @@ pub async fn join_or_open(token: Option<&str>, name: &str, data_dir: &Path, env:
 /// once. The caller may retry, which does not count as another use of the token.
 pub async fn join(token: &str, name: &str, data_dir: &Path, env: &Env) -> Result<AgentIdentity, JoinError> {
     let token = JoinToken::decode(token)?;
-    token.check(env.clock.now())?;
+    token.check_expiry(env.clock.now())?;
     let key = identity::pending_key(data_dir)?;
     let config = transport::client_config(tls::pinned_client(token.ca_sha256, ALPN_JOIN, &env.clock)?)?;
     let endpoint = transport::client_endpoint()?;
@@ -83,15 +83,15 @@ pub async fn join(token: &str, name: &str, data_dir: &Path, env: &Env) -> Result
         versions: PROTOCOL,
         token_id: token.id.to_string(),
         secret: token.secret.clone(),
-        csr: key.request()?,
+        csr: key.signing_request()?,
         name: name.to_owned(),
     };
     let result = try_servers(&endpoint, &config, &token, &request).await;
     if let Err(error) = &result {
-        tracing::warn!(token = %token.id, error = %Chain(error), "failed to join");
+        tracing::warn!(token = %token.id, error = %ErrorChain(error), "failed to join");
     }
     let (server, answer) = result?;
-    let identity = take(data_dir, &token, &server, answer, key)?;
+    let identity = store_identity(data_dir, &token, &server, answer, key)?;
     tracing::info!(cluster = %identity.cluster, node = %identity.node, server, "joined the cluster");
     Ok(identity)
 }
@@ -101,11 +101,11 @@ async fn try_servers(
     config: &quinn::ClientConfig,
     token: &JoinToken,
     request: &JoinRequest,
-) -> Result<(String, JoinAnswer), JoinError> {
+) -> Result<(String, JoinResponse), JoinError> {
     let mut tried = Vec::new();
     let mut wrong = None;
     for server in &token.servers {
-        let connection = match dial(endpoint, config.clone(), server, CONNECT_MAX).await {
+        let connection = match dial(endpoint, config.clone(), server, CONNECT_TIMEOUT_MAX).await {
             Ok(connection) => connection,
             Err(DialError::NotTrusted(reason)) if reason.contains(PIN_MISMATCH) => {
                 wrong = Some(server.clone());
@@ -116,21 +116,21 @@ async fn try_servers(
                 continue;
             }
         };
-        let answer = tokio::time::timeout(ANSWER_TIMEOUT, ask(&connection, request)).await;
+        let answer = tokio::time::timeout(ANSWER_TIMEOUT, send_join_request(&connection, request)).await;
         connection.close(close::DONE.into(), b"");
         match answer {
-            Ok(Ok(Message::JoinAnswer(answer))) => return Ok((server.clone(), answer)),
+            Ok(Ok(Message::JoinResponse(answer))) => return Ok((server.clone(), answer)),
             // Another server may know a leader.
-            Ok(Ok(Message::Refused(Refused { code, message }))) if code == code::NO_LEADER.code => {
+            Ok(Ok(Message::PeerRejection(PeerRejection { code, message }))) if code == code::NO_LEADER.code => {
                 tried.push(format!("{server}: {message}"))
             }
-            Ok(Ok(Message::Refused(Refused { code, message }))) => return Err(JoinError::Refused { code, message }),
+            Ok(Ok(Message::PeerRejection(PeerRejection { code, message }))) => return Err(JoinError::Refused { code, message }),
             Ok(Ok(_)) => return Err(JoinError::Answer { server: server.clone(), what: "another message than an answer".into() }),
             Ok(Err(error)) if error.is_violation() => {
-                return Err(JoinError::Answer { server: server.clone(), what: Chain(&error).to_string() });
+                return Err(JoinError::Answer { server: server.clone(), what: ErrorChain(&error).to_string() });
             }
             Ok(Err(error)) => {
-                let why = error.connection().map_or_else(|| Chain(&error).to_string(), transport::explain);
+                let why = error.connection().map_or_else(|| ErrorChain(&error).to_string(), transport::describe_connection_error);
                 tried.push(format!("{server}: {why}"));
             }
             Err(_) => tried.push(format!("{server}: no answer for {} s", ANSWER_TIMEOUT.as_secs())),
@@ -143,7 +143,7 @@ async fn try_servers(
     }
 }
 
-async fn ask(connection: &Connection, request: &JoinRequest) -> Result<Message, FrameError> {
+async fn send_join_request(connection: &Connection, request: &JoinRequest) -> Result<Message, FrameError> {
     let (send, receive) = connection.open_bi().await.map_err(quinn::ReadError::ConnectionLost)?;
     let mut writer = FrameWriter::new(send);
     writer.send(request.clone()).await?;
@@ -153,7 +153,7 @@ async fn ask(connection: &Connection, request: &JoinRequest) -> Result<Message, 
 
 /// Validates and stores the join response. The pinned handshake authenticates the server, but a bad response must still
 /// not be stored.
-fn take(data_dir: &Path, token: &JoinToken, server: &str, answer: JoinAnswer, key: Key) -> Result<AgentIdentity, JoinError> {
+fn store_identity(data_dir: &Path, token: &JoinToken, server: &str, answer: JoinResponse, key: Key) -> Result<AgentIdentity, JoinError> {
     // The CA may differ from the pinned one: during a rotation it is the next CA, for which the pinned one vouches.
     if !tls::issued_by(&answer.certificate, &answer.ca) {
         return Err(JoinError::Answer { server: server.to_owned(), what: "a certificate that its CA did not sign".into() });

@@ -7,39 +7,39 @@ use std::time::Duration;
 
 use optimus_common::protocol::{LogChunk, LogLine};
 use optimus_common::reason::code;
-use optimus_host::telemetry::Chain;
+use optimus_host::telemetry::ErrorChain;
 use optimus_host::transport::{FrameError, FrameWriter};
 use tokio::sync::mpsc;
 
 use super::calls::refuse;
-use crate::workloads::{Boxed, LogError};
+use crate::workloads::{BoxFuture, LogError};
 
 /// Maximum bytes of text per chunk, and per line.
 pub const CHUNK_TEXT_MAX: usize = 64 << 10;
 /// Maximum lines per chunk, since even empty lines have overhead.
 const CHUNK_LINES_MAX: usize = 4096;
 /// Chunks buffered before the log reader blocks.
-const CHUNKS_WAITING: usize = 2;
+const CHUNK_QUEUE_MAX: usize = 2;
 /// If no line arrives within this time, the response starts with an empty chunk.
-const FIRST_WORD: Duration = Duration::from_millis(250);
+const FIRST_CHUNK_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Sends the chunks that `read` produces, or a refusal if it fails.
-pub(super) async fn answer<'w>(
-    read: impl FnOnce(mpsc::Sender<LogChunk>) -> Boxed<'w, Result<(), LogError>>,
+pub(super) async fn stream_response<'w>(
+    read: impl FnOnce(mpsc::Sender<LogChunk>) -> BoxFuture<'w, Result<(), LogError>>,
     writer: &mut FrameWriter,
 ) -> Result<(), FrameError> {
-    let (give, mut take) = mpsc::channel(CHUNKS_WAITING);
-    let mut reading = read(give);
+    let (chunk_tx, mut chunk_rx) = mpsc::channel(CHUNK_QUEUE_MAX);
+    let mut reading = read(chunk_tx);
     let mut outcome: Option<Result<(), LogError>> = None;
     let mut begun = false;
-    let first_word = tokio::time::sleep(FIRST_WORD);
-    tokio::pin!(first_word);
+    let first_chunk_timer = tokio::time::sleep(FIRST_CHUNK_TIMEOUT);
+    tokio::pin!(first_chunk_timer);
     loop {
         tokio::select! {
             biased;
             () = writer.stopped() => return Ok(()),
             result = &mut reading, if outcome.is_none() => outcome = Some(result),
-            chunk = take.recv() => match chunk {
+            chunk = chunk_rx.recv() => match chunk {
                 Some(chunk) => {
                     for part in split(chunk) {
                         writer.send(part).await?;
@@ -48,7 +48,7 @@ pub(super) async fn answer<'w>(
                 }
                 None => break,
             },
-            () = &mut first_word, if !begun => {
+            () = &mut first_chunk_timer, if !begun => {
                 writer.send(LogChunk { lines: vec![] }).await?;
                 begun = true;
             }
@@ -67,7 +67,7 @@ pub(super) async fn answer<'w>(
         }
         Err(error @ (LogError::NoSuchAlloc(_) | LogError::NoSuchBuild(_))) => refuse(writer, code::NOT_FOUND.code, error.to_string()).await,
         Err(error) => {
-            let text = Chain(&error).to_string();
+            let text = ErrorChain(&error).to_string();
             tracing::warn!(error = text, "failed to read a log");
             refuse(writer, code::INTERNAL.code, text).await
         }
@@ -79,7 +79,7 @@ fn split(chunk: LogChunk) -> Vec<LogChunk> {
     let mut parts = Vec::new();
     let (mut lines, mut size) = (Vec::new(), 0);
     for line in chunk.lines {
-        for line in cut(line) {
+        for line in split_line(line) {
             if !lines.is_empty() && (size + line.text.len() > CHUNK_TEXT_MAX || lines.len() >= CHUNK_LINES_MAX) {
                 parts.push(LogChunk { lines: std::mem::take(&mut lines) });
                 size = 0;
@@ -94,7 +94,7 @@ fn split(chunk: LogChunk) -> Vec<LogChunk> {
     parts
 }
 
-fn cut(line: LogLine) -> Vec<LogLine> {
+fn split_line(line: LogLine) -> Vec<LogLine> {
     if line.text.len() <= CHUNK_TEXT_MAX {
         return vec![line];
     }

@@ -24,29 +24,29 @@ use std::time::Duration;
 
 use optimus_common::env::Env;
 use optimus_common::reason::code;
-use optimus_host::spawn::keep_up;
-use optimus_host::telemetry::Chain;
+use optimus_host::spawn::restart_on_panic;
+use optimus_host::telemetry::ErrorChain;
 use optimus_host::transport;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use identity::{AgentIdentity, IdentityError};
 pub use join::{JoinError, join, join_or_open};
-use session::End;
+use session::SessionEnd;
 
-use crate::workloads::Workloads;
+use crate::workloads::RequestHandler;
 
 /// Initial and maximum delay between connection attempts.
 ///
 /// Must stay well below the node lease (5 s), after which a silent node is declared lost. Full jitter keeps a thousand
 /// agents whose server died from reconnecting to the others all at once.
-const PAUSE_FIRST: Duration = Duration::from_millis(200);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_INITIAL: Duration = Duration::from_millis(200);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Initial and maximum connect timeout.
-const CONNECT_FIRST: Duration = Duration::from_millis(600);
-const CONNECT_MAX: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT_INITIAL: Duration = Duration::from_millis(600);
+const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 /// Minimum interval between logs of the same failure.
-const LOG_EVERY: Duration = Duration::from_secs(30);
+const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Connection state of the link.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,27 +71,27 @@ pub enum LinkStatus {
 /// Maintains the session with the control plane.
 pub struct Link {
     identity: Mutex<AgentIdentity>,
-    workloads: Arc<dyn Workloads>,
+    handler: Arc<dyn RequestHandler>,
     env: Env,
     status: watch::Sender<LinkStatus>,
     /// Tracks whether the next connection must renew the certificate.
     renewal: renewal::Renewal,
-    endpoints: Endpoints,
+    endpoints: EndpointFactory,
 }
 
 /// Factory for the UDP endpoint that sessions dial from.
-pub type Endpoints = Box<dyn Fn() -> Result<quinn::Endpoint, transport::SetupError> + Send + Sync>;
+pub type EndpointFactory = Box<dyn Fn() -> Result<quinn::Endpoint, transport::SetupError> + Send + Sync>;
 
 /// Maintains the session with the control plane until `shutdown`.
-pub async fn run(identity: AgentIdentity, workloads: Arc<dyn Workloads>, env: Env, shutdown: CancellationToken) {
-    Link::new(identity, workloads, env).run(shutdown).await;
+pub async fn run(identity: AgentIdentity, handler: Arc<dyn RequestHandler>, env: Env, shutdown: CancellationToken) {
+    Link::new(identity, handler, env).run(shutdown).await;
 }
 
 impl Link {
-    pub fn new(identity: AgentIdentity, workloads: Arc<dyn Workloads>, env: Env) -> Self {
+    pub fn new(identity: AgentIdentity, workloads: Arc<dyn RequestHandler>, env: Env) -> Self {
         Link {
             identity: Mutex::new(identity),
-            workloads,
+            handler: workloads,
             env,
             status: watch::Sender::new(LinkStatus::Connecting),
             renewal: Default::default(),
@@ -100,7 +100,7 @@ impl Link {
     }
 
     /// Replaces the endpoint factory, so that tests can partition simulated agents.
-    pub fn with_endpoints(self, endpoints: Endpoints) -> Self {
+    pub fn with_endpoints(self, endpoints: EndpointFactory) -> Self {
         Link { endpoints, ..self }
     }
 
@@ -111,19 +111,19 @@ impl Link {
 
     /// Runs until `shutdown`.
     pub async fn run(self, shutdown: CancellationToken) {
-        keep_up("link", &*self.env.clock, &shutdown, || self.hold(&shutdown)).await;
+        restart_on_panic("link", &*self.env.clock, &shutdown, || self.reconnect_loop(&shutdown)).await;
     }
 
     /// Runs sessions one after another, reconnecting when each ends.
-    async fn hold(&self, shutdown: &CancellationToken) {
-        let mut log = Log { env: self.env.clone(), last: None };
+    async fn reconnect_loop(&self, shutdown: &CancellationToken) {
+        let mut log = SessionEndLogger { env: self.env.clone(), last: None };
         let mut failures = 0u32;
-        let mut tries = Tries::default();
+        let mut rotation = ServerRotation::default();
         let mut endpoint = None;
         while !shutdown.is_cancelled() {
-            let order = self.identity().order();
-            let address = tries.next(&order);
-            let patience = patience(failures, order.len());
+            let order = self.identity().server_order();
+            let address = rotation.next(&order);
+            let patience = connect_timeout(failures, order.len());
             let end = match endpoint.take().map_or_else(&self.endpoints, Ok) {
                 Ok(open) => {
                     let end = tokio::select! {
@@ -139,34 +139,36 @@ impl Link {
                     endpoint = Some(open);
                     end
                 }
-                Err(error) => End::Failed { reason: Chain(&error).to_string() },
+                Err(error) => SessionEnd::Failed { reason: ErrorChain(&error).to_string() },
             };
             match &end {
-                End::Renewed => {
-                    tries.again(address);
+                SessionEnd::Renewed => {
+                    rotation.repeat(address);
                     continue;
                 }
                 // An established session broke. Try its server last, since it may be down while the others are up.
-                End::Lost { .. } => failures = 0,
-                End::Failed { .. } | End::Refused { .. } => failures = failures.saturating_add(1),
+                SessionEnd::Lost { .. } => failures = 0,
+                SessionEnd::Failed { .. } | SessionEnd::Refused { .. } => failures = failures.saturating_add(1),
             }
-            if let End::Refused { code, .. } = &end {
-                self.renewal.refused(code);
+            if let SessionEnd::Refused { code, .. } = &end {
+                self.renewal.on_refused(code);
             }
             log.end(&address, &end);
-            let is_second = matches!(&end, End::Refused { code, .. } if code == code::NODE_TWICE.code);
+            let is_duplicate_node = matches!(&end, SessionEnd::Refused { code, .. } if code == code::NODE_TWICE.code);
             self.status.send_replace(match end {
-                End::Refused { code, message } if !heals(&code) => LinkStatus::Refused { code, message },
-                End::Refused { message: reason, .. } | End::Failed { reason } | End::Lost { reason } => LinkStatus::Disconnected { reason },
-                End::Renewed => LinkStatus::Connecting,
+                SessionEnd::Refused { code, message } if !is_transient(&code) => LinkStatus::Refused { code, message },
+                SessionEnd::Refused { message: reason, .. } | SessionEnd::Failed { reason } | SessionEnd::Lost { reason } => {
+                    LinkStatus::Disconnected { reason }
+                }
+                SessionEnd::Renewed => LinkStatus::Connecting,
             });
-            if is_second {
+            if is_duplicate_node {
                 // Another host owns this node identity. Do not take it over the next time that host is briefly silent.
                 tracing::error!("this agent does not ask again before it is started anew");
                 shutdown.cancelled().await;
                 break;
             }
-            let pause = pause(failures, self.env.fraction());
+            let pause = backoff_delay(failures, self.env.random_fraction());
             tokio::select! {
                 () = shutdown.cancelled() => break,
                 () = self.env.clock.sleep(pause) => {}
@@ -181,19 +183,19 @@ impl Link {
 
 /// Returns the connect timeout. With several servers it starts short, because a dead server never answers. It grows
 /// with each round of failures, to allow for a slow network or servers busy with a thousand agents.
-fn patience(failures: u32, servers: usize) -> Duration {
+fn connect_timeout(failures: u32, servers: usize) -> Duration {
     let rounds = failures / u32::try_from(servers.max(1)).unwrap_or(u32::MAX);
-    if servers <= 1 { CONNECT_MAX } else { CONNECT_FIRST.saturating_mul(1 << rounds.min(10)).min(CONNECT_MAX) }
+    if servers <= 1 { CONNECT_TIMEOUT_MAX } else { CONNECT_TIMEOUT_INITIAL.saturating_mul(1 << rounds.min(10)).min(CONNECT_TIMEOUT_MAX) }
 }
 
 /// Round-robin over the servers in the node's own order. Tolerates changes to the list.
 #[derive(Debug, Default)]
-struct Tries {
+struct ServerRotation {
     last: Option<String>,
     again: bool,
 }
 
-impl Tries {
+impl ServerRotation {
     /// Returns the next address. `order` must not be empty.
     fn next(&mut self, order: &[String]) -> String {
         let after = self.last.as_ref().and_then(|last| order.iter().position(|a| a == last));
@@ -207,52 +209,52 @@ impl Tries {
         address
     }
 
-    fn again(&mut self, address: String) {
+    fn repeat(&mut self, address: String) {
         self.last = Some(address);
         self.again = true;
     }
 }
 
 /// Returns a delay with full jitter: between zero and a limit that doubles with each failure, up to [`BACKOFF_MAX`].
-fn pause(failures: u32, fraction: f64) -> Duration {
-    let limit = PAUSE_FIRST.saturating_mul(1 << failures.min(10)).min(PAUSE_MAX);
+fn backoff_delay(failures: u32, fraction: f64) -> Duration {
+    let limit = BACKOFF_INITIAL.saturating_mul(1 << failures.min(10)).min(BACKOFF_MAX);
     limit.mul_f64(fraction.clamp(0.0, 1.0))
 }
 
 /// Whether a refusal is temporary and needs no operator action.
-fn heals(refusal: &str) -> bool {
+fn is_transient(refusal: &str) -> bool {
     [code::NO_LEADER, code::OVERLOADED, code::TIMED_OUT, code::INTERNAL].iter().any(|c| c.code == refusal)
 }
 
 /// Logs the ends of sessions. A repeated failure is logged only every [`LOG_REPEAT_INTERVAL`].
-struct Log {
+struct SessionEndLogger {
     env: Env,
     last: Option<(String, Duration)>,
 }
 
-impl Log {
-    fn end(&mut self, server: &str, end: &End) {
+impl SessionEndLogger {
+    fn end(&mut self, server: &str, end: &SessionEnd) {
         let (kind, text) = match end {
-            End::Renewed => return,
-            End::Refused { code, message } => (code.as_str(), message),
-            End::Failed { reason } => ("failed", reason),
-            End::Lost { reason } => ("lost", reason),
+            SessionEnd::Renewed => return,
+            SessionEnd::Refused { code, message } => (code.as_str(), message),
+            SessionEnd::Failed { reason } => ("failed", reason),
+            SessionEnd::Lost { reason } => ("lost", reason),
         };
         let key = format!("{server} {kind} {text}");
         let now = self.env.clock.monotonic();
-        if self.last.as_ref().is_some_and(|(last, at)| *last == key && now.saturating_sub(*at) < LOG_EVERY) {
+        if self.last.as_ref().is_some_and(|(last, at)| *last == key && now.saturating_sub(*at) < LOG_REPEAT_INTERVAL) {
             return;
         }
         self.last = Some((key, now));
         match end {
-            End::Refused { code, .. } if !heals(code) => {
+            SessionEnd::Refused { code, .. } if !is_transient(code) => {
                 tracing::error!(server, code, reason = text, "the control plane refuses this node; what runs keeps running");
             }
-            End::Refused { .. } | End::Failed { .. } => {
+            SessionEnd::Refused { .. } | SessionEnd::Failed { .. } => {
                 tracing::warn!(server, reason = text, "no session with the control plane; trying again")
             }
-            End::Lost { .. } => tracing::warn!(server, reason = text, "lost the session with the control plane; connecting again"),
-            End::Renewed => {}
+            SessionEnd::Lost { .. } => tracing::warn!(server, reason = text, "lost the session with the control plane; connecting again"),
+            SessionEnd::Renewed => {}
         }
     }
 }
@@ -265,27 +267,30 @@ mod tests {
     fn servers_are_tried_in_turn_also_when_the_list_changes() {
         let list = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
         let (three, two) = (list(&["a", "b", "c"]), list(&["b", "d"]));
-        let mut tries = Tries::default();
-        assert_eq!([tries.next(&three), tries.next(&three), tries.next(&two)], ["a", "b", "d"]);
-        assert_eq!([tries.next(&two), tries.next(&three), tries.next(&three)], ["b", "c", "a"]);
-        tries.again("a".into());
-        assert_eq!([tries.next(&three), tries.next(&three)], ["a", "b"], "once more, then on");
-        assert_eq!([tries.next(&list(&["d"])), tries.next(&list(&["d"]))], ["d", "d"]);
+        let mut rotation = ServerRotation::default();
+        assert_eq!([rotation.next(&three), rotation.next(&three), rotation.next(&two)], ["a", "b", "d"]);
+        assert_eq!([rotation.next(&two), rotation.next(&three), rotation.next(&three)], ["b", "c", "a"]);
+        rotation.repeat("a".into());
+        assert_eq!([rotation.next(&three), rotation.next(&three)], ["a", "b"], "once more, then on");
+        assert_eq!([rotation.next(&list(&["d"])), rotation.next(&list(&["d"]))], ["d", "d"]);
     }
 
     #[test]
-    fn a_dead_server_costs_little_when_there_are_others() {
-        assert_eq!(patience(0, 1), CONNECT_MAX);
-        assert_eq!([patience(0, 3), patience(2, 3), patience(3, 3)], [CONNECT_FIRST, CONNECT_FIRST, 2 * CONNECT_FIRST]);
-        assert_eq!(patience(u32::MAX, 2), CONNECT_MAX);
+    fn connect_timeout_starts_short_with_several_servers() {
+        assert_eq!(connect_timeout(0, 1), CONNECT_TIMEOUT_MAX);
+        assert_eq!(
+            [connect_timeout(0, 3), connect_timeout(2, 3), connect_timeout(3, 3)],
+            [CONNECT_TIMEOUT_INITIAL, CONNECT_TIMEOUT_INITIAL, 2 * CONNECT_TIMEOUT_INITIAL]
+        );
+        assert_eq!(connect_timeout(u32::MAX, 2), CONNECT_TIMEOUT_MAX);
     }
 
     #[test]
-    fn the_pause_grows_and_stays_below_a_second() {
-        assert_eq!(pause(0, 1.0), PAUSE_FIRST);
-        assert_eq!(pause(1, 0.5), PAUSE_FIRST);
-        assert_eq!(pause(5, 1.0), PAUSE_MAX);
-        assert_eq!(pause(u32::MAX, 1.0), PAUSE_MAX);
-        assert_eq!(pause(7, 0.0), Duration::ZERO);
+    fn backoff_grows_up_to_one_second() {
+        assert_eq!(backoff_delay(0, 1.0), BACKOFF_INITIAL);
+        assert_eq!(backoff_delay(1, 0.5), BACKOFF_INITIAL);
+        assert_eq!(backoff_delay(5, 1.0), BACKOFF_MAX);
+        assert_eq!(backoff_delay(u32::MAX, 1.0), BACKOFF_MAX);
+        assert_eq!(backoff_delay(7, 0.0), Duration::ZERO);
     }
 }

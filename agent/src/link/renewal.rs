@@ -8,23 +8,23 @@ use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
 use std::time::Duration;
 
 use optimus_common::Timestamp;
-use optimus_common::protocol::{ClockPong, Message, Pong, RenewRequest, Trust, VERSION_TRUST};
+use optimus_common::protocol::{ClockPong, Message, Pong, RenewRequest, TrustBundle, VERSION_TRUST};
 use optimus_common::reason::code;
-use optimus_host::telemetry::Chain;
+use optimus_host::telemetry::ErrorChain;
 use tokio::sync::{Notify, mpsc};
 
 use super::Link;
-use super::session::End;
+use super::session::SessionEnd;
 
 /// Interval between certificate age checks, and between retries of an unanswered renewal.
-const CHECK: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Window over which nodes spread their renewals when a new CA starts signing.
-const SPREAD: Duration = Duration::from_secs(5);
+const ROTATION_JITTER: Duration = Duration::from_secs(5);
 
 /// Renewal state that persists across sessions.
 #[derive(Debug, Default)]
 pub struct Renewal {
-    doubt: AtomicU8,
+    expiry_state: AtomicU8,
     /// Protocol version of the session.
     version: AtomicU16,
     /// Notified when a new CA starts signing.
@@ -32,73 +32,73 @@ pub struct Renewal {
 }
 
 /// The local clock decides whether the certificate has expired.
-const BELIEVED: u8 = 0;
+const TRUST_LOCAL_CLOCK: u8 = 0;
 /// The server said that the certificate has expired.
-const MUST: u8 = 1;
+const MUST_RENEW: u8 = 1;
 /// The certificate was just renewed. If it appears expired, the local clock is wrong.
-const FRESH: u8 = 2;
+const JUST_RENEWED: u8 = 2;
 
 impl Renewal {
     /// Whether the next connection must renew the certificate before anything else.
-    pub fn first(&self, seems_expired: bool) -> bool {
-        match self.doubt.load(Ordering::Relaxed) {
-            MUST => true,
-            FRESH => false,
+    pub fn must_renew_first(&self, seems_expired: bool) -> bool {
+        match self.expiry_state.load(Ordering::Relaxed) {
+            MUST_RENEW => true,
+            JUST_RENEWED => false,
             _ => seems_expired,
         }
     }
 
-    pub fn renewed(&self) {
-        self.doubt.store(FRESH, Ordering::Relaxed);
+    pub fn on_renewed(&self) {
+        self.expiry_state.store(JUST_RENEWED, Ordering::Relaxed);
     }
 
     /// Records a refusal from a server.
-    pub fn refused(&self, refusal: &str) {
+    pub fn on_refused(&self, refusal: &str) {
         if refusal == code::CERTIFICATE_EXPIRED.code {
-            self.doubt.store(MUST, Ordering::Relaxed);
+            self.expiry_state.store(MUST_RENEW, Ordering::Relaxed);
         }
     }
 
-    pub fn welcomed(&self, version: u16) {
-        self.doubt.store(BELIEVED, Ordering::Relaxed);
+    pub fn on_welcomed(&self, version: u16) {
+        self.expiry_state.store(TRUST_LOCAL_CLOCK, Ordering::Relaxed);
         self.version.store(version, Ordering::Relaxed);
     }
 
-    fn tells(&self) -> bool {
+    fn supports_trust(&self) -> bool {
         self.version.load(Ordering::Relaxed) >= VERSION_TRUST
     }
 
     /// Builds the response to ping `n`. `now` is the local wall clock time.
     pub fn pong(&self, n: u64, now: Timestamp) -> Message {
-        if self.tells() { ClockPong { n, at: now }.into() } else { Pong { n }.into() }
+        if self.supports_trust() { ClockPong { n, at: now }.into() } else { Pong { n }.into() }
     }
 }
 
 /// Stores a new trust bundle and acknowledges it. Returns false if the session is ending.
-pub async fn take(link: &Link, trust: Trust, out: &mpsc::Sender<Message>) -> bool {
-    let taken = link.identity().trust(trust.progress, trust.roots);
+pub async fn apply_trust_bundle(link: &Link, trust: TrustBundle, out: &mpsc::Sender<Message>) -> bool {
+    let taken = link.identity().set_trust_bundle(trust.progress, trust.roots);
     match taken {
         Ok(true) => tracing::info!(trusted = link.identity().roots.len(), "told which CAs to trust"),
         Ok(false) => {}
         Err(error) => {
-            tracing::error!(error = %Chain(&error), "failed to store the cluster's CAs; told again in the next session");
+            tracing::error!(error = %ErrorChain(&error), "failed to store the cluster's CAs; told again in the next session");
             return true;
         }
     }
     if link.identity().superseded() {
         link.renewal.superseded.notify_one();
     }
-    tell(link, out).await
+    send_trust_ack(link, out).await
 }
 
 /// Reports the trusted CAs and the certificate's signer to the server. Returns false if the session is ending.
-pub async fn tell(link: &Link, out: &mpsc::Sender<Message>) -> bool {
-    let trusting = link.identity().trusting();
-    !link.renewal.tells() || out.send(trusting.into()).await.is_ok()
+pub async fn send_trust_ack(link: &Link, out: &mpsc::Sender<Message>) -> bool {
+    let ack = link.identity().trust_bundle_ack();
+    !link.renewal.supports_trust() || out.send(ack.into()).await.is_ok()
 }
 
 /// Requests a new certificate when one is due. Polls the wall clock at short intervals, because the host may suspend.
-pub async fn run(link: &Link, out: &mpsc::Sender<Message>) -> End {
+pub async fn run(link: &Link, out: &mpsc::Sender<Message>) -> SessionEnd {
     let clock = &link.env.clock;
     // A clock that is far ahead makes every certificate look old. So the age of one received in this session is
     // measured on the monotonic clock.
@@ -117,18 +117,18 @@ pub async fn run(link: &Link, out: &mpsc::Sender<Message>) -> End {
             (old || identity.superseded()).then(|| identity.key.clone())
         };
         if let Some(key) = due {
-            match key.request() {
+            match key.signing_request() {
                 Ok(csr) => {
                     if out.send(RenewRequest { csr }.into()).await.is_err() {
-                        return End::lost("the session is ending");
+                        return SessionEnd::lost("the session is ending");
                     }
                 }
-                Err(error) => tracing::error!(error = %Chain(&error), "failed to make a certificate request; trying again"),
+                Err(error) => tracing::error!(error = %ErrorChain(&error), "failed to make a certificate request; trying again"),
             }
         }
         tokio::select! {
-            () = clock.sleep(CHECK) => {}
-            () = link.renewal.superseded.notified() => clock.sleep(SPREAD.mul_f64(link.env.fraction().clamp(0.0, 1.0))).await,
+            () = clock.sleep(CHECK_INTERVAL) => {}
+            () = link.renewal.superseded.notified() => clock.sleep(ROTATION_JITTER.mul_f64(link.env.random_fraction().clamp(0.0, 1.0))).await,
         }
     }
 }

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use optimus_common::lease;
 use optimus_common::protocol::{
-    ALPN_AGENT, Blob, Desired, FactsNow, Hello, LeaseAsk, LeaseGrant, Message, PROTOCOL, Pong, Refused, RenewRequest, Report, STATUS_MAX,
-    Welcome,
+    ALPN_AGENT, Blob, DesiredSetFrame, FingerprintUpdate, Hello, LeaseGrant, LeaseRequest, Message, PROTOCOL, PeerRejection, Pong,
+    RenewRequest, Report, STATUS_MAX, Welcome,
 };
 use optimus_common::reason::code;
 use optimus_common::time::Span;
-use optimus_common::usage::{USAGE_EVERY, USAGE_WATCHED};
+use optimus_common::usage::{USAGE_INTERVAL, USAGE_INTERVAL_WATCHED};
 use optimus_host::dial::{DialError, dial};
-use optimus_host::telemetry::Chain;
+use optimus_host::telemetry::ErrorChain;
 use optimus_host::tls;
 use optimus_host::transport::{self, FrameError, FrameReader, FrameWriter, HANDSHAKE_TIMEOUT, close};
 use quinn::{ApplicationClose, Connection, ConnectionError, Endpoint};
@@ -28,14 +28,14 @@ use crate::artifacts::ServerLink;
 const SILENCE_MAX: Duration = Duration::from_millis(1500);
 /// Silence, longer than the heartbeat interval, after which a probe is sent for the server to acknowledge.
 const PROBE_AFTER: Duration = Duration::from_millis(1100);
-const SILENCE_CHECK: Duration = Duration::from_millis(100);
+const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum silence counted per check. An agent that was stopped or blocked on disk was not listening, and must not drop
 /// a live server, which would disconnect attached clients. This plus the ping interval does not exceed [`SILENCE_MAX`].
-const UNHEARD_MAX: Duration = Duration::from_millis(400);
+const SILENCE_STEP_MAX: Duration = Duration::from_millis(400);
 /// Maximum time with packets but no message, which indicates a server that is up but not serving.
-const MUTE_MAX: Duration = Duration::from_secs(4);
+const MESSAGE_SILENCE_MAX: Duration = Duration::from_secs(4);
 /// Queue size for control messages other than reports: pongs, renewals and acknowledgements.
-const OUTGOING: usize = 16;
+const OUTGOING_QUEUE_MAX: usize = 16;
 /// A report is sent in frames of about this many bytes.
 const REPORT_FRAME: usize = 1 << 20;
 /// Maximum size of the response to a hello or a renewal request.
@@ -43,7 +43,7 @@ const ANSWER_MAX: usize = 64 << 10;
 
 /// Outcome of a session or of a connection attempt.
 #[derive(Debug)]
-pub enum End {
+pub enum SessionEnd {
     /// No session was established.
     Failed { reason: String },
     /// The server rejected the node.
@@ -54,35 +54,35 @@ pub enum End {
     Renewed,
 }
 
-impl End {
+impl SessionEnd {
     fn failed(reason: impl Into<String>) -> Self {
-        End::Failed { reason: reason.into() }
+        SessionEnd::Failed { reason: reason.into() }
     }
     pub(super) fn lost(reason: impl Into<String>) -> Self {
-        End::Lost { reason: reason.into() }
+        SessionEnd::Lost { reason: reason.into() }
     }
 
     /// Converts a stream error. `make` is `failed` before the welcome and `lost` after it.
-    pub(super) fn of_frame(error: &FrameError, make: fn(String) -> End) -> Self {
+    pub(super) fn from_frame_error(error: &FrameError, make: fn(String) -> SessionEnd) -> Self {
         match error.connection() {
-            Some(lost) => Self::of_connection(lost, make),
-            None => make(Chain(error).to_string()),
+            Some(lost) => Self::from_connection_error(lost, make),
+            None => make(ErrorChain(error).to_string()),
         }
     }
 
-    pub(super) fn of_connection(error: &ConnectionError, make: fn(String) -> End) -> Self {
-        let text = transport::explain(error);
+    pub(super) fn from_connection_error(error: &ConnectionError, make: fn(String) -> SessionEnd) -> Self {
+        let text = transport::describe_connection_error(error);
         match error {
             // Closed with `CODE message`.
             ConnectionError::ApplicationClosed(ApplicationClose { error_code, .. })
                 if u64::from(*error_code) == u64::from(close::REFUSED) =>
             {
                 let (code, message) = text.split_once(' ').unwrap_or(("", &text));
-                End::Refused { code: code.to_owned(), message: message.to_owned() }
+                SessionEnd::Refused { code: code.to_owned(), message: message.to_owned() }
             }
             // The server rejected the node's certificate in the TLS handshake.
             ConnectionError::ConnectionClosed(frame) if (0x100..0x200).contains(&u64::from(frame.error_code)) => {
-                End::Refused { code: code::NODE_REFUSED.code.into(), message: text }
+                SessionEnd::Refused { code: code::NODE_REFUSED.code.into(), message: text }
             }
             _ => make(text),
         }
@@ -90,14 +90,14 @@ impl End {
 }
 
 /// Connects to the server at `address` within `connect_timeout`, and serves until the session ends.
-pub async fn run(link: &Link, endpoint: &Endpoint, address: &str, patience: Duration) -> End {
-    match connect(link, endpoint, address, patience).await {
-        Ok(Welcomed { connection, reader, writer, version }) => {
+pub async fn run(link: &Link, endpoint: &Endpoint, address: &str, connect_timeout: Duration) -> SessionEnd {
+    match connect(link, endpoint, address, connect_timeout).await {
+        Ok(EstablishedSession { connection, reader, writer, version }) => {
             tracing::info!(server = address, "connected to the control plane");
             link.status.send_replace(LinkStatus::Connected { server: address.to_owned() });
-            link.workloads.connected(Some(ServerLink { connection: connection.clone(), version }));
+            link.handler.set_connection(Some(ServerLink { connection: connection.clone(), version }));
             let end = serve(link, &connection, reader, writer, version).await;
-            link.workloads.connected(None);
+            link.handler.set_connection(None);
             connection.close(close::DONE.into(), b""); // no-op if already closed
             end
         }
@@ -106,7 +106,7 @@ pub async fn run(link: &Link, endpoint: &Endpoint, address: &str, patience: Dura
 }
 
 /// An established session.
-struct Welcomed {
+struct EstablishedSession {
     connection: Connection,
     reader: FrameReader,
     writer: FrameWriter,
@@ -115,33 +115,33 @@ struct Welcomed {
 }
 
 /// Dials and sends the hello, or a renewal request if the certificate has expired.
-async fn connect(link: &Link, endpoint: &Endpoint, address: &str, patience: Duration) -> Result<Welcomed, End> {
+async fn connect(link: &Link, endpoint: &Endpoint, address: &str, connect_timeout: Duration) -> Result<EstablishedSession, SessionEnd> {
     let identity = link.identity().clone();
     let config = tls::member_client(&identity.roots, &identity.certificate, &identity.key, ALPN_AGENT, &link.env.clock)
-        .map_err(|e| End::failed(Chain(&e).to_string()))?;
-    let config = transport::client_config(config).map_err(|e| End::failed(Chain(&e).to_string()))?;
-    let connection = dial(endpoint, config, address, patience).await.map_err(|error| match error {
-        DialError::NotTrusted(reason) if reason.contains("expired") || reason.contains("not valid yet") => End::Refused {
+        .map_err(|e| SessionEnd::failed(ErrorChain(&e).to_string()))?;
+    let config = transport::client_config(config).map_err(|e| SessionEnd::failed(ErrorChain(&e).to_string()))?;
+    let connection = dial(endpoint, config, address, connect_timeout).await.map_err(|error| match error {
+        DialError::NotTrusted(reason) if reason.contains("expired") || reason.contains("not valid yet") => SessionEnd::Refused {
             code: code::CERTIFICATE_EXPIRED.code.into(),
             message: format!(
                 "the certificate of the server at {address} does not hold at this time; check the clocks of both hosts: {reason}"
             ),
         },
-        DialError::NotTrusted(reason) => End::Refused {
+        DialError::NotTrusted(reason) => SessionEnd::Refused {
             code: code::NODE_REFUSED.code.into(),
             message: format!(
                 "whoever answers at {address} is not a server of this node's cluster, or the cluster's CA was replaced more than once while this node was away (then it joins again, with a new token and an empty data directory): {reason}"
             ),
         },
-        DialError::Closed(error) => End::of_connection(&error, End::failed),
-        DialError::Unreachable(reason) => End::failed(reason),
+        DialError::Closed(error) => SessionEnd::from_connection_error(&error, SessionEnd::failed),
+        DialError::Unreachable(reason) => SessionEnd::failed(reason),
     })?;
-    let expired = link.renewal.first(identity.expired(&*link.env.clock));
+    let expired = link.renewal.must_renew_first(identity.expired(&*link.env.clock));
     let first: Message = if expired {
-        let csr = identity.key.request().map_err(|e| End::failed(Chain(&e).to_string()))?;
+        let csr = identity.key.signing_request().map_err(|e| SessionEnd::failed(ErrorChain(&e).to_string()))?;
         RenewRequest { csr }.into()
     } else {
-        Hello { versions: PROTOCOL, node: identity.node, generation: link.workloads.generation(), facts: Blob::of(&link.workloads.facts()) }
+        Hello { versions: PROTOCOL, node: identity.node, generation: link.handler.generation(), facts: Blob::encode(&link.handler.facts()) }
             .into()
     };
     let greeting = async {
@@ -157,184 +157,184 @@ async fn connect(link: &Link, endpoint: &Endpoint, address: &str, patience: Dura
         Ok(Ok((mut reader, writer, Some(Message::Welcome(Welcome { version, cluster, heartbeat: _ }))))) if !expired => {
             if !(PROTOCOL.0..=PROTOCOL.1).contains(&version) || cluster != identity.cluster {
                 connection.close(close::PROTOCOL.into(), b"not the version or cluster greeted");
-                return Err(End::failed(format!("the server answered with protocol version {version} of cluster {cluster}")));
+                return Err(SessionEnd::failed(format!("the server answered with protocol version {version} of cluster {cluster}")));
             }
             reader.set_limit(optimus_common::codec::FRAME_MAX);
-            link.renewal.welcomed(version);
-            Ok(Welcomed { connection, reader, writer, version })
+            link.renewal.on_welcomed(version);
+            Ok(EstablishedSession { connection, reader, writer, version })
         }
-        Ok(Ok((_, _, Some(Message::RenewAnswer(answer))))) if expired => {
+        Ok(Ok((_, _, Some(Message::RenewResponse(answer))))) if expired => {
             connection.close(close::DONE.into(), b"");
-            link.identity().renew(answer.certificate, answer.ca).map_err(|e| End::failed(Chain(&e).to_string()))?;
-            link.renewal.renewed();
+            link.identity().renew(answer.certificate, answer.ca).map_err(|e| SessionEnd::failed(ErrorChain(&e).to_string()))?;
+            link.renewal.on_renewed();
             tracing::info!(expires_at = %link.identity().not_after, "the expired certificate was renewed");
-            Err(End::Renewed)
+            Err(SessionEnd::Renewed)
         }
-        Ok(Ok((_, _, Some(Message::Refused(Refused { code, message }))))) => Err(End::Refused { code, message }),
+        Ok(Ok((_, _, Some(Message::PeerRejection(PeerRejection { code, message }))))) => Err(SessionEnd::Refused { code, message }),
         Ok(Ok(_)) => {
             connection.close(close::PROTOCOL.into(), b"a welcome was expected");
-            Err(End::failed("the server answered the greeting with something else"))
+            Err(SessionEnd::failed("the server answered the greeting with something else"))
         }
-        Ok(Err(error)) => Err(End::of_frame(&error, End::failed)),
+        Ok(Err(error)) => Err(SessionEnd::from_frame_error(&error, SessionEnd::failed)),
         Err(_) => {
             connection.close(close::DONE.into(), b"no welcome in time");
-            Err(End::failed(format!("no welcome for {} s", 2 * HANDSHAKE_TIMEOUT.as_secs())))
+            Err(SessionEnd::failed(format!("no welcome for {} s", 2 * HANDSHAKE_TIMEOUT.as_secs())))
         }
     }
 }
 
 /// Runs all loops of an established session. The first to finish ends the session.
-async fn serve(link: &Link, connection: &Connection, reader: FrameReader, writer: FrameWriter, version: u16) -> End {
-    let (out, outgoing) = mpsc::channel(OUTGOING);
+async fn serve(link: &Link, connection: &Connection, reader: FrameReader, writer: FrameWriter, version: u16) -> SessionEnd {
+    let (out, outgoing) = mpsc::channel(OUTGOING_QUEUE_MAX);
     let (newest, desired) = watch::channel(None);
     let (granted, grants) = watch::channel(None);
-    let (every, pace) = watch::channel(USAGE_EVERY);
-    let heard = Mutex::new(link.env.clock.monotonic());
+    let (every, pace) = watch::channel(USAGE_INTERVAL);
+    let last_message_at = Mutex::new(link.env.clock.monotonic());
     tokio::select! {
-        end = read(link, reader, &heard, &out, &newest, &every, &granted) => end,
-        end = write(link, writer, outgoing) => end,
-        end = accept(link, desired, grants, &out) => end,
+        end = read_loop(link, reader, &last_message_at, &out, &newest, &every, &granted) => end,
+        end = write_loop(link, writer, outgoing) => end,
+        end = apply_desired_sets(link, desired, grants, &out) => end,
         end = renewal::run(link, &out) => end,
-        end = streams(link, connection) => end,
+        end = serve_streams(link, connection) => end,
         end = usage::send(link, connection, version, pace) => end,
-        end = silence(link, connection, &heard, &out) => end,
-        end = ask_for_leases(link, &out) => end,
-        end = facts(link, &out) => end,
+        end = detect_silence(link, connection, &last_message_at, &out) => end,
+        end = request_leases(link, &out) => end,
+        end = send_fact_changes(link, &out) => end,
     }
 }
 
 /// Sends changes to the node's facts within the session, so that attached clients stay connected.
-async fn facts(link: &Link, out: &mpsc::Sender<Message>) -> End {
+async fn send_fact_changes(link: &Link, out: &mpsc::Sender<Message>) -> SessionEnd {
     loop {
-        link.workloads.facts_changed().await;
-        let facts = Blob::of(&link.workloads.facts());
-        if out.send(FactsNow { facts }.into()).await.is_err() {
-            return End::lost("the session is ending");
+        link.handler.facts_changed().await;
+        let facts = Blob::encode(&link.handler.facts());
+        if out.send(FingerprintUpdate { facts }.into()).await.is_err() {
+            return SessionEnd::lost("the session is ending");
         }
     }
 }
 
-async fn read(
+async fn read_loop(
     link: &Link,
     mut reader: FrameReader,
-    heard: &Mutex<Duration>,
+    last_message_at: &Mutex<Duration>,
     out: &mpsc::Sender<Message>,
-    newest: &watch::Sender<Option<Desired>>,
+    newest: &watch::Sender<Option<DesiredSetFrame>>,
     every: &watch::Sender<Span>,
     granted: &watch::Sender<Option<LeaseGrant>>,
-) -> End {
+) -> SessionEnd {
     loop {
         let message = match reader.next().await {
             Ok(Some(message)) => message,
-            Ok(None) => return End::lost("the server ended the session"),
-            Err(error) => return End::of_frame(&error, End::lost),
+            Ok(None) => return SessionEnd::lost("the server ended the session"),
+            Err(error) => return SessionEnd::from_frame_error(&error, SessionEnd::lost),
         };
-        *heard.lock().unwrap_or_else(|e| e.into_inner()) = link.env.clock.monotonic();
+        *last_message_at.lock().unwrap_or_else(|e| e.into_inner()) = link.env.clock.monotonic();
         match message {
             Message::Ping(ping) => {
                 if out.send(link.renewal.pong(ping.n, link.env.clock.now())).await.is_err() {
-                    return End::lost("the session is ending");
+                    return SessionEnd::lost("the session is ending");
                 }
             }
             // Only the newest set matters. One that arrives while another is being stored replaces any that are
             // waiting.
-            Message::Desired(desired) => {
+            Message::DesiredSetFrame(desired) => {
                 newest.send_replace(Some(desired));
             }
-            Message::DesiredChange(change) => {
+            Message::DesiredSetDelta(change) => {
                 let is_held = newest.send_if_modified(|set| {
                     let Some(set) = set else { return false };
-                    set.change(change);
+                    set.apply_delta(change);
                     true
                 });
                 if !is_held {
-                    return End::lost("the server changed a desired set that it had not sent");
+                    return SessionEnd::lost("the server changed a desired set that it had not sent");
                 }
             }
-            Message::RenewAnswer(answer) => {
+            Message::RenewResponse(answer) => {
                 let renewed = link.identity().renew(answer.certificate, answer.ca);
                 match renewed {
                     Ok(()) => tracing::info!(expires_at = %link.identity().not_after, "certificate renewed"),
-                    Err(error) => tracing::error!(error = %Chain(&error), "failed to take a renewed certificate; asking again"),
+                    Err(error) => tracing::error!(error = %ErrorChain(&error), "failed to take a renewed certificate; asking again"),
                 }
-                if !renewal::tell(link, out).await {
-                    return End::lost("the session is ending");
-                }
-            }
-            Message::Trust(trust) => {
-                if !renewal::take(link, trust, out).await {
-                    return End::lost("the session is ending");
+                if !renewal::send_trust_ack(link, out).await {
+                    return SessionEnd::lost("the session is ending");
                 }
             }
-            Message::Servers(servers) => {
-                let learned = link.identity().learn(servers.addresses);
+            Message::TrustBundle(trust) => {
+                if !renewal::apply_trust_bundle(link, trust, out).await {
+                    return SessionEnd::lost("the session is ending");
+                }
+            }
+            Message::ServerList(servers) => {
+                let learned = link.identity().set_learned_servers(servers.addresses);
                 match learned {
                     Ok(true) => tracing::info!(servers = ?link.identity().learned, "told where the servers are"),
                     Ok(false) => {}
                     Err(error) => {
-                        tracing::error!(error = %Chain(&error), "failed to store where the servers are; told again in the next session")
+                        tracing::error!(error = %ErrorChain(&error), "failed to store where the servers are; told again in the next session")
                     }
                 }
             }
-            Message::Services(services) => link.workloads.services(services),
-            Message::UsageEvery(asked) => {
-                every.send_replace(asked.every.clamp(USAGE_WATCHED, USAGE_EVERY));
+            Message::ServiceList(services) => link.handler.update_services(services),
+            Message::UsageInterval(asked) => {
+                every.send_replace(asked.every.clamp(USAGE_INTERVAL_WATCHED, USAGE_INTERVAL));
             }
             Message::LeaseGrant(grant) => {
                 granted.send_replace(Some(grant));
             }
-            Message::Refused(Refused { code, message }) => return End::Refused { code, message },
-            _ => return End::lost("the server sent a message that is not for agents"),
+            Message::PeerRejection(PeerRejection { code, message }) => return SessionEnd::Refused { code, message },
+            _ => return SessionEnd::lost("the server sent a message that is not for agents"),
         }
     }
 }
 
 /// Requests lease renewals while exclusive allocations exist. A lease is measured from the time of the request, not of
 /// the response.
-async fn ask_for_leases(link: &Link, out: &mpsc::Sender<Message>) -> End {
+async fn request_leases(link: &Link, out: &mpsc::Sender<Message>) -> SessionEnd {
     let clock = &link.env.clock;
     loop {
-        link.workloads.wants_lease().await;
+        link.handler.wants_lease().await;
         // Round down, so that rounding never extends a lease.
         let at = clock.monotonic().as_millis() as u64;
-        if out.send(LeaseAsk { at }.into()).await.is_err() {
-            return End::lost("the session is ending");
+        if out.send(LeaseRequest { at }.into()).await.is_err() {
+            return SessionEnd::lost("the session is ending");
         }
-        clock.sleep(lease::ASK_EVERY).await;
+        clock.sleep(lease::LEASE_RENEW_INTERVAL).await;
     }
 }
 
 /// Passes desired sets to the handler, separately from heartbeats and reports so that a slow one delays neither. Lease
 /// grants pass through here too, in order of arrival: the agent must learn that a replica has moved before it starts
 /// anything exclusive.
-async fn accept(
+async fn apply_desired_sets(
     link: &Link,
-    mut desired: watch::Receiver<Option<Desired>>,
+    mut desired: watch::Receiver<Option<DesiredSetFrame>>,
     mut grants: watch::Receiver<Option<LeaseGrant>>,
     out: &mpsc::Sender<Message>,
-) -> End {
+) -> SessionEnd {
     loop {
         tokio::select! {
             biased;
             changed = desired.changed() => if changed.is_err() {
-                return End::lost("the session is ending");
+                return SessionEnd::lost("the session is ending");
             },
             Ok(()) = grants.changed() => {
                 let grant = *grants.borrow_and_update();
                 if let Some(LeaseGrant { at }) = grant {
-                    link.workloads.leased(Duration::from_millis(at) + lease::LEASE);
+                    link.handler.on_lease_granted(Duration::from_millis(at) + lease::LEASE);
                 }
                 continue;
             }
         }
         let Some(set) = desired.borrow_and_update().clone() else { continue };
         let (generation, allocs) = (set.generation, set.allocs.len());
-        match link.workloads.accept(set).await {
+        match link.handler.accept(set).await {
             Ok(()) => {
                 tracing::debug!(generation, allocs, "took a desired set");
-                let done = Report { generation: link.workloads.generation(), statuses: vec![], gone: vec![] };
+                let done = Report { generation: link.handler.generation(), statuses: vec![], gone: vec![] };
                 if out.send(done.into()).await.is_err() {
-                    return End::lost("the session is ending");
+                    return SessionEnd::lost("the session is ending");
                 }
             }
             Err(older) => tracing::warn!(offered = older.offered, held = older.held, "refused a desired set older than the one held"),
@@ -342,9 +342,9 @@ async fn accept(
     }
 }
 
-async fn write(link: &Link, mut writer: FrameWriter, mut outgoing: mpsc::Receiver<Message>) -> End {
+async fn write_loop(link: &Link, mut writer: FrameWriter, mut outgoing: mpsc::Receiver<Message>) -> SessionEnd {
     let result: Result<(), FrameError> = async {
-        send_report(&mut writer, link.workloads.full_report()).await?;
+        send_report(&mut writer, link.handler.full_report()).await?;
         loop {
             tokio::select! {
                 biased;
@@ -352,14 +352,14 @@ async fn write(link: &Link, mut writer: FrameWriter, mut outgoing: mpsc::Receive
                     Some(message) => writer.send(message).await?,
                     None => return Ok(()),
                 },
-                report = link.workloads.next_report() => send_report(&mut writer, report).await?,
+                report = link.handler.next_report() => send_report(&mut writer, report).await?,
             }
         }
     }
     .await;
     match result {
-        Ok(()) => End::lost("the session is ending"),
-        Err(error) => End::of_frame(&error, End::lost),
+        Ok(()) => SessionEnd::lost("the session is ending"),
+        Err(error) => SessionEnd::from_frame_error(&error, SessionEnd::lost),
     }
 }
 
@@ -398,15 +398,15 @@ fn split(report: Report) -> Vec<Report> {
 }
 
 /// Serves the streams that the server opens. The transport limits their number.
-async fn streams(link: &Link, connection: &Connection) -> End {
+async fn serve_streams(link: &Link, connection: &Connection) -> SessionEnd {
     let mut open = JoinSet::new(); // aborts all of them when the session ends
     loop {
         tokio::select! {
             stream = connection.accept_bi() => match stream {
                 Ok((send, receive)) => {
-                    open.spawn(calls::serve(link.workloads.clone(), send, receive));
+                    open.spawn(calls::serve(link.handler.clone(), send, receive));
                 }
-                Err(error) => return End::of_connection(&error, End::lost),
+                Err(error) => return SessionEnd::from_connection_error(&error, SessionEnd::lost),
             },
             Some(ended) = open.join_next() => {
                 if ended.is_err_and(|e| e.is_panic()) {
@@ -418,22 +418,27 @@ async fn streams(link: &Link, connection: &Connection) -> End {
 }
 
 /// Detects a dead server long before the QUIC idle timeout.
-async fn silence(link: &Link, connection: &Connection, heard: &Mutex<Duration>, out: &mpsc::Sender<Message>) -> End {
+async fn detect_silence(
+    link: &Link,
+    connection: &Connection,
+    last_message_at: &Mutex<Duration>,
+    out: &mpsc::Sender<Message>,
+) -> SessionEnd {
     let clock = &link.env.clock;
-    let (mut packets, mut message): (Still<u64>, Still<Duration>) = Default::default();
-    let (mut looked, mut probed) = (clock.monotonic(), false);
+    let (mut packets, mut message): (IdleTimer<u64>, IdleTimer<Duration>) = Default::default();
+    let (mut checked_at, mut probed) = (clock.monotonic(), false);
     loop {
-        clock.sleep(SILENCE_CHECK).await;
+        clock.sleep(SILENCE_CHECK_INTERVAL).await;
         let now = clock.monotonic();
-        let passed = now.saturating_sub(looked);
-        looked = now;
-        let silent = packets.look(connection.stats().udp_rx.datagrams, passed);
-        let mute = message.look(*heard.lock().unwrap_or_else(|e| e.into_inner()), passed);
+        let passed = now.saturating_sub(checked_at);
+        checked_at = now;
+        let silent = packets.observe(connection.stats().udp_rx.datagrams, passed);
+        let mute = message.observe(*last_message_at.lock().unwrap_or_else(|e| e.into_inner()), passed);
         if silent > SILENCE_MAX {
-            return End::lost(format!("nothing heard from the server for {} ms", SILENCE_MAX.as_millis()));
+            return SessionEnd::lost(format!("nothing heard from the server for {} ms", SILENCE_MAX.as_millis()));
         }
-        if mute > MUTE_MAX {
-            return End::lost(format!("no message of the server for {} s", MUTE_MAX.as_secs()));
+        if mute > MESSAGE_SILENCE_MAX {
+            return SessionEnd::lost(format!("no message of the server for {} s", MESSAGE_SILENCE_MAX.as_secs()));
         }
         probed &= !silent.is_zero();
         if !probed && silent > PROBE_AFTER {
@@ -446,17 +451,17 @@ async fn silence(link: &Link, connection: &Connection, heard: &Mutex<Duration>, 
 
 /// Measures how long an observed value has stayed the same.
 #[derive(Debug, Default)]
-struct Still<T> {
+struct IdleTimer<T> {
     newest: T,
-    lasts: Duration,
+    idle: Duration,
 }
 
-impl<T: PartialEq> Still<T> {
+impl<T: PartialEq> IdleTimer<T> {
     /// Records the latest value and returns the idle time. `passed` is the time since the previous call.
-    fn look(&mut self, newest: T, passed: Duration) -> Duration {
-        self.lasts = if self.newest == newest { self.lasts + passed.min(UNHEARD_MAX) } else { Duration::ZERO };
+    fn observe(&mut self, newest: T, passed: Duration) -> Duration {
+        self.idle = if self.newest == newest { self.idle + passed.min(SILENCE_STEP_MAX) } else { Duration::ZERO };
         self.newest = newest;
-        self.lasts
+        self.idle
     }
 }
 
@@ -465,23 +470,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_in_which_an_agent_did_not_run_is_no_silence_of_its_server() {
-        let mut packets = Still::<u64>::default();
-        assert_eq!(packets.look(7, SILENCE_CHECK), Duration::ZERO, "one has come");
+    fn agent_pause_does_not_count_as_server_silence() {
+        let mut packets = IdleTimer::<u64>::default();
+        assert_eq!(packets.observe(7, SILENCE_CHECK_INTERVAL), Duration::ZERO, "one has come");
         // Until just before the next ping.
         for n in 1..=10 {
-            assert_eq!(packets.look(7, SILENCE_CHECK), n * SILENCE_CHECK);
+            assert_eq!(packets.observe(7, SILENCE_CHECK_INTERVAL), n * SILENCE_CHECK_INTERVAL);
         }
-        assert!(packets.look(7, Duration::from_secs(60)) < SILENCE_MAX, "it may have sent a lot meanwhile");
+        assert!(packets.observe(7, Duration::from_secs(60)) < SILENCE_MAX, "it may have sent a lot meanwhile");
         for _ in 0..5 {
-            packets.look(7, SILENCE_CHECK);
+            packets.observe(7, SILENCE_CHECK_INTERVAL);
         }
-        assert!(packets.look(7, SILENCE_CHECK) > SILENCE_MAX, "now it is gone");
-        assert_eq!(packets.look(8, SILENCE_CHECK), Duration::ZERO);
+        assert!(packets.observe(7, SILENCE_CHECK_INTERVAL) > SILENCE_MAX, "now it is gone");
+        assert_eq!(packets.observe(8, SILENCE_CHECK_INTERVAL), Duration::ZERO);
     }
 
     #[test]
-    fn a_long_report_is_sent_in_parts_and_the_gone_come_last() {
+    fn long_report_is_split_and_gone_list_comes_last() {
         let statuses: Vec<Blob> = (0..60u8).map(|n| Blob(vec![n; 60_000])).collect();
         let gone = vec![optimus_common::AllocId(uuid::Uuid::from_u128(1))];
         let mut with_too_long = statuses.clone();

@@ -3,39 +3,39 @@
 use std::collections::BTreeMap;
 
 use optimus_common::protocol::VERSION_USAGE;
-use optimus_common::usage::{AllocUsage, Usage};
-use optimus_common::{AllocId, Figures, Span, Timestamp};
+use optimus_common::usage::{AllocUsage, UsageReport};
+use optimus_common::{AllocId, ResourceStats, Span, Timestamp};
 use optimus_host::transport::FrameWriter;
 use quinn::Connection;
 use tokio::sync::watch;
 
 use super::Link;
-use super::session::End;
+use super::session::SessionEnd;
 use crate::metrics::history::Subject;
 use crate::metrics::rates::Reading;
 
 /// Sends usage for the duration of the session. Sends nothing to a server that is too old to support it.
-pub(super) async fn send(link: &Link, connection: &Connection, version: u16, mut every: watch::Receiver<Span>) -> End {
+pub(super) async fn send(link: &Link, connection: &Connection, version: u16, mut every: watch::Receiver<Span>) -> SessionEnd {
     if version < VERSION_USAGE {
         return std::future::pending().await;
     }
     let stream = match connection.open_uni().await {
         Ok(stream) => stream,
-        Err(error) => return End::of_connection(&error, End::lost),
+        Err(error) => return SessionEnd::from_connection_error(&error, SessionEnd::lost),
     };
     let mut writer = FrameWriter::new(stream);
-    let mut told = Told::default();
+    let mut encoder = UsageEncoder::default();
     loop {
-        if let Some(usage) = told.next(link.workloads.readings())
+        if let Some(usage) = encoder.next(link.handler.readings())
             && let Err(error) = writer.send(usage).await
         {
-            return End::of_frame(&error, End::lost);
+            return SessionEnd::from_frame_error(&error, SessionEnd::lost);
         }
         let pause = *every.borrow_and_update();
         tokio::select! {
             () = link.env.clock.sleep(pause.as_duration()) => {}
             changed = every.changed() => if changed.is_err() {
-                return End::lost("the session is ending");
+                return SessionEnd::lost("the session is ending");
             },
         }
     }
@@ -43,28 +43,28 @@ pub(super) async fn send(link: &Link, connection: &Connection, version: u16, mut
 
 /// The usage last sent to the server, from which deltas are computed.
 #[derive(Default)]
-struct Told {
-    host: Figures,
-    allocs: BTreeMap<AllocId, Figures>,
+struct UsageEncoder {
+    host: ResourceStats,
+    allocs: BTreeMap<AllocId, ResourceStats>,
     at: Timestamp,
 }
 
-impl Told {
+impl UsageEncoder {
     /// Returns the delta for the newest readings, or `None` if there are no new readings.
-    fn next(&mut self, readings: Vec<(Subject, Reading)>) -> Option<Usage> {
+    fn next(&mut self, readings: Vec<(Subject, Reading)>) -> Option<UsageReport> {
         let at = readings.iter().map(|(_, reading)| reading.at).max().filter(|at| *at != self.at)?;
-        let mut usage = Usage { at, host: vec![], allocs: vec![], gone: vec![] };
+        let mut usage = UsageReport { at, host: vec![], allocs: vec![], gone: vec![] };
         let mut seen = BTreeMap::new();
         for (subject, reading) in readings {
             match subject {
                 Subject::Host => {
-                    usage.host = reading.figures.since(&self.host);
-                    self.host = reading.figures;
+                    usage.host = reading.stats.since(&self.host);
+                    self.host = reading.stats;
                 }
                 Subject::Alloc(alloc) => {
                     let before = self.allocs.remove(&alloc).unwrap_or_default();
-                    usage.allocs.push(AllocUsage { alloc, changes: reading.figures.since(&before) });
-                    seen.insert(alloc, reading.figures);
+                    usage.allocs.push(AllocUsage { alloc, changes: reading.stats.since(&before) });
+                    seen.insert(alloc, reading.stats);
                 }
             }
         }
@@ -77,28 +77,28 @@ impl Told {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use optimus_common::figures::Change;
+    use optimus_common::stats::StatChange;
     use uuid::Uuid;
 
     use super::*;
 
     fn reading(second: u64, cpu: u64) -> Reading {
-        let figures = Figures { cpu_usec: Some(cpu), pids: Some(3), ..Figures::default() };
-        Reading { at: Timestamp(second * 1000), figures, ..Reading::default() }
+        let figures = ResourceStats { cpu_usec: Some(cpu), pids: Some(3), ..ResourceStats::default() };
+        Reading { at: Timestamp(second * 1000), stats: figures, ..Reading::default() }
     }
 
     #[test]
-    fn only_changes_are_told() {
+    fn only_changes_are_sent() {
         let (a, b) = (AllocId(Uuid::from_u128(1)), AllocId(Uuid::from_u128(2)));
-        let mut told = Told::default();
-        assert_eq!(told.next(vec![]), None, "nothing is measured");
+        let mut encoder = UsageEncoder::default();
+        assert_eq!(encoder.next(vec![]), None, "nothing is measured");
         let first = vec![(Subject::Host, reading(1, 5)), (Subject::Alloc(a), reading(1, 7)), (Subject::Alloc(b), reading(1, 8))];
-        let usage = told.next(first.clone()).unwrap();
+        let usage = encoder.next(first.clone()).unwrap();
         assert_eq!((usage.host.len(), usage.allocs.len(), usage.allocs[0].changes.len()), (2, 2, 2));
-        assert_eq!(told.next(first), None, "nothing new was measured");
-        let usage = told.next(vec![(Subject::Host, reading(2, 5)), (Subject::Alloc(a), reading(2, 9))]).unwrap();
+        assert_eq!(encoder.next(first), None, "nothing new was measured");
+        let usage = encoder.next(vec![(Subject::Host, reading(2, 5)), (Subject::Alloc(a), reading(2, 9))]).unwrap();
         assert_eq!(usage.host, []);
-        assert_eq!(usage.allocs, [AllocUsage { alloc: a, changes: vec![Change { figure: 1, value: Some(9) }] }]);
+        assert_eq!(usage.allocs, [AllocUsage { alloc: a, changes: vec![StatChange { figure: 1, value: Some(9) }] }]);
         assert_eq!(usage.gone, [b]);
     }
 }

@@ -4,7 +4,7 @@
 //! segment when one is full. Runners write even while no agent is running; this module only reads, compresses and
 //! deletes. [`segments`] lists the files, [`reader`] reads them, and [`compress`] and [`retention`] bound their size.
 
-pub mod pack;
+pub mod compress;
 pub mod reader;
 pub mod retention;
 pub mod segments;

@@ -17,7 +17,7 @@ use optimus_common::time::Timestamp;
 use regex::Regex;
 use tokio::sync::mpsc;
 
-use super::segments::{self, Segment, Source};
+use super::segments::{self, Segment, SegmentSource};
 
 /// Maximum bytes of text per chunk.
 pub const CHUNK_BYTES_MAX: usize = 64 << 10;
@@ -26,42 +26,42 @@ pub const CHUNK_LINES_MAX: usize = 500;
 /// Maximum line length; longer lines are truncated. Runners split lines at a shorter length.
 pub const LINE_MAX: usize = 16 << 10;
 /// Interval between polls for new output while following.
-pub const FOLLOW_PAUSE: Duration = Duration::from_millis(100);
+pub const FOLLOW_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const BLOCK: usize = 64 << 10;
 
 /// The segment currently being read.
-struct Open {
+struct OpenSegment {
     segment: Segment,
-    file: BufReader<Source>,
+    file: BufReader<SegmentSource>,
     /// The start of a line whose end has not been written yet.
     partial: Vec<u8>,
 }
 
 /// Reads an allocation's logs in order. Blocking, so run it outside the async threads.
-pub struct Reader {
+pub struct LogReader {
     alloc_dir: PathBuf,
     since: Option<Timestamp>,
     /// If set, only matching lines are returned, after skipping the first `skip` of them.
     grep: Option<Regex>,
     skip: u64,
-    open: Option<Open>,
+    open: Option<OpenSegment>,
     /// The last segment that has been read completely.
     done: Option<Segment>,
     /// If set, later segments are not read.
     last: Option<Segment>,
 }
 
-impl Reader {
+impl LogReader {
     /// Creates a reader at the first line, or at the last `tail` lines.
     pub fn new(alloc_dir: &Path, since: Option<Timestamp>, tail: Option<u32>) -> io::Result<Self> {
-        let mut reader = Reader { alloc_dir: alloc_dir.to_owned(), since, grep: None, skip: 0, open: None, done: None, last: None };
+        let mut reader = LogReader { alloc_dir: alloc_dir.to_owned(), since, grep: None, skip: 0, open: None, done: None, last: None };
         let Some(tail) = tail else { return Ok(reader) };
         let mut wanted = u64::from(tail);
         for segment in segments::list(alloc_dir)?.into_iter().rev() {
-            let Some((file, found)) = last_of(&segment, wanted)? else { continue };
+            let Some((file, found)) = open_tail(&segment, wanted)? else { continue };
             wanted -= found;
             if wanted == 0 {
-                reader.open = Some(Open { segment, file, partial: Vec::new() });
+                reader.open = Some(OpenSegment { segment, file, partial: Vec::new() });
                 return Ok(reader);
             }
         }
@@ -70,9 +70,9 @@ impl Reader {
 
     /// Creates a reader for the lines that match `grep`, or for the last `tail` of them.
     pub fn search(alloc_dir: &Path, since: Option<Timestamp>, tail: Option<u32>, grep: Regex) -> io::Result<Self> {
-        let begin = |skip| Ok::<_, io::Error>(Reader { grep: Some(grep.clone()), skip, ..Reader::new(alloc_dir, since, None)? });
+        let begin = |skip| Ok::<_, io::Error>(LogReader { grep: Some(grep.clone()), skip, ..LogReader::new(alloc_dir, since, None)? });
         let Some(tail) = tail else { return begin(0) };
-        let (mut counting, mut all) = (begin(0)?.to_here()?, 0u64);
+        let (mut counting, mut all) = (begin(0)?.stop_at_current_segment()?, 0u64);
         loop {
             match counting.next_chunk()?.len() as u64 {
                 0 => return begin(all.saturating_sub(u64::from(tail))),
@@ -83,12 +83,12 @@ impl Reader {
 
     /// Limits the reader to the segments that exist now. Otherwise a workload that writes faster than the reader reads
     /// would keep it going forever.
-    pub fn to_here(self) -> io::Result<Self> {
+    pub fn stop_at_current_segment(self) -> io::Result<Self> {
         let last = segments::list(&self.alloc_dir)?.pop();
-        Ok(Reader { last, ..self })
+        Ok(LogReader { last, ..self })
     }
 
-    fn wants(&mut self, line: &LogLine) -> bool {
+    fn should_emit(&mut self, line: &LogLine) -> bool {
         let wanted = self.since.is_none_or(|since| line.at >= since) && self.grep.as_ref().is_none_or(|grep| grep.is_match(&line.text));
         if wanted && self.skip > 0 {
             self.skip -= 1;
@@ -108,7 +108,7 @@ impl Reader {
             let Some(current) = &mut self.open else { break };
             match read_line(&mut current.file, &mut current.partial)? {
                 Some(line) => {
-                    if let Some(line) = parse(&line).filter(|line| self.wants(line)) {
+                    if let Some(line) = parse(&line).filter(|line| self.should_emit(line)) {
                         bytes += line.text.len();
                         lines.push(line);
                     }
@@ -116,17 +116,17 @@ impl Reader {
                 // End of the segment: move to the next one, if the runner has started it.
                 None => {
                     let current_segment = current.segment.clone();
-                    if self.following(Some(&current_segment))?.is_none() {
+                    if self.next_segment(Some(&current_segment))?.is_none() {
                         break;
                     }
                     let Some(current) = &mut self.open else { break };
                     // The runner finishes a segment before it creates the next, so read anything written in between.
                     if let Some(line) = read_line(&mut current.file, &mut current.partial)? {
-                        lines.extend(parse(&line).filter(|line| self.wants(line)));
+                        lines.extend(parse(&line).filter(|line| self.should_emit(line)));
                         continue;
                     }
                     let rest = std::mem::take(&mut current.partial);
-                    lines.extend(parse(&rest).filter(|line| self.wants(line)));
+                    lines.extend(parse(&rest).filter(|line| self.should_emit(line)));
                     self.open = None;
                     self.done = Some(current_segment);
                 }
@@ -136,17 +136,17 @@ impl Reader {
     }
 
     /// Returns an unterminated last line, for use when no more output is expected.
-    pub fn rest(&mut self) -> Option<LogLine> {
+    pub fn take_partial_line(&mut self) -> Option<LogLine> {
         let rest = std::mem::take(&mut self.open.as_mut()?.partial);
-        parse(&rest).filter(|line| self.wants(line))
+        parse(&rest).filter(|line| self.should_emit(line))
     }
 
     fn open_next(&mut self) -> io::Result<bool> {
         loop {
-            let Some(next) = self.following(self.done.clone().as_ref())? else { return Ok(false) };
+            let Some(next) = self.next_segment(self.done.clone().as_ref())? else { return Ok(false) };
             match segments::open(&next)? {
                 Some(file) => {
-                    self.open = Some(Open { segment: next, file: BufReader::with_capacity(BLOCK, file), partial: Vec::new() });
+                    self.open = Some(OpenSegment { segment: next, file: BufReader::with_capacity(BLOCK, file), partial: Vec::new() });
                     return Ok(true);
                 }
                 None => self.done = Some(next), // just rotated away
@@ -154,7 +154,7 @@ impl Reader {
         }
     }
 
-    fn following(&self, segment: Option<&Segment>) -> io::Result<Option<Segment>> {
+    fn next_segment(&self, segment: Option<&Segment>) -> io::Result<Option<Segment>> {
         let all = segments::list(&self.alloc_dir)?;
         let next = all.into_iter().find(|s| segment.is_none_or(|done| s > done));
         Ok(next.filter(|s| self.last.as_ref().is_none_or(|last| s <= last)))
@@ -162,14 +162,14 @@ impl Reader {
 }
 
 /// Opens a segment at its last `wanted` lines and returns how many there are. Returns `None` if it was deleted.
-fn last_of(segment: &Segment, wanted: u64) -> io::Result<Option<(BufReader<Source>, u64)>> {
+fn open_tail(segment: &Segment, wanted: u64) -> io::Result<Option<(BufReader<SegmentSource>, u64)>> {
     let reader = |source| BufReader::with_capacity(BLOCK, source);
     match segments::open(segment)? {
         None => Ok(None),
-        Some(Source::Plain(mut file)) => {
+        Some(SegmentSource::Plain(mut file)) => {
             let (offset, found) = seek_back(&file, wanted)?;
             file.seek(SeekFrom::Start(offset))?;
-            Ok(Some((reader(Source::Plain(file)), found)))
+            Ok(Some((reader(SegmentSource::Plain(file)), found)))
         }
         Some(packed) => {
             // A compressed segment never changes, so it can be read twice.
@@ -183,9 +183,9 @@ fn last_of(segment: &Segment, wanted: u64) -> io::Result<Option<(BufReader<Sourc
 }
 
 /// Skips up to `limit` lines and returns the number skipped.
-fn skip_lines(file: &mut BufReader<Source>, most: u64) -> io::Result<u64> {
+fn skip_lines(file: &mut BufReader<SegmentSource>, limit: u64) -> io::Result<u64> {
     let mut passed = 0;
-    while passed < most {
+    while passed < limit {
         let buffer = file.fill_buf()?;
         let Some(end) = buffer.iter().position(|b| *b == b'\n') else {
             if buffer.is_empty() {
@@ -229,7 +229,7 @@ fn seek_back(file: &File, wanted: u64) -> io::Result<(u64, u64)> {
 
 /// Reads one complete line without its newline. An incomplete line stays in `partial`. Lines are truncated at
 /// [`LINE_MAX`].
-fn read_line(file: &mut BufReader<Source>, partial: &mut Vec<u8>) -> io::Result<Option<Vec<u8>>> {
+fn read_line(file: &mut BufReader<SegmentSource>, partial: &mut Vec<u8>) -> io::Result<Option<Vec<u8>>> {
     loop {
         let buffer = file.fill_buf()?;
         if buffer.is_empty() {
@@ -239,8 +239,8 @@ fn read_line(file: &mut BufReader<Source>, partial: &mut Vec<u8>) -> io::Result<
             Some(end) => (&buffer[..end], end + 1, true),
             None => (buffer, buffer.len(), false),
         };
-        let room = LINE_MAX.saturating_sub(partial.len());
-        partial.extend_from_slice(&part[..part.len().min(room)]);
+        let remaining = LINE_MAX.saturating_sub(partial.len());
+        partial.extend_from_slice(&part[..part.len().min(remaining)]);
         file.consume(used);
         if whole {
             return Ok(Some(std::mem::take(partial)));
@@ -275,16 +275,16 @@ pub async fn stream(
     clock: &dyn Clock,
     out: mpsc::Sender<LogChunk>,
 ) -> io::Result<()> {
-    let mut reader = off_thread(move || {
+    let mut reader = run_blocking(move || {
         let reader = match grep {
-            Some(grep) => Reader::search(&alloc_dir, since, tail, grep),
-            None => Reader::new(&alloc_dir, since, tail),
+            Some(grep) => LogReader::search(&alloc_dir, since, tail, grep),
+            None => LogReader::new(&alloc_dir, since, tail),
         }?;
-        if follow { Ok(reader) } else { reader.to_here() }
+        if follow { Ok(reader) } else { reader.stop_at_current_segment() }
     })
     .await?;
     loop {
-        let (lines, back) = off_thread(move || {
+        let (lines, back) = run_blocking(move || {
             let lines = reader.next_chunk()?;
             Ok((lines, reader))
         })
@@ -296,11 +296,11 @@ pub async fn stream(
             }
         } else if follow {
             tokio::select! {
-                () = clock.sleep(FOLLOW_PAUSE) => {}
+                () = clock.sleep(FOLLOW_POLL_INTERVAL) => {}
                 () = out.closed() => return Ok(()),
             }
         } else {
-            if let Some(line) = reader.rest() {
+            if let Some(line) = reader.take_partial_line() {
                 let _ = out.send(LogChunk { lines: vec![line] }).await; // the requester may be gone
             }
             return Ok(());
@@ -308,18 +308,18 @@ pub async fn stream(
     }
 }
 
-async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 /// Returns the last lines of one attempt, for its status: at most [`LAST_LINES_MAX`], each at most [`TEXT_MAX`] bytes.
 pub fn last_lines(alloc_dir: &Path, attempt: u32) -> io::Result<Vec<String>> {
     let mut lines = Vec::new();
-    for segment in segments::of_attempt(alloc_dir, attempt)?.into_iter().rev() {
-        let Some((file, _)) = last_of(&segment, (LAST_LINES_MAX - lines.len()) as u64)? else { continue };
+    for segment in segments::list_attempt(alloc_dir, attempt)?.into_iter().rev() {
+        let Some((file, _)) = open_tail(&segment, (LAST_LINES_MAX - lines.len()) as u64)? else { continue };
         let mut text = Vec::new();
         file.take((LAST_LINES_MAX * LINE_MAX) as u64).read_to_end(&mut text)?;
-        let here = text.split(|b| *b == b'\n').filter_map(parse).map(|line| cut(line.text));
+        let here = text.split(|b| *b == b'\n').filter_map(parse).map(|line| truncate_text(line.text));
         lines.splice(..0, here);
         if lines.len() >= LAST_LINES_MAX {
             break;
@@ -330,7 +330,7 @@ pub fn last_lines(alloc_dir: &Path, attempt: u32) -> io::Result<Vec<String>> {
 }
 
 /// Truncates `text` to at most [`TEXT_MAX`] bytes.
-fn cut(mut text: String) -> String {
+fn truncate_text(mut text: String) -> String {
     if text.len() > TEXT_MAX {
         text.truncate(text.floor_char_boundary(TEXT_MAX));
     }

@@ -13,7 +13,7 @@ fn write(dir: &Path, attempt: u32, number: u64, lines: std::ops::Range<u64>) {
     fs::write(dir.join(format!("log.{number}")), text).unwrap();
 }
 
-fn all(reader: &mut Reader) -> Vec<String> {
+fn read_all(reader: &mut LogReader) -> Vec<String> {
     let mut texts = Vec::new();
     loop {
         let lines = reader.next_chunk().unwrap();
@@ -31,7 +31,7 @@ fn attempts_and_segments_come_in_the_order_they_were_written() {
     write(dir.path(), 2, 9, 30..32);
     write(dir.path(), 2, 10, 32..33); // 10 after 9, not after 1
     write(dir.path(), 1, 1, 10..12);
-    let got = all(&mut Reader::new(dir.path(), None, None).unwrap());
+    let got = read_all(&mut LogReader::new(dir.path(), None, None).unwrap());
     assert_eq!(got, ["line 10", "line 11", "line 30", "line 31", "line 32"]);
 }
 
@@ -42,28 +42,30 @@ fn the_tail_reaches_over_segments_and_attempts() {
     write(dir.path(), 1, 2, 5000..5003);
     write(dir.path(), 2, 1, 6000..6002);
     for (tail, first, count) in [(0, None, 0), (1, Some("line 6001"), 1), (3, Some("line 5002"), 3), (4000, Some("line 1005"), 4000)] {
-        let got = all(&mut Reader::new(dir.path(), None, Some(tail)).unwrap());
+        let got = read_all(&mut LogReader::new(dir.path(), None, Some(tail)).unwrap());
         assert_eq!((got.first().map(String::as_str), got.len()), (first, count), "tail {tail}");
     }
-    assert_eq!(all(&mut Reader::new(dir.path(), None, Some(99_999)).unwrap()).len(), 5005);
+    assert_eq!(read_all(&mut LogReader::new(dir.path(), None, Some(99_999)).unwrap()).len(), 5005);
 }
 
 #[test]
-fn who_prints_faster_than_is_read_does_not_keep_the_reader() {
+fn fast_writer_does_not_keep_reader_going() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path(), 1, 1, 0..3);
-    let (mut reader, mut follower) =
-        (Reader::new(dir.path(), None, Some(1)).unwrap().to_here().unwrap(), Reader::new(dir.path(), None, Some(1)).unwrap());
+    let (mut reader, mut follower) = (
+        LogReader::new(dir.path(), None, Some(1)).unwrap().stop_at_current_segment().unwrap(),
+        LogReader::new(dir.path(), None, Some(1)).unwrap(),
+    );
     write(dir.path(), 1, 2, 3..6);
-    assert_eq!(all(&mut reader), ["line 2"]);
-    assert_eq!(all(&mut follower).len(), 4);
+    assert_eq!(read_all(&mut reader), ["line 2"]);
+    assert_eq!(read_all(&mut follower).len(), 4);
 }
 
 #[test]
 fn since_leaves_out_what_came_before() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path(), 1, 1, 0..10);
-    assert_eq!(all(&mut Reader::new(dir.path(), Some(Timestamp(8)), None).unwrap()), ["line 8", "line 9"]);
+    assert_eq!(read_all(&mut LogReader::new(dir.path(), Some(Timestamp(8)), None).unwrap()), ["line 8", "line 9"]);
 }
 
 #[test]
@@ -76,12 +78,12 @@ fn a_damaged_file_is_read_as_far_as_it_goes() {
     bytes.extend(b"\n11 E torn");
     fs::write(run.join("log.1"), bytes).unwrap();
     fs::write(run.join("log.x"), "not one of ours\n").unwrap();
-    let mut reader = Reader::new(dir.path(), None, None).unwrap();
-    let got = all(&mut reader);
+    let mut reader = LogReader::new(dir.path(), None, None).unwrap();
+    let got = read_all(&mut reader);
     assert_eq!(got[..4], ["fine", "nonsense", "9 X what", "\u{fffd}\u{fffd}"]);
     assert!(got[4].len() < LINE_MAX);
     let torn = LogLine { at: Timestamp(11), stderr: true, text: "torn".into() };
-    assert_eq!(reader.rest(), Some(torn));
+    assert_eq!(reader.take_partial_line(), Some(torn));
     let last = last_lines(dir.path(), 1).unwrap();
     assert!(last.iter().all(|l| l.len() <= TEXT_MAX));
     assert_eq!(last.last().unwrap(), "torn");
@@ -100,53 +102,53 @@ fn last_lines_are_bounded_and_of_one_attempt() {
 }
 
 #[test]
-fn a_reader_goes_on_over_a_rotation_and_a_restart() {
+fn reader_continues_across_rotation_and_restart() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path(), 1, 1, 0..2);
-    let mut reader = Reader::new(dir.path(), None, None).unwrap();
-    assert_eq!(all(&mut reader), ["line 0", "line 1"]);
+    let mut reader = LogReader::new(dir.path(), None, None).unwrap();
+    assert_eq!(read_all(&mut reader), ["line 0", "line 1"]);
     let mut file = fs::OpenOptions::new().append(true).open(dir.path().join("1/log.1")).unwrap();
     write!(file, "2 O li").unwrap();
-    assert!(all(&mut reader).is_empty(), "half a line");
+    assert!(read_all(&mut reader).is_empty(), "half a line");
     writeln!(file, "ne 2").unwrap();
     write(dir.path(), 1, 2, 3..4);
     fs::remove_file(dir.path().join("1/log.1")).unwrap(); // rotated away while it is read
     write(dir.path(), 2, 1, 4..5);
-    assert_eq!(all(&mut reader), ["line 2", "line 3", "line 4"]);
+    assert_eq!(read_all(&mut reader), ["line 2", "line 3", "line 4"]);
 }
 
 #[test]
-fn what_was_packed_reads_as_before_and_goes_when_it_is_too_much_or_too_old() {
+fn compressed_segments_are_readable_and_expire_by_size_and_age() {
     let dir = tempfile::tempdir().unwrap();
     let run = dir.path().join("1");
     for n in 0..4 {
         write(dir.path(), 1, n, n * 1000..(n + 1) * 1000);
     }
-    let mut reader = Reader::new(dir.path(), None, None).unwrap();
+    let mut reader = LogReader::new(dir.path(), None, None).unwrap();
     assert_eq!(reader.next_chunk().unwrap().len(), CHUNK_LINES_MAX, "it is being read meanwhile");
-    super::super::pack::tidy(&run, optimus_common::Bytes::mib(1), None).unwrap();
-    let names = |run: &Path| segments::of_attempt_in(run).unwrap().iter().map(|(_, p)| segments::is_packed(p)).collect::<Vec<_>>();
+    super::super::compress::compact(&run, optimus_common::Bytes::mib(1), None).unwrap();
+    let names = |run: &Path| segments::list_run_dir(run).unwrap().iter().map(|(_, p)| segments::is_compressed(p)).collect::<Vec<_>>();
     assert_eq!(names(&run), [true, true, true, false]);
-    assert_eq!(all(&mut reader).len(), 4000 - CHUNK_LINES_MAX);
-    assert_eq!(all(&mut Reader::new(dir.path(), None, None).unwrap()).len(), 4000);
-    let got = all(&mut Reader::new(dir.path(), None, Some(1500)).unwrap());
+    assert_eq!(read_all(&mut reader).len(), 4000 - CHUNK_LINES_MAX);
+    assert_eq!(read_all(&mut LogReader::new(dir.path(), None, None).unwrap()).len(), 4000);
+    let got = read_all(&mut LogReader::new(dir.path(), None, Some(1500)).unwrap());
     assert_eq!((got[0].as_str(), got.len()), ("line 2500", 1500));
     fs::remove_file(run.join("log.3")).unwrap();
     assert_eq!(last_lines(dir.path(), 1).unwrap().last().unwrap(), "line 2999");
 
     // The size budget deletes the oldest segments. The age limit deletes all but the newest.
-    super::super::pack::tidy(&run, optimus_common::Bytes(10), None).unwrap();
+    super::super::compress::compact(&run, optimus_common::Bytes(10), None).unwrap();
     assert_eq!(names(&run), [true, true]);
-    super::super::pack::tidy(&run, optimus_common::Bytes::mib(1), Some(std::time::Duration::ZERO)).unwrap();
+    super::super::compress::compact(&run, optimus_common::Bytes::mib(1), Some(std::time::Duration::ZERO)).unwrap();
     assert_eq!(names(&run), [true]);
 }
 
 #[test]
-fn a_search_finds_lines_and_counts_its_tail_by_them() {
+fn search_tail_counts_matching_lines() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path(), 1, 1, 0..2000);
     write(dir.path(), 2, 1, 2000..2500);
-    let search = |tail| all(&mut Reader::search(dir.path(), None, tail, Regex::new("99$").unwrap()).unwrap());
+    let search = |tail| read_all(&mut LogReader::search(dir.path(), None, tail, Regex::new("99$").unwrap()).unwrap());
     assert_eq!(search(None).len(), 25);
     assert_eq!(search(Some(7))[..2], ["line 1899", "line 1999"]);
     assert_eq!(search(Some(0)), Vec::<String>::new());

@@ -28,14 +28,14 @@ pub fn attempt_budget(size: Bytes) -> Bytes {
 
 /// Deletes the oldest attempts before `next` starts, until the rest fit in half of `size`. Blocking.
 pub fn trim_attempts(alloc_dir: &Path, next: u32, size: Bytes) -> io::Result<()> {
-    let room = attempt_budget(size).0;
+    let budget = attempt_budget(size).0;
     let mut used = 0;
     let earlier: Vec<u32> = segments::attempts(alloc_dir)?.into_iter().filter(|a| *a < next).collect();
     for (age, attempt) in earlier.into_iter().rev().enumerate() {
         let dir = alloc_dir.join(attempt.to_string());
-        used += size_of(&dir);
+        used += dir_size(&dir);
         // Keep the previous attempt even if it is too large: its last lines explain why it ended.
-        if age > 0 && (used > room || age >= ATTEMPTS_KEPT_MAX) {
+        if age > 0 && (used > budget || age >= ATTEMPTS_KEPT_MAX) {
             fs::remove_dir_all(&dir)?;
         }
     }
@@ -56,7 +56,7 @@ pub fn sweep_ended(allocs_dir: &Path, held: &BTreeSet<AllocId>) -> io::Result<()
     ended.sort_unstable();
     let mut used = 0;
     for (age, (_, dir)) in ended.iter().rev().enumerate() {
-        used += size_of(dir);
+        used += dir_size(dir);
         if age >= ENDED_KEPT_MAX || used > ENDED_BYTES_MAX.0 {
             fs::remove_dir_all(dir)?;
         }
@@ -65,7 +65,7 @@ pub fn sweep_ended(allocs_dir: &Path, held: &BTreeSet<AllocId>) -> io::Result<()
 }
 
 /// Returns the size of the files in a directory and its direct subdirectories. Unreadable files count as zero.
-fn size_of(dir: &Path) -> u64 {
+fn dir_size(dir: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(dir) else { return 0 };
     let sizes = entries.filter_map(Result::ok).map(|entry| match entry.metadata() {
         Ok(meta) if meta.is_dir() => {
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn old_attempts_make_room_but_the_last_one_stays() {
+    fn old_attempts_are_deleted_but_previous_one_is_kept() {
         let dir = tempfile::tempdir().unwrap();
         for attempt in 1..=5 {
             file(dir.path().join(format!("{attempt}/log.1")), 100);

@@ -21,13 +21,13 @@ pub struct Segment {
 }
 
 impl Segment {
-    fn place(&self) -> (u32, u64) {
+    fn sort_key(&self) -> (u32, u64) {
         (self.attempt, self.number)
     }
 }
 impl PartialEq for Segment {
     fn eq(&self, other: &Self) -> bool {
-        self.place() == other.place()
+        self.sort_key() == other.sort_key()
     }
 }
 impl Eq for Segment {}
@@ -38,32 +38,32 @@ impl PartialOrd for Segment {
 }
 impl Ord for Segment {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.place().cmp(&other.place())
+        self.sort_key().cmp(&other.sort_key())
     }
 }
 
 /// An open segment, plain or compressed.
-pub enum Source {
+pub enum SegmentSource {
     Plain(File),
-    Packed(zstd::Decoder<'static, BufReader<File>>),
+    Compressed(zstd::Decoder<'static, BufReader<File>>),
 }
 
-impl Read for Source {
+impl Read for SegmentSource {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
-            Source::Plain(file) => file.read(buffer),
-            Source::Packed(packed) => packed.read(buffer),
+            SegmentSource::Plain(file) => file.read(buffer),
+            SegmentSource::Compressed(compressed) => compressed.read(buffer),
         }
     }
 }
 
 /// Opens a segment, whether or not it has been compressed since it was listed. Returns `None` if it was deleted.
-pub fn open(segment: &Segment) -> io::Result<Option<Source>> {
+pub fn open(segment: &Segment) -> io::Result<Option<SegmentSource>> {
     let plain = segment.path.with_file_name(plain_name(segment.number));
-    for (path, packed) in [(&plain, false), (&plain.with_file_name(packed_name(segment.number)), true)] {
+    for (path, compressed) in [(&plain, false), (&plain.with_file_name(compressed_name(segment.number)), true)] {
         match File::open(path) {
-            Ok(file) if packed => return Ok(Some(Source::Packed(zstd::Decoder::new(file)?))),
-            Ok(file) => return Ok(Some(Source::Plain(file))),
+            Ok(file) if compressed => return Ok(Some(SegmentSource::Compressed(zstd::Decoder::new(file)?))),
+            Ok(file) => return Ok(Some(SegmentSource::Plain(file))),
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
             Err(e) => return Err(e),
         }
@@ -74,16 +74,16 @@ pub fn open(segment: &Segment) -> io::Result<Option<Source>> {
 pub fn plain_name(number: u64) -> String {
     format!("log.{number}")
 }
-pub fn packed_name(number: u64) -> String {
+pub fn compressed_name(number: u64) -> String {
     format!("log.{number}.zst")
 }
-pub fn is_packed(path: &Path) -> bool {
+pub fn is_compressed(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "zst")
 }
 
 /// Returns the attempts that have a directory, in order. Empty if the allocation's directory is missing.
 pub fn attempts(alloc_dir: &Path) -> io::Result<Vec<u32>> {
-    let mut attempts = numbers(alloc_dir, |name| name.parse().ok())?;
+    let mut attempts = parse_entries(alloc_dir, |name| name.parse().ok())?;
     attempts.sort_unstable();
     Ok(attempts)
 }
@@ -92,7 +92,7 @@ pub fn attempts(alloc_dir: &Path) -> io::Result<Vec<u32>> {
 pub fn list(alloc_dir: &Path) -> io::Result<Vec<Segment>> {
     let mut found = Vec::new();
     for attempt in attempts(alloc_dir)? {
-        found.extend(of_attempt(alloc_dir, attempt)?);
+        found.extend(list_attempt(alloc_dir, attempt)?);
     }
     found.sort_unstable();
     let surplus = found.len().saturating_sub(SEGMENTS_MAX);
@@ -101,29 +101,29 @@ pub fn list(alloc_dir: &Path) -> io::Result<Vec<Segment>> {
 }
 
 /// The segments of one attempt, oldest first.
-pub fn of_attempt(alloc_dir: &Path, attempt: u32) -> io::Result<Vec<Segment>> {
-    let found = of_attempt_in(&alloc_dir.join(attempt.to_string()))?;
+pub fn list_attempt(alloc_dir: &Path, attempt: u32) -> io::Result<Vec<Segment>> {
+    let found = list_run_dir(&alloc_dir.join(attempt.to_string()))?;
     Ok(found.into_iter().map(|(number, path)| Segment { attempt, number, path }).collect())
 }
 
 /// Number and path of the segments in the directory of an attempt, oldest first.
-pub fn of_attempt_in(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
-    let names = numbers(dir, |name| {
+pub fn list_run_dir(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+    let names = parse_entries(dir, |name| {
         let number = name.strip_prefix("log.")?;
-        let (number, packed) = number.strip_suffix(".zst").map_or((number, false), |number| (number, true));
-        Some((number.parse::<u64>().ok()?, packed))
+        let (number, compressed) = number.strip_suffix(".zst").map_or((number, false), |number| (number, true));
+        Some((number.parse::<u64>().ok()?, compressed))
     })?;
     let mut found = BTreeMap::new();
-    for (number, packed) in names {
+    for (number, compressed) in names {
         // Both forms exist briefly during compression; prefer the plain one.
         let only_packed = found.entry(number).or_insert(true);
-        *only_packed &= packed;
+        *only_packed &= compressed;
     }
-    let path = |number, packed| dir.join(if packed { packed_name(number) } else { plain_name(number) });
-    Ok(found.into_iter().map(|(number, packed)| (number, path(number, packed))).collect())
+    let path = |number, compressed| dir.join(if compressed { compressed_name(number) } else { plain_name(number) });
+    Ok(found.into_iter().map(|(number, compressed)| (number, path(number, compressed))).collect())
 }
 
-fn numbers<T>(dir: &Path, parse: impl Fn(&str) -> Option<T>) -> io::Result<Vec<T>> {
+fn parse_entries<T>(dir: &Path, parse: impl Fn(&str) -> Option<T>) -> io::Result<Vec<T>> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 
 use optimus_common::RunId;
-use optimus_common::backup::{Answer, FailureKind, Load};
+use optimus_common::backup::{BackupTaskOutput, DumpCommands, FailureKind};
 use optimus_common::env::{Clock, Env};
 use optimus_common::protocol::AllocStatus;
 use optimus_common::secret::SecretValue;
@@ -17,26 +17,26 @@ use super::reports::Reports;
 use super::*;
 use crate::backup::Backups;
 use crate::driver::StartError;
-use crate::driver::mock::Mock;
+use crate::driver::mock::MockDriver;
 use crate::ledger;
 use crate::testing::{desired, probe, spec, test_env};
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
 /// An agent with no real processes. `restart` simulates the agent dying and a new one starting.
-struct Node {
+struct TestNode {
     dir: tempfile::TempDir,
     env: Env,
-    mock: Mock,
+    mock: MockDriver,
     manager: Option<Arc<Manager>>,
 }
 
-impl Node {
+impl TestNode {
     async fn new() -> Self {
-        Node::with(test_env()).await
+        TestNode::with_env(test_env()).await
     }
-    async fn with(env: Env) -> Self {
-        let mut node = Node { dir: tempfile::tempdir().unwrap(), mock: Mock::new(env.clone()), env, manager: None };
+    async fn with_env(env: Env) -> Self {
+        let mut node = TestNode { dir: tempfile::tempdir().unwrap(), mock: MockDriver::new(env.clone()), env, manager: None };
         node.start().await;
         node
     }
@@ -59,16 +59,16 @@ impl Node {
             worker_ended: tokio::sync::Notify::new(),
             metrics: None,
             leases: Default::default(),
-            live: Default::default(),
+            run_registry: Default::default(),
             checks: Default::default(),
             artifacts: None,
             // No cgroup can have this name.
             backups: Some(Backups::new(self.dir.path(), &self.dir.path().join("volumes"), "\0", BTreeMap::new())),
-            files: Arc::new(crate::files::Files::new("optimus-test", None)),
+            files: Arc::new(crate::config_files::ConfigFileRenderer::new("optimus-test", None)),
             builds: None,
         };
         let drivers = BTreeMap::from([("process", Arc::new(self.mock.clone()) as Arc<dyn Driver>)]);
-        let facts = NodeFacts::default();
+        let facts = NodeFingerprint::default();
         self.manager = Some(Manager::start(Arc::new(ctx), drivers, sealer, facts, held).await);
     }
     /// Stops the agent and leaves its runs alive.
@@ -87,7 +87,7 @@ impl Node {
         self.manager.as_ref().unwrap()
     }
     async fn accept(&self, generation: u64, allocs: Vec<DesiredAlloc>) {
-        self.manager().accept(Desired { generation, allocs }).await.unwrap();
+        self.manager().accept(DesiredSetFrame { generation, allocs }).await.unwrap();
     }
     fn status(&self, id: AllocId) -> Option<AllocStatus> {
         self.manager().ctx.reports.status(id)
@@ -103,7 +103,7 @@ impl Node {
         });
         waited.await.unwrap_or_else(|_| panic!("not {what}: {:?}", self.status(id)))
     }
-    async fn see(&self, what: &str, good: impl Fn(&Mock) -> bool) {
+    async fn until_mock(&self, what: &str, good: impl Fn(&MockDriver) -> bool) {
         let seen = async {
             while !good(&self.mock) {
                 tokio::time::sleep(Duration::from_millis(2)).await;
@@ -118,7 +118,7 @@ impl Node {
 
 #[tokio::test]
 async fn a_set_is_started_changed_and_dropped() {
-    let node = Node::new().await;
+    let node = TestNode::new().await;
     let (a, b) = (desired(1, &spec(&["a"])), desired(2, &spec(&["b"])));
     node.accept(1, vec![a.clone(), b.clone()]).await;
     assert!(node.running(a.id).await.ready, "no readiness check: ready while running");
@@ -134,14 +134,14 @@ async fn a_set_is_started_changed_and_dropped() {
     }
     let full = node.manager().full_report();
     assert_eq!((full.generation, full.statuses.len(), full.gone), (3, 1, vec![b.id]));
-    let older = node.manager().accept(Desired { generation: 2, allocs: vec![] }).await;
+    let older = node.manager().accept(DesiredSetFrame { generation: 2, allocs: vec![] }).await;
     assert_eq!(older, Err(OlderGeneration { offered: 2, held: 3 }));
     assert_eq!(node.mock.starts(), 2);
 }
 
 #[tokio::test]
-async fn an_agent_that_starts_again_restarts_nothing_and_reports_what_it_missed() {
-    let mut node = Node::new().await;
+async fn restarted_agent_restarts_nothing_and_reports_missed_exits() {
+    let mut node = TestNode::new().await;
     let (a, b) = (desired(1, &spec(&["a"])), desired(2, &spec(&["b"])));
     node.accept(7, vec![a.clone(), b.clone()]).await;
     let before = node.running(a.id).await;
@@ -161,9 +161,9 @@ async fn an_agent_that_starts_again_restarts_nothing_and_reports_what_it_missed(
 
 /// A bug in the agent must not leave an allocation without a worker.
 #[tokio::test]
-async fn a_copy_whose_worker_panicked_has_another_that_starts_and_stops_it() {
-    let node = Node::new().await;
-    node.mock.break_next();
+async fn panicked_worker_is_replaced() {
+    let node = TestNode::new().await;
+    node.mock.panic_on_next_start();
     let copy = desired(1, &spec(&["a"]));
     node.accept(1, vec![copy.clone()]).await;
     node.running(copy.id).await;
@@ -173,9 +173,9 @@ async fn a_copy_whose_worker_panicked_has_another_that_starts_and_stops_it() {
 }
 
 /// A clock on Tokio's paused time, which advances whenever all tasks are idle.
-struct Virtual(tokio::time::Instant);
+struct VirtualClock(tokio::time::Instant);
 
-impl Clock for Virtual {
+impl Clock for VirtualClock {
     fn now(&self) -> Timestamp {
         Timestamp(1_700_000_000_000 + self.0.elapsed().as_millis() as u64)
     }
@@ -188,9 +188,9 @@ impl Clock for Virtual {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_day_without_a_server_is_like_any_other_and_all_of_it_is_told_afterwards() {
-    let clock = Arc::new(Virtual(tokio::time::Instant::now()));
-    let mut node = Node::with(Env { clock, ..test_env() }).await;
+async fn agent_runs_for_a_day_without_a_server_and_reports_afterwards() {
+    let clock = Arc::new(VirtualClock(tokio::time::Instant::now()));
+    let mut node = TestNode::with_env(Env { clock, ..test_env() }).await;
     let (stays, dies) = (desired(1, &spec(&["a"])), desired(2, &spec(&["b"])));
     node.accept(7, vec![stays.clone(), dies.clone()]).await;
     let before = node.running(stays.id).await;
@@ -206,20 +206,20 @@ async fn a_day_without_a_server_is_like_any_other_and_all_of_it_is_told_afterwar
     // A server returns with the same desired set.
     node.accept(8, vec![stays.clone(), dies.clone()]).await;
     let report = node.manager().full_report();
-    let told = |id: AllocId| report.statuses.iter().map(|s| s.open::<AllocStatus>().unwrap()).find(|s| s.id == id).unwrap();
+    let told = |id: AllocId| report.statuses.iter().map(|s| s.decode::<AllocStatus>().unwrap()).find(|s| s.id == id).unwrap();
     assert_eq!((told(stays.id).pid, told(stays.id).restarts), (before.pid, 0));
     assert_eq!((told(dies.id).restarts, told(dies.id).last_exit.unwrap().code), (24, Some(24)));
     assert_eq!(node.mock.starts(), 2 + 24);
 }
 
 #[tokio::test]
-async fn a_lost_ledger_is_rebuilt_from_what_runs() {
+async fn lost_ledger_is_rebuilt_from_live_runs() {
     lost_ledger(|path| fs::write(path, vec![0xA5; 10_000])).await;
     lost_ledger(|path| fs::remove_file(path)).await;
 }
 
 async fn lost_ledger(lose: fn(&std::path::Path) -> std::io::Result<()>) {
-    let mut node = Node::new().await;
+    let mut node = TestNode::new().await;
     let (a, b) = (desired(1, &spec(&["a"])), desired(2, &spec(&["b"])));
     node.accept(7, vec![a.clone(), b.clone()]).await;
     let pid = node.running(a.id).await.pid;
@@ -242,8 +242,8 @@ async fn lost_ledger(lose: fn(&std::path::Path) -> std::io::Result<()>) {
 }
 
 #[tokio::test]
-async fn a_stop_the_agent_did_not_get_to_is_done_after_its_restart() {
-    let mut node = Node::new().await;
+async fn pending_stop_is_completed_after_agent_restart() {
+    let mut node = TestNode::new().await;
     let a = desired(1, &spec(&["a"]));
     node.accept(1, vec![a.clone()]).await;
     node.running(a.id).await;
@@ -252,7 +252,7 @@ async fn a_stop_the_agent_did_not_get_to_is_done_after_its_restart() {
     let env = test_env();
     let sealer = Sealer::from_file(&node.dir.path().join("ledger.key"), Arc::clone(&env.entropy)).unwrap();
     let (writer, _) = ledger::open(node.dir.path(), &sealer, &env).unwrap();
-    assert!(writer.accept(2, vec![], vec![a.id]).await);
+    assert!(writer.write_desired(2, vec![], vec![a.id]).await);
     drop(writer);
     node.start().await;
     let deadline = tokio::time::Instant::now() + DEADLINE;
@@ -263,8 +263,8 @@ async fn a_stop_the_agent_did_not_get_to_is_done_after_its_restart() {
 }
 
 #[tokio::test]
-async fn a_crash_loop_is_named_and_a_failed_start_told() {
-    let node = Node::new().await;
+async fn crash_loop_and_failed_start_are_reported() {
+    let node = TestNode::new().await;
     let mut looping = spec(&["a"]);
     looping.restart.delay = Span(0); // the minimum backoff
     let a = desired(1, &looping);
@@ -285,8 +285,8 @@ async fn a_crash_loop_is_named_and_a_failed_start_told() {
 }
 
 #[tokio::test]
-async fn a_copy_is_ready_when_its_check_passes_and_restarted_when_it_is_stuck() {
-    let node = Node::new().await;
+async fn readiness_marks_ready_and_liveness_failure_restarts() {
+    let node = TestNode::new().await;
     let mut checked = spec(&["a"]);
     checked.health.readiness = Some(probe(Check::Tcp));
     checked.health.liveness = Some(probe(Check::Tcp));
@@ -305,9 +305,9 @@ async fn a_copy_is_ready_when_its_check_passes_and_restarted_when_it_is_stuck() 
 
 #[tokio::test]
 async fn a_spec_this_node_cannot_run_fails_with_its_reason() {
-    let node = Node::new().await;
+    let node = TestNode::new().await;
     let mut container = spec(&["a"]);
-    container.driver = spec::Driver::Container(Box::new(spec::Container::of("x")));
+    container.driver = spec::Driver::Container(Box::new(spec::Container::from_image("x")));
     let a = desired(1, &container);
     let b = DesiredAlloc { spec: optimus_common::protocol::Blob(vec![0xC1]), ..desired(2, &container) };
     node.accept(1, vec![a.clone(), b.clone()]).await;
@@ -318,23 +318,23 @@ async fn a_spec_this_node_cannot_run_fails_with_its_reason() {
 }
 
 #[tokio::test]
-async fn logs_of_a_stranger_are_refused() {
-    let node = Node::new().await;
+async fn logs_of_unknown_allocation_are_refused() {
+    let node = TestNode::new().await;
     let (out, _lines) = mpsc::channel(1);
     let request = LogRequest { alloc: AllocId(uuid::Uuid::from_u128(9)), since: None, tail: None, follow: false, grep: None };
     assert!(matches!(node.manager().logs(request, out).await, Err(LogError::NoSuchAlloc(_))));
 }
 
-fn cleans_up(kind: spec::Kind) -> WorkloadSpec {
+fn spec_with_after_stop(kind: spec::Kind) -> WorkloadSpec {
     let mut spec = WorkloadSpec { kind, ..spec(&["a"]) };
-    spec.inside.after_stop = Some(spec::Run::Argv(vec!["clean-up".into()]));
+    spec.inside.after_stop = Some(spec::CommandLine::Argv(vec!["clean-up".into()]));
     spec
 }
 
 #[tokio::test]
-async fn what_cleans_up_runs_once_after_the_last_run_and_the_end_is_told_after_it() {
-    let mut node = Node::new().await;
-    let a = desired(1, &cleans_up(spec::Kind::Service));
+async fn after_stop_runs_once_before_final_status_is_reported() {
+    let mut node = TestNode::new().await;
+    let a = desired(1, &spec_with_after_stop(spec::Kind::Service));
     node.accept(1, vec![a.clone()]).await;
     node.running(a.id).await;
     node.mock.exit(a.id, 1);
@@ -342,9 +342,9 @@ async fn what_cleans_up_runs_once_after_the_last_run_and_the_end_is_told_after_i
     node.accept(2, vec![DesiredAlloc { run: false, ..a.clone() }]).await;
     let cleans = |s: &AllocStatus| s.phase == Phase::Stopping && matches!(s.reason, Some(Reason::AfterStopRuns { .. }));
     let told = node.until(a.id, "cleaning up", cleans).await;
-    assert_eq!((told.reason.as_ref().map(Reason::root), told.started_at), (Some(&Reason::StopRequested), None));
-    let begun = |mock: &Mock| mock.starts() == 3 && mock.alive() == 1;
-    node.see("it has begun", begun).await;
+    assert_eq!((told.reason.as_ref().map(Reason::root_cause), told.started_at), (Some(&Reason::StopRequested), None));
+    let begun = |mock: &MockDriver| mock.starts() == 3 && mock.alive() == 1;
+    node.until_mock("it has begun", begun).await;
     // The next agent recognizes the run as the hook.
     node.restart().await;
     node.until(a.id, "cleaning up", cleans).await;
@@ -358,9 +358,9 @@ async fn what_cleans_up_runs_once_after_the_last_run_and_the_end_is_told_after_i
 }
 
 #[tokio::test]
-async fn a_job_is_cleaned_up_after_however_it_ended_also_while_no_agent_was_there() {
-    let mut node = Node::new().await;
-    let a = desired(1, &cleans_up(spec::Kind::Job));
+async fn after_stop_runs_for_job_that_ended_while_agent_was_down() {
+    let mut node = TestNode::new().await;
+    let a = desired(1, &spec_with_after_stop(spec::Kind::Job));
     node.accept(1, vec![a.clone()]).await;
     node.running(a.id).await;
     node.detach().await;
@@ -369,13 +369,13 @@ async fn a_job_is_cleaned_up_after_however_it_ended_also_while_no_agent_was_ther
     node.until(a.id, "cleaning up", |s| matches!(s.reason, Some(Reason::AfterStopRuns { .. }))).await;
     // Neither a stop request nor the hook's success changes the job's result.
     node.accept(2, vec![DesiredAlloc { run: false, ..a.clone() }]).await;
-    node.see("it has begun", |mock| mock.starts() == 2 && mock.exit(a.id, 0)).await;
+    node.until_mock("it has begun", |mock| mock.starts() == 2 && mock.exit(a.id, 0)).await;
     let failed = node.until(a.id, "failed", |s| s.phase.is_terminal()).await;
     assert!(matches!(&failed.reason, Some(Reason::Exited { exit }) if exit.code == Some(3)), "{failed:?}");
     assert_eq!(failed.phase, Phase::Failed);
 
     // The hook does not run for an allocation that never ran.
-    let b = desired(2, &cleans_up(spec::Kind::Job));
+    let b = desired(2, &spec_with_after_stop(spec::Kind::Job));
     node.mock.fail_next(StartError::step("start it", "no"));
     node.accept(3, vec![b.clone()]).await;
     node.until(b.id, "failed", |s| s.phase == Phase::Failed).await;
@@ -383,8 +383,8 @@ async fn a_job_is_cleaned_up_after_however_it_ended_also_while_no_agent_was_ther
 }
 
 #[tokio::test]
-async fn an_ended_copy_stays_ended_over_a_restart_of_the_agent() {
-    let mut node = Node::new().await;
+async fn ended_allocation_stays_ended_across_agent_restart() {
+    let mut node = TestNode::new().await;
     let a = desired(1, &spec(&["a"]));
     node.accept(1, vec![a.clone()]).await;
     node.running(a.id).await;
@@ -396,8 +396,8 @@ async fn an_ended_copy_stays_ended_over_a_restart_of_the_agent() {
 }
 
 /// Builds a backup request that is already cancelled, so that it is answered immediately.
-fn called_off(task: Errand) -> Order {
-    Order {
+fn cancelled_request(task: BackupOperation) -> BackupRequest {
+    BackupRequest {
         id: RunId(uuid::Uuid::from_u128(7)),
         number: 1,
         workload: desired(1, &spec(&["a"])).key,
@@ -416,12 +416,12 @@ fn called_off(task: Errand) -> Order {
 }
 
 #[tokio::test]
-async fn no_backup_begins_while_a_copy_is_about_to_write() {
-    let node = Node::new().await;
+async fn backup_does_not_start_while_an_allocation_is_starting() {
+    let node = TestNode::new().await;
     let env = BTreeMap::from([("MOCK".to_owned(), "start=1h".to_owned())]);
     let (runs, comes) = (desired(1, &spec(&["a"])), desired(2, &WorkloadSpec { env, ..spec(&["a"]) }));
     let asked = async || {
-        let backup = Errand::Backup {
+        let backup = BackupOperation::Backup {
             volumes: vec![],
             directories: vec![],
             pre: vec![],
@@ -433,20 +433,20 @@ async fn no_backup_begins_while_a_copy_is_about_to_write() {
             exclude: vec![],
         };
         let (out, mut said) = mpsc::channel(1);
-        tokio::join!(node.manager().backup(called_off(backup), out), said.recv()).1
+        tokio::join!(node.manager().backup(cancelled_request(backup), out), said.recv()).1
     };
     node.accept(1, vec![runs.clone()]).await;
     node.running(runs.id).await;
-    assert!(matches!(asked().await, Some(Line::Failed(_))), "it was called off");
+    assert!(matches!(asked().await, Some(BackupEvent::Failed(_))), "it was called off");
     node.accept(2, vec![runs, comes.clone()]).await;
     node.until(comes.id, "starting", |s| s.phase == Phase::Starting).await;
     assert_eq!(asked().await, None, "who wants it asks again");
 }
 
 #[tokio::test]
-async fn a_restore_that_an_earlier_agent_has_done_is_not_called_off() {
-    let node = Node::new().await;
-    let order = called_off(Errand::Restore {
+async fn restore_completed_by_previous_agent_is_not_cancelled() {
+    let node = TestNode::new().await;
+    let order = cancelled_request(BackupOperation::Restore {
         snapshot: "1".into(),
         paths: vec![],
         volumes: vec![],
@@ -461,19 +461,20 @@ async fn a_restore_that_an_earlier_agent_has_done_is_not_called_off() {
     fs::create_dir_all(volumes.join(format!("p/dev/.before-web.{}", order.id))).unwrap();
     let backups = Backups::new(node.dir.path(), &volumes, "\0", BTreeMap::new()); // as above
     let mut told = backups.begin(order, vec![], None, &node.manager().ctx);
-    let last = tokio::time::timeout(DEADLINE, told.wait_for(|line| !matches!(line, Line::Progress(_)))).await.unwrap().unwrap().clone();
-    assert!(matches!(&last, Line::Done(Answer::Restored(done)) if done.place.contains("in place")), "{last:?}");
+    let last =
+        tokio::time::timeout(DEADLINE, told.wait_for(|line| !matches!(line, BackupEvent::Progress(_)))).await.unwrap().unwrap().clone();
+    assert!(matches!(&last, BackupEvent::Done(BackupTaskOutput::Restored(done)) if done.place.contains("in place")), "{last:?}");
     let log = node.dir.path().join("backups/p/dev/wal/web");
     assert!(log.join("restored-1").exists(), "its database begins a new history, whoever has restored it");
 }
 
 #[tokio::test]
-async fn a_dump_that_an_earlier_agent_died_at_makes_room_for_what_was_there_when_it_is_called_off() {
-    let node = Node::new().await;
-    let (inside, a) = (node.mock.let_in(), desired(1, &spec(&["a"])));
+async fn cancelling_interrupted_dump_load_restores_previous_data() {
+    let node = TestNode::new().await;
+    let (inside, a) = (node.mock.enable_exec(), desired(1, &spec(&["a"])));
     node.accept(1, vec![a.clone()]).await;
     node.running(a.id).await;
-    let order = called_off(Errand::Restore {
+    let order = cancelled_request(BackupOperation::Restore {
         snapshot: "1".into(),
         paths: vec![],
         volumes: vec![],
@@ -481,7 +482,7 @@ async fn a_dump_that_an_earlier_agent_died_at_makes_room_for_what_was_there_when
         in_place: true,
         dry_run: false,
         until: None,
-        load: Some(Load { dump: vec!["dump".into()], load: vec!["load".into()] }),
+        load: Some(DumpCommands { dump: vec!["dump".into()], load: vec!["load".into()] }),
         into: None,
     });
     let kept = node.dir.path().join("backups/p/dev/before/web");
@@ -489,13 +490,14 @@ async fn a_dump_that_an_earlier_agent_died_at_makes_room_for_what_was_there_when
     fs::write(kept.join("dump"), "before").unwrap();
     fs::write(kept.join("of"), order.id.to_string()).unwrap();
     let ctx = &node.manager().ctx;
-    let copy = || vec![ctx.live.get(a.id).unwrap()];
+    let copy = || vec![ctx.run_registry.get(a.id).unwrap()];
     let asked = [(vec![], "needs a copy that runs", true), (copy(), "what was there before is back", true), (copy(), "cancelled", false)];
     for (runs, said, says_where) in asked {
         let next = Backups::new(node.dir.path(), &node.dir.path().join("volumes"), "\0", BTreeMap::new()); // as above
         let mut told = next.begin(order.clone(), runs, None, ctx);
-        let last = tokio::time::timeout(DEADLINE, told.wait_for(|line| !matches!(line, Line::Progress(_)))).await.unwrap().unwrap().clone();
-        let Line::Failed(failure) = last else { panic!("{last:?}") };
+        let last =
+            tokio::time::timeout(DEADLINE, told.wait_for(|line| !matches!(line, BackupEvent::Progress(_)))).await.unwrap().unwrap().clone();
+        let BackupEvent::Failed(failure) = last else { panic!("{last:?}") };
         assert!(failure.message.contains(said) && failure.message.contains(&kept.display().to_string()) == says_where, "{failure}");
         assert_eq!(failure.kind, FailureKind::Cancelled);
     }

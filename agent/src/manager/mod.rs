@@ -16,18 +16,18 @@ use std::time::Duration;
 
 use optimus_common::AllocId;
 use optimus_common::api::v1::CheckResults;
-use optimus_common::attach::{Ask, End, PIECE_MAX, channel};
-use optimus_common::backup::{Errand, Line, Order};
-use optimus_common::build::{self, Word};
+use optimus_common::attach::{AttachExit, AttachRequest, STREAM_CHUNK_MAX, channel};
+use optimus_common::backup::{BackupEvent, BackupOperation, BackupRequest};
+use optimus_common::build::{self, BuildUpdate};
 use optimus_common::log_pattern::pattern;
 use optimus_common::protocol::{
-    AllocStatus, BuildLogRequest, Desired, DesiredAlloc, LogChunk, LogRequest, NodeFacts, Phase, Piece, Report, RepositoryServe, Services,
-    VolumeErase,
+    AllocStatus, BuildLogRequest, DesiredAlloc, DesiredSetFrame, LogChunk, LogRequest, NodeFingerprint, Phase, Report, RepositoryServe,
+    ServiceList, StreamChunk, VolumeDeleteRequest,
 };
 use optimus_common::reason::Reason;
 use optimus_common::spec::{self, WorkloadSpec};
 use optimus_host::failpoint;
-use optimus_host::spawn::keep_up;
+use optimus_host::spawn::restart_on_panic;
 use optimus_host::transport::{FrameReader, FrameWriter};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -35,29 +35,29 @@ use tokio_util::sync::CancellationToken;
 use self::reconcile::{HeldState, Step};
 use crate::alloc::worker::{Context, Worker, alloc_dir};
 use crate::artifacts::ServerLink;
-use crate::attach::{self, ATTACHED_MAX, Pieces};
-use crate::backup::Copy;
+use crate::attach::{self, ATTACHED_MAX, AttachChannels};
+use crate::backup::DrillTarget;
 use crate::driver::{Driver, Run};
-use crate::ledger::{AllocRecord, Held, Sealer};
+use crate::ledger::{AllocRecord, LedgerContents, Sealer};
 use crate::logs::{self, retention};
-use crate::metrics::collector::{Answer, Collector, Unavailable};
+use crate::metrics::collector::{Collector, QueryResult, Unavailable};
 use crate::metrics::history::{Query, Subject};
 use crate::metrics::rates::Reading;
 use crate::volumes;
-use crate::workloads::{Boxed, LogError, OlderGeneration, Workloads};
+use crate::workloads::{BoxFuture, LogError, OlderGeneration, RequestHandler};
 
 /// File name of the encrypted copy of a desired allocation in its directory, from which a lost ledger can be rebuilt.
 pub(crate) const ALLOC_FILE: &str = "alloc";
 /// Interval of the periodic reconcile pass, so that a missed wakeup only causes a delay.
-const RECONCILE_EVERY: Duration = Duration::from_secs(30);
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Interval at which backup progress is resent as a keepalive.
-const TELL_AGAIN: Duration = Duration::from_secs(10);
+const BACKUP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of ancestors followed from a process.
 const ANCESTORS_MAX: usize = 32;
 
 /// Handle to the worker of an allocation that this node holds.
-struct Handle {
+struct AllocHandle {
     alloc: Arc<DesiredAlloc>,
     /// Sends in-place updates of the desired allocation to the worker.
     update: watch::Sender<Arc<DesiredAlloc>>,
@@ -66,15 +66,15 @@ struct Handle {
 }
 
 #[derive(Default)]
-struct Wanted {
+struct DesiredSet {
     generation: u64,
     allocs: BTreeMap<AllocId, Arc<DesiredAlloc>>,
 }
 
 #[derive(Default)]
 struct Inner {
-    wanted: Wanted,
-    held: BTreeMap<AllocId, Handle>,
+    desired: DesiredSet,
+    held: BTreeMap<AllocId, AllocHandle>,
     /// Runs recovered at startup with no other record. The first desired set decides whether they are killed.
     orphans: BTreeMap<AllocId, Arc<dyn Run>>,
     /// Ledger records from the previous agent. Each is handed to its allocation's worker.
@@ -87,14 +87,14 @@ pub struct Manager {
     /// Drivers by the name used in specs.
     drivers: BTreeMap<&'static str, Arc<dyn Driver>>,
     sealer: Sealer,
-    facts: watch::Sender<NodeFacts>,
+    facts: watch::Sender<NodeFingerprint>,
     /// The facts last sent to the control plane.
-    facts_told: Mutex<Option<NodeFacts>>,
+    reported_facts: Mutex<Option<NodeFingerprint>>,
     inner: Mutex<Inner>,
     /// Serializes desired sets in order of arrival.
     accepting: tokio::sync::Mutex<()>,
     /// Limits concurrent attach sessions.
-    attached: Semaphore,
+    attach_permits: Semaphore,
 }
 
 impl Manager {
@@ -103,12 +103,12 @@ impl Manager {
         ctx: Arc<Context>,
         drivers: BTreeMap<&'static str, Arc<dyn Driver>>,
         sealer: Sealer,
-        facts: NodeFacts,
-        held: Held,
+        facts: NodeFingerprint,
+        held: LedgerContents,
     ) -> Arc<Self> {
-        let Held { generation, epoch: _, desired, records, rebuilt } = held;
+        let LedgerContents { generation, epoch: _, desired, records, rebuilt } = held;
         let allocs = desired.into_iter().map(|(id, alloc)| (id, Arc::new(alloc))).collect();
-        let inner = Inner { wanted: Wanted { generation, allocs }, records, ..Inner::default() };
+        let inner = Inner { desired: DesiredSet { generation, allocs }, records, ..Inner::default() };
         ctx.reports.set_generation(generation);
         ctx.files.set_node(&facts);
         let manager = Arc::new(Manager {
@@ -116,35 +116,35 @@ impl Manager {
             drivers,
             sealer,
             facts: watch::Sender::new(facts),
-            facts_told: Mutex::default(),
+            reported_facts: Mutex::default(),
             inner: Mutex::new(inner),
             accepting: tokio::sync::Mutex::default(),
-            attached: Semaphore::new(ATTACHED_MAX),
+            attach_permits: Semaphore::new(ATTACHED_MAX),
         });
         manager.restore(rebuilt).await;
         let keep = {
             let inner = manager.lock();
-            inner.wanted.allocs.keys().chain(inner.held.keys()).chain(inner.orphans.keys()).copied().collect::<BTreeSet<_>>()
+            inner.desired.allocs.keys().chain(inner.held.keys()).chain(inner.orphans.keys()).copied().collect::<BTreeSet<_>>()
         };
         // Sweep before starting anything, so that a new run is not mistaken for a leak.
         for driver in manager.drivers.values() {
             driver.sweep(keep.clone()).await;
         }
         let files = Arc::clone(&manager.ctx.files);
-        if let Err(error) = tokio::task::spawn_blocking(move || files.place().sweep(&keep)).await {
+        if let Err(error) = tokio::task::spawn_blocking(move || files.root().sweep(&keep)).await {
             tracing::error!(%error, "failed to look for files of copies that are gone");
         }
         manager.reconcile();
         let looping = Arc::clone(&manager);
         manager.ctx.spawn("reconcile", async move {
             let ctx = &looping.ctx;
-            keep_up("reconcile", &*ctx.env.clock, &ctx.detach, || looping.reconcile_loop()).await;
+            restart_on_panic("reconcile", &*ctx.env.clock, &ctx.detach, || looping.reconcile_loop()).await;
         });
         manager
     }
 
     /// Updates the node's facts.
-    pub fn set_facts(&self, facts: NodeFacts) {
+    pub fn set_facts(&self, facts: NodeFingerprint) {
         self.ctx.files.set_node(&facts);
         self.facts.send_if_modified(|now| {
             let changed = *now != facts;
@@ -161,7 +161,7 @@ impl Manager {
         loop {
             tokio::select! {
                 () = self.ctx.worker_ended.notified() => {}
-                () = self.ctx.env.clock.sleep(RECONCILE_EVERY) => {}
+                () = self.ctx.env.clock.sleep(RECONCILE_INTERVAL) => {}
                 () = self.ctx.detach.cancelled() => return,
                 () = self.ctx.leave.cancelled() => return,
             }
@@ -176,16 +176,16 @@ impl Manager {
             return; // the agent is shutting down; start nothing new
         }
         let mut inner = self.lock();
-        let desired = inner.wanted.allocs.iter().map(|(&id, a)| (id, a.run)).collect();
+        let desired = inner.desired.allocs.iter().map(|(&id, a)| (id, a.run)).collect();
         let held =
             inner.held.iter().map(|(&id, h)| (id, HeldState { stopping: h.stop.is_cancelled(), ended: h.ended.load(Ordering::Acquire) }));
         let held = held.collect();
         let mut forgotten = false;
         for step in reconcile::diff(&desired, &held) {
             match step {
-                Step::Take { alloc, run } => {
-                    let Some(alloc) = inner.wanted.allocs.get(&alloc).cloned() else { continue };
-                    self.take(&mut inner, alloc, run);
+                Step::Adopt { alloc, run } => {
+                    let Some(alloc) = inner.desired.allocs.get(&alloc).cloned() else { continue };
+                    self.spawn_worker(&mut inner, alloc, run);
                 }
                 Step::Stop(id) => {
                     if let Some(handle) = inner.held.get(&id) {
@@ -220,28 +220,28 @@ impl Manager {
     }
 
     /// Starts the worker for an allocation.
-    fn take(&self, inner: &mut Inner, alloc: Arc<DesiredAlloc>, run: bool) {
+    fn spawn_worker(&self, inner: &mut Inner, alloc: Arc<DesiredAlloc>, run: bool) {
         let (stop, ended) = (CancellationToken::new(), Arc::new(AtomicBool::new(false)));
         if !run {
             stop.cancel();
         }
         let (update, updates) = watch::channel(Arc::clone(&alloc));
-        let handle = Handle { alloc: Arc::clone(&alloc), update, stop: stop.clone(), ended: Arc::clone(&ended) };
+        let handle = AllocHandle { alloc: Arc::clone(&alloc), update, stop: stop.clone(), ended: Arc::clone(&ended) };
         inner.held.insert(alloc.id, handle);
         inner.orphans.remove(&alloc.id); // the worker recovers the run itself
         let record = inner.records.remove(&alloc.id);
         let refusal = match alloc.spec() {
             Ok(spec) => match self.drivers.get(driver_name(&spec.driver)) {
                 Some(driver) => {
-                    self.keep_copy(&alloc, false);
-                    let (ctx, driver, noted) = (Arc::clone(&self.ctx), Arc::clone(driver), Arc::new(Mutex::new(record)));
+                    self.write_alloc_file(&alloc, false);
+                    let (ctx, driver, checkpoint) = (Arc::clone(&self.ctx), Arc::clone(driver), Arc::new(Mutex::new(record)));
                     return self.ctx.spawn("alloc", async move {
                         let work = || {
-                            let (ctx, driver, alloc, noted) =
-                                (Arc::clone(&ctx), Arc::clone(&driver), Arc::clone(&alloc), Arc::clone(&noted));
-                            Worker::new(ctx, driver, alloc, spec.clone(), stop.clone(), updates.clone(), noted).run()
+                            let (ctx, driver, alloc, checkpoint) =
+                                (Arc::clone(&ctx), Arc::clone(&driver), Arc::clone(&alloc), Arc::clone(&checkpoint));
+                            Worker::new(ctx, driver, alloc, spec.clone(), stop.clone(), updates.clone(), checkpoint).run()
                         };
-                        keep_up("alloc", &*ctx.env.clock, &ctx.detach, work).await;
+                        restart_on_panic("alloc", &*ctx.env.clock, &ctx.detach, work).await;
                         ended.store(!ctx.detach.is_cancelled(), Ordering::Release);
                         ctx.worker_ended.notify_one();
                     });
@@ -262,10 +262,10 @@ impl Manager {
     }
 
     /// Writes the encrypted copy from which a lost ledger is rebuilt. Not synced, since it is only a fallback.
-    fn keep_copy(&self, alloc: &DesiredAlloc, anew: bool) {
+    fn write_alloc_file(&self, alloc: &DesiredAlloc, overwrite: bool) {
         let dir = alloc_dir(&self.ctx.allocs_dir, alloc.id);
         let path = dir.join(ALLOC_FILE);
-        if !anew && path.exists() {
+        if !overwrite && path.exists() {
             return;
         }
         let bytes = self.sealer.seal(crate::ledger::KIND_DESIRED, alloc.id, alloc);
@@ -276,30 +276,30 @@ impl Manager {
     }
 
     /// Kills recovered runs that are not in the desired set.
-    fn judge_orphans(&self, orphans: BTreeMap<AllocId, Arc<dyn Run>>) {
+    fn kill_orphans(&self, orphans: BTreeMap<AllocId, Arc<dyn Run>>) {
         for (id, run) in orphans {
             tracing::warn!(alloc = %id, pid = run.pid(), "killing a run that no set names");
             self.ctx.spawn("orphan", async move {
                 if let Err(error) = run.kill().await {
-                    tracing::error!(alloc = %id, error = %crate::ledger::chain(&error), "failed to kill it");
+                    tracing::error!(alloc = %id, error = %crate::ledger::error_chain(&error), "failed to kill it");
                 }
             });
         }
     }
 
-    async fn take_set(&self, set: Desired) -> Result<(), OlderGeneration> {
+    async fn apply_desired_set(&self, set: DesiredSetFrame) -> Result<(), OlderGeneration> {
         let _one_at_a_time = self.accepting.lock().await;
-        let Desired { generation, allocs } = set;
+        let DesiredSetFrame { generation, allocs } = set;
         let (put, remove, allocs) = {
             let inner = self.lock();
-            let held = inner.wanted.generation;
+            let held = inner.desired.generation;
             if generation < held {
                 return Err(OlderGeneration { offered: generation, held });
             }
             let mut next = BTreeMap::new();
             let mut put = Vec::new();
             for alloc in allocs {
-                let before = inner.wanted.allocs.get(&alloc.id);
+                let before = inner.desired.allocs.get(&alloc.id);
                 if before.is_none_or(|b| **b != alloc) {
                     if before.is_some_and(|b| b.ports != alloc.ports) {
                         tracing::error!(alloc = %alloc.id, workload = %alloc.key, "its ports changed under the same id: what runs is kept as it was started");
@@ -308,11 +308,11 @@ impl Manager {
                 }
                 next.insert(alloc.id, Arc::new(alloc));
             }
-            let remove: Vec<AllocId> = inner.wanted.allocs.keys().filter(|id| !next.contains_key(id)).copied().collect();
+            let remove: Vec<AllocId> = inner.desired.allocs.keys().filter(|id| !next.contains_key(id)).copied().collect();
             (put, remove, next)
         };
         // A write failure has been logged, and the workloads run regardless.
-        self.ctx.ledger.accept(generation, put, remove).await;
+        self.ctx.ledger.write_desired(generation, put, remove).await;
         failpoint::hit("agent.accepted");
         let orphans = {
             let mut inner = self.lock();
@@ -322,14 +322,14 @@ impl Manager {
                 if let Some(held) = inner.held.get_mut(id).filter(|h| h.alloc.spec != wanted.spec || h.alloc.release != wanted.release) {
                     held.alloc = Arc::clone(wanted);
                     held.update.send_replace(Arc::clone(wanted));
-                    self.keep_copy(wanted, true);
+                    self.write_alloc_file(wanted, true);
                 }
             }
-            inner.wanted = Wanted { generation, allocs };
+            inner.desired = DesiredSet { generation, allocs };
             orphans
         };
         self.ctx.reports.set_generation(generation);
-        self.judge_orphans(orphans);
+        self.kill_orphans(orphans);
         self.reconcile();
         Ok(())
     }
@@ -340,63 +340,63 @@ impl Manager {
         // Without cgroups, only ancestry identifies the owner.
         let above = ancestors(pid);
         held.into_iter().find(|alloc| {
-            let run = self.ctx.live.get(alloc.id);
+            let run = self.ctx.run_registry.get(alloc.id);
             run.is_some_and(|run| above.contains(&run.pid()) || run.pids().contains(&pid))
         })
     }
 
-    async fn work_on_backups(&self, order: Order, out: mpsc::Sender<Line>) {
+    async fn handle_backup(&self, order: BackupRequest, out: mpsc::Sender<BackupEvent>) {
         let Some(backups) = &self.ctx.backups else { return };
-        if let Errand::Fetch { snapshot, path } = &order.task {
+        if let BackupOperation::Fetch { snapshot, path } = &order.task {
             return backups.fetch(&order, snapshot, path, out).await;
         }
-        if let Errand::Log { volumes, places } = &order.task {
-            return backups.tend_log(&order, volumes, places, &self.ctx, out).await;
+        if let BackupOperation::Log { volumes, places } = &order.task {
+            return backups.maintain_wal(&order, volumes, places, &self.ctx, out).await;
         }
         let of_workload: Vec<Arc<DesiredAlloc>> =
             self.lock().held.values().filter(|handle| handle.alloc.key == order.workload).map(|handle| Arc::clone(&handle.alloc)).collect();
         // An allocation that is still being recovered or started would not be frozen and would write during the backup.
         // The requester retries.
-        let is_coming = |alloc: &Arc<DesiredAlloc>| {
+        let is_starting = |alloc: &Arc<DesiredAlloc>| {
             let status = self.ctx.reports.status(alloc.id);
             alloc.run && status.is_none_or(|status| status.phase == Phase::Starting)
         };
-        if matches!(order.task, Errand::Backup { .. }) && of_workload.iter().any(is_coming) {
+        if matches!(order.task, BackupOperation::Backup { .. }) && of_workload.iter().any(is_starting) {
             return;
         }
-        let runs = of_workload.iter().filter_map(|alloc| self.ctx.live.get(alloc.id)).collect();
+        let runs = of_workload.iter().filter_map(|alloc| self.ctx.run_registry.get(alloc.id)).collect();
         let copy = of_workload.last().and_then(|alloc| {
             let driver = self.drivers.get(driver_name(&alloc.spec().ok()?.driver))?;
-            Some(Copy { alloc: Arc::clone(alloc), driver: Arc::clone(driver) })
+            Some(DrillTarget { alloc: Arc::clone(alloc), driver: Arc::clone(driver) })
         });
-        let mut told = backups.begin(order, runs, copy, &self.ctx);
+        let mut latest = backups.begin(order, runs, copy, &self.ctx);
         loop {
-            let line = told.borrow_and_update().clone();
-            let over = !matches!(line, Line::Progress(_));
+            let line = latest.borrow_and_update().clone();
+            let over = !matches!(line, BackupEvent::Progress(_));
             if out.send(line).await.is_err() || over {
                 return;
             }
             // A hook command in the workload may run long without any progress, so repeat the last update.
             tokio::select! {
-                changed = told.changed() => if changed.is_err() {
+                changed = latest.changed() => if changed.is_err() {
                     return;
                 },
-                () = self.ctx.env.clock.sleep(TELL_AGAIN) => {}
+                () = self.ctx.env.clock.sleep(BACKUP_KEEPALIVE_INTERVAL) => {}
             }
         }
     }
 
-    async fn work_on_build(&self, ask: build::Ask, out: mpsc::Sender<Word>) {
+    async fn handle_build(&self, request: build::BuildRequest, out: mpsc::Sender<BuildUpdate>) {
         let Some(builds) = &self.ctx.builds else { return };
-        let Some(mut told) = builds.ask(ask, &self.ctx) else { return };
+        let Some(mut latest) = builds.handle_request(request, &self.ctx) else { return };
         loop {
-            let word = told.borrow_and_update().clone();
-            let over = !matches!(word, Word::Step(_));
-            if out.send(word).await.is_err() || over {
+            let update = latest.borrow_and_update().clone();
+            let over = !matches!(update, BuildUpdate::Step(_));
+            if out.send(update).await.is_err() || over {
                 return;
             }
             tokio::select! {
-                changed = told.changed() => if changed.is_err() { return },
+                changed = latest.changed() => if changed.is_err() { return },
                 () = out.closed() => return,
             }
         }
@@ -417,41 +417,41 @@ impl Manager {
     }
 }
 
-impl Workloads for Manager {
-    fn connected(&self, link: Option<ServerLink>) {
+impl RequestHandler for Manager {
+    fn set_connection(&self, link: Option<ServerLink>) {
         if let Some(backups) = &self.ctx.backups {
-            backups.connected(link.clone());
+            backups.set_link(link.clone());
         }
         if let Some(artifacts) = &self.ctx.artifacts {
-            artifacts.connected(link);
+            artifacts.set_link(link);
         }
     }
-    fn facts(&self) -> NodeFacts {
+    fn facts(&self) -> NodeFingerprint {
         let facts = self.facts.borrow().clone();
-        *self.facts_told.lock().unwrap_or_else(PoisonError::into_inner) = Some(facts.clone());
+        *self.reported_facts.lock().unwrap_or_else(PoisonError::into_inner) = Some(facts.clone());
         facts
     }
-    fn facts_changed(&self) -> Boxed<'_, ()> {
+    fn facts_changed(&self) -> BoxFuture<'_, ()> {
         let mut facts = self.facts.subscribe();
-        let told = || self.facts_told.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let latest = || self.reported_facts.lock().unwrap_or_else(PoisonError::into_inner).clone();
         Box::pin(async move {
             // Cannot fail: `self` owns the sender.
-            let _ = facts.wait_for(|now| told().is_none_or(|told| told != *now)).await;
+            let _ = facts.wait_for(|now| latest().is_none_or(|latest| latest != *now)).await;
         })
     }
     fn generation(&self) -> u64 {
-        self.lock().wanted.generation
+        self.lock().desired.generation
     }
-    fn accept(&self, desired: Desired) -> Boxed<'_, Result<(), OlderGeneration>> {
-        Box::pin(self.take_set(desired))
+    fn accept(&self, desired: DesiredSetFrame) -> BoxFuture<'_, Result<(), OlderGeneration>> {
+        Box::pin(self.apply_desired_set(desired))
     }
-    fn fetch(&self, spec: WorkloadSpec) -> Boxed<'_, Result<(), String>> {
+    fn prefetch(&self, spec: WorkloadSpec) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let Some(driver) = self.drivers.get(driver_name(&spec.driver)) else { return Ok(()) };
             driver.fetch(Arc::new(spec)).await.map_err(|error| error.reason.to_string())
         })
     }
-    fn erase(&self, volume: VolumeErase) -> Boxed<'_, Result<(), String>> {
+    fn erase_volume(&self, volume: VolumeDeleteRequest) -> BoxFuture<'_, Result<(), String>> {
         let volumes_dir = self.ctx.allocs_dir.with_file_name(volumes::DIR);
         Box::pin(async move {
             let erased = tokio::task::spawn_blocking(move || volumes::erase(&volumes_dir, &volume)).await;
@@ -461,61 +461,63 @@ impl Workloads for Manager {
     fn full_report(&self) -> Report {
         self.ctx.reports.full()
     }
-    fn next_report(&self) -> Boxed<'_, Report> {
+    fn next_report(&self) -> BoxFuture<'_, Report> {
         Box::pin(self.ctx.reports.next())
     }
-    fn wants_lease(&self) -> Boxed<'_, ()> {
-        Box::pin(self.ctx.leases.wanted())
+    fn wants_lease(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.ctx.leases.wait_for_demand())
     }
-    fn leased(&self, until: Duration) {
+    fn on_lease_granted(&self, until: Duration) {
         self.ctx.leases.renew(until);
     }
     fn readings(&self) -> Vec<(Subject, Reading)> {
         self.ctx.metrics.as_ref().map(Collector::latest).unwrap_or_default()
     }
-    fn history(&self, query: Query) -> Boxed<'_, Result<Answer, Unavailable>> {
+    fn history(&self, query: Query) -> BoxFuture<'_, Result<QueryResult, Unavailable>> {
         Box::pin(async move { self.ctx.metrics.as_ref().ok_or(Unavailable)?.query(query).await })
     }
-    fn attach(&self, alloc: AllocId, ask: Ask, pieces: Pieces) -> Boxed<'_, End> {
+    fn attach(&self, alloc: AllocId, request: AttachRequest, channels: AttachChannels) -> BoxFuture<'_, AttachExit> {
         Box::pin(async move {
-            if ask == Ask::Checks {
-                let results = CheckResults { items: self.ctx.checks.of(alloc) };
+            if request == AttachRequest::Checks {
+                let results = CheckResults { items: self.ctx.checks.for_alloc(alloc) };
                 let bytes = serde_json::to_vec(&results).unwrap_or_default();
-                for piece in bytes.chunks(PIECE_MAX) {
-                    let _ = pieces.to_client.send(Piece { channel: channel::OUTPUT, bytes: piece.to_vec() }).await; // the requester may be gone
+                for piece in bytes.chunks(STREAM_CHUNK_MAX) {
+                    let _ = channels.to_client.send(StreamChunk { channel: channel::OUTPUT, bytes: piece.to_vec() }).await; // the requester may be gone
                 }
-                return End::Code(0);
+                return AttachExit::Code(0);
             }
-            let Ok(_place) = self.attached.try_acquire() else {
-                return End::Error(format!("{ATTACHED_MAX} are inside the copies of this node already; try again when one has left"));
+            let Ok(_permit) = self.attach_permits.try_acquire() else {
+                return AttachExit::Error(format!(
+                    "{ATTACHED_MAX} are inside the copies of this node already; try again when one has left"
+                ));
             };
-            match self.ctx.live.get(alloc) {
-                Some(run) => attach::serve(run, ask, pieces).await,
-                None => End::Error("the copy is not running".to_owned()),
+            match self.ctx.run_registry.get(alloc) {
+                Some(run) => attach::serve(run, request, channels).await,
+                None => AttachExit::Error("the copy is not running".to_owned()),
             }
         })
     }
-    fn backup(&self, order: Order, out: mpsc::Sender<Line>) -> Boxed<'_, ()> {
-        Box::pin(self.work_on_backups(order, out))
+    fn backup(&self, order: BackupRequest, out: mpsc::Sender<BackupEvent>) -> BoxFuture<'_, ()> {
+        Box::pin(self.handle_backup(order, out))
     }
-    fn keep(&self, at: RepositoryServe, reader: FrameReader, writer: FrameWriter) -> Boxed<'_, ()> {
+    fn serve_repository(&self, at: RepositoryServe, reader: FrameReader, writer: FrameWriter) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if let Some(backups) = &self.ctx.backups {
-                backups.keep(at, reader, writer).await;
+                backups.serve_repository(at, reader, writer).await;
             }
         })
     }
-    fn services(&self, services: Services) {
-        self.ctx.files.tell(&services.services);
+    fn update_services(&self, services: ServiceList) {
+        self.ctx.files.update_services(&services.services);
         let files = Arc::clone(&self.ctx.files);
         self.ctx.spawn("services", async move {
-            let _ = tokio::task::spawn_blocking(move || files.keep()).await; // errors are logged by `persist_services`
+            let _ = tokio::task::spawn_blocking(move || files.persist_services()).await; // errors are logged by `persist_services`
         });
     }
-    fn build(&self, ask: build::Ask, out: mpsc::Sender<Word>) -> Boxed<'_, ()> {
-        Box::pin(self.work_on_build(ask, out))
+    fn build(&self, request: build::BuildRequest, out: mpsc::Sender<BuildUpdate>) -> BoxFuture<'_, ()> {
+        Box::pin(self.handle_build(request, out))
     }
-    fn build_log(&self, request: BuildLogRequest, out: mpsc::Sender<LogChunk>) -> Boxed<'_, Result<(), LogError>> {
+    fn build_log(&self, request: BuildLogRequest, out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {
         Box::pin(async move {
             match &self.ctx.builds {
                 Some(builds) => builds.logs(request, &self.ctx, out).await,
@@ -523,7 +525,7 @@ impl Workloads for Manager {
             }
         })
     }
-    fn logs(&self, request: LogRequest, out: mpsc::Sender<LogChunk>) -> Boxed<'_, Result<(), LogError>> {
+    fn logs(&self, request: LogRequest, out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {
         Box::pin(self.read_logs(request, out))
     }
 }

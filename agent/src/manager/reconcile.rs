@@ -17,7 +17,7 @@ pub struct HeldState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     /// Start a worker. If `run` is false, it only stops whatever may still be running.
-    Take {
+    Adopt {
         alloc: AllocId,
         run: bool,
     },
@@ -34,7 +34,7 @@ pub fn diff(desired: &BTreeMap<AllocId, bool>, held: &BTreeMap<AllocId, HeldStat
         (None | Some(false), HeldState { stopping: false, ended: false }) => Some(Step::Stop(id)),
         _ => None,
     });
-    let take = desired.iter().filter(|(id, _)| !held.contains_key(id)).map(|(&alloc, &run)| Step::Take { alloc, run });
+    let take = desired.iter().filter(|(id, _)| !held.contains_key(id)).map(|(&alloc, &run)| Step::Adopt { alloc, run });
     release.chain(take).collect() // stops first: they free resources for new allocations
 }
 
@@ -60,7 +60,7 @@ mod tests {
         ]);
         let desired = BTreeMap::from([(id(1), true), (id(2), false), (id(5), true), (id(6), true), (id(7), false)]);
         let want =
-            [Step::Stop(id(2)), Step::Forget(id(4)), Step::Take { alloc: id(6), run: true }, Step::Take { alloc: id(7), run: false }];
+            [Step::Stop(id(2)), Step::Forget(id(4)), Step::Adopt { alloc: id(6), run: true }, Step::Adopt { alloc: id(7), run: false }];
         assert_eq!(diff(&desired, &held), want);
     }
 
@@ -75,7 +75,7 @@ mod tests {
             for _ in 0..3 {
                 for step in diff(&desired, &held) {
                     match step {
-                        Step::Take { alloc, run } => drop(held.insert(alloc, HeldState { stopping: !run, ended: false })),
+                        Step::Adopt { alloc, run } => drop(held.insert(alloc, HeldState { stopping: !run, ended: false })),
                         Step::Stop(id) => drop(held.insert(id, HeldState { stopping: true, ended: false })),
                         Step::Forget(id) => drop(held.remove(&id)),
                     }

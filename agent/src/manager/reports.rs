@@ -19,7 +19,7 @@ struct Inner {
     statuses: BTreeMap<AllocId, AllocStatus>,
     changed: BTreeSet<AllocId>,
     gone: VecDeque<AllocId>,
-    gone_untold: Vec<AllocId>,
+    gone_unreported: Vec<AllocId>,
 }
 
 /// The latest status of every allocation, and which changes are still unreported.
@@ -67,13 +67,13 @@ impl Reports {
         let mut inner = self.lock();
         inner.statuses.remove(&alloc);
         inner.changed.remove(&alloc);
-        inner.gone_untold.push(alloc);
+        inner.gone_unreported.push(alloc);
         inner.gone.push_back(alloc);
         if inner.gone.len() > GONE_MAX {
             inner.gone.pop_front();
         }
-        let surplus = inner.gone_untold.len().saturating_sub(GONE_MAX);
-        inner.gone_untold.drain(..surplus);
+        let surplus = inner.gone_unreported.len().saturating_sub(GONE_MAX);
+        inner.gone_unreported.drain(..surplus);
         drop(inner);
         self.wake.notify_one();
     }
@@ -87,10 +87,10 @@ impl Reports {
     pub fn full(&self) -> Report {
         let mut inner = self.lock();
         inner.changed.clear();
-        inner.gone_untold.clear();
+        inner.gone_unreported.clear();
         Report {
             generation: inner.generation,
-            statuses: inner.statuses.values().map(Blob::of).collect(),
+            statuses: inner.statuses.values().map(Blob::encode).collect(),
             gone: inner.gone.iter().copied().collect(),
         }
     }
@@ -108,11 +108,11 @@ impl Reports {
 
     fn take(&self) -> Option<Report> {
         let mut inner = self.lock();
-        let Inner { generation, statuses, changed, gone_untold, gone: _ } = &mut *inner;
+        let Inner { generation, statuses, changed, gone_unreported: gone_untold, gone: _ } = &mut *inner;
         if changed.is_empty() && gone_untold.is_empty() {
             return None;
         }
-        let statuses = std::mem::take(changed).iter().filter_map(|id| statuses.get(id)).map(Blob::of).collect();
+        let statuses = std::mem::take(changed).iter().filter_map(|id| statuses.get(id)).map(Blob::encode).collect();
         Some(Report { generation: *generation, statuses, gone: std::mem::take(gone_untold) })
     }
 }
@@ -129,14 +129,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_latest_change_of_each_waits_and_numbers_grow() {
+    async fn only_latest_status_is_queued_and_sequence_numbers_grow() {
         let reports = Reports::new(3);
         assert!(reports.publish(&mut status(1, Phase::Starting)));
         assert!(reports.publish(&mut status(2, Phase::Starting)));
         assert!(reports.publish(&mut status(1, Phase::Running)));
         assert!(!reports.publish(&mut status(1, Phase::Running)), "nothing changed");
         let report = reports.next().await;
-        let got: Vec<AllocStatus> = report.statuses.iter().map(|b| b.open().unwrap()).collect();
+        let got: Vec<AllocStatus> = report.statuses.iter().map(|b| b.decode().unwrap()).collect();
         assert_eq!(got.iter().map(|s| s.phase).collect::<Vec<_>>(), [Phase::Running, Phase::Starting]);
         assert_eq!(got[0].seq, (3 << 12) + 1);
         assert!(reports.take().is_none());

@@ -11,7 +11,7 @@ use optimus_common::protocol::DesiredAlloc;
 
 use super::{ALLOC_FILE, Manager};
 use crate::alloc::worker::alloc_dir;
-use crate::driver::{Recovered, Run};
+use crate::driver::{RecoveredRun, Run};
 use crate::ledger::KIND_DESIRED;
 
 /// Maximum number of directories examined at startup. Far more than ever exist.
@@ -22,15 +22,15 @@ impl Manager {
     pub(super) async fn restore(&self, rebuilt: bool) {
         for id in self.unaccounted() {
             let Some(run) = self.find_alive(id).await else { continue };
-            match self.read_copy(id) {
+            match self.read_alloc_file(id) {
                 Some(alloc) => {
                     tracing::warn!(alloc = %id, workload = %alloc.key, pid = run.pid(), keep = rebuilt, "found a run the ledger does not name");
                     let mut inner = self.lock();
                     if rebuilt {
                         // Treat it as desired until a server says otherwise.
-                        inner.wanted.allocs.insert(id, Arc::new(alloc));
+                        inner.desired.allocs.insert(id, Arc::new(alloc));
                     } else {
-                        self.take(&mut inner, Arc::new(alloc), false);
+                        self.spawn_worker(&mut inner, Arc::new(alloc), false);
                     }
                 }
                 None => {
@@ -51,22 +51,22 @@ impl Manager {
             }
         };
         let ids = entries.take(DIRS_MAX).filter_map(Result::ok).filter_map(|e| e.file_name().to_str()?.parse().ok());
-        ids.filter(|id| !inner.wanted.allocs.contains_key(id)).collect()
+        ids.filter(|id| !inner.desired.allocs.contains_key(id)).collect()
     }
 
     async fn find_alive(&self, id: AllocId) -> Option<Arc<dyn Run>> {
         for driver in self.drivers.values() {
-            if let Some(Recovered::Alive(run)) = driver.recover(id).await {
+            if let Some(RecoveredRun::Alive(run)) = driver.recover(id).await {
                 return Some(run);
             }
         }
         None
     }
 
-    fn read_copy(&self, id: AllocId) -> Option<DesiredAlloc> {
+    fn read_alloc_file(&self, id: AllocId) -> Option<DesiredAlloc> {
         let path = alloc_dir(&self.ctx.allocs_dir, id).join(ALLOC_FILE);
         let opened = fs::read(&path).map_err(|e| e.to_string());
-        match opened.and_then(|bytes| self.sealer.open(KIND_DESIRED, id, &bytes).map_err(|e| crate::ledger::chain(&e))) {
+        match opened.and_then(|bytes| self.sealer.open(KIND_DESIRED, id, &bytes).map_err(|e| crate::ledger::error_chain(&e))) {
             Ok(alloc) => Some(alloc),
             Err(error) => {
                 tracing::warn!(path = %path.display(), error, "cannot use the copy of an allocation");

@@ -19,7 +19,7 @@ impl Code {
     /// The largest code.
     pub const MAX: Code = Code((1 + EXACT + 17 * DECADE) as u16);
 
-    pub fn of(value: u64) -> Code {
+    pub fn encode(value: u64) -> Code {
         if value < EXACT {
             return Code(1 + value as u16);
         }
@@ -60,14 +60,14 @@ pub fn unzigzag(n: u32) -> i32 {
 
 /// Writes bits, most significant first within each byte.
 #[derive(Debug, Default)]
-pub struct Writer {
+pub struct BitWriter {
     bytes: Vec<u8>,
     /// Bits not yet in `bytes`, at the low end.
     pending: u64,
     count: u32,
 }
 
-impl Writer {
+impl BitWriter {
     /// Writes the low `bits` (at most 32) of `value`.
     pub fn put(&mut self, value: u32, bits: u32) {
         let mask = (1u64 << bits) - 1;
@@ -94,15 +94,15 @@ pub struct Malformed;
 
 /// Reads the bits that [`BitWriter`] wrote.
 #[derive(Debug)]
-pub struct Reader<'a> {
+pub struct BitReader<'a> {
     bytes: &'a [u8],
     /// Bits read so far.
     at: usize,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> BitReader<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
-        Reader { bytes, at: 0 }
+        BitReader { bytes, at: 0 }
     }
 
     pub fn take(&mut self, bits: u32) -> Result<u32, Malformed> {
@@ -124,7 +124,7 @@ const ALL_ZERO: u32 = 15;
 const UNARY_MAX: u32 = 16;
 
 /// Writes zigzag numbers below 2^18 in Rice code (Rice and Plaunt, 1971), with a four-bit parameter per block.
-pub fn put_signed(out: &mut Writer, numbers: &[i32]) {
+pub fn put_signed(out: &mut BitWriter, numbers: &[i32]) {
     for block in numbers.chunks(BLOCK) {
         let unsigned: Vec<u32> = block.iter().map(|n| zigzag(*n)).collect();
         if unsigned.iter().all(|n| *n == 0) {
@@ -151,7 +151,7 @@ pub fn put_signed(out: &mut Writer, numbers: &[i32]) {
 const RAW: u32 = 32;
 
 /// Reads `count` numbers written by [`put_signed`].
-pub fn take_signed(input: &mut Reader<'_>, count: usize) -> Result<Vec<i32>, Malformed> {
+pub fn take_signed(input: &mut BitReader<'_>, count: usize) -> Result<Vec<i32>, Malformed> {
     let mut numbers = Vec::with_capacity(count);
     while numbers.len() < count {
         let block = (count - numbers.len()).min(BLOCK);
@@ -182,33 +182,33 @@ mod tests {
     #[test]
     fn three_digits_are_kept() {
         for (value, kept) in [(0, 0), (7, 7), (999, 999), (1000, 1000), (1234, 1230), (1235, 1240), (99_949, 99_900), (99_951, 100_000)] {
-            assert_eq!(Code::of(value).value(), Some(kept), "{value}");
+            assert_eq!(Code::encode(value).value(), Some(kept), "{value}");
         }
         assert_eq!(Code::NONE.value(), None);
-        assert_eq!(Code::of(u64::MAX).value(), Some(18_400_000_000_000_000_000));
+        assert_eq!(Code::encode(u64::MAX).value(), Some(18_400_000_000_000_000_000));
     }
 
     proptest! {
         #[test]
         fn a_code_is_within_half_a_percent_and_keeps_the_order(a: u64, shift in 0u32..64, b: u64, other in 0u32..64) {
             let (a, b) = (a >> shift, b >> other);
-            let kept = Code::of(a).value().unwrap();
+            let kept = Code::encode(a).value().unwrap();
             prop_assert!(kept.abs_diff(a) <= a / 200, "{a} became {kept}");
-            prop_assert!(a <= b || Code::of(a) >= Code::of(b));
-            prop_assert_eq!(Code::of(kept), Code::of(a));
+            prop_assert!(a <= b || Code::encode(a) >= Code::encode(b));
+            prop_assert_eq!(Code::encode(kept), Code::encode(a));
         }
 
         #[test]
-        fn numbers_come_back(numbers in prop::collection::vec(prop_oneof![Just(0i32), -20i32..20, any::<i32>()], 0..300)) {
-            let mut out = Writer::default();
+        fn signed_numbers_round_trip(numbers in prop::collection::vec(prop_oneof![Just(0i32), -20i32..20, any::<i32>()], 0..300)) {
+            let mut out = BitWriter::default();
             put_signed(&mut out, &numbers);
             let bytes = out.finish();
-            prop_assert_eq!(take_signed(&mut Reader::new(&bytes), numbers.len()).unwrap(), numbers);
+            prop_assert_eq!(take_signed(&mut BitReader::new(&bytes), numbers.len()).unwrap(), numbers);
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..200), count in 0usize..500) {
-            let _ = take_signed(&mut Reader::new(&bytes), count);
+        fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), count in 0usize..500) {
+            let _ = take_signed(&mut BitReader::new(&bytes), count);
         }
     }
 }

@@ -11,14 +11,14 @@
 use optimus_common::Timestamp;
 
 use super::Metric;
-use super::bits::{Code, Malformed, Reader, Writer, put_signed, take_signed};
+use super::bits::{BitReader, BitWriter, Code, Malformed, put_signed, take_signed};
 
 const VERSION: u8 = 1;
 /// Maximum rows per chunk: five minutes at one row per second.
 pub const ROWS_MAX: usize = 300;
 /// Timestamp resolution.
 const TICK_MS: u64 = 100;
-const HEAD: usize = 12;
+const HEADER_LEN: usize = 12;
 
 /// All metrics of one subject at one time, with [`Code::NONE`] for missing values.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,16 +33,16 @@ impl Row {
         Row { at, codes: vec![Code::NONE; Metric::ALL.len()] }
     }
     pub fn set(&mut self, metric: Metric, value: u64) {
-        if let Some(place) = place(metric) {
-            self.codes[place] = Code::of(value);
+        if let Some(column) = column_index(metric) {
+            self.codes[column] = Code::encode(value);
         }
     }
     pub fn get(&self, metric: Metric) -> Option<u64> {
-        self.codes.get(place(metric)?)?.value()
+        self.codes.get(column_index(metric)?)?.value()
     }
 }
 
-fn place(metric: Metric) -> Option<usize> {
+fn column_index(metric: Metric) -> Option<usize> {
     Metric::ALL.iter().position(|m| *m == metric)
 }
 
@@ -66,7 +66,7 @@ impl From<Malformed> for ChunkError {
 }
 
 /// Encodes rows, which must be in time order. Rows beyond [`ROWS_MAX`] are ignored.
-pub fn seal(rows: &[Row]) -> Vec<u8> {
+pub fn encode(rows: &[Row]) -> Vec<u8> {
     let rows = &rows[..rows.len().min(ROWS_MAX)];
     let columns: Vec<usize> = (0..Metric::ALL.len()).filter(|c| rows.iter().any(|r| r.codes[*c] != Code::NONE)).collect();
     let first = rows.first().map_or(0, |r| r.at.0);
@@ -75,7 +75,7 @@ pub fn seal(rows: &[Row]) -> Vec<u8> {
     out.push(columns.len() as u8);
     out.extend(first.to_le_bytes());
     out.extend(columns.iter().map(|c| Metric::ALL[*c] as u8));
-    let mut bits = Writer::default();
+    let mut bits = BitWriter::default();
     let ticks: Vec<i64> = rows.iter().map(|r| ((r.at.0.saturating_sub(first) + TICK_MS / 2) / TICK_MS) as i64).collect();
     let steps: Vec<i64> = std::iter::once(0).chain(ticks.windows(2).map(|w| w[1] - w[0])).collect();
     put_signed(&mut bits, &steps.windows(2).map(|w| clamp(w[1] - w[0])).collect::<Vec<_>>());
@@ -96,15 +96,15 @@ fn clamp(n: i64) -> i32 {
 }
 
 /// Decodes the output of [`encode`]. Metrics that this build does not know are skipped.
-pub fn open(bytes: &[u8]) -> Result<Vec<Row>, ChunkError> {
-    let Some((body, sum)) = bytes.split_last_chunk::<4>().filter(|(body, _)| body.len() >= HEAD) else {
+pub fn decode(bytes: &[u8]) -> Result<Vec<Row>, ChunkError> {
+    let Some((body, sum)) = bytes.split_last_chunk::<4>().filter(|(body, _)| body.len() >= HEADER_LEN) else {
         return Err(ChunkError::Short(bytes.len()));
     };
     let (stored, computed) = (u32::from_le_bytes(*sum), crc32fast::hash(body));
     if stored != computed {
         return Err(ChunkError::Checksum { stored, computed });
     }
-    let (head, rest) = body.split_at(HEAD);
+    let (head, rest) = body.split_at(HEADER_LEN);
     if head[0] != VERSION {
         return Err(ChunkError::Version(head[0]));
     }
@@ -113,10 +113,10 @@ pub fn open(bytes: &[u8]) -> Result<Vec<Row>, ChunkError> {
         return Err(ChunkError::Malformed);
     }
     let mut first = [0; 8];
-    first.copy_from_slice(&head[4..HEAD]);
+    first.copy_from_slice(&head[4..HEADER_LEN]);
     let first = u64::from_le_bytes(first);
     let (ids, rest) = rest.split_at(columns);
-    let mut bits = Reader::new(rest);
+    let mut bits = BitReader::new(rest);
     let mut rows = Vec::with_capacity(count);
     let (mut at, mut step) = (0i64, 0i64);
     for (n, second) in std::iter::once(0).chain(take_signed(&mut bits, count.saturating_sub(1))?).take(count).enumerate() {
@@ -129,13 +129,13 @@ pub fn open(bytes: &[u8]) -> Result<Vec<Row>, ChunkError> {
     }
     for id in ids {
         let mut code = bits.take(16)? as i32;
-        let place = Metric::from_id(*id).and_then(place);
+        let column = Metric::from_id(*id).and_then(column_index);
         let steps = take_signed(&mut bits, count.saturating_sub(1))?;
         for (row, step) in rows.iter_mut().zip(std::iter::once(0).chain(steps)) {
             code = code.checked_add(step).ok_or(ChunkError::Malformed)?;
             let code = u16::try_from(code).ok().filter(|c| *c <= Code::MAX.0).ok_or(ChunkError::Malformed)?;
-            if let Some(place) = place {
-                row.codes[place] = Code(code);
+            if let Some(column) = column {
+                row.codes[column] = Code(code);
             }
         }
     }
@@ -166,7 +166,7 @@ mod tests {
 
     /// Simulates a busy web process: noisy CPU, memory and traffic, with the other metrics idle.
     fn busy(n: usize, metric: Metric) -> Option<u64> {
-        let noise = |share: u64| blake3_noise(n as u64, metric as u64) % (share + 1);
+        let noise = |share: u64| hash_noise(n as u64, metric as u64) % (share + 1);
         Some(match metric {
             Metric::Cpu => 200 + noise(60),
             Metric::CpuThrottled => 0,
@@ -192,7 +192,7 @@ mod tests {
         })
     }
 
-    fn blake3_noise(a: u64, b: u64) -> u64 {
+    fn hash_noise(a: u64, b: u64) -> u64 {
         let mut x = a.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ b.wrapping_mul(0xD1B5_4A32_D192_ED03);
         x ^= x >> 29;
         x = x.wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -202,38 +202,38 @@ mod tests {
     #[test]
     fn five_minutes_of_a_busy_process_cost_less_than_0_8_bytes_a_sample() {
         let rows = rows(ROWS_MAX, busy);
-        let bytes = seal(&rows);
+        let bytes = encode(&rows);
         let samples = rows.iter().flat_map(|r| &r.codes).filter(|c| **c != Code::NONE).count();
         assert!(bytes.len() as f64 <= 0.8 * samples as f64, "{} bytes for {samples} samples", bytes.len());
-        assert_eq!(open(&bytes).unwrap(), rows);
+        assert_eq!(decode(&bytes).unwrap(), rows);
     }
 
     #[test]
-    fn a_process_at_rest_costs_next_to_nothing() {
+    fn idle_process_encodes_to_few_bytes() {
         let rows = rows(ROWS_MAX, |_, metric| Some(u64::from(metric as u8) * 1000));
-        assert!(seal(&rows).len() < 200, "{} bytes", seal(&rows).len());
+        assert!(encode(&rows).len() < 200, "{} bytes", encode(&rows).len());
     }
 
     #[test]
-    fn a_chunk_of_nothing_and_of_one() {
-        assert_eq!(open(&seal(&[])).unwrap(), []);
+    fn empty_and_single_row_chunks_round_trip() {
+        assert_eq!(decode(&encode(&[])).unwrap(), []);
         let one = rows(1, busy);
-        assert_eq!(open(&seal(&one)).unwrap(), one);
+        assert_eq!(decode(&encode(&one)).unwrap(), one);
     }
 
     #[test]
     fn every_flipped_bit_is_noticed() {
-        let bytes = seal(&rows(20, busy));
+        let bytes = encode(&rows(20, busy));
         for bit in 0..bytes.len() * 8 {
             let mut bad = bytes.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(matches!(open(&bad), Err(ChunkError::Checksum { .. })), "bit {bit}");
+            assert!(matches!(decode(&bad), Err(ChunkError::Checksum { .. })), "bit {bit}");
         }
     }
 
     proptest! {
         #[test]
-        fn any_rows_come_back(
+        fn any_rows_round_trip(
             start in 0u64..4_000_000_000_000,
             rows in prop::collection::vec((0u64..100_000, prop::collection::vec(0u16..=Code::MAX.0, Metric::ALL.len())), 0..ROWS_MAX),
         ) {
@@ -242,15 +242,15 @@ mod tests {
                 at += step * TICK_MS;
                 Row { at: Timestamp(at), codes: codes.into_iter().map(Code).collect() }
             }).collect();
-            prop_assert_eq!(open(&seal(&rows)).unwrap(), rows);
+            prop_assert_eq!(decode(&encode(&rows)).unwrap(), rows);
         }
 
         #[test]
-        fn bytes_with_a_good_checksum_are_read_or_refused(mut bytes in prop::collection::vec(any::<u8>(), 12..300)) {
+        fn arbitrary_bytes_with_valid_checksum_never_panic(mut bytes in prop::collection::vec(any::<u8>(), 12..300)) {
             bytes[0] = VERSION;
             let sum = crc32fast::hash(&bytes);
             bytes.extend(sum.to_le_bytes());
-            let _ = open(&bytes);
+            let _ = decode(&bytes);
         }
     }
 }

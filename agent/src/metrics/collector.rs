@@ -12,30 +12,30 @@ use std::time::Duration;
 
 use optimus_common::env::Clock;
 use optimus_common::usage::Point;
-use optimus_common::{AllocId, Figures};
+use optimus_common::{AllocId, ResourceStats};
 use tokio::sync::oneshot;
 
-use super::group::{GroupFiles, GroupSampler};
+use super::group::{CgroupSampler, CgroupStatFiles};
 use super::history::{History, HistoryConfig, Query, QueryError, Subject};
 use super::host::HostSampler;
 use super::rates::{self, Reading};
 
 /// Default sampling interval.
-pub const SAMPLE_EVERY: Duration = Duration::from_secs(1);
+pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of samples between saves of the history.
 const SAVE_EVERY: u64 = 60;
 /// Number of samples between counts of open files, which cost one system call per process.
 const FDS_EVERY: u64 = 10;
 /// Capacity of the command queue. When it is full, callers are told that the collector is behind.
-const ORDERS_MAX: usize = 1024;
+const COMMAND_QUEUE_MAX: usize = 1024;
 
 /// Result of a history query: for each requested metric, one point per step.
-pub type Answer = Result<Vec<Vec<Option<Point>>>, QueryError>;
+pub type QueryResult = Result<Vec<Vec<Option<Point>>>, QueryError>;
 
-enum Order {
-    Watch(AllocId, Box<GroupFiles>),
+enum CollectorCommand {
+    Watch(AllocId, Box<CgroupStatFiles>),
     Forget(AllocId),
-    Query(Query, oneshot::Sender<Answer>),
+    Query(Query, oneshot::Sender<QueryResult>),
     End,
 }
 
@@ -49,7 +49,7 @@ type Latest = BTreeMap<Subject, Reading>;
 
 /// Handle to the collector thread. Dropping it stops the thread after the current sample.
 pub struct Collector {
-    orders: SyncSender<Order>,
+    commands: SyncSender<CollectorCommand>,
     latest: Arc<Mutex<Latest>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -57,7 +57,7 @@ pub struct Collector {
 impl Collector {
     /// Starts sampling. The file system of the history directory's parent is reported as the host's disk.
     pub fn start(config: HistoryConfig, every: Duration, clock: Arc<dyn Clock>) -> io::Result<Collector> {
-        let (orders, inbox) = mpsc::sync_channel(ORDERS_MAX);
+        let (orders, inbox) = mpsc::sync_channel(COMMAND_QUEUE_MAX);
         let latest = Arc::new(Mutex::new(Latest::new()));
         let host = HostSampler::open(config.dir.parent().unwrap_or(&config.dir));
         let history = History::open(config, clock.now())?;
@@ -66,24 +66,24 @@ impl Collector {
             clock,
             host,
             history,
-            copies: BTreeMap::new(),
+            allocs: BTreeMap::new(),
             before: None,
             latest: Arc::clone(&latest),
             buffer: Vec::new(),
             samples: 0,
         };
         let thread = thread::Builder::new().name("metrics".into()).spawn(move || state.run(&inbox))?;
-        Ok(Collector { orders, latest, thread: Mutex::new(Some(thread)) })
+        Ok(Collector { commands: orders, latest, thread: Mutex::new(Some(thread)) })
     }
 
     /// Starts sampling an allocation, from the cgroup of its newest run.
-    pub fn watch(&self, alloc: AllocId, files: GroupFiles) {
-        self.order(Order::Watch(alloc, Box::new(files)));
+    pub fn watch(&self, alloc: AllocId, files: CgroupStatFiles) {
+        self.send_command(CollectorCommand::Watch(alloc, Box::new(files)));
     }
 
     /// Stops sampling an allocation. One whose cgroup has disappeared is dropped automatically.
     pub fn forget(&self, alloc: AllocId) {
-        self.order(Order::Forget(alloc));
+        self.send_command(CollectorCommand::Forget(alloc));
     }
 
     /// Newest readings of all subjects.
@@ -91,16 +91,16 @@ impl Collector {
         lock(&self.latest).iter().map(|(subject, reading)| (*subject, *reading)).collect()
     }
 
-    pub async fn query(&self, query: Query) -> Result<Answer, Unavailable> {
+    pub async fn query(&self, query: Query) -> Result<QueryResult, Unavailable> {
         let (answer, asked) = oneshot::channel();
-        if !self.order(Order::Query(query, answer)) {
+        if !self.send_command(CollectorCommand::Query(query, answer)) {
             return Err(Unavailable);
         }
         asked.await.map_err(|_| Unavailable)
     }
 
-    fn order(&self, order: Order) -> bool {
-        match self.orders.try_send(order) {
+    fn send_command(&self, command: CollectorCommand) -> bool {
+        match self.commands.try_send(command) {
             Ok(()) => true,
             Err(TrySendError::Full(_)) => {
                 tracing::warn!("the metrics collector is behind: an order to it is dropped");
@@ -113,7 +113,7 @@ impl Collector {
 
 impl Drop for Collector {
     fn drop(&mut self) {
-        let _ = self.orders.send(Order::End); // the thread may already have exited
+        let _ = self.commands.send(CollectorCommand::End); // the thread may already have exited
         let thread = self.thread.get_mut().unwrap_or_else(PoisonError::into_inner).take();
         if thread.is_some_and(|t| t.join().is_err()) {
             tracing::error!("the metrics collector panicked");
@@ -126,7 +126,7 @@ struct State {
     clock: Arc<dyn Clock>,
     host: HostSampler,
     history: History,
-    copies: BTreeMap<AllocId, Copy>,
+    allocs: BTreeMap<AllocId, SampledAlloc>,
     /// The host's previous reading.
     before: Option<Reading>,
     latest: Arc<Mutex<Latest>>,
@@ -134,22 +134,22 @@ struct State {
     samples: u64,
 }
 
-struct Copy {
-    sampler: GroupSampler,
+struct SampledAlloc {
+    sampler: CgroupSampler,
     before: Option<Reading>,
 }
 
 impl State {
-    fn run(mut self, inbox: &Receiver<Order>) {
+    fn run(mut self, inbox: &Receiver<CollectorCommand>) {
         let mut due = self.clock.monotonic();
         loop {
             let now = self.clock.monotonic();
             match inbox.recv_timeout(due.saturating_sub(now)) {
-                Ok(Order::Watch(alloc, files)) => {
-                    self.copies.insert(alloc, Copy { sampler: GroupSampler::open(&files), before: None });
+                Ok(CollectorCommand::Watch(alloc, files)) => {
+                    self.allocs.insert(alloc, SampledAlloc { sampler: CgroupSampler::open(&files), before: None });
                 }
-                Ok(Order::Forget(alloc)) => self.forget(alloc),
-                Ok(Order::Query(query, answer)) => {
+                Ok(CollectorCommand::Forget(alloc)) => self.forget(alloc),
+                Ok(CollectorCommand::Query(query, answer)) => {
                     let _ = answer.send(self.history.query(&query)); // the requester may be gone
                 }
                 Err(RecvTimeoutError::Timeout) => {
@@ -157,7 +157,7 @@ impl State {
                     // Do not catch up on missed samples, for example after a suspend.
                     due = (due + self.every).max(self.clock.monotonic());
                 }
-                Ok(Order::End) | Err(RecvTimeoutError::Disconnected) => break,
+                Ok(CollectorCommand::End) | Err(RecvTimeoutError::Disconnected) => break,
             }
         }
         self.history.save(self.clock.now());
@@ -166,23 +166,23 @@ impl State {
     fn sample(&mut self) {
         let (at, mono) = (self.clock.now(), self.clock.monotonic());
         let count_files = self.samples.is_multiple_of(FDS_EVERY);
-        let reading = Reading { at, mono, figures: self.host.read(&mut self.buffer) };
+        let reading = Reading { at, mono, stats: self.host.read(&mut self.buffer) };
         self.history.append(Subject::Host, rates::row(self.before.as_ref(), &reading));
         self.before = Some(reading);
         let mut newest = vec![(Subject::Host, reading)];
         let mut gone = Vec::new();
-        for (id, copy) in &mut self.copies {
-            let read = match copy.sampler.read(&mut self.buffer) {
+        for (id, sampled) in &mut self.allocs {
+            let read = match sampled.sampler.read(&mut self.buffer) {
                 Ok(read) => read,
                 Err(_) => {
                     gone.push(*id); // its cgroup has been removed
                     continue;
                 }
             };
-            let fds = if count_files { copy.sampler.fds(&mut self.buffer) } else { copy.before.and_then(|b| b.figures.fds) };
-            let reading = Reading { at, mono, figures: Figures { fds, ..read } };
-            self.history.append(Subject::Alloc(*id), rates::row(copy.before.as_ref(), &reading));
-            copy.before = Some(reading);
+            let fds = if count_files { sampled.sampler.fds(&mut self.buffer) } else { sampled.before.and_then(|b| b.stats.fds) };
+            let reading = Reading { at, mono, stats: ResourceStats { fds, ..read } };
+            self.history.append(Subject::Alloc(*id), rates::row(sampled.before.as_ref(), &reading));
+            sampled.before = Some(reading);
             newest.push((Subject::Alloc(*id), reading));
         }
         lock(&self.latest).extend(newest);
@@ -196,7 +196,7 @@ impl State {
     }
 
     fn forget(&mut self, alloc: AllocId) {
-        self.copies.remove(&alloc);
+        self.allocs.remove(&alloc);
         lock(&self.latest).remove(&Subject::Alloc(alloc));
         self.history.close(Subject::Alloc(alloc));
     }
@@ -216,10 +216,10 @@ mod tests {
     use super::super::Metric;
     use super::*;
 
-    fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+    fn wait_for<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
         let begun = std::time::Instant::now();
         loop {
-            if let Some(found) = look() {
+            if let Some(found) = check() {
                 return found;
             }
             assert!(begun.elapsed() < Duration::from_secs(30), "{what} did not come");
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_copy_is_sampled_until_its_group_is_gone() {
+    async fn allocation_is_sampled_until_its_cgroup_is_gone() {
         let dir = tempfile::tempdir().unwrap();
         let cpu = dir.path().join("cpuacct.usage");
         std::fs::write(&cpu, "1000000\n").unwrap();
@@ -237,13 +237,13 @@ mod tests {
         let from = clock.now();
         let collector = Collector::start(config, every, clock).unwrap();
         let alloc = AllocId(uuid::Uuid::from_u128(9));
-        collector.watch(alloc, GroupFiles { cpuacct: Some(cpu.clone()), ..GroupFiles::default() });
+        collector.watch(alloc, CgroupStatFiles { cpuacct: Some(cpu.clone()), ..CgroupStatFiles::default() });
         let has = |subject| move |c: &Collector| c.latest().into_iter().find(|(s, _)| *s == subject).map(|(_, r)| r);
         let first = wait_for("a reading", || has(Subject::Alloc(alloc))(&collector));
-        assert_eq!(first.figures.cpu_usec, Some(1000));
+        assert_eq!(first.stats.cpu_usec, Some(1000));
         // Overwrite in place: a briefly empty file would look like a removed cgroup.
         std::fs::OpenOptions::new().write(true).open(&cpu).unwrap().write_all(b"2000000\n").unwrap();
-        wait_for("the next", || has(Subject::Alloc(alloc))(&collector).filter(|r| r.figures.cpu_usec == Some(2000)));
+        wait_for("the next", || has(Subject::Alloc(alloc))(&collector).filter(|r| r.stats.cpu_usec == Some(2000)));
         assert!(has(Subject::Host)(&collector).is_some());
         std::fs::write(&cpu, "no number").unwrap();
         wait_for("its end", || has(Subject::Alloc(alloc))(&collector).is_none().then_some(()));

@@ -11,12 +11,12 @@ const BYTES_MAX: usize = 256 << 10;
 
 /// An open `/proc` or cgroup file that can be read repeatedly.
 #[derive(Debug)]
-pub struct Kept(File);
+pub struct StatFile(File);
 
-impl Kept {
+impl StatFile {
     /// Opens the file. Returns `None` if this host does not have it.
-    pub fn open(path: &Path) -> Option<Kept> {
-        File::open(path).ok().map(Kept)
+    pub fn open(path: &Path) -> Option<StatFile> {
+        File::open(path).ok().map(StatFile)
     }
 
     /// Reads the current contents. `buffer` is scratch space that is reused between reads.
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lines_of_the_kernel_are_understood() {
+    fn kernel_line_formats_are_parsed() {
         assert_eq!(field("total_cache 5\ncache 7\n", "cache"), Some(7));
         assert_eq!(field("cache x\n", "cache"), None);
         let pressure = "some avg10=0.00 avg60=0.00 avg300=0.00 total=1234\nfull avg10=0.00 avg60=0.00 avg300=0.00 total=99\n";
@@ -76,17 +76,17 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_read_anew_and_whole() {
+    fn file_is_reread_completely() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f");
         std::fs::write(&path, "1\n").unwrap();
-        let kept = Kept::open(&path).unwrap();
+        let file = StatFile::open(&path).unwrap();
         let mut buffer = Vec::new();
-        assert_eq!(kept.number(&mut buffer).unwrap(), 1);
+        assert_eq!(file.number(&mut buffer).unwrap(), 1);
         let long = "x".repeat(10_000);
         std::fs::write(&path, &long).unwrap();
-        assert_eq!(kept.read(&mut buffer).unwrap(), long);
-        assert!(kept.number(&mut buffer).is_err());
-        assert!(Kept::open(&dir.path().join("none")).is_none());
+        assert_eq!(file.read(&mut buffer).unwrap(), long);
+        assert!(file.number(&mut buffer).is_err());
+        assert!(StatFile::open(&dir.path().join("none")).is_none());
     }
 }

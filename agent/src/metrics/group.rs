@@ -3,13 +3,13 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use optimus_common::Figures;
+use optimus_common::ResourceStats;
 
-use super::files::{Kept, field, some_total};
+use super::files::{StatFile, field, some_total};
 
 /// Paths of a cgroup's statistics files. `None` for those this host lacks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct GroupFiles {
+pub struct CgroupStatFiles {
     /// CPU time in nanoseconds, on v1 only. v2 reports it in `cpu_stat`.
     pub cpuacct: Option<PathBuf>,
     pub cpu_stat: Option<PathBuf>,
@@ -27,23 +27,23 @@ pub struct GroupFiles {
 
 /// Repeatedly samples one cgroup. Fails once the cgroup is gone.
 #[derive(Debug)]
-pub struct GroupSampler {
-    cpuacct: Option<Kept>,
-    cpu_stat: Option<Kept>,
-    memory: Option<Kept>,
-    memory_stat: Option<Kept>,
-    memory_peak: Option<Kept>,
-    oom: Option<Kept>,
-    pids: Option<Kept>,
-    procs: Option<Kept>,
-    io: Option<Kept>,
-    pressure: [Option<Kept>; 3],
+pub struct CgroupSampler {
+    cpuacct: Option<StatFile>,
+    cpu_stat: Option<StatFile>,
+    memory: Option<StatFile>,
+    memory_stat: Option<StatFile>,
+    memory_peak: Option<StatFile>,
+    oom: Option<StatFile>,
+    pids: Option<StatFile>,
+    procs: Option<StatFile>,
+    io: Option<StatFile>,
+    pressure: [Option<StatFile>; 3],
 }
 
-impl GroupSampler {
-    pub fn open(files: &GroupFiles) -> GroupSampler {
-        let open = |path: &Option<PathBuf>| path.as_deref().and_then(Kept::open);
-        GroupSampler {
+impl CgroupSampler {
+    pub fn open(files: &CgroupStatFiles) -> CgroupSampler {
+        let open = |path: &Option<PathBuf>| path.as_deref().and_then(StatFile::open);
+        CgroupSampler {
             cpuacct: open(&files.cpuacct),
             cpu_stat: open(&files.cpu_stat),
             memory: open(&files.memory),
@@ -58,41 +58,41 @@ impl GroupSampler {
     }
 
     /// Reads all metrics except the number of open files.
-    pub fn read(&self, buffer: &mut Vec<u8>) -> io::Result<Figures> {
-        let mut figures = Figures::default();
+    pub fn read(&self, buffer: &mut Vec<u8>) -> io::Result<ResourceStats> {
+        let mut stats = ResourceStats::default();
         if let Some(file) = &self.cpu_stat {
             let text = file.read(buffer)?;
-            figures.cpu_usec = field(text, "usage_usec");
-            figures.throttled_usec = field(text, "throttled_usec").or_else(|| field(text, "throttled_time").map(|ns| ns / 1000));
+            stats.cpu_usec = field(text, "usage_usec");
+            stats.throttled_usec = field(text, "throttled_usec").or_else(|| field(text, "throttled_time").map(|ns| ns / 1000));
         }
         if let Some(file) = &self.cpuacct {
-            figures.cpu_usec = Some(file.number(buffer)? / 1000);
+            stats.cpu_usec = Some(file.number(buffer)? / 1000);
         }
         if let Some(file) = &self.memory {
-            figures.memory = Some(file.number(buffer)?);
+            stats.memory = Some(file.number(buffer)?);
         }
         if let Some(file) = &self.memory_stat {
             let text = file.read(buffer)?;
-            figures.inactive_file = field(text, "total_inactive_file").or_else(|| field(text, "inactive_file"));
+            stats.inactive_file = field(text, "total_inactive_file").or_else(|| field(text, "inactive_file"));
         }
         if let Some(file) = &self.memory_peak {
-            figures.memory_peak = Some(file.number(buffer)?);
+            stats.memory_peak = Some(file.number(buffer)?);
         }
         if let Some(file) = &self.oom {
-            figures.oom_kills = Some(optimus_runner::oom_kills(file.read(buffer)?));
+            stats.oom_kills = Some(optimus_runner::oom_kills(file.read(buffer)?));
         }
         if let Some(file) = &self.pids {
-            figures.pids = Some(file.number(buffer)?);
+            stats.pids = Some(file.number(buffer)?);
         }
         if let Some(file) = &self.io {
             let (read, write) = io_totals(file.read(buffer)?);
-            (figures.io_read, figures.io_write) = (Some(read), Some(write));
+            (stats.io_read, stats.io_write) = (Some(read), Some(write));
         }
-        for (file, value) in self.pressure.iter().zip([&mut figures.pressure_cpu, &mut figures.pressure_memory, &mut figures.pressure_io]) {
+        for (file, value) in self.pressure.iter().zip([&mut stats.pressure_cpu, &mut stats.pressure_memory, &mut stats.pressure_io]) {
             // If pressure accounting was disabled at boot, the file exists but cannot be read.
             *value = file.as_ref().and_then(|f| some_total(f.read(buffer).ok()?));
         }
-        Ok(figures)
+        Ok(stats)
     }
 
     /// Counts the open files of the cgroup's first [`PROCESSES_COUNTED`] processes. Costs one system call per process.
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn both_kinds_of_groups_are_read() {
+    fn v1_and_v2_cgroups_are_read() {
         let dir = tempfile::tempdir().unwrap();
         let file = |name: &str, text: &str| {
             let path = dir.path().join(name);
@@ -157,27 +157,27 @@ mod tests {
             Some(path)
         };
         let mut buffer = Vec::new();
-        let v2 = GroupFiles {
+        let v2 = CgroupStatFiles {
             cpu_stat: file("cpu.stat", "usage_usec 500\nuser_usec 1\nthrottled_usec 20\n"),
             memory: file("memory.current", "4096\n"),
             memory_stat: file("memory.stat", "anon 1\ninactive_file 96\n"),
             oom: file("memory.events", "low 0\noom 1\noom_kill 2\n"),
             pressure_cpu: file("cpu.pressure", "some avg10=0.00 avg60=0.00 avg300=0.00 total=7\n"),
-            ..GroupFiles::default()
+            ..CgroupStatFiles::default()
         };
-        let reading = GroupSampler::open(&v2).read(&mut buffer).unwrap();
+        let reading = CgroupSampler::open(&v2).read(&mut buffer).unwrap();
         assert_eq!(
             (reading.cpu_usec, reading.throttled_usec, reading.memory, reading.inactive_file),
             (Some(500), Some(20), Some(4096), Some(96))
         );
         assert_eq!((reading.oom_kills, reading.pressure_cpu, reading.pids), (Some(2), Some(7), None));
-        let v1 = GroupFiles {
+        let v1 = CgroupStatFiles {
             cpuacct: file("cpuacct.usage", "2000000\n"),
             cpu_stat: file("v1.cpu.stat", "nr_periods 1\nnr_throttled 1\nthrottled_time 3000\n"),
             memory_stat: file("v1.memory.stat", "inactive_file 1\ntotal_inactive_file 55\n"),
-            ..GroupFiles::default()
+            ..CgroupStatFiles::default()
         };
-        let reading = GroupSampler::open(&v1).read(&mut buffer).unwrap();
+        let reading = CgroupSampler::open(&v1).read(&mut buffer).unwrap();
         assert_eq!((reading.cpu_usec, reading.throttled_usec, reading.inactive_file), (Some(2000), Some(3), Some(55)));
     }
 

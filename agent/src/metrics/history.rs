@@ -14,7 +14,7 @@ use optimus_common::{AllocId, Bytes, Span, Timestamp};
 
 use super::Metric;
 use super::chunk::{self, ROWS_MAX, Row};
-use super::probed::{self, Damage, OpenError};
+use super::sled_open::{self, Damage, OpenError};
 
 /// The entity that metrics describe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -46,7 +46,7 @@ pub struct HistoryConfig {
 /// Maximum number of subjects with buffered rows. Rows of further subjects are dropped and counted.
 pub const SUBJECTS_MAX: usize = 4096;
 /// Number of partitions that the retention period is divided into.
-const STRETCHES: u64 = 4;
+const PARTITIONS: u64 = 4;
 /// Total page cache of all databases.
 const CACHE: u64 = 4 << 20;
 /// Parameters of [`History::query`].
@@ -73,18 +73,18 @@ pub struct History {
     config: HistoryConfig,
     /// Databases by the start time of their partition.
     databases: BTreeMap<u64, sled::Db>,
-    gathering: BTreeMap<Subject, Vec<Row>>,
+    buffered: BTreeMap<Subject, Vec<Row>>,
     lost: u64,
     /// The partition whose database failed to open since the last save. Avoids a retry for every subject on a full
     /// disk.
-    shut: Option<u64>,
+    failed_partition: Option<u64>,
 }
 
 impl History {
     /// Opens the existing databases. A damaged one is moved aside.
     pub fn open(config: HistoryConfig, now: Timestamp) -> io::Result<History> {
         fs::create_dir_all(&config.dir)?;
-        let mut history = History { config, databases: BTreeMap::new(), gathering: BTreeMap::new(), lost: 0, shut: None };
+        let mut history = History { config, databases: BTreeMap::new(), buffered: BTreeMap::new(), lost: 0, failed_partition: None };
         let mut starts: Vec<u64> = Vec::new();
         for entry in fs::read_dir(&history.config.dir)? {
             starts.extend(entry?.file_name().to_str().and_then(|name| name.parse::<u64>().ok()));
@@ -103,15 +103,15 @@ impl History {
 
     /// Bytes on disk.
     pub fn bytes(&self) -> Bytes {
-        Bytes(self.databases.values().map(|db| probed::guarded(|| db.size_on_disk()).unwrap_or(0)).sum())
+        Bytes(self.databases.values().map(|db| sled_open::guarded(|| db.size_on_disk()).unwrap_or(0)).sum())
     }
 
     pub fn append(&mut self, subject: Subject, row: Row) {
-        if !self.gathering.contains_key(&subject) && self.gathering.len() >= SUBJECTS_MAX {
+        if !self.buffered.contains_key(&subject) && self.buffered.len() >= SUBJECTS_MAX {
             self.lost += 1;
             return;
         }
-        let rows = self.gathering.entry(subject).or_default();
+        let rows = self.buffered.entry(subject).or_default();
         // Start a new chunk if the clock went backwards, since rows in a chunk must be in order.
         let back = rows.last().is_some_and(|last| row.at < last.at);
         let next = if rows.len() >= ROWS_MAX || back { Some(std::mem::take(rows)) } else { None };
@@ -123,23 +123,23 @@ impl History {
 
     /// Writes the buffered rows of a subject that is gone.
     pub fn close(&mut self, subject: Subject) {
-        if let Some(rows) = self.gathering.remove(&subject) {
+        if let Some(rows) = self.buffered.remove(&subject) {
             self.write(subject, &rows);
         }
     }
 
     /// Saves the buffered rows and applies the retention limits. Called once a minute.
     pub fn save(&mut self, now: Timestamp) {
-        self.shut = None;
-        let gathering = std::mem::take(&mut self.gathering);
-        for (subject, rows) in &gathering {
+        self.failed_partition = None;
+        let buffered = std::mem::take(&mut self.buffered);
+        for (subject, rows) in &buffered {
             self.write(*subject, rows);
         }
-        self.gathering = gathering;
-        let flush = |db: &sled::Db| probed::guarded(|| db.flush()).err();
+        self.buffered = buffered;
+        let flush = |db: &sled::Db| sled_open::guarded(|| db.flush()).err();
         let damaged: Vec<_> = self.databases.iter().filter_map(|(start, db)| Some((*start, flush(db)?))).collect();
         for (start, damage) in damaged {
-            self.give_up(start, &damage);
+            self.discard_damaged(start, &damage);
         }
         for start in self.databases.keys() {
             // Data that sled flushes to a grown file is not durable until the file system has recorded the new length.
@@ -184,16 +184,16 @@ impl History {
         let mut rows: Vec<Row> = Vec::new();
         let mut damaged = Vec::new();
         // The buffered chunk is also on disk as of the last save, so skip that copy.
-        let gathered = self.gathering.get(&query.subject);
+        let gathered = self.buffered.get(&query.subject);
         let gathered_from = gathered.and_then(|rows| rows.first()).map(|r| query.subject.key(r.at));
         for (start, db) in &self.databases {
-            let read = probed::guarded(|| {
+            let read = sled_open::guarded(|| {
                 for item in db.range(first.clone()..last.clone()) {
                     let (key, value) = item?;
                     if Some(&*key) == gathered_from.as_deref() {
                         continue;
                     }
-                    match chunk::open(&value) {
+                    match chunk::decode(&value) {
                         Ok(chunk) => rows.extend(chunk),
                         Err(error) => tracing::warn!(%error, "a chunk of the metric history is not readable"),
                     }
@@ -205,19 +205,19 @@ impl History {
             }
         }
         for (start, damage) in damaged {
-            self.give_up(start, &damage);
+            self.discard_damaged(start, &damage);
         }
-        rows.extend(self.gathering.get(&query.subject).into_iter().flatten().cloned());
+        rows.extend(self.buffered.get(&query.subject).into_iter().flatten().cloned());
         rows.retain(|row| (query.from..query.to).contains(&row.at));
         rows
     }
 
     fn write(&mut self, subject: Subject, rows: &[Row]) {
         let Some(first) = rows.first() else { return };
-        let start = first.at.0 - first.at.0 % self.stretch();
-        let (key, bytes) = (subject.key(first.at), chunk::seal(rows));
+        let start = first.at.0 - first.at.0 % self.partition_length();
+        let (key, bytes) = (subject.key(first.at), chunk::encode(rows));
         let written = match self.database(start) {
-            Some(db) => probed::guarded(|| db.insert(key, bytes)),
+            Some(db) => sled_open::guarded(|| db.insert(key, bytes)),
             None => {
                 self.lost += rows.len() as u64;
                 return;
@@ -225,12 +225,12 @@ impl History {
         };
         if let Err(damage) = written {
             self.lost += rows.len() as u64;
-            self.give_up(start, &damage);
+            self.discard_damaged(start, &damage);
         }
     }
 
-    fn stretch(&self) -> u64 {
-        (self.config.keep.0 / STRETCHES).max(1000)
+    fn partition_length(&self) -> u64 {
+        (self.config.keep.0 / PARTITIONS).max(1000)
     }
 
     fn path(&self, start: u64) -> PathBuf {
@@ -241,10 +241,10 @@ impl History {
         if let Some(db) = self.databases.get(&start) {
             return Some(db.clone());
         }
-        if self.shut == Some(start) {
+        if self.failed_partition == Some(start) {
             return None;
         }
-        match probed::open(&self.path(start), CACHE / (STRETCHES + 1)) {
+        match sled_open::open(&self.path(start), CACHE / (PARTITIONS + 1)) {
             Ok(db) => {
                 self.databases.insert(start, db.clone());
                 Some(db)
@@ -252,16 +252,16 @@ impl History {
             Err(error) => {
                 let error: &dyn std::error::Error = &error;
                 tracing::error!(error, "the metric history cannot be kept");
-                self.shut = Some(start);
+                self.failed_partition = Some(start);
                 None
             }
         }
     }
 
     /// Sets aside a database that turned out to be damaged. The next write creates an empty one.
-    fn give_up(&mut self, start: u64, damage: &Damage) {
+    fn discard_damaged(&mut self, start: u64, damage: &Damage) {
         self.databases.remove(&start);
-        if let Err(error) = probed::set_aside(&self.path(start), damage) {
+        if let Err(error) = sled_open::set_aside(&self.path(start), damage) {
             let error: &dyn std::error::Error = &error;
             tracing::error!(error, "a damaged metric history stays where it is");
         }
@@ -269,18 +269,18 @@ impl History {
 
     /// Drops databases that are past the retention period, and then the oldest ones until the size limit is met.
     fn rotate(&mut self, now: Timestamp) {
-        let stretch = self.stretch();
-        let over = |start: u64| Timestamp(start.saturating_add(stretch)) + self.config.keep < now;
+        let partition = self.partition_length();
+        let over = |start: u64| Timestamp(start.saturating_add(partition)) + self.config.keep < now;
         let mut drop: Vec<u64> = self.databases.keys().copied().filter(|start| over(*start)).collect();
         // Drop future partitions left by a clock that was ahead. Up to two partitions count as ordinary skew.
-        drop.extend(self.databases.keys().copied().filter(|start| *start > now.0.saturating_add(2 * stretch)));
+        drop.extend(self.databases.keys().copied().filter(|start| *start > now.0.saturating_add(2 * partition)));
         let mut bytes = self.bytes().0;
         for (start, db) in &self.databases {
             if bytes <= self.config.bytes_max.0 || self.databases.len() - drop.len() <= 1 {
                 break;
             }
             if !drop.contains(start) {
-                bytes = bytes.saturating_sub(probed::guarded(|| db.size_on_disk()).unwrap_or(0));
+                bytes = bytes.saturating_sub(sled_open::guarded(|| db.size_on_disk()).unwrap_or(0));
                 drop.push(*start);
             }
         }
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sampled_is_answered_in_steps() {
+    fn samples_are_aggregated_by_step() {
         let dir = tempfile::tempdir().unwrap();
         let mut history = History::open(config(dir.path()), START).unwrap();
         for second in (0..700).filter(|s| !(20..30).contains(s)) {
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_killed_agent_loses_what_came_after_the_last_save() {
+    fn killed_agent_loses_only_rows_since_last_save() {
         let dir = tempfile::tempdir().unwrap();
         let mut history = History::open(config(dir.path()), START).unwrap();
         for second in 0..400 {
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn old_databases_go_and_so_do_those_of_a_clock_that_was_ahead() {
+    fn expired_and_future_partitions_are_dropped() {
         let dir = tempfile::tempdir().unwrap();
         let mut history = History::open(config(dir.path()), START).unwrap();
         for hour in [0, 1, 2, 3, 4, 5, 6, 7, 400] {
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_much_goes_the_oldest_first() {
+    fn size_limit_drops_oldest_partitions_first() {
         let dir = tempfile::tempdir().unwrap();
         let mut history = History::open(HistoryConfig { bytes_max: Bytes(1), ..config(dir.path()) }, START).unwrap();
         for hour in 0..3 {
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_points_are_refused_with_the_step_that_would_do() {
+    fn too_many_points_error_suggests_a_step() {
         let dir = tempfile::tempdir().unwrap();
         let mut history = History::open(config(dir.path()), START).unwrap();
         assert_eq!(history.query(&query(0, 4000, 1)), Err(QueryError::TooMany { asked: 4000, least: Span::secs(2) }));
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_takes_nothing_is_tried_again_with_the_next_save() {
+    fn failed_database_open_is_retried_after_next_save() {
         let dir = tempfile::tempdir().unwrap();
         let mut history = History::open(config(dir.path()), START).unwrap();
         let metrics = dir.path().join("metrics");
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_history_is_an_empty_one() {
+    fn damaged_history_starts_empty() {
         let dir = tempfile::tempdir().unwrap();
         let mut history = History::open(config(dir.path()), START).unwrap();
         history.append(Subject::Host, row(1));

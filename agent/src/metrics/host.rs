@@ -3,10 +3,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use optimus_common::Figures;
+use optimus_common::ResourceStats;
 use procfs::FromRead;
 
-use super::files::{Kept, some_total};
+use super::files::{StatFile, some_total};
 
 /// Bytes of a sector in `/proc/diskstats`, whatever the device.
 const SECTOR: u64 = 512;
@@ -14,19 +14,19 @@ const SECTOR: u64 = 512;
 /// Repeatedly samples the host.
 #[derive(Debug)]
 pub struct HostSampler {
-    stat: Option<Kept>,
-    memory: Option<Kept>,
-    load: Option<Kept>,
-    net: Option<Kept>,
-    disks: Option<Kept>,
-    pressure: [Option<Kept>; 3],
+    stat: Option<StatFile>,
+    memory: Option<StatFile>,
+    load: Option<StatFile>,
+    net: Option<StatFile>,
+    disks: Option<StatFile>,
+    pressure: [Option<StatFile>; 3],
     /// The file system of this path counts as the host's disk.
     data: PathBuf,
 }
 
 impl HostSampler {
     pub fn open(data: &Path) -> HostSampler {
-        let proc = |name: &str| Kept::open(&Path::new("/proc").join(name));
+        let proc = |name: &str| StatFile::open(&Path::new("/proc").join(name));
         HostSampler {
             stat: proc("stat"),
             memory: proc("meminfo"),
@@ -39,41 +39,41 @@ impl HostSampler {
     }
 
     /// Reads the host's metrics. Unreadable ones are omitted.
-    pub fn read(&self, buffer: &mut Vec<u8>) -> Figures {
-        let mut figures = Figures::default();
-        if let Some(text) = text(&self.stat, buffer) {
-            figures.cpu_usec = busy_usec(text);
+    pub fn read(&self, buffer: &mut Vec<u8>) -> ResourceStats {
+        let mut stats = ResourceStats::default();
+        if let Some(text) = read_text(&self.stat, buffer) {
+            stats.cpu_usec = busy_usec(text);
         }
-        if let Some(memory) = text(&self.memory, buffer).and_then(|t| procfs::Meminfo::from_read(t.as_bytes()).ok()) {
-            figures.memory = Some(memory.mem_total.saturating_sub(memory.mem_free));
+        if let Some(memory) = read_text(&self.memory, buffer).and_then(|t| procfs::Meminfo::from_read(t.as_bytes()).ok()) {
+            stats.memory = Some(memory.mem_total.saturating_sub(memory.mem_free));
             let left = memory.mem_available.unwrap_or(memory.mem_free);
             // Chosen so that the working set equals total minus available memory.
-            figures.inactive_file = Some(left.saturating_sub(memory.mem_free));
+            stats.inactive_file = Some(left.saturating_sub(memory.mem_free));
         }
-        if let Some(load) = text(&self.load, buffer).and_then(|t| procfs::LoadAverage::from_read(t.as_bytes()).ok()) {
-            figures.load = Some((load.one.max(0.0) * 100.0).round() as u64);
-            figures.pids = Some(u64::from(load.max));
+        if let Some(load) = read_text(&self.load, buffer).and_then(|t| procfs::LoadAverage::from_read(t.as_bytes()).ok()) {
+            stats.load = Some((load.one.max(0.0) * 100.0).round() as u64);
+            stats.pids = Some(u64::from(load.max));
         }
-        if let Some(text) = text(&self.net, buffer) {
+        if let Some(text) = read_text(&self.net, buffer) {
             let (receive, transmit) = net_totals(text);
-            (figures.net_receive, figures.net_transmit) = (Some(receive), Some(transmit));
+            (stats.net_receive, stats.net_transmit) = (Some(receive), Some(transmit));
         }
-        if let Some(text) = text(&self.disks, buffer) {
+        if let Some(text) = read_text(&self.disks, buffer) {
             let (read, write) = disk_totals(text);
-            (figures.io_read, figures.io_write) = (Some(read), Some(write));
+            (stats.io_read, stats.io_write) = (Some(read), Some(write));
         }
-        for (file, value) in self.pressure.iter().zip([&mut figures.pressure_cpu, &mut figures.pressure_memory, &mut figures.pressure_io]) {
-            *value = text(file, buffer).and_then(some_total);
+        for (file, value) in self.pressure.iter().zip([&mut stats.pressure_cpu, &mut stats.pressure_memory, &mut stats.pressure_io]) {
+            *value = read_text(file, buffer).and_then(some_total);
         }
         if let Ok(disk) = rustix::fs::statvfs(&self.data) {
-            figures.disk = Some(disk.f_blocks.saturating_sub(disk.f_bfree).saturating_mul(disk.f_frsize));
-            figures.disk_free = Some(disk.f_bavail.saturating_mul(disk.f_frsize));
+            stats.disk = Some(disk.f_blocks.saturating_sub(disk.f_bfree).saturating_mul(disk.f_frsize));
+            stats.disk_free = Some(disk.f_bavail.saturating_mul(disk.f_frsize));
         }
-        figures
+        stats
     }
 }
 
-fn text<'b>(file: &Option<Kept>, buffer: &'b mut Vec<u8>) -> Option<&'b str> {
+fn read_text<'b>(file: &Option<StatFile>, buffer: &'b mut Vec<u8>) -> Option<&'b str> {
     let read: io::Result<&str> = file.as_ref()?.read(buffer);
     read.inspect_err(|error| tracing::debug!(%error, "failed to read a file of /proc")).ok()
 }
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn this_host_says_what_it_uses() {
+    fn host_usage_is_readable() {
         let dir = tempfile::tempdir().unwrap();
         let sampler = HostSampler::open(dir.path());
         let mut buffer = Vec::new();

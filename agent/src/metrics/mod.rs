@@ -16,7 +16,7 @@ pub mod files;
 pub mod group;
 pub mod history;
 pub mod host;
-pub mod probed;
 pub mod rates;
+pub mod sled_open;
 
 pub use optimus_common::metric::{Metric, Unit};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use optimus_common::{Figures, Timestamp};
+use optimus_common::{ResourceStats, Timestamp};
 
 use super::Metric;
 use super::chunk::Row;
@@ -13,38 +13,38 @@ pub struct Reading {
     pub at: Timestamp,
     /// The same time on the monotonic clock.
     pub mono: Duration,
-    pub figures: Figures,
+    pub stats: ResourceStats,
 }
 
 /// Minimum interval for computing a rate. Over shorter ones, counter granularity dominates.
-const SHORTEST: Duration = Duration::from_millis(50);
+const RATE_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 /// Builds the row for `now`. Rates cover the time since `before`, and are omitted without it.
 ///
 /// A counter that decreased (the subject was replaced, a device was unplugged) has no rate in this row.
 pub fn row(before: Option<&Reading>, now: &Reading) -> Row {
     let mut row = Row::empty(now.at);
-    let figures = &now.figures;
+    let stats = &now.stats;
     let mut gauge = |metric, value: Option<u64>| {
         if let Some(value) = value {
             row.set(metric, value);
         }
     };
-    gauge(Metric::Memory, figures.memory);
-    gauge(Metric::MemoryWorking, figures.memory_working());
-    gauge(Metric::MemoryPeak, figures.memory_peak);
-    gauge(Metric::OomKills, figures.oom_kills);
-    gauge(Metric::Pids, figures.pids);
-    gauge(Metric::Fds, figures.fds);
-    gauge(Metric::Load, figures.load);
-    gauge(Metric::Disk, figures.disk);
-    gauge(Metric::DiskFree, figures.disk_free);
+    gauge(Metric::Memory, stats.memory);
+    gauge(Metric::MemoryWorking, stats.memory_working());
+    gauge(Metric::MemoryPeak, stats.memory_peak);
+    gauge(Metric::OomKills, stats.oom_kills);
+    gauge(Metric::Pids, stats.pids);
+    gauge(Metric::Fds, stats.fds);
+    gauge(Metric::Load, stats.load);
+    gauge(Metric::Disk, stats.disk);
+    gauge(Metric::DiskFree, stats.disk_free);
     let Some(before) = before else { return row };
     let elapsed = now.mono.saturating_sub(before.mono);
-    if elapsed < SHORTEST {
+    if elapsed < RATE_INTERVAL_MIN {
         return row;
     }
-    let (elapsed, before) = (elapsed.as_micros(), &before.figures);
+    let (elapsed, before) = (elapsed.as_micros(), &before.stats);
     // `units` is the resulting rate of a counter that grows by one per microsecond.
     let mut rate = |metric, before: Option<u64>, now: Option<u64>, units: u128| {
         if let (Some(before), Some(now)) = (before, now)
@@ -56,15 +56,15 @@ pub fn row(before: Option<&Reading>, now: &Reading) -> Row {
     };
     const MILLI: u128 = 1000;
     const A_SECOND: u128 = 1_000_000;
-    rate(Metric::Cpu, before.cpu_usec, figures.cpu_usec, MILLI);
-    rate(Metric::CpuThrottled, before.throttled_usec, figures.throttled_usec, MILLI);
-    rate(Metric::PressureCpu, before.pressure_cpu, figures.pressure_cpu, MILLI);
-    rate(Metric::PressureMemory, before.pressure_memory, figures.pressure_memory, MILLI);
-    rate(Metric::PressureIo, before.pressure_io, figures.pressure_io, MILLI);
-    rate(Metric::IoRead, before.io_read, figures.io_read, A_SECOND);
-    rate(Metric::IoWrite, before.io_write, figures.io_write, A_SECOND);
-    rate(Metric::NetReceive, before.net_receive, figures.net_receive, A_SECOND);
-    rate(Metric::NetTransmit, before.net_transmit, figures.net_transmit, A_SECOND);
+    rate(Metric::Cpu, before.cpu_usec, stats.cpu_usec, MILLI);
+    rate(Metric::CpuThrottled, before.throttled_usec, stats.throttled_usec, MILLI);
+    rate(Metric::PressureCpu, before.pressure_cpu, stats.pressure_cpu, MILLI);
+    rate(Metric::PressureMemory, before.pressure_memory, stats.pressure_memory, MILLI);
+    rate(Metric::PressureIo, before.pressure_io, stats.pressure_io, MILLI);
+    rate(Metric::IoRead, before.io_read, stats.io_read, A_SECOND);
+    rate(Metric::IoWrite, before.io_write, stats.io_write, A_SECOND);
+    rate(Metric::NetReceive, before.net_receive, stats.net_receive, A_SECOND);
+    rate(Metric::NetTransmit, before.net_transmit, stats.net_transmit, A_SECOND);
     row
 }
 
@@ -72,19 +72,31 @@ pub fn row(before: Option<&Reading>, now: &Reading) -> Row {
 mod tests {
     use super::*;
 
-    fn at(ms: u64, figures: Figures) -> Reading {
-        Reading { at: Timestamp(1_800_000_000_000 + ms), mono: Duration::from_millis(ms), figures }
+    fn at(ms: u64, figures: ResourceStats) -> Reading {
+        Reading { at: Timestamp(1_800_000_000_000 + ms), mono: Duration::from_millis(ms), stats: figures }
     }
 
     #[test]
     fn rates_are_over_the_time_that_passed() {
         let before = at(
             1000,
-            Figures { cpu_usec: Some(5_000_000), io_read: Some(1000), memory: Some(900), inactive_file: Some(1000), ..Figures::default() },
+            ResourceStats {
+                cpu_usec: Some(5_000_000),
+                io_read: Some(1000),
+                memory: Some(900),
+                inactive_file: Some(1000),
+                ..ResourceStats::default()
+            },
         );
         let now = at(
             3000,
-            Figures { cpu_usec: Some(6_000_000), io_read: Some(5000), memory: Some(900), inactive_file: Some(200), ..Figures::default() },
+            ResourceStats {
+                cpu_usec: Some(6_000_000),
+                io_read: Some(5000),
+                memory: Some(900),
+                inactive_file: Some(200),
+                ..ResourceStats::default()
+            },
         );
         let row = row(Some(&before), &now);
         assert_eq!(row.get(Metric::Cpu), Some(500), "half a core");
@@ -94,19 +106,19 @@ mod tests {
     }
 
     #[test]
-    fn the_first_reading_has_no_rates_and_a_total_that_went_back_has_none_either() {
-        let now = at(1000, Figures { cpu_usec: Some(10), pids: Some(3), ..Figures::default() });
+    fn first_reading_and_decreased_counter_have_no_rate() {
+        let now = at(1000, ResourceStats { cpu_usec: Some(10), pids: Some(3), ..ResourceStats::default() });
         assert_eq!(row(None, &now).get(Metric::Cpu), None);
         assert_eq!(row(None, &now).get(Metric::Pids), Some(3));
-        let later = at(2000, Figures { cpu_usec: Some(5), ..Figures::default() });
+        let later = at(2000, ResourceStats { cpu_usec: Some(5), ..ResourceStats::default() });
         assert_eq!(row(Some(&now), &later).get(Metric::Cpu), None);
         assert_eq!(row(Some(&now), &now).get(Metric::Cpu), None, "no time has passed");
     }
 
     #[test]
     fn the_wall_clock_may_jump() {
-        let before = at(1000, Figures { cpu_usec: Some(0), ..Figures::default() });
-        let now = Reading { at: Timestamp(5), ..at(2000, Figures { cpu_usec: Some(250_000), ..Figures::default() }) };
+        let before = at(1000, ResourceStats { cpu_usec: Some(0), ..ResourceStats::default() });
+        let now = Reading { at: Timestamp(5), ..at(2000, ResourceStats { cpu_usec: Some(250_000), ..ResourceStats::default() }) };
         assert_eq!(row(Some(&before), &now).get(Metric::Cpu), Some(250));
     }
 }

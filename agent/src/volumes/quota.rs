@@ -12,15 +12,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use optimus_common::units::Bytes;
-use optimus_host::tree::Root;
+use optimus_host::safe_tar::ConfinedDir;
 
 /// First project id used by the agent, above the ids that administrators and engines assign from 1 upwards.
-const PROJECTS: u32 = 1 << 30;
+const FIRST_PROJECT_ID: u32 = 1 << 30;
 /// Flag that makes new entries in a directory inherit its project.
 const INHERIT: u32 = 0x200;
 const GET: libc::c_int = 0x0080_0007;
 const SET: libc::c_int = 0x0080_0008;
-const OF_PROJECTS: libc::c_int = 2;
+const PROJECT_QUOTA: libc::c_int = 2;
 /// Marks only the block limits as valid in a request.
 const BLOCK_LIMITS: u32 = 1;
 /// Unit of quota limits, in bytes.
@@ -39,7 +39,7 @@ struct Attributes {
 }
 
 impl Attributes {
-    fn of(file: BorrowedFd<'_>) -> io::Result<Attributes> {
+    fn read(file: BorrowedFd<'_>) -> io::Result<Attributes> {
         let mut found = Attributes::default();
         // SAFETY: FS_IOC_FSGETXATTR fills one such struct.
         match unsafe { libc::ioctl(file.as_raw_fd(), 0x801c_581f, &raw mut found) } {
@@ -56,10 +56,10 @@ impl Attributes {
     }
 }
 
-fn quota(dir: &File, order: libc::c_int, project: u32, of: &mut libc::dqblk) -> io::Result<()> {
-    let order = (order << 8) | OF_PROJECTS;
+fn quotactl(dir: &File, command: libc::c_int, project: u32, block: &mut libc::dqblk) -> io::Result<()> {
+    let command = (command << 8) | PROJECT_QUOTA;
     // SAFETY: both commands take one such struct.
-    match unsafe { libc::syscall(libc::SYS_quotactl_fd, dir.as_raw_fd(), order, project, std::ptr::from_mut(of)) } {
+    match unsafe { libc::syscall(libc::SYS_quotactl_fd, dir.as_raw_fd(), command, project, std::ptr::from_mut(block)) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
@@ -69,37 +69,37 @@ fn quota(dir: &File, order: libc::c_int, project: u32, of: &mut libc::dqblk) -> 
 ///
 /// # Errors
 /// Fails if the file system has project quotas and they cannot be set.
-pub fn bound(dir: &Path, size: Option<Bytes>) -> io::Result<Option<Bytes>> {
+pub fn apply(dir: &Path, size: Option<Bytes>) -> io::Result<Option<Bytes>> {
     let file = File::open(dir)?;
-    let Ok(mut own) = Attributes::of(file.as_fd()) else { return Ok(None) };
-    let is_new = own.project < PROJECTS;
+    let Ok(mut own) = Attributes::read(file.as_fd()) else { return Ok(None) };
+    let is_new = own.project < FIRST_PROJECT_ID;
     if is_new && size.is_none() {
         return Ok(None);
     }
     // The project id comes from the inode number. A deleted directory takes its usage with it, so a reused id starts
     // empty.
-    let project = if is_new { PROJECTS | (file.metadata()?.ino() as u32 & (PROJECTS - 1)) } else { own.project };
+    let project = if is_new { FIRST_PROJECT_ID | (file.metadata()?.ino() as u32 & (FIRST_PROJECT_ID - 1)) } else { own.project };
     // SAFETY: all zero is a valid value of these numbers.
-    let mut held: libc::dqblk = unsafe { std::mem::zeroed() };
-    if quota(&file, GET, project, &mut held).is_err() {
+    let mut current: libc::dqblk = unsafe { std::mem::zeroed() };
+    if quotactl(&file, GET, project, &mut current).is_err() {
         return Ok(None);
     }
     if is_new {
         (own.project, own.flags) = (project, own.flags | INHERIT);
         own.set(file.as_fd())?;
-        Root::open(dir)?.each(|file, is_dir| {
-            let mut own = Attributes::of(file)?;
+        ConfinedDir::open(dir)?.walk(|file, is_dir| {
+            let mut own = Attributes::read(file)?;
             (own.project, own.flags) = (project, if is_dir { own.flags | INHERIT } else { own.flags });
             own.set(file)
         })?;
     }
     let blocks = size.map_or(0, |size| size.0.div_ceil(BLOCK)); // zero is no limit
-    if held.dqb_bhardlimit != blocks {
+    if current.dqb_bhardlimit != blocks {
         // SAFETY: as above.
         let mut wanted: libc::dqblk = unsafe { std::mem::zeroed() };
         (wanted.dqb_bhardlimit, wanted.dqb_valid) = (blocks, BLOCK_LIMITS);
-        quota(&file, SET, project, &mut wanted)?;
+        quotactl(&file, SET, project, &mut wanted)?;
     }
-    quota(&file, GET, project, &mut held)?;
-    Ok(Some(Bytes(held.dqb_curspace)))
+    quotactl(&file, GET, project, &mut current)?;
+    Ok(Some(Bytes(current.dqb_curspace)))
 }

@@ -34,10 +34,10 @@ default_ulimits = ["nofile=4096:4096", "nproc=4096:4096"]
 /// Timeout for the engine to start. It normally takes a few seconds.
 const UP_MAX: Duration = Duration::from_secs(180);
 /// The message with which dockerd gives up on containerd after 15 s, which is too early on a busy machine.
-const IMPATIENT: &str = "timeout waiting for containerd to start";
+const CONTAINERD_TIMEOUT_MESSAGE: &str = "timeout waiting for containerd to start";
 
 /// Allows one engine at a time, since they share the host's network.
-static ONE: Mutex<()> = Mutex::new(());
+static ENGINE_LOCK: Mutex<()> = Mutex::new(());
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -62,7 +62,7 @@ pub struct Engine {
 impl Engine {
     /// A running engine with [`IMAGE`].
     pub fn new() -> Self {
-        let one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
+        let one = ENGINE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let net = Claim::new("bridges", 200);
         let (bridge, bridge_ip) = (format!("optbr{}", std::process::id()), format!("10.219.{}.1", net.number + 20));
         run("ip", &["link", "add", &bridge, "type", "bridge"]);
@@ -77,7 +77,7 @@ impl Engine {
 
     /// Podman as its packages set it up, behind its own socket.
     pub fn podman() -> Self {
-        let one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
+        let one = ENGINE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let dir = tempfile::tempdir().unwrap();
         let (bridge, bridge_ip) = (String::new(), "127.0.0.1".to_owned());
         let mut engine = Engine { kind: Kind::Podman, dir, bridge_ip, bridge, _net: None, child: None, trust: None, _one: one };
@@ -128,7 +128,7 @@ impl Engine {
         while !self.docker_try(&["info"]).status.success() {
             let ended = self.child.as_mut().unwrap().try_wait().unwrap().is_some();
             let log = fs::read_to_string(self.dir.path().join("dockerd.log")).unwrap_or_default();
-            assert!((!ended || log.contains(IMPATIENT)) && Instant::now() < deadline, "dockerd does not come up: {log}");
+            assert!((!ended || log.contains(CONTAINERD_TIMEOUT_MESSAGE)) && Instant::now() < deadline, "dockerd does not come up: {log}");
             if ended {
                 self.child = Some(spawn());
             }
@@ -211,7 +211,7 @@ impl Drop for Engine {
             Kind::Docker => run("ip", &["link", "del", &self.bridge]),
             Kind::Podman => {
                 unmount_below(self.dir.path());
-                forget_rules();
+                remove_firewall_rules();
             }
         }
     }
@@ -227,7 +227,7 @@ fn unmount_below(dir: &Path) {
 }
 
 /// Removes the firewall chains that Podman leaves behind, and the rules that jump to them.
-fn forget_rules() {
+fn remove_firewall_rules() {
     for table in ["nat", "filter"] {
         let rules = Command::new("iptables").args(["-t", table, "-S"]).output().unwrap();
         let rules = String::from_utf8(rules.stdout).unwrap();

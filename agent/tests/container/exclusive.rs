@@ -13,21 +13,21 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::engine::Engine;
 use crate::support::until;
 use crate::survival::{self, LEASE};
-use crate::{contained, copy, groups, name, node};
+use crate::{container_name, container_spec, leftover_cgroups, node, replica};
 
 /// Time between the lease expiry on a silent node and the start of a replacement elsewhere.
-const SPARE: Duration = Duration::from_secs(7);
+const REPLACEMENT_MARGIN: Duration = Duration::from_secs(7);
 
 fn exclusive() -> DesiredAlloc {
-    let mut spec = contained("exec sleep 1000");
+    let mut spec = container_spec("exec sleep 1000");
     spec.placement.exclusive = true;
-    copy(78, &spec, None)
+    replica(78, &spec, None)
 }
 
 /// Not a test: the agent process that the tests below spawn.
 #[test]
 fn agent_process() {
-    survival::be_agent_of(exclusive());
+    survival::run_agent_process(exclusive());
 }
 
 /// An agent process that is killed on drop, even if stopped. A failing test prints its unread output.
@@ -57,23 +57,23 @@ impl Drop for Agent {
 }
 
 /// Waits until an attempt is running and returns its pid.
-fn runs(engine: &Engine, attempt: u32) -> u32 {
+fn wait_for_pid(engine: &Engine, attempt: u32) -> u32 {
     until("it runs", || {
-        let found = engine.docker_try(&["inspect", "--format", "{{.State.Pid}}", &name(exclusive().id, attempt)]);
+        let found = engine.docker_try(&["inspect", "--format", "{{.State.Pid}}", &container_name(exclusive().id, attempt)]);
         String::from_utf8(found.stdout).unwrap().trim().parse::<u32>().ok().filter(|&pid| pid != 0)
     })
 }
 
-fn lives(pid: u32) -> bool {
+fn is_alive(pid: u32) -> bool {
     start_time(pid).is_some_and(|(_, state)| state != 'Z')
 }
 
 /// Asserts that the container ends before a replacement could start, and that it cannot be restarted.
-fn ends_with_its_lease(engine: &Engine, attempt: u32, pid: u32) {
+fn assert_ends_with_lease(engine: &Engine, attempt: u32, pid: u32) {
     let begun = Instant::now();
-    until("it is ended without its agent", || (!lives(pid)).then_some(()));
-    assert!(begun.elapsed() < LEASE + SPARE, "{:?}", begun.elapsed());
-    let container = name(exclusive().id, attempt);
+    until("it is ended without its agent", || (!is_alive(pid)).then_some(()));
+    assert!(begun.elapsed() < LEASE + REPLACEMENT_MARGIN, "{:?}", begun.elapsed());
+    let container = container_name(exclusive().id, attempt);
     let runs = || engine.docker(&["inspect", "--format", "{{.State.Running}}", &container]) == "true";
     until("its engine has noticed", || (!runs()).then_some(()));
     let again = engine.docker_try(&["start", &container]);
@@ -85,18 +85,18 @@ fn an_exclusive_container_ends_with_its_lease_whether_its_agent_is_stopped_or_ki
     let engine = Engine::new();
     let dir = tempfile::tempdir().unwrap();
     let owner = format!("optimus-test-{}-lease", std::process::id());
-    let start = || Agent(survival::agent("exclusive::agent_process", &engine, dir.path(), &owner));
+    let start = || Agent(survival::spawn_agent("exclusive::agent_process", &engine, dir.path(), &owner));
     let first = start();
-    let pid = runs(&engine, 1);
+    let pid = wait_for_pid(&engine, 1);
     drop(first);
     let (killed, mut second) = (Instant::now(), start());
     until("the lease of the first is over", || (killed.elapsed() > LEASE + Duration::from_secs(1)).then_some(()));
-    assert!(lives(pid), "the next agent has found who keeps the lease, and renews it");
+    assert!(is_alive(pid), "the next agent has found who keeps the lease, and renews it");
 
     // Pause the agent. When it resumes, it learns why the container ended.
     let mut statuses = BufReader::new(second.0.stdout.take().unwrap()).lines();
     second.signal(Signal::STOP);
-    until("it is ended without its agent", || (!lives(pid)).then_some(()));
+    until("it is ended without its agent", || (!is_alive(pid)).then_some(()));
     second.signal(Signal::CONT);
     let exit = statuses.find_map(|line| {
         let status: AllocStatus = serde_json::from_str(line.unwrap().strip_prefix("status ")?).unwrap();
@@ -106,43 +106,43 @@ fn an_exclusive_container_ends_with_its_lease_whether_its_agent_is_stopped_or_ki
     // The container restarts immediately, so the reason is only in its exit record.
     let record = fs::read_to_string(dir.path().join("agent/allocs").join(exclusive().id.to_string()).join("1/container-end")).unwrap();
     assert!(record.contains("lease_ended"), "{record}");
-    let pid = runs(&engine, 2);
+    let pid = wait_for_pid(&engine, 2);
     drop(second);
-    ends_with_its_lease(&engine, 2, pid);
+    assert_ends_with_lease(&engine, 2, pid);
 
     // A new agent has a new lease, so the next attempt may run.
     let third = start();
-    runs(&engine, 3);
+    wait_for_pid(&engine, 3);
     third.leave();
-    assert!(engine.containers().is_empty() && groups(&owner).is_empty(), "{:?}", groups(&owner));
+    assert!(engine.containers().is_empty() && leftover_cgroups(&owner).is_empty(), "{:?}", leftover_cgroups(&owner));
 }
 
 #[test]
-fn so_does_one_of_podman() {
+fn exclusive_podman_container_ends_with_its_lease() {
     let engine = Engine::podman();
     let dir = tempfile::tempdir().unwrap();
     let owner = format!("optimus-test-{}-podlease", std::process::id());
-    let agent = Agent(survival::agent("exclusive::agent_process", &engine, dir.path(), &owner));
-    let pid = runs(&engine, 1);
+    let agent = Agent(survival::spawn_agent("exclusive::agent_process", &engine, dir.path(), &owner));
+    let pid = wait_for_pid(&engine, 1);
     agent.signal(Signal::STOP);
-    ends_with_its_lease(&engine, 1, pid);
+    assert_ends_with_lease(&engine, 1, pid);
     agent.signal(Signal::CONT);
-    runs(&engine, 2);
+    wait_for_pid(&engine, 2);
     agent.leave();
-    assert!(engine.containers().is_empty() && groups(&owner).is_empty(), "{:?}", groups(&owner));
+    assert!(engine.containers().is_empty() && leftover_cgroups(&owner).is_empty(), "{:?}", leftover_cgroups(&owner));
 }
 
 /// The process is gone before it can be looked up, and the engine notices a moment later.
 #[test]
-fn one_that_ends_at_once_is_told_as_it_ended() {
+fn exclusive_container_that_exits_immediately_reports_its_exit_code() {
     let engine = Engine::new();
     let mut node = node(&engine);
-    until("the engine is there", || node.workloads().facts().drivers.contains(&"container".to_owned()).then_some(()));
-    node.workloads().leased(Duration::from_secs(600)); // the monotonic clock started with this agent
-    let mut spec = contained("exit 3");
+    until("the engine is there", || node.handler().facts().drivers.contains(&"container".to_owned()).then_some(()));
+    node.handler().on_lease_granted(Duration::from_secs(600)); // the monotonic clock started with this agent
+    let mut spec = container_spec("exit 3");
     spec.placement.exclusive = true;
-    let copy = copy(79, &spec, None);
-    node.want([copy.clone()]);
+    let copy = replica(79, &spec, None);
+    node.add_desired([copy.clone()]);
     let ended = node.until(copy.id, "waiting for its next start", |s| s.phase == Phase::Backoff);
-    assert!(matches!(ended.reason.as_ref().map(Reason::root), Some(Reason::Exited { exit }) if exit.code == Some(3)), "{ended:?}");
+    assert!(matches!(ended.reason.as_ref().map(Reason::root_cause), Some(Reason::Exited { exit }) if exit.code == Some(3)), "{ended:?}");
 }

@@ -16,26 +16,28 @@ use std::time::{Duration, Instant};
 use engine::{Engine, IMAGE};
 use optimus_agent::testing::{desired, probe};
 use optimus_common::AllocId;
-use optimus_common::attach::{Ask, End, Size, Terminal};
+use optimus_common::attach::{AttachExit, AttachRequest, Terminal, TerminalSize};
 use optimus_common::protocol::{DesiredAlloc, Phase};
 use optimus_common::reason::Reason;
-use optimus_common::spec::{Check, Container, Driver, Io, Mount, Network, Port, Probe, Run, Sandbox, Sidecar, Source, WorkloadSpec};
+use optimus_common::spec::{
+    Check, CommandLine, Container, ContainerNetwork, Driver, Io, Mount, MountSource, Port, Probe, SandboxProfile, Sidecar, WorkloadSpec,
+};
 use optimus_common::time::Span;
 use optimus_common::units::{Bytes, Millicores};
 use support::{Node, shell, until};
 
 /// A container of [`IMAGE`] with this shell line.
-fn contained(line: &str) -> WorkloadSpec {
-    with(line, |_| {})
+fn container_spec(line: &str) -> WorkloadSpec {
+    container_spec_with(line, |_| {})
 }
 
-fn with(line: &str, change: impl FnOnce(&mut Container)) -> WorkloadSpec {
-    let mut container = Container::of(IMAGE);
+fn container_spec_with(line: &str, change: impl FnOnce(&mut Container)) -> WorkloadSpec {
+    let mut container = Container::from_image(IMAGE);
     change(&mut container);
     WorkloadSpec { driver: Driver::Container(Box::new(container)), ..shell(line) }
 }
 
-fn copy(n: u128, spec: &WorkloadSpec, port: Option<u16>) -> DesiredAlloc {
+fn replica(n: u128, spec: &WorkloadSpec, port: Option<u16>) -> DesiredAlloc {
     let ports = port.map(|p| ("http".to_owned(), p)).into_iter().collect();
     DesiredAlloc { index: n as u32, ports, ..desired(n, spec) }
 }
@@ -46,13 +48,13 @@ fn node(engine: &Engine) -> Node {
     Node::with(|config| config.container_engine = Some(socket))
 }
 
-fn name(id: AllocId, attempt: u32) -> String {
+fn container_name(id: AllocId, attempt: u32) -> String {
     format!("optimus-{id}-{attempt}")
 }
 
 /// A tiny web server on `$PORT`, ready when it answers.
 fn web() -> WorkloadSpec {
-    let mut spec = contained("exec httpd -f -p $PORT -h /");
+    let mut spec = container_spec("exec httpd -f -p $PORT -h /");
     spec.ports = vec![Port { name: "http".parse().unwrap(), fixed: None }];
     spec.health.readiness = Some(probe(Check::Http { path: "/mark".into() }));
     spec
@@ -67,18 +69,18 @@ fn get(port: u16, path: &str) -> String {
 }
 
 #[test]
-fn ten_copies_start_together_serve_their_ports_and_leave_nothing() {
+fn ten_replicas_start_together_serve_their_ports_and_leave_nothing() {
     let engine = Engine::new();
     engine.docker(&["run", "--detach", "--name", "stranger", "--label", "optimus.alloc=not-ours", IMAGE, "sleep", "1000"]);
     let mut node = node(&engine);
-    until("the engine is there", || node.workloads().facts().drivers.contains(&"container".to_owned()).then_some(()));
+    until("the engine is there", || node.handler().facts().drivers.contains(&"container".to_owned()).then_some(()));
     let (plain, mut inner) = (web(), web());
     if let Driver::Container(container) = &mut inner.driver {
         container.ports.insert("http".into(), 8080);
     }
-    let copies: Vec<_> = (0..10).map(|n| copy(n + 1, if n == 0 { &inner } else { &plain }, Some(node.ports.0 + n as u16))).collect();
+    let copies: Vec<_> = (0..10).map(|n| replica(n + 1, if n == 0 { &inner } else { &plain }, Some(node.ports.0 + n as u16))).collect();
     let begun = Instant::now();
-    node.want(copies.clone());
+    node.add_desired(copies.clone());
     let statuses: Vec<_> = copies.iter().map(|c| node.ready(c.id)).collect();
     println!("10 containers ready after {:?}", begun.elapsed());
     let begun = Instant::now();
@@ -93,14 +95,14 @@ fn ten_copies_start_together_serve_their_ports_and_leave_nothing() {
     let status = &statuses[3];
     let cgroup = std::fs::read_to_string(format!("/proc/{}/cgroup", status.pid.unwrap())).unwrap();
     assert!(cgroup.contains(&format!("/{}-containers/{}.1/", node.owner, status.id)), "{cgroup}");
-    let label = engine.docker(&["inspect", "--format", "{{index .Config.Labels \"optimus.workload\"}}", &name(status.id, 1)]);
+    let label = engine.docker(&["inspect", "--format", "{{index .Config.Labels \"optimus.workload\"}}", &container_name(status.id, 1)]);
     assert_eq!(label, "web");
     node.drop_all();
     until("only strangers are left", || (engine.containers().len() == 11).then_some(()));
     assert!(engine.containers().contains(&"stranger".to_owned()));
     assert_eq!(engine.docker(&["inspect", "--format", "{{.State.Running}}", "stranger"]), "true");
     assert!(node.stop_all());
-    assert!(groups(&node.owner).is_empty(), "{:?}", groups(&node.owner));
+    assert!(leftover_cgroups(&node.owner).is_empty(), "{:?}", leftover_cgroups(&node.owner));
 }
 
 /// An engine accepts connections on a published port as soon as the container starts.
@@ -114,71 +116,72 @@ fn a_container_is_ready_when_its_program_listens() {
         container.ports.insert("http".into(), 8080);
     }
     spec.health.readiness = Some(probe(Check::Tcp));
-    let copy = copy(1, &spec, Some(node.ports.0));
-    node.want([copy.clone()]);
+    let copy = replica(1, &spec, Some(node.ports.0));
+    node.add_desired([copy.clone()]);
     let early = node.until(copy.id, "not ready", |s| matches!(s.reason, Some(Reason::NotReady { .. })));
     let Some(Reason::NotReady { last, port, .. }) = early.reason else { panic!() };
     assert_eq!((last.as_str(), port), ("nothing listens on port 8080 inside", Some(8080)));
     let argv = ["touch", "/tmp/go"].map(str::to_owned).to_vec();
-    assert_eq!(node.attach(copy.id, Ask::Exec { argv, terminal: None }, b"").0, End::Code(0));
+    assert_eq!(node.attach(copy.id, AttachRequest::Exec { argv, terminal: None }, b"").0, AttachExit::Code(0));
     node.ready(copy.id);
     assert!(get(copy.ports[0].1, "/mark").contains(" 200 "));
 }
 
 #[test]
-fn people_go_into_a_container_as_into_a_process() {
+fn exec_file_copy_and_port_forwarding_work_in_a_container() {
     let engine = Engine::new();
     let mut node = node(&engine);
     let mut spec = web();
     if let Driver::Container(container) = &mut spec.driver {
         container.ports.insert("http".into(), 8080);
     }
-    let copy = copy(1, &spec, Some(node.ports.0));
-    node.want([copy.clone()]);
+    let copy = replica(1, &spec, Some(node.ports.0));
+    node.add_desired([copy.clone()]);
     node.ready(copy.id);
-    let exec = |line: &str, terminal| Ask::Exec { argv: ["/bin/sh", "-c", line].map(str::to_owned).to_vec(), terminal };
+    let exec = |line: &str, terminal| AttachRequest::Exec { argv: ["/bin/sh", "-c", line].map(str::to_owned).to_vec(), terminal };
     let (end, output) = node.attach(copy.id, exec("cat; echo $PORT; exit 3", None), b"hello\n");
-    assert_eq!((end, String::from_utf8(output).unwrap().as_str()), (End::Code(3), "hello\n8080\n"));
-    let terminal = Terminal { size: Size { columns: 77, rows: 22 }, name: "vt100".into() };
+    assert_eq!((end, String::from_utf8(output).unwrap().as_str()), (AttachExit::Code(3), "hello\n8080\n"));
+    let terminal = Terminal { size: TerminalSize { columns: 77, rows: 22 }, name: "vt100".into() };
     // The engine sets the terminal size just after the start, and `stty` reports none until then.
     let line = "while ! size=$(stty size 2>&1 | grep '^[1-9]') && [ $((n += 1)) -lt 600 ]; do usleep 50000; done; echo $size; echo $TERM";
     let (end, output) = node.attach(copy.id, exec(line, Some(terminal)), b"");
-    assert_eq!((end, String::from_utf8(output).unwrap().replace('\r', "")), (End::Code(0), "22 77\nvt100\n".into()));
+    assert_eq!((end, String::from_utf8(output).unwrap().replace('\r', "")), (AttachExit::Code(0), "22 77\nvt100\n".into()));
 
     // File copy and port forwarding need no helper program in the container.
-    let (end, archive) = node.attach(copy.id, Ask::Download { path: "/mark".into() }, b"");
-    assert_eq!(end, End::Code(0));
-    let (end, _) = node.attach(copy.id, Ask::Upload { path: "/copied".into() }, &archive);
-    assert_eq!(end, End::Code(0));
+    let (end, archive) = node.attach(copy.id, AttachRequest::Download { path: "/mark".into() }, b"");
+    assert_eq!(end, AttachExit::Code(0));
+    let (end, _) = node.attach(copy.id, AttachRequest::Upload { path: "/copied".into() }, &archive);
+    assert_eq!(end, AttachExit::Code(0));
     let (end, _) = node.attach(copy.id, exec("cmp /mark /copied", None), b"");
-    assert_eq!(end, End::Code(0));
+    assert_eq!(end, AttachExit::Code(0));
     // This port is only reachable inside the container.
-    let (end, output) = node.attach(copy.id, Ask::Forward { port: 8080 }, b"GET /mark HTTP/1.0\r\n\r\n");
-    assert!(end == End::Code(0) && String::from_utf8_lossy(&output).contains(" 200 "), "{end:?}");
-    let (end, _) = node.attach(copy.id, Ask::Forward { port: 8081 }, b"");
-    assert_eq!(end, End::Error("it does not listen on port 8081, but on 8080".into()));
+    let (end, output) = node.attach(copy.id, AttachRequest::Forward { port: 8080 }, b"GET /mark HTTP/1.0\r\n\r\n");
+    assert!(end == AttachExit::Code(0) && String::from_utf8_lossy(&output).contains(" 200 "), "{end:?}");
+    let (end, _) = node.attach(copy.id, AttachRequest::Forward { port: 8081 }, b"");
+    assert_eq!(end, AttachExit::Error("it does not listen on port 8081, but on 8080".into()));
 }
 
 /// Returns the leftover container cgroup directories of a node, in any hierarchy.
-fn groups(owner: &str) -> Vec<std::path::PathBuf> {
+fn leftover_cgroups(owner: &str) -> Vec<std::path::PathBuf> {
     let mut roots = vec![std::path::PathBuf::from("/sys/fs/cgroup")];
     roots.extend(std::fs::read_dir("/sys/fs/cgroup").unwrap().map(|e| e.unwrap().path()));
     roots.into_iter().map(|root| root.join(format!("{owner}-containers"))).filter(|dir| dir.exists()).collect()
 }
 
 #[test]
-fn ends_are_told_exactly_and_the_neighbour_does_not_notice() {
+fn exit_reasons_are_exact_and_neighbour_is_unaffected() {
     let engine = Engine::new();
     let mut node = node(&engine);
-    let neighbour = copy(1, &web(), Some(node.ports.0));
-    node.want([neighbour.clone()]);
+    let neighbour = replica(1, &web(), Some(node.ports.0));
+    node.add_desired([neighbour.clone()]);
     let before = node.ready(neighbour.id);
 
-    let mut hog = contained("echo eating; exec dd if=/dev/zero of=/dev/null bs=300M count=1");
+    let mut hog = container_spec("echo eating; exec dd if=/dev/zero of=/dev/null bs=300M count=1");
     hog.resources.memory_limit = Bytes::mib(64);
     hog.resources.memory_request = Bytes::mib(64);
-    let (hog, liar, quick) = (copy(2, &hog, None), copy(3, &contained("exit 137"), None), copy(4, &contained("echo done; exit 3"), None));
-    node.want([hog.clone(), liar.clone(), quick.clone()]);
+    let (hog, liar, quick) =
+        (replica(2, &hog, None), replica(3, &container_spec("exit 137"), None), replica(4, &container_spec("echo done; exit 3"), None));
+    node.add_desired([hog.clone(), liar.clone(), quick.clone()]);
     let ended = |status: &optimus_common::protocol::AllocStatus| status.last_exit.is_some();
     let status = node.until(hog.id, "out of memory", ended);
     let oom = status.last_exit.as_ref().and_then(|exit| exit.oom);
@@ -189,11 +192,11 @@ fn ends_are_told_exactly_and_the_neighbour_does_not_notice() {
     let status = node.until(quick.id, "ended", ended);
     assert_eq!((status.last_exit.unwrap().code, status.last_lines), (Some(3), vec!["done".to_owned()]));
 
-    let mut child = contained("dd if=/dev/zero of=/dev/null bs=300M count=1; echo child ended with $?; exit 0");
+    let mut child = container_spec("dd if=/dev/zero of=/dev/null bs=300M count=1; echo child ended with $?; exit 0");
     child.resources.memory_limit = Bytes::mib(64);
     child.resources.memory_request = Bytes::mib(64);
-    let child = copy(5, &child, None);
-    node.want([child.clone()]);
+    let child = replica(5, &child, None);
+    node.add_desired([child.clone()]);
     let exit = node.until(child.id, "ended", ended).last_exit.unwrap();
     assert_eq!(exit.code, Some(0));
     assert!(exit.oom.is_some(), "the kill of a child is told: {exit:?}");
@@ -206,17 +209,17 @@ fn ends_are_told_exactly_and_the_neighbour_does_not_notice() {
 fn cpu_and_process_limits_hold_and_are_read_without_the_engine() {
     let engine = Engine::new();
     let mut node = node(&engine);
-    let mut spec = contained("for i in 1 2 3 4; do (while :; do :; done) & done; wait");
+    let mut spec = container_spec("for i in 1 2 3 4; do (while :; do :; done) & done; wait");
     spec.resources.cpu = Millicores(200);
     spec.resources.pids = 32; // runc itself needs a dozen threads to start a container
     spec.resources.io = Io { write: Some(Bytes::mib(8)), ..Io::default() };
-    let burner = copy(1, &spec, None);
-    node.want([burner.clone()]);
+    let burner = replica(1, &spec, None);
+    node.add_desired([burner.clone()]);
     let pid = node.until(burner.id, "running", |s| s.phase == Phase::Running && s.pid.is_some()).pid.unwrap();
-    let group = optimus_agent::isolation::group_of(pid).unwrap();
+    let group = optimus_agent::isolation::cgroup_of(pid).unwrap();
     until("all children burn", || (group.pids().len() == 5).then_some(()));
     assert_eq!(group.read_back().pids, Some(32));
-    let disk = optimus_agent::isolation::Disk::of(engine.dir.path()).unwrap();
+    let disk = optimus_agent::isolation::Disk::from_path(engine.dir.path()).unwrap();
     assert_eq!(group.io_limits(&disk).write, Some(Bytes::mib(8)));
     let (from, begun) = (group.usage().unwrap().cpu_usec, Instant::now());
     let used = || group.usage().unwrap().cpu_usec - from;
@@ -227,7 +230,7 @@ fn cpu_and_process_limits_hold_and_are_read_without_the_engine() {
     // Resize while running, up and down, in both the engine's cgroup and the agent's parent cgroup.
     for (cpu, memory) in [(1500, 256), (100, 64)] {
         (spec.resources.cpu, spec.resources.memory_limit) = (Millicores(cpu), Bytes::mib(memory));
-        node.want([copy(1, &spec, None)]);
+        node.add_desired([replica(1, &spec, None)]);
         let status = node.until(burner.id, "resized", |s| s.limits == Some(spec.resources) && s.reason.is_none());
         assert_eq!((status.pid, status.restarts), (Some(pid), 0));
         let limits = group.read_back();
@@ -236,50 +239,50 @@ fn cpu_and_process_limits_hold_and_are_read_without_the_engine() {
 }
 
 #[test]
-fn commands_check_health_inside_and_late_ones_are_ended() {
+fn command_checks_run_in_container_and_are_killed_on_timeout() {
     let engine = Engine::new();
     let mut node = node(&engine);
-    let mut spec = contained("sleep 1; touch /tmp/ready; exec sleep 1000");
+    let mut spec = container_spec("sleep 1; touch /tmp/ready; exec sleep 1000");
     let argv = |words: &[&str]| words.iter().map(|w| (*w).to_owned()).collect::<Vec<_>>();
     // An engine may take seconds for a command on a busy machine.
     let asks = |words: &[&str]| Probe { timeout: Span::secs(20), ..probe(Check::Command { argv: argv(words) }) };
     spec.health.readiness = Some(asks(&["test", "-e", "/tmp/ready"]));
-    let good = copy(1, &spec, None);
+    let good = replica(1, &spec, None);
     spec.health.readiness = Some(asks(&["sh", "-c", "echo no database; exit 7"]));
-    let bad = copy(2, &spec, None);
+    let bad = replica(2, &spec, None);
     spec.health.readiness = Some(Probe { timeout: Span::millis(300), ..asks(&["sleep", "777"]) });
-    let late = copy(3, &spec, None);
-    node.want([good.clone(), bad.clone(), late.clone()]);
+    let late = replica(3, &spec, None);
+    node.add_desired([good.clone(), bad.clone(), late.clone()]);
     node.ready(good.id);
     let says = |status: &optimus_common::protocol::AllocStatus, what: &str| matches!(&status.reason, Some(Reason::NotReady { last, .. }) if last.contains(what));
     node.until(bad.id, "not ready with its reason", |s| says(s, "exit status 7: no database"));
     let status = node.until(late.id, "not ready for being late", |s| says(s, "no answer within 300ms"));
-    let group = optimus_agent::isolation::group_of(status.pid.unwrap()).unwrap();
+    let group = optimus_agent::isolation::cgroup_of(status.pid.unwrap()).unwrap();
     // At most two commands: the current check and one being killed.
     until("late commands do not pile up", || (group.pids().len() <= 3).then_some(()));
 }
 
 #[test]
-fn mounts_users_networks_and_commands_are_as_asked() {
+fn mounts_users_networks_and_commands_follow_the_spec() {
     let engine = Engine::new();
     let mut node = node(&engine);
     let data = tempfile::tempdir().unwrap();
     std::fs::write(data.path().join("given"), "from the host\n").unwrap();
     let mount = |source, target: &str, read_only| Mount { source, target: target.into(), read_only };
-    let path = Source::Path(data.path().display().to_string());
+    let path = MountSource::Path(data.path().display().to_string());
     let line = "cat /data/given; echo x > /data/new || echo read-only; id; echo kept > /cache/kept; ls /sys/class/net; pwd; sleep 1000";
-    let mut spec = with(line, |c| {
-        c.mounts = vec![mount(path, "/data", true), mount(Source::Volume("cache".into()), "/cache", false)];
-        c.network = Network::None;
+    let mut spec = container_spec_with(line, |c| {
+        c.mounts = vec![mount(path, "/data", true), mount(MountSource::Volume("cache".into()), "/cache", false)];
+        c.network = ContainerNetwork::None;
     });
     spec.user = None;
     spec.dir = Some("/tmp".into());
-    let a = copy(1, &spec, None);
-    let mut words = with("", |c| c.entrypoint = Some(vec!["/bin/echo".into(), "entry".into()]));
-    words.run = Run::Argv(vec!["and".into(), "$HOME".into()]);
+    let a = replica(1, &spec, None);
+    let mut words = container_spec_with("", |c| c.entrypoint = Some(vec!["/bin/echo".into(), "entry".into()]));
+    words.run = CommandLine::Argv(vec!["and".into(), "$HOME".into()]);
     words.user = Some("1234:5678".into());
-    let b = copy(2, &words, None);
-    node.want([a.clone(), b.clone()]);
+    let b = replica(2, &words, None);
+    node.add_desired([a.clone(), b.clone()]);
     let lines = until("it printed", || Some(node.logs(a.id, None)).filter(|l| l.iter().any(|l| l == "/tmp")));
     assert!(lines.contains(&"from the host".to_owned()) && lines.contains(&"read-only".to_owned()), "{lines:?}");
     assert!(lines.contains(&"lo".to_owned()) && !lines.contains(&"eth0".to_owned()), "{lines:?}");
@@ -295,33 +298,33 @@ fn mounts_users_networks_and_commands_are_as_asked() {
     let agents = node.config.data_dir.display().to_string();
     let sock = engine.socket().display().to_string();
     for (n, source) in [agents, sock, "/".to_owned(), "/nonexistent".to_owned()].into_iter().enumerate() {
-        let spec = with("sleep 1000", |c| c.mounts = vec![mount(Source::Path(source), "/data", false)]);
-        let copy = copy(10 + n as u128, &spec, None);
-        node.want([copy.clone()]);
+        let spec = container_spec_with("sleep 1000", |c| c.mounts = vec![mount(MountSource::Path(source), "/data", false)]);
+        let copy = replica(10 + n as u128, &spec, None);
+        node.add_desired([copy.clone()]);
         let status = node.until(copy.id, "refused", |s| s.phase == Phase::Backoff);
-        assert!(matches!(status.reason.unwrap().root(), Reason::StartFailed { step, .. } if step.starts_with("mount ")));
+        assert!(matches!(status.reason.unwrap().root_cause(), Reason::StartFailed { step, .. } if step.starts_with("mount ")));
     }
 }
 
 #[test]
-fn what_belongs_before_and_beside_it_runs_in_the_container() {
+fn before_commands_and_sidecars_run_in_the_container() {
     let engine = Engine::new();
     let mut node = node(&engine);
     let run = |line: &str| shell(line).run;
-    let mut spec = contained("echo main; [ -e /tmp/made ] && echo it is there; exec sleep 1000");
+    let mut spec = container_spec("echo main; [ -e /tmp/made ] && echo it is there; exec sleep 1000");
     spec.inside.before = vec![run("echo first; touch /tmp/made")];
     let ready = Some(run("[ -e /tmp/up ]"));
     spec.inside.sidecars = vec![Sidecar { name: "side".parse().unwrap(), run: run("echo side; touch /tmp/up; exec sleep 1000"), ready }];
     spec.health.readiness = Some(probe(Check::Command { argv: vec!["true".into()] }));
     spec.inside.after_stop = Some(run("echo cleans up; [ -e /tmp/made ] || echo in a container of its own"));
-    let good = copy(1, &spec, None);
+    let good = replica(1, &spec, None);
     spec.inside.after_stop = None;
     spec.inside.before = vec![run("echo no luck; exit 9")];
-    let failing = copy(2, &spec, None);
+    let failing = replica(2, &spec, None);
     spec.inside.before = vec![run("echo waits; exec sleep 1000")];
     spec.stop.grace = Span::secs(90);
-    let waiting = copy(3, &spec, None);
-    node.want([good.clone(), failing.clone(), waiting.clone()]);
+    let waiting = replica(3, &spec, None);
+    node.add_desired([good.clone(), failing.clone(), waiting.clone()]);
     until("all of it has run, in order", || (node.logs(good.id, None) == ["side", "first", "main", "it is there"]).then_some(()));
     let failed = node.until(failing.id, "ended", |s| s.last_exit.is_some());
     assert_eq!(failed.last_exit.unwrap().code, Some(9));
@@ -338,17 +341,17 @@ fn what_belongs_before_and_beside_it_runs_in_the_container() {
 }
 
 #[test]
-fn a_strict_one_writes_to_its_tmp_and_has_no_powers() {
+fn strict_sandbox_allows_only_tmp_writes_and_drops_capabilities() {
     let engine = Engine::new();
     let mut node = node(&engine);
     let line = "touch /tmp/mine && echo wrote its own; touch /new 2>&1; grep CapBnd /proc/self/status; exec sleep 1000";
-    let copies = [None, Some(Sandbox::Strict), Some(Sandbox::None)].into_iter().zip(1..).map(|(sandbox, n)| {
-        let mut spec = contained(line);
+    let copies = [None, Some(SandboxProfile::Strict), Some(SandboxProfile::None)].into_iter().zip(1..).map(|(sandbox, n)| {
+        let mut spec = container_spec(line);
         spec.inside.sandbox = sandbox;
-        copy(n, &spec, None)
+        replica(n, &spec, None)
     });
     let copies: Vec<_> = copies.collect();
-    node.want(copies.clone());
+    node.add_desired(copies.clone());
     let said =
         |n: usize| until("it has tried", || Some(node.logs(copies[n].id, None)).filter(|l| l.iter().any(|l| l.starts_with("CapBnd"))));
     let strict = said(1);
@@ -359,7 +362,7 @@ fn a_strict_one_writes_to_its_tmp_and_has_no_powers() {
 }
 
 #[test]
-fn a_container_has_its_volume_alone_under_the_next_agent_too() {
+fn container_keeps_exclusive_volume_across_agent_restart() {
     let engine = Engine::new();
     let mut node = node(&engine);
     let on_volume = |mut spec: WorkloadSpec| {
@@ -367,28 +370,28 @@ fn a_container_has_its_volume_alone_under_the_next_agent_too() {
         (spec.stop.grace, spec.restart.delay) = (Span::millis(100), Span::millis(100));
         spec
     };
-    let (first, next) = (copy(1, &on_volume(contained("sleep 1000")), None), copy(2, &on_volume(shell("sleep 1000")), None));
-    node.want([first.clone()]);
+    let (first, next) = (replica(1, &on_volume(container_spec("sleep 1000")), None), replica(2, &on_volume(shell("sleep 1000")), None));
+    node.add_desired([first.clone()]);
     node.until(first.id, "running", |s| s.phase == Phase::Running);
-    node.die();
+    node.crash();
     node.start();
     node.until(first.id, "found", |s| s.phase == Phase::Running);
     // A server would place both only if it did not know about the first.
-    node.want([next.clone()]);
-    node.until(next.id, "refused", |s| s.reason.as_ref().is_some_and(|reason| reason.root().to_string().contains("data.lock")));
+    node.add_desired([next.clone()]);
+    node.until(next.id, "refused", |s| s.reason.as_ref().is_some_and(|reason| reason.root_cause().to_string().contains("data.lock")));
     node.stop(first.id);
     node.until(next.id, "running", |s| s.phase == Phase::Running);
 }
 
 #[test]
-fn a_stop_is_asked_for_and_then_enforced() {
+fn stop_sends_signal_then_kills_after_grace() {
     let engine = Engine::new();
     let mut node = node(&engine);
-    let polite = copy(1, &contained("trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 0.05; done"), None);
-    let mut deaf = contained("trap '' TERM; echo up; while :; do sleep 0.05; done");
+    let polite = replica(1, &container_spec("trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 0.05; done"), None);
+    let mut deaf = container_spec("trap '' TERM; echo up; while :; do sleep 0.05; done");
     deaf.stop.grace = Span::millis(500);
-    let deaf = copy(2, &deaf, None);
-    node.want([polite.clone(), deaf.clone()]);
+    let deaf = replica(2, &deaf, None);
+    node.add_desired([polite.clone(), deaf.clone()]);
     for copy in [&polite, &deaf] {
         until("it is up", || node.logs(copy.id, None).contains(&"up".to_owned()).then_some(()));
         node.stop(copy.id);
@@ -402,28 +405,28 @@ fn a_stop_is_asked_for_and_then_enforced() {
 }
 
 #[test]
-fn what_cannot_start_says_why_and_leaves_nothing() {
+fn failed_starts_report_reason_and_leave_nothing() {
     let engine = Engine::new();
     let mut node = node(&engine);
     let holder = std::net::TcpListener::bind(("0.0.0.0", node.ports.0)).unwrap();
-    let mut missing = contained("");
-    missing.run = Run::Argv(vec!["no-such-program".into()]);
-    let mut never = with("true", |c| c.pull = optimus_common::spec::Pull::Never);
+    let mut missing = container_spec("");
+    missing.run = CommandLine::Argv(vec!["no-such-program".into()]);
+    let mut never = container_spec_with("true", |c| c.pull = optimus_common::spec::PullPolicy::Never);
     if let Driver::Container(container) = &mut never.driver {
         container.image = "no-such-image:1".into();
     }
-    let (taken, missing, never) = (copy(1, &web(), Some(node.ports.0)), copy(2, &missing, None), copy(3, &never, None));
-    let network = copy(4, &with("sleep 1", |c| c.network = Network::Named("no-such-network".into())), None);
-    node.want([taken.clone(), missing.clone(), never.clone(), network.clone()]);
+    let (taken, missing, never) = (replica(1, &web(), Some(node.ports.0)), replica(2, &missing, None), replica(3, &never, None));
+    let network = replica(4, &container_spec_with("sleep 1", |c| c.network = ContainerNetwork::Named("no-such-network".into())), None);
+    node.add_desired([taken.clone(), missing.clone(), never.clone(), network.clone()]);
     let status = node.until(taken.id, "moved on", |s| s.phase == Phase::Failed);
     assert!(matches!(status.reason, Some(Reason::PortTaken { port, .. }) if port == node.ports.0), "{status:?}");
     let status = node.until(missing.id, "refused", |s| s.phase == Phase::Backoff);
-    assert!(matches!(status.reason.unwrap().root(), Reason::CommandNotFound { command } if command == "no-such-program"));
+    assert!(matches!(status.reason.unwrap().root_cause(), Reason::CommandNotFound { command } if command == "no-such-program"));
     let status = node.until(never.id, "refused", |s| s.phase == Phase::Backoff);
-    let text = status.reason.unwrap().root().to_string();
+    let text = status.reason.unwrap().root_cause().to_string();
     assert!(text.contains("no-such-image:1") && text.contains("never"), "{text}");
     let status = node.until(network.id, "refused", |s| s.phase == Phase::Backoff);
-    assert!(status.reason.unwrap().root().to_string().contains("no-such-network"));
+    assert!(status.reason.unwrap().root_cause().to_string().contains("no-such-network"));
     drop(holder);
     node.drop_all();
     until("nothing is left", || engine.containers().is_empty().then_some(()));

@@ -1,24 +1,24 @@
 //! Tests of the container driver with Podman, which implements Docker's API with some differences.
 
 use optimus_agent::isolation::CgroupRoot;
-use optimus_common::attach::{Ask, End};
+use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::units::{Bytes, Millicores};
 
 use crate::engine::Engine;
 use crate::support::until;
-use crate::{contained, copy, get, groups, node, web};
+use crate::{container_spec, get, leftover_cgroups, node, replica, web};
 
 #[test]
-fn podman_runs_copies_as_docker_does() {
+fn podman_runs_replicas_like_docker() {
     let engine = Engine::podman();
     let mut node = node(&engine);
-    until("the engine is there", || node.workloads().facts().drivers.contains(&"container".to_owned()).then_some(()));
+    until("the engine is there", || node.handler().facts().drivers.contains(&"container".to_owned()).then_some(()));
     let mut spec = web();
-    let web = copy(1, &spec, Some(node.ports.0));
-    let mut hog = contained("echo eating; exec dd if=/dev/zero of=/dev/null bs=300M count=1");
+    let web = replica(1, &spec, Some(node.ports.0));
+    let mut hog = container_spec("echo eating; exec dd if=/dev/zero of=/dev/null bs=300M count=1");
     (hog.resources.memory_limit, hog.resources.memory_request) = (Bytes::mib(64), Bytes::mib(64));
-    let (hog, quick) = (copy(2, &hog, None), copy(3, &contained("echo done; echo bad >&2; exit 3"), None));
-    node.want([web.clone(), hog.clone(), quick.clone()]);
+    let (hog, quick) = (replica(2, &hog, None), replica(3, &container_spec("echo done; echo bad >&2; exit 3"), None));
+    node.add_desired([web.clone(), hog.clone(), quick.clone()]);
     let before = node.ready(web.id);
     assert!(get(node.ports.0, "/mark").contains(" 200 "));
     let status = node.until(hog.id, "out of memory", |s| s.last_exit.is_some());
@@ -29,23 +29,23 @@ fn podman_runs_copies_as_docker_does() {
     assert_eq!((status.last_exit.unwrap().code, status.last_lines.len()), (Some(3), 2));
 
     let argv = ["/bin/sh", "-c", "cat; echo $PORT; exit 3"].map(str::to_owned).to_vec();
-    let (end, output) = node.attach(web.id, Ask::Exec { argv, terminal: None }, b"hello\n");
-    assert_eq!((end, String::from_utf8(output).unwrap()), (End::Code(3), format!("hello\n{}\n", node.ports.0)));
+    let (end, output) = node.attach(web.id, AttachRequest::Exec { argv, terminal: None }, b"hello\n");
+    assert_eq!((end, String::from_utf8(output).unwrap()), (AttachExit::Code(3), format!("hello\n{}\n", node.ports.0)));
 
     // Resize while running, then restart the agent.
     spec.resources.cpu = Millicores(1500);
     spec.resources.memory_limit = Bytes::mib(256);
-    node.want([copy(1, &spec, Some(node.ports.0))]);
+    node.add_desired([replica(1, &spec, Some(node.ports.0))]);
     node.until(web.id, "resized", |s| s.limits == Some(spec.resources) && s.reason.is_none());
-    let group = optimus_agent::isolation::group_of(before.pid.unwrap()).unwrap();
+    let group = optimus_agent::isolation::cgroup_of(before.pid.unwrap()).unwrap();
     let limits = group.read_back();
     assert_eq!((limits.cpu_millicores, limits.memory_limit), (Some(1500), Some(Bytes::mib(256).0)));
-    node.die();
+    node.crash();
     node.start();
     let after = node.ready(web.id);
     assert_eq!((after.pid, after.restarts), (before.pid, 0));
     node.drop_all();
     until("nothing is left", || engine.containers().is_empty().then_some(()));
     assert!(node.stop_all());
-    assert!(groups(&node.owner).is_empty(), "{:?}", groups(&node.owner));
+    assert!(leftover_cgroups(&node.owner).is_empty(), "{:?}", leftover_cgroups(&node.owner));
 }

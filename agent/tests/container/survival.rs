@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use optimus_agent::agent::AgentConfig;
 use optimus_agent::testing::test_env;
-use optimus_common::lease::ASK_EVERY;
-use optimus_common::protocol::{AllocStatus, Desired, DesiredAlloc, Phase};
+use optimus_common::lease::LEASE_RENEW_INTERVAL;
+use optimus_common::protocol::{AllocStatus, DesiredAlloc, DesiredSetFrame, Phase};
 use optimus_common::reason::Reason;
 use optimus_common::units::Bytes;
 
 use crate::engine::{Engine, IMAGE};
 use crate::support::{agent_in, runner, until};
-use crate::{contained, copy, groups, name, node, web};
+use crate::{container_name, container_spec, leftover_cgroups, node, replica, web};
 
 const LINES: usize = 30_000;
 /// A real server grants 8 s. This is longer, so that the next agent starts before expiry even on a busy machine.
@@ -24,12 +24,12 @@ pub const LEASE: Duration = Duration::from_secs(12);
 /// it is killed.
 #[test]
 fn agent_process() {
-    be_agent_of(copy(77, &talker(), None));
+    run_agent_process(replica(77, &line_printer(), None));
 }
 
 /// In a process started by [`spawn_agent`], runs an agent with this allocation until it is killed or its stdin closes.
 /// It prints each status to stdout, and renews the lease as if a server had granted it.
-pub fn be_agent_of(alloc: DesiredAlloc) {
+pub fn run_agent_process(alloc: DesiredAlloc) {
     let Ok(dir) = std::env::var("OPTIMUS_TEST_DIR") else { return };
     let config = AgentConfig {
         data_dir: Path::new(&dir).join("agent"),
@@ -48,26 +48,26 @@ pub fn be_agent_of(alloc: DesiredAlloc) {
     runtime.block_on(async {
         let env = test_env();
         let agent = agent_in(config, env.clone()).await;
-        let workloads = agent.workloads();
+        let workloads = agent.request_handler();
         // Wait for the engine, as a server would: a start without it would count as a restart.
         while !workloads.facts().drivers.contains(&"container".to_owned()) {
             workloads.facts_changed().await;
         }
-        workloads.accept(Desired { generation: 1, allocs: vec![alloc] }).await.unwrap();
+        workloads.accept(DesiredSetFrame { generation: 1, allocs: vec![alloc] }).await.unwrap();
         let closed = tokio::task::spawn_blocking(|| std::io::stdin().lines().count());
         let report = async {
             let mut report = workloads.full_report();
             loop {
                 for status in &report.statuses {
-                    println!("status {}", serde_json::to_string(&status.open::<AllocStatus>().unwrap()).unwrap());
+                    println!("status {}", serde_json::to_string(&status.decode::<AllocStatus>().unwrap()).unwrap());
                 }
                 report = workloads.next_report().await;
             }
         };
         let renew = async {
             loop {
-                workloads.leased(env.clock.monotonic() + LEASE);
-                env.clock.sleep(ASK_EVERY).await;
+                workloads.on_lease_granted(env.clock.monotonic() + LEASE);
+                env.clock.sleep(LEASE_RENEW_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -80,18 +80,18 @@ pub fn be_agent_of(alloc: DesiredAlloc) {
 }
 
 /// A workload that prints numbered lines on both streams, with pauses, and then keeps running.
-fn talker() -> optimus_common::spec::WorkloadSpec {
+fn line_printer() -> optimus_common::spec::WorkloadSpec {
     let line = format!(
         "i=0; while [ $i -lt {LINES} ]; do echo line $i; [ $((i % 100)) = 0 ] && echo err $i >&2; \
          [ $((i % 1000)) = 0 ] && sleep 0.1; i=$((i+1)); done; echo end; exec sleep 1000"
     );
-    let mut spec = contained(&line);
+    let mut spec = container_spec(&line);
     spec.logs.size = Bytes::mib(64);
     spec
 }
 
 /// Spawns an agent process. `test` names the test function that calls [`run_agent_process`].
-pub fn agent(test: &str, engine: &Engine, dir: &Path, owner: &str) -> Child {
+pub fn spawn_agent(test: &str, engine: &Engine, dir: &Path, owner: &str) -> Child {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", test, "--nocapture"]).env("OPTIMUS_TEST_DIR", dir);
     command.env("OPTIMUS_TEST_OWNER", owner).env("OPTIMUS_TEST_ENGINE", engine.socket());
@@ -99,7 +99,7 @@ pub fn agent(test: &str, engine: &Engine, dir: &Path, owner: &str) -> Child {
 }
 
 fn lines_of(dir: &Path) -> Vec<String> {
-    let id = copy(77, &talker(), None).id;
+    let id = replica(77, &line_printer(), None).id;
     let segments = optimus_agent::logs::segments::list(&dir.join("agent/allocs").join(id.to_string())).unwrap();
     let text: String = segments.iter().map(|s| std::fs::read_to_string(&s.path).unwrap()).collect();
     let (whole, _) = text.rsplit_once('\n').unwrap_or_default(); // the last one may be half written
@@ -107,13 +107,13 @@ fn lines_of(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn an_agent_killed_again_and_again_starts_nothing_twice_and_no_line_is_lost_or_doubled() {
+fn repeated_agent_kills_duplicate_no_container_and_no_log_line() {
     let engine = Engine::new();
     let dir = tempfile::tempdir().unwrap();
     let owner = format!("optimus-test-{}-ckill", std::process::id());
     // Kill later in each round: before anything exists, during create, during start, and while logs are copied.
     for round in 0..24u64 {
-        let mut process = agent("survival::agent_process", &engine, dir.path(), &owner);
+        let mut process = spawn_agent("survival::agent_process", &engine, dir.path(), &owner);
         std::thread::sleep(Duration::from_millis(20 + round * 25)); // chooses the moment of the kill; it does not wait for anything
         process.kill().unwrap();
         process.wait().unwrap();
@@ -121,7 +121,7 @@ fn an_agent_killed_again_and_again_starts_nothing_twice_and_no_line_is_lost_or_d
     // The engine may still create a container for a killed agent's request. Nothing starts it, and the next agent
     // removes it.
     assert!(engine.docker(&["ps", "--quiet"]).lines().count() <= 1, "{:?}", engine.containers());
-    let mut last = agent("survival::agent_process", &engine, dir.path(), &owner);
+    let mut last = spawn_agent("survival::agent_process", &engine, dir.path(), &owner);
     let mut statuses = BufReader::new(last.stdout.take().unwrap()).lines();
     let status = statuses.find_map(|line| {
         let status: AllocStatus = serde_json::from_str(line.unwrap().strip_prefix("status ")?).unwrap();
@@ -141,25 +141,27 @@ fn an_agent_killed_again_and_again_starts_nothing_twice_and_no_line_is_lost_or_d
         drop(line);
     }
     assert!(last.wait().unwrap().success());
-    assert!(engine.containers().is_empty() && groups(&owner).is_empty(), "{:?}", groups(&owner));
+    assert!(engine.containers().is_empty() && leftover_cgroups(&owner).is_empty(), "{:?}", leftover_cgroups(&owner));
 }
 
 #[test]
-fn what_happened_while_no_agent_was_there_is_known_to_the_next() {
+fn next_agent_learns_what_happened_while_none_was_running() {
     let engine = Engine::new();
     let mut node = node(&engine);
-    let lives = copy(1, &web(), Some(node.ports.0));
-    let mut ends = contained("while [ ! -e /tmp/end ]; do sleep 0.05; done; echo last words; exit 42");
+    let lives = replica(1, &web(), Some(node.ports.0));
+    let mut ends = container_spec("while [ ! -e /tmp/end ]; do sleep 0.05; done; echo last words; exit 42");
     ends.restart.delay = optimus_common::time::Span::secs(20);
-    let ends = copy(2, &ends, None);
-    node.want([lives.clone(), ends.clone()]);
+    let ends = replica(2, &ends, None);
+    node.add_desired([lives.clone(), ends.clone()]);
     let before = node.ready(lives.id);
     node.until(ends.id, "running", |s| s.phase == Phase::Running);
-    node.die();
-    engine.docker(&["exec", &name(ends.id, 1), "touch", "/tmp/end"]);
-    until("it ended", || (engine.docker(&["inspect", "--format", "{{.State.Running}}", &name(ends.id, 1)]) == "false").then_some(()));
+    node.crash();
+    engine.docker(&["exec", &container_name(ends.id, 1), "touch", "/tmp/end"]);
+    until("it ended", || {
+        (engine.docker(&["inspect", "--format", "{{.State.Running}}", &container_name(ends.id, 1)]) == "false").then_some(())
+    });
     // Add a container with this agent's label but an unknown allocation, and one of another owner.
-    let label = engine.docker(&["inspect", "--format", "{{index .Config.Labels \"optimus.owner\"}}", &name(lives.id, 1)]);
+    let label = engine.docker(&["inspect", "--format", "{{index .Config.Labels \"optimus.owner\"}}", &container_name(lives.id, 1)]);
     engine.docker(&["run", "--detach", "--name", "leaked", "--label", &format!("optimus.owner={label}"), IMAGE, "sleep", "1000"]);
     engine.docker(&["run", "--detach", "--name", "stranger", "--label", "optimus.owner=another", IMAGE, "sleep", "1000"]);
     node.start();
@@ -172,31 +174,31 @@ fn what_happened_while_no_agent_was_there_is_known_to_the_next() {
 }
 
 #[test]
-fn an_engine_that_goes_is_told_and_its_copies_are_back_when_it_returns() {
+fn engine_outage_is_reported_and_containers_return_with_it() {
     let mut engine = Engine::new();
     let mut node = node(&engine);
-    let (web, plain) = (copy(1, &web(), Some(node.ports.0)), copy(2, &crate::support::shell("sleep 1000"), None));
-    node.want([web.clone(), plain.clone()]);
+    let (web, plain) = (replica(1, &web(), Some(node.ports.0)), replica(2, &crate::support::shell("sleep 1000"), None));
+    node.add_desired([web.clone(), plain.clone()]);
     node.ready(web.id);
     let process = node.until(plain.id, "running", |s| s.phase == Phase::Running);
-    let has_driver = |node: &crate::support::Node| node.workloads().facts().drivers.contains(&"container".to_owned());
+    let has_driver = |node: &crate::support::Node| node.handler().facts().drivers.contains(&"container".to_owned());
     assert!(has_driver(&node));
     engine.stop();
     while has_driver(&node) {
-        let workloads = node.workloads();
+        let workloads = node.handler();
         node.block_on(async { workloads.facts_changed().await }); // also wakes for unrelated changes
     }
-    assert!(node.workloads().facts().unenforced.iter().any(|u| u.starts_with("container: ")), "{:?}", node.workloads().facts());
-    let is_missed = |node: &crate::support::Node| node.workloads().facts().conditions.iter().any(|c| c.kind == "engine_down");
+    assert!(node.handler().facts().unenforced.iter().any(|u| u.starts_with("container: ")), "{:?}", node.handler().facts());
+    let is_missed = |node: &crate::support::Node| node.handler().facts().conditions.iter().any(|c| c.kind == "engine_down");
     until("it is told of the node", || is_missed(&node).then_some(()));
     // Whether the container ended with the engine or is merely unknown, the reason names the engine and nothing hangs.
-    let down = |s: &AllocStatus| matches!(s.reason.as_ref().map(Reason::root), Some(Reason::EngineDown { .. }));
+    let down = |s: &AllocStatus| matches!(s.reason.as_ref().map(Reason::root_cause), Some(Reason::EngineDown { .. }));
     node.until(web.id, "of a stopped engine", down);
-    let late = copy(3, &contained("sleep 1000"), None);
-    node.want([late.clone()]);
+    let late = replica(3, &container_spec("sleep 1000"), None);
+    node.add_desired([late.clone()]);
     node.until(late.id, "waiting for the engine", down);
     // An agent that starts without the engine neither assumes its containers are gone nor starts duplicates.
-    node.die();
+    node.crash();
     let begun = Instant::now();
     node.start();
     assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", begun.elapsed());
@@ -209,14 +211,14 @@ fn an_engine_that_goes_is_told_and_its_copies_are_back_when_it_returns() {
 }
 
 #[test]
-fn a_container_somebody_removed_is_made_again() {
+fn externally_removed_container_is_recreated() {
     let engine = Engine::new();
     let mut node = node(&engine);
-    let web = copy(1, &web(), Some(node.ports.0));
-    node.want([web.clone()]);
+    let web = replica(1, &web(), Some(node.ports.0));
+    node.add_desired([web.clone()]);
     node.ready(web.id);
-    engine.docker(&["rm", "--force", &name(web.id, 1)]);
+    engine.docker(&["rm", "--force", &container_name(web.id, 1)]);
     let status = node.until(web.id, "made again", |s| s.ready && s.restarts == 1);
     assert_eq!(status.phase, Phase::Running);
-    assert!(engine.containers().contains(&name(web.id, 2)));
+    assert!(engine.containers().contains(&container_name(web.id, 2)));
 }

@@ -95,12 +95,12 @@ fn burn(threads: usize) -> ! {
 
 /// A fork bomb. A process whose fork fails prints a message once and retries.
 fn bomb() -> ! {
-    let mut told = false;
+    let mut reported = false;
     loop {
         // SAFETY: one thread.
         if unsafe { libc::fork() } < 0 {
-            if !told {
-                told = true;
+            if !reported {
+                reported = true;
                 println!("fork refused");
             }
             std::thread::sleep(Duration::from_millis(1));

@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use optimus_agent::agent::{Agent, AgentConfig, AgentError};
-use optimus_agent::attach::Pieces;
+use optimus_agent::attach::AttachChannels;
 use optimus_agent::testing::{Ports, env_ahead, test_env};
-use optimus_agent::workloads::Workloads;
+use optimus_agent::workloads::RequestHandler;
 use optimus_common::AllocId;
-use optimus_common::attach::{Ask, End, PIECE_MAX, channel};
+use optimus_common::attach::{AttachExit, AttachRequest, STREAM_CHUNK_MAX, channel};
 use optimus_common::env::Env;
-use optimus_common::protocol::{AllocStatus, Desired, DesiredAlloc, LogChunk, LogRequest, Phase, Piece};
-use optimus_common::spec::{Run, WorkloadSpec};
+use optimus_common::protocol::{AllocStatus, DesiredAlloc, DesiredSetFrame, LogChunk, LogRequest, Phase, StreamChunk};
+use optimus_common::spec::{CommandLine, WorkloadSpec};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
@@ -120,7 +120,7 @@ impl Node {
     }
 
     /// Simulates a crash: the agent disappears without notifying its workloads.
-    pub fn die(&mut self) {
+    pub fn crash(&mut self) {
         let runtime = self.runtime.take().unwrap();
         runtime.shutdown_timeout(Duration::from_secs(5));
         self.agent = None;
@@ -132,38 +132,38 @@ impl Node {
     pub fn agent(&self) -> &Agent {
         self.agent.as_ref().unwrap()
     }
-    pub fn workloads(&self) -> Arc<dyn Workloads> {
-        self.agent.as_ref().unwrap().workloads()
+    pub fn handler(&self) -> Arc<dyn RequestHandler> {
+        self.agent.as_ref().unwrap().request_handler()
     }
 
     /// Adds or replaces allocations in the desired set and sends it to the agent.
-    pub fn want(&mut self, allocs: impl IntoIterator<Item = DesiredAlloc>) {
+    pub fn add_desired(&mut self, allocs: impl IntoIterator<Item = DesiredAlloc>) {
         self.allocs.extend(allocs.into_iter().map(|a| (a.id, a)));
-        self.hand_over();
+        self.send_desired_set();
     }
     pub fn drop_all(&mut self) {
         self.allocs.clear();
-        self.hand_over();
+        self.send_desired_set();
     }
     pub fn stop(&mut self, id: AllocId) {
         self.allocs.get_mut(&id).unwrap().run = false;
-        self.hand_over();
+        self.send_desired_set();
     }
-    fn hand_over(&mut self) {
+    fn send_desired_set(&mut self) {
         self.generation += 1;
-        let set = Desired { generation: self.generation, allocs: self.allocs.values().cloned().collect() };
-        self.block_on(async { self.workloads().accept(set).await }).unwrap();
+        let set = DesiredSetFrame { generation: self.generation, allocs: self.allocs.values().cloned().collect() };
+        self.block_on(async { self.handler().accept(set).await }).unwrap();
     }
 
     /// Waits until the reported status of an allocation satisfies `good`.
     pub fn until(&mut self, id: AllocId, what: &str, good: impl Fn(&AllocStatus) -> bool) -> AllocStatus {
         let deadline = Instant::now() + DEADLINE;
-        let workloads = self.workloads();
-        let mut report = workloads.full_report();
+        let handler = self.handler();
+        let mut report = handler.full_report();
         let mut history = vec![];
         loop {
             for status in report.statuses.drain(..) {
-                let status: AllocStatus = status.open().unwrap();
+                let status: AllocStatus = status.decode().unwrap();
                 if status.id == id {
                     history.push(format!("{:?} {:?}", status.phase, status.reason.as_ref().map(ToString::to_string)));
                 }
@@ -174,7 +174,7 @@ impl Node {
                 return status.clone();
             }
             let left = deadline.saturating_duration_since(Instant::now());
-            let next = workloads.next_report();
+            let next = handler.next_report();
             report = self
                 .runtime
                 .as_ref()
@@ -189,10 +189,10 @@ impl Node {
 
     pub fn logs(&self, alloc: AllocId, tail: Option<u32>) -> Vec<String> {
         let (out, mut lines) = mpsc::channel::<LogChunk>(16);
-        let workloads = self.workloads();
+        let handler = self.handler();
         self.block_on(async move {
             let request = LogRequest { alloc, since: None, tail, follow: false, grep: None };
-            let read = workloads.logs(request, out);
+            let read = handler.logs(request, out);
             let gather = async {
                 let mut texts = vec![];
                 while let Some(chunk) = lines.recv().await {
@@ -207,24 +207,24 @@ impl Node {
     }
 
     /// Runs an attach request with this input. Returns its result and output.
-    pub fn attach(&self, alloc: AllocId, ask: Ask, input: &[u8]) -> (End, Vec<u8>) {
-        let (give, from_client) = mpsc::channel(16);
-        let (to_client, mut take) = mpsc::channel::<Piece>(16);
-        let workloads = self.workloads();
+    pub fn attach(&self, alloc: AllocId, ask: AttachRequest, input: &[u8]) -> (AttachExit, Vec<u8>) {
+        let (input_tx, from_client) = mpsc::channel(16);
+        let (to_client, mut output_rx) = mpsc::channel::<StreamChunk>(16);
+        let handler = self.handler();
         self.block_on(async move {
             let feed = async {
-                for piece in input.chunks(PIECE_MAX).chain([&[][..]]) {
-                    let _ = give.send(Piece { channel: channel::INPUT, bytes: piece.to_vec() }).await; // the session may have ended
+                for piece in input.chunks(STREAM_CHUNK_MAX).chain([&[][..]]) {
+                    let _ = input_tx.send(StreamChunk { channel: channel::INPUT, bytes: piece.to_vec() }).await; // the session may have ended
                 }
             };
             let gather = async {
                 let mut output = vec![];
-                while let Some(piece) = take.recv().await {
+                while let Some(piece) = output_rx.recv().await {
                     output.extend(piece.bytes);
                 }
                 output
             };
-            let (end, output, ()) = tokio::join!(workloads.attach(alloc, ask, Pieces { from_client, to_client }), gather, feed);
+            let (end, output, ()) = tokio::join!(handler.attach(alloc, ask, AttachChannels { from_client, to_client }), gather, feed);
             (end, output)
         })
     }
@@ -277,7 +277,7 @@ impl Drop for Node {
 }
 
 /// Counts the cgroups under `owner` in all hierarchies.
-pub fn groups(owner: &str) -> usize {
+pub fn count_cgroups(owner: &str) -> usize {
     let trees = fs::read_dir("/sys/fs/cgroup").unwrap().filter_map(Result::ok).map(|e| e.path()).chain(["/sys/fs/cgroup".into()]);
     let groups = trees.filter_map(|tree| fs::read_dir(tree.join(owner)).ok()).flatten().filter_map(Result::ok);
     groups.filter(|e| e.path().is_dir()).count()
@@ -317,10 +317,10 @@ fn walk(dir: &Path, found: &mut Vec<PathBuf>) {
 }
 
 /// Polls until `check` returns a value, with a deadline.
-pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+pub fn until<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + DEADLINE;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = check() {
             return found;
         }
         assert!(Instant::now() < deadline, "never: {what}");
@@ -330,5 +330,5 @@ pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
 
 /// Returns a service spec that runs this shell line.
 pub fn shell(line: &str) -> WorkloadSpec {
-    WorkloadSpec { run: Run::Shell(line.into()), ..optimus_agent::testing::spec(&[]) }
+    WorkloadSpec { run: CommandLine::Shell(line.into()), ..optimus_agent::testing::spec(&[]) }
 }

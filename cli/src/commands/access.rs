@@ -1,18 +1,18 @@
 //! `optimus access`: manages users, roles, role bindings, API keys and sessions.
 
 use optimus_common::api::access::{
-    AccessCheck, ApiKey, Binding, BindingRequest, KeyAnswer, KeyRequest, NewUser, PasswordRequest, Place, Role, RoleRequest,
+    AccessCheck, AccessScope, ApiKey, Binding, BindingRequest, CreateKeyResponse, KeyRequest, NewUser, PasswordRequest, Role, RoleRequest,
     Session as Row, User, UserRequest,
 };
 use optimus_common::api::providers::{IdentityIssuer, IdentityIssuerRequest};
-use optimus_common::api::v1::{Page, RemoveAnswer};
-use optimus_common::{KeyId, Name, Network, SessionId, Span, UserName};
+use optimus_common::api::v1::{Page, RemoveResponse};
+use optimus_common::{Cidr, KeyId, Name, SessionId, Span, UserName};
 
-use super::login::{held, password};
+use super::login::{format_role_binding, read_password};
 use super::providers;
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure, printable};
+use crate::error::{Exit, Failure, escape_control};
 use crate::output::{self, Terminal};
 
 pub const EXAMPLES: &str = "Examples:
@@ -26,19 +26,19 @@ pub const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<AccessCommand>,
 }
 
 /// `--in shop/prod`
 #[derive(Debug, Clone, clap::Args)]
-struct In {
+struct BindingScopeArgs {
     /// Scope, as `project` or `project/env` [default: the whole cluster]
     #[arg(long = "in", value_name = "PLACE")]
     place: Option<String>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum AccessCommand {
     /// List role bindings
     #[command(before_help = "Examples:\n  optimus access ls")]
     Ls,
@@ -46,35 +46,35 @@ enum What {
     #[command(before_help = "Examples:\n  optimus access users\n  optimus access users add ana\n  optimus access users disable ana")]
     Users {
         #[command(subcommand)]
-        what: Option<Users>,
+        what: Option<UsersCommand>,
     },
     /// List, create and remove roles
     #[command(before_help = "Examples:\n  optimus access roles\n  optimus access roles set releaser view deploy logs")]
     Roles {
         #[command(subcommand)]
-        what: Option<Roles>,
+        what: Option<RolesCommand>,
     },
     /// Grant a role to a user or group
     #[command(
         before_help = "Examples:\n  optimus access grant ana developer --in shop/prod\n  optimus access grant --group platform operator"
     )]
-    Grant(Binds),
+    Grant(BindingArgs),
     /// Revoke a role from a user or group
     #[command(before_help = "Examples:\n  optimus access revoke ana developer --in shop/prod")]
-    Revoke(Binds),
+    Revoke(BindingArgs),
     /// List, create and revoke API keys
     #[command(
         before_help = "Examples:\n  optimus access keys\n  optimus access keys add ci --only deploy --in shop --from 10.0.0.0/8 --ttl 90d"
     )]
     Keys {
         #[command(subcommand)]
-        what: Option<Keys>,
+        what: Option<KeysCommand>,
     },
     /// Manage identity providers for single sign-on (SSO)
     #[command(before_help = providers::EXAMPLES)]
     Providers {
         #[command(subcommand)]
-        what: Option<providers::What>,
+        what: Option<providers::ProvidersCommand>,
     },
     /// Show or set the issuer URL of workload identity tokens
     #[command(before_help = "Examples:\n  optimus access issuer\n  optimus access issuer https://optimus.example.com")]
@@ -89,7 +89,7 @@ enum What {
     #[command(before_help = "Examples:\n  optimus access sessions\n  optimus access sessions rm 0193...")]
     Sessions {
         #[command(subcommand)]
-        what: Option<Sessions>,
+        what: Option<SessionsCommand>,
     },
     /// Check whether a user has a permission, and why (exit code 4 if denied)
     #[command(before_help = "Examples:\n  optimus access can ana deploy shop/prod\n  optimus access can ana nodes:admin")]
@@ -107,7 +107,7 @@ enum What {
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Users {
+enum UsersCommand {
     /// List users and their roles
     Ls,
     /// Show one user
@@ -125,7 +125,7 @@ enum Users {
         #[arg(long)]
         role: Option<Name>,
         #[command(flatten)]
-        place: In,
+        place: BindingScopeArgs,
     },
     /// Reset a user's password and end their sessions
     Passwd { name: UserName },
@@ -138,7 +138,7 @@ enum Users {
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Roles {
+enum RolesCommand {
     /// List roles and their permissions
     Ls,
     /// Show one role
@@ -154,18 +154,18 @@ enum Roles {
 }
 
 #[derive(Debug, clap::Args)]
-struct Binds {
+struct BindingArgs {
     /// User name, or with --group a group of the identity provider
     who: String,
     role: Name,
     #[arg(long)]
     group: bool,
     #[command(flatten)]
-    place: In,
+    place: BindingScopeArgs,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Keys {
+enum KeysCommand {
     /// List API keys
     Ls,
     /// Create an API key; it is shown once, as the only text on standard output
@@ -183,7 +183,7 @@ enum Keys {
         places: Vec<String>,
         /// Accept the key only from these addresses or networks, such as 10.0.0.0/8
         #[arg(long = "from", value_name = "NETWORK")]
-        networks: Vec<Network>,
+        networks: Vec<Cidr>,
         /// Lifetime of the key, such as 90d [default: until revoked]
         #[arg(long, value_name = "TIME")]
         ttl: Option<Span>,
@@ -193,7 +193,7 @@ enum Keys {
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Sessions {
+enum SessionsCommand {
     /// List sessions
     Ls,
     /// Revoke a session
@@ -201,41 +201,41 @@ enum Sessions {
 }
 
 /// Parses a scope such as `shop` or `shop/prod`. A workload path resolves to its environment.
-fn place(text: Option<&str>) -> Result<Place, Failure> {
-    let Some(text) = text else { return Ok(Place::default()) };
+fn parse_scope(text: Option<&str>) -> Result<AccessScope, Failure> {
+    let Some(text) = text else { return Ok(AccessScope::default()) };
     let parts: Vec<Option<Name>> = text.split('/').map(|part| Name::new(part).ok()).collect();
     match parts.as_slice() {
-        [Some(project)] => Ok(Place { project: Some(project.clone()), environment: None }),
+        [Some(project)] => Ok(AccessScope { project: Some(project.clone()), environment: None }),
         [Some(project), Some(environment)] | [Some(project), Some(environment), Some(_)] => {
-            Ok(Place { project: Some(project.clone()), environment: Some(environment.clone()) })
+            Ok(AccessScope { project: Some(project.clone()), environment: Some(environment.clone()) })
         }
-        _ => Err(Failure::usage(format!("`{}` is neither a project nor an environment of one", crate::error::printable(text)))
+        _ => Err(Failure::usage(format!("`{}` is neither a project nor an environment of one", crate::error::escape_control(text)))
             .hint("write `shop` or `shop/prod`")),
     }
 }
 
 /// Formats the restrictions of an API key, such as ` (only deploy, in shop)`.
-pub fn limits(key: &ApiKey) -> String {
+pub fn format_key_limits(key: &ApiKey) -> String {
     let only = key.permissions.as_ref().map(|names| format!("only {}", names.join(", ")));
-    let places: Vec<String> = key.places.iter().map(Place::to_string).collect();
+    let places: Vec<String> = key.places.iter().map(AccessScope::to_string).collect();
     let places = (!places.is_empty()).then(|| format!("in {}", places.join(", ")));
-    let networks: Vec<String> = key.networks.iter().map(Network::to_string).collect();
+    let networks: Vec<String> = key.networks.iter().map(Cidr::to_string).collect();
     let networks = (!networks.is_empty()).then(|| format!("from {}", networks.join(", ")));
     let parts: Vec<String> = only.into_iter().chain(places).chain(networks).collect();
     if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
-    match args.what.as_ref().unwrap_or(&What::Ls) {
-        What::Ls => bindings(&session).await,
-        What::Users { what } => users(&session, what.as_ref().unwrap_or(&Users::Ls)).await,
-        What::Roles { what } => roles(&session, what.as_ref().unwrap_or(&Roles::Ls)).await,
-        What::Grant(binds) => grant(&session, binds.request()?).await,
-        What::Revoke(binds) => revoke(&session, binds.request()?).await,
-        What::Keys { what } => keys(&session, what.as_ref().unwrap_or(&Keys::Ls)).await,
-        What::Providers { what } => providers::run(&session, what.as_ref().unwrap_or(&providers::What::Ls)).await,
-        What::Issuer { url } => {
+    match args.what.as_ref().unwrap_or(&AccessCommand::Ls) {
+        AccessCommand::Ls => list_bindings(&session).await,
+        AccessCommand::Users { what } => run_users(&session, what.as_ref().unwrap_or(&UsersCommand::Ls)).await,
+        AccessCommand::Roles { what } => run_roles(&session, what.as_ref().unwrap_or(&RolesCommand::Ls)).await,
+        AccessCommand::Grant(binds) => grant(&session, binds.request()?).await,
+        AccessCommand::Revoke(binds) => revoke(&session, binds.request()?).await,
+        AccessCommand::Keys { what } => run_keys(&session, what.as_ref().unwrap_or(&KeysCommand::Ls)).await,
+        AccessCommand::Providers { what } => providers::run(&session, what.as_ref().unwrap_or(&providers::ProvidersCommand::Ls)).await,
+        AccessCommand::Issuer { url } => {
             let path = "/v1/identity-issuer";
             let of = match url {
                 None => session.client.get::<IdentityIssuer>(path, &[], "cannot tell the issuer").await?.value,
@@ -251,16 +251,16 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
             }
             Ok(())
         }
-        What::ReplaceSigningKey => {
-            session.client.post::<RemoveAnswer>("/v1/signing-keys:replace", &serde_json::json!({}), "cannot replace the key").await?;
+        AccessCommand::ReplaceSigningKey => {
+            session.client.post::<RemoveResponse>("/v1/signing-keys:replace", &serde_json::json!({}), "cannot replace the key").await?;
             terminal.note("access tokens made so far are refused; whoever is logged in gets new ones by themselves");
             Ok(())
         }
-        What::Sessions { what } => sessions(&session, what.as_ref().unwrap_or(&Sessions::Ls)).await,
-        What::Can { user, permission, object } => can(&session, user, permission, object.as_deref()).await,
-        What::Passwd => {
-            let present = password("Present password: ", &terminal)?;
-            let new = twice("New password: ", &terminal)?;
+        AccessCommand::Sessions { what } => run_sessions(&session, what.as_ref().unwrap_or(&SessionsCommand::Ls)).await,
+        AccessCommand::Can { user, permission, object } => check_access(&session, user, permission, object.as_deref()).await,
+        AccessCommand::Passwd => {
+            let present = read_password("Present password: ", &terminal)?;
+            let new = read_new_password("New password: ", &terminal)?;
             session.client.put::<User>("/v1/me/password", &PasswordRequest { present, new }, "cannot change your password").await?;
             terminal.note("your password is changed; your other sessions are over");
             Ok(())
@@ -269,17 +269,17 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
 }
 
 /// Reads a new password. On a terminal it is entered twice, because typos in hidden input go unnoticed.
-fn twice(prompt: &str, terminal: &Terminal) -> Result<optimus_common::secret::SecretValue, Failure> {
-    let typed = password(prompt, terminal)?;
-    if terminal.stdin_tty && password("Once more: ", terminal)? != typed {
+fn read_new_password(prompt: &str, terminal: &Terminal) -> Result<optimus_common::secret::SecretValue, Failure> {
+    let typed = read_password(prompt, terminal)?;
+    if terminal.stdin_tty && read_password("Once more: ", terminal)? != typed {
         return Err(Failure::usage("the two are not the same"));
     }
     Ok(typed)
 }
 
-impl Binds {
+impl BindingArgs {
     fn request(&self) -> Result<BindingRequest, Failure> {
-        let Place { project, environment } = place(self.place.place.as_deref())?;
+        let AccessScope { project, environment } = parse_scope(self.place.place.as_deref())?;
         let (user, group) = match self.group {
             true => (None, Some(self.who.clone())),
             false => (Some(UserName::new(&self.who).map_err(|error| Failure::usage(error.to_string()))?), None),
@@ -288,7 +288,7 @@ impl Binds {
     }
 }
 
-fn who(user: Option<&UserName>, group: Option<&String>) -> String {
+fn format_principal(user: Option<&UserName>, group: Option<&String>) -> String {
     user.map(UserName::to_string).or_else(|| group.map(|group| format!("group {group}"))).unwrap_or_default()
 }
 
@@ -298,29 +298,28 @@ async fn grant(session: &Session, request: BindingRequest) -> Result<(), Failure
         session.terminal.json_document(&binding)?;
         return Ok(());
     }
-    let whose = who(binding.user.as_ref(), binding.group.as_ref());
-    session.terminal.note(&format!("{whose} is {} in {}", binding.role, binding.at));
+    let principal = format_principal(binding.user.as_ref(), binding.group.as_ref());
+    session.terminal.note(&format!("{principal} is {} in {}", binding.role, binding.at));
     Ok(())
 }
 
 async fn revoke(session: &Session, request: BindingRequest) -> Result<(), Failure> {
     let what = "cannot take the role away";
     let BindingRequest { user, group, role, project, environment } = request;
-    let at = Place { project, environment };
+    let at = AccessScope { project, environment };
     let held = session.client.list::<Binding>("/v1/bindings", &[], what).await?.items;
     let found = held.into_iter().find(|b| b.user == user && b.group == group && b.role == role && b.at == at);
-    let whose = who(user.as_ref(), group.as_ref());
+    let principal = format_principal(user.as_ref(), group.as_ref());
     let Some(binding) = found else {
-        return Err(
-            Failure::new(Exit::NotFound, format!("{whose} is no {role} in {at}")).hint("`optimus access` lists who has which role where")
-        );
+        return Err(Failure::new(Exit::NotFound, format!("{principal} is no {role} in {at}"))
+            .hint("`optimus access` lists who has which role where"));
     };
-    session.client.delete::<RemoveAnswer>(&format!("/v1/bindings/{}", binding.id), what).await?;
-    session.terminal.note(&format!("{whose} is no longer {role} in {at}"));
+    session.client.delete::<RemoveResponse>(&format!("/v1/bindings/{}", binding.id), what).await?;
+    session.terminal.note(&format!("{principal} is no longer {role} in {at}"));
     Ok(())
 }
 
-async fn bindings(session: &Session) -> Result<(), Failure> {
+async fn list_bindings(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;
     let page: Page<Binding> = session.client.list("/v1/bindings", &[], "cannot list who has which role").await?;
     if terminal.json {
@@ -331,20 +330,20 @@ async fn bindings(session: &Session) -> Result<(), Failure> {
         terminal.note("nobody has a role; the admin token does everything\n  hint: optimus access users add NAME --role admin");
         return Ok(());
     }
-    let rows = page.items.iter().map(|b| vec![who(b.user.as_ref(), b.group.as_ref()), b.role.to_string(), b.at.to_string()]);
+    let rows = page.items.iter().map(|b| vec![format_principal(b.user.as_ref(), b.group.as_ref()), b.role.to_string(), b.at.to_string()]);
     terminal.table(&["WHO", "ROLE", "IN"], rows.collect())?;
     Ok(())
 }
 
-async fn users(session: &Session, what: &Users) -> Result<(), Failure> {
+async fn run_users(session: &Session, what: &UsersCommand) -> Result<(), Failure> {
     let (terminal, client) = (session.terminal, &session.client);
-    let set = async |name: &UserName, request: UserRequest, said: &str| {
+    let set = async |name: &UserName, request: UserRequest, message: &str| {
         client.put::<User>(&format!("/v1/users/{name}"), &request, &format!("cannot change the user {name}")).await?;
-        terminal.note(said);
+        terminal.note(message);
         Ok(())
     };
     match what {
-        Users::Ls => {
+        UsersCommand::Ls => {
             let page: Page<User> = client.list("/v1/users", &[], "cannot list the users").await?;
             if terminal.json {
                 terminal.json_document(&page)?;
@@ -354,11 +353,11 @@ async fn users(session: &Session, what: &Users) -> Result<(), Failure> {
                 terminal.note("no users yet\n  hint: optimus access users add NAME --role admin");
                 return Ok(());
             }
-            let rows = page.items.iter().map(|user| vec![user.name.to_string(), comes_by(user), roles_of(user)]);
+            let rows = page.items.iter().map(|user| vec![user.name.to_string(), login_method(user), format_roles(user)]);
             terminal.table(&["USER", "BY", "ROLES"], rows.collect())?;
             Ok(())
         }
-        Users::Show { name } => {
+        UsersCommand::Show { name } => {
             let user = client.get::<User>(&format!("/v1/users/{name}"), &[], &format!("cannot read the user {name}")).await?.value;
             if terminal.json {
                 terminal.json_document(&user)?;
@@ -367,21 +366,21 @@ async fn users(session: &Session, what: &Users) -> Result<(), Failure> {
             let groups = if user.groups.is_empty() { "none".to_owned() } else { user.groups.join(", ") };
             for (key, value) in [
                 ("user", user.name.to_string()),
-                ("by", comes_by(&user)),
-                ("roles", roles_of(&user)),
-                ("groups", printable(&groups)),
+                ("by", login_method(&user)),
+                ("roles", format_roles(&user)),
+                ("groups", escape_control(&groups)),
                 ("since", user.created_at.to_string()),
             ] {
                 terminal.line(&format!("{key:<8} {value}"))?;
             }
             Ok(())
         }
-        Users::Add { name, no_password, role, place: at } => {
-            let Place { project, environment } = place(at.place.as_deref())?;
+        UsersCommand::Add { name, no_password, role, place: at } => {
+            let AccessScope { project, environment } = parse_scope(at.place.as_deref())?;
             if role.is_none() && project.is_some() {
                 return Err(Failure::usage("--in says where they have a role; give one with --role"));
             }
-            let typed = if *no_password { None } else { Some(twice(&format!("Password of {name}: "), &terminal)?) };
+            let typed = if *no_password { None } else { Some(read_new_password(&format!("Password of {name}: "), &terminal)?) };
             let request = NewUser { name: name.clone(), password: typed };
             let user = client.post::<User>("/v1/users", &request, &format!("cannot add the user {name}")).await?.value;
             if let Some(role) = role {
@@ -400,18 +399,20 @@ async fn users(session: &Session, what: &Users) -> Result<(), Failure> {
             terminal.note(&format!("user {name} is added{may}\n  hint: {then}"));
             Ok(())
         }
-        Users::Passwd { name } => {
-            let password = Some(twice(&format!("New password of {name}: "), &terminal)?);
+        UsersCommand::Passwd { name } => {
+            let password = Some(read_new_password(&format!("New password of {name}: "), &terminal)?);
             set(name, UserRequest { password, disabled: None }, &format!("the password of {name} is changed; their sessions are over"))
                 .await
         }
-        Users::Disable { name } => {
+        UsersCommand::Disable { name } => {
             let request = UserRequest { password: None, disabled: Some(true) };
             set(name, request, &format!("{name} is disabled: no server takes a credential of theirs in a few seconds")).await
         }
-        Users::Enable { name } => set(name, UserRequest { password: None, disabled: Some(false) }, &format!("{name} is enabled")).await,
-        Users::Rm { name } => {
-            client.delete::<RemoveAnswer>(&format!("/v1/users/{name}"), &format!("cannot remove the user {name}")).await?;
+        UsersCommand::Enable { name } => {
+            set(name, UserRequest { password: None, disabled: Some(false) }, &format!("{name} is enabled")).await
+        }
+        UsersCommand::Rm { name } => {
+            client.delete::<RemoveResponse>(&format!("/v1/users/{name}"), &format!("cannot remove the user {name}")).await?;
             terminal.note(&format!("user {name} is removed, with their roles, keys and sessions"));
             Ok(())
         }
@@ -419,24 +420,24 @@ async fn users(session: &Session, what: &Users) -> Result<(), Failure> {
 }
 
 /// Describes how a user authenticates.
-fn comes_by(user: &User) -> String {
+fn login_method(user: &User) -> String {
     match (user.disabled, &user.provider, user.password) {
         (true, ..) => "disabled".to_owned(),
-        (_, Some(provider), _) => printable(provider),
+        (_, Some(provider), _) => escape_control(provider),
         (_, None, true) => "password".to_owned(),
         (_, None, false) => "API keys".to_owned(),
     }
 }
 
-fn roles_of(user: &User) -> String {
-    let roles: Vec<String> = user.roles.iter().map(held).collect();
+fn format_roles(user: &User) -> String {
+    let roles: Vec<String> = user.roles.iter().map(format_role_binding).collect();
     if roles.is_empty() { "none".to_owned() } else { roles.join(", ") }
 }
 
-async fn roles(session: &Session, what: &Roles) -> Result<(), Failure> {
+async fn run_roles(session: &Session, what: &RolesCommand) -> Result<(), Failure> {
     let (terminal, client) = (session.terminal, &session.client);
     match what {
-        Roles::Ls => {
+        RolesCommand::Ls => {
             let page: Page<Role> = client.list("/v1/roles", &[], "cannot list the roles").await?;
             if terminal.json {
                 terminal.json_document(&page)?;
@@ -446,7 +447,7 @@ async fn roles(session: &Session, what: &Roles) -> Result<(), Failure> {
             terminal.table(&["ROLE", "MAY"], rows.collect())?;
             Ok(())
         }
-        Roles::Show { name } => {
+        RolesCommand::Show { name } => {
             let role = client.get::<Role>(&format!("/v1/roles/{name}"), &[], &format!("cannot read the role {name}")).await?.value;
             if terminal.json {
                 terminal.json_document(&role)?;
@@ -458,7 +459,7 @@ async fn roles(session: &Session, what: &Roles) -> Result<(), Failure> {
             }
             Ok(())
         }
-        Roles::Set { name, permissions } => {
+        RolesCommand::Set { name, permissions } => {
             let request = RoleRequest { permissions: permissions.clone() };
             let role = client.put::<Role>(&format!("/v1/roles/{name}"), &request, &format!("cannot set the role {name}")).await?.value;
             if terminal.json {
@@ -468,18 +469,18 @@ async fn roles(session: &Session, what: &Roles) -> Result<(), Failure> {
             terminal.note(&format!("role {name} may {}", role.permissions.join(", ")));
             Ok(())
         }
-        Roles::Rm { name } => {
-            client.delete::<RemoveAnswer>(&format!("/v1/roles/{name}"), &format!("cannot remove the role {name}")).await?;
+        RolesCommand::Rm { name } => {
+            client.delete::<RemoveResponse>(&format!("/v1/roles/{name}"), &format!("cannot remove the role {name}")).await?;
             terminal.note(&format!("role {name} is removed"));
             Ok(())
         }
     }
 }
 
-async fn keys(session: &Session, what: &Keys) -> Result<(), Failure> {
+async fn run_keys(session: &Session, what: &KeysCommand) -> Result<(), Failure> {
     let (terminal, client) = (session.terminal, &session.client);
     match what {
-        Keys::Ls => {
+        KeysCommand::Ls => {
             let page: Page<ApiKey> = client.list("/v1/keys", &[], "cannot list the API keys").await?;
             if terminal.json {
                 terminal.json_document(&page)?;
@@ -491,23 +492,23 @@ async fn keys(session: &Session, what: &Keys) -> Result<(), Failure> {
             }
             let now = output::now();
             let rows = page.items.iter().map(|key| {
-                let used = key.used_at.map_or_else(|| "never".to_owned(), |at| format!("{} ago", output::age(now.since(at))));
+                let used = key.used_at.map_or_else(|| "never".to_owned(), |at| format!("{} ago", output::format_age(now.since(at))));
                 let ends = match key.expires_at {
                     None => "never".to_owned(),
                     Some(at) if at <= now => "expired".to_owned(),
-                    Some(at) => format!("in {}", output::age(at.since(now))),
+                    Some(at) => format!("in {}", output::format_age(at.since(now))),
                 };
-                vec![key.id.to_string(), key.user.to_string(), format!("{}{}", key.label, limits(key)), used, ends]
+                vec![key.id.to_string(), key.user.to_string(), format!("{}{}", key.label, format_key_limits(key)), used, ends]
             });
             terminal.table(&["KEY", "USER", "LABEL", "USED", "EXPIRES"], rows.collect())?;
             Ok(())
         }
-        Keys::Add { label, user, only, places, networks, ttl } => {
-            let places = places.iter().map(|text| place(Some(text))).collect::<Result<Vec<_>, _>>()?;
+        KeysCommand::Add { label, user, only, places, networks, ttl } => {
+            let places = places.iter().map(|text| parse_scope(Some(text))).collect::<Result<Vec<_>, _>>()?;
             let permissions = (!only.is_empty()).then(|| only.clone());
             let networks = networks.clone();
             let request = KeyRequest { label: label.clone(), user: user.clone(), permissions, places, networks, ttl: *ttl };
-            let answer = client.post::<KeyAnswer>("/v1/keys", &request, "cannot make an API key").await?.value;
+            let answer = client.post::<CreateKeyResponse>("/v1/keys", &request, "cannot make an API key").await?.value;
             if terminal.json {
                 terminal.json_document(&answer)?;
                 return Ok(());
@@ -516,22 +517,22 @@ async fn keys(session: &Session, what: &Keys) -> Result<(), Failure> {
             terminal.note(&format!(
                 "it acts for {}{}, and is not shown again; use it as OPTIMUS_TOKEN",
                 answer.of.user,
-                limits(&answer.of)
+                format_key_limits(&answer.of)
             ));
             Ok(())
         }
-        Keys::Rm { id } => {
-            client.delete::<RemoveAnswer>(&format!("/v1/keys/{id}"), "cannot revoke the API key").await?;
+        KeysCommand::Rm { id } => {
+            client.delete::<RemoveResponse>(&format!("/v1/keys/{id}"), "cannot revoke the API key").await?;
             terminal.note("the key is revoked: no server takes it any more in a few seconds");
             Ok(())
         }
     }
 }
 
-async fn sessions(session: &Session, what: &Sessions) -> Result<(), Failure> {
+async fn run_sessions(session: &Session, what: &SessionsCommand) -> Result<(), Failure> {
     let (terminal, client) = (session.terminal, &session.client);
-    if let Sessions::Rm { id } = what {
-        client.delete::<RemoveAnswer>(&format!("/v1/sessions/{id}"), "cannot end the session").await?;
+    if let SessionsCommand::Rm { id } = what {
+        client.delete::<RemoveResponse>(&format!("/v1/sessions/{id}"), "cannot end the session").await?;
         terminal.note("the session is over: no server takes it any more in a few seconds");
         return Ok(());
     }
@@ -548,14 +549,14 @@ async fn sessions(session: &Session, what: &Sessions) -> Result<(), Failure> {
     let rows = page.items.iter().map(|row| {
         let with = if row.browser { "browser" } else { "program" };
         let id = if row.current { format!("{} *", row.id) } else { row.id.to_string() };
-        vec![id, row.user.to_string(), with.into(), row.address.clone(), format!("{} ago", output::age(now.since(row.used_at)))]
+        vec![id, row.user.to_string(), with.into(), row.address.clone(), format!("{} ago", output::format_age(now.since(row.used_at)))]
     });
     terminal.table(&["SESSION", "USER", "WITH", "FROM", "USED"], rows.collect())?;
     Ok(())
 }
 
-async fn can(session: &Session, user: &UserName, permission: &str, object: Option<&str>) -> Result<(), Failure> {
-    let Place { project, environment } = place(object)?;
+async fn check_access(session: &Session, user: &UserName, permission: &str, object: Option<&str>) -> Result<(), Failure> {
+    let AccessScope { project, environment } = parse_scope(object)?;
     let mut query = vec![("user", user.to_string()), ("permission", permission.to_owned())];
     query.extend(project.map(|name| ("project", name.to_string())));
     query.extend(environment.map(|name| ("environment", name.to_string())));

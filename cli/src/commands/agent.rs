@@ -32,7 +32,7 @@ pub struct Args {
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Range of ports assigned dynamically to workloads
-    #[arg(long, value_name = "FIRST-LAST", default_value = "20000-29999", value_parser = port_range)]
+    #[arg(long, value_name = "FIRST-LAST", default_value = "20000-29999", value_parser = parse_port_range)]
     ports: RangeInclusive<u16>,
     /// Address at which this node's workloads are reachable [default: the one used to reach the server]
     #[arg(long, value_name = "IP")]
@@ -99,7 +99,7 @@ fn read_token(file: &PathBuf) -> Result<String, Failure> {
     }
 }
 
-pub fn port_range(text: &str) -> Result<RangeInclusive<u16>, String> {
+pub fn parse_port_range(text: &str) -> Result<RangeInclusive<u16>, String> {
     let (first, last) = text.split_once('-').ok_or("write FIRST-LAST, such as 20000-29999")?;
     let port = |text: &str| text.trim().parse::<u16>().map_err(|_| format!("`{text}` is not a port"));
     let (first, last) = (port(first)?, port(last)?);
@@ -119,9 +119,9 @@ mod tests {
 
     #[test]
     fn port_ranges_are_checked() {
-        assert_eq!(port_range("20000-29999").unwrap(), 20000..=29999);
+        assert_eq!(parse_port_range("20000-29999").unwrap(), 20000..=29999);
         for bad in ["", "20000", "3-x", "80-90", "300-200", "2000-70000"] {
-            assert!(port_range(bad).is_err(), "{bad}");
+            assert!(parse_port_range(bad).is_err(), "{bad}");
         }
     }
 }

@@ -6,13 +6,13 @@ use std::path::PathBuf;
 
 use optimus_common::api::access::{AuditHead, AuditRecord};
 use optimus_common::api::v1::{PAGE_MAX, Page};
-use optimus_control_plane::api::v1::audit::Chain;
+use optimus_control_plane::api::v1::audit::AuditChainVerifier;
 use optimus_control_plane::auth::jwt;
 use serde_json::Value;
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure, printable};
+use crate::error::{Exit, Failure, escape_control};
 use crate::output::{self, Terminal};
 
 pub const EXAMPLES: &str = "Examples:
@@ -26,11 +26,11 @@ pub const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<AuditCommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum AuditCommand {
     /// List recent audit records, oldest first
     #[command(before_help = "Examples:\n  optimus audit ls --user ana -n 200")]
     Ls {
@@ -61,28 +61,28 @@ enum What {
     },
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
-    if let Some(What::Verify { file: Some(path), keys }) = &args.what {
-        return verified(path, keys.as_ref())?.say(&terminal);
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+    if let Some(AuditCommand::Verify { file: Some(path), keys }) = &args.what {
+        return verify_file(path, keys.as_ref())?.print(&terminal);
     }
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
     match &args.what {
         None => list(&session, None, 50).await,
-        Some(What::Ls { user, lines }) => list(&session, user.as_deref(), *lines).await,
-        Some(What::Verify { .. }) => {
-            let mut chain = Chain::default();
-            let mut count = Count::default();
-            each(&session, 0, |row| count.take(&mut chain, row)).await?;
-            count.say(&terminal)
+        Some(AuditCommand::Ls { user, lines }) => list(&session, user.as_deref(), *lines).await,
+        Some(AuditCommand::Verify { .. }) => {
+            let mut chain = AuditChainVerifier::default();
+            let mut count = VerifiedRange::default();
+            for_each_record(&session, 0, |row| count.verify_next(&mut chain, row)).await?;
+            count.print(&terminal)
         }
-        Some(What::Export { after }) => {
+        Some(AuditCommand::Export { after }) => {
             let mut out = io::stdout().lock();
             // Fetch the signed head before the records, so that the export must contain every record up to it.
             let head = session.client.get::<AuditHead>("/v1/audit/head", &[], "cannot read the audit log").await?.value;
             if head.number > *after {
                 writeln!(out, "{}", serde_json::to_string(&head).map_err(io::Error::from)?)?;
             }
-            each(&session, *after, |row| {
+            for_each_record(&session, *after, |row| {
                 serde_json::to_writer(&mut out, row).map_err(io::Error::from)?;
                 out.write_all(b"\n")?;
                 Ok(())
@@ -93,7 +93,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
 }
 
 /// Visits all records after number `after`, oldest first, page by page.
-async fn each(session: &Session, after: u64, mut take: impl FnMut(&AuditRecord) -> Result<(), Failure>) -> Result<(), Failure> {
+async fn for_each_record(session: &Session, after: u64, mut take: impl FnMut(&AuditRecord) -> Result<(), Failure>) -> Result<(), Failure> {
     let mut after = after;
     loop {
         let query = [("after", after.to_string()), ("page_size", PAGE_MAX.to_string())];
@@ -127,7 +127,7 @@ async fn list(session: &Session, user: Option<&str>, lines: usize) -> Result<(),
             _ => String::new(),
         };
         let cells = [row.at.to_string(), row.who.clone(), row.verb.clone(), row.object.clone(), format!("{}{times}{change}", row.result)];
-        cells.iter().map(|cell| printable(cell)).collect()
+        cells.iter().map(|cell| escape_control(cell)).collect()
     });
     terminal.table(&["AT", "WHO", "DID", "TO", "RESULT"], rows.collect())?;
     Ok(())
@@ -135,15 +135,15 @@ async fn list(session: &Session, user: Option<&str>, lines: usize) -> Result<(),
 
 /// Numbers of the first and last verified records. Both are 0 if there are none.
 #[derive(Default)]
-struct Count {
+struct VerifiedRange {
     first: u64,
     last: u64,
 }
 
-impl Count {
-    fn take(&mut self, chain: &mut Chain, row: &AuditRecord) -> Result<(), Failure> {
+impl VerifiedRange {
+    fn verify_next(&mut self, chain: &mut AuditChainVerifier, row: &AuditRecord) -> Result<(), Failure> {
         let broken = |error| Failure::new(Exit::Failed, "the audit log is not whole").because(format!("{error}"));
-        chain.follow(row).map_err(broken)?;
+        chain.verify_next(row).map_err(broken)?;
         if self.first == 0 {
             self.first = row.number;
         }
@@ -151,8 +151,8 @@ impl Count {
         Ok(())
     }
 
-    fn say(&self, terminal: &Terminal) -> Result<(), Failure> {
-        let Count { first, last } = *self;
+    fn print(&self, terminal: &Terminal) -> Result<(), Failure> {
+        let VerifiedRange { first, last } = *self;
         if terminal.json {
             terminal.json_document(&serde_json::json!({ "whole": true, "first": first, "last": last }))?;
             return Ok(());
@@ -161,7 +161,7 @@ impl Count {
             0 => "there are no rows".to_owned(),
             _ => format!(
                 "{} from {first} to {last}: none was changed, dropped or put in between",
-                output::count(last - first + 1, "row", "rows")
+                output::pluralize(last - first + 1, "row", "rows")
             ),
         })?;
         Ok(())
@@ -169,14 +169,14 @@ impl Count {
 }
 
 /// Verifies the hash chain of an exported file and, if `keys` is given, its signed heads.
-fn verified(path: &PathBuf, keys: Option<&PathBuf>) -> Result<Count, Failure> {
+fn verify_file(path: &PathBuf, keys: Option<&PathBuf>) -> Result<VerifiedRange, Failure> {
     let what = format!("cannot check {}", path.display());
     let open = |path: &PathBuf| File::open(path).map_err(|error| Failure::new(Exit::NotFound, &what).because(error.to_string()));
     let failed = |why: String| Failure::new(Exit::Failed, &what).because(why);
     let file = open(path)?;
     let keys = keys.map(|path| serde_json::from_reader::<_, Value>(open(path)?).map_err(|error| failed(format!("the keys: {error}"))));
     let keys = keys.transpose()?;
-    let (mut chain, mut count) = (Chain::default(), Count::default());
+    let (mut chain, mut count) = (AuditChainVerifier::default(), VerifiedRange::default());
     // A signed head whose record has not been reached yet.
     let mut signed: Option<jwt::AuditHead> = None;
     for line in BufReader::new(file).lines() {
@@ -189,7 +189,7 @@ fn verified(path: &PathBuf, keys: Option<&PathBuf>) -> Result<Count, Failure> {
             }
             (Err(_), _) => {
                 let row: AuditRecord = serde_json::from_str(&line).map_err(|error| failed(format!("after row {}: {error}", count.last)))?;
-                count.take(&mut chain, &row)?;
+                count.verify_next(&mut chain, &row)?;
             }
         }
         if let (Some(head), Some((number, hash))) = (&signed, chain.last())
@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signed_end_shows_what_a_chain_made_anew_cannot() {
+    fn signed_head_detects_truncated_export() {
         let signer = jwt::Signer::new(&[7; 32]).unwrap();
         let signed = signer.sign_head(ClusterId(uuid::Uuid::nil()), 2, "ab".into(), Timestamp(5_000));
         let x = base64::Engine::encode(&base64::engine::general_purpose::URL_SAFE_NO_PAD, signer.public());
@@ -232,8 +232,8 @@ mod tests {
         let (export, keys_file) = (dir.path().join("audit.jsonl"), dir.path().join("keys.json"));
         std::fs::write(&keys_file, keys.to_string()).unwrap();
         std::fs::write(&export, format!("{}\n", serde_json::to_string(&AuditHead { number: 2, signed }).unwrap())).unwrap();
-        assert!(verified(&export, None).is_ok());
-        let failure = verified(&export, Some(&keys_file)).err().unwrap();
-        assert!(failure.why.iter().any(|why| why.contains("rows up to 2 are missing")), "{failure:?}");
+        assert!(verify_file(&export, None).is_ok());
+        let failure = verify_file(&export, Some(&keys_file)).err().unwrap();
+        assert!(failure.causes.iter().any(|why| why.contains("rows up to 2 are missing")), "{failure:?}");
     }
 }

@@ -7,22 +7,22 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressStyle};
 use optimus_backup::recovery;
 use optimus_common::api::v1::{
-    BackupAnswer, BackupFiles, BackupKeyAnswer, BackupPhase, BackupProgress, BackupRepository, BackupRequest, BackupRun, BackupTask,
-    BackupUsage, Backups, CheckBackupsRequest, DownloadBackupRequest, DrillBackupRequest, Operation, OperationState, Page, RecoveryKey,
-    RecoveryKeyRequest, RecoveryPoint, RemoveBackupsAnswer, RemoveBackupsRequest, RestorePreview, RestoreRequest,
+    BackupFiles, BackupKeyResponse, BackupPhase, BackupProgress, BackupRepository, BackupRun, BackupRunResponse, BackupTask, BackupUsage,
+    CheckBackupsRequest, CreateBackupRequest, DownloadBackupRequest, DrillBackupRequest, Operation, OperationState, Page, RecoveryKey,
+    RecoveryKeyRequest, RecoveryPoint, RemoveBackupsRequest, RemoveBackupsResponse, RestorePreview, RestoreRequest, WorkloadBackups,
 };
-use optimus_common::backup::RecoveryAccess;
-use optimus_common::backup::place::Place;
+use optimus_common::backup::DerivedRecoveryKey;
+use optimus_common::backup::destination::BackupDestination;
 use optimus_common::{Name, Span, Timestamp, WorkloadKey};
-use optimus_host::tree::{Root, Source};
+use optimus_host::safe_tar::{CallbackReader, ConfinedDir};
 use sha2::{Digest as _, Sha256};
 
-use crate::args::Global;
-use crate::commands::scale::workload_only;
+use crate::args::GlobalArgs;
+use crate::commands::scale::resolve_workload;
 use crate::commands::{ScopeArgs, Session, WaitArgs};
-use crate::error::{Exit, Failure, printable};
-use crate::hidden;
-use crate::output::{Terminal, age, count, now, took};
+use crate::error::{Exit, Failure, escape_control};
+use crate::output::{Terminal, format_age, format_elapsed, now, pluralize};
+use crate::password_prompt;
 use crate::target;
 
 pub const EXAMPLES: &str = "Examples:
@@ -38,18 +38,18 @@ pub const EXAMPLES: &str = "Examples:
   optimus backup keys create                      a key for the day the cluster is gone";
 
 /// Maximum number of downloaded chunks queued for unpacking.
-const PIECES_WAITING: usize = 4;
+const CHUNK_QUEUE_LEN: usize = 4;
 /// Interval between progress updates.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<BackupCommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum BackupCommand {
     /// Back up a workload's volumes now, or directories on a node that belong to no workload
     #[command(
         before_help = "Examples:\n  optimus backup run db\n  optimus backup run shop/prod/db --no-wait\n  optimus backup run shop/prod/old-site --directory /srv/site --on host-1"
@@ -182,7 +182,7 @@ enum What {
     #[command(before_help = "Examples:\n  optimus backup keys\n  optimus backup keys create")]
     Keys {
         #[command(subcommand)]
-        what: Option<KeysWhat>,
+        what: Option<KeysCommand>,
     },
     /// Verify a saved recovery key
     #[command(
@@ -192,7 +192,7 @@ enum What {
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum KeysWhat {
+enum KeysCommand {
     /// Create a recovery key and print it once; with it, restic can open a repository without the cluster
     #[command(before_help = "Examples:\n  optimus backup keys create")]
     Create,
@@ -212,7 +212,7 @@ struct RestoreArgs {
     #[arg(long, value_name = "ID", conflicts_with = "at")]
     backup: Option<String>,
     /// Point in time to restore, from the newest backup before it: `2h` (ago), `2026-05-04 12:30`, or RFC 3339
-    #[arg(long, value_name = "TIME", value_parser = moment)]
+    #[arg(long, value_name = "TIME", value_parser = parse_point_in_time)]
     at: Option<Timestamp>,
     /// Restore only this path of the backup (repeatable). Requires --beside
     #[arg(long = "path", value_name = "PATH", requires = "beside")]
@@ -238,7 +238,7 @@ struct RestoreArgs {
     wait: WaitArgs,
 }
 
-fn moment(text: &str) -> Result<Timestamp, String> {
+fn parse_point_in_time(text: &str) -> Result<Timestamp, String> {
     if let Ok(ago) = text.parse::<Span>() {
         return Ok(now() - ago);
     }
@@ -249,91 +249,96 @@ fn moment(text: &str) -> Result<Timestamp, String> {
         .ok_or_else(|| "write `2h`, `2026-05-04 12:30` or RFC 3339".into())
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let none = ScopeArgs::default();
     let scope = match &args.what {
         Some(
-            What::Run { scope, .. }
-            | What::Ls { scope, .. }
-            | What::Show { scope, .. }
-            | What::Restore(RestoreArgs { scope, .. })
-            | What::Check { scope, .. }
-            | What::Drill { scope, .. }
-            | What::Get { scope, .. }
-            | What::Cancel { scope, .. }
-            | What::Rm { scope, .. }
-            | What::Usage { scope, .. },
+            BackupCommand::Run { scope, .. }
+            | BackupCommand::Ls { scope, .. }
+            | BackupCommand::Show { scope, .. }
+            | BackupCommand::Restore(RestoreArgs { scope, .. })
+            | BackupCommand::Check { scope, .. }
+            | BackupCommand::Drill { scope, .. }
+            | BackupCommand::Get { scope, .. }
+            | BackupCommand::Cancel { scope, .. }
+            | BackupCommand::Rm { scope, .. }
+            | BackupCommand::Usage { scope, .. },
         ) => scope,
         _ => &none,
     };
     let session = Session::open(global, scope, terminal)?;
     match &args.what {
-        None | Some(What::Ls { workload: None, .. }) => list(&session).await,
-        Some(What::Ls { workload: Some(workload), .. }) => points(&session, &find(&session, workload, "backup ls").await?).await,
-        Some(What::Run { workload, directories, on, wait, .. }) => {
-            let key = find(&session, workload, "backup run").await?;
-            let path = format!("{}:backup", target::path(&key));
-            let request = BackupRequest { directories: directories.clone(), on: on.clone() };
-            let answer = session.client.post::<BackupAnswer>(&path, &request, &format!("cannot back up {key}")).await?.value;
-            follow(&session, &key, answer, wait).await
+        None | Some(BackupCommand::Ls { workload: None, .. }) => list(&session).await,
+        Some(BackupCommand::Ls { workload: Some(workload), .. }) => {
+            list_recovery_points(&session, &resolve_backup_workload(&session, workload, "backup ls").await?).await
         }
-        Some(What::Check { workload, read_data, copies_in, wait, .. }) => {
-            let key = find(&session, workload, "backup check").await?;
+        Some(BackupCommand::Run { workload, directories, on, wait, .. }) => {
+            let key = resolve_backup_workload(&session, workload, "backup run").await?;
+            let path = format!("{}:backup", target::path(&key));
+            let request = CreateBackupRequest { directories: directories.clone(), on: on.clone() };
+            let answer = session.client.post::<BackupRunResponse>(&path, &request, &format!("cannot back up {key}")).await?.value;
+            wait_for_run(&session, &key, answer, wait).await
+        }
+        Some(BackupCommand::Check { workload, read_data, copies_in, wait, .. }) => {
+            let key = resolve_backup_workload(&session, workload, "backup check").await?;
             let request = CheckBackupsRequest { read_data: *read_data, copies_in: copies_in.clone() };
             let path = format!("{}:check-backups", target::path(&key));
-            let answer = session.client.post::<BackupAnswer>(&path, &request, &format!("cannot check the backups of {key}")).await?.value;
-            follow(&session, &key, answer, wait).await
+            let answer =
+                session.client.post::<BackupRunResponse>(&path, &request, &format!("cannot check the backups of {key}")).await?.value;
+            wait_for_run(&session, &key, answer, wait).await
         }
-        Some(What::Get { workload, backup, path, to, .. }) => {
-            let key = find(&session, workload, "backup get").await?;
-            get(&session, &key, DownloadBackupRequest { backup: backup.clone(), path: path.clone() }, to).await
+        Some(BackupCommand::Get { workload, backup, path, to, .. }) => {
+            let key = resolve_backup_workload(&session, workload, "backup get").await?;
+            download(&session, &key, DownloadBackupRequest { backup: backup.clone(), path: path.clone() }, to).await
         }
-        Some(What::Drill { workload, copies_in, wait, .. }) => {
-            let key = find(&session, workload, "backup drill").await?;
+        Some(BackupCommand::Drill { workload, copies_in, wait, .. }) => {
+            let key = resolve_backup_workload(&session, workload, "backup drill").await?;
             let (path, what) = (format!("{}:drill-backup", target::path(&key)), format!("cannot try a backup of {key}"));
             let request = DrillBackupRequest { copies_in: copies_in.clone() };
-            let answer = session.client.post::<BackupAnswer>(&path, &request, &what).await?.value;
-            follow(&session, &key, answer, wait).await
+            let answer = session.client.post::<BackupRunResponse>(&path, &request, &what).await?.value;
+            wait_for_run(&session, &key, answer, wait).await
         }
-        Some(What::Show { workload, backup, path, .. }) => {
-            let key = find(&session, workload, "backup show").await?;
-            show(&session, &key, backup, path.as_deref()).await
+        Some(BackupCommand::Show { workload, backup, path, .. }) => {
+            let key = resolve_backup_workload(&session, workload, "backup show").await?;
+            list_files(&session, &key, backup, path.as_deref()).await
         }
-        Some(What::Restore(restored)) => restore(&session, restored).await,
-        Some(What::Cancel { workload, number, .. }) => cancel(&session, &find(&session, workload, "backup cancel").await?, *number).await,
-        Some(What::Rm { workload, backups, all, yes, .. }) => {
+        Some(BackupCommand::Restore(restored)) => restore(&session, restored).await,
+        Some(BackupCommand::Cancel { workload, number, .. }) => {
+            cancel(&session, &resolve_backup_workload(&session, workload, "backup cancel").await?, *number).await
+        }
+        Some(BackupCommand::Rm { workload, backups, all, yes, .. }) => {
             let may_go_on = *yes || terminal.stdin_tty && terminal.stderr_tty;
             if !may_go_on {
                 return Err(Failure::usage(format!("cannot ask whether to remove backups of `{workload}`"))
                     .because("this is no terminal, and removing is not undone")
                     .hint("add --yes to the command"));
             }
-            let key = find(&session, workload, "backup rm").await?;
+            let key = resolve_backup_workload(&session, workload, "backup rm").await?;
             remove(&session, &key, RemoveBackupsRequest { backups: backups.clone(), all: *all, anyway: true }, *yes).await
         }
-        Some(What::Usage { workload: None, .. }) => repositories(&session).await,
-        Some(What::Usage { workload: Some(workload), .. }) => {
-            let key = find(&session, workload, "backup usage").await?;
-            usage(&session, &key).await
+        Some(BackupCommand::Usage { workload: None, .. }) => list_repositories(&session).await,
+        Some(BackupCommand::Usage { workload: Some(workload), .. }) => {
+            let key = resolve_backup_workload(&session, workload, "backup usage").await?;
+            show_usage(&session, &key).await
         }
-        Some(What::Keys { what: None }) => recovery_key(&session).await,
-        Some(What::Keys { what: Some(KeysWhat::Create) }) => create_key(&session).await,
-        Some(What::Keys { what: Some(KeysWhat::Rotate { environment }) }) => rotate_key(&session, environment).await,
-        Some(What::VerifyRecoveryKey) => verify_key(&session).await,
+        Some(BackupCommand::Keys { what: None }) => show_recovery_key(&session).await,
+        Some(BackupCommand::Keys { what: Some(KeysCommand::Create) }) => create_key(&session).await,
+        Some(BackupCommand::Keys { what: Some(KeysCommand::Rotate { environment }) }) => rotate_key(&session, environment).await,
+        Some(BackupCommand::VerifyRecoveryKey) => verify_key(&session).await,
     }
 }
 
 /// Resolves a workload name. A fully qualified name is not looked up, because backups outlive their workload.
-async fn find(session: &Session, word: &str, verb: &str) -> Result<WorkloadKey, Failure> {
+async fn resolve_backup_workload(session: &Session, word: &str, verb: &str) -> Result<WorkloadKey, Failure> {
     let names: Vec<Name> = word.split('/').filter_map(|part| Name::new(part).ok()).collect();
     match <[Name; 3]>::try_from(names) {
         Ok([project, environment, workload]) if word.split('/').count() == 3 => Ok(WorkloadKey { project, environment, workload }),
-        _ => workload_only(session, word, verb).await,
+        _ => resolve_workload(session, word, verb).await,
     }
 }
 
 /// Formats a byte count, such as `12.3 MiB`.
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     let (mut size, mut unit) = (bytes as f64, "B");
     for next in ["KiB", "MiB", "GiB", "TiB"] {
         if size < 1000.0 {
@@ -344,22 +349,22 @@ fn size(bytes: u64) -> String {
     if unit == "B" { format!("{bytes} B") } else { format!("{size:.1} {unit}") }
 }
 
-fn short(id: &str) -> &str {
+fn short_id(id: &str) -> &str {
     id.get(..10).unwrap_or(id)
 }
 
 /// Formats the location of a repository: `host-1`, `host-1:/mnt/backup`, `node:backup-1` or `s3://acme/optimus`.
-fn place(node: Option<&str>, to: Option<&str>) -> String {
+fn format_destination(node: Option<&str>, to: Option<&str>) -> String {
     let node = node.unwrap_or_default();
-    match to.map(Place::read) {
+    match to.map(BackupDestination::parse) {
         None => node.to_owned(),
-        Some(Ok(Place::Directory(path))) => format!("{node}:{path}"),
+        Some(Ok(BackupDestination::Directory(path))) => format!("{node}:{path}"),
         Some(Ok(elsewhere)) => elsewhere.to_string(),
         Some(Err(_)) => to.unwrap_or_default().to_owned(), // a destination type from a newer server
     }
 }
 
-fn word(task: BackupTask) -> &'static str {
+fn task_label(task: BackupTask) -> &'static str {
     match task {
         BackupTask::Backup => "backup",
         BackupTask::Restore => "restore",
@@ -372,7 +377,7 @@ fn word(task: BackupTask) -> &'static str {
 
 async fn list(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let page: Page<Backups> = session.client.list("/v1/backups", &session.scope.query(), "cannot list backups").await?;
+    let page: Page<WorkloadBackups> = session.client.list("/v1/backups", &session.scope.query(), "cannot list backups").await?;
     if terminal.json {
         terminal.json_document(&page)?;
         return Ok(());
@@ -382,22 +387,24 @@ async fn list(session: &Session) -> Result<(), Failure> {
         return Ok(());
     }
     let (now, paint) = (now(), terminal.stdout_paint());
-    let row = |backups: &Backups| {
+    let row = |backups: &WorkloadBackups| {
         let last = backups.last_run.as_ref().map_or_else(String::new, |run| match run.phase {
-            BackupPhase::Succeeded if backups.concern.is_some() => paint.bad(&printable(backups.concern.as_deref().unwrap_or_default())),
-            BackupPhase::Failed => paint.bad(&format!("{} failed: {}", word(run.task), printable(&run.message))),
+            BackupPhase::Succeeded if backups.concern.is_some() => {
+                paint.bad(&escape_control(backups.concern.as_deref().unwrap_or_default()))
+            }
+            BackupPhase::Failed => paint.bad(&format!("{} failed: {}", task_label(run.task), escape_control(&run.message))),
             BackupPhase::Succeeded => paint.good("ok"),
-            BackupPhase::Cancelled => paint.dim(&format!("{} called off", word(run.task))),
-            _ => paint.busy(&format!("{} is under way", word(run.task))),
+            BackupPhase::Cancelled => paint.dim(&format!("{} called off", task_label(run.task))),
+            _ => paint.busy(&format!("{} is under way", task_label(run.task))),
         });
         vec![
             backups.key.to_string(),
             backups.count.to_string(),
-            backups.newest.as_ref().map_or_else(|| "-".into(), |point| age(now.since(point.at))),
-            backups.newest.as_ref().map_or_else(|| "-".into(), |point| size(point.bytes)),
+            backups.newest.as_ref().map_or_else(|| "-".into(), |point| format_age(now.since(point.at))),
+            backups.newest.as_ref().map_or_else(|| "-".into(), |point| format_size(point.bytes)),
             // Print "never" instead of a dash: an untested backup deserves attention.
-            backups.proved.as_ref().map_or_else(|| paint.dim("never"), |proved| format!("{} old", age(now.since(proved.of)))),
-            backups.next_at.map_or_else(|| "-".into(), |at| format!("in {}", age(at.since(now)))),
+            backups.proved.as_ref().map_or_else(|| paint.dim("never"), |proved| format!("{} old", format_age(now.since(proved.of)))),
+            backups.next_at.map_or_else(|| "-".into(), |at| format!("in {}", format_age(at.since(now)))),
             match backups.copies.iter().map(|copies| copies.missing).max() {
                 None => "-".into(),
                 Some(0) => paint.good("all there"),
@@ -411,7 +418,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn points(session: &Session, key: &WorkloadKey) -> Result<(), Failure> {
+async fn list_recovery_points(session: &Session, key: &WorkloadKey) -> Result<(), Failure> {
     let terminal = session.terminal;
     let at = format!("{}/backups", target::path(key));
     let page: Page<RecoveryPoint> =
@@ -427,15 +434,15 @@ async fn points(session: &Session, key: &WorkloadKey) -> Result<(), Failure> {
     let now = now();
     let row = |point: &RecoveryPoint| {
         vec![
-            short(&point.id).to_owned(),
+            short_id(&point.id).to_owned(),
             point.at.to_string(),
-            age(now.since(point.at)),
+            format_age(now.since(point.at)),
             if point.missed > 0 { format!("{}, {} missing", point.files, point.missed) } else { point.files.to_string() },
-            size(point.bytes),
-            size(point.stored_bytes),
-            point.frozen.map_or_else(|| "-".into(), took),
-            printable(&place(Some(&point.node_name), point.to.as_deref())),
-            point.copy_of.as_ref().map_or_else(|| "-".into(), |of| short(of).to_owned()),
+            format_size(point.bytes),
+            format_size(point.stored_bytes),
+            point.frozen.map_or_else(|| "-".into(), format_elapsed),
+            escape_control(&format_destination(Some(&point.node_name), point.to.as_deref())),
+            point.copy_of.as_ref().map_or_else(|| "-".into(), |of| short_id(of).to_owned()),
         ]
     };
     terminal
@@ -443,10 +450,10 @@ async fn points(session: &Session, key: &WorkloadKey) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn show(session: &Session, key: &WorkloadKey, backup: &str, path: Option<&str>) -> Result<(), Failure> {
+async fn list_files(session: &Session, key: &WorkloadKey, backup: &str, path: Option<&str>) -> Result<(), Failure> {
     let terminal = session.terminal;
     if backup.is_empty() || !backup.chars().all(|c| c.is_ascii_hexdigit()) {
-        return Err(Failure::usage(format!("`{}` is no id of a backup", printable(backup))).hint(format!("optimus backup ls {key}")));
+        return Err(Failure::usage(format!("`{}` is no id of a backup", escape_control(backup))).hint(format!("optimus backup ls {key}")));
     }
     let at = format!("{}/backups/{backup}/files", target::path(key));
     let query: Vec<(&str, String)> = path.map(|path| ("path", path.to_owned())).into_iter().collect();
@@ -455,10 +462,10 @@ async fn show(session: &Session, key: &WorkloadKey, backup: &str, path: Option<&
         terminal.json_document(&files)?;
         return Ok(());
     }
-    let row = |entry: &optimus_common::backup::Entry| {
-        let size = if entry.kind == "file" { size(entry.size) } else { "-".into() };
+    let row = |entry: &optimus_common::backup::SnapshotEntry| {
+        let size = if entry.kind == "file" { format_size(entry.size) } else { "-".into() };
         let changed = entry.modified_at.map_or_else(|| "-".into(), |at| at.to_string());
-        vec![entry.kind.clone(), size, changed, printable(&entry.name)]
+        vec![entry.kind.clone(), size, changed, escape_control(&entry.name)]
     };
     terminal.table(&["TYPE", "SIZE", "CHANGED", "NAME"], files.entries.iter().map(row).collect())?;
     if files.more {
@@ -467,32 +474,32 @@ async fn show(session: &Session, key: &WorkloadKey, backup: &str, path: Option<&
     Ok(())
 }
 
-async fn get(session: &Session, key: &WorkloadKey, request: DownloadBackupRequest, to: &Path) -> Result<(), Failure> {
-    let what = format!("cannot get {} of backup {}", printable(&request.path), printable(&request.backup));
+async fn download(session: &Session, key: &WorkloadKey, request: DownloadBackupRequest, to: &Path) -> Result<(), Failure> {
+    let what = format!("cannot get {} of backup {}", escape_control(&request.path), escape_control(&request.backup));
     let failed = |why: String| Failure::new(Exit::Failed, what.clone()).because(why);
-    let root = Root::open(Path::new("/")).map_err(|error| failed(error.to_string()))?;
+    let root = ConfinedDir::open(Path::new("/")).map_err(|error| failed(error.to_string()))?;
     let to = std::path::absolute(to).map_err(|error| failed(error.to_string()))?;
-    let (give, take) = std::sync::mpsc::sync_channel::<Vec<u8>>(PIECES_WAITING);
-    let unpack = tokio::task::spawn_blocking(move || root.unpack(&to, Source::new(|| take.recv().ok())));
+    let (sender, receiver) = std::sync::mpsc::sync_channel::<Vec<u8>>(CHUNK_QUEUE_LEN);
+    let unpack = tokio::task::spawn_blocking(move || root.unpack(&to, CallbackReader::new(|| receiver.recv().ok())));
     let at = format!("{}:download-backup", target::path(key));
     // Ignore send errors: if unpacking fails, its own error gives the reason.
-    let downloaded = session.client.download(&at, &request, &what, |piece| {
-        if !piece.is_empty() {
-            let _ = give.send(piece.to_vec());
+    let downloaded = session.client.download(&at, &request, &what, |chunk| {
+        if !chunk.is_empty() {
+            let _ = sender.send(chunk.to_vec());
         }
         Ok(())
     });
     downloaded.await?;
-    let _ = give.send(vec![]); // end of the archive
-    drop(give);
+    let _ = sender.send(vec![]); // end of the archive
+    drop(sender);
     let entries = unpack.await.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error.to_string()))?;
-    session.terminal.note(&format!("copied {}", count(entries, "file", "files and directories")));
+    session.terminal.note(&format!("copied {}", pluralize(entries, "file", "files and directories")));
     Ok(())
 }
 
 async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let key = find(session, &args.workload, "backup restore").await?;
+    let key = resolve_backup_workload(session, &args.workload, "backup restore").await?;
     let at = target::path(&key);
     let mut request = RestoreRequest {
         backup: args.backup.clone(),
@@ -502,21 +509,31 @@ async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), Failure> {
         into: args.into.clone(),
         on: args.on.clone(),
     };
-    let asks = !args.yes && !args.beside && !args.dry_run;
-    if asks && !(terminal.stdin_tty && terminal.stderr_tty) {
+    let needs_confirmation = !args.yes && !args.beside && !args.dry_run;
+    if needs_confirmation && !(terminal.stdin_tty && terminal.stderr_tty) {
         return Err(Failure::usage(format!("cannot ask whether to restore {key}"))
             .because("this is no terminal, and the workload would be stopped")
             .hint("add --yes to the command"));
     }
     let preview = format!("{at}:preview-restore");
-    let would = session.client.post::<RestorePreview>(&preview, &request, &format!("cannot restore {key}")).await?.value;
+    let planned = session.client.post::<RestorePreview>(&preview, &request, &format!("cannot restore {key}")).await?.value;
     if args.dry_run && terminal.json {
-        terminal.json_document(&would)?;
+        terminal.json_document(&planned)?;
         return Ok(());
     }
-    let RestorePreview { backup, files, bytes, reached } = &would;
-    let what = format!("{}, {}, as of {} ({} ago)", count(*files, "file", "files"), size(*bytes), backup.at, age(now().since(backup.at)));
-    terminal.note(&format!("backup {} in {}: {what}", short(&backup.id), printable(&place(Some(&backup.node_name), backup.to.as_deref()))));
+    let RestorePreview { backup, files, bytes, reached } = &planned;
+    let what = format!(
+        "{}, {}, as of {} ({} ago)",
+        pluralize(*files, "file", "files"),
+        format_size(*bytes),
+        backup.at,
+        format_age(now().since(backup.at))
+    );
+    terminal.note(&format!(
+        "backup {} in {}: {what}",
+        short_id(&backup.id),
+        escape_control(&format_destination(Some(&backup.node_name), backup.to.as_deref()))
+    ));
     if let Some(reached) = reached {
         terminal.note(&format!("from there it goes on by its log: {reached}"));
     } else if backup.continuous && args.paths.is_empty() {
@@ -525,7 +542,7 @@ async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), Failure> {
     if args.dry_run {
         return Ok(());
     }
-    if asks {
+    if needs_confirmation {
         terminal
             .note(&format!("{key} is stopped, and what came after that is no longer there; it is kept beside it until the next restore."));
         terminal.note_raw(&format!("Type {} to go on: ", terminal.stderr_paint().bold(key.workload.as_str())));
@@ -539,15 +556,16 @@ async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), Failure> {
         // Restore the previewed backup, even if a newer one has appeared since.
         (request.backup, request.at) = (Some(backup.id.clone()), None);
     }
-    let answer = session.client.post::<BackupAnswer>(&format!("{at}:restore"), &request, &format!("cannot restore {key}")).await?.value;
-    follow(session, &key, answer, &args.wait).await
+    let answer =
+        session.client.post::<BackupRunResponse>(&format!("{at}:restore"), &request, &format!("cannot restore {key}")).await?.value;
+    wait_for_run(session, &key, answer, &args.wait).await
 }
 
 /// Waits for a backup run to finish. Ctrl-C stops the wait, not the run.
-async fn follow(session: &Session, key: &WorkloadKey, answer: BackupAnswer, wait: &WaitArgs) -> Result<(), Failure> {
+async fn wait_for_run(session: &Session, key: &WorkloadKey, answer: BackupRunResponse, wait: &WaitArgs) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let BackupAnswer { mut run, mut index, backup: _ } = answer;
-    let name = format!("{} of {key}", word(run.task));
+    let BackupRunResponse { mut run, mut index, backup: _ } = answer;
+    let name = format!("{} of {key}", task_label(run.task));
     let Some(limit) = wait.limit() else {
         if terminal.json {
             terminal.json_document(&run)?;
@@ -565,21 +583,21 @@ async fn follow(session: &Session, key: &WorkloadKey, answer: BackupAnswer, wait
         .stderr_tty
         .then(|| ProgressBar::new_spinner().with_style(ProgressStyle::with_template("  {wide_msg}").expect("a constant")));
     let mut first = None;
-    let mut change = Box::pin(session.client.get_changed::<BackupRun>(&at, index, "cannot follow it"));
+    let mut change = Box::pin(session.client.long_poll::<BackupRun>(&at, index, "cannot follow it"));
     while !run.phase.is_final() {
         tokio::select! {
             changed = &mut change => {
                 let changed = changed?;
                 index = changed.index.unwrap_or(index);
                 run = changed.value;
-                change = Box::pin(session.client.get_changed::<BackupRun>(&at, index, "cannot follow it"));
+                change = Box::pin(session.client.long_poll::<BackupRun>(&at, index, "cannot follow it"));
             }
-            () = tokio::time::sleep(LOOK_EVERY), if line.is_some() => {
+            () = tokio::time::sleep(PROGRESS_INTERVAL), if line.is_some() => {
                 // Progress is for display only, so errors are ignored. The long poll above tracks the run's state.
                 let Ok(now) = session.client.get::<BackupProgress>(&progress, &[], "cannot tell how far it is").await else { continue };
                 let (since, before) = *first.get_or_insert((tokio::time::Instant::now(), now.value.bytes));
                 if let Some(line) = line.as_ref().filter(|_| now.value != BackupProgress::default()) {
-                    line.set_message(going(now.value, now.value.bytes.saturating_sub(before), since.elapsed()));
+                    line.set_message(format_progress(now.value, now.value.bytes.saturating_sub(before), since.elapsed()));
                     line.tick();
                 }
             }
@@ -596,14 +614,14 @@ async fn follow(session: &Session, key: &WorkloadKey, answer: BackupAnswer, wait
     if terminal.json {
         terminal.json_document(&run)?;
     }
-    let lasted = took(run.ended_at.unwrap_or_else(now).since(run.created_at));
+    let lasted = format_elapsed(run.ended_at.unwrap_or_else(now).since(run.created_at));
     match run.phase {
         BackupPhase::Succeeded => {
-            terminal.note(&format!("done in {lasted}: {}", printable(&run.message)));
+            terminal.note(&format!("done in {lasted}: {}", escape_control(&run.message)));
             Ok(())
         }
         BackupPhase::Cancelled => Err(Failure::new(Exit::Conflict, format!("the {name} was called off after {lasted}"))),
-        _ => Err(Failure::new(Exit::Failed, format!("the {name} failed after {lasted}")).because(printable(&run.message))),
+        _ => Err(Failure::new(Exit::Failed, format!("the {name} failed after {lasted}")).because(escape_control(&run.message))),
     }
 }
 
@@ -628,17 +646,17 @@ async fn cancel(session: &Session, key: &WorkloadKey, number: Option<u64>) -> Re
     let mut index = 0;
     while !run.value.phase.is_final() {
         index = run.index.unwrap_or(index);
-        run = session.client.get_changed::<BackupRun>(path, index, &what).await?;
+        run = session.client.long_poll::<BackupRun>(path, index, &what).await?;
     }
     if terminal.json {
         terminal.json_document(&run.value)?;
     }
     match run.value.phase {
         BackupPhase::Cancelled => {
-            terminal.note(&format!("the {} of {key} was called off", word(run.value.task)));
+            terminal.note(&format!("the {} of {key} was called off", task_label(run.value.task)));
             Ok(())
         }
-        _ => Err(Failure::new(Exit::Conflict, what).because(format!("it was over before: {}", printable(&run.value.message)))),
+        _ => Err(Failure::new(Exit::Conflict, what).because(format!("it was over before: {}", escape_control(&run.value.message)))),
     }
 }
 
@@ -647,17 +665,17 @@ async fn remove(session: &Session, key: &WorkloadKey, mut request: RemoveBackups
     let (terminal, what) = (session.terminal, format!("cannot remove backups of {key}"));
     let path = format!("{}:remove-backups", target::path(key));
     let dry_run = [("dry_run", "true".to_owned())];
-    let would = session.client.post_query::<RemoveBackupsAnswer>(&path, &dry_run, &request, &what).await?.value;
-    if would.backups.is_empty() {
+    let planned = session.client.post_query::<RemoveBackupsResponse>(&path, &dry_run, &request, &what).await?.value;
+    if planned.backups.is_empty() {
         if terminal.json {
-            terminal.json_document(&would)?;
+            terminal.json_document(&planned)?;
         }
         terminal.note(&format!("{key} has no backups"));
         return Ok(());
     }
-    let named = count(would.backups.len() as u64, "backup", "backups");
-    for lost in &would.loses {
-        terminal.note(&format!("mind: {}", printable(lost)));
+    let named = pluralize(planned.backups.len() as u64, "backup", "backups");
+    for lost in &planned.loses {
+        terminal.note(&format!("mind: {}", escape_control(lost)));
     }
     if !yes {
         terminal.note(&format!("{named} of {key} and all copies of them are removed. This is not undone."));
@@ -669,8 +687,8 @@ async fn remove(session: &Session, key: &WorkloadKey, mut request: RemoveBackups
         }
     }
     // Remove exactly the previewed backups, even if more have appeared since.
-    (request.backups, request.all) = (would.backups, false);
-    let answer = session.client.post::<RemoveBackupsAnswer>(&path, &request, &what).await?.value;
+    (request.backups, request.all) = (planned.backups, false);
+    let answer = session.client.post::<RemoveBackupsResponse>(&path, &request, &what).await?.value;
     if terminal.json {
         terminal.json_document(&answer)?;
     }
@@ -679,13 +697,13 @@ async fn remove(session: &Session, key: &WorkloadKey, mut request: RemoveBackups
 }
 
 /// Formats progress as `3.4 GiB of 10.0 GiB in 1200 files, 120.0 MiB/s, 55s left`. The rate is `done` bytes in `since`.
-fn going(progress: BackupProgress, done: u64, since: Duration) -> String {
+fn format_progress(progress: BackupProgress, done: u64, since: Duration) -> String {
     let BackupProgress { files, bytes, total_bytes } = progress;
     let rate = done as f64 / since.as_secs_f64().max(0.001);
-    let of = total_bytes.map(|total| format!(" of {}", size(total))).unwrap_or_default();
-    let mut text = format!("{}{of} in {}", size(bytes), count(files, "file", "files"));
+    let of = total_bytes.map(|total| format!(" of {}", format_size(total))).unwrap_or_default();
+    let mut text = format!("{}{of} in {}", format_size(bytes), pluralize(files, "file", "files"));
     if rate >= 1.0 {
-        text.push_str(&format!(", {}/s", size(rate as u64)));
+        text.push_str(&format!(", {}/s", format_size(rate as u64)));
         if let Some(left) = total_bytes.and_then(|total| total.checked_sub(bytes)) {
             text.push_str(&format!(", {} left", Span::secs((left as f64 / rate) as u64)));
         }
@@ -693,7 +711,7 @@ fn going(progress: BackupProgress, done: u64, since: Duration) -> String {
     text
 }
 
-async fn usage(session: &Session, key: &WorkloadKey) -> Result<(), Failure> {
+async fn show_usage(session: &Session, key: &WorkloadKey) -> Result<(), Failure> {
     let terminal = session.terminal;
     let at = format!("{}/backup-usage", target::path(key));
     let usage = session.client.get::<BackupUsage>(&at, &[], "cannot tell what the backups take").await?.value;
@@ -702,22 +720,22 @@ async fn usage(session: &Session, key: &WorkloadKey) -> Result<(), Failure> {
         return Ok(());
     }
     let BackupUsage { stored_bytes, backups, restored_bytes, unique_bytes } = usage;
-    let ratio = times(restored_bytes, stored_bytes);
-    terminal.line(&format!("{} take {}", count(backups, "backup", "backups"), size(stored_bytes)))?;
-    terminal.line(&format!("restored, all of them together would take {}: {ratio} times as much", size(restored_bytes)))?;
+    let ratio = format_ratio(restored_bytes, stored_bytes);
+    terminal.line(&format!("{} take {}", pluralize(backups, "backup", "backups"), format_size(stored_bytes)))?;
+    terminal.line(&format!("restored, all of them together would take {}: {ratio} times as much", format_size(restored_bytes)))?;
     terminal.line(&format!(
         "{} of that are different, and are compressed {} times",
-        size(unique_bytes),
-        times(unique_bytes, stored_bytes)
+        format_size(unique_bytes),
+        format_ratio(unique_bytes, stored_bytes)
     ))?;
     Ok(())
 }
 
-fn times(of: u64, by: u64) -> String {
+fn format_ratio(of: u64, by: u64) -> String {
     format!("{:.1}", of as f64 / by.max(1) as f64)
 }
 
-async fn repositories(session: &Session) -> Result<(), Failure> {
+async fn list_repositories(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;
     let page: Page<BackupRepository> =
         session.client.list("/v1/backups/repositories", &session.scope.query(), "cannot list the repositories of backups").await?;
@@ -732,12 +750,12 @@ async fn repositories(session: &Session) -> Result<(), Failure> {
     let row = |row: &BackupRepository| {
         vec![
             format!("{}/{}", row.project, row.environment),
-            printable(&place(row.node_name.as_deref(), row.to.as_deref())),
+            escape_control(&format_destination(row.node_name.as_deref(), row.to.as_deref())),
             row.backups.to_string(),
-            size(row.stored_bytes),
-            size(row.restored_bytes),
-            times(row.restored_bytes, row.unique_bytes),
-            times(row.unique_bytes, row.stored_bytes),
+            format_size(row.stored_bytes),
+            format_size(row.restored_bytes),
+            format_ratio(row.restored_bytes, row.unique_bytes),
+            format_ratio(row.unique_bytes, row.stored_bytes),
         ]
     };
     let heads = ["ENVIRONMENT", "IN", "BACKUPS", "TAKES", "RESTORED", "DEDUPLICATED", "COMPRESSED"];
@@ -748,10 +766,12 @@ async fn repositories(session: &Session) -> Result<(), Failure> {
 async fn rotate_key(session: &Session, environment: &str) -> Result<(), Failure> {
     let names = environment.split_once('/').and_then(|(project, env)| Name::new(project).ok().zip(Name::new(env).ok()));
     let Some((project, env)) = names else {
-        return Err(Failure::usage(format!("`{}` is no environment", printable(environment))).hint("optimus backup keys rotate shop/prod"));
+        return Err(
+            Failure::usage(format!("`{}` is no environment", escape_control(environment))).hint("optimus backup keys rotate shop/prod")
+        );
     };
     let at = format!("/v1/projects/{project}/envs/{env}:rotate-backup-key");
-    let answer = session.client.post::<BackupKeyAnswer>(&at, &serde_json::json!({}), "cannot change the password").await?.value;
+    let answer = session.client.post::<BackupKeyResponse>(&at, &serde_json::json!({}), "cannot change the password").await?.value;
     if session.terminal.json {
         session.terminal.json_document(&answer)?;
         return Ok(());
@@ -763,7 +783,7 @@ async fn rotate_key(session: &Session, environment: &str) -> Result<(), Failure>
 
 const KEY_PATH: &str = "/v1/backups/recovery-key";
 
-async fn recovery_key(session: &Session) -> Result<(), Failure> {
+async fn show_recovery_key(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;
     let key = session.client.get::<RecoveryKey>(KEY_PATH, &[], "cannot tell of the recovery key").await?.value;
     if terminal.json {
@@ -778,7 +798,7 @@ async fn recovery_key(session: &Session) -> Result<(), Failure> {
 async fn create_key(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;
     let key = recovery::generate();
-    let RecoveryAccess { salt, derived } = recovery::access(&key);
+    let DerivedRecoveryKey { salt, derived } = recovery::access(&key);
     let request = RecoveryKeyRequest { salt, derived };
     session.client.put::<RecoveryKey>(KEY_PATH, &request, "cannot set the recovery key").await?;
     // The key itself is only printed to standard output. It is never sent to the server.
@@ -793,7 +813,7 @@ async fn verify_key(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;
     let known = session.client.get::<RecoveryKey>(KEY_PATH, &[], "cannot tell of the recovery key").await?.value;
     let typed = if terminal.stdin_tty {
-        hidden::ask("Recovery key: ", &terminal)?
+        password_prompt::prompt_hidden("Recovery key: ", &terminal)?
     } else {
         let mut line = String::new();
         std::io::stdin().lock().read_line(&mut line)?;
@@ -817,23 +837,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moment_is_a_time_or_how_long_ago() {
-        let ago = moment("2h").unwrap();
+    fn point_in_time_is_absolute_or_relative() {
+        let ago = parse_point_in_time("2h").unwrap();
         assert!(now().since(ago) >= Span::secs(7200));
-        assert_eq!(moment("1970-01-01T00:00:05Z"), Ok(Timestamp(5000)));
-        assert!(moment("2026-05-04 12:30").is_ok() && moment("2026-05-04").is_ok());
-        assert!(moment("yesterday").is_err());
+        assert_eq!(parse_point_in_time("1970-01-01T00:00:05Z"), Ok(Timestamp(5000)));
+        assert!(parse_point_in_time("2026-05-04 12:30").is_ok() && parse_point_in_time("2026-05-04").is_ok());
+        assert!(parse_point_in_time("yesterday").is_err());
     }
 
     #[test]
-    fn progress_tells_the_rate_and_the_time_left() {
+    fn progress_shows_rate_and_remaining_time() {
         let progress = BackupProgress { files: 3, bytes: 3 << 20, total_bytes: Some(10 << 20) };
-        assert_eq!(going(progress, 2 << 20, Duration::from_secs(2)), "3.0 MiB of 10.0 MiB in 3 files, 1.0 MiB/s, 7s left");
-        assert_eq!(going(BackupProgress { total_bytes: None, ..progress }, 0, Duration::ZERO), "3.0 MiB in 3 files");
+        assert_eq!(format_progress(progress, 2 << 20, Duration::from_secs(2)), "3.0 MiB of 10.0 MiB in 3 files, 1.0 MiB/s, 7s left");
+        assert_eq!(format_progress(BackupProgress { total_bytes: None, ..progress }, 0, Duration::ZERO), "3.0 MiB in 3 files");
     }
 
     #[test]
-    fn sizes_are_for_people() {
-        assert_eq!([0, 999, 2048, 5 << 30].map(size), ["0 B", "999 B", "2.0 KiB", "5.0 GiB"]);
+    fn sizes_are_human_readable() {
+        assert_eq!([0, 999, 2048, 5 << 30].map(format_size), ["0 B", "999 B", "2.0 KiB", "5.0 GiB"]);
     }
 }

@@ -7,9 +7,9 @@ use optimus_common::WorkloadKey;
 use optimus_common::api::v1::{Allocation, EndpointSet, Node, Page};
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::{Driver, WorkloadSpec};
-use optimus_common::template::{self, Copy, MASK, ServiceCopy, View, as_named};
+use optimus_common::template::{self, MASK, ServiceReplica, TemplateContext, TemplateReplica, to_identifier};
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session, deploy};
 use crate::error::Failure;
 use crate::output::Terminal;
@@ -20,16 +20,16 @@ pub const EXAMPLES: &str = "Examples:
   optimus config render shop --file app.conf > app.conf";
 
 /// Placeholder port, used when no replica of the workload or of a referenced service has a port yet.
-const PORT_UNKNOWN: u16 = 20_000;
+const PLACEHOLDER_PORT: u16 = 20_000;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: What,
+    what: ConfigCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum ConfigCommand {
     /// Render the config files of replicas, with secrets masked
     #[command(before_help = EXAMPLES)]
     Render {
@@ -46,32 +46,32 @@ enum What {
 
 /// Cluster state that templates can refer to.
 #[derive(Default)]
-struct Known {
-    copies: Vec<Allocation>,
+struct TemplateInputs {
+    replicas: Vec<Allocation>,
     nodes: Vec<Node>,
     endpoints: Vec<EndpointSet>,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
-    let What::Render { path, file: wanted, scope } = &args.what;
-    let (request, _) = deploy::request(path, scope, None, &terminal).await?;
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+    let ConfigCommand::Render { path, file: wanted, scope } = &args.what;
+    let (request, _) = deploy::build_request(path, scope, None, &terminal).await?;
     let spec = &request.spec;
     let with_files = spec.workloads.iter().filter(|(_, workload)| !workload.inside.files.is_empty());
     let mut with_files = with_files.peekable();
     if with_files.peek().is_none() {
         terminal.note("the project has no files\n  hint: `optimus explain files` says what they are");
     }
-    let known = match known(global, scope, terminal, &spec.project, &spec.environment).await {
-        Ok(known) => known,
+    let inputs = match fetch_template_inputs(global, scope, terminal, &spec.project, &spec.environment).await {
+        Ok(inputs) => inputs,
         Err(failure) => {
-            terminal.note(&format!("nothing is known of nodes, ports and services: {}", failure.what));
-            Known::default()
+            terminal.note(&format!("nothing is known of nodes, ports and services: {}", failure.summary));
+            TemplateInputs::default()
         }
     };
     let mut shown = Vec::new();
     for (name, workload) in with_files {
         let key = WorkloadKey { project: spec.project.clone(), environment: spec.environment.clone(), workload: name.clone() };
-        let view = view(&key, workload, &known);
+        let view = template_context(&key, workload, &inputs);
         for (file, made) in workload.inside.files.iter().filter(|(file, _)| wanted.as_ref().is_none_or(|wanted| wanted == *file)) {
             let text = template::render(&made.template, &view).map_err(|why| {
                 let failure = Failure::usage(format!("cannot make the file {file} of {name}")).because(why);
@@ -96,13 +96,13 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     Ok(())
 }
 
-async fn known(
-    global: &Global,
+async fn fetch_template_inputs(
+    global: &GlobalArgs,
     scope: &ScopeArgs,
     terminal: Terminal,
     project: &optimus_common::Name,
     environment: &optimus_common::Name,
-) -> Result<Known, Failure> {
+) -> Result<TemplateInputs, Failure> {
     let client = Session::open(global, scope, terminal)?.client;
     let query = [("project", project.to_string()), ("environment", environment.to_string())];
     let what = "cannot ask the server";
@@ -110,32 +110,32 @@ async fn known(
     let endpoints: Page<EndpointSet> = client.list("/v1/endpoints", &query, what).await?;
     // A user who may deploy is not necessarily allowed to list nodes.
     let nodes = client.list::<Node>("/v1/nodes", &[], what).await.map(|page| page.items).unwrap_or_default();
-    Ok(Known { copies: copies.items, nodes, endpoints: endpoints.items })
+    Ok(TemplateInputs { replicas: copies.items, nodes, endpoints: endpoints.items })
 }
 
 /// Builds the template context for a workload's first replica, or for a placeholder if it has none.
-fn view(key: &WorkloadKey, spec: &WorkloadSpec, known: &Known) -> View {
-    let copy = known.copies.iter().filter(|copy| copy.key == *key && copy.desired_run).min_by_key(|copy| copy.index);
-    let node = copy.and_then(|copy| known.nodes.iter().find(|node| Some(node.id) == copy.node)).or_else(|| known.nodes.first());
+fn template_context(key: &WorkloadKey, spec: &WorkloadSpec, inputs: &TemplateInputs) -> TemplateContext {
+    let copy = inputs.replicas.iter().filter(|copy| copy.key == *key && copy.desired_run).min_by_key(|copy| copy.index);
+    let node = copy.and_then(|copy| inputs.nodes.iter().find(|node| Some(node.id) == copy.node)).or_else(|| inputs.nodes.first());
     let host = |name: &str| copy.and_then(|copy| copy.ports.get(name).copied());
     let port = |(n, port): (usize, &optimus_common::spec::Port)| {
         let name = port.name.as_str();
-        let given = host(name).or(port.fixed).unwrap_or(PORT_UNKNOWN + n as u16);
+        let given = host(name).or(port.fixed).unwrap_or(PLACEHOLDER_PORT + n as u16);
         let seen = if let Driver::Container(container) = &spec.driver { container.inner_port(name, given) } else { given };
-        (as_named(name), seen)
+        (to_identifier(name), seen)
     };
     let ports: Vec<(String, u16)> = spec.ports.iter().enumerate().map(port).collect();
     let mask = || SecretValue::new(MASK.to_owned()).expect("it is short text");
-    let mut view = View {
+    let mut view = TemplateContext {
         project: key.project.to_string(),
         environment: key.environment.to_string(),
         workload: key.workload.to_string(),
-        copy: Copy {
+        copy: TemplateReplica {
             id: copy.map_or_else(|| uuid::Uuid::nil().to_string(), |copy| copy.id.to_string()),
             name: copy.map_or_else(|| format!("{}-0", key.workload), |copy| copy.name.clone()),
             index: copy.map_or(0, |copy| copy.index),
         },
-        node: node.map_or_else(template::Node::default, |node| template::Node {
+        node: node.map_or_else(template::TemplateNode::default, |node| template::TemplateNode {
             name: node.name.clone(),
             address: node.address.clone(),
             arch: node.arch.clone(),
@@ -148,19 +148,24 @@ fn view(key: &WorkloadKey, spec: &WorkloadSpec, known: &Known) -> View {
         secret: spec.all_secrets().into_iter().map(|name| (name.clone(), mask())).collect(),
         services: BTreeMap::new(),
     };
-    for name in spec.named_services() {
-        let set = known.endpoints.iter().find(|set| set.key.workload == *name);
+    for name in spec.referenced_services() {
+        let set = inputs.endpoints.iter().find(|set| set.key.workload == *name);
         let copies = set.into_iter().flat_map(|set| &set.endpoints).filter(|copy| copy.weight > 0);
-        let shown = copies.map(|copy| ServiceCopy {
+        let shown = copies.map(|copy| ServiceReplica {
             name: copy.name.clone(),
             address: copy.address.clone(),
             port: copy.ports.values().next().copied().unwrap_or(0),
             ports: copy.ports.clone(),
         });
-        let mut shown: Vec<ServiceCopy> = shown.collect();
+        let mut shown: Vec<ServiceReplica> = shown.collect();
         if shown.is_empty() {
             // Use a placeholder, so that the files can be previewed before the first deploy.
-            shown.push(ServiceCopy { name: format!("{name}-0"), address: format!("{name}-0"), port: PORT_UNKNOWN, ports: BTreeMap::new() });
+            shown.push(ServiceReplica {
+                name: format!("{name}-0"),
+                address: format!("{name}-0"),
+                port: PLACEHOLDER_PORT,
+                ports: BTreeMap::new(),
+            });
         }
         view.add_service(name, shown);
     }

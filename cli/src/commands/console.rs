@@ -1,8 +1,8 @@
 //! `optimus console`: prints a one-time login link for the web console.
 
-use optimus_common::api::v1::LoginCodeAnswer;
+use optimus_common::api::v1::LoginCodeResponse;
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
 use crate::error::Failure;
 use crate::output::Terminal;
@@ -14,9 +14,9 @@ pub const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 pub struct Args {}
 
-pub async fn run(_: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(_: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
-    let (link, answer) = link(&session).await?;
+    let (link, answer) = create_login_link(&session).await?;
     if terminal.json {
         terminal.json_document(&serde_json::json!({ "url": link, "expires_at": answer.expires_at }))?;
         return Ok(());
@@ -27,7 +27,7 @@ pub async fn run(_: &Args, global: &Global, terminal: Terminal) -> Result<(), Fa
 }
 
 /// Creates a link that logs in one browser. The code is in the URL fragment, which browsers do not send in requests.
-pub async fn link(session: &Session) -> Result<(String, LoginCodeAnswer), Failure> {
-    let answer = session.client.post::<LoginCodeAnswer>("/v1/login-codes", &(), "cannot make a link to the console").await?.value;
+pub async fn create_login_link(session: &Session) -> Result<(String, LoginCodeResponse), Failure> {
+    let answer = session.client.post::<LoginCodeResponse>("/v1/login-codes", &(), "cannot make a link to the console").await?.value;
     Ok((format!("{}/#code={}", session.client.url(), answer.code), answer))
 }

@@ -2,7 +2,7 @@
 
 use optimus_common::Name;
 
-use crate::context::{self, Store};
+use crate::context::{self, ContextStore};
 use crate::error::{Exit, Failure};
 use crate::output::Terminal;
 
@@ -15,11 +15,11 @@ pub const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<ContextCommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum ContextCommand {
     /// List contexts and mark the current one
     #[command(before_help = "Examples:\n  optimus context ls")]
     Ls,
@@ -43,34 +43,34 @@ enum What {
     Rm { name: String },
 }
 
-fn io(error: context::ContextError) -> Failure {
-    Failure::from(anyhow::Error::from(error)).doing("cannot read or write the contexts")
+fn store_error(error: context::ContextError) -> Failure {
+    Failure::from(anyhow::Error::from(error)).context("cannot read or write the contexts")
 }
 
-fn known(store: &Store, name: &str) -> Result<(), Failure> {
+fn require_context(store: &ContextStore, name: &str) -> Result<(), Failure> {
     let names = store.names();
     if names.iter().any(|held| held == name) {
         return Ok(());
     }
-    let missing = Failure::new(Exit::NotFound, format!("there is no context `{}`", crate::error::printable(name)));
+    let missing = Failure::new(Exit::NotFound, format!("there is no context `{}`", crate::error::escape_control(name)));
     Err(if names.is_empty() { missing } else { missing.hint(format!("there are: {}", names.join(", "))) })
 }
 
 pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
-    let store = Store::open().map_err(io)?;
-    match args.what.as_ref().unwrap_or(&What::Ls) {
-        What::Ls => list(&store, terminal),
-        What::Use { name } => {
-            known(&store, name)?;
-            context::set_current(name).map_err(io)?;
+    let store = ContextStore::open().map_err(store_error)?;
+    match args.what.as_ref().unwrap_or(&ContextCommand::Ls) {
+        ContextCommand::Ls => list(&store, terminal),
+        ContextCommand::Use { name } => {
+            require_context(&store, name)?;
+            context::set_current(name).map_err(store_error)?;
             terminal.note(&format!("context `{name}` is in use"));
             Ok(())
         }
-        What::Set { name, project, environment } => {
-            let current = store.current().map_err(io)?;
+        ContextCommand::Set { name, project, environment } => {
+            let current = store.current().map_err(store_error)?;
             let name = name.clone().or(current).ok_or_else(|| Failure::usage("no context is in use; name one"))?;
-            known(&store, &name)?;
-            let mut context = store.read(&name).map_err(io)?;
+            require_context(&store, &name)?;
+            let mut context = store.read(&name).map_err(store_error)?;
             let set = |given: &Option<String>, held: &mut Option<Name>| -> Result<(), Failure> {
                 match given.as_deref() {
                     None => {}
@@ -81,23 +81,23 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
             };
             set(project, &mut context.project)?;
             set(environment, &mut context.environment)?;
-            store.write(&name, &context).map_err(io)?;
+            store.write(&name, &context).map_err(store_error)?;
             let shown = |name: &Option<Name>| name.as_ref().map_or_else(|| "any".to_owned(), Name::to_string);
             terminal.note(&format!("`{name}` means project {}, environment {}", shown(&context.project), shown(&context.environment)));
             Ok(())
         }
-        What::Rm { name } => {
-            known(&store, name)?;
+        ContextCommand::Rm { name } => {
+            require_context(&store, name)?;
             let next = store.names().into_iter().find(|other| other != name);
-            context::remove_context(name, next.as_deref()).map_err(io)?;
+            context::remove_context(name, next.as_deref()).map_err(store_error)?;
             terminal.note(&format!("context `{name}` is forgotten"));
             Ok(())
         }
     }
 }
 
-fn list(store: &Store, terminal: &Terminal) -> Result<(), Failure> {
-    let current = store.current().map_err(io)?;
+fn list(store: &ContextStore, terminal: &Terminal) -> Result<(), Failure> {
+    let current = store.current().map_err(store_error)?;
     let names = store.names();
     let mut rows = Vec::new();
     let mut objects = Vec::new();

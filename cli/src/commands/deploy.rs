@@ -5,20 +5,20 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use optimus_common::api::environments::Environment;
-use optimus_common::api::v1::{DeployAnswer, DeployRequest, Deployment, Workload};
-use optimus_common::spec::{Parsed, ProjectSpec, WorkloadSpec};
+use optimus_common::api::v1::{DeployRequest, DeployResponse, Deployment, Workload};
+use optimus_common::spec::{ParsedProject, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, WorkloadKey};
 use serde_json::Value;
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::plan::PlanFile;
 use crate::commands::{ScopeArgs, Session, WaitArgs};
 use crate::error::{Exit, Failure};
-use crate::live::headline;
-use crate::output::{Terminal, count, now, took};
-use crate::project::Source;
-use crate::source::Sources;
-use crate::{follow, origin, source, target};
+use crate::output::{Terminal, format_elapsed, now, pluralize};
+use crate::progress::headline;
+use crate::project::ProjectFile;
+use crate::source::SourceDirs;
+use crate::{follow, remote_source, source, target};
 
 pub const EXAMPLES: &str = "Examples:
   optimus deploy                          this directory, and wait until all copies are ready
@@ -37,7 +37,7 @@ pub struct Args {
     #[arg(value_name = "DIR|FILE", default_value = ".")]
     path: PathBuf,
     #[command(flatten)]
-    from: origin::OriginArgs,
+    from: remote_source::RemoteSourceArgs,
     #[command(flatten)]
     scope: ScopeArgs,
     #[command(flatten)]
@@ -56,7 +56,7 @@ pub struct Args {
     resume: Vec<DeploymentId>,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     if !args.resume.is_empty() {
         let session = Session::open(global, &args.scope, terminal)?;
         return resume(&session, &args.resume, args.wait.limit()).await;
@@ -67,18 +67,21 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     let in_project = || args.scope.project.clone().or_else(|| cluster?.defaults.project.clone());
     let origin = args.from.open(&args.path, in_project, &terminal)?;
     let (mut request, sources) = match &args.plan {
-        Some(path) => (planned(path)?, None),
+        Some(path) => (read_plan(path)?, None),
         None => {
             let (request, sources) = match &origin {
-                Some(origin) => request_of(&origin.source, &args.scope, cluster, &terminal, |parsed| origin.label(parsed)).await?,
-                None => request(&args.path, &args.scope, cluster, &terminal).await?,
+                Some(origin) => {
+                    build_request_from_source(&origin.source, &args.scope, cluster, &terminal, |parsed| origin.add_commit_label(parsed))
+                        .await?
+                }
+                None => build_request(&args.path, &args.scope, cluster, &terminal).await?,
             };
             (DeployRequest { if_revision: args.if_revision, ..request }, Some(sources))
         }
     };
     let session = session?;
     if let Some(sources) = sources {
-        source::attach(&session, &mut request.spec, &sources).await?;
+        source::upload_sources(&session, &mut request.spec, &sources).await?;
     }
     if args.dry_run {
         return dry_run(&session, &request).await;
@@ -87,7 +90,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
 }
 
 /// Reads a file written by `optimus plan --out`.
-fn planned(path: &Path) -> Result<DeployRequest, Failure> {
+fn read_plan(path: &Path) -> Result<DeployRequest, Failure> {
     let failed = |why: String| Failure::new(Exit::Usage, format!("cannot read the plan {}", path.display())).because(why);
     let text = std::fs::read(path).map_err(|error| failed(error.to_string()))?;
     let PlanFile { plan, source } = serde_json::from_slice(&text).map_err(|error| failed(error.to_string()))?;
@@ -100,8 +103,8 @@ fn planned(path: &Path) -> Result<DeployRequest, Failure> {
 /// Returns the first failure. The remaining paths are not deployed.
 pub async fn deploy_paths(session: &Session, paths: &[PathBuf], limit: Option<Duration>) -> Result<(), Failure> {
     for path in paths {
-        let (mut request, sources) = request(path, &ScopeArgs::default(), Some(session), &session.terminal).await?;
-        source::attach(session, &mut request.spec, &sources).await?;
+        let (mut request, sources) = build_request(path, &ScopeArgs::default(), Some(session), &session.terminal).await?;
+        source::upload_sources(session, &mut request.spec, &sources).await?;
         deploy(session, &request, limit).await?;
     }
     Ok(())
@@ -109,33 +112,33 @@ pub async fn deploy_paths(session: &Session, paths: &[PathBuf], limit: Option<Du
 
 /// Reads and validates a project file, and returns the deploy request with the locations of its sources. The cluster is
 /// queried only for whether it runs containers, and only if that affects the result.
-pub async fn request(
+pub async fn build_request(
     path: &Path,
     scope: &ScopeArgs,
     cluster: Option<&Session>,
     terminal: &Terminal,
-) -> Result<(DeployRequest, Sources), Failure> {
-    request_of(&Source::read(path)?, scope, cluster, terminal, |_| {}).await
+) -> Result<(DeployRequest, SourceDirs), Failure> {
+    build_request_from_source(&ProjectFile::read(path)?, scope, cluster, terminal, |_| {}).await
 }
 
-async fn request_of(
-    source: &Source,
+async fn build_request_from_source(
+    source: &ProjectFile,
     scope: &ScopeArgs,
     cluster: Option<&Session>,
     terminal: &Terminal,
-    change: impl FnOnce(&mut Parsed),
-) -> Result<(DeployRequest, Sources), Failure> {
-    let read = |source: &Source| source.parse(scope.environment.as_ref(), scope.project.as_ref());
+    change: impl FnOnce(&mut ParsedProject),
+) -> Result<(DeployRequest, SourceDirs), Failure> {
+    let read = |source: &ProjectFile| source.parse(scope.environment.as_ref(), scope.project.as_ref());
     let parsed = read(source)?;
     let other = match cluster {
-        Some(session) if source.takes_dockerfile(&parsed) && !session.runs_containers().await? => source.without_containers(),
+        Some(session) if source.uses_detected_dockerfile(&parsed) && !session.runs_containers().await? => source.without_containers(),
         _ => None,
     };
     // If the project cannot be built without containers, keep the image and let the cluster report what it lacks.
     let again = other.as_ref().and_then(|other| Some((other, read(other).ok()?)));
     let (source, mut parsed) = again.unwrap_or((source, parsed));
     change(&mut parsed);
-    if let Some(found) = &source.found {
+    if let Some(found) = &source.detected {
         let by = found.decisions.first().map(|decision| format!(" by {}", decision.because)).unwrap_or_default();
         let title = &found.title;
         terminal
@@ -145,31 +148,31 @@ async fn request_of(
         terminal.note(&format!("{} {warning}", terminal.stderr_paint().busy("warning:")));
     }
     Ok((
-        DeployRequest { spec: parsed.spec, source: Some(source.text.clone()), if_revision: None, if_plan: None, unsaid: parsed.unsaid },
-        Sources { base: source.base_dir.clone(), built: parsed.sources },
+        DeployRequest { spec: parsed.spec, source: Some(source.text.clone()), if_revision: None, if_plan: None, unsaid: parsed.inherited },
+        SourceDirs { base: source.base_dir.clone(), built: parsed.sources },
     ))
 }
 
 async fn deploy(session: &Session, request: &DeployRequest, limit: Option<Duration>) -> Result<(), Failure> {
     let ProjectSpec { project, environment, workloads: _ } = &request.spec;
     let what = format!("cannot deploy {project} to {environment}");
-    let answer = session.client.post::<DeployAnswer>("/v1/deploy", request, &what).await?;
+    let answer = session.client.post::<DeployResponse>("/v1/deploy", request, &what).await?;
     for key in &answer.value.unchanged {
         session.terminal.note(&format!("{key}: already as the file says"));
     }
-    follow_up(session, answer.value, limit, answer.request_id.as_deref()).await
+    follow_and_report(session, answer.value, limit, answer.request_id.as_deref()).await
 }
 
 /// Follows the deployments that a request started, then prints their endpoints. Without a `limit`, only prints what was
 /// started.
-pub async fn follow_up(
+pub async fn follow_and_report(
     session: &Session,
-    mut answer: DeployAnswer,
+    mut answer: DeployResponse,
     limit: Option<Duration>,
     request_id: Option<&str>,
 ) -> Result<(), Failure> {
     let Some(limit) = limit else {
-        return started(session, &answer);
+        return print_started(session, &answer);
     };
     // An unchanged workload may still have an earlier deployment in progress.
     let mut deployments = answer.deployments.clone();
@@ -177,7 +180,7 @@ pub async fn follow_up(
         let workload = session.client.get::<Workload>(&target::path(key), &[], "cannot follow the deployment").await?.value;
         deployments.extend(workload.deployment.filter(|deployment| !deployment.phase.is_final()));
     }
-    let ended = finish(session, deployments, answer.index, limit, request_id).await;
+    let ended = wait_for_deployments(session, deployments, answer.index, limit, request_id).await;
     let (Ok(last_seen) | Err((_, last_seen))) = &ended;
     for deployment in &mut answer.deployments {
         if let Some(end) = last_seen.iter().find(|end| end.id == deployment.id) {
@@ -197,7 +200,7 @@ pub async fn follow_up(
 }
 
 /// Prints the deployments that were started, for `--no-wait`.
-fn started(session: &Session, answer: &DeployAnswer) -> Result<(), Failure> {
+fn print_started(session: &Session, answer: &DeployResponse) -> Result<(), Failure> {
     if session.terminal.json {
         session.terminal.json_document(answer)?;
         return Ok(());
@@ -213,18 +216,18 @@ fn started(session: &Session, answer: &DeployAnswer) -> Result<(), Failure> {
 }
 
 /// Waits for the deployments to end. Returns one failure and prints any others.
-async fn finish(
+async fn wait_for_deployments(
     session: &Session,
     deployments: Vec<Deployment>,
     index: u64,
     limit: Duration,
     request_id: Option<&str>,
 ) -> Result<Vec<Deployment>, (Failure, Vec<Deployment>)> {
-    let ended = follow::to_the_end(session, deployments, index, Some(limit)).await.map_err(|failure| (failure, Vec::new()))?;
+    let ended = follow::until_finished(session, deployments, index, Some(limit)).await.map_err(|failure| (failure, Vec::new()))?;
     let mut failures = Vec::new();
     for progress in ended.values() {
         let deployment = &progress.deployment;
-        match follow::failure(&session.client, progress, request_id).await {
+        match follow::deployment_failure(&session.client, progress, request_id).await {
             Some(failure) => failures.push(failure),
             None if !deployment.phase.is_final() => {
                 let next = match deployment {
@@ -239,10 +242,10 @@ async fn finish(
                 ));
             }
             None => {
-                let time = took(deployment.ended_at.unwrap_or_else(now).since(deployment.created_at));
+                let time = format_elapsed(deployment.ended_at.unwrap_or_else(now).since(deployment.created_at));
                 let copies = match deployment.wanted {
                     0 => String::new(), // jobs have no replicas to count
-                    _ => format!(": {} ready", count(deployment.ready.into(), "copy", "copies")),
+                    _ => format!(": {} ready", pluralize(deployment.ready.into(), "copy", "copies")),
                 };
                 let paint = session.terminal.stderr_paint();
                 session.terminal.note(&format!(
@@ -284,10 +287,10 @@ async fn resume(session: &Session, ids: &[DeploymentId], limit: Option<Duration>
     }
     let keys: Vec<WorkloadKey> = deployments.iter().map(|deployment| deployment.key.clone()).collect();
     let limit = limit.unwrap_or(super::WAIT_DEFAULT);
-    let ended = finish(session, deployments, index, limit, None).await;
+    let ended = wait_for_deployments(session, deployments, index, limit, None).await;
     let (Ok(last_seen) | Err((_, last_seen))) = &ended;
     if session.terminal.json {
-        session.terminal.json_document(&DeployAnswer { deployments: last_seen.clone(), index, ..DeployAnswer::default() })?;
+        session.terminal.json_document(&DeployResponse { deployments: last_seen.clone(), index, ..DeployResponse::default() })?;
     }
     ended.map_err(|(failure, _)| failure)?;
     if !session.terminal.json {
@@ -300,10 +303,10 @@ async fn resume(session: &Session, ids: &[DeploymentId], limit: Option<Duration>
 async fn dry_run(session: &Session, request: &DeployRequest) -> Result<(), Failure> {
     let what = "cannot rehearse the deploy";
     // The server runs the same checks as for a real deploy, on a copy of its state.
-    let answer = session.client.post_query::<DeployAnswer>("/v1/deploy", &[("dry_run", "true".into())], request, what).await?.value;
+    let answer = session.client.post_query::<DeployResponse>("/v1/deploy", &[("dry_run", "true".into())], request, what).await?.value;
     let mut plan = Vec::new();
     let ProjectSpec { project, environment, mut workloads } = request.spec.clone();
-    fill(session, request, &mut workloads).await?;
+    apply_environment_defaults(session, request, &mut workloads).await?;
     for (workload, wanted) in &workloads {
         let key = WorkloadKey { project: project.clone(), environment: environment.clone(), workload: workload.clone() };
         let held = match session.client.get::<Workload>(&target::path(&key), &[], what).await {
@@ -319,7 +322,7 @@ async fn dry_run(session: &Session, request: &DeployRequest) -> Result<(), Failu
             // The workload may have been scaled since. A file without `copies` keeps the current count.
             spec.copies = Some(held.copies_wanted);
             wanted.copies = wanted.copies.or(spec.copies);
-            differences("", &json(&spec)?, &json(&wanted)?, &mut changes);
+            diff_json("", &json(&spec)?, &json(&wanted)?, &mut changes);
         }
         let verdict = match held {
             None => "new",
@@ -344,7 +347,7 @@ async fn dry_run(session: &Session, request: &DeployRequest) -> Result<(), Failu
     for (key, verdict, changes) in &plan {
         session.terminal.line(&format!("{} {key}", paint.bold(verdict)))?;
         for (field, from, to) in changes.iter().take(DIFFERENCES_MAX) {
-            session.terminal.line(&format!("  {field}: {} -> {}", paint.bad(&brief(from)), paint.good(&brief(to))))?;
+            session.terminal.line(&format!("  {field}: {} -> {}", paint.bad(&format_value(from)), paint.good(&format_value(to))))?;
         }
         if changes.len() > DIFFERENCES_MAX {
             session.terminal.line(&format!("  and {} more", changes.len() - DIFFERENCES_MAX))?;
@@ -355,10 +358,14 @@ async fn dry_run(session: &Session, request: &DeployRequest) -> Result<(), Failu
 }
 
 /// Fills in the fields that the workloads inherit from their environment, if it exists and has defaults.
-async fn fill(session: &Session, request: &DeployRequest, workloads: &mut BTreeMap<Name, WorkloadSpec>) -> Result<(), Failure> {
+async fn apply_environment_defaults(
+    session: &Session,
+    request: &DeployRequest,
+    workloads: &mut BTreeMap<Name, WorkloadSpec>,
+) -> Result<(), Failure> {
     if request.unsaid.values().any(|left| left.secrets) {
         // Only the server knows which secrets exist and which of them apply.
-        let plan = session.client.post::<optimus_common::api::v1::PlanAnswer>("/v1/plan", request, "cannot plan the deploy").await?.value;
+        let plan = session.client.post::<optimus_common::api::v1::PlanResponse>("/v1/plan", request, "cannot plan the deploy").await?.value;
         *workloads = plan.spec.workloads;
         return Ok(());
     }
@@ -369,20 +376,20 @@ async fn fill(session: &Session, request: &DeployRequest, workloads: &mut BTreeM
         Err(failure) => return Err(failure),
     };
     for (name, unsaid) in &request.unsaid {
-        workloads.get_mut(name).into_iter().for_each(|spec| rules.fill(spec, *unsaid));
+        workloads.get_mut(name).into_iter().for_each(|spec| rules.apply_defaults(spec, *unsaid));
     }
     Ok(())
 }
 
 /// Collects the leaf values that differ, with their dotted field paths.
-fn differences(field: &str, from: &Value, to: &Value, found: &mut Vec<(String, Value, Value)>) {
+fn diff_json(field: &str, from: &Value, to: &Value, found: &mut Vec<(String, Value, Value)>) {
     match (from, to) {
         (Value::Object(from), Value::Object(to)) => {
             let mut names: Vec<&String> = from.keys().chain(to.keys().filter(|name| !from.contains_key(*name))).collect();
             names.sort();
             for name in names {
                 let path = if field.is_empty() { name.clone() } else { format!("{field}.{name}") };
-                differences(&path, from.get(name).unwrap_or(&Value::Null), to.get(name).unwrap_or(&Value::Null), found);
+                diff_json(&path, from.get(name).unwrap_or(&Value::Null), to.get(name).unwrap_or(&Value::Null), found);
             }
         }
         (from, to) if from == to => {}
@@ -391,10 +398,10 @@ fn differences(field: &str, from: &Value, to: &Value, found: &mut Vec<(String, V
 }
 
 /// Formats a value on one line.
-fn brief(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value {
         Value::Null => "unset".to_owned(),
-        value => crate::error::printable(&value.to_string()),
+        value => crate::error::escape_control(&value.to_string()),
     }
 }
 
@@ -408,8 +415,9 @@ mod tests {
         let mut found = Vec::new();
         let from = json!({"a": {"b": 1, "c": 2}, "gone": true, "same": [1]});
         let to = json!({"a": {"b": 1, "c": 3}, "new": "x", "same": [1]});
-        differences("", &from, &to, &mut found);
-        let lines: Vec<String> = found.iter().map(|(field, from, to)| format!("{field}: {} -> {}", brief(from), brief(to))).collect();
+        diff_json("", &from, &to, &mut found);
+        let lines: Vec<String> =
+            found.iter().map(|(field, from, to)| format!("{field}: {} -> {}", format_value(from), format_value(to))).collect();
         assert_eq!(lines, ["a.c: 2 -> 3", "gone: true -> unset", "new: unset -> \"x\""]);
     }
 }

@@ -3,11 +3,11 @@
 use optimus_common::DeploymentId;
 use optimus_common::api::v1::{Deployment, DeploymentPhase, Page, TrafficSide, TrafficView};
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
-use crate::error::{Failure, printable};
-use crate::live::headline;
-use crate::output::{Paint, Terminal, age, now};
+use crate::error::{Failure, escape_control};
+use crate::output::{Paint, Terminal, format_age, now};
+use crate::progress::headline;
 use crate::target::{self, Scope};
 
 pub const EXAMPLES: &str = "Examples:
@@ -16,16 +16,16 @@ pub const EXAMPLES: &str = "Examples:
   optimus deployments show 0198c1f2-7e1e-7bb4-8b1a-3c0d7f0e4a11";
 
 /// Number of rows shown without `--all`.
-const SHOWN: usize = 20;
+const DEFAULT_ROWS: usize = 20;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<DeploymentsCommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum DeploymentsCommand {
     /// List deployments, newest first
     #[command(before_help = "Examples:\n  optimus deployments list web --all")]
     List {
@@ -42,11 +42,13 @@ enum What {
     Show { id: DeploymentId },
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     match &args.what {
         None => list(&Session::open(global, &ScopeArgs::default(), terminal)?, None, false).await,
-        Some(What::List { workload, all, scope }) => list(&Session::open(global, scope, terminal)?, workload.as_deref(), *all).await,
-        Some(What::Show { id }) => show(&Session::open(global, &ScopeArgs::default(), terminal)?, *id).await,
+        Some(DeploymentsCommand::List { workload, all, scope }) => {
+            list(&Session::open(global, scope, terminal)?, workload.as_deref(), *all).await
+        }
+        Some(DeploymentsCommand::Show { id }) => show(&Session::open(global, &ScopeArgs::default(), terminal)?, *id).await,
     }
 }
 
@@ -65,7 +67,7 @@ async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<()
     let page: Page<Deployment> = if all {
         session.client.list("/v1/deployments", &query, what).await?
     } else {
-        query.push(("page_size", SHOWN.to_string()));
+        query.push(("page_size", DEFAULT_ROWS.to_string()));
         session.client.get("/v1/deployments", &query, what).await?.value
     };
     if terminal.json {
@@ -84,13 +86,13 @@ async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<()
             vec![
                 d.key.to_string(),
                 d.release.to_string(),
-                phase(d, paint),
+                format_phase(d, paint),
                 d.strategy.clone(),
                 format!("{}/{}", d.ready, d.wanted),
                 d.trigger.clone(),
-                age(now.since(d.created_at)),
+                format_age(now.since(d.created_at)),
                 d.id.to_string(),
-                d.reason.as_ref().map(|r| printable(&r.message)).unwrap_or_default(),
+                d.reason.as_ref().map(|r| escape_control(&r.message)).unwrap_or_default(),
             ]
         })
         .collect();
@@ -98,13 +100,13 @@ async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<()
     Ok(())
 }
 
-fn phase(deployment: &Deployment, paint: Paint) -> String {
-    let word = if deployment.paused { format!("{} (paused)", deployment.phase.word()) } else { deployment.phase.word().to_owned() };
+fn format_phase(deployment: &Deployment, paint: Paint) -> String {
+    let label = if deployment.paused { format!("{} (paused)", deployment.phase.as_str()) } else { deployment.phase.as_str().to_owned() };
     match deployment.phase {
-        DeploymentPhase::Succeeded => paint.good(&word),
-        DeploymentPhase::Failed | DeploymentPhase::RolledBack | DeploymentPhase::RollingBack => paint.bad(&word),
-        DeploymentPhase::Superseded | DeploymentPhase::Cancelled => paint.dim(&word),
-        _ => paint.busy(&word),
+        DeploymentPhase::Succeeded => paint.good(&label),
+        DeploymentPhase::Failed | DeploymentPhase::RolledBack | DeploymentPhase::RollingBack => paint.bad(&label),
+        DeploymentPhase::Superseded | DeploymentPhase::Cancelled => paint.dim(&label),
+        _ => paint.busy(&label),
     }
 }
 
@@ -117,27 +119,27 @@ async fn show(session: &Session, id: DeploymentId) -> Result<(), Failure> {
     }
     let now = now();
     terminal.line(&headline(&deployment))?;
-    terminal.line(&format!("phase     {}", phase(&deployment, terminal.stdout_paint())))?;
+    terminal.line(&format!("phase     {}", format_phase(&deployment, terminal.stdout_paint())))?;
     if let Some(since) = deployment.since {
-        terminal.line(&format!("since     {since} ({} ago)", age(now.since(since))))?;
+        terminal.line(&format!("since     {since} ({} ago)", format_age(now.since(since))))?;
     }
     if let Some(deadline) = deployment.deadline_at {
         terminal.line(&format!("until     {deadline} at most"))?;
     }
     terminal.line(&format!("strategy  {}", deployment.strategy))?;
     if let Some(who) = &deployment.asked_by {
-        terminal.line(&format!("asked by  {}", printable(who)))?;
+        terminal.line(&format!("asked by  {}", escape_control(who)))?;
     }
     for (n, step) in deployment.steps.iter().enumerate() {
         terminal.line(&format!("step {}    {} % for {}: {}", n + 1, step.weight, step.bake, step.status))?;
     }
     if let Some(TrafficView { new, old, verdict }) = &deployment.traffic {
-        let said = |side: &TrafficSide| format!("{} requests, {} failed", side.requests, side.errors);
-        terminal.line(&format!("traffic   new: {}; old: {}", said(new), said(old)))?;
+        let format_side = |side: &TrafficSide| format!("{} requests, {} failed", side.requests, side.errors);
+        terminal.line(&format!("traffic   new: {}; old: {}", format_side(new), format_side(old)))?;
         terminal.line(&format!("verdict   {verdict}"))?;
     }
     if let Some(reason) = &deployment.reason {
-        terminal.line(&format!("reason    {} ({})", printable(&reason.message), reason.code))?;
+        terminal.line(&format!("reason    {} ({})", escape_control(&reason.message), reason.code))?;
     }
     Ok(())
 }

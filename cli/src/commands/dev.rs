@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use crate::commands::agent::port_range;
+use crate::commands::agent::parse_port_range;
 use crate::commands::data_dir;
 use crate::error::Failure;
 use crate::output::Terminal;
@@ -29,7 +29,7 @@ pub struct Args {
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7601")]
     agent_listen: SocketAddr,
     /// Range of ports assigned dynamically to workloads
-    #[arg(long, value_name = "FIRST-LAST", default_value = "20000-29999", value_parser = port_range)]
+    #[arg(long, value_name = "FIRST-LAST", default_value = "20000-29999", value_parser = parse_port_range)]
     ports: RangeInclusive<u16>,
     /// Keep workloads running and their data in place on exit
     #[arg(long)]

@@ -1,14 +1,14 @@
 //! `optimus env`: lists, configures, compares and removes environments.
 
 use optimus_common::api::environments::{Environment, EnvironmentDiff, EnvironmentRequest, EnvironmentWorkload, ReleaseSide, WorkloadDiff};
-use optimus_common::api::v1::{Page, ReleaseOrigin, RemoveAnswer, SpecChange};
-use optimus_common::environment::{Defaults, EnvironmentRules, FreezeWindow, FrozenUntil, Maximum};
+use optimus_common::api::v1::{Page, ReleaseOrigin, RemoveResponse, SpecChange};
+use optimus_common::environment::{EnvironmentRules, FreezeWindow, FrozenUntil, ResourceDefaults, ResourceMaximum};
 use optimus_common::{Bytes, Millicores, Name, Span, Timestamp};
 
-use crate::args::Global;
-use crate::commands::scale::memory;
+use crate::args::GlobalArgs;
+use crate::commands::scale::parse_memory;
 use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure, printable};
+use crate::error::{Exit, Failure, escape_control};
 use crate::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
@@ -21,11 +21,11 @@ pub const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<EnvCommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum EnvCommand {
     /// List environments and their workloads
     #[command(before_help = "Examples:\n  optimus env ls\n  optimus env ls shop")]
     Ls {
@@ -40,12 +40,12 @@ enum What {
     },
     /// Create an environment with its rules, before anything is deployed to it
     #[command(before_help = "Examples:\n  optimus env create prod --protected --description \"what customers see\"")]
-    Create(Set),
+    Create(RulesArgs),
     /// Change the rules of an environment; rules that are not specified stay unchanged
     #[command(
         before_help = "Examples:\n  optimus env set prod --protected --approve-within 2h\n  optimus env set prod --freeze-until 2027-01-04T08:00:00Z --why holidays\n  optimus env set prod --thaw\n  optimus env set staging --max-cpu 2 --max-memory 2G --max-copies 3"
     )]
-    Set(Set),
+    Set(RulesArgs),
     /// Compare two environments of a project
     #[command(before_help = "Examples:\n  optimus env diff staging prod\n  optimus env diff shop/staging prod")]
     Diff {
@@ -63,7 +63,7 @@ enum What {
 }
 
 #[derive(Debug, clap::Args)]
-struct Set {
+struct RulesArgs {
     /// `env` or `project/env`
     environment: String,
     /// Description of the environment
@@ -82,7 +82,7 @@ struct Set {
     #[arg(long, value_name = "WINDOW")]
     freeze: Vec<FreezeWindow>,
     /// Freeze deployments until this time, such as 2027-01-04T08:00:00Z
-    #[arg(long, value_name = "TIME", value_parser = time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
     freeze_until: Option<Timestamp>,
     /// Reason for the freeze, shown with waiting deployments
     #[arg(long, value_name = "TEXT")]
@@ -94,7 +94,7 @@ struct Set {
     #[arg(long, value_name = "CORES")]
     cpu: Option<Millicores>,
     /// Default memory per replica, if the project file sets none, such as 128M or 64M..128M
-    #[arg(long, value_name = "SIZE", value_parser = memory)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     memory: Option<(Option<Bytes>, Bytes)>,
     /// Maximum CPU cores per replica
     #[arg(long, value_name = "CORES")]
@@ -108,14 +108,14 @@ struct Set {
 }
 
 /// Parses an RFC 3339 timestamp.
-fn time(text: &str) -> Result<Timestamp, String> {
+fn parse_time(text: &str) -> Result<Timestamp, String> {
     serde_json::from_value(text.into()).map_err(|_| "write a time such as 2027-01-04T08:00:00Z".to_owned())
 }
 
-impl Set {
+impl RulesArgs {
     /// Returns `rules` with the specified flags applied.
-    fn on(&self, mut rules: EnvironmentRules) -> EnvironmentRules {
-        let Set { environment: _, description, protected, open, approve_within, freeze, freeze_until, why, thaw, .. } = self;
+    fn apply_to(&self, mut rules: EnvironmentRules) -> EnvironmentRules {
+        let RulesArgs { environment: _, description, protected, open, approve_within, freeze, freeze_until, why, thaw, .. } = self;
         if let Some(description) = description {
             rules.description.clone_from(description);
         }
@@ -131,46 +131,50 @@ impl Set {
             rules.frozen = Some(FrozenUntil { until: *until, why: why.clone() });
         }
         let (request, limit) = self.memory.map_or((None, None), |(request, limit)| (request, Some(limit)));
-        let Defaults { cpu, memory_request, memory_limit } = rules.defaults;
-        rules.defaults = Defaults {
+        let ResourceDefaults { cpu, memory_request, memory_limit } = rules.defaults;
+        rules.defaults = ResourceDefaults {
             cpu: self.cpu.or(cpu),
             memory_request: if limit.is_some() { request } else { memory_request },
             memory_limit: limit.or(memory_limit),
         };
-        let Maximum { cpu, memory, copies } = rules.maximum;
-        rules.maximum = Maximum { cpu: self.max_cpu.or(cpu), memory: self.max_memory.or(memory), copies: self.max_copies.or(copies) };
+        let ResourceMaximum { cpu, memory, copies } = rules.maximum;
+        rules.maximum =
+            ResourceMaximum { cpu: self.max_cpu.or(cpu), memory: self.max_memory.or(memory), copies: self.max_copies.or(copies) };
         rules
     }
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
     match &args.what {
         None => list(&session, None).await,
-        Some(What::Ls { project }) => list(&session, project.as_ref()).await,
-        Some(What::Show { environment }) => {
-            let path = path(&session, environment)?;
+        Some(EnvCommand::Ls { project }) => list(&session, project.as_ref()).await,
+        Some(EnvCommand::Show { environment }) => {
+            let path = environment_path(&session, environment)?;
             let environment = session.client.get::<Environment>(&path, &[], "cannot read the environment").await?.value;
             show(&session, &environment)
         }
-        Some(What::Create(set)) => {
-            let request = EnvironmentRequest { rules: set.on(EnvironmentRules::default()), if_revision: Some(0) };
-            put(&session, &set.environment, &request).await
+        Some(EnvCommand::Create(set)) => {
+            let request = EnvironmentRequest { rules: set.apply_to(EnvironmentRules::default()), if_revision: Some(0) };
+            put_rules(&session, &set.environment, &request).await
         }
-        Some(What::Set(set)) => {
-            let held =
-                session.client.get::<Environment>(&path(&session, &set.environment)?, &[], "cannot read the environment").await?.value;
-            let request = EnvironmentRequest { rules: set.on(held.rules), if_revision: Some(held.revision) };
-            put(&session, &set.environment, &request).await
+        Some(EnvCommand::Set(set)) => {
+            let held = session
+                .client
+                .get::<Environment>(&environment_path(&session, &set.environment)?, &[], "cannot read the environment")
+                .await?
+                .value;
+            let request = EnvironmentRequest { rules: set.apply_to(held.rules), if_revision: Some(held.revision) };
+            put_rules(&session, &set.environment, &request).await
         }
-        Some(What::Diff { from, to }) => {
-            let (path, query) = (format!("{}/diff", path(&session, from)?), [("to", to.to_string())]);
+        Some(EnvCommand::Diff { from, to }) => {
+            let (path, query) = (format!("{}/diff", environment_path(&session, from)?), [("to", to.to_string())]);
             let diff = session.client.get::<EnvironmentDiff>(&path, &query, "cannot compare the environments").await?.value;
             show_diff(&session, &diff)
         }
-        Some(What::Rm { environment }) => {
-            let path = path(&session, environment)?;
-            let answer = session.client.delete::<RemoveAnswer>(&path, "cannot remove the environment").await?.value;
+        Some(EnvCommand::Rm { environment }) => {
+            let path = environment_path(&session, environment)?;
+            let answer = session.client.delete::<RemoveResponse>(&path, "cannot remove the environment").await?.value;
             if terminal.json {
                 terminal.json_document(&answer)?;
                 return Ok(());
@@ -181,14 +185,14 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     }
 }
 
-async fn put(session: &Session, environment: &str, request: &EnvironmentRequest) -> Result<(), Failure> {
-    let path = path(session, environment)?;
+async fn put_rules(session: &Session, environment: &str, request: &EnvironmentRequest) -> Result<(), Failure> {
+    let path = environment_path(session, environment)?;
     let environment = session.client.put::<Environment>(&path, request, "cannot set the rules of the environment").await?.value;
     show(session, &environment)
 }
 
 /// Returns the API path of an environment given as `shop/prod`, or as `prod` in the default project.
-fn path(session: &Session, text: &str) -> Result<String, Failure> {
+fn environment_path(session: &Session, text: &str) -> Result<String, Failure> {
     let (project, environment) = match text.split_once('/') {
         Some((project, environment)) => (Name::new(project).ok(), environment),
         None => (session.scope.or(&session.defaults).project, text),
@@ -198,7 +202,9 @@ fn path(session: &Session, text: &str) -> Result<String, Failure> {
         (None, Ok(environment)) if !text.contains('/') => Err(Failure::new(Exit::Usage, format!("of which project is {environment}?"))
             .because("no project file here says which")
             .hint(format!("write PROJECT/{environment}"))),
-        _ => Err(Failure::new(Exit::Usage, format!("`{}` is not an environment", printable(text))).hint("write `prod` or `shop/prod`")),
+        _ => {
+            Err(Failure::new(Exit::Usage, format!("`{}` is not an environment", escape_control(text))).hint("write `prod` or `shop/prod`"))
+        }
     }
 }
 
@@ -223,8 +229,8 @@ async fn list(session: &Session, project: Option<&Name>) -> Result<(), Failure> 
             if runs.is_empty() { "-".into() } else { runs.join(", ") },
             format!("{ready}/{wanted}"),
             environment.secret_count.to_string(),
-            guard(environment),
-            printable(&environment.rules.description),
+            format_gates(environment),
+            escape_control(&environment.rules.description),
         ]
     });
     terminal.table(&["ENVIRONMENT", "RUNS", "READY", "SECRETS", "GUARD", "DESCRIPTION"], rows.collect())?;
@@ -232,7 +238,7 @@ async fn list(session: &Session, project: Option<&Name>) -> Result<(), Failure> 
 }
 
 /// Describes what currently gates deployments: a freeze, required approval, both or neither.
-fn guard(environment: &Environment) -> String {
+fn format_gates(environment: &Environment) -> String {
     let parts = [environment.frozen.as_ref().map(|_| "frozen"), environment.rules.protected.then_some("protected")];
     let parts: Vec<&str> = parts.into_iter().flatten().collect();
     if parts.is_empty() { "-".into() } else { parts.join(", ") }
@@ -246,25 +252,28 @@ fn show(session: &Session, environment: &Environment) -> Result<(), Failure> {
     }
     let Environment { project, name, rules, workloads, workload_count, secret_count, frozen, .. } = environment;
     let EnvironmentRules { description, defaults, maximum, protected, approve_within, windows, frozen: until } = rules;
-    let say = |what: &str, value: String| terminal.line(&format!("{what:<12} {value}"));
-    say("environment", format!("{project}/{name}"))?;
+    let print_field = |what: &str, value: String| terminal.line(&format!("{what:<12} {value}"));
+    print_field("environment", format!("{project}/{name}"))?;
     if !description.is_empty() {
-        say("description", printable(description))?;
+        print_field("description", escape_control(description))?;
     }
     if *protected {
-        say("protected", format!("deployments wait for an approval, at most {approve_within}"))?;
+        print_field("protected", format!("deployments wait for an approval, at most {approve_within}"))?;
     }
     for window in windows {
-        let why = window.why.as_deref().map(|why| format!(": {}", printable(why))).unwrap_or_default();
-        say("freeze", format!("{window}{why}"))?;
+        let why = window.why.as_deref().map(|why| format!(": {}", escape_control(why))).unwrap_or_default();
+        print_field("freeze", format!("{window}{why}"))?;
     }
     if let Some(FrozenUntil { until, why }) = until {
-        say("freeze", format!("until {until}{}", why.as_deref().map(|why| format!(": {}", printable(why))).unwrap_or_default()))?;
+        print_field(
+            "freeze",
+            format!("until {until}{}", why.as_deref().map(|why| format!(": {}", escape_control(why))).unwrap_or_default()),
+        )?;
     }
     if let Some(reason) = frozen {
-        say("now", terminal.stdout_paint().busy(&printable(&reason.message)))?;
+        print_field("now", terminal.stdout_paint().busy(&escape_control(&reason.message)))?;
     }
-    let Defaults { cpu, memory_request, memory_limit } = defaults;
+    let ResourceDefaults { cpu, memory_request, memory_limit } = defaults;
     let size = |size: &Option<Bytes>| size.map(Bytes::human);
     let limits = [
         ("default", "cpu", cpu.map(|cpu| cpu.to_string())),
@@ -276,29 +285,29 @@ fn show(session: &Session, environment: &Environment) -> Result<(), Failure> {
     ];
     for (what, of, value) in limits {
         if let Some(value) = value {
-            say(what, format!("{of} {value}"))?;
+            print_field(what, format!("{of} {value}"))?;
         }
     }
-    say("secrets", secret_count.to_string())?;
+    print_field("secrets", secret_count.to_string())?;
     for workload in workloads {
-        say("runs", runs(workload))?;
+        print_field("runs", format_workload(workload))?;
     }
     let more = (*workload_count as usize).saturating_sub(workloads.len());
     if more > 0 {
-        say("", format!("and {more} more"))?;
+        print_field("", format!("and {more} more"))?;
     }
     Ok(())
 }
 
-fn came(origin: &Option<ReleaseOrigin>) -> String {
+fn format_origin(origin: &Option<ReleaseOrigin>) -> String {
     origin.as_ref().map(|origin| format!(", from {} release {}", origin.environment, origin.release)).unwrap_or_default()
 }
 
-fn runs(workload: &EnvironmentWorkload) -> String {
+fn format_workload(workload: &EnvironmentWorkload) -> String {
     let EnvironmentWorkload { name, release, copies_wanted, copies_ready, stopped, promoted_from, held } = workload;
     let state = if *stopped { "stopped".to_owned() } else { format!("{copies_ready}/{copies_wanted} ready") };
-    let held = held.as_ref().map(|reason| format!("; a deployment is held: {}", printable(&reason.message))).unwrap_or_default();
-    format!("{name} release {release}{}, {state}{held}", came(promoted_from))
+    let held = held.as_ref().map(|reason| format!("; a deployment is held: {}", escape_control(&reason.message))).unwrap_or_default();
+    format!("{name} release {release}{}, {state}{held}", format_origin(promoted_from))
 }
 
 fn show_diff(session: &Session, diff: &EnvironmentDiff) -> Result<(), Failure> {
@@ -310,8 +319,9 @@ fn show_diff(session: &Session, diff: &EnvironmentDiff) -> Result<(), Failure> {
     let EnvironmentDiff { from, to, workloads, secrets, rules, index: _ } = diff;
     let paint = terminal.stdout_paint();
     for WorkloadDiff { name, from: old, to: new, same_source, changes } in workloads {
-        let side = |environment: &Name, side: &ReleaseSide| format!("{environment} r{}{}", side.release, came(&side.promoted_from));
-        let said = match (old, new) {
+        let side =
+            |environment: &Name, side: &ReleaseSide| format!("{environment} r{}{}", side.release, format_origin(&side.promoted_from));
+        let summary = match (old, new) {
             (Some(old), Some(new)) => {
                 let same = if *same_source { "the same project file" } else { "another project file" };
                 format!("{} | {}; {same}", side(from, old), side(to, new))
@@ -320,7 +330,7 @@ fn show_diff(session: &Session, diff: &EnvironmentDiff) -> Result<(), Failure> {
             (None, Some(new)) => format!("only in {}", side(to, new)),
             (None, None) => continue,
         };
-        terminal.line(&format!("{} {said}", paint.bold(name.as_str())))?;
+        terminal.line(&format!("{} {summary}", paint.bold(name.as_str())))?;
         print_changes(&terminal, changes)?;
     }
     let version = |version: &Option<u64>| version.map_or_else(|| "none".to_owned(), |version| format!("version {version}"));
@@ -341,7 +351,7 @@ fn show_diff(session: &Session, diff: &EnvironmentDiff) -> Result<(), Failure> {
 /// Prints the changed fields, one per line.
 pub fn print_changes(terminal: &Terminal, changes: &[SpecChange]) -> Result<(), Failure> {
     let paint = terminal.stdout_paint();
-    let brief = |value: &Option<String>| value.as_deref().map_or_else(|| "unset".to_owned(), printable);
+    let brief = |value: &Option<String>| value.as_deref().map_or_else(|| "unset".to_owned(), escape_control);
     for change in changes {
         terminal.line(&format!("  {}: {} -> {}", change.field, paint.bad(&brief(&change.from)), paint.good(&brief(&change.to))))?;
     }

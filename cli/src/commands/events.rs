@@ -5,10 +5,10 @@ use std::time::Duration;
 use optimus_common::api::v1::Event;
 use tokio::time::Instant;
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure, printable};
-use crate::output::{Terminal, age, clock_time, now};
+use crate::error::{Exit, Failure, escape_control};
+use crate::output::{Terminal, clock_time, format_age, now};
 
 pub const EXAMPLES: &str = "Examples:
   optimus events                    the latest
@@ -16,8 +16,8 @@ pub const EXAMPLES: &str = "Examples:
   optimus events --since 120 --json";
 
 /// Delay before an interrupted stream is reopened, and how long to keep trying.
-const REOPEN_PAUSE: Duration = Duration::from_millis(500);
-const REOPEN_FOR: Duration = Duration::from_secs(60);
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -29,7 +29,7 @@ pub struct Args {
     since: Option<u64>,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
     if !args.follow {
         return stream(&session, args, &mut None).await;
@@ -51,8 +51,8 @@ async fn follow(session: &Session, args: &Args) -> Result<(), Failure> {
         }
         let since = *broken_since.get_or_insert_with(Instant::now);
         match ended {
-            Err(failure) if failure.exit != Exit::Unreachable || since.elapsed() > REOPEN_FOR => return Err(failure),
-            _ => tokio::time::sleep(REOPEN_PAUSE).await,
+            Err(failure) if failure.exit != Exit::Unreachable || since.elapsed() > RECONNECT_TIMEOUT => return Err(failure),
+            _ => tokio::time::sleep(RECONNECT_DELAY).await,
         }
     }
 }
@@ -65,24 +65,24 @@ async fn stream(session: &Session, args: &Args, last: &mut Option<(u64, u32)>) -
     query.extend(last.map(|(index, _)| index.saturating_sub(1)).or(args.since).map(|since| ("since", since.to_string())));
     let mut lines = session.client.stream("/v1/events", &query, "cannot read the events").await?;
     while let Some(event) = lines.next::<Event>().await? {
-        let place = (event.index, event.n);
-        if last.is_some_and(|last| place <= last) {
+        let position = (event.index, event.n);
+        if last.is_some_and(|last| position <= last) {
             continue;
         }
-        *last = Some(place);
+        *last = Some(position);
         if session.terminal.json {
             session.terminal.json_line(&event)?;
         } else {
-            session.terminal.line(&line(&event, session.terminal, args.follow))?;
+            session.terminal.line(&format_event(&event, session.terminal, args.follow))?;
         }
     }
     Ok(())
 }
 
-fn line(event: &Event, terminal: Terminal, follow: bool) -> String {
+fn format_event(event: &Event, terminal: Terminal, follow: bool) -> String {
     let paint = terminal.stdout_paint();
-    let when = if follow { clock_time(event.at) } else { format!("{:>4}", age(now().since(event.at))) };
+    let when = if follow { clock_time(event.at) } else { format!("{:>4}", format_age(now().since(event.at))) };
     let Event { index, kind, subject, message, .. } = event;
-    let kind = if event.reason.as_ref().is_some_and(|reason| !reason.detail.is_calm()) { paint.bad(kind) } else { kind.clone() };
-    format!("{}  {index:>6}  {kind}  {}  {}", paint.dim(&when), paint.bold(&printable(subject)), printable(message))
+    let kind = if event.reason.as_ref().is_some_and(|reason| !reason.detail.is_benign()) { paint.bad(kind) } else { kind.clone() };
+    format!("{}  {index:>6}  {kind}  {}  {}", paint.dim(&when), paint.bold(&escape_control(subject)), escape_control(message))
 }

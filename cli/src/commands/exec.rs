@@ -3,16 +3,16 @@
 use std::io::{self, IsTerminal, Read, Write};
 
 use optimus_common::Name;
-use optimus_common::attach::{End, PIECE_MAX, Size, channel};
+use optimus_common::attach::{AttachExit, STREAM_CHUNK_MAX, TerminalSize, channel};
 use rustix::termios::{OptionalActions, Termios};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
 use crate::error::{Exit, Failure};
 use crate::output::Terminal;
-use crate::socket::{FromCopy, Out, ToCopy};
+use crate::socket::{ReplicaMessage, ReplicaReceiver, ReplicaSender};
 
 pub const EXAMPLES: &str = "Examples:
   optimus exec web-0 -- sh                     a shell in the copy
@@ -25,9 +25,9 @@ pub const ACTION_EXAMPLES: &str = "Examples:
   optimus action web-1 clear-cache";
 
 /// Maximum number of stdin chunks queued for sending.
-const PIECES_WAITING: usize = 4;
+const CHUNK_QUEUE_LEN: usize = 4;
 /// Shells report death by a signal as this value plus the signal number.
-const KILLED: i32 = 128;
+const SIGNAL_EXIT_BASE: i32 = 128;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -69,113 +69,118 @@ struct TerminalArgs {
     tty: bool,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
-    let (path, name) = session.copy(&args.copy).await?;
+    let (path, name) = session.resolve_replica(&args.copy).await?;
     let command = serde_json::to_string(&args.command).map_err(anyhow::Error::from)?;
     let what = format!("cannot run `{}` in {name}", args.command.join(" "));
-    inside(&session, &format!("{path}:exec"), vec![("command", command)], &args.with, &what).await
+    attach(&session, &format!("{path}:exec"), vec![("command", command)], &args.with, &what).await
 }
 
-pub async fn action(args: &ActionArgs, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn action(args: &ActionArgs, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
-    let (path, name) = session.copy(&args.copy).await?;
+    let (path, name) = session.resolve_replica(&args.copy).await?;
     let what = format!("cannot run action {} in {name}", args.name);
-    inside(&session, &format!("{path}:action"), vec![("name", args.name.to_string())], &args.with, &what).await
+    attach(&session, &format!("{path}:action"), vec![("name", args.name.to_string())], &args.with, &what).await
 }
 
 /// Guard that puts the local terminal in raw mode, so that every key press is forwarded, and restores it on drop.
-struct Raw(Termios);
+struct RawModeGuard(Termios);
 
-impl Raw {
-    fn set() -> io::Result<Self> {
+impl RawModeGuard {
+    fn enable() -> io::Result<Self> {
         let before = rustix::termios::tcgetattr(io::stdin())?;
         let mut raw = before.clone();
         raw.make_raw();
         rustix::termios::tcsetattr(io::stdin(), OptionalActions::Now, &raw)?;
-        Ok(Raw(before))
+        Ok(RawModeGuard(before))
     }
 }
 
-impl Drop for Raw {
+impl Drop for RawModeGuard {
     fn drop(&mut self) {
         let _ = rustix::termios::tcsetattr(io::stdin(), OptionalActions::Now, &self.0); // fails only if the terminal is gone
     }
 }
 
-fn size() -> Option<Size> {
+fn terminal_size() -> Option<TerminalSize> {
     let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
-    Some(Size { columns: size.ws_col.max(1), rows: size.ws_row.max(1) })
+    Some(TerminalSize { columns: size.ws_col.max(1), rows: size.ws_row.max(1) })
 }
 
-async fn inside(
+async fn attach(
     session: &Session,
     path: &str,
     mut query: Vec<(&'static str, String)>,
     with: &TerminalArgs,
     what: &str,
 ) -> Result<(), Failure> {
-    let size = size().filter(|_| !with.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal());
+    let size = terminal_size().filter(|_| !with.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal());
     if let Some(size) = size {
         query.extend([("columns", size.columns.to_string()), ("rows", size.rows.to_string())]);
         query.extend(std::env::var("TERM").ok().filter(|term| !term.is_empty()).map(|term| ("term", term)));
     }
-    let (to_copy, from_copy) = session.client.socket(path, &query, what).await?;
-    let raw = size.map(|_| Raw::set()).transpose().map_err(anyhow::Error::from)?;
+    let (to_replica, from_replica) = session.client.open_websocket(path, &query, what).await?;
+    let raw = size.map(|_| RawModeGuard::enable()).transpose().map_err(anyhow::Error::from)?;
     // When the output is piped, terminal input is meant for the program at the end of the pipe (`| less`).
     let typed_elsewhere = io::stdin().is_terminal() && raw.is_none() && !with.interactive;
     let input = if typed_elsewhere { mpsc::channel(1).1 } else { read_input() };
-    let ended = talk(to_copy, from_copy, input, raw.is_some()).await;
+    let ended = relay_io(to_replica, from_replica, input, raw.is_some()).await;
     drop(raw);
     match ended {
-        Ok(End::Code(0)) => Ok(()),
-        Ok(End::Code(code)) => Err(Failure::left(u8::try_from(code).unwrap_or(u8::MAX))),
-        Ok(End::Signal(signal)) => Err(Failure::left(u8::try_from(KILLED + signal).unwrap_or(u8::MAX))),
-        Ok(End::Error(why)) => Err(Failure::new(Exit::Failed, what).because(why)),
-        Err(Ended::Interrupted) => Err(Failure::quiet(Exit::Interrupted)),
-        Err(Ended::Broken(why)) => {
+        Ok(AttachExit::Code(0)) => Ok(()),
+        Ok(AttachExit::Code(code)) => Err(Failure::remote_exit(u8::try_from(code).unwrap_or(u8::MAX))),
+        Ok(AttachExit::Signal(signal)) => Err(Failure::remote_exit(u8::try_from(SIGNAL_EXIT_BASE + signal).unwrap_or(u8::MAX))),
+        Ok(AttachExit::Error(why)) => Err(Failure::new(Exit::Failed, what).because(why)),
+        Err(AttachError::Interrupted) => Err(Failure::quiet(Exit::Interrupted)),
+        Err(AttachError::Broken(why)) => {
             Err(Failure::new(Exit::Unreachable, what).because(why).hint("the command was ended with the connection"))
         }
     }
 }
 
-enum Ended {
+enum AttachError {
     Interrupted,
     Broken(String),
 }
 
-async fn talk(mut to_copy: ToCopy, mut from_copy: FromCopy, mut input: mpsc::Receiver<Vec<u8>>, terminal: bool) -> Result<End, Ended> {
-    let broken = |error: io::Error| Ended::Broken(error.to_string());
+async fn relay_io(
+    mut to_replica: ReplicaSender,
+    mut from_replica: ReplicaReceiver,
+    mut input: mpsc::Receiver<Vec<u8>>,
+    terminal: bool,
+) -> Result<AttachExit, AttachError> {
+    let broken = |error: io::Error| AttachError::Broken(error.to_string());
     let mut resized = signal(SignalKind::window_change()).map_err(broken)?;
     let (mut interrupt, mut terminate) =
         (signal(SignalKind::interrupt()).map_err(broken)?, signal(SignalKind::terminate()).map_err(broken)?);
     let feed = async {
-        let mut asked = false;
+        let mut signalled = false;
         let mut open = true;
         loop {
             let sent = tokio::select! {
-                piece = input.recv(), if open => {
+                chunk = input.recv(), if open => {
                     // A terminal has no end-of-file of its own; closing it ends the whole session.
-                    let piece = piece.unwrap_or_default();
-                    open = !piece.is_empty();
-                    to_copy.send(channel::INPUT, &piece).await
+                    let chunk = chunk.unwrap_or_default();
+                    open = !chunk.is_empty();
+                    to_replica.send(channel::INPUT, &chunk).await
                 }
-                _ = resized.recv(), if terminal => match size().and_then(|size| serde_json::to_vec(&size).ok()) {
-                    Some(size) => to_copy.send(channel::RESIZE, &size).await,
+                _ = resized.recv(), if terminal => match terminal_size().and_then(|size| serde_json::to_vec(&size).ok()) {
+                    Some(size) => to_replica.send(channel::RESIZE, &size).await,
                     None => Ok(()),
                 },
                 // Forward the first signal to the command. A second one means that the user wants to exit.
                 _ = interrupt.recv() => {
-                    if std::mem::replace(&mut asked, true) {
-                        return Ended::Interrupted;
+                    if std::mem::replace(&mut signalled, true) {
+                        return AttachError::Interrupted;
                     }
-                    to_copy.send(channel::SIGNAL, b"INT").await
+                    to_replica.send(channel::SIGNAL, b"INT").await
                 }
                 _ = terminate.recv() => {
-                    if std::mem::replace(&mut asked, true) {
-                        return Ended::Interrupted;
+                    if std::mem::replace(&mut signalled, true) {
+                        return AttachError::Interrupted;
                     }
-                    to_copy.send(channel::SIGNAL, b"TERM").await
+                    to_replica.send(channel::SIGNAL, b"TERM").await
                 }
             };
             if sent.is_err() {
@@ -185,10 +190,10 @@ async fn talk(mut to_copy: ToCopy, mut from_copy: FromCopy, mut input: mpsc::Rec
     };
     let print = async {
         loop {
-            let (channel, bytes) = match from_copy.next().await {
-                Ok(Out::Piece(channel, bytes)) => (channel, bytes),
-                Ok(Out::End(end)) => return Ok(end),
-                Err(why) => return Err(Ended::Broken(why)),
+            let (channel, bytes) = match from_replica.next().await {
+                Ok(ReplicaMessage::Data(channel, bytes)) => (channel, bytes),
+                Ok(ReplicaMessage::End(end)) => return Ok(end),
+                Err(why) => return Err(AttachError::Broken(why)),
             };
             let written = match channel {
                 channel::OUTPUT => io::stdout().write_all(&bytes).and_then(|()| io::stdout().flush()),
@@ -196,7 +201,7 @@ async fn talk(mut to_copy: ToCopy, mut from_copy: FromCopy, mut input: mpsc::Rec
                 _ => Ok(()),
             };
             if written.is_err() {
-                return Err(Ended::Interrupted); // the local output is closed
+                return Err(AttachError::Interrupted); // the local output is closed
             }
         }
     };
@@ -209,18 +214,18 @@ async fn talk(mut to_copy: ToCopy, mut from_copy: FromCopy, mut input: mpsc::Rec
 /// Reads stdin in chunks and sends an empty chunk at EOF. Uses a detached thread, because a blocking read cannot be
 /// cancelled.
 fn read_input() -> mpsc::Receiver<Vec<u8>> {
-    let (give, take) = mpsc::channel(PIECES_WAITING);
+    let (sender, receiver) = mpsc::channel(CHUNK_QUEUE_LEN);
     std::thread::spawn(move || {
-        let mut buffer = vec![0; PIECE_MAX];
+        let mut buffer = vec![0; STREAM_CHUNK_MAX];
         loop {
             let n = match io::stdin().read(&mut buffer) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 read => read.unwrap_or(0),
             };
-            if give.blocking_send(buffer[..n].to_vec()).is_err() || n == 0 {
+            if sender.blocking_send(buffer[..n].to_vec()).is_err() || n == 0 {
                 return;
             }
         }
     });
-    take
+    receiver
 }

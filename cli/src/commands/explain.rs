@@ -4,11 +4,11 @@ use optimus_common::api::v1::{CheckResult, CheckResults, Explanation};
 use optimus_common::reason::{CODES, Code};
 use optimus_common::spec;
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure, nearest, printable};
-use crate::live::stage;
-use crate::output::{Terminal, age, clock_time, now};
+use crate::error::{Exit, Failure, closest_match, escape_control};
+use crate::output::{Terminal, clock_time, format_age, now};
+use crate::progress::stage;
 use crate::target;
 
 pub const EXAMPLES: &str = "Examples:
@@ -30,7 +30,7 @@ pub struct Args {
     scope: ScopeArgs,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let what = args.what.trim();
     if args.checks {
         return explain_checks(args, global, terminal).await;
@@ -51,7 +51,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     asked.map_err(|failure| {
         // The argument may be a misspelled field name.
         let fields = spec::field_names();
-        let near = nearest(what, fields.iter().map(AsRef::as_ref)).filter(|_| !what.contains('/'));
+        let near = closest_match(what, fields.iter().map(AsRef::as_ref)).filter(|_| !what.contains('/'));
         match (near, failure.exit) {
             (Some(near), Exit::NotFound | Exit::Usage) if failure.hint.as_ref().is_none_or(|hint| !hint.starts_with("did you mean")) => {
                 failure.hint(format!("did you mean the field `{near}`? `optimus explain {near}`"))
@@ -65,9 +65,9 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
 }
 
 /// Prints the latest health check results of a replica, oldest first.
-async fn explain_checks(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+async fn explain_checks(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
-    let (path, name) = session.copy(&args.what).await?;
+    let (path, name) = session.resolve_replica(&args.what).await?;
     let results = session.client.get::<CheckResults>(&format!("{path}:checks"), &[], &format!("cannot show the checks of {name}")).await?;
     if terminal.json {
         return Ok(terminal.json_document(&results.value)?);
@@ -80,16 +80,16 @@ async fn explain_checks(args: &Args, global: &Global, terminal: Terminal) -> Res
     let rows = results.value.items.iter().map(|result| {
         let good = if result.good { paint.good("good") } else { paint.bad("bad") };
         let CheckResult { at, check, asked, answer, took, good: _ } = result;
-        vec![clock_time(*at), check.clone(), good, took.to_string(), printable(asked), printable(answer)]
+        vec![clock_time(*at), check.clone(), good, took.to_string(), escape_control(asked), escape_control(answer)]
     });
     Ok(terminal.table(&["TIME", "CHECK", "", "TOOK", "ASKED", "ANSWER"], rows.collect())?)
 }
 
 fn explain_code(what: &str, terminal: &Terminal) -> Result<(), Failure> {
     let Some(Code { code, title, about }) = CODES.iter().find(|known| known.code.eq_ignore_ascii_case(what)) else {
-        let failure = Failure::new(Exit::NotFound, format!("there is no code `{}`", printable(what)));
+        let failure = Failure::new(Exit::NotFound, format!("there is no code `{}`", escape_control(what)));
         let upper = what.to_ascii_uppercase();
-        return Err(match nearest(&upper, CODES.iter().map(|known| known.code)) {
+        return Err(match closest_match(&upper, CODES.iter().map(|known| known.code)) {
             Some(near) => failure.hint(format!("did you mean `{near}`?")),
             None => failure,
         });
@@ -102,12 +102,12 @@ fn explain_code(what: &str, terminal: &Terminal) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn explain_copy_or_workload(args: &Args, what: &str, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+async fn explain_copy_or_workload(args: &Args, what: &str, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
     let found = target::resolve(&session.client, what, &session.scope, &session.defaults).await?;
     let workload = target::path(&found.key);
-    let path = match &found.copy {
-        Some(copy) => format!("{workload}/allocations/{copy}:explain"),
+    let path = match &found.replica {
+        Some(replica) => format!("{workload}/allocations/{replica}:explain"),
         None => format!("{workload}:explain"),
     };
     let explanation = session.client.get::<Explanation>(&path, &[], &format!("cannot explain {what}")).await?.value;
@@ -125,12 +125,19 @@ fn render(explanation: &Explanation, terminal: Terminal) -> Vec<String> {
     let paint = terminal.stdout_paint();
     let Explanation { summary, allocation, workload, evidence, events, hint } = explanation;
     let now = now();
-    let mut lines = vec![paint.bold(&printable(summary))];
-    if let Some(copy) = allocation {
-        let node = copy.node_name.as_deref().map(|node| format!(" on {node}")).unwrap_or_default();
-        lines.push(format!("{} of {}, release {}: {}{node}, restarts {}", copy.name, copy.key, copy.release, stage(copy), copy.restarts));
-        if !copy.unenforced.is_empty() {
-            lines.push(format!("not enforced: {}", copy.unenforced.join(", ")));
+    let mut lines = vec![paint.bold(&escape_control(summary))];
+    if let Some(replica) = allocation {
+        let node = replica.node_name.as_deref().map(|node| format!(" on {node}")).unwrap_or_default();
+        lines.push(format!(
+            "{} of {}, release {}: {}{node}, restarts {}",
+            replica.name,
+            replica.key,
+            replica.release,
+            stage(replica),
+            replica.restarts
+        ));
+        if !replica.unenforced.is_empty() {
+            lines.push(format!("not enforced: {}", replica.unenforced.join(", ")));
         }
     } else {
         lines.push(format!("{}, release {}: {}/{} ready", workload.key, workload.release, workload.copies_ready, workload.copies_wanted));
@@ -142,13 +149,17 @@ fn render(explanation: &Explanation, terminal: Terminal) -> Vec<String> {
             lines.extend(body.into_iter().map(|line| format!("  {line}")));
         }
     };
-    section("Evidence", evidence.iter().map(|text| printable(text)).collect());
-    section("Events", events.iter().map(|event| format!("{:>4} ago  {}", age(now.since(event.at)), printable(&event.message))).collect());
-    let last_lines = allocation.as_ref().map(|copy| copy.last_lines.iter().map(|line| printable(line)).collect()).unwrap_or_default();
+    section("Evidence", evidence.iter().map(|text| escape_control(text)).collect());
+    section(
+        "Events",
+        events.iter().map(|event| format!("{:>4} ago  {}", format_age(now.since(event.at)), escape_control(&event.message))).collect(),
+    );
+    let last_lines =
+        allocation.as_ref().map(|replica| replica.last_lines.iter().map(|line| escape_control(line)).collect()).unwrap_or_default();
     section("Last lines", last_lines);
-    section("What to do", hint.iter().map(|hint| printable(hint)).collect());
-    let code = allocation.as_ref().map_or(&workload.reason, |copy| &copy.reason).as_ref();
-    if let Some(reason) = code.filter(|reason| !reason.detail.is_calm()) {
+    section("What to do", hint.iter().map(|hint| escape_control(hint)).collect());
+    let code = allocation.as_ref().map_or(&workload.reason, |replica| &replica.reason).as_ref();
+    if let Some(reason) = code.filter(|reason| !reason.detail.is_benign()) {
         lines.push(String::new());
         lines.push(paint.dim(&format!("more: optimus explain {}", reason.code)));
     }

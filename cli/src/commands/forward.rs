@@ -3,18 +3,18 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use optimus_common::attach::{End, PIECE_MAX, channel};
+use optimus_common::attach::{AttachExit, STREAM_CHUNK_MAX, channel};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::client::Client;
 use crate::commands::{ScopeArgs, Session};
 use crate::error::{Exit, Failure};
 use crate::output::Terminal;
-use crate::socket::Out;
+use crate::socket::ReplicaMessage;
 
 pub const EXAMPLES: &str = "Examples:
   optimus port-forward db-0 5432        localhost:5432 is port 5432 of the copy
@@ -31,8 +31,8 @@ pub struct Args {
     copy: String,
     /// Local and remote port; the remote port is a number or a port name [default: any free port, to the replica's
     /// first]
-    #[arg(value_name = "[LOCAL:]PORT", value_parser = pair)]
-    ports: Vec<Pair>,
+    #[arg(value_name = "[LOCAL:]PORT", value_parser = parse_port_mapping)]
+    ports: Vec<PortMapping>,
     /// Local address to listen on
     #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
     address: IpAddr,
@@ -41,28 +41,28 @@ pub struct Args {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Pair {
+struct PortMapping {
     /// Local port; 0 picks any free port.
     local: u16,
     /// Remote port number or name; `None` selects the replica's first port.
     port: Option<String>,
 }
 
-fn pair(text: &str) -> Result<Pair, String> {
+fn parse_port_mapping(text: &str) -> Result<PortMapping, String> {
     let (local, port) = match text.split_once(':') {
         Some((local, port)) => (local.parse().map_err(|_| format!("`{local}` is no port of this machine"))?, port),
         None => (text.parse().unwrap_or(0), text),
     };
     let known = port.parse::<u16>().is_ok_and(|port| port != 0) || optimus_common::Name::new(port).is_ok();
-    if known { Ok(Pair { local, port: Some(port.to_owned()) }) } else { Err(format!("`{port}` is no port")) }
+    if known { Ok(PortMapping { local, port: Some(port.to_owned()) }) } else { Err(format!("`{port}` is no port")) }
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
-    let (path, name) = session.copy(&args.copy).await?;
-    let first = [Pair::default()];
+    let (path, name) = session.resolve_replica(&args.copy).await?;
+    let first = [PortMapping::default()];
     let mut listeners = JoinSet::new();
-    for Pair { local, port } in if args.ports.is_empty() { &first[..] } else { &args.ports } {
+    for PortMapping { local, port } in if args.ports.is_empty() { &first[..] } else { &args.ports } {
         let what = format!("cannot listen on port {local}");
         let listener = TcpListener::bind((args.address, *local)).await.map_err(|error| {
             Failure::new(Exit::Failed, what)
@@ -82,43 +82,43 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
 }
 
 async fn listen(listener: TcpListener, client: Client, path: String, query: Vec<(&'static str, String)>, terminal: Terminal) {
-    let (places, ask) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Arc::new((client, path, query)));
+    let (permits, target) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Arc::new((client, path, query)));
     let mut connections = JoinSet::new(); // aborted when this task ends
-    while let Ok(place) = places.clone().acquire_owned().await {
+    while let Ok(permit) = permits.clone().acquire_owned().await {
         while connections.try_join_next().is_some() {}
         let Ok((stream, _)) = listener.accept().await else { return };
-        let ask = ask.clone();
+        let target = target.clone();
         connections.spawn(async move {
-            let (client, path, query) = &*ask;
-            if let Err(failure) = connect(stream, client, path, query).await {
+            let (client, path, query) = &*target;
+            if let Err(failure) = forward_connection(stream, client, path, query).await {
                 failure.print(&terminal);
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
 
-async fn connect(stream: TcpStream, client: &Client, path: &str, query: &[(&str, String)]) -> Result<(), Failure> {
+async fn forward_connection(stream: TcpStream, client: &Client, path: &str, query: &[(&str, String)]) -> Result<(), Failure> {
     const WHAT: &str = "cannot pass a connection on";
-    let (mut to_copy, mut from_copy) = client.socket(path, query, WHAT).await?;
+    let (mut to_replica, mut from_replica) = client.open_websocket(path, query, WHAT).await?;
     let (mut from_here, mut to_here) = stream.into_split();
-    let there = async {
-        let mut buffer = vec![0; PIECE_MAX];
+    let upstream = async {
+        let mut buffer = vec![0; STREAM_CHUNK_MAX];
         loop {
             let n = from_here.read(&mut buffer).await.unwrap_or(0);
-            if to_copy.send(channel::INPUT, &buffer[..n]).await.is_err() || n == 0 {
+            if to_replica.send(channel::INPUT, &buffer[..n]).await.is_err() || n == 0 {
                 std::future::pending::<()>().await; // keep waiting for the response
             }
         }
     };
-    let back = async {
+    let downstream = async {
         loop {
-            let passed = match from_copy.next().await {
-                Ok(Out::Piece(channel::OUTPUT, bytes)) if bytes.is_empty() => to_here.shutdown().await,
-                Ok(Out::Piece(channel::OUTPUT, bytes)) => to_here.write_all(&bytes).await,
-                Ok(Out::Piece(..)) => Ok(()),
-                Ok(Out::End(End::Error(why))) => return Err(Failure::new(Exit::Failed, WHAT).because(why)),
-                Ok(Out::End(_)) => return Ok(()),
+            let passed = match from_replica.next().await {
+                Ok(ReplicaMessage::Data(channel::OUTPUT, bytes)) if bytes.is_empty() => to_here.shutdown().await,
+                Ok(ReplicaMessage::Data(channel::OUTPUT, bytes)) => to_here.write_all(&bytes).await,
+                Ok(ReplicaMessage::Data(..)) => Ok(()),
+                Ok(ReplicaMessage::End(AttachExit::Error(why))) => return Err(Failure::new(Exit::Failed, WHAT).because(why)),
+                Ok(ReplicaMessage::End(_)) => return Ok(()),
                 Err(why) => return Err(Failure::new(Exit::Unreachable, WHAT).because(why)),
             };
             if passed.is_err() {
@@ -127,8 +127,8 @@ async fn connect(stream: TcpStream, client: &Client, path: &str, query: &[(&str,
         }
     };
     tokio::select! {
-        () = there => Ok(()),
-        done = back => done,
+        () = upstream => Ok(()),
+        done = downstream => done,
     }
 }
 
@@ -138,12 +138,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_are_read_as_people_write_them() {
-        let of = |local, port: &str| Ok(Pair { local, port: Some(port.into()) });
-        assert_eq!(pair("5432"), of(5432, "5432"));
-        assert_eq!(pair("8080:80"), of(8080, "80"));
-        assert_eq!(pair("http"), of(0, "http"));
-        assert_eq!(pair("8080:http"), of(8080, "http"));
-        assert!(pair("x:80").is_err() && pair("80:").is_err() && pair("0").is_err() && pair("99999999").is_err());
+    fn port_mappings_are_parsed() {
+        let of = |local, port: &str| Ok(PortMapping { local, port: Some(port.into()) });
+        assert_eq!(parse_port_mapping("5432"), of(5432, "5432"));
+        assert_eq!(parse_port_mapping("8080:80"), of(8080, "80"));
+        assert_eq!(parse_port_mapping("http"), of(0, "http"));
+        assert_eq!(parse_port_mapping("8080:http"), of(8080, "http"));
+        assert!(
+            parse_port_mapping("x:80").is_err()
+                && parse_port_mapping("80:").is_err()
+                && parse_port_mapping("0").is_err()
+                && parse_port_mapping("99999999").is_err()
+        );
     }
 }

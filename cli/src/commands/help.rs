@@ -3,7 +3,7 @@
 use clap::CommandFactory;
 
 use crate::args::Cli;
-use crate::error::{Failure, nearest};
+use crate::error::{Failure, closest_match};
 use crate::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
@@ -94,7 +94,7 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
         if !known.contains(word) {
             let failure = Failure::usage(format!("there is no verb or topic `{word}`"));
             let all = known.iter().map(String::as_str).chain(TOPICS.map(|(name, _)| name));
-            return Err(match nearest(word, all) {
+            return Err(match closest_match(word, all) {
                 Some(near) => failure.hint(format!("did you mean `optimus help {near}`?")),
                 None => failure.hint("optimus help"),
             });

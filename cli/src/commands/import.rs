@@ -5,9 +5,9 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use crate::error::{Exit, Failure};
-use crate::import::{COMPOSE, PROCFILE, reader};
+use crate::import::{COMPOSE_FILES, PROCFILE, reader};
 use crate::output::Terminal;
-use crate::project::{FILE_NAME, Source};
+use crate::project::{FILE_NAME, ProjectFile};
 
 pub const EXAMPLES: &str = "Examples:
   optimus import                       the compose.yaml or Procfile that is here
@@ -28,11 +28,11 @@ pub struct Args {
 }
 
 /// Returns `path` itself, or the first importable file if it is a directory.
-fn chosen(path: &Path) -> Result<PathBuf, Failure> {
+fn find_input_file(path: &Path) -> Result<PathBuf, Failure> {
     if !path.is_dir() {
         return Ok(path.to_owned());
     }
-    let known = COMPOSE.iter().chain([&PROCFILE]).map(|name| path.join(name)).find(|file| file.is_file());
+    let known = COMPOSE_FILES.iter().chain([&PROCFILE]).map(|name| path.join(name)).find(|file| file.is_file());
     let nomad = || {
         fs::read_dir(path).ok()?.filter_map(|entry| Some(entry.ok()?.path())).find(|file| file.extension().is_some_and(|e| e == "nomad"))
     };
@@ -44,7 +44,7 @@ fn chosen(path: &Path) -> Result<PathBuf, Failure> {
 }
 
 pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
-    let file = chosen(&args.path)?;
+    let file = find_input_file(&args.path)?;
     let shown = file.strip_prefix("./").unwrap_or(&file).display().to_string();
     let failed = |why: String| Failure::usage(format!("cannot import {shown}")).because(why);
     let read = reader(&file).ok_or_else(|| failed("its name says neither compose, Procfile nor Nomad".into()))?;
@@ -56,12 +56,12 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
     let base_dir = dir.canonicalize().map_err(|error| failed(error.to_string()))?;
     let imported = read(&text, &base_dir).map_err(failed)?;
     let name = file.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-    let text = imported.file(&name);
+    let text = imported.to_project_file(&name);
     // Validate the generated file. Any errors point to what the original file asked for.
     let target = dir.join(FILE_NAME);
     let target_shown = target.strip_prefix("./").unwrap_or(&target).display().to_string();
-    let source = Source::of(target_shown.clone(), text.clone(), base_dir);
-    let valid = source.written(None, None);
+    let source = ProjectFile::new(target_shown.clone(), text.clone(), base_dir);
+    let valid = source.parse_declared(None, None);
 
     if args.print {
         terminal.line(text.trim_end())?;
@@ -86,5 +86,5 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
             terminal.note(&format!("  {}: {}", terminal.stderr_paint().bold(&lost.what), lost.why));
         }
     }
-    valid.map(drop).map_err(|failure| failure.doing(format!("{target_shown} was made, but needs a hand")))
+    valid.map(drop).map_err(|failure| failure.context(format!("{target_shown} was made, but needs a hand")))
 }

@@ -9,7 +9,7 @@ use optimus_common::{Name, spec};
 
 use crate::error::{Exit, Failure};
 use crate::output::Terminal;
-use crate::project::{FILE_NAME, project_of_folder};
+use crate::project::{FILE_NAME, project_name_from_dir};
 
 pub const EXAMPLES: &str = "Examples:
   optimus init                    write ./optimus.toml for the project that is here
@@ -37,7 +37,7 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
-    let found = if args.template { None } else { look(args)? };
+    let found = if args.template { None } else { detect_project(args)? };
     if args.explain {
         let Some(found) = found else {
             return Err(Failure::usage(format!("cannot tell what {} is", args.dir.display()))
@@ -57,7 +57,7 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
     let text = match &found {
         Some(found) => {
             let folder = args.dir.canonicalize().map_err(fail)?;
-            let name = project_of_folder(&folder).or_else(|| Name::new("app").ok());
+            let name = project_name_from_dir(&folder).or_else(|| Name::new("app").ok());
             name.map_or_else(spec::template, |name| detect::project_file(&name, found))
         }
         None => spec::template(),
@@ -83,7 +83,7 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
 }
 
 /// Detects the project in the directory. Returns `None` if nothing there looks like a project.
-fn look(args: &Args) -> Result<Option<Detected>, Failure> {
+fn detect_project(args: &Args) -> Result<Option<Detected>, Failure> {
     let options = Options { language: args.language.clone(), containers: !args.no_containers };
     match detect::detect(&Directory(args.dir.clone()), &options) {
         Ok(found) => Ok(Some(found)),

@@ -2,11 +2,11 @@
 
 use optimus_common::api::v1::{Job, Page};
 
-use crate::args::Global;
-use crate::commands::run::word;
+use crate::args::GlobalArgs;
+use crate::commands::run::phase_label;
 use crate::commands::{ScopeArgs, Session};
-use crate::error::{Failure, printable};
-use crate::output::{Terminal, age, now};
+use crate::error::{Failure, escape_control};
+use crate::output::{Terminal, format_age, now};
 
 pub const EXAMPLES: &str = "Examples:
   optimus jobs                 list jobs, when they run next and how they last ended
@@ -18,7 +18,7 @@ pub struct Args {
     scope: ScopeArgs,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
     let jobs: Page<Job> = session.client.list("/v1/jobs", &session.scope.query(), "cannot list the jobs").await?;
     if terminal.json {
@@ -36,18 +36,20 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
         .map(|job| {
             let next = match (&job.next_local, job.next_at) {
                 _ if job.stopped => "stopped".to_owned(),
-                (Some(local), Some(at)) => format!("{local} (in {})", age(at.since(now))),
+                (Some(local), Some(at)) => format!("{local} (in {})", format_age(at.since(now))),
                 _ => "-".to_owned(),
             };
             let last = job.last_run.as_ref();
             vec![
                 job.key.to_string(),
-                job.schedule.as_ref().map_or_else(|| "-".to_owned(), |s| format!("{} {}", printable(&s.cron), printable(&s.timezone))),
+                job.schedule
+                    .as_ref()
+                    .map_or_else(|| "-".to_owned(), |s| format!("{} {}", escape_control(&s.cron), escape_control(&s.timezone))),
                 next,
                 format!("{}+{}", job.active, job.waiting),
                 last.map_or_else(
                     || "-".to_owned(),
-                    |run| format!("#{} {} {} ago", run.number, word(run.phase), age(now.since(run.created_at))),
+                    |run| format!("#{} {} {} ago", run.number, phase_label(run.phase), format_age(now.since(run.created_at))),
                 ),
                 job.skipped.to_string(),
             ]

@@ -4,18 +4,18 @@ use std::io::Read;
 use std::path::PathBuf;
 
 use optimus_common::Name;
-use optimus_common::api::access::{HeldRole, Me, TokenRequest};
+use optimus_common::api::access::{CallerIdentity, RoleGrant, TokenRequest};
 use optimus_common::secret::SecretValue;
 use reqwest::Url;
 use zeroize::Zeroizing;
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::client;
-use crate::commands::{ScopeArgs, Session, device, vouched};
-use crate::context::{self, Context, Overrides, Store};
+use crate::commands::{ScopeArgs, Session, device_login, federated_login};
+use crate::context::{self, Context, ContextStore, Overrides};
 use crate::error::{Exit, Failure};
-use crate::hidden;
 use crate::output::Terminal;
+use crate::password_prompt;
 
 pub const LOGIN: &str = "Examples:
   optimus login                                         in a browser, here or on another machine
@@ -54,16 +54,16 @@ pub struct Args {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Bare {}
+pub struct NoArgs {}
 
-fn store() -> Result<Store, Failure> {
-    Store::open().map_err(|error| Failure::from(anyhow::Error::from(error)).doing("cannot find the contexts"))
+fn open_store() -> Result<ContextStore, Failure> {
+    ContextStore::open().map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot find the contexts"))
 }
 
 /// Reads a password from the terminal, or from the first line of standard input.
-pub fn password(prompt: &str, terminal: &Terminal) -> Result<SecretValue, Failure> {
+pub fn read_password(prompt: &str, terminal: &Terminal) -> Result<SecretValue, Failure> {
     let typed = if terminal.stdin_tty {
-        Zeroizing::new(hidden::ask(prompt, terminal)?)
+        Zeroizing::new(password_prompt::prompt_hidden(prompt, terminal)?)
     } else {
         let mut text = Zeroizing::new(String::with_capacity(PASSWORD_MAX as usize));
         std::io::stdin().lock().take(PASSWORD_MAX).read_to_string(&mut text)?;
@@ -72,14 +72,14 @@ pub fn password(prompt: &str, terminal: &Terminal) -> Result<SecretValue, Failur
     SecretValue::new(typed).map_err(|_| Failure::usage("no password was given"))
 }
 
-pub async fn login(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn login(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let what = "cannot log in";
-    let store = store()?;
+    let store = open_store()?;
     let (http, mut context) = match (&args.url, &args.ca, &args.ca_file) {
         (None, None, None) => {
             let mut context = context::resolve(&store, global.context.as_deref(), Overrides::from_env())?;
             context.login = None;
-            (client::http(&context)?, context)
+            (client::http_client(&context)?, context)
         }
         (Some(url), ca, ca_file) => {
             let ca_pem = match ca_file {
@@ -88,8 +88,8 @@ pub async fn login(args: &Args, global: &Global, terminal: Terminal) -> Result<(
             };
             let fresh = Context { url: url.clone(), ca_pem, ..Context::default() };
             let http = match (ca, ca_file) {
-                (Some(ca), _) => client::http_pinned(ca)?,
-                (None, Some(_)) => client::http(&fresh)?,
+                (Some(ca), _) => client::pinned_http_client(ca)?,
+                (None, Some(_)) => client::http_client(&fresh)?,
                 (None, None) => {
                     return Err(Failure::usage(what)
                         .because("nothing says which server to trust")
@@ -107,23 +107,23 @@ pub async fn login(args: &Args, global: &Global, terminal: Terminal) -> Result<(
     }
     let answer = match (&args.user, &args.with) {
         (_, Some(provider)) => {
-            let token = vouched::token(&args.audience, what).await?;
+            let token = federated_login::identity_token(&args.audience, what).await?;
             let request = TokenRequest { provider: Some(provider.clone()), identity_token: Some(token), ..TokenRequest::default() };
             client::log_in(&http, &base, &request, what).await?
         }
         (Some(user), None) => {
-            let password = password(&format!("Password of {user} at {}: ", context.url), &terminal)?;
+            let password = read_password(&format!("Password of {user} at {}: ", context.url), &terminal)?;
             let request = TokenRequest { user: Some(user.clone()), password: Some(password), ..TokenRequest::default() };
             client::log_in(&http, &base, &request, what).await?
         }
-        (None, None) => device::log_in(&http, &base, &terminal, what).await?,
+        (None, None) => device_login::log_in(&http, &base, &terminal, what).await?,
     };
-    context = context.logged_in(&answer);
+    context = context.with_tokens(&answer);
     let name = match &args.name {
         Some(name) => name.clone(),
-        None => free_name(&store, &context, base.host_str().unwrap_or("cluster")),
+        None => choose_context_name(&store, &context, base.host_str().unwrap_or("cluster")),
     };
-    let io = |error| Failure::from(anyhow::Error::from(error)).doing("cannot keep the session");
+    let io = |error| Failure::from(anyhow::Error::from(error)).context("cannot keep the session");
     store.write(&name, &context).map_err(io)?;
     context::set_current(&name).map_err(io)?;
     if terminal.json {
@@ -136,7 +136,7 @@ pub async fn login(args: &Args, global: &Global, terminal: Terminal) -> Result<(
 
 /// Chooses a context name: the host name, prefixed with the user if that context holds another credential. A login
 /// therefore never overwrites the admin token.
-fn free_name(store: &Store, context: &Context, host: &str) -> String {
+fn choose_context_name(store: &ContextStore, context: &Context, host: &str) -> String {
     let tidy = |text: &str| -> String {
         let plain = text.chars().map(|c| if c.is_ascii_alphanumeric() || ".-_".contains(c) { c } else { '-' }).collect::<String>();
         plain.trim_matches(|c: char| !c.is_ascii_alphanumeric()).chars().take(63).collect()
@@ -150,19 +150,19 @@ fn free_name(store: &Store, context: &Context, host: &str) -> String {
     }
 }
 
-pub async fn logout(global: &Global, terminal: Terminal) -> Result<(), Failure> {
-    let store = store()?;
+pub async fn logout(global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+    let store = open_store()?;
     let context = context::resolve(&store, global.context.as_deref(), Overrides::from_env())?;
     let (Some(name), Some(login)) = (context.name.clone(), context.login.clone()) else {
         return Err(Failure::new(Exit::Conflict, "nobody has logged in here")
             .because("the context in use has a token, not a session")
             .hint("`optimus context rm NAME` forgets a context"));
     };
-    let session = Session::with(context, ScopeArgs::default().scope(), terminal)?;
+    let session = Session::from_context(context, ScopeArgs::default().scope(), terminal)?;
     let ended = session.client.delete_empty("/v1/sessions", "cannot end the session").await;
     let next = store.names().into_iter().find(|other| *other != name);
     context::remove_context(&name, next.as_deref())
-        .map_err(|error| Failure::from(anyhow::Error::from(error)).doing("cannot forget the session"))?;
+        .map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot forget the session"))?;
     match ended {
         Ok(()) => terminal.note(&format!("{} has logged out", login.user)),
         // The server rejected the credential, so the session has already ended.
@@ -176,14 +176,14 @@ pub async fn logout(global: &Global, terminal: Terminal) -> Result<(), Failure> 
     Ok(())
 }
 
-pub fn held(role: &HeldRole) -> String {
+pub fn format_role_binding(role: &RoleGrant) -> String {
     let by = role.group.as_ref().map_or_else(String::new, |group| format!(" (group {group})"));
     format!("{} in {}{by}", role.role, role.at)
 }
 
-pub async fn whoami(global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn whoami(global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
-    let me = session.client.get::<Me>("/v1/me", &[], "cannot tell who you are").await?.value;
+    let me = session.client.get::<CallerIdentity>("/v1/me", &[], "cannot tell who you are").await?.value;
     if terminal.json {
         terminal.json_document(&me)?;
         return Ok(());
@@ -195,10 +195,10 @@ pub async fn whoami(global: &Global, terminal: Terminal) -> Result<(), Failure> 
     };
     terminal.line(&format!("{user} at {}", session.client.url()))?;
     if let Some(key) = &me.key {
-        terminal.line(&format!("by the API key `{}`{}", key.label, super::access::limits(key)))?;
+        terminal.line(&format!("by the API key `{}`{}", key.label, super::access::format_key_limits(key)))?;
     }
     for role in &me.roles {
-        terminal.line(&held(role))?;
+        terminal.line(&format_role_binding(role))?;
     }
     if me.roles.is_empty() {
         terminal.note(&format!("you may do nothing yet\n  hint: have somebody run `optimus access grant {user} developer --in PROJECT`"));

@@ -9,10 +9,10 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::args::Global;
-use crate::client::{Client, Lines};
+use crate::args::GlobalArgs;
+use crate::client::{Client, JsonLines};
 use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure, printable};
+use crate::error::{Exit, Failure, escape_control};
 use crate::output::{Terminal, clock_time};
 use crate::target::{self, Scope};
 
@@ -30,10 +30,10 @@ const WORKLOADS_MAX: usize = 32;
 /// Maximum number of lines queued between the readers and the printer.
 const QUEUE_MAX: usize = 1024;
 /// Delay before an interrupted stream is reopened, and how long to keep trying.
-const REOPEN_PAUSE: Duration = Duration::from_millis(500);
-const REOPEN_FOR: Duration = Duration::from_secs(60);
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Stream name of notices from the server, such as why a replica's logs are missing.
-const REMARK: &str = "optimus";
+const NOTICE_STREAM: &str = "optimus";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -44,10 +44,10 @@ pub struct Args {
     #[arg(long, short)]
     follow: bool,
     /// Number of lines to show per replica, or `all` [default: 100, or all with --since]
-    #[arg(long, short = 'n', value_name = "N", value_parser = tail)]
+    #[arg(long, short = 'n', value_name = "N", value_parser = parse_tail)]
     tail: Option<Tail>,
     /// Show only lines newer than a duration (5m, 2h) or an RFC 3339 time
-    #[arg(long, value_name = "TIME", value_parser = since)]
+    #[arg(long, value_name = "TIME", value_parser = parse_since)]
     since: Option<String>,
     /// Show only lines that match this regular expression
     #[arg(long, short, value_name = "PATTERN")]
@@ -66,33 +66,33 @@ enum Tail {
     Last(u32),
 }
 
-fn tail(text: &str) -> Result<Tail, String> {
+fn parse_tail(text: &str) -> Result<Tail, String> {
     match text {
         "all" => Ok(Tail::All),
         number => number.parse().map(Tail::Last).map_err(|_| "write a number of lines, or `all`".to_owned()),
     }
 }
 
-fn since(text: &str) -> Result<String, String> {
+fn parse_since(text: &str) -> Result<String, String> {
     let known = text.parse::<Span>().is_ok() || text.parse::<jiff::Timestamp>().is_ok();
     if known { Ok(text.to_owned()) } else { Err("write how long ago, such as 5m or 2h, or a time such as 2026-01-31T12:00:00Z".into()) }
 }
 
 /// Log query for one workload.
 #[derive(Clone)]
-struct Ask {
+struct LogQuery {
     key: WorkloadKey,
-    copy: Option<String>,
+    replica: Option<String>,
     tail: Option<u32>,
     since: Option<String>,
     grep: Option<String>,
     follow: bool,
 }
 
-impl Ask {
+impl LogQuery {
     fn query(&self) -> Vec<(&'static str, String)> {
         let mut query = Vec::new();
-        let Ask { key: _, copy, tail, since, grep, follow } = self;
+        let LogQuery { key: _, replica: copy, tail, since, grep, follow } = self;
         query.extend(follow.then(|| ("follow", "true".to_owned())));
         query.extend(tail.map(|tail| ("tail", tail.to_string())));
         query.extend(since.clone().map(|since| ("since", since)));
@@ -101,14 +101,14 @@ impl Ask {
         query
     }
 
-    async fn open(&self, client: &Client) -> Result<Lines, Failure> {
+    async fn open(&self, client: &Client) -> Result<JsonLines, Failure> {
         client.stream(&format!("{}/logs", target::path(&self.key)), &self.query(), &format!("cannot read the log of {}", self.key)).await
     }
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
-    let targets = targets(args, &session).await?;
+    let targets = resolve_targets(args, &session).await?;
     let tail = match args.tail {
         Some(Tail::Last(lines)) => Some(lines),
         Some(Tail::All) => None,
@@ -116,25 +116,31 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     };
     let several = targets.len() > 1;
     let (since, grep) = (&args.since, &args.grep);
-    let asks =
-        targets.into_iter().map(|(key, copy)| Ask { key, copy, tail, since: since.clone(), grep: grep.clone(), follow: args.follow });
-    let mut printer = Printer { terminal, several, timestamps: args.timestamps, copies: BTreeMap::new() };
+    let log_queries = targets.into_iter().map(|(key, copy)| LogQuery {
+        key,
+        replica: copy,
+        tail,
+        since: since.clone(),
+        grep: grep.clone(),
+        follow: args.follow,
+    });
+    let mut printer = Printer { terminal, several, timestamps: args.timestamps, replicas: BTreeMap::new() };
     if args.follow {
-        return follow(&session.client, asks.collect(), &mut printer).await;
+        return follow(&session.client, log_queries.collect(), &mut printer).await;
     }
-    merge(&session.client, asks.collect(), &mut printer).await
+    merge(&session.client, log_queries.collect(), &mut printer).await
 }
 
-async fn targets(args: &Args, session: &Session) -> Result<Vec<(WorkloadKey, Option<String>)>, Failure> {
+async fn resolve_targets(args: &Args, session: &Session) -> Result<Vec<(WorkloadKey, Option<String>)>, Failure> {
     if let Some(text) = &args.target {
         let found = target::resolve(&session.client, text, &session.scope, &session.defaults).await?;
-        return Ok(vec![(found.key, found.copy.map(|copy| copy.to_string()))]);
+        return Ok(vec![(found.key, found.replica.map(|copy| copy.to_string()))]);
     }
     // In a project directory, default to that project's workloads if it has any.
-    let here = session.scope.and(&session.defaults);
-    let mut found = first_of(session, here.as_ref().unwrap_or(&session.scope)).await?;
+    let here = session.scope.intersect(&session.defaults);
+    let mut found = list_first_workloads(session, here.as_ref().unwrap_or(&session.scope)).await?;
     if found.items.is_empty() && here.is_some_and(|here| here != session.scope) {
-        found = first_of(session, &session.scope).await?;
+        found = list_first_workloads(session, &session.scope).await?;
     }
     match found.items.len() {
         0 => Err(Failure::new(Exit::NotFound, "cannot read logs").because("there are no workloads").hint("optimus status")),
@@ -146,24 +152,24 @@ async fn targets(args: &Args, session: &Session) -> Result<Vec<(WorkloadKey, Opt
 }
 
 /// Lists up to [`WORKLOADS_MAX`] + 1 workloads, enough to detect that there are too many.
-async fn first_of(session: &Session, scope: &Scope) -> Result<Page<WorkloadKey>, Failure> {
+async fn list_first_workloads(session: &Session, scope: &Scope) -> Result<Page<WorkloadKey>, Failure> {
     let mut query = scope.query();
     query.push(("page_size", (WORKLOADS_MAX + 1).to_string()));
     Ok(session.client.get("/v1/workloads", &query, "cannot list the workloads").await?.value)
 }
 
 /// Prints the existing logs of all workloads, merged by time.
-async fn merge(client: &Client, asks: Vec<Ask>, printer: &mut Printer) -> Result<(), Failure> {
-    let alone = asks.len() == 1;
-    let mut heads: Vec<(LogRecord, WorkloadKey, Lines)> = Vec::new();
-    for ask in asks {
-        let mut lines = match ask.open(client).await {
+async fn merge(client: &Client, log_queries: Vec<LogQuery>, printer: &mut Printer) -> Result<(), Failure> {
+    let alone = log_queries.len() == 1;
+    let mut heads: Vec<(LogRecord, WorkloadKey, JsonLines)> = Vec::new();
+    for log_query in log_queries {
+        let mut lines = match log_query.open(client).await {
             // When reading several workloads, skip those that have no replicas yet.
             Err(failure) if !alone && failure.exit == Exit::NotFound => continue,
             opened => opened?,
         };
         if let Some(first) = lines.next().await? {
-            heads.push((first, ask.key, lines));
+            heads.push((first, log_query.key, lines));
         }
     }
     while let Some(earliest) = (0..heads.len()).min_by_key(|&at| heads[at].0.at) {
@@ -180,11 +186,11 @@ async fn merge(client: &Client, asks: Vec<Ask>, printer: &mut Printer) -> Result
 }
 
 /// Prints new lines as they arrive. Interrupted streams resume where they stopped.
-async fn follow(client: &Client, asks: Vec<Ask>, printer: &mut Printer) -> Result<(), Failure> {
+async fn follow(client: &Client, log_queries: Vec<LogQuery>, printer: &mut Printer) -> Result<(), Failure> {
     let (sender, mut records) = mpsc::channel(QUEUE_MAX);
     let mut readers = JoinSet::new();
-    for ask in asks {
-        readers.spawn(read_on(client.clone(), ask, sender.clone()));
+    for log_query in log_queries {
+        readers.spawn(read_with_reconnect(client.clone(), log_query, sender.clone()));
     }
     drop(sender);
     let interrupt = tokio::signal::ctrl_c();
@@ -203,87 +209,87 @@ async fn follow(client: &Client, asks: Vec<Ask>, printer: &mut Printer) -> Resul
 
 type Received = Result<(WorkloadKey, LogRecord), Failure>;
 
-async fn read_on(client: Client, mut ask: Ask, records: mpsc::Sender<Received>) {
-    let mut newest = Newest::default();
+async fn read_with_reconnect(client: Client, mut log_query: LogQuery, records: mpsc::Sender<Received>) {
+    let mut cursor = ResumeCursor::default();
     let mut broken_since: Option<Instant> = None;
     loop {
-        let failure = match read_once(&client, &ask, &mut newest, &records).await {
-            Ended::Done => return,
-            Ended::Broken(failure) => failure,
-            Ended::BrokenAfterLines(failure) => {
+        let failure = match read_once(&client, &log_query, &mut cursor, &records).await {
+            StreamEnd::Done => return,
+            StreamEnd::Broken(failure) => failure,
+            StreamEnd::BrokenAfterLines(failure) => {
                 broken_since = None;
                 failure
             }
         };
         let since = *broken_since.get_or_insert_with(Instant::now);
-        if failure.exit != Exit::Unreachable || since.elapsed() > REOPEN_FOR {
+        if failure.exit != Exit::Unreachable || since.elapsed() > RECONNECT_TIMEOUT {
             // The receiver is gone only if the output was closed.
             let _ = records.send(Err(failure)).await;
             return;
         }
-        if let Some(at) = newest.at {
-            ask.since = Some(at.to_string());
-            ask.tail = None;
+        if let Some(at) = cursor.at {
+            log_query.since = Some(at.to_string());
+            log_query.tail = None;
         }
-        tokio::time::sleep(REOPEN_PAUSE).await;
+        tokio::time::sleep(RECONNECT_DELAY).await;
     }
 }
 
-enum Ended {
+enum StreamEnd {
     Done,
     Broken(Failure),
     BrokenAfterLines(Failure),
 }
 
-async fn read_once(client: &Client, ask: &Ask, newest: &mut Newest, records: &mpsc::Sender<Received>) -> Ended {
-    let mut lines = match ask.open(client).await {
+async fn read_once(client: &Client, log_query: &LogQuery, cursor: &mut ResumeCursor, records: &mpsc::Sender<Received>) -> StreamEnd {
+    let mut lines = match log_query.open(client).await {
         Ok(lines) => lines,
-        Err(failure) => return Ended::Broken(failure),
+        Err(failure) => return StreamEnd::Broken(failure),
     };
-    newest.go_on();
+    cursor.begin_stream();
     let mut any = false;
     loop {
         match lines.next::<LogRecord>().await {
             Ok(Some(record)) => {
                 any = true;
-                if newest.is_new(&record) && records.send(Ok((ask.key.clone(), record))).await.is_err() {
-                    return Ended::Done;
+                if cursor.is_new(&record) && records.send(Ok((log_query.key.clone(), record))).await.is_err() {
+                    return StreamEnd::Done;
                 }
             }
             // Either the workload was removed or the server is shutting down. Reconnecting shows which.
-            Ok(None) => return Ended::BrokenAfterLines(Failure::new(Exit::Unreachable, format!("the log of {} ended", ask.key))),
-            Err(failure) if any => return Ended::BrokenAfterLines(failure),
-            Err(failure) => return Ended::Broken(failure),
+            Ok(None) => return StreamEnd::BrokenAfterLines(Failure::new(Exit::Unreachable, format!("the log of {} ended", log_query.key))),
+            Err(failure) if any => return StreamEnd::BrokenAfterLines(failure),
+            Err(failure) => return StreamEnd::Broken(failure),
         }
     }
 }
 
 /// Deduplicates the lines with the newest timestamp, which a resumed stream sends again.
 #[derive(Default)]
-struct Newest {
+struct ResumeCursor {
     at: Option<Timestamp>,
     /// Count of each (replica, text) pair seen at that timestamp. Bounded by the output of one millisecond.
     seen: BTreeMap<(String, String), u32>,
     /// Lines that the resumed stream has yet to repeat.
-    again: BTreeMap<(String, String), u32>,
+    expected_repeats: BTreeMap<(String, String), u32>,
 }
 
-impl Newest {
+impl ResumeCursor {
     /// Prepares for a new stream, which starts at the newest timestamp if there is one.
-    fn go_on(&mut self) {
-        self.again = self.seen.clone();
+    fn begin_stream(&mut self) {
+        self.expected_repeats = self.seen.clone();
     }
 
     fn is_new(&mut self, record: &LogRecord) -> bool {
         // Notices carry the server's time and are never repeated.
-        if record.stream == REMARK || self.at.is_some_and(|at| record.at < at) {
+        if record.stream == NOTICE_STREAM || self.at.is_some_and(|at| record.at < at) {
             return true;
         }
         let line = (record.copy.clone(), record.text.clone());
         if self.at != Some(record.at) {
-            *self = Newest { at: Some(record.at), ..Newest::default() };
+            *self = ResumeCursor { at: Some(record.at), ..ResumeCursor::default() };
         }
-        if let Some(left) = self.again.get_mut(&line).filter(|left| **left > 0) {
+        if let Some(left) = self.expected_repeats.get_mut(&line).filter(|left| **left > 0) {
             *left -= 1;
             return false;
         }
@@ -299,7 +305,7 @@ struct Printer {
     several: bool,
     timestamps: bool,
     /// Order in which replicas were first seen, which determines their colour.
-    copies: BTreeMap<String, usize>,
+    replicas: BTreeMap<String, usize>,
 }
 
 impl Printer {
@@ -307,30 +313,30 @@ impl Printer {
         if self.terminal.json {
             return Ok(self.terminal.json_line(record)?);
         }
-        if record.stream == REMARK {
+        if record.stream == NOTICE_STREAM {
             let paint = self.terminal.stderr_paint();
-            self.terminal.note(&paint.dim(&format!("{}: {}", record.copy, printable(&record.text))));
+            self.terminal.note(&paint.dim(&format!("{}: {}", record.copy, escape_control(&record.text))));
             return Ok(());
         }
         let name = if self.several { format!("{}/{}", key.environment, record.copy) } else { record.copy.clone() };
-        let order = self.copies.len();
-        let colour = *self.copies.entry(format!("{key} {}", record.copy)).or_insert(order);
+        let order = self.replicas.len();
+        let colour = *self.replicas.entry(format!("{key} {}", record.copy)).or_insert(order);
         let paint = self.terminal.stdout_paint();
         let time = if self.timestamps { format!("{} ", clock_time(record.at)) } else { String::new() };
         // Pass the text unchanged to a pipe. On a terminal, allow only colour escape sequences.
-        let text = if self.terminal.stdout_tty { tame(&record.text) } else { record.text.clone() };
-        self.terminal.line(&format!("{} {time}{text}", paint.copy(colour, &format!("{name} |"))))?;
+        let text = if self.terminal.stdout_tty { sanitize_line(&record.text) } else { record.text.clone() };
+        self.terminal.line(&format!("{} {time}{text}", paint.replica(colour, &format!("{name} |"))))?;
         Ok(())
     }
 }
 
 /// Keeps the colour sequences of a line and escapes other control characters, which could move the cursor or write
 /// elsewhere.
-fn tame(text: &str) -> String {
+fn sanitize_line(text: &str) -> String {
     if !text.chars().any(|c| c.is_control() && c != '\t') {
         return text.to_owned();
     }
-    let mut tamed = String::with_capacity(text.len());
+    let mut sanitized = String::with_capacity(text.len());
     let mut rest = text;
     let mut coloured = false;
     while let Some(c) = rest.chars().next() {
@@ -339,22 +345,22 @@ fn tame(text: &str) -> String {
             && parameters[end..].starts_with('m')
         {
             let length = 2 + end + 1;
-            tamed.push_str(&rest[..length]);
+            sanitized.push_str(&rest[..length]);
             rest = &rest[length..];
             coloured = true;
             continue;
         }
         if c.is_control() && c != '\t' {
-            tamed.extend(c.escape_default());
+            sanitized.extend(c.escape_default());
         } else {
-            tamed.push(c);
+            sanitized.push(c);
         }
         rest = &rest[c.len_utf8()..];
     }
     if coloured {
-        tamed.push_str("\x1b[0m");
+        sanitized.push_str("\x1b[0m");
     }
-    tamed
+    sanitized
 }
 
 #[cfg(test)]
@@ -362,35 +368,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_keep_their_colour_and_lose_everything_else() {
-        assert_eq!(tame("plain\ttext"), "plain\ttext");
-        assert_eq!(tame("\x1b[31mred\x1b[0m"), "\x1b[31mred\x1b[0m\x1b[0m");
-        assert_eq!(tame("a\x1b[2Jb\x1b]0;title\x07"), "a\\u{1b}[2Jb\\u{1b}]0;title\\u{7}");
-        assert_eq!(tame("a\rb"), "a\\rb");
+    fn sanitizing_keeps_colours_and_escapes_other_controls() {
+        assert_eq!(sanitize_line("plain\ttext"), "plain\ttext");
+        assert_eq!(sanitize_line("\x1b[31mred\x1b[0m"), "\x1b[31mred\x1b[0m\x1b[0m");
+        assert_eq!(sanitize_line("a\x1b[2Jb\x1b]0;title\x07"), "a\\u{1b}[2Jb\\u{1b}]0;title\\u{7}");
+        assert_eq!(sanitize_line("a\rb"), "a\\rb");
     }
 
     #[test]
-    fn a_stream_taken_up_again_repeats_nothing() {
+    fn resumed_stream_prints_no_duplicates() {
         let record = |at, text: &str| LogRecord { at: Timestamp(at), copy: "web-0".into(), stream: "stdout".into(), text: text.into() };
-        let mut newest = Newest::default();
-        assert!(newest.is_new(&record(1, "a")));
-        assert!(newest.is_new(&record(2, "b")));
-        assert!(newest.is_new(&record(2, "c")));
-        assert!(newest.is_new(&record(2, "b")), "printed twice in one moment");
-        newest.go_on();
+        let mut cursor = ResumeCursor::default();
+        assert!(cursor.is_new(&record(1, "a")));
+        assert!(cursor.is_new(&record(2, "b")));
+        assert!(cursor.is_new(&record(2, "c")));
+        assert!(cursor.is_new(&record(2, "b")), "printed twice in one moment");
+        cursor.begin_stream();
         for text in ["b", "c", "b"] {
-            assert!(!newest.is_new(&record(2, text)), "{text} comes again");
+            assert!(!cursor.is_new(&record(2, text)), "{text} comes again");
         }
-        assert!(newest.is_new(&record(2, "b")), "and a third time");
-        assert!(newest.is_new(&record(3, "b")));
+        assert!(cursor.is_new(&record(2, "b")), "and a third time");
+        assert!(cursor.is_new(&record(3, "b")));
     }
 
     #[test]
     fn tail_and_since_are_checked() {
-        assert_eq!(tail("all"), Ok(Tail::All));
-        assert_eq!(tail("7"), Ok(Tail::Last(7)));
-        assert!(tail("-1").is_err() && tail("x").is_err());
-        assert!(since("5m").is_ok() && since("2026-01-31T12:00:00Z").is_ok());
-        assert!(since("yesterday").is_err() && since("").is_err());
+        assert_eq!(parse_tail("all"), Ok(Tail::All));
+        assert_eq!(parse_tail("7"), Ok(Tail::Last(7)));
+        assert!(parse_tail("-1").is_err() && parse_tail("x").is_err());
+        assert!(parse_since("5m").is_ok() && parse_since("2026-01-31T12:00:00Z").is_ok());
+        assert!(parse_since("yesterday").is_err() && parse_since("").is_err());
     }
 }

@@ -15,11 +15,12 @@ pub mod cp;
 pub mod deploy;
 pub mod deployments;
 pub mod dev;
-pub mod device;
+pub mod device_login;
 pub mod env;
 pub mod events;
 pub mod exec;
 pub mod explain;
+pub mod federated_login;
 pub mod forward;
 pub mod help;
 pub mod import;
@@ -41,6 +42,7 @@ pub mod rebalance;
 pub mod releases;
 pub mod restart;
 pub mod rm;
+pub mod rollout;
 pub mod run;
 pub mod runs;
 pub mod scale;
@@ -49,28 +51,26 @@ pub mod serve;
 pub mod server;
 pub mod signal;
 pub mod status;
-pub mod steer;
 pub mod stop;
 pub mod support_bundle;
 pub mod top;
 pub mod validate;
 pub mod version;
 pub mod volume;
-pub mod vouched;
 pub mod wal;
 pub mod webhooks;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use optimus_common::api::v1::{ActionAnswer, Allocation, ClusterStatus, Page};
+use optimus_common::api::v1::{ActionResponse, Allocation, ClusterStatus, Page};
 use optimus_common::protocol::Phase;
 use optimus_common::{Name, Span};
 use serde_json::Value;
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::client::Client;
-use crate::context::{Context, Overrides, Store};
+use crate::context::{Context, ContextStore, Overrides};
 use crate::error::{Exit, Failure};
 use crate::output::Terminal;
 use crate::target::{self, Scope};
@@ -80,7 +80,7 @@ use crate::{follow, project};
 const WAIT_DEFAULT: Duration = Duration::from_secs(30 * 60);
 
 /// Interval between polls of the replicas.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// `--project` and `--env`
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -129,22 +129,22 @@ pub struct Session {
 
 impl Session {
     /// Loads the context. Sends no request.
-    pub fn open(global: &Global, scope: &ScopeArgs, terminal: Terminal) -> Result<Self, Failure> {
-        let store = Store::open().map_err(|error| Failure::from(anyhow::Error::from(error)).doing("cannot find the contexts"))?;
+    pub fn open(global: &GlobalArgs, scope: &ScopeArgs, terminal: Terminal) -> Result<Self, Failure> {
+        let store = ContextStore::open().map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot find the contexts"))?;
         let context = crate::context::resolve(&store, global.context.as_deref(), Overrides::from_env())?;
-        Session::with(context, scope.scope(), terminal)
+        Session::from_context(context, scope.scope(), terminal)
     }
 
     /// Creates a session from an existing context, such as the one `optimus dev` has just created.
-    pub fn with(context: Context, scope: Scope, terminal: Terminal) -> Result<Self, Failure> {
+    pub fn from_context(context: Context, scope: Scope, terminal: Terminal) -> Result<Self, Failure> {
         let client = Client::new(&context)?;
-        let defaults = project::scope_here().or(&Scope { project: context.project, environment: context.environment });
+        let defaults = project::current_dir_scope().or(&Scope { project: context.project, environment: context.environment });
         Ok(Session { terminal, client, scope, defaults })
     }
 
     /// Fetches the cluster status for a read-only command. Without a leader, the session switches to stale reads and
     /// prints a warning, because an outage is when users most need to inspect the cluster.
-    pub async fn or_stale(self, what: &str) -> Result<(Self, ClusterStatus), Failure> {
+    pub async fn with_stale_fallback(self, what: &str) -> Result<(Self, ClusterStatus), Failure> {
         let (client, answer) = self.client.get_or_stale::<ClusterStatus>("/v1/status", what).await?;
         if let Some(age) = answer.staleness {
             let when = if age == "unknown" { "of an unknown age".to_owned() } else { format!("{age} old") };
@@ -174,9 +174,9 @@ impl Session {
     }
 
     /// Stores the CA certificates that the cluster reports, so that this machine still trusts it after a CA rotation.
-    pub fn learn_ca(&self, ca_pem: &str) {
-        if let Ok(store) = Store::open()
-            && let Err(error) = store.learn_ca(|context| self.client.is_of(context), ca_pem)
+    pub fn save_ca_bundle(&self, ca_pem: &str) {
+        if let Ok(store) = ContextStore::open()
+            && let Err(error) = store.update_ca(|context| self.client.matches_context(context), ca_pem)
         {
             tracing::warn!(%error, "the cluster's CA certificates could not be stored");
         }
@@ -184,14 +184,14 @@ impl Session {
 
     /// Resolves `text` to the API path and name of a replica. For a workload, picks the first ready replica, or else
     /// the first running one.
-    pub async fn copy(&self, text: &str) -> Result<(String, String), Failure> {
-        let target::Found { key, copy } = target::resolve(&self.client, text, &self.scope, &self.defaults).await?;
+    pub async fn resolve_replica(&self, text: &str) -> Result<(String, String), Failure> {
+        let target::ResolvedTarget { key, replica: copy } = target::resolve(&self.client, text, &self.scope, &self.defaults).await?;
         let name = match copy {
             Some(copy) => copy.to_string(),
             None => {
                 let path = format!("{}/allocations", target::path(&key));
-                let copies = self.client.list::<Allocation>(&path, &[], "cannot list the copies").await?.items;
-                let running = copies.into_iter().filter(|copy| copy.phase == Phase::Running).min_by_key(|copy| (!copy.ready, copy.index));
+                let replicas = self.client.list::<Allocation>(&path, &[], "cannot list the copies").await?.items;
+                let running = replicas.into_iter().filter(|copy| copy.phase == Phase::Running).min_by_key(|copy| (!copy.ready, copy.index));
                 let none = || Failure::new(Exit::Conflict, format!("no copy of {key} is running")).hint(format!("optimus explain {key}"));
                 running.ok_or_else(none)?.name
             }
@@ -200,43 +200,49 @@ impl Session {
     }
 
     /// Waits for the deployment that an action started, if any, and reports the outcome.
-    pub async fn finish_action(&self, answer: ActionAnswer, wait: &WaitArgs, said: &str, request_id: Option<&str>) -> Result<(), Failure> {
-        let ActionAnswer { index, deployment, changed } = answer;
+    pub async fn finish_action(
+        &self,
+        answer: ActionResponse,
+        wait: &WaitArgs,
+        message: &str,
+        request_id: Option<&str>,
+    ) -> Result<(), Failure> {
+        let ActionResponse { index, deployment, changed } = answer;
         if !changed {
             self.terminal.note("nothing to do: it was so already");
         }
         let Some((deployment, limit)) = deployment.zip(wait.limit()) else {
-            self.terminal.note(said);
+            self.terminal.note(message);
             return Ok(());
         };
-        let ended = follow::to_the_end(self, vec![deployment], index, Some(limit)).await?;
+        let ended = follow::until_finished(self, vec![deployment], index, Some(limit)).await?;
         for progress in ended.values() {
-            if let Some(failure) = follow::failure(&self.client, progress, request_id).await {
+            if let Some(failure) = follow::deployment_failure(&self.client, progress, request_id).await {
                 return Err(failure);
             }
         }
-        self.terminal.note(said);
+        self.terminal.note(message);
         Ok(())
     }
 
     /// Waits until no replica of the workload is running.
     pub async fn wait_until_gone(&self, path: &str, limit: Duration, resume: &str) -> Result<(), Failure> {
-        let open = |copies: &[Allocation]| {
+        let pending = |replicas: &[Allocation]| {
             // Ignore replicas on unreachable nodes: waiting for them would never end.
-            let left = copies.iter().filter(|copy| !copy.phase.is_terminal() && copy.current).count();
+            let left = replicas.iter().filter(|replica| !replica.phase.is_terminal() && replica.current).count();
             (left > 0).then(|| format!("{left} still running"))
         };
-        self.wait_for(path, limit, resume, open).await
+        self.wait_for(path, limit, resume, pending).await
     }
 
     /// Waits until `wanted` replicas are ready and no others are running.
     pub async fn wait_until_scaled(&self, path: &str, wanted: u32, limit: Duration, resume: &str) -> Result<(), Failure> {
-        let open = |copies: &[Allocation]| {
-            let ready = copies.iter().filter(|copy| copy.desired_run && copy.ready).count();
-            let leaving = copies.iter().filter(|copy| !copy.desired_run && !copy.phase.is_terminal() && copy.current).count();
+        let pending = |replicas: &[Allocation]| {
+            let ready = replicas.iter().filter(|replica| replica.desired_run && replica.ready).count();
+            let leaving = replicas.iter().filter(|replica| !replica.desired_run && !replica.phase.is_terminal() && replica.current).count();
             (ready != wanted as usize || leaving > 0).then(|| format!("{ready} of {wanted} ready, {leaving} still stopping"))
         };
-        self.wait_for(path, limit, resume, open).await
+        self.wait_for(path, limit, resume, pending).await
     }
 
     /// Polls the replicas until `pending` returns `None`. Ctrl-C stops the wait, not the operation.
@@ -245,21 +251,21 @@ impl Session {
         path: &str,
         limit: Duration,
         resume: &str,
-        open: impl Fn(&[Allocation]) -> Option<String>,
+        pending: impl Fn(&[Allocation]) -> Option<String>,
     ) -> Result<(), Failure> {
         let started = tokio::time::Instant::now();
         let interrupt = tokio::signal::ctrl_c();
         tokio::pin!(interrupt);
         loop {
             let all = [("all", "true".to_owned())];
-            let copies = self.client.list::<Allocation>(&format!("{path}/allocations"), &all, "cannot list the copies").await?.items;
-            let Some(left) = open(&copies) else { return Ok(()) };
+            let replicas = self.client.list::<Allocation>(&format!("{path}/allocations"), &all, "cannot list the copies").await?.items;
+            let Some(left) = pending(&replicas) else { return Ok(()) };
             if started.elapsed() >= limit {
                 let failure = Failure::new(Exit::TimedOut, format!("not finished after {} s; the work goes on", limit.as_secs()));
                 return Err(failure.because(left).hint(resume));
             }
             tokio::select! {
-                () = tokio::time::sleep(LOOK_EVERY.min(limit)) => {}
+                () = tokio::time::sleep(POLL_INTERVAL.min(limit)) => {}
                 _ = &mut interrupt => {
                     self.terminal.note(&format!("detached; the work goes on ({left})\n  hint: {resume}"));
                     return Err(Failure::quiet(Exit::Interrupted));

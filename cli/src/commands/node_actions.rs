@@ -7,17 +7,17 @@ use optimus_common::api::v1::{DrainPreview, DrainRequest, LabelRequest, Node, No
 use optimus_common::{Name, Span};
 
 use crate::commands::{Session, WaitArgs};
-use crate::error::{Exit, Failure, printable};
-use crate::output::{count, took};
+use crate::error::{Exit, Failure, escape_control};
+use crate::output::{format_elapsed, pluralize};
 
 /// Interval between polls of a drain.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
 #[command(
     before_help = "Examples:\n  optimus nodes drain host-1 --preview     where each copy would go, and what would wait\n  optimus nodes drain host-1 --deadline 10m\n  optimus nodes drain host-1 --cancel"
 )]
-pub struct Drain {
+pub struct DrainArgs {
     /// Node name, or its ID if the name is ambiguous
     node: Name,
     /// Show what would happen without draining
@@ -39,28 +39,28 @@ pub struct Drain {
     wait: WaitArgs,
 }
 
-async fn act(session: &Session, node: &Name, verb: &str, body: &impl serde::Serialize, what: &str) -> Result<Node, Failure> {
+async fn post_node_action(session: &Session, node: &Name, verb: &str, body: &impl serde::Serialize, what: &str) -> Result<Node, Failure> {
     Ok(session.client.post::<Node>(&format!("/v1/nodes/{node}:{verb}"), body, what).await?.value)
 }
 
-fn done(session: &Session, node: &Node, said: &str) -> Result<(), Failure> {
+fn print_result(session: &Session, node: &Node, message: &str) -> Result<(), Failure> {
     if session.terminal.json {
         session.terminal.json_document(node)?;
         return Ok(());
     }
-    session.terminal.note(&format!("{} {said}", printable(&node.name)));
+    session.terminal.note(&format!("{} {message}", escape_control(&node.name)));
     Ok(())
 }
 
 pub async fn cordon(session: &Session, node: &Name, on: bool) -> Result<(), Failure> {
-    let (verb, said) = if on { ("cordon", "takes no new copies") } else { ("uncordon", "takes copies again") };
-    let row = act(session, node, verb, &serde_json::json!({}), &format!("cannot {verb} the node")).await?;
-    done(session, &row, said)
+    let (verb, message) = if on { ("cordon", "takes no new copies") } else { ("uncordon", "takes copies again") };
+    let row = post_node_action(session, node, verb, &serde_json::json!({}), &format!("cannot {verb} the node")).await?;
+    print_result(session, &row, message)
 }
 
 pub async fn pool(session: &Session, node: &Name, pool: &Name) -> Result<(), Failure> {
-    let row = act(session, node, "pool", &PoolRequest { pool: Some(pool.clone()) }, "cannot set the pool of the node").await?;
-    done(session, &row, &format!("is in pool {}", row.pool))
+    let row = post_node_action(session, node, "pool", &PoolRequest { pool: Some(pool.clone()) }, "cannot set the pool of the node").await?;
+    print_result(session, &row, &format!("is in pool {}", row.pool))
 }
 
 /// Changes the labels of a node: `zone=b` sets a label and `zone-` removes it.
@@ -77,9 +77,9 @@ pub async fn label(session: &Session, node: &Name, changes: &[String]) -> Result
         };
         labels.insert(key.to_owned(), value);
     }
-    let row = act(session, node, "label", &LabelRequest { labels }, "cannot label the node").await?;
+    let row = post_node_action(session, node, "label", &LabelRequest { labels }, "cannot label the node").await?;
     let shown: Vec<String> = row.labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
-    done(session, &row, &format!("has {}", if shown.is_empty() { "no labels".to_owned() } else { shown.join(" ") }))
+    print_result(session, &row, &format!("has {}", if shown.is_empty() { "no labels".to_owned() } else { shown.join(" ") }))
 }
 
 pub async fn show(session: &Session, node: &Name) -> Result<(), Failure> {
@@ -89,13 +89,13 @@ pub async fn show(session: &Session, node: &Name) -> Result<(), Failure> {
         terminal.json_document(&row)?;
         return Ok(());
     }
-    let labels: Vec<String> = row.labels.iter().map(|(k, v)| format!("{k}={}", printable(v))).collect();
-    let kept = row.host_reserve;
+    let labels: Vec<String> = row.labels.iter().map(|(k, v)| format!("{k}={}", escape_control(v))).collect();
+    let reserve = row.host_reserve;
     let takes = if row.cordoned { "cordoned: takes no new copies" } else { "takes copies" };
     for (key, value) in [
-        ("node", printable(&row.name)),
+        ("node", escape_control(&row.name)),
         ("id", row.id.to_string()),
-        ("address", printable(&row.address)),
+        ("address", escape_control(&row.address)),
         ("pool", row.pool.clone()),
         ("labels", labels.join(" ")),
         ("state", takes.to_owned()),
@@ -103,14 +103,15 @@ pub async fn show(session: &Session, node: &Name) -> Result<(), Failure> {
         ("cpu", format!("{} of {} reserved", row.cpu_reserved, row.cpu)),
         ("memory", format!("{} of {} reserved", row.memory_reserved.human(), row.memory.human())),
         ("disk", format!("{} of {} reserved, {} free", row.disk_reserved.human(), row.disk.human(), row.disk_free.human())),
-        ("host", format!("{} cores, {} memory, {} disk are kept for it", kept.cpu, kept.memory.human(), kept.disk.human())),
+        ("host", format!("{} cores, {} memory, {} disk are kept for it", reserve.cpu, reserve.memory.human(), reserve.disk.human())),
     ] {
         terminal.line(&format!("{key:<8} {value}"))?;
     }
-    let holders =
-        |device: &NodeDevice| device.holder.as_ref().map_or_else(|| "free".to_owned(), |holder| format!("held by {}", printable(holder)));
-    let devices = row.devices.iter().map(|d| format!("{} {} {}", printable(&d.kind), printable(&d.id), holders(d)));
-    let attributes = row.attributes.iter().map(|(k, v)| format!("{k} = {}", printable(v)));
+    let holders = |device: &NodeDevice| {
+        device.holder.as_ref().map_or_else(|| "free".to_owned(), |holder| format!("held by {}", escape_control(holder)))
+    };
+    let devices = row.devices.iter().map(|d| format!("{} {} {}", escape_control(&d.kind), escape_control(&d.id), holders(d)));
+    let attributes = row.attributes.iter().map(|(k, v)| format!("{k} = {}", escape_control(v)));
     let groups: [(&str, Vec<String>); 3] =
         [("devices", devices.collect()), ("volumes", row.volumes.clone()), ("found", attributes.collect())];
     for (key, lines) in groups {
@@ -126,55 +127,55 @@ pub async fn show(session: &Session, node: &Name) -> Result<(), Failure> {
         };
         terminal.line(&format!("{:<8} {state}", "drain"))?;
         for left in &drain.left {
-            terminal.line(&format!("{:<8} {}: {}", "", printable(&left.copy), printable(&left.why)))?;
+            terminal.line(&format!("{:<8} {}: {}", "", escape_control(&left.copy), escape_control(&left.why)))?;
         }
     }
     Ok(())
 }
 
-pub async fn drain(session: &Session, args: &Drain) -> Result<(), Failure> {
-    let Drain { node, preview: preview_only, deadline, force, keep_daemons, cancel, wait } = args;
+pub async fn drain(session: &Session, args: &DrainArgs) -> Result<(), Failure> {
+    let DrainArgs { node, preview: preview_only, deadline, force, keep_daemons, cancel, wait } = args;
     if *preview_only {
         return preview(session, node, *keep_daemons).await;
     }
     if *cancel {
-        let row = act(session, node, "cancel-drain", &serde_json::json!({}), "cannot cancel the drain").await?;
-        return done(session, &row, if row.cordoned { "is no longer drained; it stays cordoned" } else { "is no longer drained" });
+        let row = post_node_action(session, node, "cancel-drain", &serde_json::json!({}), "cannot cancel the drain").await?;
+        return print_result(session, &row, if row.cordoned { "is no longer drained; it stays cordoned" } else { "is no longer drained" });
     }
     let request = DrainRequest { deadline: *deadline, force: *force, keep_daemons: *keep_daemons };
-    let row = act(session, node, "drain", &request, "cannot drain the node").await?;
+    let row = post_node_action(session, node, "drain", &request, "cannot drain the node").await?;
     match wait.limit() {
-        Some(limit) => until_drained(session, row, limit).await,
-        None => done(session, &row, "is being drained"),
+        Some(limit) => wait_until_drained(session, row, limit).await,
+        None => print_result(session, &row, "is being drained"),
     }
 }
 
-async fn until_drained(session: &Session, mut row: Node, limit: Duration) -> Result<(), Failure> {
+async fn wait_until_drained(session: &Session, mut row: Node, limit: Duration) -> Result<(), Failure> {
     let started = tokio::time::Instant::now();
     let resume = format!("optimus nodes show {}", row.name);
     let interrupt = tokio::signal::ctrl_c();
     tokio::pin!(interrupt);
-    let mut told = String::new();
+    let mut last_status = String::new();
     loop {
         let Some(drain) = &row.drain else { return Err(Failure::new(Exit::Failed, "the drain was cancelled")) };
         if let Some(at) = drain.done_at {
-            let said = format!("is drained, in {}", took(at.since(drain.started_at)));
-            return done(session, &row, &said);
+            let message = format!("is drained, in {}", format_elapsed(at.since(drain.started_at)));
+            return print_result(session, &row, &message);
         }
         let left = match drain.left.as_slice() {
             [] => "about to end".to_owned(),
-            [first, ..] => format!("{} left; {} {}", count(drain.left.len() as u64, "copy", "copies"), first.copy, first.why),
+            [first, ..] => format!("{} left; {} {}", pluralize(drain.left.len() as u64, "copy", "copies"), first.copy, first.why),
         };
-        if left != told {
-            session.terminal.note(&printable(&left));
-            told = left.clone();
+        if left != last_status {
+            session.terminal.note(&escape_control(&left));
+            last_status = left.clone();
         }
         if started.elapsed() >= limit {
             let failure = Failure::new(Exit::TimedOut, format!("not drained after {} s; it goes on", limit.as_secs()));
             return Err(failure.because(left).hint(resume));
         }
         tokio::select! {
-            () = tokio::time::sleep(LOOK_EVERY.min(limit)) => {}
+            () = tokio::time::sleep(POLL_INTERVAL.min(limit)) => {}
             _ = &mut interrupt => {
                 session.terminal.note(&format!("detached; the drain goes on\n  hint: {resume}"));
                 return Err(Failure::quiet(Exit::Interrupted));
@@ -197,14 +198,14 @@ async fn preview(session: &Session, node: &Name, keep_daemons: bool) -> Result<(
         terminal.note(&format!("{node} has no copies: it would be drained at once"));
         return Ok(());
     }
-    let fate = |copy: &optimus_common::api::v1::DrainFate| match (copy.fate.as_str(), &copy.to, &copy.reason) {
-        ("moves", Some(to), _) => format!("moves to {}", printable(to)),
-        ("waits", _, Some(reason)) => format!("waits: {}", printable(&reason.message)),
+    let fate = |copy: &optimus_common::api::v1::DrainPreviewEntry| match (copy.fate.as_str(), &copy.to, &copy.reason) {
+        ("moves", Some(to), _) => format!("moves to {}", escape_control(to)),
+        ("waits", _, Some(reason)) => format!("waits: {}", escape_control(&reason.message)),
         ("finishes", ..) => "is left to finish its run".to_owned(),
         ("stops_last", ..) => "stops last".to_owned(),
-        (other, ..) => printable(other),
+        (other, ..) => escape_control(other),
     };
     terminal.table(&["COPY", "WOULD"], preview.copies.iter().map(|copy| vec![copy.copy.clone(), fate(copy)]).collect())?;
-    terminal.note(&format!("in at most {}; nothing was touched", count(preview.waves.into(), "wave", "waves")));
+    terminal.note(&format!("in at most {}; nothing was touched", pluralize(preview.waves.into(), "wave", "waves")));
     Ok(())
 }

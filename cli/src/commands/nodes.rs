@@ -1,13 +1,15 @@
 //! `optimus nodes`: lists and removes nodes, manages join tokens, and dispatches the other node subcommands.
 
-use optimus_common::api::v1::{ActionAnswer, JoinTokenAnswer, JoinTokenRequest, LiveJoinToken, Node, NodePhase, Page, RemoveAnswer};
+use optimus_common::api::v1::{
+    ActionResponse, ActiveJoinToken, JoinTokenRequest, JoinTokenResponse, Node, NodePhase, Page, RemoveResponse,
+};
 use optimus_common::join_token::{JoinToken, Role};
 use optimus_common::{Name, Span, TokenId, clock_skew};
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session, node_actions};
 use crate::error::Failure;
-use crate::output::{Terminal, age, count, now};
+use crate::output::{Terminal, format_age, now, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
   optimus nodes                            list hosts
@@ -19,11 +21,11 @@ pub const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<NodesCommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum NodesCommand {
     /// List nodes
     #[command(before_help = "Examples:\n  optimus nodes ls")]
     Ls,
@@ -62,7 +64,7 @@ enum What {
         node: Name,
     },
     /// Drain a node: replace its replicas on other nodes, a few at a time
-    Drain(node_actions::Drain),
+    Drain(node_actions::DrainArgs),
     /// Remove a node permanently: revoke its certificate and reschedule its replicas
     #[command(before_help = "Examples:\n  optimus nodes rm host-7")]
     Rm {
@@ -76,7 +78,7 @@ enum What {
     )]
     JoinToken {
         #[command(subcommand)]
-        what: Option<Tokens>,
+        what: Option<JoinTokenCommand>,
         /// Lifetime of the token [default: 1h, at most 30d]
         #[arg(long, value_name = "TIME")]
         ttl: Option<Span>,
@@ -87,34 +89,34 @@ enum What {
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Tokens {
+enum JoinTokenCommand {
     /// List valid join tokens for agents and servers
     Ls,
     /// Revoke a join token; members that already joined with it are not affected
     Rm { id: TokenId },
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
     match &args.what {
-        None | Some(What::Ls) => list(session).await,
-        Some(What::Show { node }) => node_actions::show(&session, node).await,
-        Some(What::Label { node, labels }) => node_actions::label(&session, node, labels).await,
-        Some(What::Pool { node, pool }) => node_actions::pool(&session, node, pool).await,
-        Some(What::Cordon { node }) => node_actions::cordon(&session, node, true).await,
-        Some(What::Uncordon { node }) => node_actions::cordon(&session, node, false).await,
-        Some(What::Drain(args)) => node_actions::drain(&session, args).await,
-        Some(What::Rm { node }) => remove(&session, node).await,
-        Some(What::JoinToken { what: Some(what), .. }) => join_tokens(&session, what).await,
-        Some(What::JoinToken { what: None, ttl, uses }) => {
-            join_token(&session, JoinTokenRequest { ttl: *ttl, uses: *uses, role: Role::Agent }).await
+        None | Some(NodesCommand::Ls) => list(session).await,
+        Some(NodesCommand::Show { node }) => node_actions::show(&session, node).await,
+        Some(NodesCommand::Label { node, labels }) => node_actions::label(&session, node, labels).await,
+        Some(NodesCommand::Pool { node, pool }) => node_actions::pool(&session, node, pool).await,
+        Some(NodesCommand::Cordon { node }) => node_actions::cordon(&session, node, true).await,
+        Some(NodesCommand::Uncordon { node }) => node_actions::cordon(&session, node, false).await,
+        Some(NodesCommand::Drain(args)) => node_actions::drain(&session, args).await,
+        Some(NodesCommand::Rm { node }) => remove(&session, node).await,
+        Some(NodesCommand::JoinToken { what: Some(what), .. }) => run_join_token_command(&session, what).await,
+        Some(NodesCommand::JoinToken { what: None, ttl, uses }) => {
+            create_join_token(&session, JoinTokenRequest { ttl: *ttl, uses: *uses, role: Role::Agent }).await
         }
     }
 }
 
 async fn list(session: Session) -> Result<(), Failure> {
     let (terminal, what) = (session.terminal, "cannot list the nodes");
-    let (session, _) = session.or_stale(what).await?;
+    let (session, _) = session.with_stale_fallback(what).await?;
     let nodes: Page<Node> = session.client.list("/v1/nodes", &[], what).await?;
     if terminal.json {
         terminal.json_document(&nodes)?;
@@ -145,14 +147,14 @@ async fn list(session: Session) -> Result<(), Failure> {
                 format!("{}/{}", node.memory_reserved.human(), node.memory.human()),
                 node.drivers.join(","),
                 node.version.clone(),
-                age(now.since(node.last_seen)),
+                format_age(now.since(node.last_seen)),
             ]
         })
         .collect();
     terminal.table(&["NODE", "PHASE", "POOL", "ADDRESS", "COPIES", "CPU", "MEMORY", "DRIVERS", "VERSION", "SEEN"], rows)?;
     for (node, skew) in nodes.items.iter().filter_map(|node| Some((node, node.clock_skew_ms?))) {
         let warning = terminal.stderr_paint().busy("warning:");
-        terminal.note(&format!("{warning} the clock of {} is {}", node.name, clock_skew::in_words(skew)));
+        terminal.note(&format!("{warning} the clock of {} is {}", node.name, clock_skew::format_skew(skew)));
     }
     for (node, condition) in nodes.items.iter().flat_map(|node| node.conditions.iter().map(move |condition| (node, condition))) {
         terminal.note(&format!("{} {}: {}", terminal.stderr_paint().busy("warning:"), node.name, condition.what));
@@ -170,7 +172,7 @@ async fn list(session: Session) -> Result<(), Failure> {
 
 async fn remove(session: &Session, node: &Name) -> Result<(), Failure> {
     let path = format!("/v1/nodes/{}", node);
-    let answer = session.client.delete::<ActionAnswer>(&path, "cannot remove the node").await?.value;
+    let answer = session.client.delete::<ActionResponse>(&path, "cannot remove the node").await?.value;
     let terminal = session.terminal;
     if terminal.json {
         terminal.json_document(&answer)?;
@@ -180,14 +182,14 @@ async fn remove(session: &Session, node: &Name) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn join_tokens(session: &Session, what: &Tokens) -> Result<(), Failure> {
+async fn run_join_token_command(session: &Session, what: &JoinTokenCommand) -> Result<(), Failure> {
     let terminal = session.terminal;
-    if let Tokens::Rm { id } = what {
-        session.client.delete::<RemoveAnswer>(&format!("/v1/join-tokens/{id}"), "cannot revoke the join token").await?;
+    if let JoinTokenCommand::Rm { id } = what {
+        session.client.delete::<RemoveResponse>(&format!("/v1/join-tokens/{id}"), "cannot revoke the join token").await?;
         terminal.note("the token is revoked: nobody joins with it any more");
         return Ok(());
     }
-    let page: Page<LiveJoinToken> = session.client.list("/v1/join-tokens", &[], "cannot list the join tokens").await?;
+    let page: Page<ActiveJoinToken> = session.client.list("/v1/join-tokens", &[], "cannot list the join tokens").await?;
     if terminal.json {
         terminal.json_document(&page)?;
         return Ok(());
@@ -197,18 +199,18 @@ async fn join_tokens(session: &Session, what: &Tokens) -> Result<(), Failure> {
         return Ok(());
     }
     let now = now();
-    let row = |token: &LiveJoinToken| {
-        let LiveJoinToken { id, role, uses_left, created_at, expires_at } = token;
-        let (made, ends) = (age(now.since(*created_at)), age(expires_at.since(now)));
+    let row = |token: &ActiveJoinToken| {
+        let ActiveJoinToken { id, role, uses_left, created_at, expires_at } = token;
+        let (made, ends) = (format_age(now.since(*created_at)), format_age(expires_at.since(now)));
         vec![id.to_string(), role.to_string(), uses_left.to_string(), format!("{made} ago"), format!("in {ends}")]
     };
     terminal.table(&["TOKEN", "FOR", "USES LEFT", "MADE", "EXPIRES"], page.items.iter().map(row).collect())?;
     Ok(())
 }
 
-async fn join_token(session: &Session, request: JoinTokenRequest) -> Result<(), Failure> {
+async fn create_join_token(session: &Session, request: JoinTokenRequest) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let answer = session.client.post::<JoinTokenAnswer>("/v1/join-tokens", &request, "cannot make a join token").await?.value;
+    let answer = session.client.post::<JoinTokenResponse>("/v1/join-tokens", &request, "cannot make a join token").await?.value;
     if terminal.json {
         terminal.json_document(&answer)?;
         return Ok(());
@@ -216,13 +218,13 @@ async fn join_token(session: &Session, request: JoinTokenRequest) -> Result<(), 
     terminal.line(&answer.token)?;
     terminal.note(&format!(
         "good for {} until {}; on the host, put it into a file and run `optimus agent --join-file FILE`",
-        count(answer.uses.into(), "agent", "agents"),
+        pluralize(answer.uses.into(), "agent", "agents"),
         answer.expires_at
     ));
-    let is_here = |server: &String| {
+    let is_loopback = |server: &String| {
         server.rsplit_once(':').is_some_and(|(host, _)| matches!(host, "localhost" | "[::1]") || host.starts_with("127."))
     };
-    if JoinToken::decode(&answer.token).is_ok_and(|token| token.servers.iter().all(is_here)) {
+    if JoinToken::decode(&answer.token).is_ok_and(|token| token.servers.iter().all(is_loopback)) {
         terminal.note("it names only addresses of this host; for agents elsewhere run the server with --agent-listen 0.0.0.0:7601 --advertise ADDRESS:7601");
     }
     Ok(())

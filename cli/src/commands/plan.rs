@@ -3,13 +3,13 @@
 use std::fs;
 use std::path::PathBuf;
 
-use optimus_common::api::v1::{PlanAnswer, PlannedWorkload};
+use optimus_common::api::v1::{PlanResponse, PlannedWorkload};
 use serde::{Deserialize, Serialize};
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session, deploy, env};
-use crate::error::{Exit, Failure, printable};
-use crate::output::{Terminal, count};
+use crate::error::{Exit, Failure, escape_control};
+use crate::output::{Terminal, pluralize};
 use crate::source;
 
 pub const EXAMPLES: &str = "Examples:
@@ -24,7 +24,7 @@ const MOVES_SHOWN: usize = 20;
 #[derive(Serialize, Deserialize)]
 pub struct PlanFile {
     #[serde(flatten)]
-    pub plan: PlanAnswer,
+    pub plan: PlanResponse,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,
 }
@@ -41,12 +41,12 @@ pub struct Args {
     out: Option<PathBuf>,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal);
-    let (mut request, sources) = deploy::request(&args.path, &args.scope, session.as_ref().ok(), &terminal).await?;
+    let (mut request, sources) = deploy::build_request(&args.path, &args.scope, session.as_ref().ok(), &terminal).await?;
     let session = session?;
-    source::attach(&session, &mut request.spec, &sources).await?;
-    let plan = session.client.post::<PlanAnswer>("/v1/plan", &request, "cannot plan the deploy").await?.value;
+    source::upload_sources(&session, &mut request.spec, &sources).await?;
+    let plan = session.client.post::<PlanResponse>("/v1/plan", &request, "cannot plan the deploy").await?.value;
     let file = PlanFile { plan, source: request.source };
     if let Some(path) = &args.out {
         let failed = |why: String| Failure::new(Exit::Failed, format!("cannot write the plan to {}", path.display())).because(why);
@@ -59,7 +59,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
         return Ok(());
     }
     for workload in &plan.workloads {
-        show(workload, &terminal)?;
+        print_workload_plan(workload, &terminal)?;
     }
     if plan.cut_short {
         terminal.note("the plan was not played through to its end; there would be more");
@@ -73,7 +73,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     Ok(())
 }
 
-pub fn show(workload: &PlannedWorkload, terminal: &Terminal) -> Result<(), Failure> {
+pub fn print_workload_plan(workload: &PlannedWorkload, terminal: &Terminal) -> Result<(), Failure> {
     let paint = terminal.stdout_paint();
     let PlannedWorkload { key, action, release, strategy, changes, placed, stopped, in_place, moves, waits, unplaced, .. } = workload;
     let action = action.replace('_', " ");
@@ -81,7 +81,7 @@ pub fn show(workload: &PlannedWorkload, terminal: &Terminal) -> Result<(), Failu
         terminal.line(&format!("{} {key}", paint.dim(&action)))?;
         return Ok(());
     }
-    let copies = |n: &u32| count(u64::from(*n), "copy", "copies");
+    let copies = |n: &u32| pluralize(u64::from(*n), "copy", "copies");
     let mut what = vec![format!("release {release}, {strategy}")];
     what.extend((*placed > 0).then(|| format!("places {}", copies(placed))));
     what.extend((*stopped > 0).then(|| format!("stops {}", copies(stopped))));
@@ -97,10 +97,10 @@ pub fn show(workload: &PlannedWorkload, terminal: &Terminal) -> Result<(), Failu
         terminal.line(&format!("  and {} more", moves.len() - MOVES_SHOWN))?;
     }
     if let Some(reason) = waits {
-        terminal.line(&format!("  {} {}", paint.busy("waits:"), printable(&reason.message)))?;
+        terminal.line(&format!("  {} {}", paint.busy("waits:"), escape_control(&reason.message)))?;
     }
     for reason in unplaced {
-        terminal.line(&format!("  {} {}", paint.bad("no room:"), printable(reason)))?;
+        terminal.line(&format!("  {} {}", paint.bad("no room:"), escape_control(reason)))?;
     }
     Ok(())
 }

@@ -1,12 +1,12 @@
 //! `optimus pool`: lists node pools and sets their placement strategy.
 
 use optimus_common::Name;
-use optimus_common::api::v1::{Page, Pool, PoolLayout, PoolSettings, RemoveAnswer};
+use optimus_common::api::v1::{Page, Pool, PoolLayout, PoolSettings, RemoveResponse};
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
-use crate::error::{Failure, printable};
-use crate::output::{Terminal, count};
+use crate::error::{Failure, escape_control};
+use crate::output::{Terminal, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
   optimus pool                           list pools
@@ -16,11 +16,11 @@ pub const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<PoolCommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum PoolCommand {
     /// List pools
     #[command(before_help = "Examples:\n  optimus pool ls")]
     Ls,
@@ -41,22 +41,22 @@ enum What {
     Rm { pool: Name },
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
     let path = |pool: &Name| format!("/v1/pools/{pool}");
     match &args.what {
-        None | Some(What::Ls) => list(&session).await,
-        Some(What::Show { pool }) => {
+        None | Some(PoolCommand::Ls) => list(&session).await,
+        Some(PoolCommand::Show { pool }) => {
             let pool = session.client.get::<Pool>(&path(pool), &[], "cannot read the pool").await?.value;
             show(&session, &pool)
         }
-        Some(What::Set { pool, layout }) => {
+        Some(PoolCommand::Set { pool, layout }) => {
             let layout = if layout == "bin-pack" { PoolLayout::BinPack } else { PoolLayout::Spread };
             let pool = session.client.put::<Pool>(&path(pool), &PoolSettings { layout }, "cannot set the pool").await?.value;
             show(&session, &pool)
         }
-        Some(What::Rm { pool }) => {
-            let answer = session.client.delete::<RemoveAnswer>(&path(pool), "cannot forget the pool").await?.value;
+        Some(PoolCommand::Rm { pool }) => {
+            let answer = session.client.delete::<RemoveResponse>(&path(pool), "cannot forget the pool").await?.value;
             if terminal.json {
                 terminal.json_document(&answer)?;
                 return Ok(());
@@ -67,7 +67,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     }
 }
 
-fn word(layout: PoolLayout) -> &'static str {
+fn layout_label(layout: PoolLayout) -> &'static str {
     match layout {
         PoolLayout::Spread => "spread",
         PoolLayout::BinPack => "bin-pack",
@@ -80,13 +80,13 @@ fn show(session: &Session, pool: &Pool) -> Result<(), Failure> {
         terminal.json_document(pool)?;
         return Ok(());
     }
-    let mut names: Vec<String> = pool.node_names.iter().map(|name| printable(name)).collect();
+    let mut names: Vec<String> = pool.node_names.iter().map(|name| escape_control(name)).collect();
     if pool.nodes as usize > names.len() {
         names.push(format!("and {} more", pool.nodes as usize - names.len()));
     }
     for (key, value) in [
-        ("pool", printable(&pool.name)),
-        ("layout", format!("{}{}", word(pool.layout), if pool.set { "" } else { " (nothing was set)" })),
+        ("pool", escape_control(&pool.name)),
+        ("layout", format!("{}{}", layout_label(pool.layout), if pool.set { "" } else { " (nothing was set)" })),
         ("nodes", format!("{}, {} up: {}", pool.nodes, pool.nodes_up, names.join(", "))),
         ("copies", pool.copies.to_string()),
         ("cpu", format!("{} of {} reserved", pool.cpu_reserved, pool.cpu)),
@@ -95,7 +95,7 @@ fn show(session: &Session, pool: &Pool) -> Result<(), Failure> {
         terminal.line(&format!("{key:<8} {value}"))?;
     }
     if pool.nodes == 0 {
-        terminal.note(&format!("no host is in it yet: optimus nodes pool HOST {}", printable(&pool.name)));
+        terminal.note(&format!("no host is in it yet: optimus nodes pool HOST {}", escape_control(&pool.name)));
     }
     Ok(())
 }
@@ -109,9 +109,9 @@ async fn list(session: &Session) -> Result<(), Failure> {
     }
     let rows = pools.items.iter().map(|pool| {
         vec![
-            printable(&pool.name),
-            word(pool.layout).to_owned(),
-            count(pool.nodes.into(), "node", "nodes"),
+            escape_control(&pool.name),
+            layout_label(pool.layout).to_owned(),
+            pluralize(pool.nodes.into(), "node", "nodes"),
             pool.nodes_up.to_string(),
             pool.copies.to_string(),
             format!("{}/{}", pool.cpu_reserved, pool.cpu),

@@ -4,10 +4,10 @@ use optimus_common::Name;
 use optimus_common::api::environments::Project;
 use optimus_common::api::v1::Page;
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
-use crate::error::{Failure, printable};
-use crate::output::{Terminal, age, now};
+use crate::error::{Failure, escape_control};
+use crate::output::{Terminal, format_age, now};
 
 pub const EXAMPLES: &str = "Examples:
   optimus projects                       what there is of each
@@ -20,7 +20,7 @@ pub struct Args {
     project: Option<Name>,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
     let projects = match &args.project {
         Some(name) => {
@@ -41,13 +41,13 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
         }
     };
     let row = |project: &Project| {
-        let environments: Vec<String> = project.environments.iter().map(|name| printable(name.as_str())).collect();
+        let environments: Vec<String> = project.environments.iter().map(|name| escape_control(name.as_str())).collect();
         vec![
-            printable(project.name.as_str()),
+            escape_control(project.name.as_str()),
             environments.join(", "),
             project.workloads.to_string(),
             format!("{}/{}", project.copies_ready, project.copies_wanted),
-            age(now().since(project.created_at)),
+            format_age(now().since(project.created_at)),
         ]
     };
     terminal.table(&["PROJECT", "ENVIRONMENTS", "WORKLOADS", "READY", "AGE"], projects.iter().map(row).collect())?;

@@ -1,12 +1,12 @@
 //! `optimus promote`: promotes the canaries of a deployment, or promotes releases from one environment to another.
 
 use optimus_common::Name;
-use optimus_common::api::environments::{PromoteAnswer, PromoteRequest};
-use optimus_common::api::v1::DeployAnswer;
+use optimus_common::api::environments::{PromoteRequest, PromoteResponse};
+use optimus_common::api::v1::DeployResponse;
 
-use crate::args::Global;
-use crate::commands::{ScopeArgs, Session, WaitArgs, deploy, plan, steer};
-use crate::error::{Exit, Failure, printable};
+use crate::args::GlobalArgs;
+use crate::commands::{ScopeArgs, Session, WaitArgs, deploy, plan, rollout};
+use crate::error::{Exit, Failure, escape_control};
 use crate::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
@@ -41,15 +41,15 @@ pub struct Args {
     wait: WaitArgs,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let Args { workloads, from, to, release, dry_run, reason, scope, wait } = args;
     let Some((from, to)) = from.as_ref().zip(to.as_ref()) else {
         let [workload] = workloads.as_slice() else {
             return Err(Failure::new(Exit::Usage, "one deployment is promoted at a time")
                 .hint("to bring releases to another environment, say --from and --to"));
         };
-        let args = steer::Args::new(workload.clone(), reason.clone(), scope.clone(), wait.clone());
-        return steer::run(steer::Ask::Promote, &args, global, terminal).await;
+        let args = rollout::Args::new(workload.clone(), reason.clone(), scope.clone(), wait.clone());
+        return rollout::run(rollout::RolloutAction::Promote, &args, global, terminal).await;
     };
     let session = Session::open(global, scope, terminal)?;
     let Some(project) = session.scope.or(&session.defaults).project else {
@@ -59,31 +59,31 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     };
     let name = |text: &String| {
         Name::new(text.as_str()).map_err(|error| {
-            Failure::new(Exit::Usage, format!("`{}` is not the name of a workload", printable(text))).because(error.to_string())
+            Failure::new(Exit::Usage, format!("`{}` is not the name of a workload", escape_control(text))).because(error.to_string())
         })
     };
     let workloads = workloads.iter().map(name).collect::<Result<Vec<_>, _>>()?;
     let request = PromoteRequest { from: from.clone(), workloads, release: *release, if_plan: None };
     let (path, what) = (format!("/v1/projects/{project}/envs/{to}:promote"), format!("cannot promote from {from} to {to}"));
     let query = if *dry_run { vec![("dry_run", "true".to_owned())] } else { vec![] };
-    let answer = session.client.post_query::<PromoteAnswer>(&path, &query, &request, &what).await?;
+    let answer = session.client.post_query::<PromoteResponse>(&path, &query, &request, &what).await?;
     for warning in &answer.value.warnings {
-        terminal.note(&format!("{} {}", terminal.stderr_paint().busy("warning:"), printable(warning)));
+        terminal.note(&format!("{} {}", terminal.stderr_paint().busy("warning:"), escape_control(warning)));
     }
     if *dry_run {
-        return rehearsed(&terminal, &answer.value);
+        return print_dry_run(&terminal, &answer.value);
     }
-    let PromoteAnswer { releases, deployments, unchanged, index, .. } = answer.value;
+    let PromoteResponse { releases, deployments, unchanged, index, .. } = answer.value;
     for (name, origin) in &releases {
         if let Some(key) = unchanged.iter().find(|key| key.workload == *name) {
             terminal.note(&format!("{key}: is release {} of {} already", origin.release, origin.environment));
         }
     }
-    let started = DeployAnswer { deployments, unchanged, index, ..DeployAnswer::default() };
-    deploy::follow_up(&session, started, wait.limit(), answer.request_id.as_deref()).await
+    let started = DeployResponse { deployments, unchanged, index, ..DeployResponse::default() };
+    deploy::follow_and_report(&session, started, wait.limit(), answer.request_id.as_deref()).await
 }
 
-fn rehearsed(terminal: &Terminal, answer: &PromoteAnswer) -> Result<(), Failure> {
+fn print_dry_run(terminal: &Terminal, answer: &PromoteResponse) -> Result<(), Failure> {
     if terminal.json {
         terminal.json_document(answer)?;
         return Ok(());
@@ -92,7 +92,7 @@ fn rehearsed(terminal: &Terminal, answer: &PromoteAnswer) -> Result<(), Failure>
         terminal.line(&format!("{name}: release {} of {}", origin.release, origin.environment))?;
     }
     for workload in answer.plan.iter().flat_map(|plan| &plan.workloads) {
-        plan::show(workload, terminal)?;
+        plan::print_workload_plan(workload, terminal)?;
     }
     terminal.note("dry run: nothing was promoted");
     Ok(())

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use optimus_common::api::providers::{IdentityProvider, IdentityProviderRequest};
-use optimus_common::api::v1::{Page, RemoveAnswer};
+use optimus_common::api::v1::{Page, RemoveResponse};
 use optimus_common::{Name, UserName};
 
-use super::login::password;
+use super::login::read_password;
 use crate::commands::Session;
 use crate::context::read_ca;
-use crate::error::{Failure, printable};
+use crate::error::{Failure, escape_control};
 
 pub const EXAMPLES: &str = "Examples:
   optimus access providers                          who else may say who somebody is
@@ -21,20 +21,20 @@ pub const EXAMPLES: &str = "Examples:
     --acts-as ci --require repository=our-team/shop --require ref=refs/heads/main    pipelines without a stored key";
 
 #[derive(Debug, clap::Subcommand)]
-pub enum What {
+pub enum ProvidersCommand {
     /// List identity providers
     Ls,
     /// Show an identity provider; the client secret is never shown
     Show { name: Name },
     /// Add or update an identity provider; the client secret is prompted for, or read from the first line of standard
     /// input
-    Set(Box<Set>),
+    Set(Box<SetArgs>),
     /// Remove an identity provider
     Rm { name: Name },
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Set {
+pub struct SetArgs {
     name: Name,
     /// Issuer URL, exactly as the provider reports it
     #[arg(long, value_name = "URL")]
@@ -68,7 +68,7 @@ pub struct Set {
     acts_as: Option<UserName>,
 }
 
-impl Set {
+impl SetArgs {
     fn request(&self, session: &Session) -> Result<IdentityProviderRequest, Failure> {
         let pair = |text: &String| match text.split_once('=') {
             Some((claim, value)) if !claim.is_empty() && !value.is_empty() => Ok((claim.to_owned(), value.to_owned())),
@@ -76,7 +76,7 @@ impl Set {
         };
         let require = self.require.iter().map(pair).collect::<Result<BTreeMap<_, _>, _>>()?;
         let ca_pem = self.ca_file.as_deref().map(read_ca).transpose()?;
-        let ask = || password(&format!("Client secret of {} at {}: ", self.client_id, self.issuer), &session.terminal);
+        let ask = || read_password(&format!("Client secret of {} at {}: ", self.client_id, self.issuer), &session.terminal);
         let client_secret = if self.no_secret || self.acts_as.is_some() { None } else { Some(ask()?) };
         Ok(IdentityProviderRequest {
             label: self.label.clone(),
@@ -93,16 +93,16 @@ impl Set {
     }
 }
 
-fn lets_in(of: &IdentityProvider) -> String {
-    let only: Vec<String> = of.require.iter().map(|(claim, value)| format!("{claim}={value}")).collect();
+fn describe_admission(provider: &IdentityProvider) -> String {
+    let only: Vec<String> = provider.require.iter().map(|(claim, value)| format!("{claim}={value}")).collect();
     let only = if only.is_empty() { "everybody it knows".into() } else { only.join(", ") };
-    of.acts_as.as_ref().map_or(only.clone(), |user| format!("programs as {user}: {only}"))
+    provider.acts_as.as_ref().map_or(only.clone(), |user| format!("programs as {user}: {only}"))
 }
 
-pub async fn run(session: &Session, what: &What) -> Result<(), Failure> {
+pub async fn run(session: &Session, what: &ProvidersCommand) -> Result<(), Failure> {
     let (terminal, client) = (session.terminal, &session.client);
     match what {
-        What::Ls => {
+        ProvidersCommand::Ls => {
             let page: Page<IdentityProvider> = client.list("/v1/identity-providers", &[], "cannot list the identity providers").await?;
             if terminal.json {
                 terminal.json_document(&page)?;
@@ -112,55 +112,64 @@ pub async fn run(session: &Session, what: &What) -> Result<(), Failure> {
                 terminal.note("people log in with a password only\n  hint: optimus access providers set NAME --issuer URL --client-id ID");
                 return Ok(());
             }
-            let row = |of: &IdentityProvider| {
-                vec![of.name.to_string(), of.issuer.clone(), of.name_claim.clone(), of.groups_claim.clone(), lets_in(of)]
+            let row = |provider: &IdentityProvider| {
+                vec![
+                    provider.name.to_string(),
+                    provider.issuer.clone(),
+                    provider.name_claim.clone(),
+                    provider.groups_claim.clone(),
+                    describe_admission(provider),
+                ]
             };
             let rows = page.items.iter().map(row);
             terminal.table(&["PROVIDER", "ISSUER", "NAME BY", "GROUPS BY", "LETS IN"], rows.collect())?;
             Ok(())
         }
-        What::Show { name } => {
+        ProvidersCommand::Show { name } => {
             let path = format!("/v1/identity-providers/{name}");
-            let of = client.get::<IdentityProvider>(&path, &[], &format!("cannot read the identity provider {name}")).await?.value;
+            let provider = client.get::<IdentityProvider>(&path, &[], &format!("cannot read the identity provider {name}")).await?.value;
             if terminal.json {
-                terminal.json_document(&of)?;
+                terminal.json_document(&provider)?;
                 return Ok(());
             }
             for (key, value) in [
-                ("provider", format!("{}, `{}`", of.name, of.label)),
-                ("issuer", of.issuer.clone()),
-                ("client", format!("{}, {}", of.client_id, if of.client_secret { "with a secret" } else { "without a secret" })),
-                ("asks for", std::iter::once("openid").chain(of.scopes.iter().map(String::as_str)).collect::<Vec<_>>().join(" ")),
-                ("name by", of.name_claim.clone()),
-                ("groups", of.groups_claim.clone()),
-                ("lets in", lets_in(&of)),
-                ("changed", of.changed_at.to_string()),
+                ("provider", format!("{}, `{}`", provider.name, provider.label)),
+                ("issuer", provider.issuer.clone()),
+                (
+                    "client",
+                    format!("{}, {}", provider.client_id, if provider.client_secret { "with a secret" } else { "without a secret" }),
+                ),
+                ("asks for", std::iter::once("openid").chain(provider.scopes.iter().map(String::as_str)).collect::<Vec<_>>().join(" ")),
+                ("name by", provider.name_claim.clone()),
+                ("groups", provider.groups_claim.clone()),
+                ("lets in", describe_admission(&provider)),
+                ("changed", provider.changed_at.to_string()),
             ] {
-                terminal.line(&format!("{key:<8} {}", printable(&value)))?;
+                terminal.line(&format!("{key:<8} {}", escape_control(&value)))?;
             }
             Ok(())
         }
-        What::Set(set) => {
+        ProvidersCommand::Set(set) => {
             let path = format!("/v1/identity-providers/{}", set.name);
             let what = format!("cannot set the identity provider {}", set.name);
-            let of = client.put::<IdentityProvider>(&path, &set.request(session)?, &what).await?.value;
+            let provider = client.put::<IdentityProvider>(&path, &set.request(session)?, &what).await?.value;
             if terminal.json {
-                terminal.json_document(&of)?;
+                terminal.json_document(&provider)?;
                 return Ok(());
             }
-            if let Some(user) = &of.acts_as {
-                terminal.note(&format!("programs log in as {user} with: optimus login {} --ca ... --with {}", client.url(), of.name));
+            if let Some(user) = &provider.acts_as {
+                terminal.note(&format!("programs log in as {user} with: optimus login {} --ca ... --with {}", client.url(), provider.name));
                 return Ok(());
             }
             terminal.note(&format!(
                 "people can log in with {}; it must know this address as one to send them back to: {}/login\n  hint: they may do nothing yet: optimus access grant --group GROUP developer --in PROJECT",
-                of.label,
+                provider.label,
                 client.url()
             ));
             Ok(())
         }
-        What::Rm { name } => {
-            client.delete::<RemoveAnswer>(&format!("/v1/identity-providers/{name}"), "cannot remove the identity provider").await?;
+        ProvidersCommand::Rm { name } => {
+            client.delete::<RemoveResponse>(&format!("/v1/identity-providers/{name}"), "cannot remove the identity provider").await?;
             terminal.note(&format!(
                 "nobody logs in with {name} any more; who has done so stays until their session ends\n  hint: optimus access sessions"
             ));

@@ -1,9 +1,9 @@
 //! `optimus quota`: manages the resource quotas of projects and environments.
 
-use optimus_common::api::v1::{Page, Quota, QuotaLimits, QuotaUsed, RemoveAnswer};
+use optimus_common::api::v1::{Page, Quota, QuotaLimits, QuotaUsed, RemoveResponse};
 use optimus_common::{Bytes, Millicores, Name};
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
 use crate::error::{Exit, Failure};
 use crate::output::Terminal;
@@ -17,11 +17,11 @@ pub const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<QuotaCommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum QuotaCommand {
     /// List quotas and their usage
     #[command(before_help = "Examples:\n  optimus quota ls\n  optimus quota ls shop")]
     Ls {
@@ -38,7 +38,7 @@ enum What {
     #[command(
         before_help = "Examples:\n  optimus quota set shop/prod --cpu 8 --memory 16G\n  optimus quota set shop --copies 50 --devices 2"
     )]
-    Set(Set),
+    Set(SetArgs),
     /// Remove a quota
     #[command(before_help = "Examples:\n  optimus quota rm shop/prod")]
     Rm {
@@ -48,7 +48,7 @@ enum What {
 }
 
 #[derive(Debug, clap::Args)]
-struct Set {
+struct SetArgs {
     /// `project` or `project/env`
     scope: String,
     /// Total CPU cores, such as 8 or 0.5
@@ -68,27 +68,27 @@ struct Set {
     devices: Option<u32>,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
     match &args.what {
         None => list(&session, None).await,
-        Some(What::Ls { project }) => list(&session, project.as_ref()).await,
-        Some(What::Show { scope }) => {
-            let quota = session.client.get::<Quota>(&path(scope)?, &[], "cannot read the quota").await?.value;
+        Some(QuotaCommand::Ls { project }) => list(&session, project.as_ref()).await,
+        Some(QuotaCommand::Show { scope }) => {
+            let quota = session.client.get::<Quota>(&quota_path(scope)?, &[], "cannot read the quota").await?.value;
             show(&session, &quota)
         }
-        Some(What::Set(Set { scope, cpu, memory, disk, copies, devices })) => {
+        Some(QuotaCommand::Set(SetArgs { scope, cpu, memory, disk, copies, devices })) => {
             if cpu.is_none() && memory.is_none() && disk.is_none() && copies.is_none() && devices.is_none() {
                 return Err(
                     Failure::new(Exit::Usage, "the quota limits nothing").hint(format!("optimus quota set {scope} --cpu 8 --memory 16G"))
                 );
             }
             let limits = QuotaLimits { cpu: *cpu, memory: *memory, disk: *disk, copies: *copies, devices: *devices };
-            let quota = session.client.put::<Quota>(&path(scope)?, &limits, "cannot set the quota").await?.value;
+            let quota = session.client.put::<Quota>(&quota_path(scope)?, &limits, "cannot set the quota").await?.value;
             show(&session, &quota)
         }
-        Some(What::Rm { scope }) => {
-            let answer = session.client.delete::<RemoveAnswer>(&path(scope)?, "cannot remove the quota").await?.value;
+        Some(QuotaCommand::Rm { scope }) => {
+            let answer = session.client.delete::<RemoveResponse>(&quota_path(scope)?, "cannot remove the quota").await?.value;
             if terminal.json {
                 terminal.json_document(&answer)?;
                 return Ok(());
@@ -100,7 +100,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
 }
 
 /// Returns the API path of the quota for `shop` or `shop/prod`.
-fn path(scope: &str) -> Result<String, Failure> {
+fn quota_path(scope: &str) -> Result<String, Failure> {
     let parts: Vec<Option<Name>> = scope.split('/').map(|part| Name::new(part).ok()).collect();
     match parts.as_slice() {
         [Some(project)] => Ok(format!("/v1/projects/{project}/quota")),
@@ -111,10 +111,10 @@ fn path(scope: &str) -> Result<String, Failure> {
 }
 
 /// The reserved amount, the limit, and whether the limit is exceeded.
-type Held = (String, String, bool);
+type ResourceUsage = (String, String, bool);
 
 /// Returns the usage of each resource, or `None` for a resource without a limit.
-fn columns(quota: &Quota) -> [(&'static str, Option<Held>); 5] {
+fn usage_by_resource(quota: &Quota) -> [(&'static str, Option<ResourceUsage>); 5] {
     let QuotaLimits { cpu, memory, disk, copies, devices } = quota.limits;
     let QuotaUsed { cpu: cpu_used, memory: memory_used, disk: disk_used, copies: copies_used, devices: devices_used } = quota.used;
     let size = |limit: Option<Bytes>, used: Bytes| limit.map(|limit| (used.human(), limit.human(), used > limit));
@@ -128,7 +128,7 @@ fn columns(quota: &Quota) -> [(&'static str, Option<Held>); 5] {
     ]
 }
 
-fn scope(quota: &Quota) -> String {
+fn format_scope(quota: &Quota) -> String {
     quota.environment.as_ref().map_or_else(|| quota.project.to_string(), |environment| format!("{}/{environment}", quota.project))
 }
 
@@ -138,13 +138,13 @@ fn show(session: &Session, quota: &Quota) -> Result<(), Failure> {
         terminal.json_document(quota)?;
         return Ok(());
     }
-    terminal.line(&format!("{:<8} {}", "quota", scope(quota)))?;
-    for (what, limit) in columns(quota) {
-        let said = match limit {
+    terminal.line(&format!("{:<8} {}", "quota", format_scope(quota)))?;
+    for (what, limit) in usage_by_resource(quota) {
+        let usage = match limit {
             Some((used, limit, over)) => format!("{used} of {limit} reserved{}", if over { ", more than it may" } else { "" }),
             None => continue,
         };
-        terminal.line(&format!("{what:<8} {said}"))?;
+        terminal.line(&format!("{what:<8} {usage}"))?;
     }
     Ok(())
 }
@@ -162,14 +162,14 @@ async fn list(session: &Session, project: Option<&Name>) -> Result<(), Failure> 
         return Ok(());
     }
     let paint = terminal.stdout_paint();
-    let cell = |limit: Option<Held>| match limit {
+    let cell = |limit: Option<ResourceUsage>| match limit {
         None => "-".to_owned(),
         Some((used, limit, true)) => paint.bad(&format!("{used}/{limit} over")),
         Some((used, limit, false)) => format!("{used}/{limit}"),
     };
     let rows = quotas.items.iter().map(|quota| {
-        let mut row = vec![scope(quota)];
-        row.extend(columns(quota).into_iter().map(|(_, limit)| cell(limit)));
+        let mut row = vec![format_scope(quota)];
+        row.extend(usage_by_resource(quota).into_iter().map(|(_, limit)| cell(limit)));
         row
     });
     terminal.table(&["QUOTA", "CPU", "MEMORY", "DISK", "COPIES", "DEVICES"], rows.collect())?;

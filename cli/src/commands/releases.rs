@@ -3,10 +3,10 @@
 use optimus_common::api::releases::Release;
 use optimus_common::api::v1::Page;
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure, printable};
-use crate::output::{Terminal, age, now};
+use crate::error::{Exit, Failure, escape_control};
+use crate::output::{Terminal, format_age, now};
 use crate::target;
 
 pub const EXAMPLES: &str = "Examples:
@@ -24,7 +24,7 @@ pub struct Args {
     scope: ScopeArgs,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
     let found = target::resolve(&session.client, &args.workload, &session.scope, &session.defaults).await?;
     let path = format!("{}/releases", target::path(&found.key));
@@ -39,10 +39,10 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
             .hint(format!("optimus releases {} {number} --json", args.workload)));
     };
     for line in source.lines() {
-        terminal.line(&printable(line))?;
+        terminal.line(&escape_control(line))?;
     }
     for change in release.drift.iter().flatten() {
-        let value = |value: &Option<String>| value.as_deref().map_or_else(|| "unset".to_owned(), printable);
+        let value = |value: &Option<String>| value.as_deref().map_or_else(|| "unset".to_owned(), escape_control);
         terminal.note(&format!("{} is no longer as the file says: {}, not {}", change.field, value(&change.to), value(&change.from)));
     }
     Ok(())
@@ -63,7 +63,7 @@ async fn list(session: &Session, path: &str) -> Result<(), Failure> {
             release.copies.to_string(),
             resources.cpu.to_string(),
             resources.memory_limit.human(),
-            age(now.since(release.created_at)),
+            format_age(now.since(release.created_at)),
         ]
     });
     terminal.table(&["RELEASE", "COPIES", "CPU", "MEMORY", "AGE"], rows.collect())?;

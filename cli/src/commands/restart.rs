@@ -1,9 +1,9 @@
 //! `optimus restart`: starts a rolling restart of a workload.
 
-use optimus_common::api::v1::ActionAnswer;
+use optimus_common::api::v1::ActionResponse;
 
-use crate::args::Global;
-use crate::commands::scale::workload_only;
+use crate::args::GlobalArgs;
+use crate::commands::scale::resolve_workload;
 use crate::commands::{ScopeArgs, Session, WaitArgs};
 use crate::error::Failure;
 use crate::output::Terminal;
@@ -23,14 +23,14 @@ pub struct Args {
     wait: WaitArgs,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
-    let key = workload_only(&session, &args.workload, "restart").await?;
+    let key = resolve_workload(&session, &args.workload, "restart").await?;
     let path = format!("{}:restart", target::path(&key));
-    let answer = session.client.post::<ActionAnswer>(&path, &serde_json::json!({}), &format!("cannot restart {key}")).await?;
+    let answer = session.client.post::<ActionResponse>(&path, &serde_json::json!({}), &format!("cannot restart {key}")).await?;
     if terminal.json {
         terminal.json_document(&answer.value)?;
     }
-    let said = if args.wait.no_wait { format!("{key} is being restarted") } else { format!("{key} was restarted") };
-    session.finish_action(answer.value, &args.wait, &said, answer.request_id.as_deref()).await
+    let message = if args.wait.no_wait { format!("{key} is being restarted") } else { format!("{key} was restarted") };
+    session.finish_action(answer.value, &args.wait, &message, answer.request_id.as_deref()).await
 }

@@ -3,10 +3,10 @@
 use std::io::BufRead;
 
 use optimus_common::WorkloadKey;
-use optimus_common::api::v1::ActionAnswer;
+use optimus_common::api::v1::ActionResponse;
 
-use crate::args::Global;
-use crate::commands::scale::workload_only;
+use crate::args::GlobalArgs;
+use crate::commands::scale::resolve_workload;
 use crate::commands::{ScopeArgs, Session};
 use crate::error::{Exit, Failure};
 use crate::output::Terminal;
@@ -27,7 +27,7 @@ pub struct Args {
     scope: ScopeArgs,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let can_ask = terminal.stdin_tty && terminal.stderr_tty;
     if !args.yes && !can_ask {
         return Err(Failure::usage(format!("cannot ask whether to remove `{}`", args.workload))
@@ -35,11 +35,11 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
             .hint(format!("optimus rm {} --yes", args.workload)));
     }
     let session = Session::open(global, &args.scope, terminal)?;
-    let key = workload_only(&session, &args.workload, "rm").await?;
+    let key = resolve_workload(&session, &args.workload, "rm").await?;
     if !args.yes {
         confirm(&key, &terminal)?;
     }
-    let answer = session.client.delete::<ActionAnswer>(&target::path(&key), &format!("cannot remove {key}")).await?;
+    let answer = session.client.delete::<ActionResponse>(&target::path(&key), &format!("cannot remove {key}")).await?;
     if terminal.json {
         terminal.json_document(&answer.value)?;
     }

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use optimus_common::Name;
-use optimus_common::api::v1::{JobRun, RunAnswer, RunPhase, RunRequest};
+use optimus_common::api::v1::{JobRun, RunPhase, RunRequest, RunResponse};
 use optimus_common::spec::job::PAYLOAD_MAX;
 
-use crate::args::Global;
-use crate::commands::scale::workload_only;
+use crate::args::GlobalArgs;
+use crate::commands::scale::resolve_workload;
 use crate::commands::{ScopeArgs, Session, WaitArgs};
-use crate::error::{Exit, Failure, printable};
-use crate::output::{Terminal, now, took};
+use crate::error::{Exit, Failure, escape_control};
+use crate::output::{Terminal, format_elapsed, now};
 use crate::target;
 
 pub const EXAMPLES: &str = "Examples:
@@ -27,7 +27,7 @@ pub struct Args {
     /// `report`, `env/report` or `project/env/report`
     job: String,
     /// Value of a job parameter (repeatable)
-    #[arg(long = "param", short = 'p', value_name = "NAME=VALUE", value_parser = param)]
+    #[arg(long = "param", short = 'p', value_name = "NAME=VALUE", value_parser = parse_param)]
     params: Vec<(String, String)>,
     /// File to pass to the run, at most 16 KiB; `-` reads standard input
     #[arg(long, value_name = "FILE")]
@@ -42,33 +42,33 @@ pub struct Args {
     wait: WaitArgs,
 }
 
-fn param(text: &str) -> Result<(String, String), String> {
+fn parse_param(text: &str) -> Result<(String, String), String> {
     text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or_else(|| "write NAME=VALUE".to_owned())
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let scope = ScopeArgs { project: args.project.clone(), environment: args.environment.clone() };
     let session = Session::open(global, &scope, terminal)?;
-    let key = workload_only(&session, &args.job, "run").await?;
+    let key = resolve_workload(&session, &args.job, "run").await?;
     let params: BTreeMap<String, String> = args.params.iter().cloned().collect();
     let payload = args.payload.as_ref().map(read_payload).transpose()?;
     let path = target::path(&key);
     let request = RunRequest { params, payload };
-    let answer = session.client.post::<RunAnswer>(&format!("{path}:run"), &request, &format!("cannot run {key}")).await?;
-    let RunAnswer { run, index, .. } = answer.value;
+    let answer = session.client.post::<RunResponse>(&format!("{path}:run"), &request, &format!("cannot run {key}")).await?;
+    let RunResponse { run, index, .. } = answer.value;
     let Some(limit) = args.wait.limit() else {
         if terminal.json {
             terminal.json_document(&run)?;
         }
-        terminal.note(&format!("run {} of {key} is {}", run.number, word(run.phase)));
+        terminal.note(&format!("run {} of {key} is {}", run.number, phase_label(run.phase)));
         return Ok(());
     };
     terminal.note(&format!("run {} of {key}; ctrl-c stops waiting, not the run", run.number));
-    let run = wait(&session, &path, run, index, limit).await?;
+    let run = wait_for_run(&session, &path, run, index, limit).await?;
     if terminal.json {
         terminal.json_document(&run)?;
     }
-    let ended = format!("run {} of {key} {}", run.number, said(&run));
+    let ended = format!("run {} of {key} {}", run.number, describe_outcome(&run));
     match run.phase {
         RunPhase::Succeeded => {
             terminal.note(&ended);
@@ -76,14 +76,14 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
         }
         _ => {
             let failure = Failure::new(Exit::Failed, ended);
-            let why = run.reason.as_ref().map(|r| printable(&r.message)).unwrap_or_default();
-            Err(failure.because(why).hint(format!("optimus logs {key}")))
+            let reason = run.reason.as_ref().map(|r| escape_control(&r.message)).unwrap_or_default();
+            Err(failure.because(reason).hint(format!("optimus logs {key}")))
         }
     }
 }
 
 fn read_payload(path: &PathBuf) -> Result<String, Failure> {
-    let failed = |why: String| Failure::new(Exit::Usage, format!("cannot read the payload {}", path.display())).because(why);
+    let failed = |reason: String| Failure::new(Exit::Usage, format!("cannot read the payload {}", path.display())).because(reason);
     let reader: Box<dyn std::io::Read> = if path.as_os_str() == "-" {
         Box::new(std::io::stdin())
     } else {
@@ -99,21 +99,21 @@ fn read_payload(path: &PathBuf) -> Result<String, Failure> {
 }
 
 /// Waits for a run to finish. Ctrl-C stops the wait, not the run.
-async fn wait(session: &Session, path: &str, mut run: JobRun, mut index: u64, limit: Duration) -> Result<JobRun, Failure> {
+async fn wait_for_run(session: &Session, path: &str, mut run: JobRun, mut index: u64, limit: Duration) -> Result<JobRun, Failure> {
     let resume = format!("optimus runs {}", run.key);
     let until = tokio::time::Instant::now() + limit;
     let interrupt = tokio::signal::ctrl_c();
     tokio::pin!(interrupt);
-    let mut told = None;
+    let mut last_reason = None;
     while !run.phase.is_final() {
-        let why = run.reason.as_ref().map(|r| printable(&r.message));
-        if why.is_some() && why != told {
-            session.terminal.note(&format!("{}: {}", word(run.phase), why.clone().unwrap_or_default()));
-            told = why;
+        let reason = run.reason.as_ref().map(|r| escape_control(&r.message));
+        if reason.is_some() && reason != last_reason {
+            session.terminal.note(&format!("{}: {}", phase_label(run.phase), reason.clone().unwrap_or_default()));
+            last_reason = reason;
         }
         let at = format!("{path}/runs/{}", run.number);
         tokio::select! {
-            answer = session.client.get_changed::<JobRun>(&at, index, "cannot follow the run") => {
+            answer = session.client.long_poll::<JobRun>(&at, index, "cannot follow the run") => {
                 let answer = answer?;
                 index = answer.index.unwrap_or(index);
                 run = answer.value;
@@ -131,7 +131,7 @@ async fn wait(session: &Session, path: &str, mut run: JobRun, mut index: u64, li
     Ok(run)
 }
 
-pub(super) fn word(phase: RunPhase) -> &'static str {
+pub(super) fn phase_label(phase: RunPhase) -> &'static str {
     match phase {
         RunPhase::Waiting => "waiting",
         RunPhase::Active => "active",
@@ -141,11 +141,11 @@ pub(super) fn word(phase: RunPhase) -> &'static str {
     }
 }
 
-fn said(run: &JobRun) -> String {
-    let took = took(run.ended_at.unwrap_or_else(now).since(run.started_at.unwrap_or(run.created_at)));
+fn describe_outcome(run: &JobRun) -> String {
+    let took = format_elapsed(run.ended_at.unwrap_or_else(now).since(run.started_at.unwrap_or(run.created_at)));
     match run.phase {
         RunPhase::Succeeded => format!("succeeded in {took}"),
         RunPhase::Failed => format!("failed after {took}"),
-        other => format!("is {}", word(other)),
+        other => format!("is {}", phase_label(other)),
     }
 }

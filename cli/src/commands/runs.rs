@@ -1,13 +1,13 @@
 //! `optimus runs`: lists the runs of a job, or cancels one.
 
-use optimus_common::api::v1::{JobRun, Page, RunAnswer, RunPhase, RunTrigger};
+use optimus_common::api::v1::{JobRun, Page, RunPhase, RunResponse, RunTrigger};
 
-use crate::args::Global;
-use crate::commands::run::word;
-use crate::commands::scale::workload_only;
+use crate::args::GlobalArgs;
+use crate::commands::run::phase_label;
+use crate::commands::scale::resolve_workload;
 use crate::commands::{ScopeArgs, Session};
-use crate::error::{Failure, printable};
-use crate::output::{Terminal, age, now, took};
+use crate::error::{Failure, escape_control};
+use crate::output::{Terminal, format_age, format_elapsed, now};
 use crate::target;
 
 pub const EXAMPLES: &str = "Examples:
@@ -25,13 +25,14 @@ pub struct Args {
     scope: ScopeArgs,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
-    let key = workload_only(&session, &args.job, "runs").await?;
+    let key = resolve_workload(&session, &args.job, "runs").await?;
     let path = target::path(&key);
     if let Some(number) = args.cancel {
         let at = format!("{path}/runs/{number}:cancel");
-        let answer = session.client.post::<RunAnswer>(&at, &serde_json::json!({}), &format!("cannot cancel run {number} of {key}")).await?;
+        let answer =
+            session.client.post::<RunResponse>(&at, &serde_json::json!({}), &format!("cannot cancel run {number} of {key}")).await?;
         if terminal.json {
             terminal.json_document(&answer.value)?;
         }
@@ -53,28 +54,28 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
         .iter()
         .map(|run| {
             let phase = match run.phase {
-                RunPhase::Succeeded => paint.good(word(run.phase)),
-                RunPhase::Failed => paint.bad(word(run.phase)),
-                RunPhase::Waiting | RunPhase::Active => paint.busy(word(run.phase)),
-                RunPhase::Cancelled => paint.dim(word(run.phase)),
+                RunPhase::Succeeded => paint.good(phase_label(run.phase)),
+                RunPhase::Failed => paint.bad(phase_label(run.phase)),
+                RunPhase::Waiting | RunPhase::Active => paint.busy(phase_label(run.phase)),
+                RunPhase::Cancelled => paint.dim(phase_label(run.phase)),
             };
             let trigger = match run.trigger {
                 RunTrigger::Schedule => "schedule",
                 RunTrigger::Deploy => "deploy",
                 RunTrigger::Request => "request",
             };
-            let lasted = run.started_at.map_or_else(|| "-".to_owned(), |at| took(run.ended_at.unwrap_or(now).since(at)));
+            let lasted = run.started_at.map_or_else(|| "-".to_owned(), |at| format_elapsed(run.ended_at.unwrap_or(now).since(at)));
             vec![
                 run.number.to_string(),
                 phase,
                 trigger.to_owned(),
                 run.scheduled_local.clone().unwrap_or_else(|| "-".to_owned()),
-                age(now.since(run.created_at)),
+                format_age(now.since(run.created_at)),
                 lasted,
                 format!("{}/{}", run.copies_done, run.copies_wanted),
                 run.failures.to_string(),
                 run.exit.map_or_else(|| "-".to_owned(), |code| code.to_string()),
-                run.reason.as_ref().map(|r| printable(&r.message)).unwrap_or_default(),
+                run.reason.as_ref().map(|r| escape_control(&r.message)).unwrap_or_default(),
             ]
         })
         .collect();

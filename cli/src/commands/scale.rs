@@ -1,11 +1,11 @@
 //! `optimus scale`: changes the replica count or the resources of a workload.
 
-use optimus_common::api::v1::{ActionAnswer, ScaleRequest};
+use optimus_common::api::v1::{ActionResponse, ScaleRequest};
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session, WaitArgs};
 use crate::error::{Exit, Failure};
-use crate::output::{Terminal, count};
+use crate::output::{Terminal, pluralize};
 use crate::target;
 use optimus_common::{Bytes, Millicores};
 
@@ -25,7 +25,7 @@ pub struct Args {
     #[arg(long, value_name = "CORES")]
     cpu: Option<Millicores>,
     /// Memory per replica: a limit, or a request and a limit such as `64M..128M`
-    #[arg(long, value_name = "SIZE", value_parser = memory)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     memory: Option<(Option<Bytes>, Bytes)>,
     #[command(flatten)]
     scope: ScopeArgs,
@@ -33,23 +33,23 @@ pub struct Args {
     wait: WaitArgs,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
-    let key = workload_only(&session, &args.workload, "scale").await?;
+    let key = resolve_workload(&session, &args.workload, "scale").await?;
     let path = format!("{}:scale", target::path(&key));
     let (memory_request, memory_limit) = args.memory.map_or((None, None), |(request, limit)| (request, Some(limit)));
     let request = ScaleRequest { copies: args.copies, cpu: args.cpu, memory_request, memory_limit };
     let resizes = request.cpu.is_some() || memory_limit.is_some();
-    let answer = session.client.post::<ActionAnswer>(&path, &request, &format!("cannot scale {key}")).await?;
+    let answer = session.client.post::<ActionResponse>(&path, &request, &format!("cannot scale {key}")).await?;
     if terminal.json {
         terminal.json_document(&answer.value)?;
     }
-    let said = match args.copies {
-        Some(copies) if !resizes => format!("{key} is set to {}", count(copies.into(), "copy", "copies")),
+    let message = match args.copies {
+        Some(copies) if !resizes => format!("{key} is set to {}", pluralize(copies.into(), "copy", "copies")),
         _ => format!("the copies of {key} have other limits"),
     };
     let no_deployment = answer.value.deployment.is_none();
-    session.finish_action(answer.value, &args.wait, &said, answer.request_id.as_deref()).await?;
+    session.finish_action(answer.value, &args.wait, &message, answer.request_id.as_deref()).await?;
     match (args.wait.limit().filter(|_| no_deployment), args.copies) {
         // Scaling down creates no deployment, so wait for the excess replicas to stop.
         (Some(limit), Some(copies)) => session.wait_until_scaled(&target::path(&key), copies, limit, &format!("optimus ps {key}")).await,
@@ -58,7 +58,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
 }
 
 /// Parses `128M` or `64M..128M` into a request and a limit. A single value is used for both.
-pub fn memory(text: &str) -> Result<(Option<Bytes>, Bytes), String> {
+pub fn parse_memory(text: &str) -> Result<(Option<Bytes>, Bytes), String> {
     let size = |part: &str| part.trim().parse::<Bytes>().map_err(|error| error.to_string());
     match text.split_once("..") {
         Some((request, limit)) => Ok((Some(size(request)?), size(limit)?)),
@@ -67,12 +67,12 @@ pub fn memory(text: &str) -> Result<(Option<Bytes>, Bytes), String> {
 }
 
 /// Resolves `text` to a workload. Rejects a replica name, because the calling command acts on whole workloads.
-pub async fn workload_only(session: &Session, text: &str, verb: &str) -> Result<optimus_common::WorkloadKey, Failure> {
+pub async fn resolve_workload(session: &Session, text: &str, command: &str) -> Result<optimus_common::WorkloadKey, Failure> {
     let found = target::resolve(&session.client, text, &session.scope, &session.defaults).await?;
-    match found.copy {
+    match found.replica {
         None => Ok(found.key),
-        Some(copy) => Err(Failure::new(Exit::Usage, format!("cannot {verb} the copy {copy} alone"))
-            .because(format!("`optimus {verb}` acts on a whole workload"))
-            .hint(format!("optimus {verb} {}", found.key))),
+        Some(copy) => Err(Failure::new(Exit::Usage, format!("cannot {command} the copy {copy} alone"))
+            .because(format!("`optimus {command}` acts on a whole workload"))
+            .hint(format!("optimus {command} {}", found.key))),
     }
 }

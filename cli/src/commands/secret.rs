@@ -5,16 +5,16 @@ use std::io::Read;
 use std::path::PathBuf;
 
 use optimus_common::Name;
-use optimus_common::api::v1::{Page, RemoveAnswer, Secret, SecretAnswer, SecretRequest};
+use optimus_common::api::v1::{Page, RemoveResponse, Secret, SecretRequest, SecretResponse};
 use optimus_common::secret::{SECRET_MAX, SecretValue};
 use optimus_host::env::HostEnv;
 use zeroize::Zeroizing;
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
-use crate::error::{Failure, printable};
-use crate::hidden;
+use crate::error::{Failure, escape_control};
 use crate::output::Terminal;
+use crate::password_prompt;
 
 pub const EXAMPLES: &str = "Examples:
   optimus secret                                        list secrets, who reads them, never a value
@@ -27,11 +27,11 @@ pub const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<SecretCommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum SecretCommand {
     /// List secrets and the workloads that use them
     #[command(before_help = "Examples:\n  optimus secret ls\n  optimus secret ls --project shop --env prod")]
     Ls {
@@ -90,35 +90,39 @@ enum What {
     },
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let none = ScopeArgs::default();
     let scope = match &args.what {
         None => &none,
         Some(
-            What::Ls { scope } | What::Show { scope, .. } | What::Set { scope, .. } | What::Rotate { scope, .. } | What::Rm { scope, .. },
+            SecretCommand::Ls { scope }
+            | SecretCommand::Show { scope, .. }
+            | SecretCommand::Set { scope, .. }
+            | SecretCommand::Rotate { scope, .. }
+            | SecretCommand::Rm { scope, .. },
         ) => scope,
     };
     let session = Session::open(global, scope, terminal)?;
     match &args.what {
-        None | Some(What::Ls { .. }) => list(&session).await,
-        Some(What::Show { secret, .. }) => {
-            let (name, path) = address(&session, secret)?;
+        None | Some(SecretCommand::Ls { .. }) => list(&session).await,
+        Some(SecretCommand::Show { secret, .. }) => {
+            let (name, path) = resolve_secret(&session, secret)?;
             let secret = session.client.get::<Secret>(&path, &[], &format!("cannot read secret {name}")).await?.value;
             show(&session, &secret)
         }
-        Some(What::Set { secret, file, restart, .. }) => {
-            let (name, path) = address(&session, secret)?;
-            let value = value(&name, file.as_ref(), &terminal)?;
+        Some(SecretCommand::Set { secret, file, restart, .. }) => {
+            let (name, path) = resolve_secret(&session, secret)?;
+            let value = read_value(&name, file.as_ref(), &terminal)?;
             set(&session, &name, &path, value, *restart).await
         }
-        Some(What::Rotate { secret, file, random, .. }) => {
-            let (name, path) = address(&session, secret)?;
-            let value = if *random { made() } else { value(&name, file.as_ref(), &terminal)? };
+        Some(SecretCommand::Rotate { secret, file, random, .. }) => {
+            let (name, path) = resolve_secret(&session, secret)?;
+            let value = if *random { generate_random() } else { read_value(&name, file.as_ref(), &terminal)? };
             set(&session, &name, &path, value, true).await
         }
-        Some(What::Rm { secret, .. }) => {
-            let (name, path) = address(&session, secret)?;
-            let answer = session.client.delete::<RemoveAnswer>(&path, &format!("cannot remove secret {name}")).await?.value;
+        Some(SecretCommand::Rm { secret, .. }) => {
+            let (name, path) = resolve_secret(&session, secret)?;
+            let answer = session.client.delete::<RemoveResponse>(&path, &format!("cannot remove secret {name}")).await?.value;
             if terminal.json {
                 terminal.json_document(&answer)?;
                 return Ok(());
@@ -131,12 +135,12 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
 
 async fn set(session: &Session, name: &str, path: &str, value: SecretValue, restart: bool) -> Result<(), Failure> {
     let request = SecretRequest { value, restart };
-    let answer = session.client.put::<SecretAnswer>(path, &request, &format!("cannot set secret {name}")).await?.value;
-    said(session, &answer)
+    let answer = session.client.put::<SecretResponse>(path, &request, &format!("cannot set secret {name}")).await?.value;
+    print_set_result(session, &answer)
 }
 
 /// Generates 32 random bytes as hex.
-fn made() -> SecretValue {
+fn generate_random() -> SecretValue {
     let mut bytes = Zeroizing::new([0u8; 32]);
     HostEnv::new().entropy.fill(bytes.as_mut_slice());
     let mut text = Zeroizing::new(String::with_capacity(64)); // never reallocates, so no unzeroized copy remains
@@ -147,31 +151,33 @@ fn made() -> SecretValue {
 }
 
 /// Resolves a secret name to its display name and API path.
-fn address(session: &Session, word: &str) -> Result<(String, String), Failure> {
+fn resolve_secret(session: &Session, input: &str) -> Result<(String, String), Failure> {
     let scope = session.scope.or(&session.defaults);
-    let parts: Vec<&str> = word.split('/').collect();
+    let parts: Vec<&str> = input.split('/').collect();
     let found = match parts.as_slice() {
         [name] => scope.project.zip(scope.environment).map(|(project, environment)| (project, environment, *name)),
         [project, environment, name] => Name::new(*project).ok().zip(Name::new(*environment).ok()).map(|(p, e)| (p, e, *name)),
         _ => None,
     };
     let Some((project, environment, name)) = found else {
-        return Err(Failure::usage(format!("`{}` could be in any environment", printable(word)))
+        return Err(Failure::usage(format!("`{}` could be in any environment", escape_control(input)))
             .hint("name project and environment: `shop/prod/NAME`, or --project and --env, or go to the project's directory"));
     };
-    if let Some(why) = optimus_common::spec::bad_secret_name(name) {
+    if let Some(why) = optimus_common::spec::secret_name_error(name) {
         return Err(Failure::usage(why));
     }
     Ok((format!("{project}/{environment}/{name}"), format!("/v1/projects/{project}/envs/{environment}/secrets/{name}")))
 }
 
 /// Reads the value from the file, a prompt or standard input. A single trailing newline on standard input is dropped.
-fn value(name: &str, file: Option<&PathBuf>, terminal: &Terminal) -> Result<SecretValue, Failure> {
+fn read_value(name: &str, file: Option<&PathBuf>, terminal: &Terminal) -> Result<SecretValue, Failure> {
     let bad = |why: String| Failure::usage(format!("cannot set secret {name}")).because(why);
     let text = match file {
-        Some(path) => read(std::fs::File::open(path).map_err(|e| bad(format!("{}: {e}", path.display())))?),
-        None if terminal.stdin_tty => return given(hidden::ask(&format!("Value of {name}: "), terminal)?).map_err(bad),
-        None => read(std::io::stdin().lock()).map(|mut text| {
+        Some(path) => read_bounded(std::fs::File::open(path).map_err(|e| bad(format!("{}: {e}", path.display())))?),
+        None if terminal.stdin_tty => {
+            return to_secret_value(password_prompt::prompt_hidden(&format!("Value of {name}: "), terminal)?).map_err(bad);
+        }
+        None => read_bounded(std::io::stdin().lock()).map(|mut text| {
             let end = text.trim_end_matches(['\r', '\n']).len();
             if text[end..].matches('\n').count() == 1 {
                 text.truncate(end);
@@ -179,21 +185,21 @@ fn value(name: &str, file: Option<&PathBuf>, terminal: &Terminal) -> Result<Secr
             text
         }),
     };
-    given(text.map_err(bad)?).map_err(bad)
+    to_secret_value(text.map_err(bad)?).map_err(bad)
 }
 
-fn given(text: impl Into<Zeroizing<String>>) -> Result<SecretValue, String> {
+fn to_secret_value(text: impl Into<Zeroizing<String>>) -> Result<SecretValue, String> {
     SecretValue::new(text).map_err(|e| e.to_string())
 }
 
-fn read(from: impl Read) -> Result<Zeroizing<String>, String> {
+fn read_bounded(from: impl Read) -> Result<Zeroizing<String>, String> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(SECRET_MAX + 3)); // never reallocates, so no unzeroized copy remains
     from.take(SECRET_MAX as u64 + 3).read_to_end(&mut bytes).map_err(|e| e.to_string())?;
     let text = std::str::from_utf8(&bytes).map_err(|_| "it is not text; encode it, with base64 for example".to_owned())?;
     Ok(Zeroizing::new(text.to_owned()))
 }
 
-fn said(session: &Session, answer: &SecretAnswer) -> Result<(), Failure> {
+fn print_set_result(session: &Session, answer: &SecretResponse) -> Result<(), Failure> {
     let (terminal, secret) = (session.terminal, &answer.secret);
     if terminal.json {
         terminal.json_document(answer)?;
@@ -226,7 +232,7 @@ fn said(session: &Session, answer: &SecretAnswer) -> Result<(), Failure> {
     Ok(())
 }
 
-fn readers(secret: &Secret) -> String {
+fn format_readers(secret: &Secret) -> String {
     let reader = |reader: &optimus_common::api::v1::SecretReader| match reader.version {
         Some(version) if version < secret.version => format!("{} (v{version})", reader.workload),
         Some(_) => reader.workload.to_string(),
@@ -245,7 +251,7 @@ fn show(session: &Session, secret: &Secret) -> Result<(), Failure> {
     for (key, value) in [
         ("secret", format!("{}/{}/{}", secret.project, secret.environment, secret.name)),
         ("version", secret.version.to_string()),
-        ("read by", readers(secret)),
+        ("read by", format_readers(secret)),
         ("kept", versions.join(", ")),
     ] {
         terminal.line(&format!("{key:<8} {value}"))?;
@@ -266,7 +272,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
     }
     let rows = page.items.iter().map(|secret| {
         let name = format!("{}/{}/{}", secret.project, secret.environment, secret.name);
-        vec![name, secret.version.to_string(), secret.created_at.to_string(), readers(secret)]
+        vec![name, secret.version.to_string(), secret.created_at.to_string(), format_readers(secret)]
     });
     terminal.table(&["SECRET", "VERSION", "SET", "READ BY"], rows.collect())?;
     Ok(())

@@ -59,32 +59,32 @@ pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
 }
 
 fn router(site: Site) -> Router {
-    Router::new().fallback(answer).with_state(Arc::new(site)).layer(CompressionLayer::new())
+    Router::new().fallback(handle_request).with_state(Arc::new(site)).layer(CompressionLayer::new())
 }
 
-async fn answer(State(site): State<Arc<Site>>, request: Request) -> Response {
+async fn handle_request(State(site): State<Arc<Site>>, request: Request) -> Response {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "GET, HEAD")]).into_response();
     }
     let path = request.uri().path().to_owned();
     if is_hidden(&path) {
-        return missing(&site.dir, request).await;
+        return not_found(&site.dir, request).await;
     }
-    let found = file(&site.dir, again(&request, None)).await;
+    let found = serve_file(&site.dir, clone_request(&request, None)).await;
     if found.status() != StatusCode::NOT_FOUND {
         return found;
     }
     let last = path.rsplit('/').next().unwrap_or("");
     if last.contains('.') {
-        return missing(&site.dir, request).await; // a missing asset gets no page fallback
+        return not_found(&site.dir, request).await; // a missing asset gets no page fallback
     }
     if !last.is_empty() {
-        let page = file(&site.dir, again(&request, Some(&format!("{path}.html")))).await;
+        let page = serve_file(&site.dir, clone_request(&request, Some(&format!("{path}.html")))).await;
         if page.status() != StatusCode::NOT_FOUND {
             return page;
         }
     }
-    if site.app { file(&site.dir, again(&request, Some("/index.html"))).await } else { missing(&site.dir, request).await }
+    if site.app { serve_file(&site.dir, clone_request(&request, Some("/index.html"))).await } else { not_found(&site.dir, request).await }
 }
 
 /// Returns whether a path has a component that starts with a dot, such as `.git` or `.env`. `.well-known` is allowed.
@@ -94,7 +94,7 @@ fn is_hidden(path: &str) -> bool {
 }
 
 /// Copies the request without its body, optionally with another path.
-fn again(request: &Request, path: Option<&str>) -> Request {
+fn clone_request(request: &Request, path: Option<&str>) -> Request {
     let mut other = Request::new(Body::empty());
     *other.method_mut() = request.method().clone();
     *other.headers_mut() = request.headers().clone();
@@ -102,7 +102,7 @@ fn again(request: &Request, path: Option<&str>) -> Request {
     other
 }
 
-async fn file(dir: &Path, request: Request) -> Response {
+async fn serve_file(dir: &Path, request: Request) -> Response {
     match ServeDir::new(dir).oneshot(request).await {
         Ok(response) => response.into_response(),
         Err(never) => match never {},
@@ -110,12 +110,12 @@ async fn file(dir: &Path, request: Request) -> Response {
 }
 
 /// Responds with 404, using the site's `404.html` if it exists.
-async fn missing(dir: &Path, request: Request) -> Response {
+async fn not_found(dir: &Path, request: Request) -> Response {
     let page = dir.join("404.html");
     if !page.is_file() {
         return (StatusCode::NOT_FOUND, "not found\n").into_response();
     }
-    let mut request = again(&request, None);
+    let mut request = clone_request(&request, None);
     request.headers_mut().clear(); // conditional headers refer to the requested page, not this one
     match ServeFile::new(page).oneshot(request).await {
         Ok(response) => (StatusCode::NOT_FOUND, response.into_response()).into_response(),
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pages_are_found_and_nothing_hidden_is() {
+    async fn pages_are_served_and_dotfiles_are_not() {
         let site = tempfile::tempdir().unwrap();
         let root = site.path().join("site");
         for (file, text) in [

@@ -3,19 +3,19 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use optimus_common::Network;
+use optimus_common::Cidr;
 use optimus_common::Span;
 use optimus_control_plane::api::Limits;
-use optimus_control_plane::rescue::archiver::{self, ArchiveOptions};
-use optimus_control_plane::rescue::schedule::{EVERY_MIN, ScheduleOptions};
-use optimus_control_plane::rescue::{CryptError, Lock, Options};
-use optimus_control_plane::server::Edge;
+use optimus_control_plane::recovery::archiver::{self, ArchiveOptions};
+use optimus_control_plane::recovery::schedule::{EVERY_MIN, ScheduleOptions};
+use optimus_control_plane::recovery::{CryptError, EncryptionKey, RecoveryOptions};
+use optimus_control_plane::server::HttpOptions;
 use optimus_control_plane::sources::Sources;
 
 use crate::commands::cluster::keys::RootKeyArgs;
 use crate::commands::data_dir;
 use crate::error::Failure;
-use crate::uploaded::Uploaded;
+use crate::uploaded::UploadedSourceReader;
 
 pub const EXAMPLES: &str = "Examples:
   optimus server                                              for this machine only
@@ -36,7 +36,7 @@ pub struct Args {
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7601")]
     agent_listen: SocketAddr,
     /// Address at which agents reach --agent-listen; included in join tokens [default: --agent-listen]
-    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_host_port)]
     advertise: Option<String>,
     /// Additional host name that the API accepts (repeatable)
     #[arg(long = "allow-host", value_name = "HOST")]
@@ -45,9 +45,9 @@ pub struct Args {
     #[arg(long, value_name = "TOKEN")]
     join: Option<String>,
     #[command(flatten)]
-    edge: EdgeArgs,
+    edge: HttpArgs,
     #[command(flatten)]
-    rescue: RescueArgs,
+    rescue: RecoveryArgs,
     #[command(flatten)]
     root_key: RootKeyArgs,
 }
@@ -55,7 +55,7 @@ pub struct Args {
 /// Options for the API's TLS, trusted proxies and limits.
 #[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "API")]
-struct EdgeArgs {
+struct HttpArgs {
     /// TLS certificate (PEM) for the names it covers, reloaded on change; other names get the cluster's certificate
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
@@ -64,7 +64,7 @@ struct EdgeArgs {
     tls_key: Option<PathBuf>,
     /// Trust `Forwarded` and `X-Forwarded-For` from this proxy address or network, such as 10.0.0.0/8 (repeatable)
     #[arg(long = "trust-proxy", value_name = "NETWORK")]
-    trusted_proxies: Vec<Network>,
+    trusted_proxies: Vec<Cidr>,
     /// Allow webhooks to target this host
     #[arg(long)]
     local_webhooks: bool,
@@ -77,8 +77,8 @@ struct EdgeArgs {
     streams_per_user: Option<u16>,
 }
 
-impl EdgeArgs {
-    fn edge(self) -> Edge {
+impl HttpArgs {
+    fn into_options(self) -> HttpOptions {
         let mut limits = Limits::default();
         if let Some(rate) = self.rate_limit {
             (limits.user_rate, limits.address_rate) = (rate, rate.saturating_mul(2));
@@ -86,12 +86,12 @@ impl EdgeArgs {
         if let Some(streams) = self.streams_per_user {
             limits.streams_per_user = streams.into();
         }
-        Edge {
+        HttpOptions {
             certificate: self.tls_cert.zip(self.tls_key),
             trusted_proxies: self.trusted_proxies,
             limits: Some(limits),
             local_webhooks: self.local_webhooks,
-            sources: Some(Sources::new(Uploaded)),
+            sources: Some(Sources::new(UploadedSourceReader)),
         }
     }
 }
@@ -99,7 +99,7 @@ impl EdgeArgs {
 /// Options for disaster recovery: scheduled snapshots and the log archive.
 #[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "Exports and archive")]
-struct RescueArgs {
+struct RecoveryArgs {
     /// Write periodic snapshots of the cluster state to this directory (on the leader)
     #[arg(long, value_name = "DIR", requires = "snapshot_recipients")]
     snapshot_dir: Option<PathBuf>,
@@ -126,23 +126,23 @@ struct RescueArgs {
 /// Minimum retention of an archive: the interval between its base snapshots.
 const ARCHIVE_KEEP_MIN: Span = archiver::BASE_EVERY;
 
-impl RescueArgs {
-    fn options(self) -> Result<Options, Failure> {
+impl RecoveryArgs {
+    fn options(self) -> Result<RecoveryOptions, Failure> {
         let refused = |what: &str, error: CryptError| Failure::usage(format!("cannot use {what}")).because(error.to_string());
         let short = |what: &str, given: Span, min: Span| Failure::usage(format!("{what} {given} is shorter than {min}"));
-        let mut options = Options::default();
+        let mut options = RecoveryOptions::default();
         if let Some(dir) = self.snapshot_dir {
             if self.snapshot_every < EVERY_MIN {
                 return Err(short("--snapshot-every", self.snapshot_every, EVERY_MIN));
             }
-            let lock = Lock::of(&self.snapshot_recipients, None).map_err(|e| refused("--snapshot-recipient", e))?;
+            let lock = EncryptionKey::new(&self.snapshot_recipients, None).map_err(|e| refused("--snapshot-recipient", e))?;
             options.schedule = Some(ScheduleOptions { dir, lock, every: self.snapshot_every, keep: self.snapshot_keep.into() });
         }
         if let Some(dir) = self.archive_dir {
             if self.archive_keep < ARCHIVE_KEEP_MIN {
                 return Err(short("--archive-keep", self.archive_keep, ARCHIVE_KEEP_MIN));
             }
-            let lock = Lock::of(&self.archive_recipients, None).map_err(|e| refused("--archive-recipient", e))?;
+            let lock = EncryptionKey::new(&self.archive_recipients, None).map_err(|e| refused("--archive-recipient", e))?;
             options.archive = Some(ArchiveOptions { dir, lock, keep: self.archive_keep });
         }
         Ok(options)
@@ -164,13 +164,13 @@ pub struct ServerConfig {
     /// Token of the cluster to join.
     pub join: Option<String>,
     /// Scheduled snapshots and the log archive.
-    pub rescue: Options,
-    pub edge: Edge,
+    pub recovery: RecoveryOptions,
+    pub http: HttpOptions,
 }
 
 impl Args {
     /// Returns these arguments with a join token set.
-    pub fn joining(self, token: String) -> Self {
+    pub fn with_join_token(self, token: String) -> Self {
         Args { join: Some(token), ..self }
     }
 
@@ -183,12 +183,21 @@ impl Args {
                 .hint(format!("add `--advertise HOST:{}`", agent_listen.port())));
         }
         let data_dir = dir.map_or_else(|| data_dir("server", true), Ok)?;
-        Ok(ServerConfig { data_dir, api_listen, agent_listen, advertise, allow_hosts, join, rescue: rescue.options()?, edge: edge.edge() })
+        Ok(ServerConfig {
+            data_dir,
+            api_listen,
+            agent_listen,
+            advertise,
+            allow_hosts,
+            join,
+            recovery: rescue.options()?,
+            http: edge.into_options(),
+        })
     }
 }
 
 /// Validates `host:port`, where the host is a name, an IPv4 address or a bracketed IPv6 address.
-fn host_port(text: &str) -> Result<String, String> {
+fn parse_host_port(text: &str) -> Result<String, String> {
     if let Ok(address) = text.parse::<SocketAddr>() {
         return if address.ip().is_unspecified() || address.port() == 0 {
             Err("not an address others can connect to".into())
@@ -215,10 +224,10 @@ mod tests {
     #[test]
     fn advertised_addresses_can_be_connected_to() {
         for good in ["10.0.0.5:7601", "[2001:db8::1]:7601", "server-1.example.com:7601"] {
-            assert!(host_port(good).is_ok(), "{good}");
+            assert!(parse_host_port(good).is_ok(), "{good}");
         }
         for bad in ["10.0.0.5", "0.0.0.0:7601", "[::]:1", "host:0", "host:99999", "a b:1", ":7601", "a..b:1"] {
-            assert!(host_port(bad).is_err(), "{bad}");
+            assert!(parse_host_port(bad).is_err(), "{bad}");
         }
     }
 }

@@ -1,9 +1,9 @@
 //! `optimus signal`: sends a signal to the main process of a replica.
 
-use optimus_common::api::v1::{ActionAnswer, SignalRequest};
+use optimus_common::api::v1::{ActionResponse, SignalRequest};
 use optimus_common::attach::Signal;
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
 use crate::error::Failure;
 use crate::output::Terminal;
@@ -23,11 +23,11 @@ pub struct Args {
     scope: ScopeArgs,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
-    let (path, name) = session.copy(&args.copy).await?;
+    let (path, name) = session.resolve_replica(&args.copy).await?;
     let (request, signal) = (SignalRequest { signal: args.signal }, args.signal.name());
-    let answer = session.client.post::<ActionAnswer>(&format!("{path}:signal"), &request, &format!("cannot signal {name}")).await?;
+    let answer = session.client.post::<ActionResponse>(&format!("{path}:signal"), &request, &format!("cannot signal {name}")).await?;
     if terminal.json {
         terminal.json_document(&answer.value)?;
     }

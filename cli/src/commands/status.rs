@@ -2,10 +2,10 @@
 
 use optimus_common::api::v1::{ClusterStatus, Page, ReasonView, Workload, WorkloadPhase};
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
-use crate::error::{Failure, printable};
-use crate::output::{Paint, Terminal, age, now};
+use crate::error::{Failure, escape_control};
+use crate::output::{Paint, Terminal, format_age, now};
 
 pub const EXAMPLES: &str = "Examples:
   optimus status
@@ -25,9 +25,9 @@ pub struct Args {
     scope: ScopeArgs,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let what = "cannot read the status";
-    let (session, status) = Session::open(global, &args.scope, terminal)?.or_stale(what).await?;
+    let (session, status) = Session::open(global, &args.scope, terminal)?.with_stale_fallback(what).await?;
     let mut query = session.scope.query();
     let workloads: Page<Workload> = if args.all || terminal.json {
         session.client.list("/v1/workloads", &query, what).await?
@@ -46,7 +46,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     }
     let paint = terminal.stdout_paint();
     let ClusterStatus { servers, nodes_up, nodes_down, leader, summary, .. } = &status;
-    terminal.line(&paint.bold(&printable(summary)))?;
+    terminal.line(&paint.bold(&escape_control(summary)))?;
     let down = if *nodes_down > 0 { paint.bad(&format!("{nodes_down} down")) } else { "0 down".to_owned() };
     let leader = leader.map_or_else(|| paint.bad("no leader"), |leader| format!("leader {leader}"));
     terminal.line(&format!("servers {servers} ({leader})   nodes {nodes_up} up, {down}   {}", paint.dim(session.client.url())))?;
@@ -56,7 +56,7 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     }
     terminal.line("")?;
     let now = now();
-    let rows = workloads.items.iter().map(|workload| row(workload, age(now.since(workload.updated_at)), paint)).collect();
+    let rows = workloads.items.iter().map(|workload| row(workload, format_age(now.since(workload.updated_at)), paint)).collect();
     terminal.table(&["WORKLOAD", "PHASE", "READY", "RELEASE", "RESTARTS", "CHANGED", "ENDPOINT", "WHY"], rows)?;
     if workloads.next_page_token.is_some() {
         let more = workloads.total_size_estimate.saturating_sub(workloads.items.len() as u64);
@@ -85,15 +85,15 @@ fn row(workload: &Workload, changed: String, paint: Paint) -> Vec<String> {
         workload.restarts.to_string(),
         changed,
         endpoint,
-        workload.reason.as_ref().map(why).unwrap_or_default(),
+        workload.reason.as_ref().map(format_reason).unwrap_or_default(),
     ]
 }
 
 /// Formats a reason. A problem starts with its code, which `optimus explain` accepts.
-fn why(reason: &ReasonView) -> String {
-    if reason.detail.is_calm() {
-        printable(&reason.message)
+fn format_reason(reason: &ReasonView) -> String {
+    if reason.detail.is_benign() {
+        escape_control(&reason.message)
     } else {
-        format!("{}: {}", printable(&reason.code), printable(&reason.message))
+        format!("{}: {}", escape_control(&reason.code), escape_control(&reason.message))
     }
 }

@@ -1,9 +1,9 @@
 //! `optimus stop`: stops all replicas of a workload.
 
-use optimus_common::api::v1::ActionAnswer;
+use optimus_common::api::v1::ActionResponse;
 
-use crate::args::Global;
-use crate::commands::scale::workload_only;
+use crate::args::GlobalArgs;
+use crate::commands::scale::resolve_workload;
 use crate::commands::{ScopeArgs, Session, WaitArgs};
 use crate::error::Failure;
 use crate::output::Terminal;
@@ -23,16 +23,16 @@ pub struct Args {
     wait: WaitArgs,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
-    let key = workload_only(&session, &args.workload, "stop").await?;
+    let key = resolve_workload(&session, &args.workload, "stop").await?;
     let path = target::path(&key);
     let answer =
-        session.client.post::<ActionAnswer>(&format!("{path}:stop"), &serde_json::json!({}), &format!("cannot stop {key}")).await?;
+        session.client.post::<ActionResponse>(&format!("{path}:stop"), &serde_json::json!({}), &format!("cannot stop {key}")).await?;
     if terminal.json {
         terminal.json_document(&answer.value)?;
     }
-    let ActionAnswer { changed, .. } = answer.value;
+    let ActionResponse { changed, .. } = answer.value;
     if !changed {
         terminal.note("nothing to do: it was so already");
     }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use serde_json::{Map, Value, json};
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
 use crate::error::{Exit, Failure};
 use crate::output::{Terminal, now};
@@ -22,7 +22,7 @@ const ROWS_MAX: usize = 1000;
 const MASK: &str = "***";
 
 /// Sections of the bundle: name, API path, and whether the list can be filtered by project.
-const PARTS: [(&str, &str, bool); 13] = [
+const SECTIONS: [(&str, &str, bool); 13] = [
     ("version", "/v1/version", false),
     ("status", "/v1/status", false),
     ("cluster", "/v1/cluster", false),
@@ -39,7 +39,7 @@ const PARTS: [(&str, &str, bool); 13] = [
 ];
 
 /// Values under these keys come from the user and may be secret, whatever their names.
-const HIDDEN: [&str; 9] = ["env", "last_lines", "line", "params", "payload", "secret_values", "source", "template", "token"];
+const REDACTED_KEYS: [&str; 9] = ["env", "last_lines", "line", "params", "payload", "secret_values", "source", "template", "token"];
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -50,12 +50,12 @@ pub struct Args {
     scope: ScopeArgs,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
     let mut bundle = Map::new();
     bundle.insert("made".into(), json!({ "at": now(), "by": format!("optimus {}", env!("CARGO_PKG_VERSION")) }));
     let mut missing = Vec::new();
-    for (name, path, narrow) in PARTS {
+    for (name, path, narrow) in SECTIONS {
         let mut query = if narrow { session.scope.query() } else { vec![] };
         if narrow || path == "/v1/nodes" || path == "/v1/pools" {
             query.push(("page_size", ROWS_MAX.to_string()));
@@ -65,14 +65,14 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
             // Record the error and continue: it may be the very problem under investigation.
             Err(failure) => {
                 missing.push(name);
-                let why: Vec<String> = std::iter::once(failure.what).chain(failure.why).collect();
+                let why: Vec<String> = std::iter::once(failure.summary).chain(failure.causes).collect();
                 json!({ "missing": why })
             }
         };
-        hide(&mut part);
+        redact(&mut part);
         bundle.insert(name.into(), part);
     }
-    if missing.len() == PARTS.len() {
+    if missing.len() == SECTIONS.len() {
         return Err(Failure::new(Exit::Unreachable, "cannot ask the server for anything").hint("`optimus status` says why"));
     }
     let mut text = serde_json::to_string_pretty(&bundle).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
@@ -96,21 +96,23 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
 }
 
 /// Masks user-supplied values and credentials in URLs.
-fn hide(value: &mut Value) {
+fn redact(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             for (key, below) in fields.iter_mut() {
                 match below {
-                    Value::Object(values) if HIDDEN.contains(&key.as_str()) => values.values_mut().for_each(|value| *value = MASK.into()),
+                    Value::Object(values) if REDACTED_KEYS.contains(&key.as_str()) => {
+                        values.values_mut().for_each(|value| *value = MASK.into())
+                    }
                     Value::Null => {}
-                    below if HIDDEN.contains(&key.as_str()) => *below = MASK.into(),
-                    below => hide(below),
+                    below if REDACTED_KEYS.contains(&key.as_str()) => *below = MASK.into(),
+                    below => redact(below),
                 }
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(hide),
+        Value::Array(items) => items.iter_mut().for_each(redact),
         Value::String(text) => {
-            if let Some(plain) = without_login(text) {
+            if let Some(plain) = redact_url_credentials(text) {
                 *text = plain;
             }
         }
@@ -119,7 +121,7 @@ fn hide(value: &mut Value) {
 }
 
 /// Masks the credentials in URLs such as `postgres://ana:secret@db/shop`. Returns `None` if there are none.
-fn without_login(text: &str) -> Option<String> {
+fn redact_url_credentials(text: &str) -> Option<String> {
     let mut plain = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("://") {
@@ -143,16 +145,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_may_be_secret_is_masked_and_the_rest_stays() {
+    fn only_potential_secrets_are_redacted() {
         let mut value = json!({
             "spec": { "env": { "DB": "hunter2" }, "run": ["app", "--db=postgres://ana:hunter2@db/shop"], "image": "app:1" },
             "items": [{ "last_lines": ["hunter2"], "source": "x hunter2", "restarts": 3, "reason": null }],
             "files": { "a.conf": { "template": "hunter2" } }
         });
-        hide(&mut value);
+        redact(&mut value);
         let text = value.to_string();
         assert!(!text.contains("hunter2"), "{text}");
         assert!(text.contains("\"DB\":\"***\"") && text.contains("postgres://***@db/shop") && text.contains("app:1"), "{text}");
-        assert_eq!(without_login("see https://example.org/a"), None);
+        assert_eq!(redact_url_credentials("see https://example.org/a"), None);
     }
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 use optimus_common::Name;
 use optimus_common::api::usage::{UsageList, UsageRow};
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
 use crate::error::Failure;
-use crate::output::{Terminal, age, count};
+use crate::output::{Terminal, format_age, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
   optimus top                        the copies that use most CPU
@@ -17,7 +17,7 @@ pub const EXAMPLES: &str = "Examples:
   optimus top -w                     again every two seconds";
 
 /// Refresh interval of `--watch`.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -28,7 +28,7 @@ pub struct Args {
     nodes: bool,
     /// Resource to sort by
     #[arg(long, value_name = "WHAT", default_value = "cpu")]
-    by: By,
+    by: SortBy,
     /// Show only replicas on this node
     #[arg(long, value_name = "NODE")]
     node: Option<Name>,
@@ -41,26 +41,26 @@ pub struct Args {
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
-enum By {
+enum SortBy {
     Cpu,
     Memory,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
     loop {
         show(args, &session).await?;
         if !args.watch {
             return Ok(());
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(REFRESH_INTERVAL).await;
     }
 }
 
 async fn show(args: &Args, session: &Session) -> Result<(), Failure> {
     let mut query = vec![("limit", args.number.to_string())];
     query.push(("of", if args.nodes { "nodes" } else { "allocations" }.into()));
-    query.push(("by", if matches!(args.by, By::Memory) { "memory" } else { "cpu" }.into()));
+    query.push(("by", if matches!(args.by, SortBy::Memory) { "memory" } else { "cpu" }.into()));
     query.extend(session.scope.project.iter().map(|name| ("project", name.to_string())));
     query.extend(session.scope.environment.iter().map(|name| ("environment", name.to_string())));
     query.extend(args.node.iter().map(|name| ("node", name.to_string())));
@@ -73,7 +73,7 @@ async fn show(args: &Args, session: &Session) -> Result<(), Failure> {
         }
         return Ok(());
     }
-    let rows = usage.items.iter().map(|row| line(row, args.nodes)).collect();
+    let rows = usage.items.iter().map(|row| format_row(row, args.nodes)).collect();
     let first = if args.nodes { "NODE" } else { "COPY" };
     let mut header = vec![first, "CPU", "OF", "MEMORY", "OF", "PIDS", "AGE"];
     if !args.nodes {
@@ -85,13 +85,13 @@ async fn show(args: &Args, session: &Session) -> Result<(), Failure> {
         terminal.note(&format!("and {more} more; -n shows more of them"));
     }
     if !usage.missing.is_empty() {
-        let nodes = count(usage.missing.len() as u64, "node", "nodes");
+        let nodes = pluralize(usage.missing.len() as u64, "node", "nodes");
         terminal.note(&format!("nothing is known of {nodes}: {}", usage.missing.join(", ")));
     }
     Ok(())
 }
 
-fn line(row: &UsageRow, nodes: bool) -> Vec<String> {
+fn format_row(row: &UsageRow, nodes: bool) -> Vec<String> {
     let unknown = || "-".to_owned();
     let mut cells = match &row.allocation {
         Some(copy) if !nodes => vec![format!("{}/{}/{}", copy.key.project, copy.key.environment, copy.name), row.node_name.clone()],
@@ -103,7 +103,7 @@ fn line(row: &UsageRow, nodes: bool) -> Vec<String> {
         row.memory.map_or_else(unknown, |memory| memory.human()),
         row.memory_limit.human(),
         row.pids.map_or_else(unknown, |pids| pids.to_string()),
-        age(row.age),
+        format_age(row.age),
     ]);
     cells
 }

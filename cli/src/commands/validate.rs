@@ -6,8 +6,8 @@ use optimus_common::Name;
 use optimus_common::spec::Driver;
 
 use crate::error::Failure;
-use crate::output::{Terminal, count};
-use crate::project::Source;
+use crate::output::{Terminal, pluralize};
+use crate::project::ProjectFile;
 
 pub const EXAMPLES: &str = "Examples:
   optimus validate                     every environment of ./optimus.toml
@@ -25,7 +25,7 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
-    let source = Source::read(&args.path)?;
+    let source = ProjectFile::read(&args.path)?;
     let first = source.parse(args.environment.as_ref(), None)?;
     let mut all = vec![first];
     if args.environment.is_none() {
@@ -71,8 +71,8 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
             ]);
         }
     }
-    let workloads = count(rows.len() as u64, "workload", "workloads");
+    let workloads = pluralize(rows.len() as u64, "workload", "workloads");
     terminal.table(&["WORKLOAD", "COPIES", "CPU", "MEMORY", "RUNS"], rows)?;
-    terminal.note(&format!("{} {} is valid: {workloads}", terminal.stderr_paint().good("ok:"), source.shown));
+    terminal.note(&format!("{} {} is valid: {workloads}", terminal.stderr_paint().good("ok:"), source.display_name));
     Ok(())
 }

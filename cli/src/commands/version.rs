@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use optimus_common::api::v1::Version;
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
 use crate::error::Failure;
 use crate::output::Terminal;
@@ -14,7 +14,7 @@ pub const EXAMPLES: &str = "Examples:
   optimus version --json";
 
 /// Timeout of the server request. The client version is printed either way.
-const SERVER_WITHIN: Duration = Duration::from_secs(2);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -23,9 +23,9 @@ pub struct Args {
     client: bool,
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let ours = env!("CARGO_PKG_VERSION");
-    let server = if args.client { Err(None) } else { ask(global, terminal).await.map_err(Some) };
+    let server = if args.client { Err(None) } else { fetch_server_version(global, terminal).await.map_err(Some) };
     if terminal.json {
         terminal.json_document(&serde_json::json!({ "version": ours, "server": server.as_ref().ok() }))?;
         return Ok(());
@@ -35,26 +35,26 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
         Ok(server) => {
             let cluster = server.cluster.map(|cluster| format!(", cluster {cluster}")).unwrap_or_default();
             terminal.line(&format!("server  {} (api {}{cluster})", server.version, server.api.join(", ")))?;
-            if numbers(ours) < numbers(&server.min_client) {
+            if parse_version(ours) < parse_version(&server.min_client) {
                 terminal.note(&format!("this program is too old for the server, which takes {} and newer: upgrade it", server.min_client));
             }
         }
-        Err(Some(failure)) => terminal.note(&format!("server  not asked: {}", failure.why.first().unwrap_or(&failure.what))),
+        Err(Some(failure)) => terminal.note(&format!("server  not asked: {}", failure.causes.first().unwrap_or(&failure.summary))),
         Err(None) => {}
     }
     Ok(())
 }
 
 /// Parses `1.2.3` into its numeric components.
-fn numbers(version: &str) -> Vec<u64> {
+fn parse_version(version: &str) -> Vec<u64> {
     version.split(['.', '-']).map_while(|part| part.parse().ok()).collect()
 }
 
-async fn ask(global: &Global, terminal: Terminal) -> Result<Version, Failure> {
+async fn fetch_server_version(global: &GlobalArgs, terminal: Terminal) -> Result<Version, Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
     let asked = session.client.get::<Version>("/v1/version", &[], "cannot ask the server's version");
-    match tokio::time::timeout(SERVER_WITHIN, asked).await {
+    match tokio::time::timeout(SERVER_TIMEOUT, asked).await {
         Ok(answer) => Ok(answer?.value),
-        Err(_) => Err(crate::error::unreachable(session.client.url(), format!("no answer within {} s", SERVER_WITHIN.as_secs()))),
+        Err(_) => Err(crate::error::unreachable(session.client.url(), format!("no answer within {} s", SERVER_TIMEOUT.as_secs()))),
     }
 }

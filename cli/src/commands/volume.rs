@@ -3,11 +3,11 @@
 use std::io::BufRead;
 
 use optimus_common::Name;
-use optimus_common::api::v1::{Page, RemoveAnswer, Volume, VolumeRequest};
+use optimus_common::api::v1::{Page, RemoveResponse, Volume, VolumeRequest};
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure, printable};
+use crate::error::{Exit, Failure, escape_control};
 use crate::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
@@ -19,11 +19,11 @@ pub const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<VolumeCommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum VolumeCommand {
     /// List volumes and the replicas that use them
     #[command(before_help = "Examples:\n  optimus volume ls\n  optimus volume ls --orphans")]
     Ls {
@@ -64,10 +64,10 @@ enum What {
     },
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let none = ScopeArgs::default();
-    let scope = if let Some(What::Ls { scope, .. }) = &args.what { scope } else { &none };
-    if let Some(What::Rm { volume, files, yes: false }) = &args.what
+    let scope = if let Some(VolumeCommand::Ls { scope, .. }) = &args.what { scope } else { &none };
+    if let Some(VolumeCommand::Rm { volume, files, yes: false }) = &args.what
         && !(terminal.stdin_tty && terminal.stderr_tty)
     {
         return Err(Failure::usage(format!("cannot ask whether to remove `{volume}`"))
@@ -77,21 +77,21 @@ pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(),
     let session = Session::open(global, scope, terminal)?;
     match &args.what {
         None => list(&session, false).await,
-        Some(What::Ls { orphans, .. }) => list(&session, *orphans).await,
-        Some(What::Inspect { volume }) => {
-            let volume = session.client.get::<Volume>(&path(volume)?, &[], "cannot read the volume").await?.value;
+        Some(VolumeCommand::Ls { orphans, .. }) => list(&session, *orphans).await,
+        Some(VolumeCommand::Inspect { volume }) => {
+            let volume = session.client.get::<Volume>(&volume_path(volume)?, &[], "cannot read the volume").await?.value;
             show(&session, &volume)
         }
-        Some(What::Create { volume, node }) => {
+        Some(VolumeCommand::Create { volume, node }) => {
             let request = VolumeRequest { node: node.clone() };
-            let volume = session.client.put::<Volume>(&path(volume)?, &request, "cannot create the volume").await?.value;
+            let volume = session.client.put::<Volume>(&volume_path(volume)?, &request, "cannot create the volume").await?.value;
             show(&session, &volume)
         }
-        Some(What::Rm { volume, files, yes }) => remove(&session, volume, *files, *yes).await,
+        Some(VolumeCommand::Rm { volume, files, yes }) => remove(&session, volume, *files, *yes).await,
     }
 }
 
-fn path(volume: &str) -> Result<String, Failure> {
+fn volume_path(volume: &str) -> Result<String, Failure> {
     let names: Vec<Name> = volume.split('/').filter_map(|part| Name::new(part).ok()).collect();
     match names.as_slice() {
         [project, environment, name] if volume.split('/').count() == 3 => {
@@ -104,7 +104,7 @@ fn path(volume: &str) -> Result<String, Failure> {
 }
 
 /// Formats the usage of a volume, such as `3.2G of 10G`.
-fn holds(volume: &Volume) -> String {
+fn format_usage(volume: &Volume) -> String {
     let used = volume.used.map_or_else(|| "-".to_owned(), |used| used.human());
     match volume.size {
         Some(size) => format!("{used} of {}{}", size.human(), if volume.enforced { "" } else { " (only told)" }),
@@ -112,17 +112,17 @@ fn holds(volume: &Volume) -> String {
     }
 }
 
-fn name(volume: &Volume) -> String {
+fn qualified_name(volume: &Volume) -> String {
     format!("{}/{}/{}", volume.project, volume.environment, volume.name)
 }
 
 async fn remove(session: &Session, volume: &str, files: bool, yes: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let path = path(volume)?;
+    let path = volume_path(volume)?;
     if !yes {
         let row = session.client.get::<Volume>(&path, &[], "cannot read the volume").await?.value;
         let becomes = if files { "is deleted with all that is in it" } else { "is removed; its files stay there" };
-        terminal.note(&format!("{volume} on {} {becomes}. This is not undone.", printable(&row.node_name)));
+        terminal.note(&format!("{volume} on {} {becomes}. This is not undone.", escape_control(&row.node_name)));
         terminal.note_raw(&format!("Type {} to go on: ", terminal.stderr_paint().bold(row.name.as_str())));
         let mut typed = String::new();
         std::io::stdin().lock().read_line(&mut typed)?;
@@ -131,7 +131,7 @@ async fn remove(session: &Session, volume: &str, files: bool, yes: bool) -> Resu
         }
     }
     let query: Vec<(&str, String)> = files.then(|| ("files", "true".to_owned())).into_iter().collect();
-    let answer = session.client.delete_with::<RemoveAnswer>(&path, &query, &format!("cannot remove volume {volume}")).await?.value;
+    let answer = session.client.delete_query::<RemoveResponse>(&path, &query, &format!("cannot remove volume {volume}")).await?.value;
     if terminal.json {
         terminal.json_document(&answer)?;
         return Ok(());
@@ -149,9 +149,9 @@ fn show(session: &Session, volume: &Volume) -> Result<(), Failure> {
     }
     let or_none = |list: Vec<String>| if list.is_empty() { "nobody".to_owned() } else { list.join(", ") };
     for (key, value) in [
-        ("volume", name(volume)),
-        ("node", format!("{}{}", printable(&volume.node_name), if volume.node_up { "" } else { " (down)" })),
-        ("holds", holds(volume)),
+        ("volume", qualified_name(volume)),
+        ("node", format!("{}{}", escape_control(&volume.node_name), if volume.node_up { "" } else { " (down)" })),
+        ("holds", format_usage(volume)),
         ("held by", or_none(volume.holders.clone())),
         ("asked by", or_none(volume.workloads.iter().map(|key| key.to_string()).collect())),
     ] {
@@ -177,8 +177,9 @@ async fn list(session: &Session, orphans: bool) -> Result<(), Failure> {
         return Ok(());
     }
     if volumes.items.is_empty() {
-        let said = if orphans { "every volume is used" } else { "no volumes\n  hint: optimus volume create PROJECT/ENV/NAME --node HOST" };
-        terminal.note(said);
+        let message =
+            if orphans { "every volume is used" } else { "no volumes\n  hint: optimus volume create PROJECT/ENV/NAME --node HOST" };
+        terminal.note(message);
         return Ok(());
     }
     let paint = terminal.stdout_paint();
@@ -189,10 +190,10 @@ async fn list(session: &Session, orphans: bool) -> Result<(), Failure> {
             (holders, _) => holders.join(","),
         };
         vec![
-            name(volume),
-            printable(&volume.node_name),
+            qualified_name(volume),
+            escape_control(&volume.node_name),
             if volume.node_up { "up".into() } else { paint.bad("down") },
-            holds(volume),
+            format_usage(volume),
             holders,
         ]
     });

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use optimus_backup::wal::push::push;
-use optimus_common::wal::{Answer, SOCKET_VARIABLE};
+use optimus_common::wal::{SOCKET_VARIABLE, WalResponse};
 
-use crate::error::{Exit, Failure, printable};
+use crate::error::{Exit, Failure, escape_control};
 
 pub const EXAMPLES: &str = "Examples:
   archive_command = 'optimus wal push %p'         in postgresql.conf, with archive_mode = on and archive_timeout = 60";
@@ -13,11 +13,11 @@ pub const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: What,
+    what: WalCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum WalCommand {
     /// Archive one WAL segment; succeeds once it is encrypted and on the agent's disk, or no backup needs it
     #[command(before_help = EXAMPLES)]
     Push {
@@ -27,16 +27,16 @@ enum What {
 }
 
 pub fn run(args: &Args) -> Result<(), Failure> {
-    let What::Push { file } = &args.what;
+    let WalCommand::Push { file } = &args.what;
     let failed =
-        |why: String| Failure::new(Exit::Failed, format!("cannot hand over {}", printable(&file.display().to_string()))).because(why);
+        |why: String| Failure::new(Exit::Failed, format!("cannot hand over {}", escape_control(&file.display().to_string()))).because(why);
     let socket = std::env::var_os(SOCKET_VARIABLE).map(PathBuf::from).ok_or_else(|| {
         failed(format!("{SOCKET_VARIABLE} is not set"))
             .hint("this runs inside a copy whose project file says: backup = { continuous = \"postgres\" }")
     })?;
     match push(&socket, file).map_err(|error| failed(error.to_string()))? {
-        Answer::Kept | Answer::There | Answer::Unneeded => Ok(()),
-        Answer::Refused { why } => Err(failed(printable(&why))),
-        Answer::Send { .. } => Err(failed("the agent asked for it twice".into())),
+        WalResponse::Kept | WalResponse::There | WalResponse::Unneeded => Ok(()),
+        WalResponse::Refused { why } => Err(failed(escape_control(&why))),
+        WalResponse::Send { .. } => Err(failed("the agent asked for it twice".into())),
     }
 }

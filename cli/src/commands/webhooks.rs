@@ -3,17 +3,17 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use optimus_common::Name;
-use optimus_common::api::v1::{Page, RemoveAnswer};
-use optimus_common::api::webhooks::{Webhook, WebhookForm, WebhookRequest, WebhookTested};
+use optimus_common::api::v1::{Page, RemoveResponse};
+use optimus_common::api::webhooks::{Webhook, WebhookFormat, WebhookRequest, WebhookTestResult};
 use optimus_common::secret::SecretValue;
 use optimus_host::env::HostEnv;
 use zeroize::Zeroizing;
 
-use super::login::password;
-use crate::args::Global;
+use super::login::read_password;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure, printable};
-use crate::output::{Terminal, age, now};
+use crate::error::{Exit, Failure, escape_control};
+use crate::output::{Terminal, format_age, now};
 
 pub const EXAMPLES: &str = "Examples:
   optimus webhooks                                who is told of what happens, and whether they listen
@@ -27,11 +27,11 @@ const SECRET_BYTES: usize = 24;
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<WebhooksCommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum WebhooksCommand {
     /// List webhooks
     Ls,
     /// Show a webhook and its delivery status
@@ -59,15 +59,15 @@ enum What {
     Rm { name: Name },
 }
 
-pub async fn run(args: &Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
-    match args.what.as_ref().unwrap_or(&What::Ls) {
-        What::Ls => list(&session).await,
-        What::Show { name } => show(&session, name).await,
-        What::Set { name, text, filter, sign } => set(&session, name, *text, filter.clone(), *sign).await,
-        What::Test { name } => test(&session, name).await,
-        What::Rm { name } => {
-            session.client.delete::<RemoveAnswer>(&format!("/v1/webhooks/{name}"), "cannot remove the webhook").await?;
+    match args.what.as_ref().unwrap_or(&WebhooksCommand::Ls) {
+        WebhooksCommand::Ls => list(&session).await,
+        WebhooksCommand::Show { name } => show(&session, name).await,
+        WebhooksCommand::Set { name, text, filter, sign } => set(&session, name, *text, filter.clone(), *sign).await,
+        WebhooksCommand::Test { name } => test(&session, name).await,
+        WebhooksCommand::Rm { name } => {
+            session.client.delete::<RemoveResponse>(&format!("/v1/webhooks/{name}"), "cannot remove the webhook").await?;
             terminal.note(&format!("{name} is told nothing any more"));
             Ok(())
         }
@@ -85,16 +85,16 @@ async fn list(session: &Session) -> Result<(), Failure> {
         terminal.note("nobody is told of what happens\n  hint: optimus webhooks set chat --text");
         return Ok(());
     }
-    let row = |hook: &Webhook| vec![hook.name.to_string(), hook.host.clone(), stands(hook, terminal), hook.filter.clone()];
+    let row = |hook: &Webhook| vec![hook.name.to_string(), hook.host.clone(), format_delivery_status(hook, terminal), hook.filter.clone()];
     terminal.table(&["WEBHOOK", "AT", "STANDS", "TOLD OF"], page.items.iter().map(row).collect())?;
     Ok(())
 }
 
-fn stands(hook: &Webhook, terminal: Terminal) -> String {
+fn format_delivery_status(hook: &Webhook, terminal: Terminal) -> String {
     let (now, paint) = (now(), terminal.stdout_paint());
     match (&hook.failing_why, hook.failing_since, hook.last_told_at) {
-        (Some(why), Some(since), _) => paint.bad(&format!("{} for {}", printable(why), age(now.since(since)))),
-        (_, _, Some(at)) => format!("told {} ago", age(now.since(at))),
+        (Some(why), Some(since), _) => paint.bad(&format!("{} for {}", escape_control(why), format_age(now.since(since)))),
+        (_, _, Some(at)) => format!("told {} ago", format_age(now.since(at))),
         _ => paint.dim("nothing to tell yet"),
     }
 }
@@ -107,12 +107,12 @@ async fn show(session: &Session, name: &Name) -> Result<(), Failure> {
         terminal.json_document(&hook)?;
         return Ok(());
     }
-    let form = if hook.form == WebhookForm::Text { "a line of text for each event" } else { "whole events" };
+    let form = if hook.form == WebhookFormat::Text { "a line of text for each event" } else { "whole events" };
     for (key, value) in [
-        ("webhook", format!("{name} at {}", printable(&hook.host))),
+        ("webhook", format!("{name} at {}", escape_control(&hook.host))),
         ("sent", form.to_owned()),
         ("told of", hook.filter.clone()),
-        ("stands", stands(&hook, terminal)),
+        ("stands", format_delivery_status(&hook, terminal)),
         ("changed", hook.changed_at.to_string()),
     ] {
         terminal.line(&format!("{key:<8} {value}"))?;
@@ -123,7 +123,7 @@ async fn show(session: &Session, name: &Name) -> Result<(), Failure> {
 async fn set(session: &Session, name: &Name, text: bool, filter: Option<String>, sign: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
     let what = format!("cannot set the webhook {name}");
-    let url = password(&format!("Address of {name}: "), &terminal)?;
+    let url = read_password(&format!("Address of {name}: "), &terminal)?;
     let secret = if sign {
         let mut bytes = Zeroizing::new([0u8; SECRET_BYTES]);
         HostEnv::new().entropy.fill(bytes.as_mut_slice());
@@ -132,7 +132,7 @@ async fn set(session: &Session, name: &Name, text: bool, filter: Option<String>,
     } else {
         None
     };
-    let form = if text { WebhookForm::Text } else { WebhookForm::Json };
+    let form = if text { WebhookFormat::Text } else { WebhookFormat::Json };
     let request = WebhookRequest { url, form, filter, secret: secret.clone() };
     let hook = session.client.put::<Webhook>(&format!("/v1/webhooks/{name}"), &request, &what).await?.value;
     if let Some(secret) = &secret {
@@ -146,7 +146,7 @@ async fn set(session: &Session, name: &Name, text: bool, filter: Option<String>,
 
 async fn test(session: &Session, name: &Name) -> Result<(), Failure> {
     let path = format!("/v1/webhooks/{name}:test");
-    let tested = session.client.post::<WebhookTested>(&path, &serde_json::json!({}), "cannot test the webhook").await?.value;
+    let tested = session.client.post::<WebhookTestResult>(&path, &serde_json::json!({}), "cannot test the webhook").await?.value;
     if session.terminal.json {
         session.terminal.json_document(&tested)?;
     }

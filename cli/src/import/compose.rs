@@ -5,13 +5,13 @@ use std::path::Path;
 use optimus_common::spec::parse_line;
 use serde_json::{Map, Value, json};
 
-use super::hosts::{self, Listening, Reached};
-use super::{Imported, Workload, name_of, scalar, set_ports, size};
+use super::hosts::{self, ServicePorts, ServiceReference};
+use super::{Imported, ImportedWorkload, convert_size, sanitize_name, scalar, set_ports};
 
 /// Fields that are ignored without a warning, because Optimus needs no setting for them.
-const MEANT: [&str; 9] = ["container_name", "hostname", "expose", "stdin_open", "tty", "init", "pull_policy", "version", "name"];
+const IGNORED_FIELDS: [&str; 9] = ["container_name", "hostname", "expose", "stdin_open", "tty", "init", "pull_policy", "version", "name"];
 /// Unsupported fields, each with the explanation to show.
-const NOT_HERE: [(&str, &str); 17] = [
+const UNSUPPORTED_FIELDS: [(&str, &str); 17] = [
     ("logging", "output is kept on the node and read with `optimus logs`; `logs.size` says how much"),
     ("privileged", "a container gets no more rights than usual"),
     ("cap_add", "a container gets no more rights than usual"),
@@ -35,17 +35,17 @@ pub(super) fn read(text: &str, dir: &Path) -> Result<Imported, String> {
     let mut root: Value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
     let mut imported = Imported::default();
     interpolate(&mut root, "", &mut imported);
-    merge(&mut root);
+    expand_merge_keys(&mut root);
     let services = root.get("services").and_then(Value::as_object).ok_or("it has no `services`")?;
-    let mut around = Around { dir, root: &root, listening: hosts::listening(services), reached: vec![] };
+    let mut context = ComposeContext { dir, root: &root, listening: hosts::service_ports(services), references: vec![] };
     for (name, service) in services {
         let Some(service) = service.as_object() else { return Err(format!("the service `{name}` is no table")) };
-        let workload = one(name, service, &mut around, &mut imported);
+        let workload = convert_service(name, service, &mut context, &mut imported);
         imported.workloads.push(workload);
     }
-    hosts::open(&mut imported.workloads, &around.reached);
+    hosts::publish_referenced_ports(&mut imported.workloads, &context.references);
     if root.get("networks").and_then(Value::as_object).is_some_and(|all| all.keys().any(|name| name != "default")) {
-        imported.lose("networks", "containers share the engine's network; `container.network` names another that exists on the node");
+        imported.warn("networks", "containers share the engine's network; `container.network` names another that exists on the node");
     }
     if imported.workloads.is_empty() {
         return Err("it has no services".into());
@@ -54,11 +54,11 @@ pub(super) fn read(text: &str, dir: &Path) -> Result<Imported, String> {
 }
 
 /// The parts of the compose file and its directory that a service can refer to.
-struct Around<'a> {
+struct ComposeContext<'a> {
     dir: &'a Path,
     root: &'a Value,
-    listening: Listening,
-    reached: Vec<Reached>,
+    listening: ServicePorts,
+    references: Vec<ServiceReference>,
 }
 
 /// Maximum size of a file that is included in the project.
@@ -66,14 +66,14 @@ const FILE_MAX: u64 = optimus_common::spec::TEMPLATE_MAX as u64;
 
 /// Reads a file next to the compose file. Returns `None` if it is missing or cannot be a config file (empty, too large
 /// or not text).
-fn text_of(dir: &Path, path: &str) -> Option<String> {
+fn read_project_text(dir: &Path, path: &str) -> Option<String> {
     let file = dir.join(path);
     let small = std::fs::metadata(&file).is_ok_and(|meta| meta.is_file() && (1..=FILE_MAX).contains(&meta.len()));
     if small { std::fs::read_to_string(file).ok() } else { None }
 }
 
 /// Normalises a path inside the compose file's directory. Returns `None` for a path outside it.
-fn below(path: &str) -> Option<&str> {
+fn relative_path(path: &str) -> Option<&str> {
     let path = path.trim_start_matches("./");
     let inside = !path.is_empty() && !path.starts_with(['/', '~']) && !path.split('/').any(|part| part == "..");
     inside.then_some(path)
@@ -92,9 +92,9 @@ fn add_file(fields: &mut Map<String, Value>, name: &str, file: Value) {
 }
 
 /// Expands YAML merge keys (`<<: *defaults`).
-fn merge(value: &mut Value) {
+fn expand_merge_keys(value: &mut Value) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(merge),
+        Value::Array(items) => items.iter_mut().for_each(expand_merge_keys),
         Value::Object(fields) => {
             if let Some(base) = fields.remove("<<") {
                 let bases = if let Value::Array(all) = base { all } else { vec![base] };
@@ -104,7 +104,7 @@ fn merge(value: &mut Value) {
                     fields.entry(key).or_insert(value);
                 }
             }
-            fields.values_mut().for_each(merge);
+            fields.values_mut().for_each(expand_merge_keys);
         }
         _ => {}
     }
@@ -140,7 +140,7 @@ fn interpolate(value: &mut Value, at: &str, imported: &mut Imported) {
                 let default = inner[name.len()..].trim_start_matches(':').strip_prefix('-');
                 out.push_str(default.unwrap_or(""));
                 if default.is_none() {
-                    imported.lose(at, format!("${name} was known only where compose was run; write its value, or make it a secret"));
+                    imported.warn(at, format!("${name} was known only where compose was run; write its value, or make it a secret"));
                 }
             }
             out.push_str(rest);
@@ -150,7 +150,12 @@ fn interpolate(value: &mut Value, at: &str, imported: &mut Imported) {
     }
 }
 
-fn one(name: &str, service: &Map<String, Value>, around: &mut Around<'_>, imported: &mut Imported) -> Workload {
+fn convert_service(
+    name: &str,
+    service: &Map<String, Value>,
+    context: &mut ComposeContext<'_>,
+    imported: &mut Imported,
+) -> ImportedWorkload {
     let mut fields = Map::new();
     let mut container = Map::new();
     let at = |field: &str| format!("{name}.{field}");
@@ -159,32 +164,35 @@ fn one(name: &str, service: &Map<String, Value>, around: &mut Around<'_>, import
             "image" if service.contains_key("build") => {} // only names the built image
             "image" => _ = fields.insert("image".into(), value.clone()),
             "build" => build(name, value, &mut fields, imported),
-            "command" => match command(value) {
+            "command" => match convert_command(value) {
                 Some(run) => _ = fields.insert("run".into(), run),
-                None => imported.lose(at(field), "it is no command line"),
+                None => imported.warn(at(field), "it is no command line"),
             },
-            "entrypoint" => match words(value) {
+            "entrypoint" => match to_argv(value) {
                 Some(words) => _ = container.insert("entrypoint".into(), json!(words)),
-                None => imported.lose(at(field), "it uses the shell; write it as a list of words"),
+                None => imported.warn(at(field), "it uses the shell; write it as a list of words"),
             },
-            "environment" => environment(name, value, around, &mut fields, imported),
-            "env_file" => env_file(name, value, around, &mut fields, imported),
-            "secrets" => secrets(name, value, around, &mut fields, imported),
-            "configs" => configs(name, value, around, &mut fields, imported),
+            "environment" => environment(name, value, context, &mut fields, imported),
+            "env_file" => env_file(name, value, context, &mut fields, imported),
+            "secrets" => secrets(name, value, context, &mut fields, imported),
+            "configs" => configs(name, value, context, &mut fields, imported),
             "ports" => ports(name, value, &mut fields, &mut container, imported),
-            "volumes" => mounts(name, value, around.dir, &mut fields, &mut container, imported),
+            "volumes" => mounts(name, value, context.dir, &mut fields, &mut container, imported),
             "depends_on" => {
-                fields.insert("after".into(), json!(names(Some(value)).iter().map(|name| name_of(name)).collect::<Vec<_>>()));
+                fields.insert(
+                    "after".into(),
+                    json!(dependency_names(Some(value)).iter().map(|name| sanitize_name(name)).collect::<Vec<_>>()),
+                );
             }
             "healthcheck" => health(name, value, &mut fields, imported),
             "restart" => {
                 if matches!(scalar(value).as_deref(), Some("no" | "false")) {
-                    imported.lose(at(field), "a service is always started again; what ends by itself is a [job.NAME]");
+                    imported.warn(at(field), "a service is always started again; what ends by itself is a [job.NAME]");
                 }
             }
             "deploy" => deploy(name, value, &mut fields, imported),
             "scale" => _ = fields.insert("copies".into(), value.clone()),
-            "mem_limit" => _ = scalar(value).and_then(|text| size(&text)).map(|size| fields.insert("memory".into(), size)),
+            "mem_limit" => _ = scalar(value).and_then(|text| convert_size(&text)).map(|size| fields.insert("memory".into(), size)),
             "cpus" => _ = scalar(value).and_then(|text| text.parse::<f64>().ok()).map(|cpus| fields.insert("cpu".into(), json!(cpus))),
             "pids_limit" => _ = fields.insert("pids".into(), value.clone()),
             "user" => _ = scalar(value).map(|user| fields.insert("user".into(), json!(user))),
@@ -200,10 +208,10 @@ fn one(name: &str, service: &Map<String, Value>, around: &mut Around<'_>, import
                 };
                 let (good, odd): (Vec<_>, Vec<_>) = pairs(value).into_iter().partition(known);
                 if !odd.is_empty() {
-                    imported.lose(at(field), "some have names ours cannot have");
+                    imported.warn(at(field), "some have names ours cannot have");
                 }
                 if good.iter().any(|(key, _)| key.starts_with("traefik.")) {
-                    imported.lose(at(field), "Traefik's rules are kept as labels, but nothing reads them");
+                    imported.warn(at(field), "Traefik's rules are kept as labels, but nothing reads them");
                 }
                 fields.insert("labels".into(), Value::Object(good.into_iter().map(|(key, value)| (key, json!(value))).collect()));
             }
@@ -216,25 +224,25 @@ fn one(name: &str, service: &Map<String, Value>, around: &mut Around<'_>, import
                     .map(|all| all.keys().cloned().collect())
                     .unwrap_or_else(|| value.as_array().into_iter().flatten().filter_map(scalar).collect::<Vec<_>>());
                 if named.iter().any(|name| name != "default") {
-                    imported.lose(at(field), "services reach each other by the address of a node and its port, on any network");
+                    imported.warn(at(field), "services reach each other by the address of a node and its port, on any network");
                 }
             }
-            "profiles" => imported.lose(at(field), "every service of the file is deployed; an environment's overlay may set `copies = 0`"),
-            field if MEANT.contains(&field) || field.starts_with("x-") => {}
+            "profiles" => imported.warn(at(field), "every service of the file is deployed; an environment's overlay may set `copies = 0`"),
+            field if IGNORED_FIELDS.contains(&field) || field.starts_with("x-") => {}
             field => {
-                let why = NOT_HERE.iter().find(|(known, _)| *known == field).map_or("there is no such field", |(_, why)| why);
-                imported.lose(at(field), why);
+                let why = UNSUPPORTED_FIELDS.iter().find(|(known, _)| *known == field).map_or("there is no such field", |(_, why)| why);
+                imported.warn(at(field), why);
             }
         }
     }
     if !container.is_empty() {
         fields.insert("container".into(), Value::Object(container));
     }
-    Workload { kind: "service", name: name_of(name), fields }
+    ImportedWorkload { kind: "service", name: sanitize_name(name), fields }
 }
 
 /// Returns the service names in `depends_on`.
-fn names(depends_on: Option<&Value>) -> Vec<String> {
+fn dependency_names(depends_on: Option<&Value>) -> Vec<String> {
     match depends_on {
         Some(Value::Array(all)) => all.iter().filter_map(scalar).collect(),
         Some(Value::Object(all)) => all.keys().cloned().collect(),
@@ -243,7 +251,7 @@ fn names(depends_on: Option<&Value>) -> Vec<String> {
 }
 
 /// Converts a command given as a string or as a list of arguments.
-fn command(value: &Value) -> Option<Value> {
+fn convert_command(value: &Value) -> Option<Value> {
     match value {
         Value::String(text) => parse_line(text).is_ok().then(|| json!(text)),
         Value::Array(words) => Some(json!(words.iter().filter_map(scalar).collect::<Vec<_>>())),
@@ -251,12 +259,12 @@ fn command(value: &Value) -> Option<Value> {
     }
 }
 
-fn words(value: &Value) -> Option<Vec<String>> {
+fn to_argv(value: &Value) -> Option<Vec<String>> {
     match value {
         Value::Array(words) => Some(words.iter().filter_map(scalar).collect()),
         Value::String(text) => match parse_line(text).ok()? {
-            optimus_common::spec::Run::Argv(words) => Some(words),
-            optimus_common::spec::Run::Shell(_) => None,
+            optimus_common::spec::CommandLine::Argv(words) => Some(words),
+            optimus_common::spec::CommandLine::Shell(_) => None,
         },
         _ => None,
     }
@@ -276,7 +284,7 @@ fn pairs(value: &Value) -> Vec<(String, String)> {
     }
 }
 
-fn environment(name: &str, value: &Value, around: &mut Around<'_>, fields: &mut Map<String, Value>, imported: &mut Imported) {
+fn environment(name: &str, value: &Value, context: &mut ComposeContext<'_>, fields: &mut Map<String, Value>, imported: &mut Imported) {
     let unset = |key: &str| match value {
         Value::Object(all) => all.get(key).is_some_and(Value::is_null),
         Value::Array(all) => all.iter().any(|item| item.as_str() == Some(key)),
@@ -285,17 +293,17 @@ fn environment(name: &str, value: &Value, around: &mut Around<'_>, fields: &mut 
     let mut env = Map::new();
     for (key, text) in pairs(value) {
         if unset(&key) {
-            imported.lose(
+            imported.warn(
                 format!("{name}.environment.{key}"),
                 format!("its value came from the shell; set it: `optimus secret set {key}`, and name it in `secrets`"),
             );
         } else if key == "PORT" || key.starts_with("PORT_") || key.starts_with("OPTIMUS_") {
-            imported.lose(format!("{name}.environment.{key}"), "Optimus sets it");
+            imported.warn(format!("{name}.environment.{key}"), "Optimus sets it");
         } else {
             env.insert(key, json!(text));
         }
     }
-    let lines = hosts::templated(&mut env, name, &around.listening, &mut around.reached);
+    let lines = hosts::extract_host_variables(&mut env, name, &context.listening, &mut context.references);
     if !lines.is_empty() {
         add_file(fields, "services.env", json!({ "text": format!("{}\n", lines.join("\n")), "variables": true }));
     }
@@ -307,23 +315,23 @@ fn environment(name: &str, value: &Value, around: &mut Around<'_>, fields: &mut 
 }
 
 /// Converts `env_file`. Variables that look like secrets become secrets, and their values are not written.
-fn env_file(name: &str, value: &Value, around: &Around<'_>, fields: &mut Map<String, Value>, imported: &mut Imported) {
+fn env_file(name: &str, value: &Value, context: &ComposeContext<'_>, fields: &mut Map<String, Value>, imported: &mut Imported) {
     let files = match value {
         Value::Array(all) => all.iter().collect(),
         one => vec![one],
     };
     for path in files.into_iter().filter_map(|file| file.get("path").and_then(scalar).or_else(|| scalar(file))) {
         let at = format!("{name}.env_file");
-        let Some(text) = text_of(around.dir, &path) else {
+        let Some(text) = read_project_text(context.dir, &path) else {
             imported
-                .lose(at, format!("{path} is not there; write its variables into `env`, or make them secrets: `optimus secret set NAME`"));
+                .warn(at, format!("{path} is not there; write its variables into `env`, or make them secrets: `optimus secret set NAME`"));
             continue;
         };
         let mut variables = Vec::new();
         for line in text.lines() {
-            match optimus_common::template::variables(line.as_bytes()) {
+            match optimus_common::template::parse_env_file(line.as_bytes()) {
                 Ok(found) => variables.extend(found),
-                Err(why) => imported.lose(&at, format!("{path}: {}", why.trim_start_matches("line 1: "))),
+                Err(why) => imported.warn(&at, format!("{path}: {}", why.trim_start_matches("line 1: "))),
             }
         }
         let looks_secret =
@@ -334,7 +342,7 @@ fn env_file(name: &str, value: &Value, around: &Around<'_>, fields: &mut Map<Str
         }
         if !secret.is_empty() {
             let names: Vec<&str> = secret.iter().map(|(name, _)| name.as_str()).collect();
-            imported.lose(at, format!("{} of {path} became secrets; set each: `optimus secret set NAME`", names.join(", ")));
+            imported.warn(at, format!("{} of {path} became secrets; set each: `optimus secret set NAME`", names.join(", ")));
             fields.insert("secrets".into(), json!(names));
         }
     }
@@ -347,42 +355,42 @@ fn sources(value: &Value) -> Vec<(String, Option<String>)> {
 }
 
 /// Converts each secret to a file under `/run/secrets`, as in compose.
-fn secrets(name: &str, value: &Value, around: &Around<'_>, fields: &mut Map<String, Value>, imported: &mut Imported) {
+fn secrets(name: &str, value: &Value, context: &ComposeContext<'_>, fields: &mut Map<String, Value>, imported: &mut Imported) {
     for (source, target) in sources(value) {
         let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
         let secret: String = source.chars().map(plain).collect();
         let target = target.unwrap_or_else(|| source.clone());
         let at = if target.starts_with('/') { target } else { format!("/run/secrets/{target}") };
-        let from = around.root.pointer(&format!("/secrets/{source}/file")).and_then(Value::as_str);
+        let from = context.root.pointer(&format!("/secrets/{source}/file")).and_then(Value::as_str);
         let from = from.map_or_else(String::new, |file| format!(" --file {file}"));
-        imported.lose(format!("{name}.secrets.{source}"), format!("set its value: `optimus secret set {secret}{from}`"));
+        imported.warn(format!("{name}.secrets.{source}"), format!("set its value: `optimus secret set {secret}{from}`"));
         add_file(fields, &source, json!({ "secret": secret, "at": at }));
     }
 }
 
-fn configs(name: &str, value: &Value, around: &Around<'_>, fields: &mut Map<String, Value>, imported: &mut Imported) {
+fn configs(name: &str, value: &Value, context: &ComposeContext<'_>, fields: &mut Map<String, Value>, imported: &mut Imported) {
     for (source, target) in sources(value) {
         let target = target.unwrap_or_else(|| format!("/{source}"));
-        let said = |key: &str| around.root.pointer(&format!("/configs/{source}/{key}")).and_then(Value::as_str);
+        let config_value = |key: &str| context.root.pointer(&format!("/configs/{source}/{key}")).and_then(Value::as_str);
         let at = format!("{name}.configs.{source}");
-        match (said("file").and_then(below), said("content")) {
-            (Some(path), _) => file(&at, path, &target, around.dir, fields, imported),
-            (None, Some(text)) => add_file(fields, &source, json!({ "text": raw(text), "at": target })),
-            (None, None) => imported.lose(at, "its text is nowhere here; write it into `files`"),
+        match (config_value("file").and_then(relative_path), config_value("content")) {
+            (Some(path), _) => add_local_file(&at, path, &target, context.dir, fields, imported),
+            (None, Some(text)) => add_file(fields, &source, json!({ "text": escape_template(text), "at": target })),
+            (None, None) => imported.warn(at, "its text is nowhere here; write it into `files`"),
         }
     }
 }
 
 /// Adds a file next to the project file as a config file, unchanged.
-fn file(at: &str, path: &str, target: &str, dir: &Path, fields: &mut Map<String, Value>, imported: &mut Imported) {
-    if text_of(dir, path).is_some_and(|text| raw(&text) != text) {
-        imported.lose(at, format!("{path} is a template here: put {{% raw %}} before and {{% endraw %}} after what is in braces"));
+fn add_local_file(at: &str, path: &str, target: &str, dir: &Path, fields: &mut Map<String, Value>, imported: &mut Imported) {
+    if read_project_text(dir, path).is_some_and(|text| escape_template(&text) != text) {
+        imported.warn(at, format!("{path} is a template here: put {{% raw %}} before and {{% endraw %}} after what is in braces"));
     }
     add_file(fields, path, json!({ "template": path, "at": target }));
 }
 
 /// Escapes text so that the template engine leaves it unchanged.
-fn raw(text: &str) -> String {
+fn escape_template(text: &str) -> String {
     if ["{{", "{%", "{#"].iter().any(|mark| text.contains(mark)) { format!("{{% raw %}}{text}{{% endraw %}}") } else { text.to_owned() }
 }
 
@@ -394,7 +402,7 @@ fn build(name: &str, value: &Value, fields: &mut Map<String, Value>, imported: &
         fields.insert("dir".into(), json!(context.trim_start_matches("./").trim_end_matches('/')));
     }
     for key in value.as_object().into_iter().flat_map(|all| all.keys()).filter(|key| !matches!(key.as_str(), "context" | "dockerfile")) {
-        imported.lose(format!("{name}.build.{key}"), "an image is built of its Dockerfile alone; write it there");
+        imported.warn(format!("{name}.build.{key}"), "an image is built of its Dockerfile alone; write it there");
     }
 }
 
@@ -416,21 +424,21 @@ fn ports(name: &str, value: &Value, fields: &mut Map<String, Value>, container: 
         };
         let at = format!("{name}.ports");
         let Ok(target) = target.parse::<u16>() else {
-            imported.lose(at, format!("`{target}`: a range is written out, port by port"));
+            imported.warn(at, format!("`{target}`: a range is written out, port by port"));
             continue;
         };
         if protocol == "udp" {
-            imported.lose(at, format!("{target}/udp: only TCP ports are published"));
+            imported.warn(at, format!("{target}/udp: only TCP ports are published"));
             continue;
         }
         if let Some(address) = bound.filter(|address| address != "0.0.0.0") {
-            imported.lose(&at, format!("{target} was open to {address} only; here it is open on the node's address"));
+            imported.warn(&at, format!("{target} was open to {address} only; here it is open on the node's address"));
         }
         let host = match host.as_deref().map(str::parse::<u16>) {
             Some(Ok(port)) => json!(port),
             None => json!("auto"),
             Some(Err(_)) => {
-                imported.lose(at, format!("{target}: the host's port is no number"));
+                imported.warn(at, format!("{target}: the host's port is no number"));
                 json!("auto")
             }
         };
@@ -458,7 +466,7 @@ fn mounts(
         let text = |key: &str| item.get(key).and_then(Value::as_str).unwrap_or("").to_owned();
         let (source, target, read_only) = match item {
             Value::Object(_) if text("type") == "tmpfs" => {
-                imported.lose(at, format!("{}: there is no tmpfs", text("target")));
+                imported.warn(at, format!("{}: there is no tmpfs", text("target")));
                 continue;
             }
             Value::Object(_) => (text("source"), text("target"), item.get("read_only") == Some(&json!(true))),
@@ -475,20 +483,20 @@ fn mounts(
             }
         };
         if source.is_empty() {
-            imported.lose(at, format!("{target} has no name, so it would be empty for each copy; give it one"));
+            imported.warn(at, format!("{target} has no name, so it would be empty for each copy; give it one"));
             continue;
         }
         // A file inside the project becomes a config file, so that it is available on every node.
         if source.starts_with('.')
-            && let Some(path) = below(&source).filter(|path| text_of(dir, path).is_some())
+            && let Some(path) = relative_path(&source).filter(|path| read_project_text(dir, path).is_some())
         {
-            file(&at, path, &target, dir, fields, imported);
+            add_local_file(&at, path, &target, dir, fields, imported);
             continue;
         }
         let is_path = source.starts_with(['.', '/', '~']);
         let source = if source.starts_with('.') { dir.join(source.trim_start_matches("./")).display().to_string() } else { source };
         if is_path {
-            imported.lose(at, format!("{source} must be there on each node that runs a copy"));
+            imported.warn(at, format!("{source} must be there on each node that runs a copy"));
         }
         mounts.push(format!("{source}:{target}{}", if read_only { ":ro" } else { "" }));
     }
@@ -508,9 +516,9 @@ fn health(name: &str, value: &Value, fields: &mut Map<String, Value>, imported: 
         Some(Value::Array(words)) => match (words.first().and_then(Value::as_str), words.get(1..)) {
             (Some("CMD"), Some(words)) => json!(words),
             (Some("CMD-SHELL"), Some([line, ..])) => json!(["/bin/sh", "-c", line]),
-            _ => return imported.lose(format!("{name}.healthcheck"), "its test is no command"),
+            _ => return imported.warn(format!("{name}.healthcheck"), "its test is no command"),
         },
-        _ => return imported.lose(format!("{name}.healthcheck"), "it has no test"),
+        _ => return imported.warn(format!("{name}.healthcheck"), "it has no test"),
     };
     let mut health = Map::from_iter([("command".to_owned(), command)]);
     for (from, to) in [("interval", "interval"), ("timeout", "timeout"), ("start_period", "grace"), ("retries", "unhealthy_after")] {
@@ -530,7 +538,7 @@ fn deploy(name: &str, value: &Value, fields: &mut Map<String, Value>, imported: 
                 if let Some(cpus) = of("/limits/cpus").or_else(|| of("/reservations/cpus")).and_then(|text| text.parse::<f64>().ok()) {
                     fields.insert("cpu".into(), json!(cpus));
                 }
-                let memory = |pointer: &str| of(pointer).and_then(|text| size(&text));
+                let memory = |pointer: &str| of(pointer).and_then(|text| convert_size(&text));
                 let memory = match (memory("/reservations/memory"), memory("/limits/memory")) {
                     (Some(Value::String(low)), Some(Value::String(high))) => Some(json!(format!("{low}..{high}"))),
                     (low, high) => high.or(low),
@@ -543,10 +551,10 @@ fn deploy(name: &str, value: &Value, fields: &mut Map<String, Value>, imported: 
                 }
             }
             "mode" if value == "replicated" => {}
-            "mode" => imported.lose(format!("{name}.deploy.mode"), "one copy on every node is a [daemon.NAME]"),
+            "mode" => imported.warn(format!("{name}.deploy.mode"), "one copy on every node is a [daemon.NAME]"),
             "restart_policy" => {}
-            "placement" => imported.lose(format!("{name}.deploy.placement"), "write `constraints = [\"label.NAME = VALUE\"]`"),
-            field => imported.lose(format!("{name}.deploy.{field}"), "there is no such field"),
+            "placement" => imported.warn(format!("{name}.deploy.placement"), "write `constraints = [\"label.NAME = VALUE\"]`"),
+            field => imported.warn(format!("{name}.deploy.{field}"), "there is no such field"),
         }
     }
 }

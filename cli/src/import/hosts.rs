@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use super::{Workload, name_of, scalar};
+use super::{ImportedWorkload, sanitize_name, scalar};
 
 /// Default ports of well-known images, by prefix of the image name.
-const USUAL: [(&str, u16); 16] = [
+const DEFAULT_PORTS: [(&str, u16); 16] = [
     ("postg", 5432),
     ("timescale", 5432),
     ("mysql", 3306),
@@ -28,9 +28,9 @@ const USUAL: [(&str, u16); 16] = [
 ];
 
 /// Container ports of each service, published ones first.
-pub(super) type Listening = BTreeMap<String, Vec<u16>>;
+pub(super) type ServicePorts = BTreeMap<String, Vec<u16>>;
 
-pub(super) fn listening(services: &Map<String, Value>) -> Listening {
+pub(super) fn service_ports(services: &Map<String, Value>) -> ServicePorts {
     let number = |value: &Value| {
         let text = value.get("target").and_then(scalar).or_else(|| scalar(value))?;
         text.split('/').next()?.rsplit(':').next()?.parse().ok()
@@ -39,7 +39,7 @@ pub(super) fn listening(services: &Map<String, Value>) -> Listening {
         let published = service.get("ports").and_then(Value::as_array).into_iter().flatten();
         let exposed = service.get("expose").and_then(Value::as_array).into_iter().flatten();
         let image = service.get("image").and_then(Value::as_str).unwrap_or("").rsplit('/').next().unwrap_or("");
-        let usual = USUAL.iter().find(|(name, _)| image.starts_with(name)).map(|(_, port)| *port);
+        let usual = DEFAULT_PORTS.iter().find(|(name, _)| image.starts_with(name)).map(|(_, port)| *port);
         published.chain(exposed).filter_map(number).chain(usual).collect()
     };
     services.iter().map(|(name, service)| (name.clone(), ports(service))).collect()
@@ -47,7 +47,7 @@ pub(super) fn listening(services: &Map<String, Value>) -> Listening {
 
 /// A reference from one service to another.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Reached {
+pub(super) struct ServiceReference {
     pub service: String,
     /// Container port of the referenced service.
     pub port: u16,
@@ -56,7 +56,12 @@ pub(super) struct Reached {
 }
 
 /// Removes from `env` the variables that use services as host names, and returns them as template lines.
-pub(super) fn templated(env: &mut Map<String, Value>, own: &str, listening: &Listening, reached: &mut Vec<Reached>) -> Vec<String> {
+pub(super) fn extract_host_variables(
+    env: &mut Map<String, Value>,
+    own: &str,
+    listening: &ServicePorts,
+    references: &mut Vec<ServiceReference>,
+) -> Vec<String> {
     let mut lines = Vec::new();
     let keys: Vec<String> = env.keys().cloned().collect();
     for key in keys {
@@ -68,21 +73,21 @@ pub(super) fn templated(env: &mut Map<String, Value>, own: &str, listening: &Lis
             // Handle `DB_HOST=db`, with an optional matching `DB_PORT`.
             let names_a_host = ["HOST", "HOSTNAME", "SERVER", "ADDR", "ADDRESS"].iter().any(|end| key.to_ascii_uppercase().ends_with(end));
             if text == *service && names_a_host {
-                let beside = key.to_ascii_uppercase().ends_with("HOST").then(|| format!("{}PORT", &key[..key.len() - 4]));
-                let said = beside.as_ref().and_then(|beside| env.get(beside)?.as_str()?.parse().ok());
-                let Some(port) = said.or_else(|| ports.first().copied()) else { break };
-                lines.push(format!("{key}={}", place(service, "address")));
-                if let Some(beside) = beside.filter(|_| said.is_some()) {
-                    lines.push(format!("{beside}={}", port_of(service, port, ports)));
-                    env.remove(&beside);
+                let port_key = key.to_ascii_uppercase().ends_with("HOST").then(|| format!("{}PORT", &key[..key.len() - 4]));
+                let explicit_port = port_key.as_ref().and_then(|port_key| env.get(port_key)?.as_str()?.parse().ok());
+                let Some(port) = explicit_port.or_else(|| ports.first().copied()) else { break };
+                lines.push(format!("{key}={}", service_placeholder(service, "address")));
+                if let Some(port_key) = port_key.filter(|_| explicit_port.is_some()) {
+                    lines.push(format!("{port_key}={}", port_placeholder(service, port, ports)));
+                    env.remove(&port_key);
                 }
-                reached.push(Reached { service: service.clone(), port, fixed: said.is_none() });
+                references.push(ServiceReference { service: service.clone(), port, fixed: explicit_port.is_none() });
                 env.remove(&key);
                 break;
             }
-            if let Some((with, port)) = replaced(&text, service, ports) {
+            if let Some((with, port)) = replace_host(&text, service, ports) {
                 lines.push(format!("{key}={with}"));
-                reached.push(Reached { service: service.clone(), port, fixed: false });
+                references.push(ServiceReference { service: service.clone(), port, fixed: false });
                 env.remove(&key);
                 break;
             }
@@ -91,42 +96,45 @@ pub(super) fn templated(env: &mut Map<String, Value>, own: &str, listening: &Lis
     lines
 }
 
-fn place(service: &str, what: &str) -> String {
-    format!("{{{{ services.{}[0].{what} }}}}", name_of(service).replace('-', "_"))
+fn service_placeholder(service: &str, what: &str) -> String {
+    format!("{{{{ services.{}[0].{what} }}}}", sanitize_name(service).replace('-', "_"))
 }
 
-fn port_of(service: &str, port: u16, ports: &[u16]) -> String {
+fn port_placeholder(service: &str, port: u16, ports: &[u16]) -> String {
     match ports.iter().position(|known| *known == port) {
-        Some(1..) => place(service, &format!("ports.p{port}")),
-        _ => place(service, "port"),
+        Some(1..) => service_placeholder(service, &format!("ports.p{port}")),
+        _ => service_placeholder(service, "port"),
     }
 }
 
 /// Replaces the service's name and port in text such as `postgres://app@db/shop` or `db:5432` with template
 /// placeholders.
-fn replaced(text: &str, service: &str, ports: &[u16]) -> Option<(String, u16)> {
+fn replace_host(text: &str, service: &str, ports: &[u16]) -> Option<(String, u16)> {
     let mut from = 0;
     while let Some(at) = text[from..].find(service).map(|at| at + from) {
         from = at + service.len();
         let (before, after) = (&text[..at], &text[from..]);
         let begins = before.is_empty() || before.ends_with("//") || before.ends_with('@');
         let digits = after.strip_prefix(':').map(|rest| &rest[..rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len())]);
-        let said = digits.and_then(|digits| digits.parse::<u16>().ok());
-        let ends = said.is_some() || (!before.is_empty() && (after.is_empty() || after.starts_with(['/', '?'])));
+        let explicit_port = digits.and_then(|digits| digits.parse::<u16>().ok());
+        let ends = explicit_port.is_some() || (!before.is_empty() && (after.is_empty() || after.starts_with(['/', '?'])));
         if !begins || !ends {
             continue;
         }
-        let port = said.or_else(|| ports.first().copied())?;
-        let rest = said.map_or(after, |_| &after[1 + digits.map_or(0, str::len)..]);
-        return Some((format!("{before}{}:{}{rest}", place(service, "address"), port_of(service, port, ports)), port));
+        let port = explicit_port.or_else(|| ports.first().copied())?;
+        let rest = explicit_port.map_or(after, |_| &after[1 + digits.map_or(0, str::len)..]);
+        return Some((
+            format!("{before}{}:{}{rest}", service_placeholder(service, "address"), port_placeholder(service, port, ports)),
+            port,
+        ));
     }
     None
 }
 
 /// Gives each referenced service a host port, whether or not the compose file publishes one.
-pub(super) fn open(workloads: &mut [Workload], reached: &[Reached]) {
-    for Reached { service, port, fixed } in reached {
-        let name = name_of(service);
+pub(super) fn publish_referenced_ports(workloads: &mut [ImportedWorkload], references: &[ServiceReference]) {
+    for ServiceReference { service, port, fixed } in references {
+        let name = sanitize_name(service);
         let Some(workload) = workloads.iter_mut().find(|workload| workload.name == name) else { continue };
         let fields = &mut workload.fields;
         if fields.contains_key("ports") || (fields.contains_key("port") && !(*fixed && fields["port"] == "auto")) {
@@ -156,8 +164,8 @@ mod tests {
             ("mydb:5432", None),
             ("http://db.example/x", None),
         ] {
-            assert_eq!(replaced(text, "db", &[5432]).map(|(text, _)| text), with, "{text}");
+            assert_eq!(replace_host(text, "db", &[5432]).map(|(text, _)| text), with, "{text}");
         }
-        assert_eq!(replaced("db:9000", "db", &[80, 9000]).map(|(_, port)| port), Some(9000));
+        assert_eq!(replace_host("db:9000", "db", &[80, 9000]).map(|(_, port)| port), Some(9000));
     }
 }

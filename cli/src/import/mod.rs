@@ -18,13 +18,13 @@ use serde_json::{Map, Value, json};
 /// The result of an import: the converted workloads and the warnings.
 #[derive(Debug, Default, Serialize)]
 pub struct Imported {
-    pub workloads: Vec<Workload>,
-    pub lost: Vec<Lost>,
+    pub workloads: Vec<ImportedWorkload>,
+    pub lost: Vec<ImportWarning>,
 }
 
 /// One workload section of the project file.
 #[derive(Debug, Serialize)]
-pub struct Workload {
+pub struct ImportedWorkload {
     /// `service`, `job` or `daemon`
     pub kind: &'static str,
     pub name: String,
@@ -33,7 +33,7 @@ pub struct Workload {
 
 /// A setting that was dropped or changed in the conversion.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub struct Lost {
+pub struct ImportWarning {
     /// Location in the original file, such as `web.ports`.
     pub what: String,
     pub why: String,
@@ -41,7 +41,7 @@ pub struct Lost {
 
 /// Converts the text of a file, given the directory that contains it.
 type Reader = fn(&str, &Path) -> Result<Imported, String>;
-pub const COMPOSE: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+pub const COMPOSE_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 pub const PROCFILE: &str = "Procfile";
 
 /// Selects the converter for a file by its name.
@@ -56,21 +56,21 @@ pub fn reader(path: &Path) -> Option<Reader> {
 }
 
 impl Imported {
-    fn lose(&mut self, what: impl Into<String>, why: impl Into<String>) {
-        self.lost.push(Lost { what: what.into(), why: why.into() });
+    fn warn(&mut self, what: impl Into<String>, why: impl Into<String>) {
+        self.lost.push(ImportWarning { what: what.into(), why: why.into() });
     }
 
     /// Renders the project file. `from` is the name of the original file.
-    pub fn file(&self, from: &str) -> String {
+    pub fn to_project_file(&self, from: &str) -> String {
         let mut text = format!("# Made of {from} by `optimus import`.\n");
         let order = field_names();
-        for Workload { kind, name, fields } in &self.workloads {
+        for ImportedWorkload { kind, name, fields } in &self.workloads {
             let _ = writeln!(text, "\n[{kind}.{name}]");
             // Use the documented field order, as a hand-written file would.
             let mut fields: Vec<_> = fields.iter().collect();
             fields.sort_by_key(|(key, _)| order.iter().position(|known| known == key));
             for (key, value) in fields {
-                let _ = writeln!(text, "{key} = {}", inline(value));
+                let _ = writeln!(text, "{key} = {}", inline_toml(value));
             }
         }
         text
@@ -78,23 +78,23 @@ impl Imported {
 }
 
 /// Formats a value as inline TOML.
-fn inline(value: &Value) -> String {
+fn inline_toml(value: &Value) -> String {
     match value {
         Value::Null => "\"\"".into(),
         Value::Bool(_) | Value::Number(_) => value.to_string(),
         Value::String(_) => value.to_string(), // JSON string escapes are valid in TOML
-        Value::Array(items) => format!("[{}]", items.iter().map(inline).collect::<Vec<_>>().join(", ")),
+        Value::Array(items) => format!("[{}]", items.iter().map(inline_toml).collect::<Vec<_>>().join(", ")),
         Value::Object(fields) => {
             let plain = |key: &str| !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
             let key = |key: &str| if plain(key) { key.to_owned() } else { toml::Value::String(key.into()).to_string() };
-            let all: Vec<String> = fields.iter().map(|(name, value)| format!("{} = {}", key(name), inline(value))).collect();
+            let all: Vec<String> = fields.iter().map(|(name, value)| format!("{} = {}", key(name), inline_toml(value))).collect();
             format!("{{ {} }}", all.join(", "))
         }
     }
 }
 
 /// Converts text to the closest valid Optimus name.
-fn name_of(text: &str) -> String {
+fn sanitize_name(text: &str) -> String {
     let plain = |c: char| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '-' };
     let text: String = text.to_lowercase().chars().map(plain).take(NAME_MAX).collect();
     let text = text.trim_start_matches(|c: char| !c.is_ascii_lowercase()).trim_end_matches('-');
@@ -124,7 +124,7 @@ fn set_ports(fields: &mut Map<String, Value>, ports: Vec<(String, Value)>) {
 }
 
 /// Converts a size such as `512m`, `1.5g`, `256MiB` or a byte count to project file syntax.
-fn size(text: &str) -> Option<Value> {
+fn convert_size(text: &str) -> Option<Value> {
     let text = text.trim().to_lowercase();
     let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);

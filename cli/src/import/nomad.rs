@@ -5,10 +5,10 @@ use std::path::Path;
 
 use serde_json::{Map, Value, json};
 
-use super::{Imported, Workload, name_of, scalar, set_ports};
+use super::{Imported, ImportedWorkload, sanitize_name, scalar, set_ports};
 
 /// Unsupported blocks of a task or group, each with the explanation to show.
-const NOT_HERE: [(&str, &str); 14] = [
+const UNSUPPORTED_BLOCKS: [(&str, &str); 14] = [
     ("template", "write the file into `files`; `optimus explain files` says what a template sees"),
     ("vault", "secrets are set with `optimus secret set NAME` and named in `secrets`"),
     ("consul", "services are registered and checked without it"),
@@ -25,36 +25,36 @@ const NOT_HERE: [(&str, &str); 14] = [
     ("migrate", "copies move as `update` says"),
 ];
 /// Blocks that are ignored without a warning, because Optimus needs no setting for them.
-const MEANT: [&str; 10] =
+const IGNORED_BLOCKS: [&str; 10] =
     ["datacenters", "region", "namespace", "restart", "reschedule", "ephemeral_disk", "meta", "service", "leader", "priority"];
 /// Nomad measures CPU in MHz. This is the approximate speed of one typical server core.
-const MHZ_OF_A_CORE: f64 = 2500.0;
+const MHZ_PER_CORE: f64 = 2500.0;
 
 pub(super) fn read(text: &str, _: &Path) -> Result<Imported, String> {
     let mut root: Value = hcl::from_str(text).map_err(|error| error.to_string())?;
     let mut imported = Imported::default();
-    let known = known(&root, &mut imported);
-    fill(&mut root, &known, &mut imported);
+    let known = collect_variables(&root, &mut imported);
+    interpolate(&mut root, &known, &mut imported);
     let jobs = root.get("job").and_then(Value::as_object).ok_or("it has no `job`")?;
     for (job_name, job) in jobs {
         for (group_name, group) in blocks(job, "group") {
             let tasks = blocks(group, "task");
             if tasks.len() > 1 {
                 imported
-                    .lose(format!("{job_name}.{group_name}"), "its tasks are workloads of their own here, and may run on different nodes");
+                    .warn(format!("{job_name}.{group_name}"), "its tasks are workloads of their own here, and may run on different nodes");
             }
             for &(task_name, task) in &tasks {
                 let name = if tasks.len() > 1 || group_name == job_name { task_name } else { group_name };
-                one(job_name, job, group, name, task, &mut imported);
+                convert_task(job_name, job, group, name, task, &mut imported);
             }
         }
         for (task_name, task) in blocks(job, "task") {
-            one(job_name, job, &Value::Null, task_name, task, &mut imported);
+            convert_task(job_name, job, &Value::Null, task_name, task, &mut imported);
         }
         if job.get("periodic").and_then(|periodic| periodic.get("prohibit_overlap")) == Some(&json!(false)) {
-            imported.lose(format!("{job_name}.periodic"), "runs overlap there; write `schedule = { cron = \"...\", overlap = \"allow\" }`");
+            imported.warn(format!("{job_name}.periodic"), "runs overlap there; write `schedule = { cron = \"...\", overlap = \"allow\" }`");
         }
-        losses(job_name, job, &["type", "group", "task", "periodic", "constraint", "update", "parameterized"], &mut imported);
+        warn_unsupported(job_name, job, &["type", "group", "task", "periodic", "constraint", "update", "parameterized"], &mut imported);
     }
     if imported.workloads.is_empty() {
         return Err("its job has no task".into());
@@ -63,29 +63,29 @@ pub(super) fn read(text: &str, _: &Path) -> Result<Imported, String> {
 }
 
 /// Collects the values of `var.NAME` and `local.NAME` that the file defines.
-fn known(root: &Value, imported: &mut Imported) -> BTreeMap<String, Value> {
+fn collect_variables(root: &Value, imported: &mut Imported) -> BTreeMap<String, Value> {
     let default = |(name, said): (&String, &Value)| Some((format!("var.{name}"), said.get("default")?.clone()));
     let mut known: BTreeMap<String, Value> = blocks(root, "variable").into_iter().filter_map(default).collect();
     let mut locals = root.get("locals").cloned().unwrap_or_default();
-    fill(&mut locals, &known, imported);
+    interpolate(&mut locals, &known, imported);
     known.extend(locals.as_object().into_iter().flatten().map(|(name, value)| (format!("local.{name}"), value.clone())));
     known
 }
 
 /// Substitutes variables throughout `value`. Nomad's runtime variables are left in place.
-fn fill(value: &mut Value, known: &BTreeMap<String, Value>, imported: &mut Imported) {
+fn interpolate(value: &mut Value, known: &BTreeMap<String, Value>, imported: &mut Imported) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(|item| fill(item, known, imported)),
-        Value::Object(fields) => fields.values_mut().for_each(|field| fill(field, known, imported)),
+        Value::Array(items) => items.iter_mut().for_each(|item| interpolate(item, known, imported)),
+        Value::Object(fields) => fields.values_mut().for_each(|field| interpolate(field, known, imported)),
         Value::String(text) => {
             let alone = text.strip_prefix("${").and_then(|rest| known.get(rest.strip_suffix('}')?));
-            *value = alone.cloned().unwrap_or_else(|| json!(filled(text, known, imported)));
+            *value = alone.cloned().unwrap_or_else(|| json!(interpolate_str(text, known, imported)));
         }
         _ => {}
     }
 }
 
-fn filled(text: &str, known: &BTreeMap<String, Value>, imported: &mut Imported) -> String {
+fn interpolate_str(text: &str, known: &BTreeMap<String, Value>, imported: &mut Imported) -> String {
     let (mut out, mut rest) = (String::new(), text);
     while let Some((before, (name, after))) = rest.split_once("${").and_then(|(before, after)| Some((before, after.split_once('}')?))) {
         out.push_str(before);
@@ -94,7 +94,7 @@ fn filled(text: &str, known: &BTreeMap<String, Value>, imported: &mut Imported) 
             Some(said) => out.push_str(&said),
             None if name.starts_with("var.") || name.starts_with("local.") => {
                 if !imported.lost.iter().any(|lost| lost.what == name) {
-                    imported.lose(name, "the file has no plain value of it; write it where it was used, or make it a secret");
+                    imported.warn(name, "the file has no plain value of it; write it where it was used, or make it a secret");
                 }
             }
             None => out.push_str(&format!("${{{name}}}")),
@@ -109,7 +109,7 @@ fn blocks<'v>(value: &'v Value, kind: &str) -> Vec<(&'v String, &'v Value)> {
 }
 
 /// Returns all occurrences of a block that can appear once or several times.
-fn several<'v>(value: &'v Value, kind: &str) -> Vec<&'v Value> {
+fn repeated_blocks<'v>(value: &'v Value, kind: &str) -> Vec<&'v Value> {
     match value.get(kind) {
         Some(Value::Array(all)) => all.iter().collect(),
         Some(one) => vec![one],
@@ -117,16 +117,19 @@ fn several<'v>(value: &'v Value, kind: &str) -> Vec<&'v Value> {
     }
 }
 
-fn losses(at: &str, value: &Value, known: &[&str], imported: &mut Imported) {
-    for field in
-        value.as_object().into_iter().flat_map(|all| all.keys()).filter(|f| !known.contains(&f.as_str()) && !MEANT.contains(&f.as_str()))
+fn warn_unsupported(at: &str, value: &Value, known: &[&str], imported: &mut Imported) {
+    for field in value
+        .as_object()
+        .into_iter()
+        .flat_map(|all| all.keys())
+        .filter(|f| !known.contains(&f.as_str()) && !IGNORED_BLOCKS.contains(&f.as_str()))
     {
-        let why = NOT_HERE.iter().find(|(name, _)| name == field).map_or("there is no such field", |(_, why)| why);
-        imported.lose(format!("{at}.{field}"), why);
+        let why = UNSUPPORTED_BLOCKS.iter().find(|(name, _)| name == field).map_or("there is no such field", |(_, why)| why);
+        imported.warn(format!("{at}.{field}"), why);
     }
 }
 
-fn one(job_name: &str, job: &Value, group: &Value, name: &str, task: &Value, imported: &mut Imported) {
+fn convert_task(job_name: &str, job: &Value, group: &Value, name: &str, task: &Value, imported: &mut Imported) {
     let mut fields = Map::new();
     let kind = match job.get("type").and_then(Value::as_str) {
         Some("batch" | "sysbatch") => "job",
@@ -151,18 +154,18 @@ fn one(job_name: &str, job: &Value, group: &Value, name: &str, task: &Value, imp
     }
     let mut unknown: Vec<String> = config.as_object().into_iter().flat_map(|all| all.keys().cloned()).collect();
     unknown.retain(|key| !["image", "command", "args", "ports", "jar_path", "volumes", "network_mode"].contains(&key.as_str()));
-    unknown.iter().for_each(|key| imported.lose(format!("{at}.config.{key}"), "there is no such field"));
+    unknown.iter().for_each(|key| imported.warn(format!("{at}.config.{key}"), "there is no such field"));
 
     if let Some(count) = group.get("count").filter(|_| kind != "daemon") {
         fields.insert("copies".into(), count.clone());
     }
     let (mut ports, mut inner) = (Vec::new(), Map::new());
-    for network in several(group, "network") {
+    for network in repeated_blocks(group, "network") {
         for (port, said) in blocks(network, "port") {
             let number = |key: &str| said.get(key).and_then(Value::as_u64);
-            ports.push((name_of(port), number("static").map_or(json!("auto"), |port| json!(port))));
+            ports.push((sanitize_name(port), number("static").map_or(json!("auto"), |port| json!(port))));
             if let Some(to) = number("to").filter(|_| in_container) {
-                inner.insert(name_of(port), json!(to));
+                inner.insert(sanitize_name(port), json!(to));
             }
         }
     }
@@ -184,7 +187,10 @@ fn one(job_name: &str, job: &Value, group: &Value, name: &str, task: &Value, imp
     }
     set_ports(&mut fields, ports);
     if kind == "service" && first.is_some() {
-        let checks = several(group, "service").into_iter().chain(several(task, "service")).flat_map(|service| several(service, "check"));
+        let checks = repeated_blocks(group, "service")
+            .into_iter()
+            .chain(repeated_blocks(task, "service"))
+            .flat_map(|service| repeated_blocks(service, "check"));
         if let Some(path) = checks.into_iter().find_map(|check| check.get("path")) {
             fields.insert("health".into(), path.clone());
         }
@@ -223,9 +229,9 @@ fn one(job_name: &str, job: &Value, group: &Value, name: &str, task: &Value, imp
         "network",
         "task",
     ];
-    losses(&at, task, &known, imported);
-    losses(&at, group, &known, imported);
-    imported.workloads.push(Workload { kind, name: name_of(name), fields });
+    warn_unsupported(&at, task, &known, imported);
+    warn_unsupported(&at, group, &known, imported);
+    imported.workloads.push(ImportedWorkload { kind, name: sanitize_name(name), fields });
 }
 
 fn resources(at: &str, task: &Value, fields: &mut Map<String, Value>, imported: &mut Imported) {
@@ -233,9 +239,9 @@ fn resources(at: &str, task: &Value, fields: &mut Map<String, Value>, imported: 
     if let Some(cores) = of("cores") {
         fields.insert("cpu".into(), json!(cores));
     } else if let Some(mhz) = of("cpu") {
-        let cores = ((mhz / MHZ_OF_A_CORE * 100.0).round() / 100.0).max(0.05);
+        let cores = ((mhz / MHZ_PER_CORE * 100.0).round() / 100.0).max(0.05);
         fields.insert("cpu".into(), json!(cores));
-        imported.lose(format!("{at}.resources.cpu"), format!("{mhz} MHz became {cores} cores, and that is a hard limit here"));
+        imported.warn(format!("{at}.resources.cpu"), format!("{mhz} MHz became {cores} cores, and that is a hard limit here"));
     }
     if let Some(memory) = of("memory") {
         let text = of("memory_max").map_or(format!("{memory}M"), |most| format!("{memory}M..{most}M"));
@@ -248,12 +254,12 @@ fn environment(at: &str, task: &Value, fields: &mut Map<String, Value>, imported
     for (key, value) in task.get("env").and_then(Value::as_object).into_iter().flatten() {
         let text = scalar(value).unwrap_or_default();
         if text.contains("${") {
-            imported.lose(
+            imported.warn(
                 format!("{at}.env.{key}"),
                 format!("`{text}` is known to Nomad only; here a process finds $PORT and OPTIMUS_* in its environment"),
             );
         } else if key == "PORT" {
-            imported.lose(format!("{at}.env.{key}"), "Optimus sets it");
+            imported.warn(format!("{at}.env.{key}"), "Optimus sets it");
         } else {
             env.insert(key.clone(), json!(text));
         }
@@ -280,7 +286,7 @@ fn update(at: &str, job: &Value, group: &Value, kind: &str, fields: &mut Map<Str
         ours.insert("auto_promote".into(), update.get("auto_promote").cloned().unwrap_or(json!(false)));
     }
     if update.get("auto_revert") != Some(&json!(true)) {
-        imported.lose(format!("{at}.update"), "a release that fails goes back by itself here; `update.auto_rollback = false` prevents it");
+        imported.warn(format!("{at}.update"), "a release that fails goes back by itself here; `update.auto_rollback = false` prevents it");
     }
     if !ours.is_empty() {
         fields.insert("update".into(), Value::Object(ours));
@@ -289,7 +295,7 @@ fn update(at: &str, job: &Value, group: &Value, kind: &str, fields: &mut Map<Str
 
 fn constraints(at: &str, places: &[&Value], fields: &mut Map<String, Value>, imported: &mut Imported) {
     let mut rules = Vec::new();
-    for constraint in places.iter().flat_map(|place| several(place, "constraint")) {
+    for constraint in places.iter().flat_map(|place| repeated_blocks(place, "constraint")) {
         let text = |key: &str| constraint.get(key).and_then(scalar).unwrap_or_default();
         let (attribute, operator, value) = (text("attribute"), text("operator"), text("value"));
         if operator == "distinct_hosts" || constraint.get("distinct_hosts") == Some(&json!(true)) {
@@ -314,7 +320,7 @@ fn constraints(at: &str, places: &[&Value], fields: &mut Map<String, Value>, imp
         };
         match ours.filter(|_| !operator.is_empty()) {
             Some(name) => rules.push(format!("{name} {operator} {value}")),
-            None => imported.lose(
+            None => imported.warn(
                 format!("{at}.constraint"),
                 format!("`{attribute}` is not known here; label the nodes and write `constraints = [\"label.NAME = VALUE\"]`"),
             ),

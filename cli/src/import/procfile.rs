@@ -7,28 +7,28 @@ use optimus_agent::launcher::detect::{self, Directory, Options};
 use optimus_common::Name;
 use serde_json::{Map, Value};
 
-use super::{Imported, Workload};
+use super::{Imported, ImportedWorkload};
 
 /// Workload name for a project with a single process.
-const ALONE: &str = "web";
+const DEFAULT_NAME: &str = "web";
 
 pub(super) fn read(_: &str, dir: &Path) -> Result<Imported, String> {
     let found =
         detect::detect(&Directory(dir.to_owned()), &Options::default()).map_err(|error| format!("{}; {}", error.message, error.hint))?;
-    let alone = Name::new(ALONE).map_err(|error| error.to_string())?;
+    let alone = Name::new(DEFAULT_NAME).map_err(|error| error.to_string())?;
     let file: Map<String, Value> = toml::from_str(&detect::project_file(&alone, &found)).map_err(|error| error.to_string())?;
     let services = match file.get("service") {
         Some(Value::Object(several)) => several.clone(),
-        _ => Map::from_iter([(ALONE.to_owned(), Value::Object(file))]),
+        _ => Map::from_iter([(DEFAULT_NAME.to_owned(), Value::Object(file))]),
     };
     let mut imported = Imported::default();
     for (name, fields) in services {
         let fields = fields.as_object().into_iter().flatten().filter(|(key, _)| *key != "name");
         let fields = fields.map(|(key, value)| (key.clone(), value.clone())).collect();
-        imported.workloads.push(Workload { kind: "service", name, fields });
+        imported.workloads.push(ImportedWorkload { kind: "service", name, fields });
     }
     for note in found.notes {
-        imported.lose("Procfile", note);
+        imported.warn("Procfile", note);
     }
     Ok(imported)
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use optimus_agent::launcher::detect::{self, Directory, Options};
 use optimus_common::Name;
-use optimus_common::spec::{Context, check, parse_toml};
+use optimus_common::spec::{ParseContext, check, parse_toml};
 
 use super::reader;
 
@@ -23,8 +23,8 @@ fn files_of_other_tools_become_valid_project_files() {
     for path in files {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         let imported = reader(&path).unwrap()(&fs::read_to_string(&path).unwrap(), Path::new("/srv/shop")).unwrap();
-        let mut shown = imported.file(&name);
-        let context = Context { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None };
+        let mut shown = imported.to_project_file(&name);
+        let context = ParseContext { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None };
         let parsed = parse_toml("optimus.toml", &shown, &context).unwrap_or_else(|errors| panic!("{errors}\n{shown}"));
         assert_eq!(check(&parsed.spec), [], "{shown}");
         shown.push_str("\nnot carried over, or not as it was:\n");
@@ -57,15 +57,15 @@ fn a_procfile_becomes_what_init_writes() {
         }
         let imported = reader(&dir.path().join("Procfile")).unwrap()(files[0].1, dir.path()).unwrap();
         let found = detect::detect(&Directory(dir.path().to_owned()), &Options::default()).unwrap();
-        let context = Context { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None };
+        let context = ParseContext { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None };
         let spec = |text: &str| parse_toml("optimus.toml", text, &context).unwrap_or_else(|errors| panic!("{errors}\n{text}")).spec;
-        assert_eq!(spec(&imported.file("Procfile")), spec(&detect::project_file(&web, &found)));
+        assert_eq!(spec(&imported.to_project_file("Procfile")), spec(&detect::project_file(&web, &found)));
     }
 }
 
 #[test]
-fn what_is_no_such_file_is_told_so() {
-    for (name, text, told) in [
+fn invalid_input_is_reported() {
+    for (name, text, expected_text) in [
         ("compose.yaml", "a: [", ""),
         ("compose.yaml", "version: '3'", "no `services`"),
         ("compose.yaml", "services: {}", "no services"),
@@ -74,7 +74,7 @@ fn what_is_no_such_file_is_told_so() {
         ("x.nomad", "a = 1", "no `job`"),
     ] {
         let error = reader(Path::new(name)).unwrap()(text, Path::new("/")).unwrap_err();
-        assert!(error.contains(told) && !error.is_empty(), "{name}: {error}");
+        assert!(error.contains(expected_text) && !error.is_empty(), "{name}: {error}");
     }
     assert!(reader(Path::new("notes.txt")).is_none());
 }

@@ -10,15 +10,15 @@ use optimus_common::reason::{Exit, Reason};
 use optimus_common::{Span, Timestamp};
 use serde_json::json;
 
-use crate::fake::{Fake, Reply, Seen};
+use crate::fake::{FakeApi, RecordedRequest, Reply};
+use crate::harness::*;
 use crate::streams::interrupt;
-use crate::world::*;
 
 const FILE: &str = "project = \"shop\"\nname = \"web\"\nrun = \"python3 app.py\"\ncopies = 2\nport = \"auto\"\n";
 const ID: &str = "00000000-0000-0000-0000-000000000001";
 
-fn world(fake: &Fake) -> World {
-    let world = World::with(fake);
+fn world(fake: &FakeApi) -> TestEnv {
+    let world = TestEnv::with(fake);
     world.write("work/optimus.toml", FILE);
     world
 }
@@ -27,20 +27,20 @@ fn world(fake: &Fake) -> World {
 fn api(
     now: impl Fn(usize) -> Deployment + Send + Sync + 'static,
     copies: impl Fn(usize) -> Vec<Allocation> + Send + Sync + 'static,
-) -> Fake {
-    let looks = AtomicUsize::new(0);
-    Fake::start(move |seen| match (seen.method.as_str(), seen.path()) {
-        ("POST", "/v1/deploy") => Reply::json(DeployAnswer {
+) -> FakeApi {
+    let poll_count = AtomicUsize::new(0);
+    FakeApi::start(move |seen| match (seen.method.as_str(), seen.path()) {
+        ("POST", "/v1/deploy") => Reply::json(DeployResponse {
             deployments: vec![deployment(1, "shop/dev/web", DeploymentPhase::Starting, 0)],
             unchanged: vec![],
             index: 10,
-            ..DeployAnswer::default()
+            ..DeployResponse::default()
         }),
         ("GET", path) if path == format!("/v1/deployments/{ID}") => {
-            let look = looks.fetch_add(1, Ordering::SeqCst);
-            Reply::json(now(look)).header("optimus-index", 11 + look)
+            let poll = poll_count.fetch_add(1, Ordering::SeqCst);
+            Reply::json(now(poll)).header("optimus-index", 11 + poll)
         }
-        ("GET", path) if path.ends_with("/allocations") => Reply::json(page(copies(looks.load(Ordering::SeqCst)))),
+        ("GET", path) if path.ends_with("/allocations") => Reply::json(page(copies(poll_count.load(Ordering::SeqCst)))),
         ("GET", path) if path.ends_with("/logs") => {
             let record = |text: &str| {
                 serde_json::to_string(&LogRecord { at: Timestamp(1), copy: "web-0".into(), stream: "stderr".into(), text: text.into() })
@@ -53,16 +53,16 @@ fn api(
     })
 }
 
-fn succeeding() -> Fake {
+fn succeeding() -> FakeApi {
     api(
-        |look| match look {
+        |poll| match poll {
             0 => deployment(1, "shop/dev/web", DeploymentPhase::Starting, 1),
             _ => deployment(1, "shop/dev/web", DeploymentPhase::Succeeded, 2),
         },
-        |look| {
+        |poll| {
             vec![
-                copy("shop/dev/web", 0, Phase::Running, true),
-                copy("shop/dev/web", 1, if look < 2 { Phase::Starting } else { Phase::Running }, look >= 2),
+                allocation("shop/dev/web", 0, Phase::Running, true),
+                allocation("shop/dev/web", 1, if poll < 2 { Phase::Starting } else { Phase::Running }, poll >= 2),
             ]
         },
     )
@@ -80,8 +80,8 @@ fn failed(phase: DeploymentPhase, from: Option<u64>) -> Deployment {
     failed
 }
 
-fn broken_copy() -> Allocation {
-    let mut copy = copy("shop/dev/web", 0, Phase::Running, false);
+fn broken_replica() -> Allocation {
+    let mut copy = allocation("shop/dev/web", 0, Phase::Running, false);
     copy.reason = reason(&not_ready());
     copy
 }
@@ -98,18 +98,18 @@ fn a_deploy_waits_and_prints_the_endpoints() {
     );
     // Output is timestamped lines, with nothing redrawn.
     assert!(!ran.err.contains('\x1b') && !ran.err.contains('\r'), "{:?}", ran.err);
-    let post = &fake.seen_of("POST", "/v1/deploy")[0];
+    let post = &fake.requests_to("POST", "/v1/deploy")[0];
     assert_eq!(post.body["project"], "shop");
     assert_eq!(post.body["source"], FILE);
     assert_eq!(post.body["workloads"]["web"]["copies"], 2);
     assert!(post.header("idempotency-key").is_some());
-    let polls = fake.seen_of("GET", &format!("/v1/deployments/{ID}"));
+    let polls = fake.requests_to("GET", &format!("/v1/deployments/{ID}"));
     assert!(polls[0].target.contains("index=10") && polls[0].target.contains("wait=5s"), "{}", polls[0].target);
     assert!(polls[1].target.contains("index=11"), "{}", polls[1].target);
 }
 
 #[test]
-fn a_terminal_shows_a_line_for_each_copy() {
+fn terminal_shows_a_line_for_each_replica() {
     let fake = succeeding();
     let ran = world(&fake).run_on_a_terminal(&["deploy"], "").expect(0);
     assert!(ran.out.contains("shop/dev/web release 2: succeeded, 2/2 ready"), "{:?}", ran.out);
@@ -121,16 +121,16 @@ fn a_terminal_shows_a_line_for_each_copy() {
 }
 
 #[test]
-fn json_is_the_answer_with_its_end() {
+fn json_output_has_the_final_deployment_state() {
     let fake = succeeding();
     let answer = world(&fake).run(&["deploy", "--json"]).expect(0).json();
-    let answer: DeployAnswer = serde_json::from_value(answer).unwrap();
+    let answer: DeployResponse = serde_json::from_value(answer).unwrap();
     assert_eq!(answer.deployments[0].phase, DeploymentPhase::Succeeded);
 }
 
 #[test]
-fn a_failed_first_deployment_is_told_in_full() {
-    let fake = api(|_| failed(DeploymentPhase::Failed, None), |_| vec![broken_copy()]);
+fn failed_first_deployment_is_reported_in_full() {
+    let fake = api(|_| failed(DeploymentPhase::Failed, None), |_| vec![broken_replica()]);
     let ran = world(&fake).run(&["deploy"]).expect(6);
     assert!(ran.out.is_empty(), "{}", ran.out);
     let error = &ran.err[ran.err.find("error[").unwrap()..];
@@ -139,35 +139,35 @@ fn a_failed_first_deployment_is_told_in_full() {
     assert!(error.contains("hint: The process runs but its readiness check does not pass"), "{error}");
     assert!(error.contains("optimus explain OPT-2201  (request req-42)"), "{error}");
     assert!(
-        fake.seen()
+        fake.requests()
             .iter()
             .any(|seen| seen.path().ends_with("/logs") && seen.target.contains("copy=web-0") && seen.target.contains("tail=20"))
     );
 }
 
 #[test]
-fn a_rolled_back_deployment_is_exit_code_6_with_the_lines_of_the_failed_copy() {
+fn rollback_exits_6_with_the_failed_replicas_logs() {
     // The failed replica is visible during the rollout and gone at the end.
     let fake = api(
-        |look| match look {
+        |poll| match poll {
             0 => failed(DeploymentPhase::RollingBack, Some(1)),
             _ => failed(DeploymentPhase::RolledBack, Some(1)),
         },
-        |look| {
-            let mut broken = broken_copy();
+        |poll| {
+            let mut broken = broken_replica();
             broken.last_lines = (0..30).map(|n| format!("line {n}")).collect();
-            if look < 2 { vec![broken] } else { vec![] }
+            if poll < 2 { vec![broken] } else { vec![] }
         },
     );
     let ran = world(&fake).run(&["deploy"]).expect(6);
     assert!(ran.err.contains("failed and was rolled back to release 1"), "{}", ran.err);
     assert!(!ran.err.contains("line 9\n") && ran.err.contains("web-0 | line 10\n") && ran.err.contains("web-0 | line 29\n"), "{}", ran.err);
     // The name refers to the old release's replica again, so no logs are fetched.
-    assert!(!fake.seen().iter().any(|seen| seen.path().ends_with("/logs")));
+    assert!(!fake.requests().iter().any(|seen| seen.path().ends_with("/logs")));
 }
 
 #[test]
-fn a_failing_command_is_named_by_its_exit() {
+fn failing_command_is_reported_with_its_exit_status() {
     let exit = Exit { code: Some(1), signal: None, oom: None, at: Timestamp(1), ran_for: Span::secs(2) };
     let fake = api(
         move |_| {
@@ -181,7 +181,7 @@ fn a_failing_command_is_named_by_its_exit() {
                 reason(&Reason::DeadlinePassed { deadline: Span::secs(30), copy: Some("web-0".into()), last: Some(Box::new(last)) });
             failed
         },
-        |_| vec![broken_copy()],
+        |_| vec![broken_replica()],
     );
     let ran = world(&fake).run(&["deploy"]).expect(6);
     assert!(ran.err.contains("crash loop: 4 restarts") && ran.err.contains("exited with status 1 after 2s"), "{}", ran.err);
@@ -195,7 +195,7 @@ fn a_superseded_deployment_is_a_conflict() {
 }
 
 #[test]
-fn the_timeout_ends_the_waiting_only() {
+fn timeout_stops_waiting_but_not_the_deployment() {
     let fake = api(|_| deployment(1, "shop/dev/web", DeploymentPhase::Starting, 1), |_| vec![]);
     let ran = world(&fake).run(&["deploy", "--timeout", "1s"]).expect(7);
     assert!(ran.err.contains("not finished after 1 s; the deployment goes on"), "{}", ran.err);
@@ -205,17 +205,19 @@ fn the_timeout_ends_the_waiting_only() {
 #[test]
 fn resume_follows_without_deploying() {
     let fake = succeeding();
-    let ran = World::with(&fake).run(&["deploy", "--resume", ID]).expect(0);
+    let ran = TestEnv::with(&fake).run(&["deploy", "--resume", ID]).expect(0);
     assert!(ran.out.contains("shop/dev/web http://127.0.0.1:20000"), "{ran:?}");
-    assert!(fake.seen().iter().all(|seen| seen.method == "GET"));
-    World::with(&fake).run(&["deploy", "--resume", "not-an-id"]).expect(2);
-    World::with(&fake).run(&["deploy", "--resume", "00000000-0000-0000-0000-000000000002"]).expect(3);
+    assert!(fake.requests().iter().all(|seen| seen.method == "GET"));
+    TestEnv::with(&fake).run(&["deploy", "--resume", "not-an-id"]).expect(2);
+    TestEnv::with(&fake).run(&["deploy", "--resume", "00000000-0000-0000-0000-000000000002"]).expect(3);
 }
 
 #[test]
 fn ctrl_c_detaches() {
-    let fake =
-        api(|_| deployment(1, "shop/dev/web", DeploymentPhase::Starting, 1), |_| vec![copy("shop/dev/web", 0, Phase::Starting, false)]);
+    let fake = api(
+        |_| deployment(1, "shop/dev/web", DeploymentPhase::Starting, 1),
+        |_| vec![allocation("shop/dev/web", 0, Phase::Starting, false)],
+    );
     let world = world(&fake);
     let mut child = world.command(&["deploy"]).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let mut read = std::io::BufReader::new(child.stderr.take().unwrap());
@@ -234,44 +236,47 @@ fn no_wait_returns_at_once() {
     let fake = api(|_| deployment(1, "shop/dev/web", DeploymentPhase::Starting, 1), |_| vec![]);
     let ran = world(&fake).run(&["deploy", "--no-wait"]).expect(0);
     assert_eq!(ran.out, format!("shop/dev/web {ID}\n"));
-    assert_eq!(fake.seen().len(), 1);
+    assert_eq!(fake.requests().len(), 1);
 }
 
 #[test]
 fn a_plan_is_deployed_with_the_text_of_its_file() {
-    let fake = Fake::start(|seen| match (seen.method.as_str(), seen.path()) {
+    let fake = FakeApi::start(|seen| match (seen.method.as_str(), seen.path()) {
         ("POST", "/v1/plan") => {
             let spec = json!({"project": "shop", "environment": "dev", "workloads": seen.body["workloads"]});
             Reply::json(json!({"index": 7, "digest": "d1", "workloads": [], "spec": spec}))
         }
-        ("POST", "/v1/deploy") => {
-            Reply::json(DeployAnswer { deployments: vec![], unchanged: vec![key("shop/dev/web")], index: 10, ..DeployAnswer::default() })
-        }
+        ("POST", "/v1/deploy") => Reply::json(DeployResponse {
+            deployments: vec![],
+            unchanged: vec![key("shop/dev/web")],
+            index: 10,
+            ..DeployResponse::default()
+        }),
         _ => Reply::problem(404, "OPT-1104", &seen.target),
     });
     let world = world(&fake);
     world.run(&["plan", "--out", "plan.json"]).expect(0);
     world.run(&["deploy", "--plan", "plan.json", "--no-wait"]).expect(0);
-    let post = &fake.seen_of("POST", "/v1/deploy")[0];
+    let post = &fake.requests_to("POST", "/v1/deploy")[0];
     assert_eq!((&post.body["source"], &post.body["if_plan"]), (&json!(FILE), &json!("d1")));
     assert_eq!(post.body["workloads"]["web"]["copies"], 2);
 }
 
 #[test]
-fn a_server_away_for_a_moment_is_waited_for() {
-    static LOOKS: AtomicUsize = AtomicUsize::new(0);
-    let fake = Fake::start(|seen: &Seen| match (seen.method.as_str(), seen.path()) {
-        ("POST", _) => Reply::json(DeployAnswer {
+fn brief_server_outage_is_tolerated() {
+    static POLLS: AtomicUsize = AtomicUsize::new(0);
+    let fake = FakeApi::start(|seen: &RecordedRequest| match (seen.method.as_str(), seen.path()) {
+        ("POST", _) => Reply::json(DeployResponse {
             deployments: vec![deployment(1, "shop/dev/web", DeploymentPhase::Starting, 0)],
             unchanged: vec![],
             index: 10,
-            ..DeployAnswer::default()
+            ..DeployResponse::default()
         }),
-        ("GET", path) if path.starts_with("/v1/deployments/") => match LOOKS.fetch_add(1, Ordering::SeqCst) {
+        ("GET", path) if path.starts_with("/v1/deployments/") => match POLLS.fetch_add(1, Ordering::SeqCst) {
             0..2 => Reply::problem(503, "OPT-1110", "no leader"),
             _ => Reply::json(deployment(1, "shop/dev/web", DeploymentPhase::Succeeded, 2)),
         },
-        ("GET", path) if path.ends_with("/allocations") => Reply::json(page(vec![copy("shop/dev/web", 0, Phase::Running, true)])),
+        ("GET", path) if path.ends_with("/allocations") => Reply::json(page(vec![allocation("shop/dev/web", 0, Phase::Running, true)])),
         _ => Reply::json(workload("shop/dev/web")).after(Duration::from_millis(1)),
     });
     let ran = world(&fake).run(&["deploy"]).expect(0);
@@ -279,13 +284,16 @@ fn a_server_away_for_a_moment_is_waited_for() {
 }
 
 #[test]
-fn an_unchanged_file_deploys_nothing_but_follows_what_is_under_way() {
-    let fake = Fake::start(|seen| match (seen.method.as_str(), seen.path()) {
-        ("POST", _) => {
-            Reply::json(DeployAnswer { deployments: vec![], unchanged: vec![key("shop/dev/web")], index: 10, ..DeployAnswer::default() })
-        }
+fn unchanged_file_follows_the_deployment_in_progress() {
+    let fake = FakeApi::start(|seen| match (seen.method.as_str(), seen.path()) {
+        ("POST", _) => Reply::json(DeployResponse {
+            deployments: vec![],
+            unchanged: vec![key("shop/dev/web")],
+            index: 10,
+            ..DeployResponse::default()
+        }),
         ("GET", path) if path.starts_with("/v1/deployments/") => Reply::json(deployment(1, "shop/dev/web", DeploymentPhase::Succeeded, 2)),
-        ("GET", path) if path.ends_with("/allocations") => Reply::json(page(vec![copy("shop/dev/web", 0, Phase::Running, true)])),
+        ("GET", path) if path.ends_with("/allocations") => Reply::json(page(vec![allocation("shop/dev/web", 0, Phase::Running, true)])),
         _ => Reply::json(Workload {
             deployment: Some(deployment(1, "shop/dev/web", DeploymentPhase::Starting, 1)),
             ..workload("shop/dev/web")
@@ -296,11 +304,11 @@ fn an_unchanged_file_deploys_nothing_but_follows_what_is_under_way() {
 }
 
 #[test]
-fn a_refused_deploy_lists_every_fault() {
-    let fake = Fake::start(|_| {
+fn rejected_deploy_lists_every_error() {
+    let fake = FakeApi::start(|_| {
         let body = json!({"type": "t", "title": "not valid", "status": 422, "detail": "2 fields: breaks a rule", "code": "OPT-1001", "request_id": "req-42",
             "retryable": false, "errors": [{"pointer": "/workloads/web/copies", "message": "at most 1000"}, {"pointer": "/workloads/web/run", "message": "must not be empty"}]});
-        Reply::problem(422, "OPT-1001", "").with(body)
+        Reply::problem(422, "OPT-1001", "").with_body(body)
     });
     let ran = world(&fake).run(&["deploy"]).expect(2);
     assert!(
@@ -314,12 +322,12 @@ fn a_refused_deploy_lists_every_fault() {
 
 #[test]
 fn a_dry_run_names_the_differences_and_deploys_nothing() {
-    let fake = Fake::start(|seen| match (seen.method.as_str(), seen.path()) {
-        ("POST", "/v1/deploy") if seen.target.contains("dry_run=true") => Reply::json(DeployAnswer {
+    let fake = FakeApi::start(|seen| match (seen.method.as_str(), seen.path()) {
+        ("POST", "/v1/deploy") if seen.target.contains("dry_run=true") => Reply::json(DeployResponse {
             deployments: vec![deployment(1, "shop/dev/web", DeploymentPhase::Starting, 0)],
             unchanged: vec![],
             index: 10,
-            ..DeployAnswer::default()
+            ..DeployResponse::default()
         }),
         ("GET", path) if path.ends_with("/workloads/web") => {
             let mut held = serde_json::to_value(workload("shop/dev/web")).unwrap();
@@ -345,20 +353,20 @@ fn a_dry_run_names_the_differences_and_deploys_nothing() {
 }
 
 #[test]
-fn a_dockerfile_counts_only_where_containers_run() {
+fn dockerfile_is_used_only_if_nodes_run_containers() {
     for (containers, driver) in [(true, "container"), (false, "process")] {
-        let fake = Fake::start(move |seen| match (seen.method.as_str(), seen.path()) {
+        let fake = FakeApi::start(move |seen| match (seen.method.as_str(), seen.path()) {
             ("GET", "/v1/nodes") => {
                 let asks_for_containers = seen.target.contains("filter=");
                 let nodes = if containers || !asks_for_containers { vec![json!({"name": "host-1"})] } else { vec![] };
                 Reply::json(json!({"items": nodes, "index": 1}))
             }
             ("POST", "/v1/deploy") => {
-                Reply::json(DeployAnswer { deployments: vec![], unchanged: vec![], index: 10, ..DeployAnswer::default() })
+                Reply::json(DeployResponse { deployments: vec![], unchanged: vec![], index: 10, ..DeployResponse::default() })
             }
             _ => Reply::problem(404, "OPT-1104", &seen.target),
         });
-        let world = World::with(&fake);
+        let world = TestEnv::with(&fake);
         world.write("work/Dockerfile", "FROM node:22\nEXPOSE 80\n");
         world.write("work/server.js", "require('http').createServer(answer).listen(process.env.PORT)\n");
         // Test both without a project file and with one that leaves the build to detection.
@@ -369,7 +377,7 @@ fn a_dockerfile_counts_only_where_containers_run() {
             let said = world.run(&["deploy", "--no-wait"]).expect(0).err;
             let decided = if containers { " by Dockerfile;" } else { "Node.js by server.js;" };
             assert_eq!(said.contains(decided), file.is_none(), "{said}");
-            let sent = fake.seen_of("POST", "/v1/deploy").pop().unwrap().body["workloads"]["work"].clone();
+            let sent = fake.requests_to("POST", "/v1/deploy").pop().unwrap().body["workloads"]["work"].clone();
             assert!(sent["driver"] == driver || sent["driver"].get(driver).is_some(), "{driver}, {file:?}: {sent}");
         }
     }

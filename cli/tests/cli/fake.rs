@@ -18,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 pub const TOKEN: &str = "secret-token";
 
 #[derive(Debug, Clone)]
-pub struct Seen {
+pub struct RecordedRequest {
     pub method: String,
     /// Path and query.
     pub target: String,
@@ -26,7 +26,7 @@ pub struct Seen {
     pub body: Value,
 }
 
-impl Seen {
+impl RecordedRequest {
     pub fn path(&self) -> &str {
         self.target.split('?').next().unwrap_or_default()
     }
@@ -39,7 +39,7 @@ pub struct Reply {
     status: u16,
     headers: Vec<(&'static str, String)>,
     /// Chunks of the body, sent in order.
-    pieces: Vec<String>,
+    chunks: Vec<String>,
     /// Keeps the response open after the last chunk.
     hang: bool,
     delay: Duration,
@@ -50,7 +50,7 @@ impl Reply {
         Reply {
             status: 200,
             headers: vec![("content-type", "application/json".into()), ("x-request-id", "req-42".into())],
-            pieces: vec![serde_json::to_string(&value).unwrap()],
+            chunks: vec![serde_json::to_string(&value).unwrap()],
             hang: false,
             delay: Duration::ZERO,
         }
@@ -58,7 +58,7 @@ impl Reply {
 
     pub fn lines(lines: &[&str]) -> Self {
         let pieces = lines.iter().map(|line| format!("{line}\n")).collect();
-        Reply { pieces, headers: vec![("content-type", "application/x-ndjson".into())], ..Reply::json(()) }
+        Reply { chunks: pieces, headers: vec![("content-type", "application/x-ndjson".into())], ..Reply::json(()) }
     }
 
     pub fn problem(status: u16, code: &str, detail: &str) -> Self {
@@ -70,8 +70,8 @@ impl Reply {
     }
 
     /// Replaces the body.
-    pub fn with(mut self, body: Value) -> Self {
-        self.pieces = vec![body.to_string()];
+    pub fn with_body(mut self, body: Value) -> Self {
+        self.chunks = vec![body.to_string()];
         self
     }
 
@@ -91,18 +91,18 @@ impl Reply {
     }
 }
 
-type Script = dyn Fn(&Seen) -> Reply + Send + Sync;
+type Script = dyn Fn(&RecordedRequest) -> Reply + Send + Sync;
 
-pub struct Fake {
+pub struct FakeApi {
     pub address: SocketAddr,
     pub ca_pem: String,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    requests: Arc<Mutex<Vec<RecordedRequest>>>,
     // Dropped last, which stops the server.
     _runtime: tokio::runtime::Runtime,
 }
 
-impl Fake {
-    pub fn start(script: impl Fn(&Seen) -> Reply + Send + Sync + 'static) -> Self {
+impl FakeApi {
+    pub fn start(script: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let (acceptor, ca_pem) = tls();
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
@@ -111,7 +111,7 @@ impl Fake {
         let script: Arc<Script> = Arc::new(script);
         let router = {
             let seen = seen.clone();
-            Router::new().fallback(move |request: Request<Body>| answer(script.clone(), seen.clone(), request))
+            Router::new().fallback(move |request: Request<Body>| handle_request(script.clone(), seen.clone(), request))
         };
         runtime.spawn(async move {
             loop {
@@ -125,20 +125,20 @@ impl Fake {
                 });
             }
         });
-        Fake { address, ca_pem, seen, _runtime: runtime }
+        FakeApi { address, ca_pem, requests: seen, _runtime: runtime }
     }
 
     pub fn url(&self) -> String {
         format!("https://{}", self.address)
     }
 
-    pub fn seen(&self) -> Vec<Seen> {
-        self.seen.lock().unwrap().clone()
+    pub fn requests(&self) -> Vec<RecordedRequest> {
+        self.requests.lock().unwrap().clone()
     }
 
     /// Returns the requests with this method and path, ignoring the query.
-    pub fn seen_of(&self, method: &str, path: &str) -> Vec<Seen> {
-        self.seen().into_iter().filter(|seen| seen.method == method && seen.path() == path).collect()
+    pub fn requests_to(&self, method: &str, path: &str) -> Vec<RecordedRequest> {
+        self.requests().into_iter().filter(|seen| seen.method == method && seen.path() == path).collect()
     }
 }
 
@@ -162,10 +162,10 @@ fn tls() -> (TlsAcceptor, String) {
     (TlsAcceptor::from(Arc::new(config)), ca_certificate.pem())
 }
 
-async fn answer(script: Arc<Script>, all: Arc<Mutex<Vec<Seen>>>, request: Request<Body>) -> Response {
+async fn handle_request(script: Arc<Script>, all: Arc<Mutex<Vec<RecordedRequest>>>, request: Request<Body>) -> Response {
     let (parts, body) = request.into_parts();
     let bytes = axum::body::to_bytes(body, 1 << 20).await.unwrap();
-    let seen = Seen {
+    let seen = RecordedRequest {
         method: parts.method.to_string(),
         target: parts.uri.path_and_query().unwrap().to_string(),
         headers: parts.headers,
@@ -184,7 +184,7 @@ async fn answer(script: Arc<Script>, all: Arc<Mutex<Vec<Seen>>>, request: Reques
     for (name, value) in reply.headers {
         response = response.header(name, value);
     }
-    let pieces = futures_util::stream::iter(reply.pieces.into_iter().map(|piece| Ok::<_, std::io::Error>(Bytes::from(piece))));
+    let pieces = futures_util::stream::iter(reply.chunks.into_iter().map(|piece| Ok::<_, std::io::Error>(Bytes::from(piece))));
     let body = if reply.hang {
         use futures_util::StreamExt;
         Body::from_stream(pieces.chain(futures_util::stream::pending()))

@@ -1,12 +1,12 @@
 //! Tests of CLI commands against a scripted API: output, exit codes, errors and retries.
 #![allow(clippy::unwrap_used)]
 
+mod commands;
 mod deploy;
 mod fake;
-mod local;
-mod operate;
-mod placing;
+mod harness;
+mod offline;
+mod operations;
+mod placement;
 mod rotation;
 mod streams;
-mod verbs;
-mod world;

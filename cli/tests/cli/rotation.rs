@@ -2,12 +2,12 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use optimus_common::api::v1::{ActionAnswer, CaPhase, CaRotation, ClusterView};
+use optimus_common::api::v1::{ActionResponse, CaPhase, CaRotation, ClusterView};
 use optimus_common::{ClusterId, Span, Timestamp};
 use serde_json::json;
 
-use crate::fake::{Fake, Reply};
-use crate::world::World;
+use crate::fake::{FakeApi, Reply};
+use crate::harness::TestEnv;
 
 fn view(ca: u32, rotation: Option<&str>, ca_pem: &str) -> ClusterView {
     let rotation = rotation.map(|text| CaRotation {
@@ -28,23 +28,23 @@ fn view(ca: u32, rotation: Option<&str>, ca_pem: &str) -> ClusterView {
 }
 
 /// Starts a fake cluster that returns these views in order.
-fn cluster(views: Vec<ClusterView>) -> Fake {
-    let looks = AtomicUsize::new(0);
-    Fake::start(move |seen| match (seen.method.as_str(), seen.path()) {
+fn cluster(views: Vec<ClusterView>) -> FakeApi {
+    let polls = AtomicUsize::new(0);
+    FakeApi::start(move |seen| match (seen.method.as_str(), seen.path()) {
         ("GET", "/v1/cluster") => {
-            let look = looks.fetch_add(1, Ordering::Relaxed).min(views.len() - 1);
-            Reply::json(views[look].clone())
+            let poll = polls.fetch_add(1, Ordering::Relaxed).min(views.len() - 1);
+            Reply::json(views[poll].clone())
         }
-        ("POST", "/v1/cluster:rotate-ca") => Reply::json(ActionAnswer { index: 5, deployment: None, changed: true }),
+        ("POST", "/v1/cluster:rotate-ca") => Reply::json(ActionResponse { index: 5, deployment: None, changed: true }),
         _ => Reply::problem(404, "OPT-1104", "no such thing"),
     })
 }
 
 #[test]
-fn a_rotation_is_begun_and_followed_to_its_end() {
+fn rotation_is_started_and_watched_to_completion() {
     let fake =
         cluster(vec![view(0, None, ""), view(0, Some("announced; s2 lags"), ""), view(1, Some("signs"), ""), view(1, None, "the new CA")]);
-    let world = World::with(&fake);
+    let world = TestEnv::with(&fake);
     let ran = world.run(&["cluster", "rotate-ca", "--watch", "--overlap", "2d"]).expect(0);
     assert!(ran.err.contains("announced; s2 lags\nsigns\nCA 1 signs, and nobody trusts the one before any more"), "{}", ran.err);
     let kept = world.run(&["cluster", "status"]);
@@ -52,17 +52,17 @@ fn a_rotation_is_begun_and_followed_to_its_end() {
 }
 
 #[test]
-fn a_rotation_that_is_given_up_fails_and_one_under_way_is_only_followed() {
+fn watch_follows_a_running_rotation_and_fails_if_it_is_aborted() {
     let fake = cluster(vec![view(0, Some("announced"), ""), view(0, None, "")]);
-    let world = World::with(&fake);
+    let world = TestEnv::with(&fake);
     let ran = world.run(&["cluster", "rotate-ca", "--watch"]).expect(1);
     assert!(ran.err.contains("the rotation was given up") && !ran.err.contains("a new CA is announced;"), "{}", ran.err);
 }
 
 #[test]
-fn what_is_asked_for_goes_to_the_server() {
+fn flags_are_sent_to_the_server() {
     let fake = cluster(vec![view(0, None, "")]);
-    let world = World::with(&fake);
+    let world = TestEnv::with(&fake);
     for (flags, body) in [
         (vec![], json!({ "force": false, "abort": false })),
         (vec!["--abort"], json!({ "force": false, "abort": true })),
@@ -70,7 +70,7 @@ fn what_is_asked_for_goes_to_the_server() {
         (vec!["--overlap", "2d"], json!({ "force": false, "abort": false, "overlap": "2d" })),
     ] {
         world.run(&[&["cluster", "rotate-ca"], flags.as_slice()].concat()).expect(0);
-        let seen = fake.seen();
+        let seen = fake.requests();
         assert_eq!(seen.last().unwrap().body, body);
     }
     world.run(&["cluster", "rotate-ca", "--abort", "--force"]).expect(2);

@@ -8,8 +8,8 @@ use optimus_common::Timestamp;
 use optimus_common::api::v1::{Event, LogRecord};
 use serde_json::Value;
 
-use crate::fake::{Fake, Reply, Seen};
-use crate::world::*;
+use crate::fake::{FakeApi, RecordedRequest, Reply};
+use crate::harness::*;
 
 fn record(at: u64, copy: &str, text: &str) -> String {
     let record = LogRecord { at: Timestamp(1_700_000_000_000 + at), copy: copy.into(), stream: "stdout".into(), text: text.into() };
@@ -39,9 +39,9 @@ fn workloads(names: &[&str]) -> Reply {
 }
 
 /// Kills the process when the test ends, whether it passes or fails.
-struct Running(std::process::Child);
+struct KillOnDrop(std::process::Child);
 
-impl Drop for Running {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -49,18 +49,18 @@ impl Drop for Running {
 }
 
 #[test]
-fn lines_carry_the_prefix_of_their_copy() {
-    let fake = Fake::start(|seen| match seen.path() {
+fn log_lines_are_prefixed_with_their_replica() {
+    let fake = FakeApi::start(|seen| match seen.path() {
         "/v1/workloads" => workloads(&["web"]),
         path if path == logs_of("web") => {
             Reply::lines(&[&record(1, "web-0", "first"), "", &record(2, "web-1", "second \x1b[2J"), "", &record(3, "web-0", "third")])
         }
         _ => Reply::problem(404, "OPT-1104", &seen.target),
     });
-    let world = World::with(&fake);
+    let world = TestEnv::with(&fake);
     let ran = world.run(&["logs", "web"]).expect(0);
     assert_eq!(ran.out, "web-0 | first\nweb-1 | second \x1b[2J\nweb-0 | third\n");
-    assert!(fake.seen_of("GET", &logs_of("web"))[0].target.contains("tail=100"));
+    assert!(fake.requests_to("GET", &logs_of("web"))[0].target.contains("tail=100"));
     let terminal = world.run_on_a_terminal(&["logs", "web"], "").expect(0);
     assert!(terminal.out.contains("\x1b[36mweb-0 |\x1b[0m first") && terminal.out.contains("\x1b[33mweb-1 |\x1b[0m"), "{:?}", terminal.out);
     assert!(!terminal.out.contains("\x1b[2J"), "{:?}", terminal.out);
@@ -72,39 +72,39 @@ fn lines_carry_the_prefix_of_their_copy() {
         .map(|line| serde_json::from_str(line).unwrap())
         .collect();
     assert_eq!(json[1]["text"], "second \x1b[2J");
-    let asked = fake.seen_of("GET", &logs_of("web")).pop().unwrap().target;
+    let asked = fake.requests_to("GET", &logs_of("web")).pop().unwrap().target;
     assert!(asked.contains("copy=web-0") && asked.contains("since=5m") && !asked.contains("tail"), "{asked}");
 }
 
 #[test]
 fn several_workloads_are_merged_by_time() {
-    let fake = Fake::start(|seen| match seen.path() {
+    let fake = FakeApi::start(|seen| match seen.path() {
         "/v1/workloads" => workloads(&["web", "api"]),
         path if path == logs_of("web") => Reply::lines(&[&record(1, "web-0", "a"), &record(4, "web-0", "d")]),
         path if path == logs_of("api") => Reply::lines(&[&record(2, "api-0", "b"), &record(3, "api-0", "c"), &record(5, "api-0", "e")]),
         _ => Reply::problem(404, "OPT-1104", &seen.target),
     });
-    let ran = World::with(&fake).run(&["logs"]).expect(0);
+    let ran = TestEnv::with(&fake).run(&["logs"]).expect(0);
     assert_eq!(ran.out, "dev/web-0 | a\ndev/api-0 | b\ndev/api-0 | c\ndev/web-0 | d\ndev/api-0 | e\n");
 }
 
 #[test]
-fn following_takes_up_a_broken_stream_where_it_ended() {
+fn follow_resumes_an_interrupted_stream() {
     static OPENED: AtomicUsize = AtomicUsize::new(0);
-    let fake = Fake::start(|seen| match seen.path() {
+    let fake = FakeApi::start(|seen| match seen.path() {
         "/v1/workloads" => workloads(&["web"]),
         _ if OPENED.fetch_add(1, Ordering::SeqCst) == 0 => Reply::lines(&[&record(1, "web-0", "one"), &record(2, "web-0", "two")]),
         _ => Reply::lines(&[&record(2, "web-0", "two"), &record(3, "web-0", "three")]).hanging(),
     });
-    let world = World::with(&fake);
-    let mut child = Running(world.command(&["logs", "-f", "web"]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+    let world = TestEnv::with(&fake);
+    let mut child = KillOnDrop(world.command(&["logs", "-f", "web"]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
     let mut read = std::io::BufReader::new(child.0.stdout.take().unwrap());
     let mut text = String::new();
     while !text.contains("three") {
         assert!(std::io::BufRead::read_line(&mut read, &mut text).unwrap() > 0, "ended early: {text}");
     }
     assert_eq!(text, "web-0 | one\nweb-0 | two\nweb-0 | three\n");
-    let again: Vec<Seen> = fake.seen_of("GET", &logs_of("web"));
+    let again: Vec<RecordedRequest> = fake.requests_to("GET", &logs_of("web"));
     assert!(again[1].target.contains("since=2023-11-14T22") && !again[1].target.contains("tail="), "{}", again[1].target);
     interrupt(&child.0);
     assert_eq!(wait(&mut child.0), 130);
@@ -119,12 +119,12 @@ pub fn interrupt(child: &std::process::Child) {
 #[test]
 fn a_closed_pipe_ends_quietly() {
     let long = record(1, "web-0", &"x".repeat(1000));
-    let fake = Fake::start(move |seen| match seen.path() {
+    let fake = FakeApi::start(move |seen| match seen.path() {
         "/v1/workloads" => workloads(&["web"]),
         _ => Reply::lines(&vec![long.as_str(); 2000]),
     });
-    let world = World::with(&fake);
-    let mut child = Running(world.command(&["logs", "web"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+    let world = TestEnv::with(&fake);
+    let mut child = KillOnDrop(world.command(&["logs", "web"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
     drop(child.0.stdout.take());
     assert_eq!(wait(&mut child.0), 0);
     let mut err = String::new();
@@ -133,39 +133,39 @@ fn a_closed_pipe_ends_quietly() {
 }
 
 #[test]
-fn a_copy_that_is_not_there_is_exit_code_3() {
-    let fake = Fake::start(|seen| match seen.path() {
+fn missing_replica_is_exit_code_3() {
+    let fake = FakeApi::start(|seen| match seen.path() {
         "/v1/workloads" => workloads(&["web"]),
         _ => Reply::problem(404, "OPT-1104", "workload shop/dev/web has no copy `web-9`"),
     });
-    let ran = World::with(&fake).run(&["logs", "web-9"]).expect(3);
+    let ran = TestEnv::with(&fake).run(&["logs", "web-9"]).expect(3);
     assert!(ran.err.contains("has no copy `web-9`"), "{}", ran.err);
 }
 
 #[test]
-fn events_are_lines_and_follow_without_doubles() {
+fn events_are_printed_and_followed_without_duplicates() {
     static OPENED: AtomicUsize = AtomicUsize::new(0);
-    let fake = Fake::start(|seen| match seen.target.contains("follow=true") {
+    let fake = FakeApi::start(|seen| match seen.target.contains("follow=true") {
         false => Reply::lines(&[&event(3, 0), &event(4, 0)]),
         true if OPENED.fetch_add(1, Ordering::SeqCst) == 0 => Reply::lines(&[&event(5, 0), "", &event(6, 0)]),
         true => Reply::lines(&[&event(6, 0), &event(6, 1), &event(7, 0)]).hanging(),
     });
-    let world = World::with(&fake);
+    let world = TestEnv::with(&fake);
     let ran = world.run(&["events", "--since", "2"]).expect(0);
     assert!(ran.out.contains("shop/dev/web-0") && ran.out.contains("event 4.0") && ran.out.lines().count() == 2, "{}", ran.out);
-    let asked = &fake.seen_of("GET", "/v1/events")[0];
+    let asked = &fake.requests_to("GET", "/v1/events")[0];
     assert!(asked.target.contains("since=2") && asked.header("accept") == Some("application/x-ndjson"), "{asked:?}");
-    let mut child = Running(world.command(&["events", "-f", "--json"]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+    let mut child = KillOnDrop(world.command(&["events", "-f", "--json"]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
     let mut read = std::io::BufReader::new(child.0.stdout.take().unwrap());
-    let mut places = Vec::new();
-    while places.last() != Some(&(7, 0)) {
+    let mut positions = Vec::new();
+    while positions.last() != Some(&(7, 0)) {
         let mut line = String::new();
-        assert!(std::io::BufRead::read_line(&mut read, &mut line).unwrap() > 0, "ended early: {places:?}");
+        assert!(std::io::BufRead::read_line(&mut read, &mut line).unwrap() > 0, "ended early: {positions:?}");
         let event: Event = serde_json::from_str(&line).unwrap();
-        places.push((event.index, event.n));
+        positions.push((event.index, event.n));
     }
-    assert_eq!(places, [(5, 0), (6, 0), (6, 1), (7, 0)]);
-    assert!(fake.seen_of("GET", "/v1/events").pop().unwrap().target.contains("since=5"));
+    assert_eq!(positions, [(5, 0), (6, 0), (6, 1), (7, 0)]);
+    assert!(fake.requests_to("GET", "/v1/events").pop().unwrap().target.contains("since=5"));
     let started = Instant::now();
     interrupt(&child.0);
     assert_eq!(wait(&mut child.0), 130);
@@ -173,8 +173,8 @@ fn events_are_lines_and_follow_without_doubles() {
 }
 
 #[test]
-fn events_no_longer_kept_are_an_error() {
-    let fake = Fake::start(|_| Reply::problem(410, "OPT-1104", "events after index 1 are no longer all kept"));
-    let ran = World::with(&fake).run(&["events", "-f", "--since", "1"]).expect(3);
+fn expired_events_are_an_error() {
+    let fake = FakeApi::start(|_| Reply::problem(410, "OPT-1104", "events after index 1 are no longer all kept"));
+    let ran = TestEnv::with(&fake).run(&["events", "-f", "--since", "1"]).expect(3);
     assert!(ran.err.contains("no longer all kept"), "{}", ran.err);
 }

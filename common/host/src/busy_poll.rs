@@ -23,24 +23,24 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Notify;
 
 /// Steps less than this far apart start polling. Polling also stops this long after the last step.
-const CLOSE: Duration = Duration::from_millis(2);
+const POLL_WINDOW: Duration = Duration::from_millis(2);
 /// A yield that takes longer means the core is contended. Another server's step takes less, and a time slice takes
 /// more.
-const TAKEN: Duration = Duration::from_millis(1);
+const CONTENTION_THRESHOLD: Duration = Duration::from_millis(1);
 /// Minimum and maximum pause. The maximum bounds the cost of retrying on a busy host to one time slice every two
 /// seconds.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Contention within this time after a pause doubles the next pause.
-const TRIAL: Duration = Duration::from_millis(20);
+const BACKOFF_WINDOW: Duration = Duration::from_millis(20);
 
 thread_local! {
-    static POLICY: RefCell<Policy> = RefCell::default();
+    static POLICY: RefCell<PollPolicy> = RefCell::default();
 }
 
 /// Records a step of a latency-critical exchange, one whose sender is waiting for nothing else. This has an effect only
 /// on the thread of a [`DedicatedRuntime`](crate::dedicated_runtime::DedicatedRuntime).
-pub fn step() {
+pub fn record_step() {
     POLICY.with_borrow_mut(|policy| policy.step(Instant::now()));
 }
 
@@ -51,13 +51,13 @@ pub fn step() {
 /// Returns the errors of [`Builder::build`].
 pub(crate) fn build(builder: &mut Builder) -> std::io::Result<Runtime> {
     match std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1) {
-        true => polling_while(builder, || POLICY.with_borrow_mut(offer_the_core)),
+        true => build_polling_runtime(builder, || POLICY.with_borrow_mut(yield_if_polling)),
         false => builder.build(),
     }
 }
 
 /// Builds a runtime that calls `polls` whenever it is idle, and sleeps only if that returns false.
-fn polling_while(builder: &mut Builder, polls: impl Fn() -> bool + Send + Sync + 'static) -> std::io::Result<Runtime> {
+fn build_polling_runtime(builder: &mut Builder, polls: impl Fn() -> bool + Send + Sync + 'static) -> std::io::Result<Runtime> {
     // A worker with a runnable task does not sleep, and it polls sockets and timers before resuming a task that
     // yielded.
     let again = Arc::new(Notify::new());
@@ -79,38 +79,38 @@ fn polling_while(builder: &mut Builder, polls: impl Fn() -> bool + Send + Sync +
 }
 
 /// Returns whether this thread should poll. If so, yields to other threads first.
-fn offer_the_core(policy: &mut Policy) -> bool {
+fn yield_if_polling(policy: &mut PollPolicy) -> bool {
     let before = Instant::now();
-    let polls = policy.polls(before);
+    let polls = policy.should_poll(before);
     if polls {
         std::thread::yield_now();
-        policy.yielded(before, Instant::now());
+        policy.record_yield(before, Instant::now());
     }
     polls
 }
 
 /// Decides when to poll. Does no I/O.
 #[derive(Debug, Default)]
-struct Policy {
+struct PollPolicy {
     /// Time of the last step, and whether it was within [`POLL_WINDOW`] of the previous step.
     last: Option<(Instant, bool)>,
     /// End time and length of the last pause.
     pause: Option<(Instant, Duration)>,
 }
 
-impl Policy {
+impl PollPolicy {
     fn step(&mut self, now: Instant) {
-        self.last = Some((now, self.last.is_some_and(|(before, _)| now - before < CLOSE)));
+        self.last = Some((now, self.last.is_some_and(|(before, _)| now - before < POLL_WINDOW)));
     }
 
-    fn polls(&self, now: Instant) -> bool {
-        self.last.is_some_and(|(at, close)| close && now - at < CLOSE) && self.pause.is_none_or(|(end, _)| now >= end)
+    fn should_poll(&self, now: Instant) -> bool {
+        self.last.is_some_and(|(at, close)| close && now - at < POLL_WINDOW) && self.pause.is_none_or(|(end, _)| now >= end)
     }
 
     /// Records a yield that lasted from `before` until `now`.
-    fn yielded(&mut self, before: Instant, now: Instant) {
-        if now - before > TAKEN {
-            let again = self.pause.filter(|(end, _)| before < *end + TRIAL);
+    fn record_yield(&mut self, before: Instant, now: Instant) {
+        if now - before > CONTENTION_THRESHOLD {
+            let again = self.pause.filter(|(end, _)| before < *end + BACKOFF_WINDOW);
             let length = again.map_or(PAUSE_MIN, |(_, length)| (length * 2).min(PAUSE_MAX));
             self.pause = Some((now + length, length));
         }
@@ -124,69 +124,69 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
     const MOMENT: Duration = Duration::from_micros(500);
     const SLICE: Duration = Duration::from_millis(3);
 
     /// Returns `policy` after two steps at `now`, which start polling.
-    fn polling(mut policy: Policy, now: Instant) -> Policy {
+    fn polling(mut policy: PollPolicy, now: Instant) -> PollPolicy {
         policy.step(now);
         policy.step(now);
         policy
     }
 
     #[test]
-    fn it_polls_between_close_steps_and_for_a_moment_after_the_last() {
-        let (mut policy, start) = (Policy::default(), Instant::now());
+    fn polls_between_close_steps_and_briefly_after_the_last() {
+        let (mut policy, start) = (PollPolicy::default(), Instant::now());
         policy.step(start);
-        assert!(!policy.polls(start), "one step is no exchange");
-        policy.step(start + CLOSE);
-        assert!(!policy.polls(start + CLOSE), "nor are rare ones");
-        let last = start + CLOSE + MOMENT;
+        assert!(!policy.should_poll(start), "one step is no exchange");
+        policy.step(start + POLL_WINDOW);
+        assert!(!policy.should_poll(start + POLL_WINDOW), "nor are rare ones");
+        let last = start + POLL_WINDOW + MOMENT;
         policy.step(last);
-        policy.yielded(last, last + MOMENT);
-        assert!(policy.polls(last + MOMENT), "others may have the core for a moment");
-        assert!(!policy.polls(last + CLOSE));
+        policy.record_yield(last, last + MOMENT);
+        assert!(policy.should_poll(last + MOMENT), "others may have the core for a moment");
+        assert!(!policy.should_poll(last + POLL_WINDOW));
     }
 
     #[test]
-    fn on_a_busy_host_it_pauses_ever_longer_and_forgets_that_on_a_calm_one() {
-        let (mut policy, mut now) = (Policy::default(), Instant::now());
+    fn pause_doubles_under_contention_and_resets_afterwards() {
+        let (mut policy, mut now) = (PollPolicy::default(), Instant::now());
         for pause in [10, 20, 40, 80, 160, 320, 640, 1280, 2000, 2000].map(Duration::from_millis) {
-            policy.yielded(now, now + SLICE);
+            policy.record_yield(now, now + SLICE);
             now += SLICE + pause;
             policy = polling(policy, now - MOMENT);
-            assert!(!policy.polls(now - MOMENT) && policy.polls(now), "{pause:?}");
+            assert!(!policy.should_poll(now - MOMENT) && policy.should_poll(now), "{pause:?}");
         }
-        now += TRIAL;
-        policy.yielded(now, now + SLICE);
+        now += BACKOFF_WINDOW;
+        policy.record_yield(now, now + SLICE);
         now += SLICE + PAUSE_MIN;
-        assert!(polling(policy, now).polls(now));
+        assert!(polling(policy, now).should_poll(now));
     }
 
     fn runtime(polls: impl Fn() -> bool + Send + Sync + 'static) -> Runtime {
-        polling_while(Builder::new_multi_thread().worker_threads(1).enable_all(), polls).unwrap()
+        build_polling_runtime(Builder::new_multi_thread().worker_threads(1).enable_all(), polls).unwrap()
     }
 
     #[test]
-    fn a_runtime_that_nobody_wakes_asks_again_after_each_yes() {
+    fn idle_runtime_keeps_polling_while_callback_returns_true() {
         let (ask, asked) = mpsc::sync_channel(1);
         let _runtime = runtime(move || ask.send(()).is_ok());
         for _ in 0..100 {
-            asked.recv_timeout(PATIENCE).expect("it has not gone to sleep");
+            asked.recv_timeout(TIMEOUT).expect("it has not gone to sleep");
         }
         drop(asked);
     }
 
     #[test]
-    fn a_runtime_that_polls_sees_tasks_timers_and_packets_and_ends() {
-        let (runtime, (tell, told)) = (runtime(|| true), mpsc::channel());
+    fn polling_runtime_handles_tasks_timers_packets_and_shutdown() {
+        let (runtime, (sender, receiver)) = (runtime(|| true), mpsc::channel());
         runtime.spawn(async move {
             tokio::time::sleep(MOMENT).await;
             let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
             socket.send_to(b"x", socket.local_addr().unwrap()).await.unwrap();
-            tell.send(socket.recv(&mut [0]).await.unwrap())
+            sender.send(socket.recv(&mut [0]).await.unwrap())
         });
-        assert_eq!(told.recv_timeout(PATIENCE), Ok(1));
+        assert_eq!(receiver.recv_timeout(TIMEOUT), Ok(1));
     }
 }

@@ -14,7 +14,7 @@ use crate::transport;
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of addresses to try for one name, and the delay between successive attempts.
 const ADDRESSES_MAX: usize = 8;
-const HEAD_START: Duration = Duration::from_millis(200);
+const ATTEMPT_DELAY: Duration = Duration::from_millis(200);
 
 /// An error from connecting to a server.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ impl std::fmt::Display for DialError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             DialError::Unreachable(text) | DialError::NotTrusted(text) => f.write_str(text),
-            DialError::Closed(error) => f.write_str(&transport::explain(error)),
+            DialError::Closed(error) => f.write_str(&transport::describe_connection_error(error)),
         }
     }
 }
@@ -53,11 +53,11 @@ pub async fn dial(endpoint: &Endpoint, config: quinn::ClientConfig, address: &st
         .map(|(n, &to)| {
             let config = config.clone();
             async move {
-                tokio::time::sleep(HEAD_START * u32::try_from(n).unwrap_or(0)).await;
+                tokio::time::sleep(ATTEMPT_DELAY * u32::try_from(n).unwrap_or(0)).await;
                 let connecting = endpoint.connect_with(config, to, SERVER_NAME).map_err(|e| DialError::Unreachable(e.to_string()))?;
                 match tokio::time::timeout(patience, connecting).await {
                     Ok(Ok(connection)) => Ok(connection),
-                    Ok(Err(error)) => Err(failed(error)),
+                    Ok(Err(error)) => Err(to_dial_error(error)),
                     Err(_) => Err(DialError::Unreachable(format!("nothing answers at {to} (UDP)"))),
                 }
             }
@@ -75,7 +75,7 @@ pub async fn dial(endpoint: &Endpoint, config: quinn::ClientConfig, address: &st
     Err(worst.unwrap_or_else(|| DialError::Unreachable(format!("{address} resolves to no address"))))
 }
 
-fn failed(error: ConnectionError) -> DialError {
+fn to_dial_error(error: ConnectionError) -> DialError {
     match error {
         // Codes from 0x100 are TLS alerts. A locally raised alert means that we rejected the server.
         ConnectionError::TransportError(e) if (0x100..0x200).contains(&u64::from(e.code)) => DialError::NotTrusted(e.reason),

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_holder_of_the_directory_is_refused() {
+    fn locked_directory_cannot_be_opened_twice() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("deep/raft");
         let first = HostDisk::open(&root).unwrap();

@@ -18,7 +18,7 @@
 use std::io;
 
 /// The environment variable that arms failpoints.
-pub const VARIABLE: &str = "OPTIMUS_FAILPOINTS";
+pub const FAILPOINTS_ENV: &str = "OPTIMUS_FAILPOINTS";
 
 /// The server's failpoints. Arming an unknown name exits the process, so a test cannot wait forever for a misspelt one.
 pub const POINTS: [&str; 15] = [
@@ -61,7 +61,7 @@ pub const AGENT_POINTS: [&str; 12] = [
 /// Evaluates a failpoint. Kills or stops the process if the point is armed with `kill` or `stop` for this hit.
 #[inline]
 pub fn hit(point: &'static str) {
-    let _ = fails(point); // the `error` action is ignored where nothing can fail
+    let _ = try_hit(point); // the `error` action is ignored where nothing can fail
 }
 
 /// Evaluates a failpoint in code that can return an error.
@@ -69,9 +69,9 @@ pub fn hit(point: &'static str) {
 /// # Errors
 /// Fails if the point is armed with `error` for this hit.
 #[inline]
-pub fn fails(point: &'static str) -> io::Result<()> {
+pub fn try_hit(point: &'static str) -> io::Result<()> {
     #[cfg(debug_assertions)]
-    return armed::pass(point);
+    return armed::evaluate(point);
     #[cfg(not(debug_assertions))]
     {
         let _ = point;
@@ -85,7 +85,7 @@ mod armed {
     use std::sync::OnceLock;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use super::{AGENT_POINTS, POINTS, RESTORE_STEP, VARIABLE};
+    use super::{AGENT_POINTS, FAILPOINTS_ENV, POINTS, RESTORE_STEP};
 
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub(super) enum Action {
@@ -98,34 +98,34 @@ mod armed {
     }
 
     #[derive(Debug)]
-    pub(super) struct Armed {
+    pub(super) struct ArmedFailpoint {
         pub point: String,
         pub action: Action,
         /// The hit on which the action triggers, counting from 1.
         pub at: u64,
-        passed: AtomicU64,
+        hits: AtomicU64,
     }
 
-    static ARMED: OnceLock<Vec<Armed>> = OnceLock::new();
+    static ARMED: OnceLock<Vec<ArmedFailpoint>> = OnceLock::new();
 
-    pub(super) fn pass(point: &str) -> io::Result<()> {
-        let armed = ARMED.get_or_init(|| match std::env::var(VARIABLE).map_or(Ok(Vec::new()), |text| parse(&text)) {
+    pub(super) fn evaluate(point: &str) -> io::Result<()> {
+        let armed = ARMED.get_or_init(|| match std::env::var(FAILPOINTS_ENV).map_or(Ok(Vec::new()), |text| parse(&text)) {
             Ok(armed) => armed,
             Err(reason) => {
-                eprintln!("{VARIABLE}: {reason}");
+                eprintln!("{FAILPOINTS_ENV}: {reason}");
                 std::process::exit(2);
             }
         });
         for armed in armed.iter().filter(|a| a.point == point) {
-            if armed.passed.fetch_add(1, Ordering::Relaxed) + 1 == armed.at {
-                armed.act()?;
+            if armed.hits.fetch_add(1, Ordering::Relaxed) + 1 == armed.at {
+                armed.trigger()?;
             }
         }
         Ok(())
     }
 
-    impl Armed {
-        fn act(&self) -> io::Result<()> {
+    impl ArmedFailpoint {
+        fn trigger(&self) -> io::Result<()> {
             let signal = match self.action {
                 Action::Kill => libc::SIGKILL,
                 Action::Stop => libc::SIGSTOP,
@@ -138,7 +138,7 @@ mod armed {
     }
 
     /// Parses a semicolon-separated list of `POINT=ACTION@PASS`.
-    pub(super) fn parse(text: &str) -> Result<Vec<Armed>, String> {
+    pub(super) fn parse(text: &str) -> Result<Vec<ArmedFailpoint>, String> {
         let one = |part: &str| {
             let (point, rest) = part.split_once('=').ok_or_else(|| format!("`{part}` is not POINT=ACTION@PASS"))?;
             let (action, at) = rest.split_once('@').ok_or_else(|| format!("`{part}` does not say at which pass"))?;
@@ -152,7 +152,7 @@ mod armed {
                 other => return Err(format!("`{other}` is not kill, stop or error")),
             };
             let at = at.parse().ok().filter(|at| *at > 0).ok_or_else(|| format!("`{at}` is not a pass, counted from 1"))?;
-            Ok(Armed { point: point.to_owned(), action, at, passed: AtomicU64::new(0) })
+            Ok(ArmedFailpoint { point: point.to_owned(), action, at, hits: AtomicU64::new(0) })
         };
         text.split(';').map(str::trim).filter(|part| !part.is_empty()).map(one).collect()
     }
@@ -172,15 +172,15 @@ mod tests {
     }
 
     #[test]
-    fn what_would_never_act_is_refused() {
+    fn invalid_failpoint_specs_are_rejected() {
         for bad in ["log.before_sink=kill@1", "log.before_sync", "log.before_sync=kill", "apply.before=kill@0", "apply.before=burn@1"] {
             assert!(parse(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
-    fn an_unarmed_point_is_passed() {
+    fn unarmed_failpoint_does_nothing() {
         super::hit("apply.before");
-        super::fails("log.before_sync").unwrap();
+        super::try_hit("log.before_sync").unwrap();
     }
 }

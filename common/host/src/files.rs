@@ -15,20 +15,20 @@ use rustix::fs::FlockOperation;
 pub fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let dir = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let name = path.file_name().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the path names no file"))?;
-    let mut beside = name.to_os_string();
+    let mut temp_path = name.to_os_string();
     // The pid keeps concurrent processes apart. A temporary file left by a crash is overwritten.
-    beside.push(format!(".tmp.{}", std::process::id()));
-    let beside = dir.join(beside);
+    temp_path.push(format!(".tmp.{}", std::process::id()));
+    let temp_path = dir.join(temp_path);
     let written = (|| {
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&beside)?;
+        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&temp_path)?;
         file.set_permissions(fs::Permissions::from_mode(mode))?; // override the umask, or the mode of a leftover file
         file.write_all(bytes)?;
         file.sync_all()?;
-        fs::rename(&beside, path)?;
+        fs::rename(&temp_path, path)?;
         File::open(dir)?.sync_all()
     })();
     if written.is_err() {
-        let _ = fs::remove_file(&beside); // best effort: the write error is the one to report
+        let _ = fs::remove_file(&temp_path); // best effort: the write error is the one to report
     }
     written
 }
@@ -67,12 +67,12 @@ pub fn check_private(path: &Path) -> io::Result<()> {
 
 /// How long a lock may outlive its holder. A forked child shares its parent's locks until it calls `exec`, even if the
 /// parent is killed in the meantime.
-const LOCK_LINGERS: Duration = Duration::from_secs(1);
+const LOCK_LINGER_TIME: Duration = Duration::from_secs(1);
 
 /// Locks an open file or directory until it is closed. Returns false if another process holds the lock. Retries for up
 /// to a second, in case the holder was just killed.
 pub fn lock(file: impl AsFd) -> io::Result<bool> {
-    let end = Instant::now() + LOCK_LINGERS;
+    let end = Instant::now() + LOCK_LINGER_TIME;
     loop {
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(true),
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_optimus_on_the_same_directory_is_told_who_runs() {
+    fn second_lock_on_data_dir_reports_holder_pid() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         let held = DataDirLock::acquire(&data).unwrap();
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_that_outlives_its_holder_for_a_moment_is_waited_for() {
+    fn lock_waits_for_lingering_holder() {
         let dir = tempfile::tempdir().unwrap();
         let open = || File::open(dir.path()).unwrap();
         let held = open();

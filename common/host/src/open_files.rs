@@ -10,7 +10,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Raises the soft limit to the hard limit on the first call. Returns the original soft limit for use in child
 /// processes, or `None` if it was unlimited.
-pub fn raise() -> Option<u64> {
+pub fn raise_limit() -> Option<u64> {
     static BEFORE: OnceLock<Option<u64>> = OnceLock::new();
     *BEFORE.get_or_init(|| {
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
@@ -26,9 +26,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_raised_to_what_is_allowed_and_what_was_before_stays_known() {
+    fn limit_is_raised_to_maximum_and_original_is_returned() {
         let before = getrlimit(Resource::Nofile).current;
-        assert_eq!([raise(), raise()], [before; 2]);
+        assert_eq!([raise_limit(), raise_limit()], [before; 2]);
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
         assert_eq!(current, maximum);
     }

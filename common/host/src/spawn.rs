@@ -14,35 +14,40 @@ use tokio_util::task::TaskTracker;
 
 /// Initial and maximum backoff before restarting a loop that panicked. The backoff resets once the loop has run for
 /// longer than the maximum.
-const PAUSE_FIRST: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const BACKOFF_INITIAL: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
 /// Returns the number of panics in this process's background tasks. Each one is a bug.
-pub fn panics() -> u64 {
+pub fn panic_count() -> u64 {
     PANICS.load(Ordering::Relaxed)
 }
 
 /// Runs an essential loop until it returns, restarting it with backoff after a panic unless `end` is cancelled.
 /// In-memory state is lost on a restart, so use this only for loops that recompute their decisions from the current
 /// state.
-pub async fn keep_up<F: Future<Output = ()>>(name: &'static str, clock: &dyn Clock, end: &CancellationToken, mut begin: impl FnMut() -> F) {
-    let mut pause = PAUSE_FIRST;
+pub async fn restart_on_panic<F: Future<Output = ()>>(
+    name: &'static str,
+    clock: &dyn Clock,
+    end: &CancellationToken,
+    mut begin: impl FnMut() -> F,
+) {
+    let mut pause = BACKOFF_INITIAL;
     loop {
         let began = clock.monotonic();
         if AssertUnwindSafe(Box::pin(begin())).catch_unwind().await.is_ok() {
             return;
         }
         PANICS.fetch_add(1, Ordering::Relaxed);
-        if clock.monotonic().saturating_sub(began) > PAUSE_MAX {
-            pause = PAUSE_FIRST;
+        if clock.monotonic().saturating_sub(began) > BACKOFF_MAX {
+            pause = BACKOFF_INITIAL;
         }
         tracing::error!(task = name, ?pause, "a background loop panicked, which is a fault of ours; it begins again after a pause");
         if end.run_until_cancelled(clock.sleep(pause)).await.is_none() {
             return;
         }
-        pause = (pause * 2).min(PAUSE_MAX);
+        pause = (pause * 2).min(BACKOFF_MAX);
     }
 }
 
@@ -90,34 +95,34 @@ mod tests {
     use crate::clock::HostClock;
 
     #[tokio::test]
-    async fn a_loop_that_panics_begins_again_until_it_ends_or_shall() {
-        let (end, runs, before) = (CancellationToken::new(), AtomicU32::new(0), panics());
+    async fn panicking_loop_restarts_until_it_returns_or_is_cancelled() {
+        let (end, runs, before) = (CancellationToken::new(), AtomicU32::new(0), panic_count());
         let shaky = || async {
             assert!(runs.fetch_add(1, Ordering::Relaxed) >= 2, "on purpose");
         };
-        keep_up("shaky", &HostClock, &end, shaky).await;
+        restart_on_panic("shaky", &HostClock, &end, shaky).await;
         assert_eq!(runs.load(Ordering::Relaxed), 3);
-        assert!(panics() >= before + 2);
+        assert!(panic_count() >= before + 2);
         async fn broken() {
             panic!("on purpose");
         }
         end.cancel();
-        keep_up("broken", &HostClock, &end, broken).await;
+        restart_on_panic("broken", &HostClock, &end, broken).await;
     }
 
     #[tokio::test]
-    async fn tasks_are_joined_and_a_panic_stays_inside() {
+    async fn tasks_are_joined_and_panics_are_contained() {
         let tasks = Tasks::new();
-        let (tell, told) = tokio::sync::oneshot::channel::<()>();
+        let (sender, receiver) = tokio::sync::oneshot::channel::<()>();
         tasks.spawn("boom", Box::pin(async { panic!("on purpose") }));
         tasks.spawn(
             "waits",
             Box::pin(async move {
-                let _ = told.await;
+                let _ = receiver.await;
             }),
         );
         assert!(!tasks.join(Duration::from_millis(20)).await, "one task still waits");
-        let _ = tell.send(());
+        let _ = sender.send(());
         assert!(tasks.join(Duration::from_secs(10)).await);
         assert_eq!(tasks.running(), 0);
     }

@@ -59,9 +59,9 @@ pub fn init(options: &Options) -> Result<(), TelemetryError> {
 }
 
 /// Displays an error with its sources, for example `failed to write X: permission denied`.
-pub struct Chain<'a>(pub &'a (dyn Error + 'static));
+pub struct ErrorChain<'a>(pub &'a (dyn Error + 'static));
 
-impl fmt::Display for Chain<'_> {
+impl fmt::Display for ErrorChain<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)?;
         let mut cause = self.0.source();
@@ -83,6 +83,6 @@ mod tests {
         #[error("failed to open the ledger")]
         struct Outer(#[source] std::io::Error);
         let error = Outer(std::io::Error::other("disk on fire"));
-        assert_eq!(Chain(&error).to_string(), "failed to open the ledger: disk on fire");
+        assert_eq!(ErrorChain(&error).to_string(), "failed to open the ledger: disk on fire");
     }
 }

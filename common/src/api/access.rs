@@ -3,22 +3,23 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::cidr::Cidr;
 use crate::ids::{KeyId, Name, SessionId};
-use crate::network::Network;
-use crate::people::UserName;
 use crate::secret::SecretValue;
 use crate::time::{Span, Timestamp};
+use crate::user_name::UserName;
 
 /// The scope of a role or API key: the whole cluster (neither field is set), a project, or one of its environments.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Place {
+#[schema(as = Place)]
+pub struct AccessScope {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<Name>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub environment: Option<Name>,
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for AccessScope {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match (&self.project, &self.environment) {
             (None, _) => f.write_str("everything"),
@@ -61,7 +62,8 @@ pub struct TokenRequest {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct TokenAnswer {
+#[schema(as = TokenAnswer)]
+pub struct AccessTokenResponse {
     pub user: UserName,
     /// The token for `Authorization: Bearer`. Valid for ten minutes.
     #[schema(value_type = String, format = Password)]
@@ -81,7 +83,8 @@ pub struct TokenAnswer {
 
 /// The identity of the caller.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct Me {
+#[schema(as = Me)]
+pub struct CallerIdentity {
     /// Unset for root on the server's host, the admin token, or a browser session opened with that token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<UserName>,
@@ -90,17 +93,18 @@ pub struct Me {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<ApiKey>,
     /// The caller's roles and their scopes. An API key may be restricted further.
-    pub roles: Vec<HeldRole>,
+    pub roles: Vec<RoleGrant>,
     /// The permissions that the caller has cluster-wide, in every project.
     pub permissions: Vec<String>,
 }
 
 /// A role that a user has in a scope.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct HeldRole {
+#[schema(as = HeldRole)]
+pub struct RoleGrant {
     pub role: Name,
     #[serde(flatten)]
-    pub at: Place,
+    pub at: AccessScope,
     /// The group through which the user has the role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
@@ -129,7 +133,7 @@ pub struct User {
     pub provider: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    pub roles: Vec<HeldRole>,
+    pub roles: Vec<RoleGrant>,
     pub created_at: Timestamp,
 }
 
@@ -185,7 +189,7 @@ pub struct Binding {
     pub group: Option<String>,
     pub role: Name,
     #[serde(flatten)]
-    pub at: Place,
+    pub at: AccessScope,
     pub since: Timestamp,
 }
 
@@ -216,10 +220,10 @@ pub struct ApiKey {
     pub permissions: Option<Vec<String>>,
     /// The scopes that the key is restricted to. If empty, it works wherever its user has access.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub places: Vec<Place>,
+    pub places: Vec<AccessScope>,
     /// The networks that the key is accepted from. If empty, any address is allowed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub networks: Vec<Network>,
+    pub networks: Vec<Cidr>,
     pub created_at: Timestamp,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Timestamp>,
@@ -239,17 +243,18 @@ pub struct KeyRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub permissions: Option<Vec<String>>,
     #[serde(default)]
-    pub places: Vec<Place>,
+    pub places: Vec<AccessScope>,
     /// Accept the key only from these networks (`10.0.0.0/8`) or addresses. If empty, any address is allowed.
     #[serde(default)]
-    pub networks: Vec<Network>,
+    pub networks: Vec<Cidr>,
     /// How long the key is valid. If unset, it is valid until revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<Span>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct KeyAnswer {
+#[schema(as = KeyAnswer)]
+pub struct CreateKeyResponse {
     /// The secret key, for `Authorization: Bearer`. It is returned only once.
     #[schema(value_type = String, format = Password)]
     #[serde(serialize_with = "crate::secret::sent")]
@@ -282,7 +287,7 @@ pub struct AccessCheck {
     pub reason: String,
     /// The role that grants the permission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub by: Option<HeldRole>,
+    pub by: Option<RoleGrant>,
 }
 
 /// The signed head of the audit log.

@@ -17,11 +17,11 @@ pub struct Analytics {
     /// Error responses by kind: `malformed`, `denied`, `not_found`, `conflict`, `limited`, `unavailable` or `fault`.
     pub errors: BTreeMap<String, u64>,
     /// Statistics per route, ordered by total time spent, highest first.
-    pub routes: Vec<RouteFigures>,
+    pub routes: Vec<RouteStats>,
     /// The slowest requests, slowest first.
     pub slowest: Vec<SlowRequest>,
     /// The clients with the most requests, identified by credential, or by address if unauthenticated.
-    pub clients: Vec<ClientFigures>,
+    pub clients: Vec<ClientStats>,
     /// The number of open WebSocket connections.
     pub streams: u64,
     /// The circuit breakers that are not closed, for peers that failed to respond.
@@ -29,7 +29,8 @@ pub struct Analytics {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct RouteFigures {
+#[schema(as = RouteFigures)]
+pub struct RouteStats {
     pub method: String,
     /// The route, such as `/v1/workloads`. `console` covers the console's files, and `unmatched` covers unknown paths.
     pub route: String,
@@ -54,7 +55,8 @@ pub struct SlowRequest {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct ClientFigures {
+#[schema(as = ClientFigures)]
+pub struct ClientStats {
     pub client: String,
     pub requests: u64,
     pub errors: u64,

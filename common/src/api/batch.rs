@@ -43,7 +43,8 @@ pub enum BatchMethod {
 
 /// The result of each change, in order. Skipped changes have no result.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct BatchAnswer {
+#[schema(as = BatchAnswer)]
+pub struct BatchResponse {
     pub results: Vec<BatchResult>,
 }
 

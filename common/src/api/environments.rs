@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::v1::{Deployment, PlanAnswer, ReasonView, ReleaseOrigin, SpecChange};
+use super::v1::{Deployment, PlanResponse, ReasonView, ReleaseOrigin, SpecChange};
 use crate::environment::EnvironmentRules;
 use crate::ids::{Name, WorkloadKey};
 use crate::time::Timestamp;
@@ -134,7 +134,8 @@ pub struct PromoteRequest {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct PromoteAnswer {
+#[schema(as = PromoteAnswer)]
+pub struct PromoteResponse {
     /// The release that was promoted for each workload.
     pub releases: BTreeMap<Name, ReleaseOrigin>,
     pub deployments: Vec<Deployment>,
@@ -145,6 +146,6 @@ pub struct PromoteAnswer {
     pub warnings: Vec<String>,
     /// The plan, for a dry run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub plan: Option<PlanAnswer>,
+    pub plan: Option<PlanResponse>,
     pub index: u64,
 }

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::ids::Name;
-use crate::people::UserName;
 use crate::secret::SecretValue;
 use crate::time::Timestamp;
+use crate::user_name::UserName;
 
 /// The available login methods, in addition to user name and password.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -26,7 +26,8 @@ pub struct LoginOption {
 /// A started single sign-on login. Redirect the browser to `url`. The provider sends it back to `/login`, which passes
 /// `code` and `state` to `POST /v1/sessions`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct LoginBegun {
+#[schema(as = LoginBegun)]
+pub struct LoginRedirect {
     pub url: String,
 }
 
@@ -100,7 +101,8 @@ pub struct DeviceLogin {
 /// An approved device login. The program has five minutes to claim its session by sending `device_secret` to `POST
 /// /v1/tokens`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct DeviceAdmitted {
+#[schema(as = DeviceAdmitted)]
+pub struct DeviceLoginApproval {
     pub user: UserName,
 }
 

@@ -14,18 +14,18 @@ use crate::time::{Span, Timestamp};
 pub const PROTOCOL: &str = "optimus.v1+json";
 
 /// The number of log indexes in an epoch. A cluster restore skips at least this many (ADR 0009).
-const EPOCH: u64 = 1_000_000_000;
+const EPOCH_LENGTH: u64 = 1_000_000_000;
 
 /// Returns the epoch of a log index. A new epoch begins when the cluster is restored, and otherwise perhaps once in
 /// several years.
 pub fn epoch_of(index: u64) -> u64 {
-    index / EPOCH
+    index / EPOCH_LENGTH
 }
 
 /// A message from the client.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
-pub enum FromClient {
+pub enum StreamClientMessage {
     /// The first message. If `subscriber` is set, the cluster stores that subscriber's position in `events`.
     Hello {
         /// The client's name and version, for the server's log.
@@ -77,7 +77,7 @@ pub enum Since {
 /// A message from the server. `seq` is an index in the replicated log, so it has the same meaning on every server.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-pub enum FromServer<T = serde_json::Value> {
+pub enum StreamServerMessage<T = serde_json::Value> {
     Welcome {
         session: String,
         epoch: u64,
@@ -221,9 +221,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_clients_may_say() {
-        let read = |text: &str| serde_json::from_str::<FromClient>(text);
-        let sub = |since| FromClient::Sub { channel: "nodes".into(), since, tail: None, max_hz: None };
+    fn client_messages_are_parsed_strictly() {
+        let read = |text: &str| serde_json::from_str::<StreamClientMessage>(text);
+        let sub = |since| StreamClientMessage::Sub { channel: "nodes".into(), since, tail: None, max_hz: None };
         assert_eq!(read(r#"{"type":"sub","channel":"nodes"}"#).unwrap(), sub(Since::Snapshot));
         assert_eq!(read(r#"{"type":"sub","channel":"nodes","since":"now"}"#).unwrap(), sub(Since::Now));
         let after = r#"{"type":"sub","channel":"nodes","since":{"epoch":0,"seq":12}}"#;
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_cluster_is_of_another_epoch() {
+    fn restore_starts_a_new_epoch() {
         let lost = 123;
         assert_ne!(epoch_of(lost), epoch_of(lost + 1_000_000_000));
         assert_eq!(epoch_of(lost), epoch_of(lost + 1000));

@@ -65,7 +65,7 @@ pub struct UsageRow {
     pub node_name: String,
     /// Unset if the row is for the node itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub allocation: Option<UsageCopy>,
+    pub allocation: Option<UsageAllocation>,
     /// The age of the sample.
     pub age: Span,
     /// CPU usage since the previous sample. Unset for the first sample.
@@ -83,7 +83,8 @@ pub struct UsageRow {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct UsageCopy {
+#[schema(as = UsageCopy)]
+pub struct UsageAllocation {
     pub id: AllocId,
     /// The replica name, for example `web-0`.
     pub name: String,

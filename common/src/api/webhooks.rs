@@ -9,13 +9,14 @@ use crate::secret::SecretValue;
 use crate::time::Timestamp;
 
 /// The default event filter of a webhook. It matches events that may need a user's attention.
-pub const WORTH_TELLING: &str = "kind = deployment_ended OR kind = deployment_held OR kind = node_down OR kind = node_up \
+pub const DEFAULT_WEBHOOK_FILTER: &str = "kind = deployment_ended OR kind = deployment_held OR kind = node_down OR kind = node_up \
      OR (reason:* AND (kind = run_ended OR kind = build)) OR (kind = backup AND (message:failed OR message:longer))";
 
 /// The payload format of a webhook.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum WebhookForm {
+#[schema(as = WebhookForm)]
+pub enum WebhookFormat {
     /// A structured JSON body (`WebhookBody`), for programs.
     #[default]
     Json,
@@ -30,7 +31,7 @@ pub struct Webhook {
     pub name: Name,
     /// The host of the webhook URL. The full URL is secret and is never returned.
     pub host: String,
-    pub form: WebhookForm,
+    pub form: WebhookFormat,
     pub filter: String,
     pub changed_at: Timestamp,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -51,7 +52,7 @@ pub struct WebhookRequest {
     #[serde(serialize_with = "crate::secret::sent")]
     pub url: SecretValue,
     #[serde(default)]
-    pub form: WebhookForm,
+    pub form: WebhookFormat,
     /// The events to deliver, in list filter syntax: `kind = deployment_ended AND subject = "shop/prod/*"`. The default
     /// covers deployments that end or wait for a user, nodes that go down or come up, and failed runs, builds and
     /// backups.
@@ -80,7 +81,8 @@ pub struct WebhookBody {
 
 /// The result of a test delivery.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct WebhookTested {
+#[schema(as = WebhookTested)]
+pub struct WebhookTestResult {
     pub taken: bool,
     /// The reason why the delivery failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -8,7 +8,7 @@ pub const DIRECTORIES_MAX: usize = 16;
 /// Maximum path length. The encoded path must fit in a file name, with space for a suffix.
 pub const PATH_MAX: usize = 200;
 /// Maximum number of path characters used in a volume name.
-const VOLUME_MAX: usize = 40;
+const VOLUME_NAME_MAX: usize = 40;
 
 /// Validates a directory path. The error is a message for the user.
 pub fn check(path: &str) -> Result<(), String> {
@@ -18,20 +18,20 @@ pub fn check(path: &str) -> Result<(), String> {
 }
 
 /// Returns the top-level snapshot entry name for a directory.
-pub fn name_of(path: &str) -> String {
+pub fn to_entry_name(path: &str) -> String {
     path.replace('/', "@")
 }
 
 /// Returns the directory path for a top-level snapshot entry, or `None` if the entry is a volume.
-pub fn path_of(name: &str) -> Option<String> {
+pub fn from_entry_name(name: &str) -> Option<String> {
     name.starts_with('@').then(|| name.replace('@', "/"))
 }
 
 /// Returns the volume name for a directory that is restored into a new volume.
-pub fn volume_of(path: &str) -> Name {
+pub fn to_volume_name(path: &str) -> Name {
     let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
     let text: String = path.chars().map(plain).collect();
-    let end = text.get(text.len().saturating_sub(VOLUME_MAX)..).unwrap_or_default();
+    let end = text.get(text.len().saturating_sub(VOLUME_NAME_MAX)..).unwrap_or_default();
     let name = end.trim_start_matches(|c: char| !c.is_ascii_lowercase()).trim_end_matches('-');
     Name::new(name).unwrap_or_else(|_| Name::new("directory").expect("a word"))
 }
@@ -42,25 +42,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_one_name_in_a_snapshot_and_a_volume_beside() {
+    fn directory_round_trips_through_entry_name() {
         for path in ["/srv", "/srv/my data/ü", "/var/lib/app-1.2"] {
             assert_eq!(check(path), Ok(()));
-            assert_eq!(path_of(&name_of(path)).as_deref(), Some(path));
-            assert!(!name_of(path).contains('/'));
+            assert_eq!(from_entry_name(&to_entry_name(path)).as_deref(), Some(path));
+            assert!(!to_entry_name(path).contains('/'));
         }
-        assert_eq!(path_of("data"), None);
+        assert_eq!(from_entry_name("data"), None);
         for bad in ["", "/", "srv", "/srv/", "/srv//a", "/srv/../etc", "/srv/.", "/a@b", "/a\nb", &format!("/{}", "x".repeat(PATH_MAX))] {
             assert!(check(bad).is_err(), "{bad:?}");
         }
     }
 
     #[test]
-    fn every_directory_has_the_name_of_a_volume() {
-        assert_eq!(volume_of("/srv/My data 2").as_str(), "srv-my-data-2");
-        assert_eq!(volume_of("/1/2").as_str(), "directory");
-        let long = volume_of(&format!("/srv/{}/end", "long-".repeat(20)));
+    fn every_directory_maps_to_a_valid_volume_name() {
+        assert_eq!(to_volume_name("/srv/My data 2").as_str(), "srv-my-data-2");
+        assert_eq!(to_volume_name("/1/2").as_str(), "directory");
+        let long = to_volume_name(&format!("/srv/{}/end", "long-".repeat(20)));
         assert!(long.as_str().ends_with("long-end") || long.as_str().ends_with("long--end"), "{long}");
-        assert!(long.as_str().len() <= VOLUME_MAX);
+        assert!(long.as_str().len() <= VOLUME_NAME_MAX);
         // The name must still be valid with the restore suffix.
         assert!(Name::new(format!("{long}-restored-1234567890")).is_ok());
     }

@@ -88,13 +88,13 @@ impl Image {
 
 #[derive(Debug, Default)]
 struct State {
-    now: Image,
+    visible: Image,
     durable: Image,
     pending: Vec<Change>,
     journal: Option<Vec<Change>>,
     next_file: u64,
     /// Incremented at each crash, to invalidate handles that were opened before it.
-    life: u64,
+    generation: u64,
     changes: u64,
     syncs: u64,
     fail_sync: Option<u64>,
@@ -106,7 +106,7 @@ struct State {
 impl State {
     fn used(&self) -> u64 {
         // An unlinked file frees its space immediately, as if its last handle were closed.
-        self.now.names.values().filter_map(|file| self.now.files.get(file)).map(|f| f.len() as u64).sum()
+        self.visible.names.values().filter_map(|file| self.visible.files.get(file)).map(|f| f.len() as u64).sum()
     }
 
     /// Counts a mutation. Fails if the power is cut at or before this mutation.
@@ -127,27 +127,27 @@ impl State {
             self.next_file = self.next_file.max(file + 1); // the change may come from another disk's journal
         }
         match &change {
-            Change::SyncData { file } => self.settle_file(*file),
-            Change::SyncDir => self.settle(|c| matches!(c, Change::Create { .. } | Change::Remove { .. } | Change::Rename { .. })),
+            Change::SyncData { file } => self.persist_file(*file),
+            Change::SyncDir => self.persist(|c| matches!(c, Change::Create { .. } | Change::Remove { .. } | Change::Rename { .. })),
             _ => {
-                self.now.apply(&change);
+                self.visible.apply(&change);
                 self.pending.push(change);
             }
         }
     }
 
-    fn settle(&mut self, covered: impl Fn(&Change) -> bool) {
+    fn persist(&mut self, covered: impl Fn(&Change) -> bool) {
         // Filter in place, because a file that is never synced can accumulate many pending writes.
         for change in self.pending.extract_if(.., |change| covered(change)) {
             self.durable.apply(&change);
         }
     }
 
-    fn settle_file(&mut self, file: u64) {
+    fn persist_file(&mut self, file: u64) {
         let of_file = |c: &mut Change| matches!(c, Change::Write { file: f, .. } | Change::SetLen { file: f, .. } if *f == file);
         let covered: Vec<Change> = self.pending.extract_if(.., of_file).collect();
         let written: usize = covered.iter().map(|c| if let Change::Write { data, .. } = c { data.len() } else { 0 }).sum();
-        match self.now.files.get(&file).filter(|content| written >= content.len()) {
+        match self.visible.files.get(&file).filter(|content| written >= content.len()) {
             // The whole file was written, as with a snapshot. Share the visible content instead of replaying the
             // writes.
             Some(content) => {
@@ -201,7 +201,7 @@ impl MemDisk {
     pub fn fork(&self) -> Self {
         let s = self.lock();
         let copy = State {
-            now: s.now.clone(),
+            visible: s.visible.clone(),
             durable: s.durable.clone(),
             pending: s.pending.clone(),
             next_file: s.next_file,
@@ -233,8 +233,8 @@ impl MemDisk {
         }
         let reachable: Vec<u64> = s.durable.names.values().copied().collect();
         s.durable.files.retain(|file, _| reachable.contains(file));
-        s.now = s.durable.clone();
-        s.life += 1;
+        s.visible = s.durable.clone();
+        s.generation += 1;
         (s.off, s.fail_sync, s.power_off_at, s.capacity) = (false, None, None, None);
     }
 
@@ -262,8 +262,8 @@ impl MemDisk {
     /// Returns `NotFound` if the file does not exist, and `InvalidInput` if it is too short.
     pub fn corrupt(&self, name: &str, offset: u64, mask: u8) -> io::Result<()> {
         let mut s = self.lock();
-        let file = *s.now.names.get(name).ok_or_else(|| not_found(name))?;
-        let State { now, durable, .. } = &mut *s;
+        let file = *s.visible.names.get(name).ok_or_else(|| not_found(name))?;
+        let State { visible: now, durable, .. } = &mut *s;
         for image in [now, durable] {
             let Some(content) = image.files.get_mut(&file) else { continue };
             let byte = Arc::make_mut(content).get_mut(offset as usize);
@@ -316,7 +316,7 @@ impl Disk for MemDisk {
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
         check_name(name)?;
         let mut s = self.lock();
-        let file = match s.now.names.get(name) {
+        let file = match s.visible.names.get(name) {
             Some(&file) => file,
             None => {
                 s.tick()?;
@@ -325,16 +325,16 @@ impl Disk for MemDisk {
                 file
             }
         };
-        Ok(Box::new(MemFile { state: self.state.clone(), file, life: s.life }))
+        Ok(Box::new(MemFile { state: self.state.clone(), file, generation: s.generation }))
     }
 
     fn exists(&self, name: &str) -> io::Result<bool> {
-        Ok(self.lock().now.names.contains_key(name))
+        Ok(self.lock().visible.names.contains_key(name))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut s = self.lock();
-        if !s.now.names.contains_key(name) {
+        if !s.visible.names.contains_key(name) {
             return Err(not_found(name));
         }
         s.tick()?;
@@ -345,7 +345,7 @@ impl Disk for MemDisk {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         check_name(to)?;
         let mut s = self.lock();
-        if !s.now.names.contains_key(from) {
+        if !s.visible.names.contains_key(from) {
             return Err(not_found(from));
         }
         s.tick()?;
@@ -354,7 +354,7 @@ impl Disk for MemDisk {
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        Ok(self.lock().now.names.keys().cloned().collect())
+        Ok(self.lock().visible.names.keys().cloned().collect())
     }
 
     fn sync_dir(&self) -> io::Result<()> {
@@ -376,13 +376,13 @@ fn sync(s: &mut State, change: Change) -> io::Result<()> {
 struct MemFile {
     state: Arc<Mutex<State>>,
     file: u64,
-    life: u64,
+    generation: u64,
 }
 
 impl MemFile {
     fn lock(&self) -> io::Result<MutexGuard<'_, State>> {
         let s = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if s.life != self.life {
+        if s.generation != self.generation {
             return Err(io::Error::other("file was opened before the simulated crash"));
         }
         Ok(s)
@@ -391,12 +391,12 @@ impl MemFile {
 
 impl DiskFile for MemFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.lock()?.now.files.get(&self.file).map_or(0, |f| f.len() as u64))
+        Ok(self.lock()?.visible.files.get(&self.file).map_or(0, |f| f.len() as u64))
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
         let s = self.lock()?;
-        let content: &[u8] = s.now.files.get(&self.file).map_or(&[], |f| f.as_slice());
+        let content: &[u8] = s.visible.files.get(&self.file).map_or(&[], |f| f.as_slice());
         let from = usize::try_from(offset).ok().and_then(|start| content.get(start..start.checked_add(into.len())?));
         into.copy_from_slice(from.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
@@ -404,7 +404,7 @@ impl DiskFile for MemFile {
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let mut s = self.lock()?;
-        let len = s.now.files.get(&self.file).map_or(0, |f| f.len() as u64);
+        let len = s.visible.files.get(&self.file).map_or(0, |f| f.len() as u64);
         let grows = (offset + data.len() as u64).saturating_sub(len);
         if s.capacity.is_some_and(|limit| grows > 0 && s.used() + grows > limit) {
             return Err(io::ErrorKind::StorageFull.into());
@@ -416,7 +416,7 @@ impl DiskFile for MemFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut s = self.lock()?;
-        let grows = len.saturating_sub(s.now.files.get(&self.file).map_or(0, |f| f.len() as u64));
+        let grows = len.saturating_sub(s.visible.files.get(&self.file).map_or(0, |f| f.len() as u64));
         if s.capacity.is_some_and(|limit| grows > 0 && s.used() + grows > limit) {
             return Err(io::ErrorKind::StorageFull.into());
         }

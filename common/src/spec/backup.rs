@@ -5,16 +5,16 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::check::Rules;
+use super::check::Validator;
 use super::error::{nearest, printable};
-use super::job::{Missed, Schedule};
+use super::job::{MissedRunPolicy, Schedule};
 use super::node::{Node, Value};
 use super::placement::Placement;
-use super::read::{Fields, Reader};
-use super::types::{Io, Run};
-use super::window::Window;
+use super::read::{Fields, SpecReader};
+use super::types::{CommandLine, Io};
+use super::window::DailyWindow;
+use crate::backup::destination::BackupDestination;
 use crate::backup::directory::{self, DIRECTORIES_MAX};
-use crate::backup::place::Place;
 use crate::ids::Name;
 use crate::time::{Span, Timestamp};
 use crate::units::{Bytes, Millicores};
@@ -33,7 +33,7 @@ pub struct BackupPolicy {
     pub schedule: Option<Schedule>,
     /// The time of day during which automatic operations may start. Operations that fall due outside it wait.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub window: Option<Window>,
+    pub window: Option<DailyWindow>,
     /// The volumes to back up. If empty, all of the workload's volumes are backed up.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Name>,
@@ -47,14 +47,14 @@ pub struct BackupPolicy {
     /// Paths in the backup to exclude. An excluded directory is stored empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exclude: Vec<String>,
-    pub keep: KeepBackups,
+    pub keep: RetentionPolicy,
     pub consistency: Consistency,
     /// A command to run in a replica before the backup. If it fails, the backup fails.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pre: Option<Run>,
+    pub pre: Option<CommandLine>,
     /// A command to run in a replica after the backup, even if the backup failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub post: Option<Run>,
+    pub post: Option<CommandLine>,
     /// The destination: a directory on the node (for example on another disk), `node:NAME` for another node, or
     /// `s3://BUCKET/PREFIX`. Defaults to a directory next to the volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -64,16 +64,16 @@ pub struct BackupPolicy {
     pub copies_to: Vec<String>,
     /// Also archive the WAL of this kind of database, for point-in-time recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub continuous: Option<Continuous>,
+    pub continuous: Option<ContinuousDatabase>,
     /// Back up the output of this command, run in a replica, instead of volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub dump: Option<Run>,
+    pub dump: Option<CommandLine>,
     /// The command that restores the output of `dump`, which it reads from stdin.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub load: Option<Run>,
+    pub load: Option<CommandLine>,
     /// Periodic restore drills, which verify that backups can be restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub drill: Option<Drill>,
+    pub drill: Option<DrillPolicy>,
     /// The recovery point objective: the maximum age of the newest backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rpo: Option<Span>,
@@ -93,7 +93,7 @@ pub struct BackupPolicy {
 impl BackupPolicy {
     /// Returns the part of the policy that needs a restart to change, which is the WAL archiving setup. Returns `None`
     /// without WAL archiving.
-    pub(super) fn lasting(&self) -> Option<BackupPolicy> {
+    pub(super) fn restart_fields(&self) -> Option<BackupPolicy> {
         let (continuous, to, volumes) = (self.continuous, self.to.clone(), self.volumes.clone());
         continuous.is_some().then(|| BackupPolicy { continuous, to, volumes, ..BackupPolicy::default() })
     }
@@ -102,7 +102,8 @@ impl BackupPolicy {
 /// The kind of database whose WAL is archived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum Continuous {
+#[schema(as = Continuous)]
+pub enum ContinuousDatabase {
     /// PostgreSQL, which hands its WAL to the agent itself.
     Postgres,
     /// SQLite. The agent finds the databases in the volumes and reads their WAL.
@@ -111,19 +112,20 @@ pub enum Continuous {
 
 /// The settings for restore drills, which verify that backups can be restored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Drill {
+#[schema(as = Drill)]
+pub struct DrillPolicy {
     pub every: Span,
     /// A command that verifies the restored data. It runs like a replica of the workload, without its ports. If unset,
     /// a complete restore counts as success.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub check: Option<Run>,
+    pub check: Option<CommandLine>,
     /// The timeout for the check.
     pub within: Span,
 }
 
-impl Default for Drill {
+impl Default for DrillPolicy {
     fn default() -> Self {
-        Drill { every: Span::secs(7 * 24 * 3600), check: None, within: Span::secs(1800) }
+        DrillPolicy { every: Span::secs(7 * 24 * 3600), check: None, within: Span::secs(1800) }
     }
 }
 
@@ -144,7 +146,8 @@ pub enum Consistency {
 
 /// The retention policy. A backup is kept if any rule selects it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct KeepBackups {
+#[schema(as = KeepBackups)]
+pub struct RetentionPolicy {
     /// Keep this many of the newest backups.
     pub last: u32,
     /// Keep the last backup of each of this many hours that have one. `daily`, `weekly`, `monthly` and `yearly` work
@@ -159,9 +162,9 @@ pub struct KeepBackups {
     pub within: Option<Span>,
 }
 
-impl Default for KeepBackups {
+impl Default for RetentionPolicy {
     fn default() -> Self {
-        KeepBackups { last: 3, hourly: 0, daily: 7, weekly: 4, monthly: 6, yearly: 0, within: None }
+        RetentionPolicy { last: 3, hourly: 0, daily: 7, weekly: 4, monthly: 6, yearly: 0, within: None }
     }
 }
 
@@ -172,8 +175,8 @@ pub fn month_of(at: Timestamp) -> (i16, i8) {
     (civil.year(), civil.month())
 }
 
-const KEEP: [&str; 7] = ["last", "hourly", "daily", "weekly", "monthly", "yearly", "within"];
-const DRILL: [&str; 3] = ["every", "check", "within"];
+const KEEP_KEYS: [&str; 7] = ["last", "hourly", "daily", "weekly", "monthly", "yearly", "within"];
+const DRILL_KEYS: [&str; 3] = ["every", "check", "within"];
 /// Minimum drill interval or RPO, and the maximum of the policy's durations.
 const EVERY_MIN: Span = Span::secs(60);
 const SPAN_MAX: Span = Span::secs(366 * 24 * 3600);
@@ -185,16 +188,16 @@ const CONSISTENCY: [&str; 3] = ["frozen", "stopped", "live"];
 /// `run_all` is not offered, because one backup makes up for any number of missed ones.
 const MISSED: [&str; 2] = ["skip", "run_once"];
 
-impl Reader<'_> {
+impl SpecReader<'_> {
     pub fn backup(&mut self, node: &Node) -> Option<Box<BackupPolicy>> {
         let mut policy = BackupPolicy::default();
         if matches!(node.value, Value::Text(_)) {
-            policy.schedule = self.text("backup", node).map(Schedule::of);
+            policy.schedule = self.text("backup", node).map(Schedule::from_cron);
             return Some(Box::new(policy));
         }
         let f = self.nested("backup", Some(node))?;
         self.within("backup", |r| {
-            policy.schedule = f.get("schedule").and_then(|n| r.text("schedule", n)).map(Schedule::of);
+            policy.schedule = f.get("schedule").and_then(|n| r.text("schedule", n)).map(Schedule::from_cron);
             if let Some((schedule, zone)) = policy.schedule.as_mut().zip(f.get("timezone")) {
                 schedule.timezone = r.text("timezone", zone).unwrap_or_default();
             }
@@ -202,7 +205,7 @@ impl Reader<'_> {
                 schedule.jitter = r.span("jitter", jitter).unwrap_or_default();
             }
             if let Some((schedule, missed)) = policy.schedule.as_mut().zip(f.get("missed")) {
-                schedule.missed = r.word("missed", missed, &MISSED).unwrap_or_default();
+                schedule.missed = r.keyword("missed", missed, &MISSED).unwrap_or_default();
             }
             policy.window = f.get("window").and_then(|n| {
                 let text = r.text("window", n)?;
@@ -217,12 +220,12 @@ impl Reader<'_> {
             policy.tolerate = f.get("tolerate").map(|n| r.list("tolerate", n)).unwrap_or_default();
             policy.exclude = f.get("exclude").map(|n| r.list("exclude", n)).unwrap_or_default();
             policy.keep = f.get("keep").map(|n| r.keep_backups(n)).unwrap_or_default();
-            policy.pre = f.get("pre").and_then(|n| r.words("pre", n));
-            policy.post = f.get("post").and_then(|n| r.words("post", n));
+            policy.pre = f.get("pre").and_then(|n| r.command_line("pre", n));
+            policy.post = f.get("post").and_then(|n| r.command_line("post", n));
             policy.to = f.get("to").and_then(|n| r.text("to", n));
             policy.copies_to = f.get("copies_to").map(|n| r.list("copies_to", n)).unwrap_or_default();
-            policy.dump = f.get("dump").and_then(|n| r.words("dump", n));
-            policy.load = f.get("load").and_then(|n| r.words("load", n));
+            policy.dump = f.get("dump").and_then(|n| r.command_line("dump", n));
+            policy.load = f.get("load").and_then(|n| r.command_line("load", n));
             policy.drill = f.get("drill").map(|n| r.drill(n));
             policy.rpo = f.get("rpo").and_then(|n| r.span("rpo", n));
             policy.rto = f.get("rto").and_then(|n| r.span("rto", n));
@@ -233,8 +236,8 @@ impl Reader<'_> {
                 && let Some(word) = r.text("continuous", node)
             {
                 match word.as_str() {
-                    "postgres" => policy.continuous = Some(Continuous::Postgres),
-                    "sqlite" => policy.continuous = Some(Continuous::Sqlite),
+                    "postgres" => policy.continuous = Some(ContinuousDatabase::Postgres),
+                    "sqlite" => policy.continuous = Some(ContinuousDatabase::Sqlite),
                     other => {
                         r.error(&node.span, Some("continuous"), format!("`backup.continuous` cannot be \"{}\"", printable(other))).hint =
                             Some("known are postgres, sqlite".into());
@@ -259,31 +262,31 @@ impl Reader<'_> {
         Some(Box::new(policy))
     }
 
-    fn drill(&mut self, node: &Node) -> Drill {
-        let mut drill = Drill::default();
+    fn drill(&mut self, node: &Node) -> DrillPolicy {
+        let mut drill = DrillPolicy::default();
         if matches!(node.value, Value::Text(_)) {
             drill.every = self.span("drill", node).unwrap_or(drill.every);
             return drill;
         }
         let Some(entries) = self.table("drill", node) else { return drill };
         self.within("drill", |r| {
-            r.unknown(entries, &DRILL, "backup.drill");
+            r.reject_unknown_keys(entries, &DRILL_KEYS, "backup.drill");
             let f = Fields { entries };
             drill.every = f.get("every").and_then(|n| r.span("every", n)).unwrap_or(drill.every);
-            drill.check = f.get("check").and_then(|n| r.words("check", n));
+            drill.check = f.get("check").and_then(|n| r.command_line("check", n));
             drill.within = f.get("within").and_then(|n| r.span("within", n)).unwrap_or(drill.within);
         });
         drill
     }
 
-    fn keep_backups(&mut self, node: &Node) -> KeepBackups {
-        let mut keep = KeepBackups { last: 1, hourly: 0, daily: 0, weekly: 0, monthly: 0, yearly: 0, within: None };
+    fn keep_backups(&mut self, node: &Node) -> RetentionPolicy {
+        let mut keep = RetentionPolicy { last: 1, hourly: 0, daily: 0, weekly: 0, monthly: 0, yearly: 0, within: None };
         let Some(entries) = self.table("keep", node) else { return keep };
         self.within("keep", |r| {
-            r.unknown(entries, &KEEP, "backup.keep");
+            r.reject_unknown_keys(entries, &KEEP_KEYS, "backup.keep");
             let f = Fields { entries };
             let rules = [&mut keep.last, &mut keep.hourly, &mut keep.daily, &mut keep.weekly, &mut keep.monthly, &mut keep.yearly];
-            for (name, rule) in KEEP.iter().zip(rules) {
+            for (name, rule) in KEEP_KEYS.iter().zip(rules) {
                 if let Some(n) = f.get(name).and_then(|n| r.integer(name, n, 0, i64::from(KEEP_MAX))) {
                     *rule = n as u32;
                 }
@@ -294,7 +297,7 @@ impl Reader<'_> {
     }
 }
 
-impl Rules {
+impl Validator {
     pub(super) fn backup(&mut self, policy: Option<&BackupPolicy>, placement: &Placement) {
         let Some(policy) = policy else { return };
         let BackupPolicy {
@@ -326,97 +329,97 @@ impl Rules {
             let Some(run) = run else { continue };
             let argv = run.argv();
             let good = argv.first().is_some_and(|program| !program.is_empty()) && argv.iter().all(|word| !word.contains('\0'));
-            self.want(good && argv.iter().map(String::len).sum::<usize>() <= 16 << 10, field, || {
+            self.require(good && argv.iter().map(String::len).sum::<usize>() <= 16 << 10, field, || {
                 format!("`{field}` must be a command of at most 16 KiB")
             });
         }
-        self.want(!placement.volumes.is_empty() || !directories.is_empty() || dump.is_some(), "backup", || {
+        self.require(!placement.volumes.is_empty() || !directories.is_empty() || dump.is_some(), "backup", || {
             "`backup` saves volumes, and the workload has none: volumes = [\"data\"]".into()
         });
-        self.want(dump.is_none() || (volumes.is_empty() && directories.is_empty() && continuous.is_none()), "backup.dump", || {
+        self.require(dump.is_none() || (volumes.is_empty() && directories.is_empty() && continuous.is_none()), "backup.dump", || {
             "`backup.dump` takes the place of volumes: leave out `volumes`, `directories` and `continuous`".into()
         });
-        self.want(continuous.is_none() || !placement.volumes.is_empty(), "backup.continuous", || {
+        self.require(continuous.is_none() || !placement.volumes.is_empty(), "backup.continuous", || {
             "`backup.continuous` is for databases in volumes, and the workload has none".into()
         });
         for path in directories {
             if let Err(why) = directory::check(path) {
-                self.want(false, "backup.directories", || format!("`backup.directories`: {why}"));
+                self.require(false, "backup.directories", || format!("`backup.directories`: {why}"));
             }
             let inside = |to: &&String| Path::new(to).starts_with(path);
             if let Some(to) = to.iter().chain(copies_to).find(inside) {
-                self.want(false, "backup.directories", || format!("`backup.directories`: {path} holds {to}, where its backups go"));
+                self.require(false, "backup.directories", || format!("`backup.directories`: {path} holds {to}, where its backups go"));
             }
         }
         for (field, paths) in [("backup.tolerate", tolerate), ("backup.exclude", exclude)] {
             for path in paths {
                 let inside = path.strip_prefix('/').and_then(|path| path.split_once('/')).is_some_and(|(_, rest)| !rest.is_empty());
-                self.want(inside && !path.split('/').any(|part| part == ".."), field, || {
+                self.require(inside && !path.split('/').any(|part| part == ".."), field, || {
                     format!("`{field}`: write what is called {} in a backup with its volume: /data/cache", printable(path))
                 });
             }
-            self.want(paths.len() <= PATHS_MAX, field, || format!("`{field}` names at most {PATHS_MAX} paths"));
+            self.require(paths.len() <= PATHS_MAX, field, || format!("`{field}` names at most {PATHS_MAX} paths"));
         }
-        self.want(directories.len() <= DIRECTORIES_MAX, "backup.directories", || {
+        self.require(directories.len() <= DIRECTORIES_MAX, "backup.directories", || {
             format!("`backup.directories` names at most {DIRECTORIES_MAX}")
         });
-        self.want(load.is_none() || dump.is_some(), "backup.load", || {
+        self.require(load.is_none() || dump.is_some(), "backup.load", || {
             "`backup.load` takes back what `backup.dump` printed: say both".into()
         });
-        self.want(continuous.is_none() || *consistency == Consistency::Frozen, "backup.continuous", || {
+        self.require(continuous.is_none() || *consistency == Consistency::Frozen, "backup.continuous", || {
             "`backup.continuous` goes on from backups of one moment: leave out `consistency`".into()
         });
         let commands = pre.is_some() || post.is_some() || dump.is_some();
-        self.want(*consistency != Consistency::Stopped || !commands, "backup.consistency", || {
+        self.require(*consistency != Consistency::Stopped || !commands, "backup.consistency", || {
             "`backup.consistency` is stopped, and a command needs a copy that runs: leave out `pre`, `post` and `dump`".into()
         });
         let times = [("backup.drill", drill.as_ref().map(|d| d.every)), ("backup.rpo", *rpo)];
         for (field, span) in times {
-            self.want(span.is_none_or(|span| (EVERY_MIN..=SPAN_MAX).contains(&span)), field, || {
+            self.require(span.is_none_or(|span| (EVERY_MIN..=SPAN_MAX).contains(&span)), field, || {
                 format!("`{field}` must be a time of {EVERY_MIN} to {SPAN_MAX}")
             });
         }
         let jitter = schedule.as_ref().map(|schedule| schedule.jitter).filter(|jitter| *jitter > Span(0));
         let longest = [("backup.drill", drill.as_ref().map(|d| d.within)), ("backup.rto", *rto), ("backup.jitter", jitter)];
         for (field, span) in longest {
-            self.want(span.is_none_or(|span| span > Span(0) && span <= SPAN_MAX), field, || {
+            self.require(span.is_none_or(|span| span > Span(0) && span <= SPAN_MAX), field, || {
                 format!("`{field}` must be at most {SPAN_MAX}")
             });
         }
-        self.want(rate.is_none_or(|rate| rate >= RATE_MIN), "backup.rate", || {
+        self.require(rate.is_none_or(|rate| rate >= RATE_MIN), "backup.rate", || {
             format!("`backup.rate` is bytes a second, at least {}", RATE_MIN.human())
         });
-        self.want(window.is_none() || schedule.is_some(), "backup.window", || {
+        self.require(window.is_none() || schedule.is_some(), "backup.window", || {
             "`backup.window` is for what begins by itself, by the clocks of its schedule: say `schedule`".into()
         });
-        self.want(schedule.as_ref().is_none_or(|schedule| schedule.missed != Missed::RunAll), "backup.missed", || {
+        self.require(schedule.as_ref().is_none_or(|schedule| schedule.missed != MissedRunPolicy::RunAll), "backup.missed", || {
             "`backup.missed` is skip or run_once: of several that were missed one backup is as good as all".into()
         });
-        self.want(cpu.is_none_or(|cpu| (Millicores(10)..=Millicores(4_096_000)).contains(&cpu)), "backup.cpu", || {
+        self.require(cpu.is_none_or(|cpu| (Millicores(10)..=Millicores(4_096_000)).contains(&cpu)), "backup.cpu", || {
             "`backup.cpu` must be from 0.01 to 4096 cores".into()
         });
         self.io("backup.io", io);
         for name in volumes.iter().filter(|name| !placement.volumes.contains(name)) {
-            self.want(false, "backup.volumes", || format!("`backup.volumes`: the workload has no volume {name}"));
+            self.require(false, "backup.volumes", || format!("`backup.volumes`: the workload has no volume {name}"));
         }
-        if let Some(Err(error)) = schedule.as_ref().map(super::cron::Timetable::of) {
-            self.want(false, "backup.schedule", || format!("`backup.schedule`: {error}"));
+        if let Some(Err(error)) = schedule.as_ref().map(super::cron::CronSchedule::parse) {
+            self.require(false, "backup.schedule", || format!("`backup.schedule`: {error}"));
         }
-        let KeepBackups { last, hourly, daily, weekly, monthly, yearly, within } = *keep;
-        self.want(last >= 1, "backup.keep", || "`backup.keep.last` must be at least 1: the newest backup always stays".into());
-        self.want([last, hourly, daily, weekly, monthly, yearly].iter().all(|n| *n <= KEEP_MAX), "backup.keep", || {
+        let RetentionPolicy { last, hourly, daily, weekly, monthly, yearly, within } = *keep;
+        self.require(last >= 1, "backup.keep", || "`backup.keep.last` must be at least 1: the newest backup always stays".into());
+        self.require([last, hourly, daily, weekly, monthly, yearly].iter().all(|n| *n <= KEEP_MAX), "backup.keep", || {
             format!("each number of `backup.keep` must be at most {KEEP_MAX}")
         });
-        self.want(within.is_none_or(|within| within <= KEEP_WITHIN_MAX), "backup.keep", || {
+        self.require(within.is_none_or(|within| within <= KEEP_WITHIN_MAX), "backup.keep", || {
             format!("`backup.keep.within` must be at most {KEEP_WITHIN_MAX}")
         });
         for (field, to) in to.iter().map(|to| ("backup.to", to)).chain(copies_to.iter().map(|to| ("backup.copies_to", to))) {
-            if let Err(why) = Place::read(to) {
-                self.want(false, field, || format!("`{field}`: {why}"));
+            if let Err(why) = BackupDestination::parse(to) {
+                self.require(false, field, || format!("`{field}`: {why}"));
             }
         }
         let again = copies_to.iter().enumerate().any(|(n, place)| copies_to[..n].contains(place) || to.as_ref() == Some(place));
-        self.want(!again, "backup.copies_to", || "`backup.copies_to`: each place once, and another one than `backup.to`".into());
-        self.want(copies_to.len() <= COPIES_MAX, "backup.copies_to", || format!("`backup.copies_to` names at most {COPIES_MAX} places"));
+        self.require(!again, "backup.copies_to", || "`backup.copies_to`: each place once, and another one than `backup.to`".into());
+        self.require(copies_to.len() <= COPIES_MAX, "backup.copies_to", || format!("`backup.copies_to` names at most {COPIES_MAX} places"));
     }
 }

@@ -1,7 +1,7 @@
 //! Validation of specs from any source, and detection of fields that are not implemented yet.
 
 use super::error::printable;
-use super::placement::{Placement, RULES_MAX, bad_mount_path};
+use super::placement::{Placement, RULES_MAX, mount_path_error};
 use super::types::*;
 use crate::api::v1::FieldError;
 use crate::ids::Name;
@@ -25,33 +25,38 @@ const PORTS_MAX: usize = 32;
 pub fn check(project: &ProjectSpec) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (name, spec) in &project.workloads {
-        errors.extend(check_workload(spec).into_iter().map(|fault| error(name, spec, &fault.field, fault.message)));
+        errors.extend(check_workload(spec).into_iter().map(|fault| to_field_error(name, spec, &fault.field, fault.message)));
         for (file, _) in spec.inside.files.iter().filter(|(_, file)| file.is_unread()) {
-            errors.push(error(name, spec, &["files".into(), file.clone()], "its template was not read; only `optimus` can do that".into()));
+            errors.push(to_field_error(
+                name,
+                spec,
+                &["files".into(), file.clone()],
+                "its template was not read; only `optimus` can do that".into(),
+            ));
         }
-        if let Some(message) = circle(&project.workloads, name) {
-            errors.push(error(name, spec, &["after".to_owned()], message));
+        if let Some(message) = dependency_cycle_error(&project.workloads, name) {
+            errors.push(to_field_error(name, spec, &["after".to_owned()], message));
         }
     }
     errors
 }
 
 /// Returns the fields that are parsed but not implemented yet, with JSON pointers. There are currently none.
-pub fn not_available(_project: &ProjectSpec) -> Vec<FieldError> {
+pub fn unimplemented_fields(_project: &ProjectSpec) -> Vec<FieldError> {
     vec![]
 }
 
 /// Returns an error message if the workload depends on itself through `after`, directly or through other workloads in
 /// the file.
-pub(super) fn circle(workloads: &std::collections::BTreeMap<Name, WorkloadSpec>, name: &Name) -> Option<String> {
-    let path = super::update::after_circle(|name| workloads.get(name).map_or(&[], |spec| spec.update.after.as_slice()), name)?;
+pub(super) fn dependency_cycle_error(workloads: &std::collections::BTreeMap<Name, WorkloadSpec>, name: &Name) -> Option<String> {
+    let path = super::update::find_after_cycle(|name| workloads.get(name).map_or(&[], |spec| spec.update.after.as_slice()), name)?;
     let path: Vec<&str> = path.iter().map(Name::as_str).collect();
     Some(format!("`after` goes in a circle: {}", path.join(" after ")))
 }
 
-fn error(workload: &Name, spec: &WorkloadSpec, field: &[String], message: String) -> FieldError {
+fn to_field_error(workload: &Name, spec: &WorkloadSpec, field: &[String], message: String) -> FieldError {
     let mut pointer = format!("/workloads/{workload}");
-    for key in typed(spec, field) {
+    for key in json_path(spec, field) {
         pointer.push('/');
         pointer.push_str(&key.replace('~', "~0").replace('/', "~1"));
     }
@@ -59,7 +64,7 @@ fn error(workload: &Name, spec: &WorkloadSpec, field: &[String], message: String
 }
 
 /// Maps a field's path in the project file to its path in the JSON form of [`WorkloadSpec`].
-fn typed(spec: &WorkloadSpec, field: &[String]) -> Vec<String> {
+fn json_path(spec: &WorkloadSpec, field: &[String]) -> Vec<String> {
     let keys: Vec<&str> = field.iter().map(String::as_str).collect();
     let port = |name: &str| spec.ports.iter().rposition(|p| p.name.as_str() == name).map(|at| at.to_string());
     let moved: Vec<String> = match keys.as_slice() {
@@ -77,7 +82,7 @@ fn typed(spec: &WorkloadSpec, field: &[String]) -> Vec<String> {
         ["cpu" | "pids"] => vec!["resources".into(), keys[0].into()],
         ["io", ..] => ["resources".to_owned()].into_iter().chain(field.iter().cloned()).collect(),
         ["memory"] => vec!["resources".into(), "memory_limit".into()],
-        [top, ..] if PLACEMENT.contains(top) => ["placement".to_owned()].into_iter().chain(field.iter().cloned()).collect(),
+        [top, ..] if PLACEMENT_KEYS.contains(top) => ["placement".to_owned()].into_iter().chain(field.iter().cloned()).collect(),
         ["ports", name, ..] => ["ports".into()].into_iter().chain(port(name)).collect(),
         ["health" | "liveness", rest @ ..] => {
             let probe = if keys[0] == "health" { "readiness" } else { "liveness" };
@@ -96,7 +101,7 @@ fn typed(spec: &WorkloadSpec, field: &[String]) -> Vec<String> {
 }
 
 /// The top-level file keys that are nested under `placement` in the spec.
-const PLACEMENT: [&str; 12] = [
+const PLACEMENT_KEYS: [&str; 12] = [
     "constraints",
     "affinity",
     "anti_affinity",
@@ -129,7 +134,7 @@ pub(super) fn warnings(name: &Name, spec: &WorkloadSpec) -> Vec<String> {
 }
 
 /// A violated validation rule.
-pub(super) struct Fault {
+pub(super) struct Violation {
     /// The field's path in the project file, such as `["health", "interval"]`.
     pub field: Vec<String>,
     /// Whether the error is about the key instead of the value.
@@ -138,8 +143,8 @@ pub(super) struct Fault {
 }
 
 /// Validates one workload and returns all violations.
-pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Fault> {
-    let mut rules = Rules(Vec::new());
+pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
+    let mut rules = Validator(Vec::new());
     let WorkloadSpec {
         kind,
         driver,
@@ -174,7 +179,7 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Fault> {
         rules.container(container, run, ports);
     }
     // For a built image, the artifact is first the source and then the image.
-    rules.want(artifact.is_none() || !in_container || build.is_some(), "artifact", || {
+    rules.require(artifact.is_none() || !in_container || build.is_some(), "artifact", || {
         "a container runs from its image, not from an artifact".into()
     });
     if let Some(dir) = dir
@@ -182,19 +187,19 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Fault> {
         && !in_container
     {
         let below = !dir.contains('\0') && dir.split('/').all(|part| !matches!(part, "" | "." | ".."));
-        rules.want(below && dir.len() <= 4096, "dir", || format!("`dir` must be a path in the artifact, not `{}`", printable(dir)));
+        rules.require(below && dir.len() <= 4096, "dir", || format!("`dir` must be a path in the artifact, not `{}`", printable(dir)));
     } else if let Some(dir) = dir {
         rules.text("dir", dir);
         let of = if in_container { "in the container" } else { "on the node" };
-        rules.want(dir.starts_with('/'), "dir", || format!("`dir` must be an absolute path {of}, not `{}`", printable(dir)));
+        rules.require(dir.starts_with('/'), "dir", || format!("`dir` must be an absolute path {of}, not `{}`", printable(dir)));
     }
     if let Some(user) = user {
         let plain = |c: char| c.is_ascii_alphanumeric() || "_.-$".contains(c) || (in_container && c == ':');
         let good = !user.is_empty() && user.len() <= 64 && user.chars().all(plain) && user.split(':').count() <= 2;
-        rules.want(good && !user.starts_with(':'), "user", || "`user` must be the name of a user".into());
+        rules.require(good && !user.starts_with(':'), "user", || "`user` must be the name of a user".into());
     }
     rules.env(env);
-    rules.want(copies.unwrap_or(0) <= 10_000, "copies", || "`copies` must be from 0 to 10000".into());
+    rules.require(copies.unwrap_or(0) <= 10_000, "copies", || "`copies` must be from 0 to 10000".into());
     rules.ports(ports);
     rules.resources(resources);
     for (field, probe) in [("health", &health.readiness), ("liveness", &health.liveness)] {
@@ -203,46 +208,49 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Fault> {
         }
     }
     rules.spans("restart", &[("delay", restart.delay), ("delay_max", restart.delay_max), ("reset_after", restart.reset_after)]);
-    rules.want(restart.delay >= Span(10), "restart.delay", || "`restart.delay` must be at least 10ms".into());
-    rules.want(restart.delay <= Span::secs(3600), "restart.delay", || "`restart.delay` must be at most 1h".into());
-    rules.want(restart.delay_max >= restart.delay, "restart.delay_max", || {
+    rules.require(restart.delay >= Span(10), "restart.delay", || "`restart.delay` must be at least 10ms".into());
+    rules.require(restart.delay <= Span::secs(3600), "restart.delay", || "`restart.delay` must be at most 1h".into());
+    rules.require(restart.delay_max >= restart.delay, "restart.delay_max", || {
         "`restart.delay_max` must not be shorter than `restart.delay`".into()
     });
     let Stop { signal, grace } = stop;
-    rules.want(SIGNALS.contains(&signal.as_str()), "stop.signal", || {
+    rules.require(SIGNALS.contains(&signal.as_str()), "stop.signal", || {
         format!("`stop.signal` must be one of {}, not `{}`", SIGNALS.join(", "), printable(signal))
     });
-    rules.want(*grace <= Span::secs(3600), "stop.grace", || "`stop.grace` must be at most 1h".into());
+    rules.require(*grace <= Span::secs(3600), "stop.grace", || "`stop.grace` must be at most 1h".into());
     super::update::check(&mut rules, spec);
     let update = &spec.update;
-    rules.want(update.percent.is_none() || *kind == Kind::Daemon, "update.percent", || {
+    rules.require(update.percent.is_none() || *kind == Kind::Daemon, "update.percent", || {
         "`update.percent` is for a daemon; use `parallel`".into()
     });
-    rules.want((1..=100).contains(&update.percent.unwrap_or(1)), "update.percent", || "`update.percent` must be from 1 to 100".into());
-    rules.want(logs.size >= LOG_MIN, "logs.size", || format!("`logs.size` must be at least {LOG_MIN}"));
-    rules.want(logs.age.is_none_or(|age| (Span::secs(60)..=SPAN_MAX).contains(&age)), "logs.age", || {
+    rules.require((1..=100).contains(&update.percent.unwrap_or(1)), "update.percent", || "`update.percent` must be from 1 to 100".into());
+    rules.require(logs.size >= LOG_MIN, "logs.size", || format!("`logs.size` must be at least {LOG_MIN}"));
+    rules.require(logs.age.is_none_or(|age| (Span::secs(60)..=SPAN_MAX).contains(&age)), "logs.age", || {
         "`logs.age` must be from 1m to a year".into()
     });
-    rules.want(logs.size.0 <= 1 << 40, "logs.size", || "`logs.size` must be at most 1T".into());
-    rules.want(secret_values.is_empty(), "secret_values", || "`secret_values` are told to agents; name `secrets`".into());
-    rules.want(secrets.len() <= LIST_MAX, "secrets", || format!("at most {LIST_MAX} secrets"));
+    rules.require(logs.size.0 <= 1 << 40, "logs.size", || "`logs.size` must be at most 1T".into());
+    rules.require(secret_values.is_empty(), "secret_values", || "`secret_values` are told to agents; name `secrets`".into());
+    rules.require(secrets.len() <= LIST_MAX, "secrets", || format!("at most {LIST_MAX} secrets"));
     for (n, secret) in secrets.iter().enumerate().take(LIST_MAX) {
         let at = n.to_string();
-        rules.want_in(is_variable(secret), "secrets", &at, || format!("`{}` {NOT_A_VARIABLE}", printable(secret)));
-        rules.want_in(!is_ours(secret), "secrets", &at, || format!("`{secret}` is set by Optimus and cannot be a secret"));
-        rules.want_in(!secrets[..n].contains(secret), "secrets", &at, || format!("the secret `{}` is there twice", printable(secret)));
-        rules.want_in(!env.contains_key(secret), "secrets", &at, || {
+        rules.require_entry(is_variable_name(secret), "secrets", &at, || format!("`{}` {NOT_A_VARIABLE}", printable(secret)));
+        rules.require_entry(!is_reserved_variable(secret), "secrets", &at, || {
+            format!("`{secret}` is set by Optimus and cannot be a secret")
+        });
+        rules
+            .require_entry(!secrets[..n].contains(secret), "secrets", &at, || format!("the secret `{}` is there twice", printable(secret)));
+        rules.require_entry(!env.contains_key(secret), "secrets", &at, || {
             format!("`{}` is a variable in `env` and a secret; it can be only one", printable(secret))
         });
     }
-    super::inside::check(&mut rules, spec);
-    rules.want(labels.len() <= LIST_MAX, "labels", || format!("at most {LIST_MAX} labels"));
+    super::runtime::check(&mut rules, spec);
+    rules.require(labels.len() <= LIST_MAX, "labels", || format!("at most {LIST_MAX} labels"));
     for (key, value) in labels {
         let good = !key.is_empty() && key.len() <= 63 && key.chars().all(|c| c.is_ascii_alphanumeric() || "_.-/".contains(c));
-        rules.want_key(good, "labels", key, || {
+        rules.require_key(good, "labels", key, || {
             format!("`{}` cannot be a label: letters, digits and _ . - / only, 1 to 63 of them", printable(key))
         });
-        rules.want_in(value.len() <= 255 && !value.contains(char::is_control), "labels", key, || {
+        rules.require_entry(value.len() <= 255 && !value.contains(char::is_control), "labels", key, || {
             format!("the label `{}` is longer than 255 bytes or holds control characters", printable(key))
         });
     }
@@ -251,27 +259,27 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Fault> {
         rules.exclusive(spec);
     }
     let alone = placement.volumes.iter().find(|name| !placement.shared.contains(name));
-    rules.want(alone.is_none() || update.strategy == super::Strategy::Rolling, "update.strategy", || {
+    rules.require(alone.is_none() || update.strategy == super::Strategy::Rolling, "update.strategy", || {
         let volume = alone.map_or("", Name::as_str);
         format!("volume `{volume}` takes one copy at a time, so no two releases can run beside each other: update by `rolling`, or write \"shared {volume}\"")
     });
-    for (field, message) in build.iter().flat_map(crate::build::BuildPlan::faults) {
-        rules.want(false, &format!("build.{field}"), || message);
+    for (field, message) in build.iter().flat_map(crate::build::BuildPlan::validation_errors) {
+        rules.require(false, &format!("build.{field}"), || message);
     }
-    rules.want(schedule.is_none() || *kind == Kind::Job, "schedule", || "`schedule` is a field of a job: [job.NAME]".into());
-    rules.want(timeout.is_none() || *kind == Kind::Job, "timeout", || "`timeout` is a field of a job: [job.NAME]".into());
-    rules.want(copies.is_none() || *kind != Kind::Daemon, "copies", || {
+    rules.require(schedule.is_none() || *kind == Kind::Job, "schedule", || "`schedule` is a field of a job: [job.NAME]".into());
+    rules.require(timeout.is_none() || *kind == Kind::Job, "timeout", || "`timeout` is a field of a job: [job.NAME]".into());
+    rules.require(copies.is_none() || *kind != Kind::Daemon, "copies", || {
         "`copies` is no field of a daemon: it runs once on every matching node".into()
     });
     rules.job(*kind, schedule.as_ref(), runs.as_ref());
     rules.backup(backup.as_deref(), placement);
     if let Some(timeout) = timeout {
         rules.spans("", &[("timeout", *timeout)]);
-        rules.want(*timeout >= Span(100), "timeout", || "`timeout` must be at least 100ms".into());
+        rules.require(*timeout >= Span(100), "timeout", || "`timeout` must be at least 100ms".into());
     }
     if *kind == Kind::Job {
-        rules.want(copies.unwrap_or(1) >= 1, "copies", || "a run has at least one copy".into());
-        rules.want(health.liveness.is_none() && health.readiness.is_none(), "health", || {
+        rules.require(copies.unwrap_or(1) >= 1, "copies", || "a run has at least one copy".into());
+        rules.require(health.liveness.is_none() && health.readiness.is_none(), "health", || {
             "a job is done when it ends: it has no health check".into()
         });
     }
@@ -279,83 +287,83 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Fault> {
 }
 
 /// Collects the violations found while validating a workload.
-pub(super) struct Rules(Vec<Fault>);
+pub(super) struct Validator(Vec<Violation>);
 
-impl Rules {
+impl Validator {
     /// Records a violation at the dotted `path` unless `good` is true.
-    pub(super) fn want(&mut self, good: bool, path: &str, message: impl FnOnce() -> String) {
+    pub(super) fn require(&mut self, good: bool, path: &str, message: impl FnOnce() -> String) {
         if !good {
-            self.0.push(Fault { field: path.split('.').map(str::to_owned).collect(), of_key: false, message: message() });
+            self.0.push(Violation { field: path.split('.').map(str::to_owned).collect(), of_key: false, message: message() });
         }
     }
 
     /// Like [`Validator::require`], for the value of a user-defined table key or a list index.
-    pub(super) fn want_in(&mut self, good: bool, table: &str, key: &str, message: impl FnOnce() -> String) {
+    pub(super) fn require_entry(&mut self, good: bool, table: &str, key: &str, message: impl FnOnce() -> String) {
         if !good {
-            self.0.push(Fault { field: vec![table.to_owned(), key.to_owned()], of_key: false, message: message() });
+            self.0.push(Violation { field: vec![table.to_owned(), key.to_owned()], of_key: false, message: message() });
         }
     }
 
     /// Like [`Validator::require_entry`], but reports the key itself.
-    pub(super) fn want_key(&mut self, good: bool, table: &str, key: &str, message: impl FnOnce() -> String) {
+    pub(super) fn require_key(&mut self, good: bool, table: &str, key: &str, message: impl FnOnce() -> String) {
         if !good {
-            self.0.push(Fault { field: vec![table.to_owned(), key.to_owned()], of_key: true, message: message() });
+            self.0.push(Violation { field: vec![table.to_owned(), key.to_owned()], of_key: true, message: message() });
         }
     }
 
     pub(super) fn text(&mut self, path: &str, text: &str) {
-        self.want(text.len() <= TEXT_MAX, path, || format!("`{path}` is longer than {TEXT_MAX} bytes"));
-        self.want(!text.contains('\0'), path, || format!("`{path}` holds a NUL"));
+        self.require(text.len() <= TEXT_MAX, path, || format!("`{path}` is longer than {TEXT_MAX} bytes"));
+        self.require(!text.contains('\0'), path, || format!("`{path}` holds a NUL"));
     }
 
     pub(super) fn spans(&mut self, table: &str, spans: &[(&str, Span)]) {
         for (name, span) in spans {
             let path = if table.is_empty() { (*name).to_owned() } else { format!("{table}.{name}") };
-            self.want(*span <= SPAN_MAX, &path, || format!("`{path}` is longer than a year"));
+            self.require(*span <= SPAN_MAX, &path, || format!("`{path}` is longer than a year"));
         }
     }
 
-    fn run(&mut self, run: &Run, may_be_empty: bool) {
-        let is_empty = matches!(run, Run::Argv(argv) if argv.is_empty());
+    fn run(&mut self, run: &CommandLine, may_be_empty: bool) {
+        let is_empty = matches!(run, CommandLine::Argv(argv) if argv.is_empty());
         if !(may_be_empty && is_empty) {
             self.command("run", run);
         }
     }
 
-    pub(super) fn command(&mut self, path: &str, run: &Run) {
+    pub(super) fn command(&mut self, path: &str, run: &CommandLine) {
         match run {
-            Run::Argv(argv) => {
-                self.want(argv.first().is_some_and(|p| !p.is_empty()), path, || format!("`{path}` names no program"));
-                self.want(argv.len() <= LIST_MAX, path, || format!("`{path}` has more than {LIST_MAX} words"));
+            CommandLine::Argv(argv) => {
+                self.require(argv.first().is_some_and(|p| !p.is_empty()), path, || format!("`{path}` names no program"));
+                self.require(argv.len() <= LIST_MAX, path, || format!("`{path}` has more than {LIST_MAX} words"));
                 for word in argv {
                     self.text(path, word);
                 }
             }
-            Run::Shell(line) => {
+            CommandLine::Shell(line) => {
                 self.text(path, line);
-                self.want(!line.trim().is_empty(), path, || format!("`{path}` is empty"));
+                self.require(!line.trim().is_empty(), path, || format!("`{path}` is empty"));
             }
         }
     }
 
     fn env(&mut self, env: &std::collections::BTreeMap<String, String>) {
-        self.want(env.len() <= LIST_MAX, "env", || format!("at most {LIST_MAX} variables"));
+        self.require(env.len() <= LIST_MAX, "env", || format!("at most {LIST_MAX} variables"));
         for (key, value) in env {
-            self.want_key(is_variable(key), "env", key, || format!("`{}` {NOT_A_VARIABLE}", printable(key)));
-            self.want_key(!is_ours(key), "env", key, || format!("`{}` is set by Optimus", printable(key)));
-            self.want_in(value.len() <= TEXT_MAX, "env", key, || format!("`{}` is longer than {TEXT_MAX} bytes", printable(key)));
-            self.want_in(!value.contains('\0'), "env", key, || format!("`{}` holds a NUL", printable(key)));
+            self.require_key(is_variable_name(key), "env", key, || format!("`{}` {NOT_A_VARIABLE}", printable(key)));
+            self.require_key(!is_reserved_variable(key), "env", key, || format!("`{}` is set by Optimus", printable(key)));
+            self.require_entry(value.len() <= TEXT_MAX, "env", key, || format!("`{}` is longer than {TEXT_MAX} bytes", printable(key)));
+            self.require_entry(!value.contains('\0'), "env", key, || format!("`{}` holds a NUL", printable(key)));
         }
     }
 
     fn ports(&mut self, ports: &[Port]) {
-        self.want(ports.len() <= PORTS_MAX, "ports", || format!("at most {PORTS_MAX} ports"));
+        self.require(ports.len() <= PORTS_MAX, "ports", || format!("at most {PORTS_MAX} ports"));
         for (n, port) in ports.iter().enumerate().take(PORTS_MAX) {
             let (name, before) = (port.name.as_str(), &ports[..n]);
-            self.want_in(port.fixed != Some(0), "ports", name, || "a port is from 1 to 65535".into());
-            self.want_in(!before.iter().any(|p| p.name == port.name), "ports", name, || format!("two ports are named `{name}`"));
+            self.require_entry(port.fixed != Some(0), "ports", name, || "a port is from 1 to 65535".into());
+            self.require_entry(!before.iter().any(|p| p.name == port.name), "ports", name, || format!("two ports are named `{name}`"));
             let twice = before.iter().find(|p| p.fixed.is_some() && p.fixed == port.fixed);
-            self.want_in(twice.is_none(), "ports", name, || {
+            self.require_entry(twice.is_none(), "ports", name, || {
                 format!("port {} is given twice, to `{}` and `{name}`", port.fixed.unwrap_or(0), twice.map_or("", |p| p.name.as_str()))
             });
         }
@@ -389,47 +397,47 @@ impl Rules {
             ("volumes", volumes.len()),
             ("arch", arch.len()),
         ] {
-            self.want(count <= RULES_MAX, what, || format!("`{what}` holds {count}; at most {RULES_MAX} are possible"));
+            self.require(count <= RULES_MAX, what, || format!("`{what}` holds {count}; at most {RULES_MAX} are possible"));
         }
         for (n, name) in volumes.iter().enumerate() {
-            self.want_in(!volumes[..n].contains(name), "volumes", &n.to_string(), || format!("volume `{name}` is named twice"));
+            self.require_entry(!volumes[..n].contains(name), "volumes", &n.to_string(), || format!("volume `{name}` is named twice"));
         }
         let unknown = shared.iter().find(|name| !volumes.contains(name));
-        self.want(unknown.is_none(), "volumes", || {
+        self.require(unknown.is_none(), "volumes", || {
             format!("`shared` names volume `{}`, which is not in `volumes`", unknown.map_or("", Name::as_str))
         });
         for (name, size) in sizes {
-            self.want(volumes.contains(name), "volumes", || format!("`sizes` names volume `{name}`, which is not in `volumes`"));
-            self.want(*size >= Bytes::mib(1), "volumes", || format!("volume {name} must have room for at least 1M"));
+            self.require(volumes.contains(name), "volumes", || format!("`sizes` names volume `{name}`, which is not in `volumes`"));
+            self.require(*size >= Bytes::mib(1), "volumes", || format!("volume {name} must have room for at least 1M"));
         }
         for (n, mount) in mounts.iter().enumerate() {
             let at = volumes.iter().position(|name| *name == mount.volume);
-            self.want(at.is_some(), "volumes", || format!("`mounts` names volume `{}`, which is not in `volumes`", mount.volume));
-            let bad = bad_mount_path(&mount.path);
+            self.require(at.is_some(), "volumes", || format!("`mounts` names volume `{}`, which is not in `volumes`", mount.volume));
+            let bad = mount_path_error(&mount.path);
             let at = at.unwrap_or(0).to_string();
-            self.want_in(bad.is_none(), "volumes", &at, || {
+            self.require_entry(bad.is_none(), "volumes", &at, || {
                 format!("volume `{}` cannot be seen at `{}`: {}", mount.volume, printable(&mount.path), bad.unwrap_or_default())
             });
             let inside =
                 |one: &str, other: &str| other.strip_prefix(one.trim_end_matches('/')).is_some_and(|r| r.is_empty() || r.starts_with('/'));
             let twice = mounts[..n].iter().any(|other| inside(&other.path, &mount.path) || inside(&mount.path, &other.path));
-            self.want_in(!twice, "volumes", &at, || format!("two volumes would be seen at `{}`", printable(&mount.path)));
+            self.require_entry(!twice, "volumes", &at, || format!("two volumes would be seen at `{}`", printable(&mount.path)));
         }
-        self.want(given.is_empty(), "given", || "`given` is told to agents; ask with `devices`".into());
-        self.want(*priority <= 100, "priority", || "`priority` must be from 0 to 100".into());
-        self.want(disk.0 <= 1 << 60, "disk", || "`disk` is more than any host has".into());
+        self.require(given.is_empty(), "given", || "`given` is told to agents; ask with `devices`".into());
+        self.require(*priority <= 100, "priority", || "`priority` must be from 0 to 100".into());
+        self.require(disk.0 <= 1 << 60, "disk", || "`disk` is more than any host has".into());
         for (n, one) in spread.iter().enumerate() {
             let twice = spread[..n].iter().any(|other| other.attribute == one.attribute);
-            self.want_in(!twice, "spread", &n.to_string(), || format!("the copies are spread over `{}` twice", one.attribute));
+            self.require_entry(!twice, "spread", &n.to_string(), || format!("the copies are spread over `{}` twice", one.attribute));
         }
         for (n, ask) in devices.iter().enumerate() {
             let twice = devices[..n].iter().any(|other| other.kind == ask.kind && other.rules == ask.rules);
-            self.want_in(!twice, "devices", &n.to_string(), || format!("`{}` is asked for twice; add up the counts", ask.kind));
+            self.require_entry(!twice, "devices", &n.to_string(), || format!("`{}` is asked for twice; add up the counts", ask.kind));
         }
-        self.want(kind != Kind::Daemon || !distinct_hosts, "distinct_hosts", || {
+        self.require(kind != Kind::Daemon || !distinct_hosts, "distinct_hosts", || {
             "`distinct_hosts` says nothing of a daemon: it runs once on every matching node".into()
         });
-        self.want(kind != Kind::Daemon || spread.is_empty(), "spread", || {
+        self.require(kind != Kind::Daemon || spread.is_empty(), "spread", || {
             "`spread` says nothing of a daemon: it runs once on every matching node".into()
         });
     }
@@ -437,37 +445,37 @@ impl Rules {
     /// Rejects settings that could run a second replica next to an exclusive one.
     fn exclusive(&mut self, spec: &WorkloadSpec) {
         let at = "exclusive";
-        self.want(spec.kind == Kind::Service, at, || "only a service can be `exclusive`".into());
-        self.want(spec.update.strategy == super::Strategy::Rolling, at, || {
+        self.require(spec.kind == Kind::Service, at, || "only a service can be `exclusive`".into());
+        self.require(spec.update.strategy == super::Strategy::Rolling, at, || {
             "an `exclusive` workload is updated by `rolling` only: the others run two releases beside each other".into()
         });
-        self.want(spec.disconnect.is_none(), at, || {
+        self.require(spec.disconnect.is_none(), at, || {
             "an `exclusive` copy on a silent node has ended before it is replaced; `disconnect` says otherwise".into()
         });
     }
 
     fn resources(&mut self, resources: &Resources) {
         let Resources { cpu, memory_request, memory_limit, pids, io } = resources;
-        self.want((Millicores(1)..=Millicores(4_096_000)).contains(cpu), "cpu", || "`cpu` must be from 0.001 to 4096 cores".into());
-        self.want(*memory_limit >= MEMORY_MIN, "memory", || format!("`memory` must be at least {MEMORY_MIN}"));
-        self.want(memory_limit.0 <= 1 << 50, "memory", || "`memory` is more than any host has".into());
-        self.want(memory_request <= memory_limit, "memory", || {
+        self.require((Millicores(1)..=Millicores(4_096_000)).contains(cpu), "cpu", || "`cpu` must be from 0.001 to 4096 cores".into());
+        self.require(*memory_limit >= MEMORY_MIN, "memory", || format!("`memory` must be at least {MEMORY_MIN}"));
+        self.require(memory_limit.0 <= 1 << 50, "memory", || "`memory` is more than any host has".into());
+        self.require(memory_request <= memory_limit, "memory", || {
             format!("`memory` reserves {memory_request}, more than its limit of {memory_limit}; a range is written smaller..larger")
         });
-        self.want((1..=4_194_304).contains(pids), "pids", || "`pids` must be from 1 to 4194304".into());
+        self.require((1..=4_194_304).contains(pids), "pids", || "`pids` must be from 1 to 4194304".into());
         self.io("io", io);
     }
 
     pub(super) fn io(&mut self, table: &str, Io { read, write, read_ops, write_ops }: &Io) {
         for (field, bytes) in [("read", read), ("write", write)] {
             let field = format!("{table}.{field}");
-            self.want(bytes.is_none_or(|bytes| (IO_MIN.0..=1 << 50).contains(&bytes.0)), &field, || {
+            self.require(bytes.is_none_or(|bytes| (IO_MIN.0..=1 << 50).contains(&bytes.0)), &field, || {
                 format!("`{field}` must be at least {IO_MIN} a second")
             });
         }
         for (field, ops) in [("read_ops", read_ops), ("write_ops", write_ops)] {
             let field = format!("{table}.{field}");
-            self.want(*ops != Some(0), &field, || format!("`{field}` must be at least 1"));
+            self.require(*ops != Some(0), &field, || format!("`{field}` must be at least 1"));
         }
     }
 
@@ -477,7 +485,7 @@ impl Rules {
             Check::Http { path } | Check::Https { path } => {
                 let good = path.starts_with('/') && path.len() <= PATH_MAX && !path.contains(|c: char| c.is_control() || c == ' ');
                 let key = if matches!(check, Check::Https { .. }) { "https" } else { "http" };
-                self.want(good, &format!("{field}.{key}"), || {
+                self.require(good, &format!("{field}.{key}"), || {
                     format!(
                         "the path of `{field}` must start with / and hold no space, at most {PATH_MAX} bytes; it is `{}`",
                         printable(path)
@@ -492,8 +500,8 @@ impl Rules {
             }
             Check::Command { argv } => {
                 let at = format!("{field}.command");
-                self.want(argv.first().is_some_and(|p| !p.is_empty()), &at, || format!("`{at}` names no program"));
-                self.want(argv.len() <= LIST_MAX, &at, || format!("`{at}` has more than {LIST_MAX} words"));
+                self.require(argv.first().is_some_and(|p| !p.is_empty()), &at, || format!("`{at}` names no program"));
+                self.require(argv.len() <= LIST_MAX, &at, || format!("`{at}` has more than {LIST_MAX} words"));
                 argv.iter().for_each(|word| self.text(&at, word));
                 false
             }
@@ -501,32 +509,32 @@ impl Rules {
         if let Some(host) = host {
             let at = format!("{field}.host");
             let plain = |c: char| c.is_ascii_alphanumeric() || "-._:[]".contains(c);
-            self.want((1..=253).contains(&host.len()) && host.chars().all(plain), &at, || {
+            self.require((1..=253).contains(&host.len()) && host.chars().all(plain), &at, || {
                 format!("`{at}` must be a name such as shop.example, not `{}`", printable(host))
             });
-            self.want(matches!(check, Check::Http { .. } | Check::Https { .. }), &at, || format!("`{at}` goes with `http` and `https`"));
+            self.require(matches!(check, Check::Http { .. } | Check::Https { .. }), &at, || format!("`{at}` goes with `http` and `https`"));
         }
         if let Some(name) = port {
-            self.want(ports.iter().any(|p| p.name == *name), &format!("{field}.port"), || {
+            self.require(ports.iter().any(|p| p.name == *name), &format!("{field}.port"), || {
                 let names: Vec<String> = ports.iter().map(|p| format!("`{}`", p.name)).collect();
                 let known = if names.is_empty() { "the workload has none".to_owned() } else { format!("known are {}", names.join(", ")) };
                 format!("`{field}.port`: there is no port `{name}`; {known}")
             });
         } else if asks_a_port {
-            self.want(!ports.is_empty(), field, || format!("`{field}` asks a port, but the workload has none; add `port = \"auto\"`"));
+            self.require(!ports.is_empty(), field, || format!("`{field}` asks a port, but the workload has none; add `port = \"auto\"`"));
         }
         self.spans(field, &[("grace", *grace)]);
         let hour = Span::secs(3600);
-        self.want((Span(100)..=hour).contains(interval), &format!("{field}.interval"), || {
+        self.require((Span(100)..=hour).contains(interval), &format!("{field}.interval"), || {
             format!("`{field}.interval` must be from 100ms to 1h")
         });
-        self.want((Span(10)..=hour).contains(timeout), &format!("{field}.timeout"), || {
+        self.require((Span(10)..=hour).contains(timeout), &format!("{field}.timeout"), || {
             format!("`{field}.timeout` must be from 10ms to 1h")
         });
-        self.want((1..=100).contains(healthy_after), &format!("{field}.healthy_after"), || {
+        self.require((1..=100).contains(healthy_after), &format!("{field}.healthy_after"), || {
             format!("`{field}.healthy_after` must be from 1 to 100")
         });
-        self.want((1..=100).contains(unhealthy_after), &format!("{field}.unhealthy_after"), || {
+        self.require((1..=100).contains(unhealthy_after), &format!("{field}.unhealthy_after"), || {
             format!("`{field}.unhealthy_after` must be from 1 to 100")
         });
     }
@@ -535,27 +543,27 @@ impl Rules {
 const NOT_A_VARIABLE: &str = "cannot be the name of a variable: letters, digits and _ only, not a digit first";
 
 /// Returns the reason why `name` is not a valid secret name, if any.
-pub fn bad_secret_name(name: &str) -> Option<String> {
-    if !is_variable(name) || name.len() > 128 {
+pub fn secret_name_error(name: &str) -> Option<String> {
+    if !is_variable_name(name) || name.len() > 128 {
         return Some(format!("`{}` cannot be a secret: letters, digits and _, no digit first, at most 128 of them", printable(name)));
     }
-    is_ours(name).then(|| format!("`{name}` is set by Optimus and cannot be a secret"))
+    is_reserved_variable(name).then(|| format!("`{name}` is set by Optimus and cannot be a secret"))
 }
 
 /// Returns the reason why `name` is not a valid environment variable name, if any.
-pub(crate) fn bad_variable_name(name: &str) -> Option<String> {
-    if !is_variable(name) {
+pub(crate) fn variable_name_error(name: &str) -> Option<String> {
+    if !is_variable_name(name) {
         return Some(format!("`{}` {NOT_A_VARIABLE}", printable(name)));
     }
-    is_ours(name).then(|| format!("`{name}` is set by Optimus"))
+    is_reserved_variable(name).then(|| format!("`{name}` is set by Optimus"))
 }
 
 /// Returns whether the agent sets this variable to describe the replica to the workload.
-fn is_ours(name: &str) -> bool {
+fn is_reserved_variable(name: &str) -> bool {
     name == "PORT" || name.starts_with("PORT_") || name.starts_with("OPTIMUS_")
 }
 
-pub(crate) fn is_variable(name: &str) -> bool {
+pub(crate) fn is_variable_name(name: &str) -> bool {
     let first = name.chars().next();
     first.is_some_and(|c| c.is_ascii_alphabetic() || c == '_')
         && name.len() <= 255

@@ -1,6 +1,6 @@
 //! Parses command lines. A plain line is split into arguments, and a line with shell syntax is passed to a shell.
 
-use super::types::Run;
+use super::types::CommandLine;
 
 /// Shell builtins and keywords, which cannot be executed as programs.
 const SHELL_WORDS: [&str; 21] = [
@@ -14,7 +14,7 @@ const SHELL_WORDS: [&str; 21] = [
 /// `*`, `?`, `(`, `)`, `[`, `` ` ``, `~`, a comment, a leading `NAME=value` or a leading shell keyword is passed
 /// unchanged to `/bin/sh -c`. Quoted or escaped characters are not shell syntax. The error describes what is wrong with
 /// the line.
-pub fn parse_line(line: &str) -> Result<Run, &'static str> {
+pub fn parse_line(line: &str) -> Result<CommandLine, &'static str> {
     if line.trim().is_empty() {
         return Err("the command is empty");
     }
@@ -24,9 +24,9 @@ pub fn parse_line(line: &str) -> Result<Run, &'static str> {
     match words {
         Ok(words) if !shell && !first_is_shell(&words) => match words.first().map(String::as_str) {
             None | Some("") => Err("the command is empty"),
-            Some(_) => Ok(Run::Argv(words)),
+            Some(_) => Ok(CommandLine::Argv(words)),
         },
-        _ => Ok(Run::Shell(line.trim().to_owned())),
+        _ => Ok(CommandLine::Shell(line.trim().to_owned())),
     }
 }
 
@@ -69,7 +69,7 @@ fn uses_shell(line: &str) -> Result<bool, &'static str> {
 }
 
 fn is_assignment(word: &str) -> bool {
-    word.split_once('=').is_some_and(|(name, _)| super::check::is_variable(name))
+    word.split_once('=').is_some_and(|(name, _)| super::check::is_variable_name(name))
 }
 
 #[cfg(test)]
@@ -88,7 +88,7 @@ mod tests {
             ("x ''", vec!["x", ""]),
             ("a b#c d~e", vec!["a", "b#c", "d~e"]),
         ] {
-            assert_eq!(parse_line(line).unwrap(), Run::Argv(words.into_iter().map(String::from).collect()), "{line}");
+            assert_eq!(parse_line(line).unwrap(), CommandLine::Argv(words.into_iter().map(String::from).collect()), "{line}");
         }
     }
 
@@ -112,12 +112,12 @@ mod tests {
             "(a)",
             "[ -f x ]",
         ] {
-            assert_eq!(parse_line(line).unwrap(), Run::Shell(line.into()), "{line}");
+            assert_eq!(parse_line(line).unwrap(), CommandLine::Shell(line.into()), "{line}");
         }
     }
 
     #[test]
-    fn lines_no_shell_could_read_are_refused() {
+    fn malformed_lines_are_rejected() {
         for line in ["", "  ", "a 'b", "a \"b", "a \\", "'' a", "a \"b\\\""] {
             assert!(parse_line(line).is_err(), "{line:?}");
         }

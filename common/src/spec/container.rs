@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::check::Rules;
+use super::check::Validator;
 use super::error::{nearest, printable};
 use super::node::{Node, Value};
-use super::read::{Fields, Reader};
-use super::types::{Port, Run};
-use crate::build::IMAGE_OF_BUILD;
+use super::read::{Fields, SpecReader};
+use super::types::{CommandLine, Port};
+use crate::build::PLACEHOLDER_IMAGE;
 use crate::time::Span;
 
 /// Maximum length of an image reference. Registries allow 255 characters for the name and 128 for the tag.
 const IMAGE_MAX: usize = 512;
 const MOUNTS_MAX: usize = 64;
 const PULL_TIMEOUT: Span = Span::secs(300);
-const PULLS: [(&str, Pull); 3] = [("missing", Pull::Missing), ("always", Pull::Always), ("never", Pull::Never)];
+const PULLS: [(&str, PullPolicy); 3] = [("missing", PullPolicy::Missing), ("always", PullPolicy::Always), ("never", PullPolicy::Never)];
 
 /// The settings for running a workload as a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -26,7 +26,7 @@ pub struct Container {
     pub image: String,
     /// When to pull the image.
     #[serde(default)]
-    pub pull: Pull,
+    pub pull: PullPolicy,
     /// The timeout for pulling the image.
     #[serde(default = "pull_timeout")]
     pub pull_timeout: Span,
@@ -37,7 +37,7 @@ pub struct Container {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entrypoint: Option<Vec<String>>,
     #[serde(default)]
-    pub network: Network,
+    pub network: ContainerNetwork,
     /// The container port for each named workload port. Defaults to the host port, which is passed as `PORT`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ports: BTreeMap<String, u16>,
@@ -51,14 +51,14 @@ fn pull_timeout() -> Span {
 
 impl Container {
     /// Creates the default container settings for `image`.
-    pub fn of(image: impl Into<String>) -> Self {
+    pub fn from_image(image: impl Into<String>) -> Self {
         Container {
             image: image.into(),
-            pull: Pull::default(),
+            pull: PullPolicy::default(),
             pull_timeout: PULL_TIMEOUT,
             auth: None,
             entrypoint: None,
-            network: Network::default(),
+            network: ContainerNetwork::default(),
             ports: BTreeMap::new(),
             mounts: Vec::new(),
         }
@@ -73,7 +73,8 @@ impl Container {
 /// When to pull a container image.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Pull {
+#[schema(as = Pull)]
+pub enum PullPolicy {
     /// Pull only if the node does not have the image.
     #[default]
     Missing,
@@ -87,7 +88,7 @@ pub enum Pull {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[schema(as = ContainerNetwork)]
-pub enum Network {
+pub enum ContainerNetwork {
     /// The engine's default network, with the workload's ports published on the host.
     #[default]
     Bridge,
@@ -102,7 +103,7 @@ pub enum Network {
 /// A host path or engine volume mounted into the container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Mount {
-    pub source: Source,
+    pub source: MountSource,
     /// Absolute path in the container.
     pub target: String,
     #[serde(default)]
@@ -112,7 +113,8 @@ pub struct Mount {
 /// The source of a container mount.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Source {
+#[schema(as = Source)]
+pub enum MountSource {
     /// A path on the node, which must exist.
     Path(String),
     /// A named volume of the node's container engine. It is private to the project and environment, and is created on
@@ -120,16 +122,16 @@ pub enum Source {
     Volume(String),
 }
 
-impl Reader<'_> {
+impl SpecReader<'_> {
     /// Parses `image` and the `container` table. Returns `None` for a process or an invalid image. `is_built` means
     /// that a build will produce the image.
     pub(super) fn container(&mut self, f: &Fields<'_>, is_built: bool) -> Option<Container> {
         let image = match f.get("image") {
             Some(node) => self.text("image", node)?,
-            None if is_built => IMAGE_OF_BUILD.to_owned(),
+            None if is_built => PLACEHOLDER_IMAGE.to_owned(),
             None => return self.no_image(f),
         };
-        let mut container = Container::of(image);
+        let mut container = Container::from_image(image);
         let below = self.nested("container", f.get("container"));
         let get = |key: &str| below.as_ref().and_then(|f| f.get(key));
         self.within("container", |r| {
@@ -138,10 +140,10 @@ impl Reader<'_> {
             container.auth = get("auth").and_then(|n| r.text("auth", n));
             container.entrypoint = get("entrypoint").map(|n| r.list("entrypoint", n));
             container.network = match get("network").and_then(|n| r.text("network", n)).as_deref() {
-                None | Some("bridge") => Network::Bridge,
-                Some("host") => Network::Host,
-                Some("none") => Network::None,
-                Some(name) => Network::Named(name.to_owned()),
+                None | Some("bridge") => ContainerNetwork::Bridge,
+                Some("host") => ContainerNetwork::Host,
+                Some("none") => ContainerNetwork::None,
+                Some(name) => ContainerNetwork::Named(name.to_owned()),
             };
             container.ports = get("ports").map(|n| r.inner_ports(n)).unwrap_or_default();
             container.mounts = get("mounts").map(|n| r.mounts(n)).unwrap_or_default();
@@ -157,7 +159,7 @@ impl Reader<'_> {
         None
     }
 
-    fn pull(&mut self, node: &Node) -> Option<Pull> {
+    fn pull(&mut self, node: &Node) -> Option<PullPolicy> {
         let text = self.text("pull", node)?;
         let found = PULLS.iter().find(|(word, _)| *word == text).map(|(_, pull)| *pull);
         if found.is_none() {
@@ -200,7 +202,7 @@ impl Reader<'_> {
             match read {
                 Some((source, target, read_only)) => {
                     let is_path = source.starts_with(['/', '.', '~']);
-                    let source = if is_path { Source::Path(source.to_owned()) } else { Source::Volume(source.to_owned()) };
+                    let source = if is_path { MountSource::Path(source.to_owned()) } else { MountSource::Volume(source.to_owned()) };
                     mounts.push(Mount { source, target: target.to_owned(), read_only });
                 }
                 None => self.within("mounts", |r| {
@@ -213,62 +215,62 @@ impl Reader<'_> {
     }
 }
 
-impl Rules {
+impl Validator {
     /// Validates the container settings, including against the workload's command and ports.
-    pub(super) fn container(&mut self, container: &Container, run: &Run, ports: &[Port]) {
+    pub(super) fn container(&mut self, container: &Container, run: &CommandLine, ports: &[Port]) {
         let Container { image, pull: _, pull_timeout, auth, entrypoint, network, ports: inner, mounts } = container;
         let plain = |c: char| c.is_ascii_alphanumeric() || "._-/:@".contains(c);
         self.text("image", image);
-        self.want(!image.is_empty(), "image", || "`image` is empty".into());
-        self.want(image.is_empty() || (image.len() <= IMAGE_MAX && image.chars().all(plain)), "image", || {
+        self.require(!image.is_empty(), "image", || "`image` is empty".into());
+        self.require(image.is_empty() || (image.len() <= IMAGE_MAX && image.chars().all(plain)), "image", || {
             format!("`image` is not a reference of an image: `{}`", printable(image))
         });
         let hour = Span::secs(3600);
-        self.want((Span::secs(1)..=hour).contains(pull_timeout), "container.pull_timeout", || {
+        self.require((Span::secs(1)..=hour).contains(pull_timeout), "container.pull_timeout", || {
             "`container.pull_timeout` must be from 1s to 1h".into()
         });
         if let Some(auth) = auth {
-            self.want(is_file_name(auth), "container.auth", || {
+            self.require(is_file_name(auth), "container.auth", || {
                 format!("`container.auth` must be the name of a registry login on the node, not `{}`", printable(auth))
             });
         }
         if let Some(entrypoint) = entrypoint {
-            self.want(entrypoint.first().is_some_and(|p| !p.is_empty()), "container.entrypoint", || {
+            self.require(entrypoint.first().is_some_and(|p| !p.is_empty()), "container.entrypoint", || {
                 "`container.entrypoint` names no program".into()
             });
-            self.want(entrypoint.len() <= 1000, "container.entrypoint", || "`container.entrypoint` has more than 1000 words".into());
+            self.require(entrypoint.len() <= 1000, "container.entrypoint", || "`container.entrypoint` has more than 1000 words".into());
             entrypoint.iter().for_each(|word| self.text("container.entrypoint", word));
-            self.want(matches!(run, Run::Argv(_)), "container.entrypoint", || {
+            self.require(matches!(run, CommandLine::Argv(_)), "container.entrypoint", || {
                 "`run` uses shell syntax, so it is the entrypoint itself; write it as a list of words, or leave `container.entrypoint` out"
                     .into()
             });
         }
         match network {
-            Network::Named(name) => self.want(is_file_name(name), "container.network", || {
+            ContainerNetwork::Named(name) => self.require(is_file_name(name), "container.network", || {
                 format!("`container.network` must be bridge, host, none or the name of a network, not `{}`", printable(name))
             }),
-            Network::None => self.want(ports.is_empty(), "container.network", || {
+            ContainerNetwork::None => self.require(ports.is_empty(), "container.network", || {
                 "the workload has ports, but `container.network` is \"none\": nobody could reach them".into()
             }),
-            Network::Host => self.want(inner.is_empty(), "container.ports", || {
+            ContainerNetwork::Host => self.require(inner.is_empty(), "container.ports", || {
                 "`container.ports` maps ports into the container, but `container.network` is \"host\": there is no other network".into()
             }),
-            Network::Bridge => {}
+            ContainerNetwork::Bridge => {}
         }
         for (name, port) in inner {
             let known: Vec<&str> = ports.iter().map(|p| p.name.as_str()).collect();
-            self.want(*port != 0, "container.ports", || "a port is from 1 to 65535".into());
-            self.want(known.contains(&name.as_str()), "container.ports", || {
+            self.require(*port != 0, "container.ports", || "a port is from 1 to 65535".into());
+            self.require(known.contains(&name.as_str()), "container.ports", || {
                 let known = if known.is_empty() { "the workload has none".to_owned() } else { format!("known are {}", known.join(", ")) };
                 format!("`container.ports`: there is no port `{}`; {known}", printable(name))
             });
         }
         let mut seen = std::collections::BTreeSet::new();
         let twice = inner.values().find(|port| !seen.insert(**port));
-        self.want(twice.is_none(), "container.ports", || {
+        self.require(twice.is_none(), "container.ports", || {
             format!("`container.ports` gives port {} of the container twice", twice.copied().unwrap_or(0))
         });
-        self.want(mounts.len() <= MOUNTS_MAX, "container.mounts", || format!("at most {MOUNTS_MAX} mounts"));
+        self.require(mounts.len() <= MOUNTS_MAX, "container.mounts", || format!("at most {MOUNTS_MAX} mounts"));
         for (n, mount) in mounts.iter().enumerate().take(MOUNTS_MAX) {
             self.mount(mount, &mounts[..n]);
         }
@@ -278,26 +280,26 @@ impl Rules {
         let Mount { source, target, read_only: _ } = mount;
         let at = "container.mounts";
         match source {
-            Source::Path(path) => {
+            MountSource::Path(path) => {
                 self.text(at, path);
-                self.want(path.starts_with('/'), at, || {
+                self.require(path.starts_with('/'), at, || {
                     format!("the source of a mount must be an absolute path on the node or the name of a volume, not `{}`", printable(path))
                 });
             }
-            Source::Volume(name) => self.want(is_file_name(name), at, || {
+            MountSource::Volume(name) => self.require(is_file_name(name), at, || {
                 format!("`{}` cannot be the name of a volume: letters, digits and _ . - only, 1 to 63 of them", printable(name))
             }),
         }
         self.text(at, target);
         let inside = target.starts_with('/') && !target.split('/').any(|part| part == "..") && !target.trim_matches('/').is_empty();
-        self.want(inside, at, || {
+        self.require(inside, at, || {
             format!(
                 "the target of a mount must be an absolute path in the container, not its root and without `..`: `{}`",
                 printable(target)
             )
         });
         let same = |other: &Mount| other.target.trim_end_matches('/') == target.trim_end_matches('/');
-        self.want(!before.iter().any(same), at, || format!("two mounts have the target `{}`", printable(target)));
+        self.require(!before.iter().any(same), at, || format!("two mounts have the target `{}`", printable(target)));
     }
 }
 

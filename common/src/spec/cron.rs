@@ -11,24 +11,24 @@ use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp as Instant, Zoned};
 
 use super::job::Schedule;
-use super::window::Window;
+use super::window::DailyWindow;
 use crate::time::Timestamp;
 
 /// Maximum length of a cron expression.
 const LINE_MAX: usize = 256;
 /// The initial look-back of a search, in milliseconds. An every-minute schedule has a few thousand occurrences in it.
-const NEAR: u64 = 2 * 24 * 3_600_000;
+const INITIAL_LOOKBACK_MS: u64 = 2 * 24 * 3_600_000;
 
 /// A parsed cron expression with its time zone.
 #[derive(Debug, Clone)]
-pub struct Timetable {
+pub struct CronSchedule {
     cron: Cron,
     zone: TimeZone,
 }
 
 /// One occurrence of a schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Instance {
+pub struct CronOccurrence {
     pub at: Timestamp,
     /// The local time with its zone, for display: `2026-10-25T02:30:00+01:00[Europe/Berlin]`.
     pub local: String,
@@ -43,8 +43,8 @@ pub enum CronError {
     Zone(String),
 }
 
-impl Timetable {
-    pub fn of(schedule: &Schedule) -> Result<Self, CronError> {
+impl CronSchedule {
+    pub fn parse(schedule: &Schedule) -> Result<Self, CronError> {
         let line = schedule.cron.trim();
         if line.len() > LINE_MAX {
             return Err(CronError::Line(format!("a cron line has at most {LINE_MAX} bytes")));
@@ -55,7 +55,7 @@ impl Timetable {
         let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
         let cron = parser.parse(line).map_err(|error| CronError::Line(error.to_string().to_lowercase()))?;
         let zone = zone(&schedule.timezone)?;
-        let table = Timetable { cron, zone };
+        let table = CronSchedule { cron, zone };
         // An expression such as `0 0 30 2 *` is well formed but never matches.
         if table.after(Timestamp(0)).is_none() {
             return Err(CronError::Line(format!("`{line}` names no time at all")));
@@ -64,7 +64,7 @@ impl Timetable {
     }
 
     /// Returns the first occurrence after `at`, if there is one.
-    pub fn after(&self, at: Timestamp) -> Option<Instance> {
+    pub fn after(&self, at: Timestamp) -> Option<CronOccurrence> {
         let from = Instant::from_millisecond(i64::try_from(at.0).ok()?).ok()?;
         let mut from = from.to_zoned(self.zone.clone());
         // The search uses local time, which is ambiguous in a repeated hour. Skip results that are not later than `at`.
@@ -72,7 +72,7 @@ impl Timetable {
             let next: Zoned = self.cron.find_next_occurrence(&from, false).ok()?;
             let millis = u64::try_from(next.timestamp().as_millisecond()).ok()?;
             if millis > at.0 {
-                return Some(Instance { at: Timestamp(millis), local: next.to_string() });
+                return Some(CronOccurrence { at: Timestamp(millis), local: next.to_string() });
             }
             from = next;
         }
@@ -81,10 +81,10 @@ impl Timetable {
 
     /// Returns the newest `keep` occurrences after `after` and up to `until` inclusive, in order, and whether there
     /// were more.
-    pub fn between(&self, after: Timestamp, until: Timestamp, keep: usize) -> (Vec<Instance>, bool) {
+    pub fn between(&self, after: Timestamp, until: Timestamp, keep: usize) -> (Vec<CronOccurrence>, bool) {
         // Search backwards from the end, widening only while there are too few results, because one of the clocks may
         // have been wrong by years.
-        let mut near = NEAR;
+        let mut near = INITIAL_LOOKBACK_MS;
         let found = loop {
             let from = Timestamp(until.0.saturating_sub(near)).max(after);
             let found = self.all(from, until);
@@ -99,16 +99,16 @@ impl Timetable {
     }
 
     /// Returns when `window` next opens in the schedule's time zone, or `None` if it is open at `at`.
-    pub fn opens(&self, window: Window, at: Timestamp) -> Option<Timestamp> {
+    pub fn opens(&self, window: DailyWindow, at: Timestamp) -> Option<Timestamp> {
         window.opens(&self.zone, at)
     }
 
     /// Returns when the `window` that contains `at` closes.
-    pub fn closes(&self, window: Window, at: Timestamp) -> Timestamp {
+    pub fn closes(&self, window: DailyWindow, at: Timestamp) -> Timestamp {
         window.closes(&self.zone, at)
     }
 
-    fn all(&self, after: Timestamp, until: Timestamp) -> Vec<Instance> {
+    fn all(&self, after: Timestamp, until: Timestamp) -> Vec<CronOccurrence> {
         let first = self.after(after);
         std::iter::successors(first, |last| self.after(last.at)).take_while(|next| next.at <= until).collect()
     }

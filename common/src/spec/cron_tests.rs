@@ -6,8 +6,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn table(cron: &str, zone: &str) -> Timetable {
-    Timetable::of(&Schedule { timezone: zone.into(), ..Schedule::of(cron) }).unwrap()
+fn table(cron: &str, zone: &str) -> CronSchedule {
+    CronSchedule::parse(&Schedule { timezone: zone.into(), ..Schedule::from_cron(cron) }).unwrap()
 }
 
 fn at(text: &str) -> Timestamp {
@@ -48,8 +48,9 @@ fn an_interval_goes_on_through_the_repeated_hour() {
 }
 
 #[test]
-fn what_is_no_schedule_is_refused_with_its_reason() {
-    let refused = |cron: &str, zone: &str| Timetable::of(&Schedule { timezone: zone.into(), ..Schedule::of(cron) }).unwrap_err();
+fn invalid_expression_or_zone_is_rejected() {
+    let refused =
+        |cron: &str, zone: &str| CronSchedule::parse(&Schedule { timezone: zone.into(), ..Schedule::from_cron(cron) }).unwrap_err();
     assert!(matches!(refused("* * * *", "UTC"), CronError::Line(_)));
     assert!(matches!(refused("* * * * * *", "UTC"), CronError::Line(_)));
     assert!(matches!(refused("61 * * * *", "UTC"), CronError::Line(_)));
@@ -120,7 +121,7 @@ proptest! {
 
     /// The next occurrence is later than the starting time, and there is none in between.
     #[test]
-    fn the_next_is_later_and_nothing_is_between(zone in 0..ZONES.len(), step in 1u32..60, offset in 0u64..31_536_000) {
+    fn next_occurrence_is_the_earliest_later_one(zone in 0..ZONES.len(), step in 1u32..60, offset in 0u64..31_536_000) {
         let table = table(&format!("*/{step} * * * *"), ZONES[zone]);
         let from = Timestamp(at("2026-01-01T00:00:00Z").0 + offset * 1000);
         let next = table.after(from).unwrap();

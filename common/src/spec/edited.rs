@@ -3,26 +3,26 @@
 //! Only the text is available. An existing workload keeps the files and build output that it was deployed with. A new
 //! workload has no files, which produces a warning.
 
-use super::carry::{BASE, directory};
-use super::{Context, Parsed, SpecErrors, WorkloadSpec, parse_toml};
+use super::promote::{PLACEHOLDER_BASE_DIR, merge_directory};
+use super::{ParseContext, ParsedProject, SpecErrors, WorkloadSpec, parse_toml};
 use crate::ids::{Name, WorkloadKey};
 
 /// A workload's current spec, and the text of the project file that it came from.
-pub type Running<'r> = (&'r WorkloadSpec, Option<&'r str>);
+pub type CurrentRelease<'r> = (&'r WorkloadSpec, Option<&'r str>);
 
 /// Parses `text` for an environment. `project` is used if the file does not name one.
 ///
 /// # Errors
 /// Returns all errors in the text.
-pub fn edited<'r>(
+pub fn parse_edited<'r>(
     text: &str,
     project: &Name,
     environment: &Name,
-    running: impl Fn(&WorkloadKey) -> Option<Running<'r>>,
-) -> Result<Parsed, SpecErrors> {
+    running: impl Fn(&WorkloadKey) -> Option<CurrentRelease<'r>>,
+) -> Result<ParsedProject, SpecErrors> {
     let read = |text: &str| {
         let (default_project, environment) = (Some(project.clone()), Some(environment.clone()));
-        parse_toml("optimus.toml", text, &Context { default_project, base_dir: BASE.into(), environment })
+        parse_toml("optimus.toml", text, &ParseContext { default_project, base_dir: PLACEHOLDER_BASE_DIR.into(), environment })
     };
     let mut parsed = read(text)?;
     let (project, environment) = (&parsed.spec.project, &parsed.spec.environment);
@@ -31,9 +31,9 @@ pub fn edited<'r>(
         if let Some((release, source)) = running(&key) {
             // The `dir` from the project file that the release was deployed from.
             let old = source.and_then(|source| read(source).ok()?.spec.workloads.remove(workload)?.dir);
-            (spec.dir, spec.artifact) = directory(release, old.as_deref(), spec.dir.take());
+            (spec.dir, spec.artifact) = merge_directory(release, old.as_deref(), spec.dir.take());
             spec.build = release.build.clone();
-        } else if spec.dir.as_deref().is_some_and(|dir| dir.starts_with(BASE)) {
+        } else if spec.dir.as_deref().is_some_and(|dir| dir.starts_with(PLACEHOLDER_BASE_DIR)) {
             spec.dir = None;
             parsed.warnings.push(format!(
                 "{workload} is new and comes without files: what it runs must be on its nodes; `optimus deploy` in its directory brings them"
@@ -55,13 +55,13 @@ mod tests {
         Name::new(text).unwrap()
     }
 
-    fn read(text: &str, running: Option<Running<'_>>) -> Parsed {
+    fn read(text: &str, running: Option<CurrentRelease<'_>>) -> ParsedProject {
         let of = |key: &WorkloadKey| running.filter(|_| key.to_string() == "shop/dev/web");
-        edited(text, &name("shop"), &name("dev"), of).unwrap()
+        parse_edited(text, &name("shop"), &name("dev"), of).unwrap()
     }
 
     #[test]
-    fn what_runs_keeps_the_files_it_was_deployed_with() {
+    fn existing_workload_keeps_its_deployed_files() {
         let mut release = read(SOURCE, None).spec.workloads.remove(&name("web")).unwrap();
         (release.artifact, release.dir) = (Some(Digest([7; 32])), Some("api".into()));
         let parsed = read(&SOURCE.replace("./app", "./app --fast"), Some((&release, Some(SOURCE))));
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_new_has_no_files_and_says_so() {
+    fn new_workload_has_no_files_and_warns() {
         let parsed = read(SOURCE, None);
         assert_eq!(parsed.spec.workloads[&name("web")].dir, None);
         assert!(parsed.warnings[0].starts_with("web is new"), "{:?}", parsed.warnings);

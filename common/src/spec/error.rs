@@ -66,7 +66,7 @@ impl fmt::Display for SpecErrors {
             if n > 0 {
                 writeln!(f)?;
             }
-            self.one(f, error)?;
+            self.write_error(f, error)?;
         }
         match self.more {
             0 => Ok(()),
@@ -82,7 +82,7 @@ impl SpecErrors {
         self.errors.iter().map(|e| FieldError { pointer: e.pointer(), message: message(e) }).collect()
     }
 
-    fn one(&self, f: &mut fmt::Formatter<'_>, error: &SpecError) -> fmt::Result {
+    fn write_error(&self, f: &mut fmt::Formatter<'_>, error: &SpecError) -> fmt::Result {
         writeln!(f, "error[{}]: {}", code::INVALID_SPEC.code, error.message)?;
         let hint = error.hint.as_deref().unwrap_or("");
         let Some(span) = &error.span else {
@@ -93,18 +93,19 @@ impl SpecErrors {
             return if hint.is_empty() { Ok(()) } else { writeln!(f, "  {hint}") };
         };
         // Show an error at the end of the file after the last non-empty line.
-        let start = if span.start >= self.source.len() { self.source.trim_end().len() } else { floor(&self.source, span.start) };
+        let start =
+            if span.start >= self.source.len() { self.source.trim_end().len() } else { floor_char_boundary(&self.source, span.start) };
         let line_start = self.source[..start].rfind('\n').map_or(0, |at| at + 1);
         let line_end = self.source[start..].find('\n').map_or(self.source.len(), |at| start + at);
         let line = self.source[line_start..line_end].trim_end_matches('\r');
         let number = self.source[..line_start].matches('\n').count() + 1;
         let before = &self.source[line_start..start];
         let column = before.chars().count() + 1;
-        let end = floor(&self.source, span.end).clamp(start, line_start + line.len().max(start - line_start));
+        let end = floor_char_boundary(&self.source, span.end).clamp(start, line_start + line.len().max(start - line_start));
         let width = self.source[start..end].chars().count().max(1);
         let gutter = number.to_string().len();
         // Replace tabs and crop long lines so that the caret lines up with the text.
-        let (shown, pad) = window(line, column, width);
+        let (shown, pad) = line_excerpt(line, column, width);
         writeln!(f, "{:gutter$}--> {}:{number}:{column}", " ", self.file)?;
         writeln!(f, "{:gutter$} |", " ")?;
         writeln!(f, "{}", format!("{number} | {shown}").trim_end())?;
@@ -117,7 +118,7 @@ impl SpecErrors {
 const LINE_SHOWN: usize = 100;
 
 /// Returns the printable part of `line` around the error, and the error's zero-based column in it.
-fn window(line: &str, column: usize, width: usize) -> (String, usize) {
+fn line_excerpt(line: &str, column: usize, width: usize) -> (String, usize) {
     let clean: Vec<char> = line.chars().map(|c| if is_printable(c) { c } else { ' ' }).collect();
     let at = column - 1;
     let first = if at + width.min(LINE_SHOWN / 2) > LINE_SHOWN { at.saturating_sub(LINE_SHOWN / 2) } else { 0 };
@@ -163,7 +164,7 @@ pub(super) fn nearest<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
 }
 
 /// Returns the nearest character boundary at or before `at`.
-fn floor(text: &str, at: usize) -> usize {
+fn floor_char_boundary(text: &str, at: usize) -> usize {
     let mut at = at.min(text.len());
     while !text.is_char_boundary(at) {
         at -= 1;

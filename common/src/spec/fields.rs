@@ -295,7 +295,7 @@ pub fn field_names() -> Vec<&'static str> {
 }
 
 /// Returns the names of the fields directly under `prefix`, such as `""` or `"health"`.
-pub(super) fn below(prefix: &str) -> Vec<&'static str> {
+pub(super) fn child_keys(prefix: &str) -> Vec<&'static str> {
     FIELDS
         .iter()
         .filter_map(|f| match prefix {
@@ -309,7 +309,7 @@ pub(super) fn below(prefix: &str) -> Vec<&'static str> {
 pub fn explain_field(name: &str) -> Option<String> {
     let field = field(name)?;
     let mut text = format!("{name}: {}\n\n{}\n\ntakes    {}\ndefault  {}\n", field.takes, field.about, field.takes, field.default);
-    let kinds: Vec<&str> = field.kinds().iter().map(|k| k.word()).collect();
+    let kinds: Vec<&str> = field.kinds().iter().map(|k| k.as_str()).collect();
     if !kinds.is_empty() && kinds.len() < ALL.len() {
         let _ = writeln!(text, "only for {}", kinds.join(", "));
     }
@@ -320,7 +320,7 @@ pub fn explain_field(name: &str) -> Option<String> {
     for line in field.example.lines() {
         let _ = writeln!(text, "  {line}");
     }
-    let more = below(if name == "liveness" { "health" } else { field.name });
+    let more = child_keys(if name == "liveness" { "health" } else { field.name });
     if !more.is_empty() {
         let _ = writeln!(text, "\nfields   {}", more.iter().map(|m| format!("{name}.{m}")).collect::<Vec<_>>().join(", "));
     }

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::check::Rules;
+use super::check::Validator;
 use super::error::{nearest, printable};
 use super::node::{Node, Value};
-use super::read::{Fields, Reader};
+use super::read::{Fields, SpecReader};
 use super::types::WorkloadSpec;
 use crate::ids::Name;
-use crate::template::{self, Named};
+use crate::template::{self, TemplateReferences};
 
 /// Maximum number of config files per workload.
 const FILES_MAX: usize = 50;
@@ -81,9 +81,9 @@ impl ConfigFile {
     ///
     /// # Errors
     /// Returns a message if the template is invalid.
-    pub fn of(template: String) -> Result<Self, String> {
+    pub fn from_template(template: String) -> Result<Self, String> {
         let mut file = ConfigFile::default();
-        file.fill(template)?;
+        file.set_template(template)?;
         Ok(file)
     }
 
@@ -91,8 +91,8 @@ impl ConfigFile {
     ///
     /// # Errors
     /// Returns a message if the template is invalid.
-    pub fn fill(&mut self, template: String) -> Result<(), String> {
-        let Named { secrets, services } = template::names(&template)?;
+    pub fn set_template(&mut self, template: String) -> Result<(), String> {
+        let TemplateReferences { secrets, services } = template::find_references(&template)?;
         (self.secrets, self.services) = (secrets.into_iter().collect(), services.into_iter().collect());
         self.template = template;
         Ok(())
@@ -112,20 +112,20 @@ impl WorkloadSpec {
 
     /// Returns whether a new version of the secret requires a restart. It does not if the secret is used only in files
     /// that can be updated in place.
-    pub fn starts_with_secret(&self, name: &str) -> bool {
+    pub fn restarts_for_secret(&self, name: &str) -> bool {
         let named = |file: &ConfigFile| file.secrets.iter().any(|secret| secret == name);
         self.secrets.iter().any(|secret| secret == name)
             || self.inside.files.values().any(|file| file.on_change == OnChange::Restart && named(file))
     }
 
     /// Returns the workloads whose endpoints the templates refer to.
-    pub fn named_services(&self) -> BTreeSet<&Name> {
+    pub fn referenced_services(&self) -> BTreeSet<&Name> {
         self.inside.files.values().flat_map(|file| &file.services).collect()
     }
 }
 
 /// Returns the parts of the config files that need a restart to change.
-pub(super) fn lasting(files: &BTreeMap<String, ConfigFile>) -> BTreeMap<String, ConfigFile> {
+pub(super) fn restart_fields(files: &BTreeMap<String, ConfigFile>) -> BTreeMap<String, ConfigFile> {
     let of = |file: &ConfigFile| match file.on_change {
         OnChange::Restart => ConfigFile { source: None, ..file.clone() },
         // Switching between the in-place actions needs no restart either.
@@ -134,7 +134,7 @@ pub(super) fn lasting(files: &BTreeMap<String, ConfigFile>) -> BTreeMap<String, 
     files.iter().map(|(name, file)| (name.clone(), of(file))).collect()
 }
 
-impl Reader<'_> {
+impl SpecReader<'_> {
     pub(super) fn files(&mut self, node: &Node) -> BTreeMap<String, ConfigFile> {
         let Some(entries) = self.table("files", node) else { return BTreeMap::new() };
         let read = |r: &mut Self| {
@@ -146,7 +146,7 @@ impl Reader<'_> {
 
     fn file(&mut self, name: &str, node: &Node) -> Option<ConfigFile> {
         let entries = match &node.value {
-            Value::Text(text) => return self.made_of(name, node, text.clone()),
+            Value::Text(text) => return self.inline_template(name, node, text.clone()),
             Value::Table(entries) => entries,
             other => {
                 let message = format!("the file `{}` must be text or a table, not {}", printable(name), other.kind());
@@ -155,7 +155,7 @@ impl Reader<'_> {
             }
         };
         self.within(name, |r| {
-            r.unknown(entries, &super::fields::below("files"), "files");
+            r.reject_unknown_keys(entries, &super::fields::child_keys("files"), "files");
             let f = Fields { entries };
             let given = ["text", "template", "secret"].into_iter().filter(|key| f.get(key).is_some()).count();
             if given != 1 {
@@ -166,14 +166,14 @@ impl Reader<'_> {
             }
             let file = if let Some(node) = f.get("text") {
                 let text = r.text("text", node)?;
-                r.made_of("text", node, text)?
+                r.inline_template("text", node, text)?
             } else if let Some(node) = f.get("secret") {
                 let secret = r.text("secret", node)?;
-                if let Some(why) = super::bad_secret_name(&secret) {
+                if let Some(why) = super::secret_name_error(&secret) {
                     r.error(&node.span, Some("secret"), why);
                     return None;
                 }
-                r.made_of("secret", node, format!("{{{{ secret.{secret} }}}}"))?
+                r.inline_template("secret", node, format!("{{{{ secret.{secret} }}}}"))?
             } else {
                 let node = f.get("template")?;
                 let path = r.text("template", node)?;
@@ -192,8 +192,8 @@ impl Reader<'_> {
         })
     }
 
-    fn made_of(&mut self, key: &str, node: &Node, template: String) -> Option<ConfigFile> {
-        match ConfigFile::of(template) {
+    fn inline_template(&mut self, key: &str, node: &Node, template: String) -> Option<ConfigFile> {
+        match ConfigFile::from_template(template) {
             Ok(file) => Some(file),
             Err(why) => {
                 self.error(&node.span, Some(key), format!("not a template: {why}"));
@@ -216,50 +216,52 @@ impl Reader<'_> {
     }
 }
 
-pub(super) fn check(rules: &mut Rules, spec: &WorkloadSpec) {
+pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     let files = &spec.inside.files;
-    rules.want(files.len() <= FILES_MAX, "files", || format!("at most {FILES_MAX} files"));
+    rules.require(files.len() <= FILES_MAX, "files", || format!("at most {FILES_MAX} files"));
     let size: usize = files.values().map(|file| file.template.len()).sum();
-    rules.want(size <= TEMPLATES_MAX, "files", || format!("the templates have {size} bytes; at most {TEMPLATES_MAX} are possible"));
-    rules.want(spec.named_services().len() <= SERVICES_MAX, "files", || format!("the templates name more than {SERVICES_MAX} workloads"));
+    rules.require(size <= TEMPLATES_MAX, "files", || format!("the templates have {size} bytes; at most {TEMPLATES_MAX} are possible"));
+    rules.require(spec.referenced_services().len() <= SERVICES_MAX, "files", || {
+        format!("the templates name more than {SERVICES_MAX} workloads")
+    });
     let mut seen = BTreeSet::new();
     for (name, file) in files.iter().take(FILES_MAX) {
         let ConfigFile { template, source: _, at, variables, on_change, secrets, services } = file;
-        rules.want_in(!variables || *on_change == OnChange::Restart, "files", name, || {
+        rules.require_entry(!variables || *on_change == OnChange::Restart, "files", name, || {
             "variables are given to a process when it starts: `on_change` is `restart`".into()
         });
         let plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
         let good = (1..=128).contains(&name.len()) && !name.starts_with('.') && name.chars().all(plain);
-        rules.want_key(good, "files", name, || {
+        rules.require_key(good, "files", name, || {
             format!(
                 "`{}` cannot be the name of a file: letters, digits and . _ -, no dot first; `at` says where it is seen",
                 printable(name)
             )
         });
-        rules.want_in(template.len() <= TEMPLATE_MAX, "files", name, || format!("a template has at most {TEMPLATE_MAX} bytes"));
+        rules.require_entry(template.len() <= TEMPLATE_MAX, "files", name, || format!("a template has at most {TEMPLATE_MAX} bytes"));
         if let Some(at) = at {
             let whole =
                 at.starts_with('/') && at.len() <= 4096 && !at.contains('\0') && at[1..].split('/').all(|p| !matches!(p, "" | "." | ".."));
-            rules.want_in(whole, "files", name, || format!("`at` must be the whole path of a file, not `{}`", printable(at)));
-            rules.want_in(seen.insert(at), "files", name, || format!("two files would be seen at `{}`", printable(at)));
+            rules.require_entry(whole, "files", name, || format!("`at` must be the whole path of a file, not `{}`", printable(at)));
+            rules.require_entry(seen.insert(at), "files", name, || format!("two files would be seen at `{}`", printable(at)));
         }
         if file.is_unread() || template.len() > TEMPLATE_MAX {
             continue;
         }
-        match template::names(template) {
+        match template::find_references(template) {
             Ok(named) => {
-                let told = named.secrets.iter().eq(secrets) && named.services.iter().eq(services);
-                rules.want_in(told, "files", name, || {
+                let matches_template = named.secrets.iter().eq(secrets) && named.services.iter().eq(services);
+                rules.require_entry(matches_template, "files", name, || {
                     let services: Vec<&str> = named.services.iter().map(Name::as_str).collect();
                     let secrets: Vec<&str> = named.secrets.iter().map(String::as_str).collect();
                     format!("its template names the secrets [{}] and the services [{}]", secrets.join(", "), services.join(", "))
                 });
             }
-            Err(why) => rules.want_in(false, "files", name, || format!("not a template: {why}")),
+            Err(why) => rules.require_entry(false, "files", name, || format!("not a template: {why}")),
         }
         for secret in secrets {
-            let bad = super::bad_secret_name(secret);
-            rules.want_in(bad.is_none(), "files", name, || bad.unwrap_or_default());
+            let bad = super::secret_name_error(secret);
+            rules.require_entry(bad.is_none(), "files", name, || bad.unwrap_or_default());
         }
     }
 }
@@ -267,18 +269,18 @@ pub(super) fn check(rules: &mut Rules, spec: &WorkloadSpec) {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::super::{Context, parse_toml};
+    use super::super::{ParseContext, parse_toml};
     use super::*;
 
     fn read(files: &str) -> Result<WorkloadSpec, String> {
-        let context = Context { default_project: "shop".parse().ok(), base_dir: "/srv".into(), environment: None };
+        let context = ParseContext { default_project: "shop".parse().ok(), base_dir: "/srv".into(), environment: None };
         let text = format!("name = \"web\"\nrun = \"x\"\nsecrets = [\"TOKEN\"]\n{files}");
         let parsed = parse_toml("optimus.toml", &text, &context).map_err(|errors| errors.to_string())?;
         Ok(parsed.spec.workloads.into_values().next().unwrap())
     }
 
     #[test]
-    fn a_file_is_text_a_template_beside_the_project_file_or_a_secret() {
+    fn file_is_inline_text_external_template_or_secret() {
         let spec = read(
             "files.\"a.conf\" = \"port {{ port }} db {{ services.my_db[0].port }}\"\nfiles.key = { secret = \"KEY\", on_change = \"HUP\" }\n\
              files.b = { template = \"conf/b.j2\", at = \"/etc/b\" }\n",
@@ -288,12 +290,12 @@ mod tests {
         assert_eq!((files["key"].template.as_str(), files["key"].on_change), ("{{ secret.KEY }}", OnChange::Hup));
         assert!(files["b"].is_unread() && files["b"].at.as_deref() == Some("/etc/b"));
         assert_eq!(spec.all_secrets().into_iter().collect::<Vec<_>>(), ["KEY", "TOKEN"]);
-        assert_eq!(spec.named_services().into_iter().map(Name::as_str).collect::<Vec<_>>(), ["my-db"]);
-        assert!(spec.starts_with_secret("TOKEN") && !spec.starts_with_secret("KEY"));
+        assert_eq!(spec.referenced_services().into_iter().map(Name::as_str).collect::<Vec<_>>(), ["my-db"]);
+        assert!(spec.restarts_for_secret("TOKEN") && !spec.restarts_for_secret("KEY"));
     }
 
     #[test]
-    fn what_cannot_be_a_file_is_refused_where_it_stands() {
+    fn invalid_files_are_rejected() {
         for (files, message) in [
             ("files.a = 1", "must be text or a table"),
             ("files.a = {}", "says nothing of what is in it"),
@@ -306,13 +308,13 @@ mod tests {
             ("files.a = \"{{ secrets.A }}\"", "there is no `secrets`"),
             ("files.a = \"{{ secret.PORT }}\"", "set by Optimus"),
         ] {
-            let said = read(files).unwrap_err();
-            assert!(said.contains(message), "{files}: {said}");
+            let error_text = read(files).unwrap_err();
+            assert!(error_text.contains(message), "{files}: {error_text}");
         }
     }
 
     #[test]
-    fn only_a_file_that_may_change_leaves_the_copy_alone() {
+    fn only_reloadable_files_avoid_a_restart() {
         let spec = |on_change: &str, text: &str| read(&format!("files.a = {{ text = \"{text}\", on_change = \"{on_change}\" }}")).unwrap();
         assert!(!spec("HUP", "1").must_restart_for(&spec("HUP", "2")));
         assert!(!spec("HUP", "1").must_restart_for(&spec("nothing", "2")));

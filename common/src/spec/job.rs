@@ -29,8 +29,8 @@ pub struct Schedule {
     pub cron: String,
     /// The IANA time zone of the cron expression.
     pub timezone: String,
-    pub overlap: Overlap,
-    pub missed: Missed,
+    pub overlap: OverlapPolicy,
+    pub missed: MissedRunPolicy,
     /// The maximum start delay. Each run's delay is derived deterministically from the run.
     pub jitter: Span,
 }
@@ -38,7 +38,8 @@ pub struct Schedule {
 /// The action to take when a run is due while another run of the job is active.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum Overlap {
+#[schema(as = Overlap)]
+pub enum OverlapPolicy {
     /// The new run is skipped.
     #[default]
     Forbid,
@@ -51,7 +52,8 @@ pub enum Overlap {
 /// The action to take for runs that were due while the cluster could not start them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum Missed {
+#[schema(as = Missed)]
+pub enum MissedRunPolicy {
     Skip,
     /// Start only the newest missed run.
     #[default]
@@ -62,8 +64,14 @@ pub enum Missed {
 
 impl Schedule {
     /// Creates a schedule with default settings from a cron expression.
-    pub fn of(cron: impl Into<String>) -> Self {
-        Schedule { cron: cron.into(), timezone: "UTC".into(), overlap: Overlap::default(), missed: Missed::default(), jitter: Span(0) }
+    pub fn from_cron(cron: impl Into<String>) -> Self {
+        Schedule {
+            cron: cron.into(),
+            timezone: "UTC".into(),
+            overlap: OverlapPolicy::default(),
+            missed: MissedRunPolicy::default(),
+            jitter: Span(0),
+        }
     }
 }
 
@@ -75,36 +83,37 @@ impl<'de> Deserialize<'de> for Schedule {
             #[serde(default)]
             timezone: Option<String>,
             #[serde(default)]
-            overlap: Overlap,
+            overlap: OverlapPolicy,
             #[serde(default)]
-            missed: Missed,
+            missed: MissedRunPolicy,
             #[serde(default)]
             jitter: Span,
         }
 
         // Accept a bare cron expression too. An untagged enum would not work, because it reads binary formats as
         // human-readable.
-        struct Written;
-        impl<'de> de::Visitor<'de> for Written {
+        struct ScheduleVisitor;
+        impl<'de> de::Visitor<'de> for ScheduleVisitor {
             type Value = Schedule;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a cron line or a table with `cron`")
             }
             fn visit_str<E: de::Error>(self, cron: &str) -> Result<Schedule, E> {
-                Ok(Schedule::of(cron))
+                Ok(Schedule::from_cron(cron))
             }
             fn visit_map<M: de::MapAccess<'de>>(self, map: M) -> Result<Schedule, M::Error> {
                 let Table { cron, timezone, overlap, missed, jitter } = Table::deserialize(de::value::MapAccessDeserializer::new(map))?;
                 Ok(Schedule { cron, timezone: timezone.unwrap_or_else(|| "UTC".into()), overlap, missed, jitter })
             }
         }
-        d.deserialize_any(Written)
+        d.deserialize_any(ScheduleVisitor)
     }
 }
 
 /// The concurrency, retry and retention settings for a job's runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Runs {
+#[schema(as = Runs)]
+pub struct RunPolicy {
     /// The maximum number of concurrent runs.
     pub active: u32,
     /// The maximum number of queued runs. Further runs are rejected.
@@ -145,11 +154,11 @@ pub enum PayloadRule {
     Forbidden,
 }
 
-impl Runs {
+impl RunPolicy {
     /// Returns the default policy for a job with the given schedule.
-    pub fn of(schedule: Option<&Schedule>) -> Self {
-        let one_at_a_time = schedule.is_some_and(|s| s.overlap != Overlap::Allow);
-        Runs {
+    pub fn default_for(schedule: Option<&Schedule>) -> Self {
+        let one_at_a_time = schedule.is_some_and(|s| s.overlap != OverlapPolicy::Allow);
+        RunPolicy {
             active: if one_at_a_time { 1 } else { 10 },
             waiting: 100,
             retries: 0,
@@ -187,13 +196,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_schedule_reads_back_in_every_form_and_a_line_is_one() {
-        let mut schedule = Schedule::of("0 3 * * *");
-        (schedule.jitter, schedule.missed, schedule.timezone) = (Span::secs(5), Missed::RunAll, "Europe/Berlin".into());
+    fn schedule_round_trips_and_accepts_bare_cron_expression() {
+        let mut schedule = Schedule::from_cron("0 3 * * *");
+        (schedule.jitter, schedule.missed, schedule.timezone) = (Span::secs(5), MissedRunPolicy::RunAll, "Europe/Berlin".into());
         let json = serde_json::to_string(&schedule).unwrap();
         assert_eq!(serde_json::from_str::<Schedule>(&json).unwrap(), schedule);
         let bytes = crate::codec::to_msgpack(&schedule);
         assert_eq!(crate::codec::from_msgpack::<Schedule>(&bytes).unwrap(), schedule);
-        assert_eq!(serde_json::from_str::<Schedule>("\"0 3 * * *\"").unwrap(), Schedule::of("0 3 * * *"));
+        assert_eq!(serde_json::from_str::<Schedule>("\"0 3 * * *\"").unwrap(), Schedule::from_cron("0 3 * * *"));
     }
 }

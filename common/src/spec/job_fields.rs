@@ -2,12 +2,12 @@
 
 use std::str::FromStr;
 
-use super::check::{Rules, is_variable};
-use super::cron::{CronError, Timetable};
+use super::check::{Validator, is_variable_name};
+use super::cron::{CronError, CronSchedule};
 use super::error::{nearest, printable};
 use super::job::*;
 use super::node::{Node, Value};
-use super::read::Reader;
+use super::read::SpecReader;
 use super::types::Kind;
 use crate::time::{SPAN_MAX, Span};
 
@@ -28,15 +28,15 @@ macro_rules! words {
         }
     };
 }
-words! { Overlap { "forbid" = Forbid, "replace" = Replace, "allow" = Allow } }
-words! { Missed { "skip" = Skip, "run_once" = RunOnce, "run_all" = RunAll } }
+words! { OverlapPolicy { "forbid" = Forbid, "replace" = Replace, "allow" = Allow } }
+words! { MissedRunPolicy { "skip" = Skip, "run_once" = RunOnce, "run_all" = RunAll } }
 words! { RunOn { "deploy" = Deploy, "request" = Request } }
 words! { PayloadRule { "optional" = Optional, "required" = Required, "forbidden" = Forbidden } }
 
-impl Reader<'_> {
+impl SpecReader<'_> {
     pub fn schedule(&mut self, node: &Node) -> Option<Schedule> {
         if matches!(node.value, Value::Text(_)) {
-            return self.text("schedule", node).map(Schedule::of);
+            return self.text("schedule", node).map(Schedule::from_cron);
         }
         let f = self.nested("schedule", Some(node))?;
         self.within("schedule", |r| {
@@ -44,20 +44,20 @@ impl Reader<'_> {
                 r.error(&node.span, None, "`schedule` has no `cron`").hint = Some("for example schedule = { cron = \"0 3 * * *\" }".into());
                 return None;
             };
-            let mut schedule = Schedule::of(r.text("cron", cron)?);
+            let mut schedule = Schedule::from_cron(r.text("cron", cron)?);
             if let Some(zone) = f.get("timezone").and_then(|n| r.text("timezone", n)) {
                 schedule.timezone = zone;
             }
-            schedule.overlap = f.get("overlap").and_then(|n| r.word("overlap", n, Overlap::WORDS)).unwrap_or_default();
-            schedule.missed = f.get("missed").and_then(|n| r.word("missed", n, Missed::WORDS)).unwrap_or_default();
+            schedule.overlap = f.get("overlap").and_then(|n| r.keyword("overlap", n, OverlapPolicy::WORDS)).unwrap_or_default();
+            schedule.missed = f.get("missed").and_then(|n| r.keyword("missed", n, MissedRunPolicy::WORDS)).unwrap_or_default();
             schedule.jitter = f.get("jitter").and_then(|n| r.span("jitter", n)).unwrap_or_default();
             Some(schedule)
         })
     }
 
     /// Parses the run policy. Returns `None` if the workload is not a job and has no `runs` table.
-    pub fn runs(&mut self, kind: Kind, node: Option<&Node>, schedule: Option<&Schedule>) -> Option<Runs> {
-        let mut runs = Runs::of(schedule);
+    pub fn runs(&mut self, kind: Kind, node: Option<&Node>, schedule: Option<&Schedule>) -> Option<RunPolicy> {
+        let mut runs = RunPolicy::default_for(schedule);
         let Some(f) = self.nested("runs", node) else { return (kind == Kind::Job).then_some(runs) };
         self.within("runs", |r| {
             let mut number = |key: &str, least: i64, most: u32, default: u32| {
@@ -68,17 +68,17 @@ impl Reader<'_> {
             runs.retries = number("retries", 0, RETRIES_MAX, runs.retries);
             runs.keep = number("keep", 1, KEEP_MAX, runs.keep);
             runs.params = f.get("params").map(|n| r.list("params", n)).unwrap_or_default();
-            runs.payload = f.get("payload").and_then(|n| r.word("payload", n, PayloadRule::WORDS)).unwrap_or_default();
+            runs.payload = f.get("payload").and_then(|n| r.keyword("payload", n, PayloadRule::WORDS)).unwrap_or_default();
             runs.start_within = f.get("start_within").and_then(|n| r.span("start_within", n)).unwrap_or(runs.start_within);
             if runs.is_parameterised() {
                 runs.on = RunOn::Request;
             }
-            runs.on = f.get("on").and_then(|n| r.word("on", n, RunOn::WORDS)).unwrap_or(runs.on);
+            runs.on = f.get("on").and_then(|n| r.keyword("on", n, RunOn::WORDS)).unwrap_or(runs.on);
         });
         Some(runs)
     }
 
-    pub(super) fn word<T: FromStr>(&mut self, key: &str, node: &Node, known: &[&str]) -> Option<T> {
+    pub(super) fn keyword<T: FromStr>(&mut self, key: &str, node: &Node, known: &[&str]) -> Option<T> {
         let label = self.label(key);
         let text = self.text(key, node)?;
         text.parse().ok().or_else(|| {
@@ -90,36 +90,36 @@ impl Reader<'_> {
     }
 }
 
-impl Rules {
-    pub(super) fn job(&mut self, kind: Kind, schedule: Option<&Schedule>, runs: Option<&Runs>) {
+impl Validator {
+    pub(super) fn job(&mut self, kind: Kind, schedule: Option<&Schedule>, runs: Option<&RunPolicy>) {
         if let Some(schedule) = schedule {
-            match Timetable::of(schedule) {
+            match CronSchedule::parse(schedule) {
                 Ok(_) => {}
-                Err(CronError::Line(error)) => self.want(false, "schedule.cron", || format!("`schedule`: {error}")),
-                Err(CronError::Zone(error)) => self.want(false, "schedule.timezone", || format!("`schedule.timezone`: {error}")),
+                Err(CronError::Line(error)) => self.require(false, "schedule.cron", || format!("`schedule`: {error}")),
+                Err(CronError::Zone(error)) => self.require(false, "schedule.timezone", || format!("`schedule.timezone`: {error}")),
             }
-            self.want(schedule.jitter <= JITTER_MAX, "schedule.jitter", || "`schedule.jitter` must be at most 1h".into());
+            self.require(schedule.jitter <= JITTER_MAX, "schedule.jitter", || "`schedule.jitter` must be at most 1h".into());
         }
         let Some(runs) = runs else { return };
-        let Runs { active, waiting, retries, keep, on, params, payload: _, start_within, input } = runs;
-        self.want(kind == Kind::Job, "runs", || "`runs` is a field of a job: [job.NAME]".into());
-        self.want((1..=ACTIVE_MAX).contains(active), "runs.active", || format!("`runs.active` must be from 1 to {ACTIVE_MAX}"));
-        self.want(*waiting <= WAITING_MAX, "runs.waiting", || format!("`runs.waiting` must be at most {WAITING_MAX}"));
-        self.want(*retries <= RETRIES_MAX, "runs.retries", || format!("`runs.retries` must be at most {RETRIES_MAX}"));
-        self.want((1..=KEEP_MAX).contains(keep), "runs.keep", || format!("`runs.keep` must be from 1 to {KEEP_MAX}"));
-        self.want((Span::secs(1)..=SPAN_MAX).contains(start_within), "runs.start_within", || {
+        let RunPolicy { active, waiting, retries, keep, on, params, payload: _, start_within, input } = runs;
+        self.require(kind == Kind::Job, "runs", || "`runs` is a field of a job: [job.NAME]".into());
+        self.require((1..=ACTIVE_MAX).contains(active), "runs.active", || format!("`runs.active` must be from 1 to {ACTIVE_MAX}"));
+        self.require(*waiting <= WAITING_MAX, "runs.waiting", || format!("`runs.waiting` must be at most {WAITING_MAX}"));
+        self.require(*retries <= RETRIES_MAX, "runs.retries", || format!("`runs.retries` must be at most {RETRIES_MAX}"));
+        self.require((1..=KEEP_MAX).contains(keep), "runs.keep", || format!("`runs.keep` must be from 1 to {KEEP_MAX}"));
+        self.require((Span::secs(1)..=SPAN_MAX).contains(start_within), "runs.start_within", || {
             "`runs.start_within` must be from 1s to a year".into()
         });
-        self.want(params.len() <= PARAMS_MAX, "runs.params", || format!("at most {PARAMS_MAX} parameters"));
+        self.require(params.len() <= PARAMS_MAX, "runs.params", || format!("at most {PARAMS_MAX} parameters"));
         for name in params.iter().take(PARAMS_MAX) {
-            self.want(is_variable(name) && name.len() <= 64, "runs.params", || {
+            self.require(is_variable_name(name) && name.len() <= 64, "runs.params", || {
                 format!("`{}` cannot be a parameter: letters, digits and _ only, not a digit first, at most 64", printable(name))
             });
         }
         let by_itself = schedule.is_some() || *on == RunOn::Deploy;
-        self.want(!(by_itself && runs.is_parameterised()), "runs", || {
+        self.require(!(by_itself && runs.is_parameterised()), "runs", || {
             "a run that needs parameters or a payload can only be started by a request: no `schedule`, and on = \"request\"".into()
         });
-        self.want(input.is_none(), "runs.input", || "`runs.input` is set by Optimus".into());
+        self.require(input.is_none(), "runs.input", || "`runs.input` is set by Optimus".into());
     }
 }

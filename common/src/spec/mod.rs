@@ -7,7 +7,6 @@
 //! template.
 
 pub mod backup;
-mod carry;
 mod check;
 mod command;
 mod container;
@@ -16,14 +15,15 @@ mod edited;
 mod error;
 pub mod fields;
 mod files;
-mod inside;
 pub mod job;
 mod job_fields;
 mod node;
 pub mod placement;
+mod promote;
 mod read;
 mod read_build;
 mod read_placement;
+mod runtime;
 mod suggest;
 mod template;
 #[cfg(test)]
@@ -33,30 +33,30 @@ mod update;
 mod values;
 mod window;
 
-pub use backup::{BackupPolicy, Consistency, Continuous, Drill, KeepBackups};
-pub use carry::{Carried, carry_over};
-pub use check::{bad_secret_name, check, not_available};
-pub(crate) use check::{bad_variable_name, is_variable};
+pub use backup::{BackupPolicy, Consistency, ContinuousDatabase, DrillPolicy, RetentionPolicy};
+pub use check::{check, secret_name_error, unimplemented_fields};
+pub(crate) use check::{is_variable_name, variable_name_error};
 pub use command::parse_line;
-pub use container::{Container, Mount, Network, Pull, Source};
-pub use cron::{CronError, Instance, Timetable};
-pub use edited::edited;
+pub use container::{Container, ContainerNetwork, Mount, MountSource, PullPolicy};
+pub use cron::{CronError, CronOccurrence, CronSchedule};
+pub use edited::parse_edited;
 pub use error::{SpecError, SpecErrors};
 pub use fields::{explain_field, field, field_names};
 pub use files::{ConfigFile, OnChange, TEMPLATE_MAX};
-pub use inside::{Inside, Sandbox, Sidecar};
-pub use job::{Missed, Overlap, PayloadRule, RunInput, RunOn, Runs, Schedule};
-pub use placement::{Affinity, Attribute, Constraint, DeviceAsk, GivenDevice, NodeField, Placement, Spread, VolumeMount};
+pub use job::{MissedRunPolicy, OverlapPolicy, PayloadRule, RunInput, RunOn, RunPolicy, Schedule};
+pub use placement::{Affinity, AssignedDevice, Attribute, Constraint, DeviceRequest, NodeField, Placement, Spread, VolumeMount};
+pub use promote::{PromotedSpec, promote_spec};
 pub use read_build::BuildSource;
+pub use runtime::{RuntimeSpec, SandboxProfile, Sidecar};
 pub use template::template;
 pub use types::*;
-pub use update::after_circle;
-pub use window::Window;
+pub use update::find_after_cycle;
+pub use window::DailyWindow;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use crate::environment::Unsaid;
+use crate::environment::InheritedFields;
 use crate::ids::Name;
 
 /// Maximum size of a project file.
@@ -66,7 +66,7 @@ pub const ERRORS_MAX: usize = 20;
 
 /// The inputs to parsing other than the file's text.
 #[derive(Debug, Clone)]
-pub struct Context {
+pub struct ParseContext {
     /// The project to use if the file does not name one. Usually the name of its directory.
     pub default_project: Option<Name>,
     /// The absolute directory against which relative paths are resolved.
@@ -77,7 +77,7 @@ pub struct Context {
 
 /// A parsed project file.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Parsed {
+pub struct ParsedProject {
     pub spec: ProjectSpec,
     /// Warnings that do not make the file invalid.
     pub warnings: Vec<String>,
@@ -87,11 +87,11 @@ pub struct Parsed {
     /// detection.
     pub sources: BTreeMap<Name, BuildSource>,
     /// The fields that each workload inherits from the environment.
-    pub unsaid: BTreeMap<Name, Unsaid>,
+    pub inherited: BTreeMap<Name, InheritedFields>,
 }
 
 /// Parses an `optimus.toml`. Never panics on any input.
-pub fn parse_toml(file_name: &str, text: &str, context: &Context) -> Result<Parsed, SpecErrors> {
+pub fn parse_toml(file_name: &str, text: &str, context: &ParseContext) -> Result<ParsedProject, SpecErrors> {
     let failed = |errors| SpecErrors::new(file_name, text, errors);
     if text.len() > FILE_MAX {
         return Err(failed(vec![SpecError::new(None, format!("the file is {} bytes long; at most {FILE_MAX} are read", text.len()))]));
@@ -101,7 +101,7 @@ pub fn parse_toml(file_name: &str, text: &str, context: &Context) -> Result<Pars
 }
 
 /// Parses JSON of the same shape as `optimus.toml`. Errors have JSON pointers instead of line numbers.
-pub fn parse_json(value: &serde_json::Value, context: &Context) -> Result<Parsed, SpecErrors> {
+pub fn parse_json(value: &serde_json::Value, context: &ParseContext) -> Result<ParsedProject, SpecErrors> {
     let failed = |errors| SpecErrors::new("", "", errors);
     read::project(&node::from_json(value).map_err(failed)?, context).map_err(failed)
 }

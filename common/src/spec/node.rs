@@ -66,7 +66,7 @@ impl Value {
 /// Parses TOML 1.0. If there are syntax errors, only those are reported, because nearby values may have been parsed
 /// into the wrong table.
 pub fn from_toml(text: &str) -> Result<Node, Vec<SpecError>> {
-    if let Some(at) = depth_fault(text) {
+    if let Some(at) = find_excess_nesting(text) {
         return Err(vec![SpecError::new(Some(at..at + 1), format!("nested more than {DEPTH_MAX} deep"))]);
     }
     let (table, errors) = DeTable::parse_recoverable(text);
@@ -238,7 +238,7 @@ fn syntax_error(text: &str, span: Range<usize>, message: &str) -> SpecError {
 ///
 /// Both parsing and dropping the tree use stack for each level, so this runs before parsing. It understands only TOML's
 /// strings and comments.
-fn depth_fault(text: &str) -> Option<usize> {
+fn find_excess_nesting(text: &str) -> Option<usize> {
     let bytes = text.as_bytes();
     let (mut at, mut brackets, mut dots) = (0, 0usize, 0usize);
     while at < bytes.len() {

@@ -23,7 +23,7 @@ use crate::ids::Name;
 use crate::units::Bytes;
 
 /// The default priority. A replica can be preempted by one whose priority is at least ten points higher.
-pub const PRIORITY: u8 = 50;
+pub const DEFAULT_PRIORITY: u8 = 50;
 /// Maximum number of rules of one kind.
 pub const RULES_MAX: usize = 32;
 /// Maximum length of a rule.
@@ -68,12 +68,12 @@ pub struct Placement {
     /// Devices to assign exclusively to each replica, such as `2 nvidia/gpu where memory >= 16G`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
-    pub devices: Vec<DeviceAsk>,
+    pub devices: Vec<DeviceRequest>,
     /// The devices assigned to a replica. They are set only in the spec sent to its agent, and cannot be set in a
     /// project file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(ignore)]
-    pub given: Vec<GivenDevice>,
+    pub given: Vec<AssignedDevice>,
     /// The volumes that the replicas use. Replicas run on the node that stores them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Name>,
@@ -94,10 +94,10 @@ pub struct Placement {
 }
 
 fn usual_priority() -> u8 {
-    PRIORITY
+    DEFAULT_PRIORITY
 }
 fn is_usual_priority(priority: &u8) -> bool {
-    *priority == PRIORITY
+    *priority == DEFAULT_PRIORITY
 }
 fn no_bytes(bytes: &Bytes) -> bool {
     bytes.0 == 0
@@ -113,7 +113,7 @@ impl Default for Placement {
             distinct_hosts: false,
             exclusive: false,
             pool: None,
-            priority: PRIORITY,
+            priority: DEFAULT_PRIORITY,
             disk: Bytes(0),
             devices: vec![],
             given: vec![],
@@ -170,11 +170,11 @@ const NODE_FIELDS: [(&str, NodeField); 9] = [
 ];
 
 /// The prefixes of detected attributes, before which `attr.` may be omitted.
-const FOUND_OUT: [&str; 7] = ["kernel", "os", "cpu", "cgroup", "driver", "hostname", "toolchain"];
+const DETECTED_PREFIXES: [&str; 7] = ["kernel", "os", "cpu", "cgroup", "driver", "hostname", "toolchain"];
 
 impl Attribute {
     /// Returns whether the attribute can differ between nodes of the same class.
-    pub fn is_own(&self) -> bool {
+    pub fn is_node_specific(&self) -> bool {
         match self {
             Attribute::Node(field) => matches!(field, NodeField::Name | NodeField::Id | NodeField::Address),
             Attribute::Attr(name) => name == "hostname",
@@ -200,7 +200,7 @@ impl FromStr for Attribute {
             }),
             ("arch", "") => Ok(Attribute::Node(NodeField::Arch)),
             ("hostname", "") => Ok(Attribute::Attr("hostname".into())),
-            (root, rest) if FOUND_OUT.contains(&root) && !rest.is_empty() => Ok(Attribute::Attr(text.into())),
+            (root, rest) if DETECTED_PREFIXES.contains(&root) && !rest.is_empty() => Ok(Attribute::Attr(text.into())),
             _ => {
                 let hint = if rest.is_empty() && nearest(root, &["arch"]).is_some() {
                     "did you mean `arch`?".to_owned()
@@ -217,7 +217,7 @@ impl fmt::Display for Attribute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Attribute::Label(name) => write!(f, "label.{name}"),
-            Attribute::Attr(name) if FOUND_OUT.contains(&name.split('.').next().unwrap_or("")) => write!(f, "{name}"),
+            Attribute::Attr(name) if DETECTED_PREFIXES.contains(&name.split('.').next().unwrap_or("")) => write!(f, "{name}"),
             Attribute::Attr(name) => write!(f, "attr.{name}"),
             Attribute::Node(NodeField::Arch) => write!(f, "arch"),
             Attribute::Node(field) => {
@@ -229,11 +229,11 @@ impl fmt::Display for Attribute {
 
 /// A predicate on an attribute's value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Test {
+pub enum ValuePredicate {
     Equal(String),
     NotEqual(String),
     /// Compares as versions, numerically by component. A size such as `16G` is compared in bytes.
-    Compare(Order, String),
+    Compare(ComparisonOperator, String),
     /// The ASCII regular expression matches any part of the value. Use `^` and `$` to anchor it.
     Matches(String),
     DoesNotMatch(String),
@@ -242,13 +242,13 @@ pub enum Test {
     /// The value is a comma-separated list that contains all of these items.
     Contains(Vec<String>),
     /// All comparisons hold, as in `version >= 1.2, < 2`.
-    Version(Vec<(Order, String)>),
+    Version(Vec<(ComparisonOperator, String)>),
     Exists,
     NotExists,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub enum ComparisonOperator {
     Less,
     LessOrEqual,
     Equal,
@@ -256,21 +256,26 @@ pub enum Order {
     More,
 }
 
-const ORDERS: [(&str, Order); 5] =
-    [("<=", Order::LessOrEqual), (">=", Order::MoreOrEqual), ("<", Order::Less), (">", Order::More), ("=", Order::Equal)];
+const COMPARISON_OPERATORS: [(&str, ComparisonOperator); 5] = [
+    ("<=", ComparisonOperator::LessOrEqual),
+    (">=", ComparisonOperator::MoreOrEqual),
+    ("<", ComparisonOperator::Less),
+    (">", ComparisonOperator::More),
+    ("=", ComparisonOperator::Equal),
+];
 
-impl Order {
-    fn holds(self, found: Ordering) -> bool {
+impl ComparisonOperator {
+    fn accepts(self, found: Ordering) -> bool {
         match self {
-            Order::Less => found.is_lt(),
-            Order::LessOrEqual => found.is_le(),
-            Order::Equal => found.is_eq(),
-            Order::MoreOrEqual => found.is_ge(),
-            Order::More => found.is_gt(),
+            ComparisonOperator::Less => found.is_lt(),
+            ComparisonOperator::LessOrEqual => found.is_le(),
+            ComparisonOperator::Equal => found.is_eq(),
+            ComparisonOperator::MoreOrEqual => found.is_ge(),
+            ComparisonOperator::More => found.is_gt(),
         }
     }
-    fn sign(self) -> &'static str {
-        ORDERS.iter().find(|(_, order)| *order == self).map_or("", |(sign, _)| sign)
+    fn symbol(self) -> &'static str {
+        COMPARISON_OPERATORS.iter().find(|(_, order)| *order == self).map_or("", |(sign, _)| sign)
     }
 }
 
@@ -312,24 +317,24 @@ fn pattern(text: &str) -> Result<regex::bytes::Regex, String> {
     })
 }
 
-impl Test {
+impl ValuePredicate {
     /// Evaluates the predicate. `None` means that the node does not have the attribute.
-    pub fn holds(&self, value: Option<&str>) -> bool {
+    pub fn evaluate(&self, value: Option<&str>) -> bool {
         let is = |wanted: &String| value == Some(wanted.as_str());
         let matches = |text: &str| value.is_some_and(|v| pattern(text).is_ok_and(|p| p.is_match(v.as_bytes())));
-        let compares = |order: &Order, to: &str| value.and_then(|v| compare(v, to)).is_some_and(|found| order.holds(found));
+        let compares = |order: &ComparisonOperator, to: &str| value.and_then(|v| compare(v, to)).is_some_and(|found| order.accepts(found));
         match self {
-            Test::Equal(wanted) => is(wanted),
-            Test::NotEqual(other) => !is(other),
-            Test::Compare(order, to) => compares(order, to),
-            Test::Matches(text) => matches(text),
-            Test::DoesNotMatch(text) => !matches(text),
-            Test::In(list) => list.iter().any(is),
-            Test::NotIn(list) => !list.iter().any(is),
-            Test::Contains(wanted) => value.is_some_and(|v| wanted.iter().all(|w| v.split(',').any(|part| part.trim() == w))),
-            Test::Version(range) => range.iter().all(|(order, to)| compares(order, to)),
-            Test::Exists => value.is_some(),
-            Test::NotExists => value.is_none(),
+            ValuePredicate::Equal(wanted) => is(wanted),
+            ValuePredicate::NotEqual(other) => !is(other),
+            ValuePredicate::Compare(order, to) => compares(order, to),
+            ValuePredicate::Matches(text) => matches(text),
+            ValuePredicate::DoesNotMatch(text) => !matches(text),
+            ValuePredicate::In(list) => list.iter().any(is),
+            ValuePredicate::NotIn(list) => !list.iter().any(is),
+            ValuePredicate::Contains(wanted) => value.is_some_and(|v| wanted.iter().all(|w| v.split(',').any(|part| part.trim() == w))),
+            ValuePredicate::Version(range) => range.iter().all(|(order, to)| compares(order, to)),
+            ValuePredicate::Exists => value.is_some(),
+            ValuePredicate::NotExists => value.is_none(),
         }
     }
 }
@@ -339,7 +344,7 @@ impl Test {
 #[serde(try_from = "String", into = "String")]
 pub struct Constraint {
     pub attribute: Attribute,
-    pub test: Test,
+    pub test: ValuePredicate,
 }
 
 /// A soft constraint. The weight is from -100 to 100 and is never 0.
@@ -363,17 +368,18 @@ pub struct Spread {
 /// A request for devices to assign exclusively to each replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct DeviceAsk {
+pub struct DeviceRequest {
     pub count: u32,
     /// `gpu`, `nvidia/gpu` or `nvidia/gpu/a100`.
     pub kind: String,
     /// Conditions on the devices' attributes.
-    pub rules: Vec<(String, Test)>,
+    pub rules: Vec<(String, ValuePredicate)>,
 }
 
 /// A device assigned exclusively to a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct GivenDevice {
+#[schema(as = GivenDevice)]
+pub struct AssignedDevice {
     /// The device type, for example `nvidia/gpu/a100`.
     pub kind: String,
     pub id: String,
@@ -391,14 +397,14 @@ pub struct VolumeMount {
 
 /// An entry of `volumes`, such as `data`, `data 10G`, `data at /var/lib/shop` or `shared data 10G at /var/lib/shop`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct VolumeUse {
+pub(super) struct VolumeEntry {
     pub name: Name,
     pub shared: bool,
     pub size: Option<Bytes>,
     pub path: Option<String>,
 }
 
-impl FromStr for VolumeUse {
+impl FromStr for VolumeEntry {
     type Err = RuleError;
     fn from_str(text: &str) -> Result<Self, RuleError> {
         let (name, path) = match text.trim().split_once(" at ") {
@@ -410,13 +416,13 @@ impl FromStr for VolumeUse {
         let usage = |error: String| RuleError::new(error).hint("write `NAME`, `NAME SIZE` or `NAME at /PATH`");
         let size = size.map(|size| size.parse::<Bytes>().map_err(|error| usage(error.to_string()))).transpose()?;
         let name = Name::new(name).map_err(|error| usage(error.to_string()))?;
-        Ok(VolumeUse { name, shared, size, path: path.map(str::to_owned) })
+        Ok(VolumeEntry { name, shared, size, path: path.map(str::to_owned) })
     }
 }
 
 /// Returns the reason why a volume cannot be mounted at `path`, if any.
-pub(super) fn bad_mount_path(path: &str) -> Option<&'static str> {
-    const KERNELS: [&str; 4] = ["/proc", "/sys", "/dev", "/run"];
+pub(super) fn mount_path_error(path: &str) -> Option<&'static str> {
+    const SYSTEM_DIRS: [&str; 4] = ["/proc", "/sys", "/dev", "/run"];
     let parts: Vec<&str> = path.trim_end_matches('/').split('/').skip(1).collect();
     let below = |root: &str| path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
     match path {
@@ -424,7 +430,7 @@ pub(super) fn bad_mount_path(path: &str) -> Option<&'static str> {
         path if path.len() > RULE_MAX || path.contains(char::is_control) => Some("it is too long or holds control characters"),
         _ if parts.is_empty() => Some("the whole root cannot be covered"),
         _ if parts.iter().any(|part| matches!(*part, "" | "." | "..")) => Some("it must be written without `.`, `..` and doubled slashes"),
-        _ if KERNELS.iter().any(|root| below(root)) => Some("/proc, /sys, /dev and /run are the system's"),
+        _ if SYSTEM_DIRS.iter().any(|root| below(root)) => Some("/proc, /sys, /dev and /run are the system's"),
         _ => None,
     }
 }
@@ -448,12 +454,12 @@ impl RuleError {
 }
 
 /// Splits a rule into its leading name and the rest.
-fn name_of(text: &str) -> (&str, &str) {
+fn split_name(text: &str) -> (&str, &str) {
     let end = text.find(|c: char| !(c.is_ascii_alphanumeric() || "._-/".contains(c))).unwrap_or(text.len());
     (&text[..end], text[end..].trim_start())
 }
 
-fn checked(text: &str) -> Result<&str, RuleError> {
+fn check_rule_text(text: &str) -> Result<&str, RuleError> {
     let text = text.trim();
     match text {
         "" => Err(RuleError::new("the rule is empty")),
@@ -463,7 +469,7 @@ fn checked(text: &str) -> Result<&str, RuleError> {
     }
 }
 
-fn listed(text: &str) -> Result<Vec<String>, RuleError> {
+fn split_list(text: &str) -> Result<Vec<String>, RuleError> {
     let list: Vec<String> = text.split(',').map(|part| part.trim().to_owned()).collect();
     match list.iter().any(String::is_empty) {
         true => Err(RuleError::new("the list has an empty place").hint("write the values with a comma between: a, b")),
@@ -474,7 +480,7 @@ fn listed(text: &str) -> Result<Vec<String>, RuleError> {
 const OPERATORS: &str = "=, !=, <, <=, >, >=, ~, !~, in, not in, contains, version, exists, not exists";
 
 /// Parses `OPERATOR VALUE`.
-fn test(of: &str, text: &str) -> Result<Test, RuleError> {
+fn parse_predicate(of: &str, text: &str) -> Result<ValuePredicate, RuleError> {
     let shown = printable(of);
     let wanted = |value: &str, sign: &str| match value.trim() {
         "" => Err(RuleError::new(format!("nothing follows `{shown} {sign}`")).hint(format!("write `{shown} {sign} VALUE`"))),
@@ -498,21 +504,24 @@ fn test(of: &str, text: &str) -> Result<Test, RuleError> {
     let words: Vec<&str> = text.splitn(3, char::is_whitespace).collect();
     let after = |word: &str| text[word.len()..].trim_start();
     match words.as_slice() {
-        ["exists"] => return Ok(Test::Exists),
-        ["not", "exists"] => return Ok(Test::NotExists),
+        ["exists"] => return Ok(ValuePredicate::Exists),
+        ["not", "exists"] => return Ok(ValuePredicate::NotExists),
         ["exists", ..] | ["not", "exists", ..] => {
             return Err(RuleError::new(format!("nothing may follow `{shown} exists`")));
         }
-        ["in", ..] => return Ok(Test::In(listed(&wanted(after("in"), "in")?)?)),
-        ["not", "in", ..] => return Ok(Test::NotIn(listed(&wanted(after("not").strip_prefix("in").unwrap_or(""), "not in")?)?)),
-        ["contains", ..] => return Ok(Test::Contains(listed(&wanted(after("contains"), "contains")?)?)),
+        ["in", ..] => return Ok(ValuePredicate::In(split_list(&wanted(after("in"), "in")?)?)),
+        ["not", "in", ..] => {
+            return Ok(ValuePredicate::NotIn(split_list(&wanted(after("not").strip_prefix("in").unwrap_or(""), "not in")?)?));
+        }
+        ["contains", ..] => return Ok(ValuePredicate::Contains(split_list(&wanted(after("contains"), "contains")?)?)),
         ["version", ..] => {
             let mut range = Vec::new();
-            for part in listed(&wanted(after("version"), "version")?)? {
-                let (sign, order) = *ORDERS.iter().find(|(sign, _)| part.starts_with(sign)).unwrap_or(&("", Order::Equal));
+            for part in split_list(&wanted(after("version"), "version")?)? {
+                let (sign, order) =
+                    *COMPARISON_OPERATORS.iter().find(|(sign, _)| part.starts_with(sign)).unwrap_or(&("", ComparisonOperator::Equal));
                 range.push((order, number(&part[sign.len()..], "version")?));
             }
-            return Ok(Test::Version(range));
+            return Ok(ValuePredicate::Version(range));
         }
         _ => {}
     }
@@ -527,34 +536,35 @@ fn test(of: &str, text: &str) -> Result<Test, RuleError> {
     };
     let value = &text[sign.len()..];
     Ok(match sign {
-        "=" | "==" => Test::Equal(wanted(value, "=")?),
-        "!=" => Test::NotEqual(wanted(value, sign)?),
-        "~" => Test::Matches(matcher(value, sign)?),
-        "!~" => Test::DoesNotMatch(matcher(value, sign)?),
+        "=" | "==" => ValuePredicate::Equal(wanted(value, "=")?),
+        "!=" => ValuePredicate::NotEqual(wanted(value, sign)?),
+        "~" => ValuePredicate::Matches(matcher(value, sign)?),
+        "!~" => ValuePredicate::DoesNotMatch(matcher(value, sign)?),
         _ => {
-            let order = ORDERS.iter().find(|(known, _)| *known == sign).map_or(Order::Equal, |(_, order)| *order);
-            Test::Compare(order, number(value, sign)?)
+            let order =
+                COMPARISON_OPERATORS.iter().find(|(known, _)| *known == sign).map_or(ComparisonOperator::Equal, |(_, order)| *order);
+            ValuePredicate::Compare(order, number(value, sign)?)
         }
     })
 }
 
-impl fmt::Display for Test {
+impl fmt::Display for ValuePredicate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Test::Equal(value) => write!(f, "= {value}"),
-            Test::NotEqual(value) => write!(f, "!= {value}"),
-            Test::Compare(order, value) => write!(f, "{} {value}", order.sign()),
-            Test::Matches(text) => write!(f, "~ {text}"),
-            Test::DoesNotMatch(text) => write!(f, "!~ {text}"),
-            Test::In(list) => write!(f, "in {}", list.join(", ")),
-            Test::NotIn(list) => write!(f, "not in {}", list.join(", ")),
-            Test::Contains(list) => write!(f, "contains {}", list.join(", ")),
-            Test::Version(range) => {
-                let parts: Vec<String> = range.iter().map(|(order, value)| format!("{} {value}", order.sign())).collect();
+            ValuePredicate::Equal(value) => write!(f, "= {value}"),
+            ValuePredicate::NotEqual(value) => write!(f, "!= {value}"),
+            ValuePredicate::Compare(order, value) => write!(f, "{} {value}", order.symbol()),
+            ValuePredicate::Matches(text) => write!(f, "~ {text}"),
+            ValuePredicate::DoesNotMatch(text) => write!(f, "!~ {text}"),
+            ValuePredicate::In(list) => write!(f, "in {}", list.join(", ")),
+            ValuePredicate::NotIn(list) => write!(f, "not in {}", list.join(", ")),
+            ValuePredicate::Contains(list) => write!(f, "contains {}", list.join(", ")),
+            ValuePredicate::Version(range) => {
+                let parts: Vec<String> = range.iter().map(|(order, value)| format!("{} {value}", order.symbol())).collect();
                 write!(f, "version {}", parts.join(", "))
             }
-            Test::Exists => write!(f, "exists"),
-            Test::NotExists => write!(f, "not exists"),
+            ValuePredicate::Exists => write!(f, "exists"),
+            ValuePredicate::NotExists => write!(f, "not exists"),
         }
     }
 }
@@ -562,13 +572,13 @@ impl fmt::Display for Test {
 impl FromStr for Constraint {
     type Err = RuleError;
     fn from_str(text: &str) -> Result<Self, RuleError> {
-        let text = checked(text)?;
-        let (name, rest) = name_of(text);
+        let text = check_rule_text(text)?;
+        let (name, rest) = split_name(text);
         if name.is_empty() {
             return Err(RuleError::new(format!("`{}` does not begin with an attribute", printable(text)))
                 .hint("write for example \"label.zone = a\""));
         }
-        Ok(Constraint { attribute: name.parse()?, test: test(name, rest)? })
+        Ok(Constraint { attribute: name.parse()?, test: parse_predicate(name, rest)? })
     }
 }
 
@@ -581,7 +591,7 @@ impl fmt::Display for Constraint {
 impl FromStr for Affinity {
     type Err = RuleError;
     fn from_str(text: &str) -> Result<Self, RuleError> {
-        let text = checked(text)?;
+        let text = check_rule_text(text)?;
         let (word, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
         let weight = word.parse::<i32>().map_err(|_| {
             RuleError::new(format!("`{}` does not begin with a weight", printable(text)))
@@ -604,11 +614,11 @@ impl fmt::Display for Affinity {
 impl FromStr for Spread {
     type Err = RuleError;
     fn from_str(text: &str) -> Result<Self, RuleError> {
-        let text = checked(text)?;
-        let (name, rest) = name_of(text);
+        let text = check_rule_text(text)?;
+        let (name, rest) = split_name(text);
         let attribute = name.parse()?;
         let mut targets: Vec<(String, u8)> = Vec::new();
-        for part in if rest.is_empty() { vec![] } else { listed(rest)? } {
+        for part in if rest.is_empty() { vec![] } else { split_list(rest)? } {
             let target = part.rsplit_once(char::is_whitespace).and_then(|(value, share)| {
                 let share = share.strip_suffix('%')?.parse().ok().filter(|s| (1..=100).contains(s))?;
                 Some((value.trim().to_owned(), share))
@@ -640,16 +650,16 @@ impl fmt::Display for Spread {
     }
 }
 
-impl FromStr for DeviceAsk {
+impl FromStr for DeviceRequest {
     type Err = RuleError;
     fn from_str(text: &str) -> Result<Self, RuleError> {
-        let text = checked(text)?;
+        let text = check_rule_text(text)?;
         let (first, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
         let (count, named) = match first.parse::<u32>() {
             Ok(count) => (count, rest.trim_start()),
             Err(_) => (1, text),
         };
-        let (kind, rest) = name_of(named);
+        let (kind, rest) = split_name(named);
         if !(1..=64).contains(&count) {
             return Err(RuleError::new(format!("a copy can have 1 to 64 devices of a kind, not {count}")));
         }
@@ -664,15 +674,15 @@ impl FromStr for DeviceAsk {
                     .hint(format!("write \"{kind} where memory >= 16G and model ~ A100\"")));
             };
             for condition in conditions.split(" and ") {
-                let (name, rest) = name_of(condition.trim());
-                rules.push((name.to_owned(), test(name, rest)?));
+                let (name, rest) = split_name(condition.trim());
+                rules.push((name.to_owned(), parse_predicate(name, rest)?));
             }
         }
-        Ok(DeviceAsk { count, kind: kind.into(), rules })
+        Ok(DeviceRequest { count, kind: kind.into(), rules })
     }
 }
 
-impl fmt::Display for DeviceAsk {
+impl fmt::Display for DeviceRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.count, self.kind)?;
         for (n, (name, test)) in self.rules.iter().enumerate() {
@@ -698,7 +708,7 @@ macro_rules! as_line {
         }
     )+};
 }
-as_line!(Constraint, Affinity, Spread, DeviceAsk);
+as_line!(Constraint, Affinity, Spread, DeviceRequest);
 
 /// Normalizes the aliases of an architecture to one name.
 pub fn architecture(text: &str) -> &str {

@@ -8,11 +8,11 @@ fn rule(text: &str) -> Constraint {
 }
 
 fn holds(text: &str, value: Option<&str>) -> bool {
-    rule(text).test.holds(value)
+    rule(text).test.evaluate(value)
 }
 
 #[test]
-fn each_operator_means_what_it_says() {
+fn each_operator_matches_expected_values() {
     for (text, yes, no) in [
         ("label.a = x", vec![Some("x")], vec![Some("y"), None]),
         ("label.a != x", vec![Some("y"), None], vec![Some("x")]),
@@ -39,7 +39,7 @@ fn each_operator_means_what_it_says() {
 }
 
 #[test]
-fn a_rule_is_written_as_it_is_read() {
+fn rules_round_trip_through_text() {
     for text in [
         "arch = amd64",
         "label.zone in a, b",
@@ -67,19 +67,19 @@ fn a_rule_is_written_as_it_is_read() {
         assert_eq!(text.parse::<Spread>().unwrap().to_string(), text);
     }
     for text in ["1 gpu", "2 nvidia/gpu where memory >= 16G and model ~ A100"] {
-        assert_eq!(text.parse::<DeviceAsk>().unwrap().to_string(), text);
+        assert_eq!(text.parse::<DeviceRequest>().unwrap().to_string(), text);
     }
-    assert_eq!("gpu".parse::<DeviceAsk>().unwrap().to_string(), "1 gpu");
+    assert_eq!("gpu".parse::<DeviceRequest>().unwrap().to_string(), "1 gpu");
 }
 
 #[test]
-fn a_placement_that_asks_nothing_takes_no_room() {
+fn default_placement_serializes_as_empty_object() {
     assert_eq!(serde_json::to_string(&Placement::default()).unwrap(), "{}");
     assert_eq!(serde_json::from_str::<Placement>("{}").unwrap(), Placement::default());
 }
 
 #[test]
-fn what_is_wrong_with_a_rule_is_said() {
+fn invalid_rules_have_messages_and_hints() {
     let wrong = |text: &str| {
         let error = text.parse::<Constraint>().unwrap_err();
         format!("{error}; {}", error.hint.clone().unwrap_or_default())
@@ -100,7 +100,7 @@ fn what_is_wrong_with_a_rule_is_said() {
 }
 
 #[test]
-fn a_patterns_classes_are_those_of_ascii() {
+fn pattern_classes_are_ascii_only() {
     assert!(!holds("label.a ~ ^\\w$", Some("é")));
     assert!(holds("label.a ~ ^\\w$", Some("e")));
 }

@@ -5,14 +5,14 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::check::{check_workload, circle, warnings};
+use super::check::{check_workload, dependency_cycle_error, warnings};
 use super::error::{SpecError, nearest, parse, printable};
 use super::node::{Entry, Node, Value};
 use super::read_build::BuildSource;
-use super::suggest::{elsewhere, meant};
-use super::values::{a_name, example, probe};
-use super::{Container, Context, Parsed, fields, types::*};
-use crate::environment::Unsaid;
+use super::suggest::{misplaced_key_hint, suggest_key};
+use super::values::{default_probe, example, name_hint};
+use super::{Container, ParseContext, ParsedProject, fields, types::*};
+use crate::environment::InheritedFields;
 use crate::ids::Name;
 use crate::time::Span;
 use crate::units::{Bytes, Millicores};
@@ -29,8 +29,8 @@ const ENVIRONMENTS_MAX: usize = 32;
 const ERRORS_KEPT: usize = 1000;
 
 /// Parses a whole project file.
-pub fn project(root: &Node, context: &Context) -> Result<Parsed, Vec<SpecError>> {
-    let mut reader = Reader { context, errors: Vec::new(), path: Vec::new(), base: 0, source: None };
+pub fn project(root: &Node, context: &ParseContext) -> Result<ParsedProject, Vec<SpecError>> {
+    let mut reader = SpecReader { context, errors: Vec::new(), path: Vec::new(), base: 0, source: None };
     let parsed = reader.project(root);
     match parsed {
         Some(parsed) if reader.errors.is_empty() => Ok(parsed),
@@ -44,8 +44,8 @@ pub fn project(root: &Node, context: &Context) -> Result<Parsed, Vec<SpecError>>
 }
 
 /// Parser state: the errors so far, and the path of the value being read.
-pub(super) struct Reader<'a> {
-    pub context: &'a Context,
+pub(super) struct SpecReader<'a> {
+    pub context: &'a ParseContext,
     pub errors: Vec<SpecError>,
     path: Vec<String>,
     /// The length of the prefix of `path` that leads to the current workload.
@@ -65,7 +65,7 @@ impl<'n> Fields<'n> {
     }
 }
 
-impl Reader<'_> {
+impl SpecReader<'_> {
     pub fn error(&mut self, span: &Option<Range<usize>>, key: Option<&str>, message: impl Into<String>) -> &mut SpecError {
         let mut error = SpecError::new(span.clone(), message);
         error.path = self.path.iter().cloned().chain(key.map(str::to_owned)).collect();
@@ -104,7 +104,7 @@ impl Reader<'_> {
         }
     }
 
-    fn project(&mut self, root: &Node) -> Option<Parsed> {
+    fn project(&mut self, root: &Node) -> Option<ParsedProject> {
         let Value::Table(entries) = &root.value else {
             self.error(&root.span, None, format!("a project file is a table, not {}", root.value.kind()));
             return None;
@@ -126,7 +126,7 @@ impl Reader<'_> {
         let overlays = self.overlays(&top);
         let environments: Vec<Name> = overlays.iter().map(|(name, _)| name.clone()).collect();
         let (mut workloads, mut unsaid) = (BTreeMap::new(), BTreeMap::new());
-        let mut notes = self.doubts(&environment, &environments);
+        let mut notes = self.unknown_environment_warnings(&environment, &environments);
         let chosen = overlays.iter().find(|(name, _)| *name == environment).map(|(_, entries)| *entries);
         let read = |r: &mut Self, env: Option<(&Name, &[Entry])>| {
             let mut specs = Vec::new();
@@ -136,7 +136,7 @@ impl Reader<'_> {
                 if let Some(spec) = r.workload(found.kind, &found.entries, &found.span) {
                     let says = |key: &str| found.entries.iter().any(|e| e.key == key);
                     let secrets = found.entries.iter().any(|e| e.key == "secrets" && is_all(&e.node));
-                    let unsaid = Unsaid { cpu: !says("cpu"), memory: !says("memory"), secrets };
+                    let unsaid = InheritedFields { cpu: !says("cpu"), memory: !says("memory"), secrets };
                     specs.push((found.name, spec, r.source.take(), unsaid));
                 }
                 (r.path, r.base) = (outer, base);
@@ -147,13 +147,13 @@ impl Reader<'_> {
         for (name, spec, source, left) in read(self, chosen.map(|overlay| (&environment, overlay))) {
             notes.extend(warnings(&name, &spec));
             sources.extend(source.map(|source| (name.clone(), source)));
-            if !left.is_nothing() {
+            if !left.is_empty() {
                 unsaid.insert(name.clone(), left);
             }
             workloads.insert(name, spec);
         }
         // Report a dependency cycle only once, for its first workload.
-        if let Some(message) = workloads.keys().find_map(|name| circle(&workloads, name)) {
+        if let Some(message) = workloads.keys().find_map(|name| dependency_cycle_error(&workloads, name)) {
             self.error(&root.span, Some("after"), message);
         }
         if sectioned && workloads.is_empty() && self.errors.is_empty() {
@@ -165,11 +165,17 @@ impl Reader<'_> {
         for (name, overlay) in overlays.iter().filter(|(name, _)| *name != environment) {
             read(self, Some((name, overlay)));
         }
-        Some(Parsed { spec: ProjectSpec { project: project?, environment, workloads }, warnings: notes, environments, sources, unsaid })
+        Some(ParsedProject {
+            spec: ProjectSpec { project: project?, environment, workloads },
+            warnings: notes,
+            environments,
+            sources,
+            inherited: unsaid,
+        })
     }
 
     /// Warns if the file has overlays but none for the requested environment, which may be a typo.
-    fn doubts(&self, asked: &Name, known: &[Name]) -> Vec<String> {
+    fn unknown_environment_warnings(&self, asked: &Name, known: &[Name]) -> Vec<String> {
         let names: Vec<&str> = known.iter().map(Name::as_str).collect();
         if names.is_empty() || asked.as_str() == DEFAULT_ENVIRONMENT || known.contains(asked) {
             return Vec::new();
@@ -200,7 +206,7 @@ impl Reader<'_> {
     }
 
     /// Finds the workload of a flat file, whose fields are at the top level.
-    fn flat(&mut self, entries: &[Entry], overlay: Option<(&Name, &[Entry])>, root: &Node) -> Vec<Found> {
+    fn flat(&mut self, entries: &[Entry], overlay: Option<(&Name, &[Entry])>, root: &Node) -> Vec<RawWorkload> {
         let Some(name) = entries.iter().find(|e| e.key == "name") else {
             let top = Some(0..0);
             if entries.is_empty() {
@@ -213,10 +219,10 @@ impl Reader<'_> {
                     Some("add `name = \"NAME\"` and `run = \"COMMAND\"`, or [service.NAME] sections".into());
                 return Vec::new();
             }
-            let mut known = fields::below("");
+            let mut known = fields::child_keys("");
             known.extend(KINDS.map(|(kind, _)| kind));
             let before = self.errors.len();
-            self.unknown(entries, &known, "");
+            self.reject_unknown_keys(entries, &known, "");
             // A misspelt section name is a more useful error than the missing `name`.
             let a_section = |e: &Entry| matches!(e.node.value, Value::Table(_)) && !known.contains(&e.key.as_str());
             if self.errors.len() == before || !entries.iter().any(a_section) {
@@ -238,16 +244,16 @@ impl Reader<'_> {
         let over: Vec<Entry> = over.iter().filter(|e| !KINDS.iter().any(|(k, _)| e.key == *k)).cloned().collect();
         let entries: Vec<Entry> = entries.iter().filter(|e| e.key != "project" && e.key != "name").map(without_overlays).collect();
         let entries = merge(&entries, &over, overlay.map(|(env, _)| env));
-        name.map(|name| Found { kind: Kind::Service, name, entries, span, path: Vec::new() }).into_iter().collect()
+        name.map(|name| RawWorkload { kind: Kind::Service, name, entries, span, path: Vec::new() }).into_iter().collect()
     }
 
     /// Finds the workloads in `[service.NAME]`, `[job.NAME]` and `[daemon.NAME]` sections.
-    fn sections(&mut self, entries: &[Entry], overlay: Option<(&Name, &[Entry])>) -> Vec<Found> {
+    fn sections(&mut self, entries: &[Entry], overlay: Option<(&Name, &[Entry])>) -> Vec<RawWorkload> {
         let known = ["service", "job", "daemon", "project", "env"];
-        let fields = fields::below("");
+        let fields = fields::child_keys("");
         let (stray, rest): (Vec<Entry>, Vec<Entry>) =
             entries.iter().cloned().partition(|e| fields.contains(&e.key.as_str()) && !known.contains(&e.key.as_str()));
-        self.unknown(&rest, &known, "");
+        self.reject_unknown_keys(&rest, &known, "");
         for entry in stray {
             let hint = match entry.key.as_str() {
                 "name" => "a section is named by its header: [service.NAME]".to_owned(),
@@ -267,11 +273,11 @@ impl Reader<'_> {
             });
         }
         if let Some((env, overlay)) = overlay {
-            self.within("env", |r| r.within(env.as_str(), |r| r.unknown(overlay, &known[..3], &format!("env.{env}"))));
+            self.within("env", |r| r.within(env.as_str(), |r| r.reject_unknown_keys(overlay, &known[..3], &format!("env.{env}"))));
         }
         let in_overlay =
             |key: &str| overlay.iter().flat_map(|(env, _)| ["env".to_owned(), env.to_string()]).chain([key.to_owned()]).collect();
-        let mut found: Vec<Found> = Vec::new();
+        let mut found: Vec<RawWorkload> = Vec::new();
         for (word, kind) in KINDS {
             let section = entries.iter().find(|e| e.key == word);
             let over = overlay.and_then(|(_, o)| o.iter().find(|e| e.key == word));
@@ -314,7 +320,7 @@ impl Reader<'_> {
                 let name = self.within(word, |r| match parse::<Name>(&workload.key) {
                     Ok(name) => Some(name),
                     Err(error) => {
-                        r.error(&workload.key_span, Some(&workload.key), error).hint = a_name(&workload.key);
+                        r.error(&workload.key_span, Some(&workload.key), error).hint = name_hint(&workload.key);
                         None
                     }
                 });
@@ -333,7 +339,7 @@ impl Reader<'_> {
                 }
                 let over = over.iter().find(|o| o.key == workload.key).map(|o| &o.node.value);
                 let over = if let Some(Value::Table(entries)) = over { entries.as_slice() } else { &[] };
-                found.push(Found {
+                found.push(RawWorkload {
                     kind,
                     name,
                     entries: merge(fields, over, overlay.map(|(env, _)| env)),
@@ -346,10 +352,10 @@ impl Reader<'_> {
     }
 
     /// Reports each unknown key, with a suggestion.
-    pub fn unknown(&mut self, entries: &[Entry], known: &[&str], inside: &str) {
+    pub fn reject_unknown_keys(&mut self, entries: &[Entry], known: &[&str], inside: &str) {
         for entry in entries.iter().filter(|e| !known.contains(&e.key.as_str())) {
-            let near = meant(entry, known).map(|k| format!("did you mean `{k}`?"));
-            let hint = near.or_else(|| elsewhere(&entry.key, inside));
+            let near = suggest_key(entry, known).map(|k| format!("did you mean `{k}`?"));
+            let hint = near.or_else(|| misplaced_key_hint(&entry.key, inside));
             let place = if inside.is_empty() { String::new() } else { format!(" in `{inside}`") };
             let error = self.error(&entry.key_span, Some(&entry.key), format!("unknown key `{}`{place}", printable(&entry.key)));
             error.hint = hint.or_else(|| (known.len() <= 8).then(|| format!("known are {}", known.join(", "))));
@@ -357,10 +363,10 @@ impl Reader<'_> {
     }
 
     fn workload(&mut self, kind: Kind, entries: &[Entry], span: &Option<Range<usize>>) -> Option<WorkloadSpec> {
-        let mut known = fields::below("");
+        let mut known = fields::child_keys("");
         known.retain(|k| *k != "project" && *k != "name");
         let before = self.errors.len();
-        self.unknown(entries, &known, "");
+        self.reject_unknown_keys(entries, &known, "");
         let f = Fields { entries };
         let (build, source) = self.build(&f).unzip();
         let makes_image = build.as_ref().is_some_and(|plan| plan.dockerfile.is_some());
@@ -368,7 +374,7 @@ impl Reader<'_> {
         let in_container = f.get("image").is_some() || makes_image;
         let run = match f.get("run") {
             Some(node) => self.run(node),
-            None if in_container => Some(Run::Argv(vec![])),
+            None if in_container => Some(CommandLine::Argv(vec![])),
             None => {
                 self.error(span, Some("run"), "the workload says nothing to run").hint = Some("add `run = \"COMMAND\"`".into());
                 None
@@ -377,7 +383,7 @@ impl Reader<'_> {
         let ports = self.ports(&f);
         let readiness = match f.get("health") {
             Some(node) => self.probe("health", node),
-            None if kind == Kind::Service && !ports.is_empty() => Some(probe(Check::Tcp)),
+            None if kind == Kind::Service && !ports.is_empty() => Some(default_probe(Check::Tcp)),
             None => None,
         };
         let liveness = f.get("liveness").and_then(|node| self.probe("liveness", node));
@@ -392,8 +398,9 @@ impl Reader<'_> {
         let spec = WorkloadSpec {
             kind,
             // An invalid image was already reported above.
-            driver: driver.unwrap_or_else(|| if in_container { Driver::Container(Box::new(Container::of("?"))) } else { Driver::Process }),
-            run: run.unwrap_or(Run::Argv(vec!["?".into()])),
+            driver: driver
+                .unwrap_or_else(|| if in_container { Driver::Container(Box::new(Container::from_image("?"))) } else { Driver::Process }),
+            run: run.unwrap_or(CommandLine::Argv(vec!["?".into()])),
             artifact: None,
             dir: match f.get("dir") {
                 _ if makes_image => None, // `dir` is the build's source directory
@@ -401,7 +408,7 @@ impl Reader<'_> {
                 None if in_container => None,
                 node => Some(self.dir(node)),
             },
-            env: f.get("env").map(|n| self.texts("env", n)).unwrap_or_default(),
+            env: f.get("env").map(|n| self.string_table("env", n)).unwrap_or_default(),
             user: f.get("user").and_then(|n| self.text("user", n)),
             copies: f.get("copies").and_then(|n| self.integer("copies", n, 0, 10_000)).map(|n| n as u32),
             ports,
@@ -419,8 +426,8 @@ impl Reader<'_> {
             logs: self.logs(f.get("logs")),
             secret_values: BTreeMap::new(),
             secrets: f.get("secrets").filter(|n| !is_all(n)).map(|n| self.list("secrets", n)).unwrap_or_default(),
-            inside: self.inside(&f),
-            labels: f.get("labels").map(|n| self.texts("labels", n)).unwrap_or_default(),
+            inside: self.runtime(&f),
+            labels: f.get("labels").map(|n| self.string_table("labels", n)).unwrap_or_default(),
             schedule,
             placement: self.placement(&f),
             timeout: f.get("timeout").and_then(|n| self.span("timeout", n)),
@@ -438,14 +445,16 @@ impl Reader<'_> {
             let top = fault.field[0].as_str();
             let asks_ports = matches!(top, "health" | "liveness") && (is_refused("port") || is_refused("ports"));
             if !is_refused(top) && !asks_ports {
-                let place = place(entries, &fault.field, fault.of_key).or(span.clone());
+                let place = locate_field(entries, &fault.field, fault.of_key).or(span.clone());
                 self.error(&place, None, fault.message).path.extend(fault.field);
             }
         }
         for error in &mut self.errors[before..] {
             // Errors in values from an overlay have paths under `env`.
-            let from =
-                entries.iter().find(|e| Some(&e.key) == error.path.get(depth)).and_then(|e| below_overlay(e, error.path.get(depth + 1)));
+            let from = entries
+                .iter()
+                .find(|e| Some(&e.key) == error.path.get(depth))
+                .and_then(|e| overlay_environment(e, error.path.get(depth + 1)));
             if let Some(env) = from {
                 error.path.splice(0..0, ["env".to_owned(), env]);
             }
@@ -456,7 +465,7 @@ impl Reader<'_> {
 }
 
 /// A workload found in the file, before its fields are parsed.
-struct Found {
+struct RawWorkload {
     kind: Kind,
     name: Name,
     /// The workload's fields, with the overlay applied.
@@ -471,13 +480,13 @@ struct Found {
 const ONE_OR_MORE: [[&str; 2]; 2] = [["port", "ports"], ["volume", "volumes"]];
 
 /// Returns the location of the deepest part of a field's path that exists in the file.
-fn place(entries: &[Entry], field: &[String], of_key: bool) -> Option<Range<usize>> {
+fn locate_field(entries: &[Entry], field: &[String], of_key: bool) -> Option<Range<usize>> {
     let (key, rest) = field.split_first()?;
     let one = ONE_OR_MORE.iter().find(|[_, more]| key.as_str() == *more).map(|[one, _]| *one);
     let entry = entries.iter().find(|e| e.key == *key).or_else(|| entries.iter().find(|e| Some(e.key.as_str()) == one))?;
     let deeper = match (&entry.node.value, rest) {
         (Value::Table(below), [name]) if of_key => below.iter().find(|e| e.key == *name).and_then(|e| e.key_span.clone()),
-        (Value::Table(below), [_, ..]) => place(below, rest, of_key),
+        (Value::Table(below), [_, ..]) => locate_field(below, rest, of_key),
         (Value::List(items), [at]) => at.parse::<usize>().ok().and_then(|at| items.get(at)?.span.clone()),
         _ => None,
     };
@@ -487,7 +496,7 @@ fn place(entries: &[Entry], field: &[String], of_key: bool) -> Option<Range<usiz
 }
 
 /// Returns the environment whose overlay supplied an entry or its child key `below`.
-fn below_overlay(entry: &Entry, below: Option<&String>) -> Option<String> {
+fn overlay_environment(entry: &Entry, below: Option<&String>) -> Option<String> {
     let inner = match &entry.node.value {
         Value::Table(entries) => entries.iter().find(|e| Some(&e.key) == below).and_then(|e| e.overlay.clone()),
         _ => None,

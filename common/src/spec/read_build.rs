@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use super::error::{nearest, printable};
 use super::node::{Node, Value};
-use super::read::{Fields, Reader};
-use super::types::Run;
+use super::read::{Fields, SpecReader};
+use super::types::CommandLine;
 use crate::build::{AtRun, BuildNetwork, BuildPlan, Step, Tool};
 
 /// The source directory of a workload's build, and which settings are left to detection.
@@ -21,12 +21,12 @@ pub struct BuildSource {
 
 impl BuildSource {
     /// Returns whether the file gives explicit build instructions, in which case detection is allowed to fail.
-    pub fn says_how(&self) -> bool {
+    pub fn has_explicit_steps(&self) -> bool {
         !self.detect || self.given.iter().any(|field| field == "steps")
     }
 }
 
-impl Reader<'_> {
+impl SpecReader<'_> {
     /// Parses the build plan as written, and its source directory from `dir`.
     pub(super) fn build(&mut self, f: &Fields<'_>) -> Option<(BuildPlan, BuildSource)> {
         let node = f.get("build")?;
@@ -63,7 +63,7 @@ impl Reader<'_> {
         plan.steps = f.get("steps").map(|n| self.commands("steps", n)).unwrap_or_default();
         plan.dockerfile = f.get("dockerfile").and_then(|n| self.text("dockerfile", n));
         plan.tools = f.get("tools").map(|n| self.tools(n)).unwrap_or_default();
-        plan.env = f.get("env").map(|n| self.texts("env", n)).unwrap_or_default();
+        plan.env = f.get("env").map(|n| self.string_table("env", n)).unwrap_or_default();
         // Only detection defines caches. The file can only disable them.
         if let Some(node) = f.get("caches").filter(|node| !matches!(node.value, Value::Bool(false))) {
             self.error(&node.span, Some("caches"), "`build.caches` can only be false").hint = Some("leave it out to keep them".into());
@@ -77,12 +77,12 @@ impl Reader<'_> {
 
     /// Parses one command line or a list of them. Unlike in `run`, a list holds separate commands.
     fn commands(&mut self, key: &str, node: &Node) -> Vec<Step> {
-        let runs: Vec<Run> = match &node.value {
+        let runs: Vec<CommandLine> = match &node.value {
             Value::List(items) => {
-                let read = |r: &mut Self| items.iter().enumerate().filter_map(|(n, item)| r.words(&n.to_string(), item)).collect();
+                let read = |r: &mut Self| items.iter().enumerate().filter_map(|(n, item)| r.command_line(&n.to_string(), item)).collect();
                 self.within(key, read)
             }
-            _ => self.words(key, node).into_iter().collect(),
+            _ => self.command_line(key, node).into_iter().collect(),
         };
         let several = runs.len() > 1;
         let name = |n: usize| if several { format!("build {}", n + 1) } else { "build".to_owned() };

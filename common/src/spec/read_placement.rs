@@ -6,27 +6,27 @@ use std::str::FromStr;
 use super::error::{SpecError, nearest, parse, printable};
 use super::fields;
 use super::node::{Node, Value};
-use super::placement::{PRIORITY, Placement, RuleError, VolumeMount, VolumeUse, architecture};
-use super::read::{Fields, Reader};
+use super::placement::{DEFAULT_PRIORITY, Placement, RuleError, VolumeEntry, VolumeMount, architecture};
+use super::read::{Fields, SpecReader};
 use super::values::example;
 use crate::ids::Name;
 
 /// The known architecture names.
 const ARCHITECTURES: [&str; 8] = ["amd64", "arm64", "arm", "386", "riscv64", "ppc64le", "s390x", "loongarch64"];
 
-impl Reader<'_> {
+impl SpecReader<'_> {
     pub fn placement(&mut self, f: &Fields<'_>) -> Placement {
         let uses = self.volumes(f);
-        let mount = |used: &VolumeUse| Some(VolumeMount { volume: used.name.clone(), path: used.path.clone()? });
+        let mount = |used: &VolumeEntry| Some(VolumeMount { volume: used.name.clone(), path: used.path.clone()? });
         Placement {
             constraints: self.rules("constraints", f),
             affinity: self.rules("affinity", f),
             anti_affinity: self.names("anti_affinity", f),
             spread: self.rules("spread", f),
-            distinct_hosts: f.get("distinct_hosts").is_some_and(|n| self.yes("distinct_hosts", n)),
-            exclusive: f.get("exclusive").is_some_and(|n| self.yes("exclusive", n)),
+            distinct_hosts: f.get("distinct_hosts").is_some_and(|n| self.boolean("distinct_hosts", n)),
+            exclusive: f.get("exclusive").is_some_and(|n| self.boolean("exclusive", n)),
             pool: f.get("pool").and_then(|n| self.name("pool", n)),
-            priority: f.get("priority").and_then(|n| self.integer("priority", n, 0, 100)).map_or(PRIORITY, |n| n as u8),
+            priority: f.get("priority").and_then(|n| self.integer("priority", n, 0, 100)).map_or(DEFAULT_PRIORITY, |n| n as u8),
             disk: f.get("disk").and_then(|n| self.size("disk", n)).unwrap_or_default(),
             devices: self.rules("devices", f),
             given: vec![],
@@ -39,7 +39,7 @@ impl Reader<'_> {
     }
 
     /// Parses `volume` (one entry) or `volumes` (several).
-    fn volumes(&mut self, f: &Fields<'_>) -> Vec<VolumeUse> {
+    fn volumes(&mut self, f: &Fields<'_>) -> Vec<VolumeEntry> {
         match (f.get("volume"), f.get("volumes")) {
             (Some(_), Some(node)) => {
                 self.error(&node.span, Some("volumes"), "`volume` and `volumes` say the same thing; use one of them");
@@ -55,10 +55,10 @@ impl Reader<'_> {
     }
 
     /// Parses a volume entry in its text or table form.
-    fn volume(&mut self, key: &str, node: &Node) -> Option<VolumeUse> {
+    fn volume(&mut self, key: &str, node: &Node) -> Option<VolumeEntry> {
         let Value::Table(entries) = &node.value else {
             let text = self.text(key, node)?;
-            return match text.parse::<VolumeUse>() {
+            return match text.parse::<VolumeEntry>() {
                 Ok(used) => Some(used),
                 Err(RuleError { message, hint }) => {
                     self.error(&node.span, Some(key), format!("a volume: {message}")).hint = hint;
@@ -67,7 +67,7 @@ impl Reader<'_> {
             };
         };
         self.within(key, |r| {
-            r.unknown(entries, &fields::below("volume"), "volume");
+            r.reject_unknown_keys(entries, &fields::child_keys("volume"), "volume");
             let f = Fields { entries };
             let Some(name) = f.get("name") else {
                 r.error(&node.span, None, "the volume has no name").hint = example("volume");
@@ -77,11 +77,11 @@ impl Reader<'_> {
             let path = f.get("path").and_then(|n| r.text("path", n));
             let size = f.get("size").and_then(|n| r.size("size", n));
             let shared = f.get("shared").and_then(|n| r.flag("shared", n)).unwrap_or_default();
-            Some(VolumeUse { name: name?, shared, size, path })
+            Some(VolumeEntry { name: name?, shared, size, path })
         })
     }
 
-    fn yes(&mut self, key: &str, node: &Node) -> bool {
+    fn boolean(&mut self, key: &str, node: &Node) -> bool {
         if let Value::Bool(value) = node.value {
             return value;
         }
@@ -117,7 +117,7 @@ impl Reader<'_> {
         found
     }
 
-    fn refused(&mut self, key: &str, at: &str, node: &Node, message: String) -> &mut SpecError {
+    fn item_error(&mut self, key: &str, at: &str, node: &Node, message: String) -> &mut SpecError {
         self.within(key, |r| {
             r.error(&node.span, Some(at), format!("`{key}`: {message}"));
         });
@@ -130,7 +130,7 @@ impl Reader<'_> {
         for (node, at, text) in self.lines(key, f) {
             match text.parse() {
                 Ok(rule) => rules.push(rule),
-                Err(RuleError { message, hint }) => self.refused(key, &at, node, message).hint = hint,
+                Err(RuleError { message, hint }) => self.item_error(key, &at, node, message).hint = hint,
             }
         }
         rules
@@ -141,7 +141,7 @@ impl Reader<'_> {
         for (node, at, text) in self.lines(key, f) {
             match parse::<Name>(&text) {
                 Ok(name) => names.push(name),
-                Err(error) => self.refused(key, &at, node, error).hint = super::values::a_name(&text),
+                Err(error) => self.item_error(key, &at, node, error).hint = super::values::name_hint(&text),
             }
         }
         names
@@ -155,14 +155,14 @@ impl Reader<'_> {
                 found.push(name.to_owned());
                 continue;
             }
-            let hint =
-                nearest(name, &ARCHITECTURES).map_or_else(|| said(ARCHITECTURES.join(", ")), |near| format!("did you mean \"{near}\"?"));
-            self.refused("arch", &at, node, format!("there is no architecture \"{}\"", printable(&text))).hint = Some(hint);
+            let hint = nearest(name, &ARCHITECTURES)
+                .map_or_else(|| known_values_hint(ARCHITECTURES.join(", ")), |near| format!("did you mean \"{near}\"?"));
+            self.item_error("arch", &at, node, format!("there is no architecture \"{}\"", printable(&text))).hint = Some(hint);
         }
         found
     }
 }
 
-fn said(known: impl Display) -> String {
+fn known_values_hint(known: impl Display) -> String {
     format!("known are {known}")
 }

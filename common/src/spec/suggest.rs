@@ -5,7 +5,7 @@ use super::fields;
 use super::node::{Entry, Value};
 
 /// Keys used by other tools, and their equivalents in a project file.
-const ELSEWHERE: &[(&str, &str)] = &[
+const FOREIGN_KEYS: &[(&str, &str)] = &[
     ("command", "run"),
     ("cmd", "run"),
     ("exec", "run"),
@@ -53,11 +53,11 @@ const ELSEWHERE: &[(&str, &str)] = &[
 ];
 
 /// Returns the known key that an unknown key most likely means.
-pub(super) fn meant<'k>(entry: &Entry, known: &[&'k str]) -> Option<&'k str> {
+pub(super) fn suggest_key<'k>(entry: &Entry, known: &[&'k str]) -> Option<&'k str> {
     let key = entry.key.as_str();
     let here = |field: &str| known.iter().copied().find(|k| *k == field);
-    let elsewhere: Vec<&str> = ELSEWHERE.iter().map(|(word, _)| *word).collect();
-    let alias = |key: &str| ELSEWHERE.iter().find(|(word, _)| *word == key).and_then(|(_, field)| here(field));
+    let elsewhere: Vec<&str> = FOREIGN_KEYS.iter().map(|(word, _)| *word).collect();
+    let alias = |key: &str| FOREIGN_KEYS.iter().find(|(word, _)| *word == key).and_then(|(_, field)| here(field));
     // `[cron.nightly]` is a section, `cron = "..."` a field.
     let section = || {
         let is_cron = matches!(entry.node.value, Value::Table(_)) && key == "cron";
@@ -68,7 +68,7 @@ pub(super) fn meant<'k>(entry: &Entry, known: &[&'k str]) -> Option<&'k str> {
 }
 
 /// Returns a hint for a key that is valid in another part of the file.
-pub(super) fn elsewhere(key: &str, inside: &str) -> Option<String> {
+pub(super) fn misplaced_key_hint(key: &str, inside: &str) -> Option<String> {
     match key {
         "name" if inside.is_empty() => return Some("a section is named by its header; only a flat file has `name`, at its top".into()),
         "project" => return Some("`project` stands at the top of the file".into()),

@@ -5,44 +5,44 @@ use super::*;
 use crate::time::Span;
 use crate::units::{Bytes, Millicores};
 
-fn context() -> Context {
-    Context { default_project: Name::new("shop").ok(), base_dir: PathBuf::from("/srv/shop"), environment: None }
+fn context() -> ParseContext {
+    ParseContext { default_project: Name::new("shop").ok(), base_dir: PathBuf::from("/srv/shop"), environment: None }
 }
 
-fn good(text: &str) -> Parsed {
+fn parse_ok(text: &str) -> ParsedProject {
     parse_toml("optimus.toml", text, &context()).unwrap_or_else(|e| panic!("{e}"))
 }
 
-fn bad(text: &str) -> String {
+fn parse_error(text: &str) -> String {
     parse_toml("optimus.toml", text, &context()).map(|p| format!("{p:?}")).unwrap_err().to_string()
 }
 
-fn one(parsed: &Parsed) -> &WorkloadSpec {
+fn first_workload(parsed: &ParsedProject) -> &WorkloadSpec {
     parsed.spec.workloads.values().next().unwrap()
 }
 
 #[test]
 fn nine_lines_are_enough_for_a_web_service() {
-    let parsed = good(
+    let parsed = parse_ok(
         "name = \"web\"\nrun = \"python3 app.py\"\ncopies = 3\nport = \"auto\"\nhealth = \"/healthz\"\ncpu = 0.5\nmemory = \"128M..256M\"\nupdate = \"canary\"\nsecrets = [\"DATABASE_URL\"]\n",
     );
-    let spec = one(&parsed);
+    let spec = first_workload(&parsed);
     assert_eq!(parsed.spec.project.as_str(), "shop");
     assert_eq!(parsed.spec.environment.as_str(), "dev");
-    assert_eq!(spec.run, Run::Argv(vec!["python3".into(), "app.py".into()]));
+    assert_eq!(spec.run, CommandLine::Argv(vec!["python3".into(), "app.py".into()]));
     assert_eq!((spec.copies, spec.resources.cpu), (Some(3), Millicores(500)));
     assert_eq!((spec.resources.memory_request, spec.resources.memory_limit), (Bytes::mib(128), Bytes::mib(256)));
     assert_eq!(spec.health.readiness.as_ref().unwrap().check, Check::Http { path: "/healthz".into() });
     assert_eq!(spec.dir.as_deref(), Some("/srv/shop"));
-    let missing: Vec<String> = not_available(&parsed.spec).into_iter().map(|e| e.pointer).collect();
+    let missing: Vec<String> = unimplemented_fields(&parsed.spec).into_iter().map(|e| e.pointer).collect();
     assert!(missing.is_empty(), "{missing:?}");
     assert_eq!(spec.secrets, ["DATABASE_URL"]);
 }
 
 #[test]
-fn an_unknown_key_is_shown_with_its_place_and_the_nearest_known_one() {
+fn unknown_key_error_has_location_and_suggestion() {
     assert_eq!(
-        bad("name = \"web\"\nrun = \"x\"\nmemroy = \"64M\"\n"),
+        parse_error("name = \"web\"\nrun = \"x\"\nmemroy = \"64M\"\n"),
         "error[OPT-1001]: unknown key `memroy`\n --> optimus.toml:3:1\n  |\n3 | memroy = \"64M\"\n  | ^^^^^^ did you mean `memory`?\n"
     );
 }
@@ -51,26 +51,26 @@ fn an_unknown_key_is_shown_with_its_place_and_the_nearest_known_one() {
 fn an_overlay_replaces_fields_and_merges_tables() {
     let text = "[service.web]\nrun = \"x\"\ncopies = 1\nenv = { A = \"1\", B = 2 }\n[env.prod.service.web]\ncopies = 5\nenv = { B = \"3\", C = true }\n";
     let mut context = context();
-    assert_eq!(one(&parse_toml("f", text, &context).unwrap()).copies, Some(1));
+    assert_eq!(first_workload(&parse_toml("f", text, &context).unwrap()).copies, Some(1));
     context.environment = Name::new("prod").ok();
     let prod = parse_toml("f", text, &context).unwrap();
-    assert_eq!(one(&prod).copies, Some(5));
-    let env: Vec<_> = one(&prod).env.iter().map(|(k, v)| format!("{k}={v}")).collect();
+    assert_eq!(first_workload(&prod).copies, Some(5));
+    let env: Vec<_> = first_workload(&prod).env.iter().map(|(k, v)| format!("{k}={v}")).collect();
     assert_eq!(env, ["A=1", "B=3", "C=true"]);
     assert_eq!(prod.environments, [Name::new("prod").unwrap()]);
     // In a flat file, variables and overlays are both under `env`.
     let flat = "name = \"web\"\nrun = \"x\"\n[env]\nA = \"1\"\n[env.prod]\ncopies = 4\n[env.prod.env]\nA = \"2\"\n";
     let prod = parse_toml("f", flat, &context).unwrap();
-    assert_eq!((one(&prod).copies, one(&prod).env["A"].as_str()), (Some(4), "2"));
+    assert_eq!((first_workload(&prod).copies, first_workload(&prod).env["A"].as_str()), (Some(4), "2"));
 }
 
 #[test]
-fn a_shell_line_is_told_from_a_command() {
+fn shell_syntax_is_detected_in_run() {
     for (run, shell) in
         [("python3 app.py", false), ("echo $PORT", true), ("A=1 ./x", true), ("sh -c 'a b'", false), ("a | b", true), ("a && b", true)]
     {
-        let parsed = good(&format!("name = \"w\"\nrun = {run:?}\n"));
-        assert_eq!(matches!(one(&parsed).run, Run::Shell(_)), shell, "{run}");
+        let parsed = parse_ok(&format!("name = \"w\"\nrun = {run:?}\n"));
+        assert_eq!(matches!(first_workload(&parsed).run, CommandLine::Shell(_)), shell, "{run}");
     }
 }
 
@@ -80,7 +80,7 @@ fn toml_and_json_of_one_shape_give_one_spec() {
     let json: serde_json::Value = serde_json::json!({
         "name": "web", "run": ["a", "b c"], "ports": {"admin": 9000, "http": "auto"}, "memory": 134217728, "cpu": 2.0, "health": {"tcp": true, "port": "http"}
     });
-    assert_eq!(good(text), parse_json(&json, &context()).unwrap());
+    assert_eq!(parse_ok(text), parse_json(&json, &context()).unwrap());
     let wrong = parse_json(&serde_json::json!({"name": "web", "run": "x", "health": {"interval": 5}}), &context()).unwrap_err();
     let pointers: Vec<String> = wrong.errors.iter().map(SpecError::pointer).collect();
     assert_eq!(pointers, ["/health"]);
@@ -88,7 +88,7 @@ fn toml_and_json_of_one_shape_give_one_spec() {
 
 #[test]
 fn a_spec_survives_json_and_msgpack() {
-    let parsed = good("name = \"web\"\nrun = \"x\"\nport = 80\nlabels = { a = \"b\" }\n");
+    let parsed = parse_ok("name = \"web\"\nrun = \"x\"\nport = 80\nlabels = { a = \"b\" }\n");
     let json = serde_json::to_string(&parsed.spec).unwrap();
     assert_eq!(serde_json::from_str::<ProjectSpec>(&json).unwrap(), parsed.spec);
     let bytes = crate::codec::to_msgpack(&parsed.spec);
@@ -96,22 +96,25 @@ fn a_spec_survives_json_and_msgpack() {
 }
 
 #[test]
-fn what_cleans_up_runs_as_the_copy_did_and_a_copy_takes_on_another_as_it_runs() {
+fn after_stop_runs_as_a_job_and_changes_without_restart() {
     let of = |more: &str| {
-        one(&good(&format!("name = \"w\"\nrun = \"x\"\nport = 80\nstop = {{ grace = \"0s\" }}\nbefore_stop = \"b\"\n{more}"))).clone()
+        first_workload(&parse_ok(&format!(
+            "name = \"w\"\nrun = \"x\"\nport = 80\nstop = {{ grace = \"0s\" }}\nbefore_stop = \"b\"\n{more}"
+        )))
+        .clone()
     };
     let (without, with) = (of(""), of("after_stop = \"./clean-up all\"\nvolumes = [\"data\"]"));
-    assert_eq!(without.after_stop(), None);
-    let clean_up = with.after_stop().unwrap();
-    assert_eq!(clean_up.run, Run::Argv(vec!["./clean-up".into(), "all".into()]));
+    assert_eq!(without.after_stop_spec(), None);
+    let clean_up = with.after_stop_spec().unwrap();
+    assert_eq!(clean_up.run, CommandLine::Argv(vec!["./clean-up".into(), "all".into()]));
     assert_eq!((clean_up.kind, clean_up.timeout, &clean_up.placement), (Kind::Job, Some(Span::secs(600)), &with.placement));
-    assert!(clean_up.health.readiness.is_none() && clean_up.after_stop().is_none() && clean_up.inside.before_stop.is_none());
+    assert!(clean_up.health.readiness.is_none() && clean_up.after_stop_spec().is_none() && clean_up.inside.before_stop.is_none());
     assert!(!without.must_restart_for(&of("after_stop = \"./clean-up\"")));
 }
 
 #[test]
-fn when_backups_are_made_a_priority_and_reserved_disk_change_as_a_copy_runs() {
-    let of = |more: &str| one(&good(&format!("name = \"db\"\nrun = \"x\"\nvolumes = [\"data\"]\n{more}"))).clone();
+fn backup_schedule_priority_and_disk_change_without_restart() {
+    let of = |more: &str| first_workload(&parse_ok(&format!("name = \"db\"\nrun = \"x\"\nvolumes = [\"data\"]\n{more}"))).clone();
     for more in ["priority = 80", "disk = \"10G\"", "backup = { schedule = \"0 3 * * *\", keep = { last = 3 } }"] {
         assert!(!of("").must_restart_for(&of(more)) && !of(more).must_restart_for(&of("")), "{more}");
     }
@@ -122,16 +125,16 @@ fn when_backups_are_made_a_priority_and_reserved_disk_change_as_a_copy_runs() {
 }
 
 #[test]
-fn a_container_may_be_exclusive_as_a_process_may() {
+fn containers_and_processes_can_be_exclusive() {
     for what in ["image = \"db:1\"", "run = \"./db\""] {
-        assert!(one(&good(&format!("name = \"db\"\n{what}\nexclusive = true\n"))).placement.exclusive, "{what}");
+        assert!(first_workload(&parse_ok(&format!("name = \"db\"\n{what}\nexclusive = true\n"))).placement.exclusive, "{what}");
     }
 }
 
 #[test]
 fn the_template_is_valid_and_names_every_field() {
     let text = template();
-    assert!(not_available(&good(&text).spec).is_empty());
+    assert!(unimplemented_fields(&parse_ok(&text).spec).is_empty());
     for name in field_names().iter().filter(|n| !n.contains('.')) {
         assert!(text.contains(&format!("{name} = ")) || text.contains(&format!("# {name}.")), "{name} is not in the template");
     }
@@ -145,13 +148,13 @@ fn every_field_is_documented_and_its_example_is_read() {
     }
     for field in fields::FIELDS {
         if field.kinds() == [Kind::Job] {
-            good(&format!("[job.w]\nrun = \"x\"\n{}\n", field.example));
-            assert!(bad(&format!("name = \"w\"\nrun = \"x\"\n{}\n", field.example)).contains("field of a job"), "{}", field.name);
+            parse_ok(&format!("[job.w]\nrun = \"x\"\n{}\n", field.example));
+            assert!(parse_error(&format!("name = \"w\"\nrun = \"x\"\n{}\n", field.example)).contains("field of a job"), "{}", field.name);
             continue;
         }
         if field.kinds() == [Kind::Daemon] {
-            good(&format!("[daemon.w]\nrun = \"x\"\n{}\n", field.example));
-            assert!(bad(&format!("name = \"w\"\nrun = \"x\"\n{}\n", field.example)).contains("for a daemon"), "{}", field.name);
+            parse_ok(&format!("[daemon.w]\nrun = \"x\"\n{}\n", field.example));
+            assert!(parse_error(&format!("name = \"w\"\nrun = \"x\"\n{}\n", field.example)).contains("for a daemon"), "{}", field.name);
             continue;
         }
         let mut text = String::new();
@@ -168,7 +171,7 @@ fn every_field_is_documented_and_its_example_is_read() {
         if field.name.starts_with("container") {
             text.push_str("image = \"app:1\"\n"); // `container` requires an image
         }
-        good(&format!("{text}{}\n", field.example));
+        parse_ok(&format!("{text}{}\n", field.example));
     }
     assert_eq!(explain_field("no-such"), None);
     assert!(explain_field("liveness.interval").is_some());
@@ -177,11 +180,11 @@ fn every_field_is_documented_and_its_example_is_read() {
 #[test]
 fn the_times_and_limits_of_backups_are_read_and_checked() {
     let with = |policy: &str| format!("name = \"w\"\nrun = \"x\"\nvolumes = [\"data\"]\nbackup = {{ {policy} }}\n");
-    let parsed = good(&with(
+    let parsed = parse_ok(&with(
         "schedule = \"0 * * * *\", missed = \"skip\", window = \"22:00-06:00\", cpu = 0.5, io = { read = \"50M\" }, rate = \"5M\"",
     ));
-    let policy = one(&parsed).backup.as_deref().unwrap();
-    assert_eq!(policy.schedule.as_ref().unwrap().missed, Missed::Skip);
+    let policy = first_workload(&parsed).backup.as_deref().unwrap();
+    assert_eq!(policy.schedule.as_ref().unwrap().missed, MissedRunPolicy::Skip);
     assert_eq!((policy.window.unwrap().to_string(), policy.cpu), ("22:00-06:00".to_owned(), Some(Millicores(500))));
     assert_eq!(policy.io, Io { read: Some(Bytes::mib(50)), ..Io::default() });
     for (wrong, why) in [
@@ -197,7 +200,7 @@ fn the_times_and_limits_of_backups_are_read_and_checked() {
         ("directories = [\"/srv\"], dump = \"x\"", "leave out"),
         ("io = { read = \"1\" }", "`backup.io.read` must be at least"),
     ] {
-        let shown = bad(&with(wrong));
+        let shown = parse_error(&with(wrong));
         assert!(shown.contains(why), "{shown}");
     }
 }
@@ -279,7 +282,7 @@ mod properties {
 
     /// Generates flat or sectioned documents, with or without an overlay.
     fn document() -> impl Strategy<Value = serde_json::Value> {
-        let names: Vec<&str> = fields::below("").into_iter().filter(|n| *n != "name" && *n != "project").chain(["memroy"]).collect();
+        let names: Vec<&str> = fields::child_keys("").into_iter().filter(|n| *n != "name" && *n != "project").chain(["memroy"]).collect();
         let fields = || collection::btree_map(sample::select(names.clone()).prop_map(str::to_owned), value(), 0..6);
         (fields(), fields(), any::<bool>(), any::<bool>()).prop_map(|(mut base, over, flat, with_over)| {
             base.entry("run".into()).or_insert("x".into());
@@ -303,7 +306,7 @@ mod properties {
 
     proptest! {
         #[test]
-        fn property_no_document_panics_and_errors_have_places(pieces in proptest::collection::vec(proptest::sample::select(PIECES), 0..40)) {
+        fn property_no_document_panics_and_errors_have_locations(pieces in proptest::collection::vec(proptest::sample::select(PIECES), 0..40)) {
             let text = pieces.concat();
             if let Err(errors) = parse_toml("f.toml", &text, &context()) {
                 prop_assert!(!errors.errors.is_empty());
@@ -319,7 +322,7 @@ mod properties {
         }
 
         #[test]
-        fn property_toml_and_json_of_one_shape_say_the_same(doc in document()) {
+        fn property_toml_and_json_parse_identically(doc in document()) {
             let text = toml::to_string(&doc).unwrap();
             match (parse_toml("f", &text, &context()), parse_json(&doc, &context())) {
                 (Ok(toml), Ok(json)) => {
@@ -329,19 +332,19 @@ mod properties {
                 }
                 (Err(toml), Err(json)) => {
                     // Errors are sorted by location, which JSON lacks. Compare only their paths and messages.
-                    let told = |errors: &SpecErrors| {
+                    let reported = |errors: &SpecErrors| {
                         let mut all: Vec<_> = errors.errors.iter().map(|e| (e.pointer(), e.message.clone())).collect();
                         all.sort();
                         all
                     };
-                    prop_assert_eq!(told(&toml), told(&json));
+                    prop_assert_eq!(reported(&toml), reported(&json));
                 }
                 (toml, json) => prop_assert!(false, "{:?}\n{:?}\n{}", toml, json, text),
             }
         }
 
         #[test]
-        fn property_what_is_read_passes_the_check(copies in 0u32..20_000, cpu in -1.0f64..5000.0, memory in 0u64..1 << 40, grace in 0u64..5_000_000) {
+        fn property_parsed_spec_passes_validation(copies in 0u32..20_000, cpu in -1.0f64..5000.0, memory in 0u64..1 << 40, grace in 0u64..5_000_000) {
             let text = format!("name = \"w\"\nrun = \"x\"\ncopies = {copies}\ncpu = {cpu}\nmemory = {memory}\nstop = {{ grace = \"{grace}ms\" }}\n");
             if let Ok(parsed) = parse_toml("f", &text, &context()) {
                 prop_assert!(check(&parsed.spec).is_empty());
@@ -351,7 +354,7 @@ mod properties {
 }
 
 #[test]
-fn deep_documents_are_refused_before_they_cost_stack() {
+fn deep_documents_are_rejected_before_overflowing_the_stack() {
     let dotted = format!("{}a = 1\n", "a.".repeat(100_000));
     let header = format!("[{}a]\nb = 1\n", "a.".repeat(100_000));
     let inline = format!("{}1{}\n", "a={".repeat(5_000), "}".repeat(5_000));
@@ -360,19 +363,19 @@ fn deep_documents_are_refused_before_they_cost_stack() {
     let steps = "a.".repeat(70);
     let both = format!("[{steps}a]\n{}{}", format!("{steps}a={{").repeat(70), "}".repeat(70));
     for text in [dotted, header, inline, lists, both] {
-        assert!(bad(&text).contains("error[OPT-1001]"), "{}", &text[..40]);
+        assert!(parse_error(&text).contains("error[OPT-1001]"), "{}", &text[..40]);
     }
 }
 
 #[test]
-fn large_tables_are_refused_before_they_cost_time() {
+fn large_tables_are_rejected_before_merging() {
     let keys = |n: usize| (0..n).map(|i| format!("k{i}=1\n")).collect::<String>();
     // Merging the overlay would be quadratic in the number of keys.
-    assert!(bad(&format!("name=\"w\"\nrun=\"x\"\n{}[env.dev]\n{}", keys(13_000), keys(13_000))).contains("a table of 13003 keys"));
+    assert!(parse_error(&format!("name=\"w\"\nrun=\"x\"\n{}[env.dev]\n{}", keys(13_000), keys(13_000))).contains("a table of 13003 keys"));
     let list = format!("name=\"w\"\nrun=[{}]\n", "\"\",".repeat(60_000));
-    assert!(bad(&list).contains("more than 50000 values"));
+    assert!(parse_error(&list).contains("more than 50000 values"));
     let many: String = (0..40).map(|i| format!("[env.e{i}]\ncopies=1\n")).collect();
-    assert!(bad(&format!("name=\"w\"\nrun=\"x\"\n{many}")).contains("overlays for more than 32 environments"));
+    assert!(parse_error(&format!("name=\"w\"\nrun=\"x\"\n{many}")).contains("overlays for more than 32 environments"));
     let mut json = serde_json::json!(1);
     for _ in 0..100 {
         json = serde_json::json!([json]);
@@ -381,9 +384,9 @@ fn large_tables_are_refused_before_they_cost_time() {
 }
 
 #[test]
-fn every_environment_is_checked_whichever_is_asked_for() {
+fn all_overlays_are_validated_for_any_environment() {
     let text = "name = \"w\"\nrun = \"x\"\n[env.prod]\nmemroy = 1\n[env.stage]\npids = 0\n";
-    let shown = bad(text);
+    let shown = parse_error(text);
     assert!(shown.contains("optimus.toml:4:1"), "{shown}");
     assert!(shown.contains("optimus.toml:6:8"), "{shown}");
     let mut context = context();
@@ -393,7 +396,7 @@ fn every_environment_is_checked_whichever_is_asked_for() {
 }
 
 #[test]
-fn pointers_of_json_lead_to_the_value_also_in_overlays() {
+fn json_error_pointers_resolve_including_overlays() {
     let pointers = |json: serde_json::Value| -> Vec<String> {
         let errors = parse_json(&json, &context()).unwrap_err();
         errors.errors.iter().map(SpecError::pointer).collect()
@@ -413,9 +416,9 @@ fn pointers_of_json_lead_to_the_value_also_in_overlays() {
 }
 
 #[test]
-fn pointers_of_a_typed_spec_lead_to_the_value() {
+fn validation_error_pointers_resolve_in_typed_spec() {
     let text = "[service.web]\nrun = \"x\"\nports = { http = \"auto\", admin = 9000 }\nhealth = \"/h\"\nliveness = \"tcp\"\nsecrets = [\"A\"]\nenv = { B = \"1\" }\nlabels = { c = \"1\" }\n";
-    let mut project = good(text).spec;
+    let mut project = parse_ok(text).spec;
     let spec = project.workloads.values_mut().next().unwrap();
     spec.resources = Resources { cpu: Millicores(1), memory_request: Bytes(2), memory_limit: Bytes(1), pids: 0, io: Default::default() };
     spec.ports[1].fixed = Some(0);
@@ -440,15 +443,15 @@ fn pointers_of_a_typed_spec_lead_to_the_value() {
 }
 
 #[test]
-fn messages_carry_no_characters_that_move_a_cursor() {
+fn error_messages_contain_no_control_characters() {
     let text = "name = \"\\u001b[31mweb\"\nrun = \"x\"\n\"\\u001b]0;x\\u0007\" = 1\ncpu = \"\\u202e1\"\nhealth = { interval = \"\\u001b[2J\" }\n[env.\"\\u001b\"]\n";
-    let shown = bad(text);
+    let shown = parse_error(text);
     assert!(shown.contains("\\u{1b}"), "{shown}");
     assert!(!shown.chars().any(|c| c.is_control() && c != '\n' || c == '\u{202e}'), "{shown:?}");
 }
 
 #[test]
-fn every_line_the_template_offers_is_valid_when_it_is_taken() {
+fn every_template_line_is_valid_when_uncommented() {
     let text = template();
     let offered: Vec<&str> = text
         .lines()
@@ -464,8 +467,8 @@ fn every_line_the_template_offers_is_valid_when_it_is_taken() {
             _ => format!("{l}\n"),
         })
         .collect();
-    let parsed = good(&both);
-    assert_eq!((parsed.environments.len(), one(&parsed).env.len()), (1, 2), "{both}");
+    let parsed = parse_ok(&both);
+    assert_eq!((parsed.environments.len(), first_workload(&parsed).env.len()), (1, 2), "{both}");
     for line in offered {
         let key = line.split(" = ").next().unwrap();
         let job_only = field(key).unwrap().kinds() == [Kind::Job];
@@ -483,6 +486,6 @@ fn every_line_the_template_offers_is_valid_when_it_is_taken() {
             "backup" => "volumes = [\"data\"]\n",
             _ => "",
         };
-        good(&kept.replacen(&format!("# {line}\n"), &format!("{needs}{line}\n"), 1));
+        parse_ok(&kept.replacen(&format!("# {line}\n"), &format!("{needs}{line}\n"), 1));
     }
 }

@@ -7,10 +7,10 @@ use utoipa::ToSchema;
 
 use super::backup::BackupPolicy;
 use super::container::Container;
-use super::inside::Inside;
-use super::job::{Runs, Schedule};
+use super::job::{RunPolicy, Schedule};
 use super::placement::Placement;
-pub use super::update::{Amount, CanaryStep, Disconnect, Keep, ReleaseStep, Strategy, Update};
+use super::runtime::RuntimeSpec;
+pub use super::update::{CanaryStep, CountOrPercent, DisconnectPolicy, ReconnectKeep, ReleaseStep, Strategy, UpdatePolicy};
 use crate::artifact::Digest;
 use crate::build::BuildPlan;
 use crate::ids::Name;
@@ -24,7 +24,7 @@ pub struct WorkloadSpec {
     pub kind: Kind,
     pub driver: Driver,
     /// The command to start.
-    pub run: Run,
+    pub run: CommandLine,
     /// The artifact to run from. Each replica gets its own directory with the artifact's contents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub artifact: Option<Digest>,
@@ -49,7 +49,7 @@ pub struct WorkloadSpec {
     pub health: Health,
     pub restart: Restart,
     pub stop: Stop,
-    pub update: Update,
+    pub update: UpdatePolicy,
     pub logs: Logs,
     /// Names of secrets given to the process as environment variables.
     #[serde(default)]
@@ -61,8 +61,8 @@ pub struct WorkloadSpec {
     #[serde(serialize_with = "crate::secret::sent")]
     pub secret_values: BTreeMap<String, SecretValue>,
     /// Runtime settings: actions, sidecars, lifecycle hooks, sandbox, config files and workload identity.
-    #[serde(default, skip_serializing_if = "Inside::is_default")]
-    pub inside: Inside,
+    #[serde(default, skip_serializing_if = "RuntimeSpec::is_default")]
+    pub inside: RuntimeSpec,
     /// Arbitrary labels, for display and filtering.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
@@ -77,10 +77,10 @@ pub struct WorkloadSpec {
     pub timeout: Option<Span>,
     /// The handling of replicas on an unreachable node. If unset, they are replaced immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub disconnect: Option<Disconnect>,
+    pub disconnect: Option<DisconnectPolicy>,
     /// The concurrency, retry and retention settings for a job's runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub runs: Option<Runs>,
+    pub runs: Option<RunPolicy>,
     /// The plan for building the workload from source. Unset if the program is already on the node or is an image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub build: Option<BuildPlan>,
@@ -91,8 +91,8 @@ pub struct WorkloadSpec {
 
 impl WorkloadSpec {
     /// Returns the job's run policy, or the default if it has none.
-    pub fn job_runs(&self) -> Runs {
-        self.runs.clone().unwrap_or_else(|| Runs::of(self.schedule.as_ref()))
+    pub fn job_runs(&self) -> RunPolicy {
+        self.runs.clone().unwrap_or_else(|| RunPolicy::default_for(self.schedule.as_ref()))
     }
 }
 
@@ -108,7 +108,7 @@ pub enum Kind {
 
 impl Kind {
     /// Returns the name used in a project file: `service`, `job` or `daemon`.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Kind::Service => "service",
             Kind::Job => "job",
@@ -130,7 +130,8 @@ pub enum Driver {
 /// A command to run. Optimus never interpolates values into a shell line, so the shell sees only the user's own text.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Run {
+#[schema(as = Run)]
+pub enum CommandLine {
     /// An argument list that is executed directly, using the workload's `PATH`.
     Argv(Vec<String>),
     /// A line that is run as `/bin/sh -c LINE` inside the workload's sandbox. Used when the line has shell syntax (`$`,
@@ -138,20 +139,20 @@ pub enum Run {
     Shell(String),
 }
 
-impl Run {
+impl CommandLine {
     /// Formats the command as one line, for display.
-    pub fn shown(&self) -> String {
+    pub fn display(&self) -> String {
         match self {
-            Run::Argv(argv) => argv.join(" "),
-            Run::Shell(line) => line.clone(),
+            CommandLine::Argv(argv) => argv.join(" "),
+            CommandLine::Shell(line) => line.clone(),
         }
     }
 
     /// The argument list to execute.
     pub fn argv(&self) -> Vec<String> {
         match self {
-            Run::Argv(argv) => argv.clone(),
-            Run::Shell(line) => vec!["/bin/sh".into(), "-c".into(), line.clone()],
+            CommandLine::Argv(argv) => argv.clone(),
+            CommandLine::Shell(line) => vec!["/bin/sh".into(), "-c".into(), line.clone()],
         }
     }
 }

@@ -4,12 +4,12 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::backup::BackupPolicy;
-use super::check::Rules;
+use super::check::Validator;
 use super::error::{nearest, printable};
 use super::node::{Node, Value};
 use super::placement::Placement;
-use super::read::Reader;
-use super::types::{Kind, Run, WorkloadSpec};
+use super::read::SpecReader;
+use super::types::{CommandLine, Kind, WorkloadSpec};
 use crate::ids::Name;
 use crate::time::Span;
 use crate::units::Bytes;
@@ -23,7 +23,8 @@ const WAIT_MAX: Span = Span::secs(7 * 24 * 3600);
 const DAY: Span = Span::secs(24 * 3600);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Update {
+#[schema(as = Update)]
+pub struct UpdatePolicy {
     pub strategy: Strategy,
     /// The number of replicas to update at a time, which limits how many new replicas can be unproven at once.
     pub parallel: u32,
@@ -36,14 +37,14 @@ pub struct Update {
     pub min_ready: Span,
     /// The number of extra replicas allowed during a rollout. Defaults to `parallel`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub max_surge: Option<Amount>,
+    pub max_surge: Option<CountOrPercent>,
     /// The number of replicas that may be unavailable during a rollout. Defaults to 0, or to `parallel` if a new
     /// replica cannot start next to the old one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub max_unavailable: Option<Amount>,
+    pub max_unavailable: Option<CountOrPercent>,
     /// The number of canary replicas.
     #[serde(default = "one", skip_serializing_if = "is_one")]
-    pub canary: Amount,
+    pub canary: CountOrPercent,
     /// The canary steps, in order. If empty, there is one step of 10% for 1 minute.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<CanaryStep>,
@@ -64,22 +65,22 @@ pub struct Update {
     pub release: Option<ReleaseStep>,
 }
 
-impl Update {
+impl UpdatePolicy {
     /// The default canary step.
-    pub const STEP: CanaryStep = CanaryStep { weight: 10, bake: Span::secs(60) };
+    pub const DEFAULT_STEP: CanaryStep = CanaryStep { weight: 10, bake: Span::secs(60) };
     /// The default hold time of a blue-green switch.
-    pub const HOLD: Span = Span::secs(60);
+    pub const DEFAULT_HOLD: Span = Span::secs(60);
 
     /// Returns the canary steps. The result is never empty.
     pub fn canary_steps(&self) -> &[CanaryStep] {
-        const DEFAULT: &[CanaryStep] = &[Update::STEP];
+        const DEFAULT: &[CanaryStep] = &[UpdatePolicy::DEFAULT_STEP];
         if self.steps.is_empty() { DEFAULT } else { &self.steps }
     }
 }
 
-impl Default for Update {
+impl Default for UpdatePolicy {
     fn default() -> Self {
-        Update {
+        UpdatePolicy {
             strategy: Strategy::Rolling,
             parallel: 1,
             percent: None,
@@ -89,7 +90,7 @@ impl Default for Update {
             max_unavailable: None,
             canary: one(),
             steps: vec![],
-            hold: Update::HOLD,
+            hold: UpdatePolicy::DEFAULT_HOLD,
             auto_promote: true,
             auto_rollback: true,
             after: vec![],
@@ -98,17 +99,17 @@ impl Default for Update {
     }
 }
 
-fn one() -> Amount {
-    Amount::Count(1)
+fn one() -> CountOrPercent {
+    CountOrPercent::Count(1)
 }
-fn is_one(amount: &Amount) -> bool {
+fn is_one(amount: &CountOrPercent) -> bool {
     *amount == one()
 }
 fn hold() -> Span {
-    Update::HOLD
+    UpdatePolicy::DEFAULT_HOLD
 }
 fn is_hold(span: &Span) -> bool {
-    *span == Update::HOLD
+    *span == UpdatePolicy::DEFAULT_HOLD
 }
 fn yes() -> bool {
     true
@@ -126,7 +127,7 @@ pub enum Strategy {
 }
 
 impl Strategy {
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Strategy::Rolling => "rolling",
             Strategy::BlueGreen => "blue-green",
@@ -138,26 +139,27 @@ impl Strategy {
 /// A number of replicas, or a percentage of the desired number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Amount {
+#[schema(as = Amount)]
+pub enum CountOrPercent {
     Count(u32),
     /// A percentage of the desired number, from 0 to 100.
     Percent(u32),
 }
 
-impl Amount {
+impl CountOrPercent {
     /// Resolves to a count, rounding up so that a nonzero percentage is at least one.
-    pub fn of(self, copies: u32) -> u32 {
+    pub fn resolve_ceil(self, copies: u32) -> u32 {
         match self {
-            Amount::Count(count) => count,
-            Amount::Percent(percent) => (u64::from(copies) * u64::from(percent)).div_ceil(100) as u32,
+            CountOrPercent::Count(count) => count,
+            CountOrPercent::Percent(percent) => (u64::from(copies) * u64::from(percent)).div_ceil(100) as u32,
         }
     }
 
     /// Resolves to a count, rounding down so that a budget is never exceeded.
-    pub fn at_most(self, copies: u32) -> u32 {
+    pub fn resolve_floor(self, copies: u32) -> u32 {
         match self {
-            Amount::Count(count) => count,
-            Amount::Percent(percent) => (u64::from(copies) * u64::from(percent) / 100) as u32,
+            CountOrPercent::Count(count) => count,
+            CountOrPercent::Percent(percent) => (u64::from(copies) * u64::from(percent) / 100) as u32,
         }
     }
 }
@@ -173,7 +175,7 @@ pub struct CanaryStep {
 /// A command that runs once per deployment, for example a migration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReleaseStep {
-    pub run: Run,
+    pub run: CommandLine,
     pub timeout: Span,
 }
 
@@ -183,12 +185,12 @@ impl WorkloadSpec {
     /// the agent applies or monitors at runtime.
     pub fn must_restart_for(&self, new: &WorkloadSpec) -> bool {
         let plain = |spec: &WorkloadSpec| {
-            let (update, resources) = (Update::default(), self.resources);
-            let inside = spec.inside.lasting();
+            let (update, resources) = (UpdatePolicy::default(), self.resources);
+            let inside = spec.inside.restart_fields();
             let mut secret_values = spec.secret_values.clone();
-            secret_values.retain(|name, _| spec.starts_with_secret(name));
+            secret_values.retain(|name, _| spec.restarts_for_secret(name));
             let placement = Placement { sizes: Default::default(), priority: 0, disk: Bytes(0), ..spec.placement.clone() };
-            let backup = spec.backup.as_deref().and_then(BackupPolicy::lasting).map(Box::new);
+            let backup = spec.backup.as_deref().and_then(BackupPolicy::restart_fields).map(Box::new);
             WorkloadSpec {
                 copies: None,
                 labels: Default::default(),
@@ -209,8 +211,8 @@ impl WorkloadSpec {
     /// replica's placement, limits and environment.
     pub fn release_step(&self) -> Option<WorkloadSpec> {
         let ReleaseStep { run, timeout } = self.update.release.clone()?;
-        let (health, update) = (super::types::Health { readiness: None, liveness: None }, Update::default());
-        let inside = super::Inside { sandbox: self.inside.sandbox, files: self.inside.files.clone(), ..Default::default() };
+        let (health, update) = (super::types::Health { readiness: None, liveness: None }, UpdatePolicy::default());
+        let inside = super::RuntimeSpec { sandbox: self.inside.sandbox, files: self.inside.files.clone(), ..Default::default() };
         // The command runs while the previous release's replicas may occupy every host and device.
         let placement = Placement { distinct_hosts: false, devices: vec![], ..self.placement.clone() };
         Some(WorkloadSpec {
@@ -229,17 +231,19 @@ impl WorkloadSpec {
 
 /// The handling of replicas on an unreachable node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Disconnect {
+#[schema(as = Disconnect)]
+pub struct DisconnectPolicy {
     /// How long a replica's state counts as unknown, during which it may reclaim its slot. After that, it is lost.
     pub lost_after: Span,
     /// The replica to keep when the node reconnects.
     #[serde(default)]
-    pub keep: Keep,
+    pub keep: ReconnectKeep,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Keep {
+#[schema(as = Keep)]
+pub enum ReconnectKeep {
     /// The disconnected replica, unless it is from an older release or is unhealthy.
     #[default]
     Original,
@@ -247,9 +251,9 @@ pub enum Keep {
     Newest,
 }
 
-impl Reader<'_> {
-    pub fn update(&mut self, node: Option<&Node>, min_ready: Span) -> Update {
-        let mut update = Update { min_ready, ..Update::default() };
+impl SpecReader<'_> {
+    pub fn update(&mut self, node: Option<&Node>, min_ready: Span) -> UpdatePolicy {
+        let mut update = UpdatePolicy { min_ready, ..UpdatePolicy::default() };
         match node {
             Some(node) if matches!(node.value, Value::Text(_)) => {
                 if let Some(strategy) = self.strategy("update", node) {
@@ -308,11 +312,11 @@ impl Reader<'_> {
     }
 
     /// Parses a count such as `2` or a percentage such as `"25%"`.
-    fn amount(&mut self, key: &str, node: &Node) -> Option<Amount> {
+    fn amount(&mut self, key: &str, node: &Node) -> Option<CountOrPercent> {
         match &node.value {
-            Value::Integer(n) if (0..=10_000).contains(n) => Some(Amount::Count(*n as u32)),
+            Value::Integer(n) if (0..=10_000).contains(n) => Some(CountOrPercent::Count(*n as u32)),
             Value::Text(text) if text.strip_suffix('%').and_then(|n| n.trim().parse::<u32>().ok()).is_some_and(|n| n <= 100) => {
-                text.strip_suffix('%').and_then(|n| n.trim().parse().ok()).map(Amount::Percent)
+                text.strip_suffix('%').and_then(|n| n.trim().parse().ok()).map(CountOrPercent::Percent)
             }
             other => {
                 let shown = match other {
@@ -339,7 +343,7 @@ impl Reader<'_> {
             let at = format!("{key}.{n}");
             let Some(entries) = self.table(&at, item) else { continue };
             self.within(&at, |r| {
-                r.unknown(entries, &["weight", "bake"], &label);
+                r.reject_unknown_keys(entries, &["weight", "bake"], &label);
                 let get = |name: &str| entries.iter().find(|e| e.key == name).map(|e| &e.node);
                 let weight = get("weight").and_then(|n| r.integer("weight", n, 0, 100));
                 let bake = get("bake").and_then(|n| r.span("bake", n));
@@ -348,7 +352,7 @@ impl Reader<'_> {
                         Some("for example { weight = 10, bake = \"5m\" }".into());
                 }
                 if let Some(weight) = weight {
-                    steps.push(CanaryStep { weight: weight as u32, bake: bake.unwrap_or(Update::STEP.bake) });
+                    steps.push(CanaryStep { weight: weight as u32, bake: bake.unwrap_or(UpdatePolicy::DEFAULT_STEP.bake) });
                 }
             });
         }
@@ -368,13 +372,13 @@ impl Reader<'_> {
     pub fn release_command(&mut self, node: &Node) -> Option<ReleaseStep> {
         const TIMEOUT: Span = Span::secs(600);
         if !matches!(node.value, Value::Table(_)) {
-            return self.words("release_command", node).map(|run| ReleaseStep { run, timeout: TIMEOUT });
+            return self.command_line("release_command", node).map(|run| ReleaseStep { run, timeout: TIMEOUT });
         }
         let f = self.nested("release_command", Some(node))?;
         self.within("release_command", |r| {
             let timeout = f.get("timeout").and_then(|n| r.span("timeout", n)).unwrap_or(TIMEOUT);
             match f.get("run") {
-                Some(n) => r.words("run", n).map(|run| ReleaseStep { run, timeout }),
+                Some(n) => r.command_line("run", n).map(|run| ReleaseStep { run, timeout }),
                 None => {
                     r.error(&node.span, None, "`release_command` says nothing to run");
                     None
@@ -383,21 +387,21 @@ impl Reader<'_> {
         })
     }
 
-    pub fn disconnect(&mut self, node: &Node) -> Option<Disconnect> {
+    pub fn disconnect(&mut self, node: &Node) -> Option<DisconnectPolicy> {
         let f = self.nested("disconnect", Some(node))?;
         self.within("disconnect", |r| {
             let keep = match f.get("keep").and_then(|n| Some((n, r.text("keep", n)?))) {
-                None => Keep::default(),
-                Some((_, text)) if text == "original" => Keep::Original,
-                Some((_, text)) if text == "newest" => Keep::Newest,
+                None => ReconnectKeep::default(),
+                Some((_, text)) if text == "original" => ReconnectKeep::Original,
+                Some((_, text)) if text == "newest" => ReconnectKeep::Newest,
                 Some((n, text)) => {
                     let message = format!("`disconnect.keep` is \"original\" or \"newest\", not \"{}\"", printable(&text));
                     r.error(&n.span, Some("keep"), message);
-                    Keep::default()
+                    ReconnectKeep::default()
                 }
             };
             match f.get("lost_after") {
-                Some(n) => r.span("lost_after", n).map(|lost_after| Disconnect { lost_after, keep }),
+                Some(n) => r.span("lost_after", n).map(|lost_after| DisconnectPolicy { lost_after, keep }),
                 None => {
                     r.error(&node.span, None, "`disconnect` says no `lost_after`").hint = Some("for example lost_after = \"10m\"".into());
                     None
@@ -408,8 +412,8 @@ impl Reader<'_> {
 }
 
 /// Validates the `update`, `after`, `release_command` and `disconnect` fields.
-pub(super) fn check(rules: &mut Rules, spec: &WorkloadSpec) {
-    let Update {
+pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
+    let UpdatePolicy {
         strategy,
         parallel,
         percent: _,
@@ -425,53 +429,53 @@ pub(super) fn check(rules: &mut Rules, spec: &WorkloadSpec) {
         after,
         release,
     } = &spec.update;
-    rules.want((1..=1000).contains(parallel), "update.parallel", || "`update.parallel` must be from 1 to 1000".into());
+    rules.require((1..=1000).contains(parallel), "update.parallel", || "`update.parallel` must be from 1 to 1000".into());
     rules.spans("update", &[("deadline", *deadline), ("min_ready", *min_ready)]);
-    rules.want(*deadline >= Span::secs(1), "update.deadline", || "`update.deadline` must be at least 1s".into());
-    let percent_fits = |amount: &Amount| !matches!(amount, Amount::Percent(n) if *n > 100);
+    rules.require(*deadline >= Span::secs(1), "update.deadline", || "`update.deadline` must be at least 1s".into());
+    let percent_fits = |amount: &CountOrPercent| !matches!(amount, CountOrPercent::Percent(n) if *n > 100);
     for (field, amount) in [("max_surge", max_surge), ("max_unavailable", max_unavailable), ("canary", &Some(*canary))] {
         let path = format!("update.{field}");
-        rules.want(amount.as_ref().is_none_or(percent_fits), &path, || format!("`{path}` is more than 100%"));
+        rules.require(amount.as_ref().is_none_or(percent_fits), &path, || format!("`{path}` is more than 100%"));
     }
-    let none = |amount: &Option<Amount>| amount.is_some_and(|a| a.at_most(spec.copies.unwrap_or(100).max(1)) == 0);
-    rules.want(!(none(max_surge) && none(max_unavailable)), "update.max_surge", || {
+    let none = |amount: &Option<CountOrPercent>| amount.is_some_and(|a| a.resolve_floor(spec.copies.unwrap_or(100).max(1)) == 0);
+    rules.require(!(none(max_surge) && none(max_unavailable)), "update.max_surge", || {
         "`update.max_surge` and `update.max_unavailable` both come to 0, so no copy could ever move".into()
     });
-    rules.want(*strategy == Strategy::Rolling || spec.kind != Kind::Daemon, "update.strategy", || {
+    rules.require(*strategy == Strategy::Rolling || spec.kind != Kind::Daemon, "update.strategy", || {
         "a daemon is updated node by node: `update.strategy` can only be \"rolling\"".into()
     });
     if *strategy == Strategy::Canary {
-        rules.want(canary.of(100) > 0, "update.canary", || "`update.canary` must be at least 1".into());
-        rules.want(spec.copies.is_none_or(|copies| copies == 0 || canary.of(copies) <= copies), "update.canary", || {
+        rules.require(canary.resolve_ceil(100) > 0, "update.canary", || "`update.canary` must be at least 1".into());
+        rules.require(spec.copies.is_none_or(|copies| copies == 0 || canary.resolve_ceil(copies) <= copies), "update.canary", || {
             format!("`update.canary` is more than the {} copies of the workload", spec.copies.unwrap_or(0))
         });
     }
-    rules.want(steps.len() <= STEPS_MAX, "update.steps", || format!("at most {STEPS_MAX} steps"));
-    rules.want(steps.iter().all(|s| s.weight <= 100), "update.steps", || "a step's weight is at most 100".into());
-    rules.want(steps.is_sorted_by_key(|s| s.weight), "update.steps", || {
+    rules.require(steps.len() <= STEPS_MAX, "update.steps", || format!("at most {STEPS_MAX} steps"));
+    rules.require(steps.iter().all(|s| s.weight <= 100), "update.steps", || "a step's weight is at most 100".into());
+    rules.require(steps.is_sorted_by_key(|s| s.weight), "update.steps", || {
         "the weight of a step must not be below that of the one before".into()
     });
-    rules.want(steps.iter().all(|s| s.bake <= WAIT_MAX), "update.steps", || "a step bakes at most a week".into());
-    rules.want(*hold <= WAIT_MAX, "update.hold", || "`update.hold` is at most a week".into());
-    rules.want(after.len() <= AFTER_MAX, "after", || format!("at most {AFTER_MAX} workloads in `after`"));
+    rules.require(steps.iter().all(|s| s.bake <= WAIT_MAX), "update.steps", || "a step bakes at most a week".into());
+    rules.require(*hold <= WAIT_MAX, "update.hold", || "`update.hold` is at most a week".into());
+    rules.require(after.len() <= AFTER_MAX, "after", || format!("at most {AFTER_MAX} workloads in `after`"));
     if let Some(ReleaseStep { run, timeout }) = release {
         let names_it = match run {
-            Run::Argv(argv) => argv.first().is_some_and(|p| !p.is_empty()),
-            Run::Shell(line) => !line.trim().is_empty(),
+            CommandLine::Argv(argv) => argv.first().is_some_and(|p| !p.is_empty()),
+            CommandLine::Shell(line) => !line.trim().is_empty(),
         };
-        rules.want(names_it, "release_command", || "`release_command` names no program".into());
-        rules.want((Span::secs(1)..=DAY).contains(timeout), "release_command", || {
+        rules.require(names_it, "release_command", || "`release_command` names no program".into());
+        rules.require((Span::secs(1)..=DAY).contains(timeout), "release_command", || {
             "the timeout of `release_command` must be from 1s to 24h".into()
         });
-        rules.want(spec.kind == super::types::Kind::Service, "release_command", || "only a service has a `release_command`".into());
+        rules.require(spec.kind == super::types::Kind::Service, "release_command", || "only a service has a `release_command`".into());
     }
-    if let Some(Disconnect { lost_after, keep: _ }) = &spec.disconnect {
-        rules.want(*lost_after <= WAIT_MAX, "disconnect.lost_after", || "`disconnect.lost_after` is at most a week".into());
+    if let Some(DisconnectPolicy { lost_after, keep: _ }) = &spec.disconnect {
+        rules.require(*lost_after <= WAIT_MAX, "disconnect.lost_after", || "`disconnect.lost_after` is at most a week".into());
     }
 }
 
 /// Finds a cycle of `after` dependencies through `start` and returns the names along it.
-pub fn after_circle<'a>(after: impl Fn(&Name) -> &'a [Name], start: &Name) -> Option<Vec<Name>> {
+pub fn find_after_cycle<'a>(after: impl Fn(&Name) -> &'a [Name], start: &Name) -> Option<Vec<Name>> {
     let mut path = vec![start.clone()];
     let mut seen = std::collections::BTreeSet::new();
     let mut pending: Vec<(usize, &Name)> = after(start).iter().map(|next| (1, next)).collect();

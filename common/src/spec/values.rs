@@ -7,16 +7,16 @@ use std::str::FromStr;
 use super::command::parse_line;
 use super::error::{nearest, parse, printable};
 use super::node::{Entry, Node, Value};
-use super::read::{Fields, Reader};
+use super::read::{Fields, SpecReader};
 use super::{fields, types::*};
 use crate::ids::Name;
 use crate::time::Span;
 use crate::units::{Bytes, Millicores};
 
 /// The default probe interval. The agent probes a new replica more often.
-const INTERVAL: Span = Span::secs(2);
+const DEFAULT_PROBE_INTERVAL: Span = Span::secs(2);
 
-impl Reader<'_> {
+impl SpecReader<'_> {
     pub fn name(&mut self, key: &str, node: &Node) -> Option<Name> {
         let text = self.text(key, node)?;
         self.parsed(key, node, &text)
@@ -27,7 +27,7 @@ impl Reader<'_> {
         match parse(text) {
             Ok(value) => Some(value),
             Err(error) => {
-                let hint = habit(text).or_else(|| a_name(text).filter(|_| error.contains(" name")));
+                let hint = foreign_unit_hint(text).or_else(|| name_hint(text).filter(|_| error.contains(" name")));
                 self.error(&node.span, Some(key), format!("`{}`: {error}", self.label(key))).hint = hint;
                 None
             }
@@ -167,7 +167,7 @@ impl Reader<'_> {
     }
 
     /// Parses a command line or an argument list.
-    pub(super) fn words(&mut self, key: &str, node: &Node) -> Option<Run> {
+    pub(super) fn command_line(&mut self, key: &str, node: &Node) -> Option<CommandLine> {
         let label = self.label(key);
         match &node.value {
             Value::List(_) => {
@@ -176,7 +176,7 @@ impl Reader<'_> {
                     self.error(&node.span, Some(key), format!("`{label}` is an empty list"));
                     return None;
                 }
-                Some(Run::Argv(argv))
+                Some(CommandLine::Argv(argv))
             }
             Value::Text(_) => {
                 let line = self.text(key, node)?;
@@ -198,7 +198,7 @@ impl Reader<'_> {
     }
 
     /// Parses a table of strings. Numbers and booleans are converted to their text.
-    pub fn texts(&mut self, key: &str, node: &Node) -> BTreeMap<String, String> {
+    pub fn string_table(&mut self, key: &str, node: &Node) -> BTreeMap<String, String> {
         let Some(entries) = self.table(key, node) else { return BTreeMap::new() };
         let mut found = BTreeMap::new();
         self.within(key, |r| {
@@ -217,8 +217,8 @@ impl Reader<'_> {
         found
     }
 
-    pub fn run(&mut self, node: &Node) -> Option<Run> {
-        self.words("run", node)
+    pub fn run(&mut self, node: &Node) -> Option<CommandLine> {
+        self.command_line("run", node)
     }
 
     /// Resolves `dir` without checking that it exists, which only the node can do. `.` is removed, but `..` is kept
@@ -251,7 +251,7 @@ impl Reader<'_> {
                         .filter_map(|entry| match parse::<Name>(&entry.key) {
                             Ok(name) => r.port(&entry.key, &entry.node).map(|fixed| Port { name, fixed }),
                             Err(error) => {
-                                r.error(&entry.key_span, Some(&entry.key), format!("a port's name: {error}")).hint = a_name(&entry.key);
+                                r.error(&entry.key_span, Some(&entry.key), format!("a port's name: {error}")).hint = name_hint(&entry.key);
                                 None
                             }
                         })
@@ -272,7 +272,7 @@ impl Reader<'_> {
                 None
             }
             other => {
-                let message = format!("`{}` must be \"auto\" or a port number, not {}", self.label(key), shown(other));
+                let message = format!("`{}` must be \"auto\" or a port number, not {}", self.label(key), describe_value(other));
                 let error = self.error(&node.span, Some(key), message);
                 if let Value::Text(text) = other {
                     error.hint = if text.parse::<u16>().is_ok() {
@@ -290,8 +290,8 @@ impl Reader<'_> {
         match &node.value {
             Value::Text(text) => match text.as_str() {
                 "none" => None,
-                "tcp" => Some(probe(Check::Tcp)),
-                path if path.starts_with('/') => Some(probe(Check::Http { path: path.to_owned() })),
+                "tcp" => Some(default_probe(Check::Tcp)),
+                path if path.starts_with('/') => Some(default_probe(Check::Http { path: path.to_owned() })),
                 other => {
                     let error = self.error(
                         &node.span,
@@ -319,9 +319,9 @@ impl Reader<'_> {
     }
 
     fn probe_table(&mut self, key: &str, entries: &[Entry], span: &Option<Range<usize>>) -> Option<Probe> {
-        let known = fields::below("health");
+        let known = fields::child_keys("health");
         let before = self.errors.len();
-        self.unknown(entries, &known, key);
+        self.reject_unknown_keys(entries, &known, key);
         let f = Fields { entries };
         let mut checks = Vec::new();
         if let Some(node) = f.get("http") {
@@ -342,7 +342,7 @@ impl Reader<'_> {
             checks.extend(self.text("grpc", node).map(|service| Check::Grpc { service }));
         }
         if let Some(node) = f.get("command") {
-            checks.extend(self.words("command", node).map(|run| Check::Command { argv: run.argv() }));
+            checks.extend(self.command_line("command", node).map(|run| Check::Command { argv: run.argv() }));
         }
         let asked = ["http", "https", "tcp", "grpc", "command"].iter().filter(|k| f.get(k).is_some()).count();
         if asked == 0 && self.errors.len() > before {
@@ -353,7 +353,7 @@ impl Reader<'_> {
             self.error(span, None, format!("`{key}` {what}")).hint = Some("give one of http, https, tcp, grpc, command".into());
             return None;
         }
-        let default = probe(checks.pop()?);
+        let default = default_probe(checks.pop()?);
         Some(Probe {
             port: f.get("port").and_then(|n| self.name("port", n)),
             host: f.get("host").and_then(|n| self.text("host", n)),
@@ -375,7 +375,7 @@ impl Reader<'_> {
     /// Opens a nested table and reports its unknown keys.
     pub(super) fn nested<'n>(&mut self, key: &str, node: Option<&'n Node>) -> Option<Fields<'n>> {
         let entries = self.table(key, node?)?;
-        self.within(key, |r| r.unknown(entries, &fields::below(key), key));
+        self.within(key, |r| r.reject_unknown_keys(entries, &fields::child_keys(key), key));
         Some(Fields { entries })
     }
 
@@ -427,7 +427,7 @@ pub(super) fn example(label: &str) -> Option<String> {
 }
 
 /// Suggests a valid name that is close to `text`.
-pub(super) fn a_name(text: &str) -> Option<String> {
+pub(super) fn name_hint(text: &str) -> Option<String> {
     if printable(text) != text {
         return None;
     }
@@ -438,7 +438,7 @@ pub(super) fn a_name(text: &str) -> Option<String> {
 }
 
 /// Suggests the equivalent of another tool's size or CPU notation, such as `512Mi` or `250m`.
-fn habit(text: &str) -> Option<String> {
+fn foreign_unit_hint(text: &str) -> Option<String> {
     let number = |digits: &str| !digits.is_empty() && digits.len() < 10 && digits.bytes().all(|b| b.is_ascii_digit());
     if let Some(rest) = text.strip_suffix('i')
         && let Some(digits) = rest.strip_suffix(['K', 'M', 'G', 'T'])
@@ -450,12 +450,12 @@ fn habit(text: &str) -> Option<String> {
     Some(format!("write {}, in cores", f64::from(millis) / 1000.0))
 }
 
-pub(super) fn probe(check: Check) -> Probe {
+pub(super) fn default_probe(check: Check) -> Probe {
     Probe {
         check,
         port: None,
         host: None,
-        interval: INTERVAL,
+        interval: DEFAULT_PROBE_INTERVAL,
         timeout: Span::secs(1),
         grace: Span::secs(10),
         healthy_after: 1,
@@ -463,7 +463,7 @@ pub(super) fn probe(check: Check) -> Probe {
     }
 }
 
-fn shown(value: &Value) -> String {
+fn describe_value(value: &Value) -> String {
     match value {
         Value::Text(text) => format!("\"{}\"", printable(text)),
         other => other.kind().to_owned(),

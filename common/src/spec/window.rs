@@ -15,10 +15,11 @@ const DAY: u16 = 24 * 60;
 /// A daily time window, which may span midnight, such as `22:00-06:00`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, utoipa::ToSchema)]
 #[schema(value_type = String, example = "22:00-06:00")]
-pub struct Window(Part);
+#[schema(as = Window)]
+pub struct DailyWindow(MinuteRange);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Part {
+struct MinuteRange {
     /// Minutes since midnight.
     from: u16,
     /// The exclusive end, in minutes since midnight.
@@ -45,12 +46,12 @@ fn next(minute: u16, zone: &TimeZone, at: Timestamp) -> Option<Timestamp> {
     days.filter_map(moment).find(|next| *next > at)
 }
 
-impl Window {
+impl DailyWindow {
     /// Returns when the window next opens, or `None` if it is open at `at`.
     pub(super) fn opens(self, zone: &TimeZone, at: Timestamp) -> Option<Timestamp> {
         let time = local(at, zone)?.time();
         let minute = time.hour() as u16 * 60 + time.minute() as u16; // both are small and not negative
-        let Window(Part { from, until }) = self;
+        let DailyWindow(MinuteRange { from, until }) = self;
         let is_open = if from < until { (from..until).contains(&minute) } else { minute >= from || minute < until };
         if is_open { None } else { next(from, zone, at) }
     }
@@ -61,7 +62,7 @@ impl Window {
     }
 }
 
-impl FromStr for Window {
+impl FromStr for DailyWindow {
     type Err = WindowError;
     fn from_str(text: &str) -> Result<Self, WindowError> {
         let minute = |part: &str| {
@@ -73,26 +74,26 @@ impl FromStr for Window {
         let read = || {
             let (from, until) = text.split_once('-')?;
             let (from, until) = (minute(from)? % DAY, minute(until)? % DAY);
-            (from != until).then_some(Window(Part { from, until }))
+            (from != until).then_some(DailyWindow(MinuteRange { from, until }))
         };
         read().ok_or_else(|| WindowError(text.to_owned()))
     }
 }
 
-impl fmt::Display for Window {
+impl fmt::Display for DailyWindow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Window(Part { from, until }) = self;
+        let DailyWindow(MinuteRange { from, until }) = self;
         write!(f, "{:02}:{:02}-{:02}:{:02}", from / 60, from % 60, until / 60, until % 60)
     }
 }
 
-impl Serialize for Window {
+impl Serialize for DailyWindow {
     fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
         s.collect_str(self)
     }
 }
 
-impl<'de> Deserialize<'de> for Window {
+impl<'de> Deserialize<'de> for DailyWindow {
     fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
         String::deserialize(d)?.parse().map_err(de::Error::custom)
     }
@@ -110,20 +111,20 @@ mod tests {
     }
 
     #[test]
-    fn it_is_read_as_it_is_written_and_nothing_else_is() {
+    fn window_round_trips_and_rejects_invalid_text() {
         for text in ["22:00-06:00", "00:00-05:30"] {
-            assert_eq!(text.parse::<Window>().unwrap().to_string(), text);
+            assert_eq!(text.parse::<DailyWindow>().unwrap().to_string(), text);
         }
-        assert_eq!("9:05 - 24:00".parse::<Window>().unwrap().to_string(), "09:05-00:00");
+        assert_eq!("9:05 - 24:00".parse::<DailyWindow>().unwrap().to_string(), "09:05-00:00");
         for bad in ["", "22-6", "22:00", "22:00-22:00", "24:00-00:00", "25:00-06:00", "24:01-06:00", "1:60-2:00", "+1:00-2:00", "a:b-c:d"] {
-            assert!(bad.parse::<Window>().is_err(), "{bad}");
+            assert!(bad.parse::<DailyWindow>().is_err(), "{bad}");
         }
     }
 
     #[test]
-    fn it_opens_and_closes_by_the_clocks_of_its_zone() {
+    fn window_opens_and_closes_in_local_time() {
         let berlin = TimeZoneDatabase::bundled().get("Europe/Berlin").unwrap();
-        let night: Window = "22:00-06:00".parse().unwrap();
+        let night: DailyWindow = "22:00-06:00".parse().unwrap();
         let opens = |time| night.opens(&berlin, at(time));
         assert_eq!(opens("2026-07-01T12:00:00Z"), Some(at("2026-07-01T20:00:00Z")));
         assert_eq!(opens("2026-07-01T19:59:59.999Z"), Some(at("2026-07-01T20:00:00Z")));
@@ -139,7 +140,7 @@ mod tests {
     #[test]
     fn a_window_that_a_clock_change_skips_opens_on_the_next_day() {
         let berlin = TimeZoneDatabase::bundled().get("Europe/Berlin").unwrap();
-        let short: Window = "02:15-02:45".parse().unwrap();
+        let short: DailyWindow = "02:15-02:45".parse().unwrap();
         let mut now = at("2026-03-29T00:00:00Z");
         while let Some(next) = short.opens(&berlin, now) {
             assert!(next > now);

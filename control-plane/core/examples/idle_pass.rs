@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use optimus_common::join_token::Role;
-use optimus_common::protocol::{AllocStatus, NodeFacts, Phase};
-use optimus_common::spec::{Context, parse_toml};
+use optimus_common::protocol::{AllocStatus, NodeFingerprint, Phase};
+use optimus_common::spec::{ParseContext, parse_toml};
 use optimus_common::{AllocId, Bytes, ClusterId, DeploymentId, Millicores, Name, NodeId, Span, Timestamp, TokenId, WorkloadKey};
 use optimus_core::reconciler::{desired_allocs, reconcile};
 use optimus_core::state::{Command, DeployItem, LEVEL, Proposal, ServerFacts, State};
@@ -39,17 +39,17 @@ fn main() {
         let name = format!("host-{n}");
         let admit = Command::AdmitNode { token, node, name: name.clone(), key_fingerprint: vec![], certificate_expires_at: expires_at };
         apply(&mut state, now, admit);
-        let facts = NodeFacts {
+        let facts = NodeFingerprint {
             name,
             cpu: Millicores(1_000_000),
             memory: Bytes(1 << 45),
             drivers: vec!["process".into()],
             ports: (20_000, 40_000),
-            ..NodeFacts::default()
+            ..NodeFingerprint::default()
         };
         apply(&mut state, now, Command::NodeUp { node, facts });
     }
-    let context = Context { default_project: Name::new("shop").ok(), base_dir: "/srv".into(), environment: None };
+    let context = ParseContext { default_project: Name::new("shop").ok(), base_dir: "/srv".into(), environment: None };
     let text = format!("name = \"web\"\nrun = \"x\"\nport = \"auto\"\ncopies = {copies}\n");
     let spec = Arc::new(parse_toml("optimus.toml", &text, &context).unwrap().spec.workloads.into_values().next().unwrap());
     let name = |n: &str| Name::new(n).unwrap();
@@ -65,21 +65,21 @@ fn main() {
             ids += 1;
             AllocId(Uuid::from_u128(ids))
         });
-        let rests = outcome.plan.is_empty();
+        let is_idle = outcome.plan.is_empty();
         apply(&mut state, now, Command::Plan(outcome.plan));
         let nodes: Vec<NodeId> = state.nodes.keys().copied().collect();
-        let mut news = false;
+        let mut has_reports = false;
         for node in nodes {
             seq += 1;
             let fresh = desired_allocs(&state, node).filter(|a| a.status.is_none());
             let statuses: Vec<AllocStatus> = fresh
                 .map(|a| AllocStatus { seq, phase: Phase::Running, ready: true, ready_since: Some(now), ..AllocStatus::unknown(a.id) })
                 .collect();
-            news |= !statuses.is_empty();
+            has_reports |= !statuses.is_empty();
             apply(&mut state, now, Command::Report { node, statuses, gone: vec![] });
         }
         now = now + Span::secs(2);
-        if rests && !news {
+        if is_idle && !has_reports {
             break;
         }
     }

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use optimus_common::join_token::Role;
-use optimus_common::protocol::{AllocStatus, NodeFacts, Phase};
-use optimus_common::spec::{Context, WorkloadSpec, parse_toml};
+use optimus_common::protocol::{AllocStatus, NodeFingerprint, Phase};
+use optimus_common::spec::{ParseContext, WorkloadSpec, parse_toml};
 use optimus_common::{AllocId, Bytes, ClusterId, DeploymentId, Millicores, Name, NodeId, Timestamp, TokenId, WorkloadKey};
 use optimus_core::reconciler;
-use optimus_core::scheduler::{Ask, View};
+use optimus_core::scheduler::{PlacementRequest, SchedulerView};
 use optimus_core::state::{Command, DeployItem, Placement, Plan, Proposal, State};
 use uuid::Uuid;
 
@@ -26,16 +26,16 @@ fn key(workload: &str) -> WorkloadKey {
 }
 
 fn spec(lines: &str) -> WorkloadSpec {
-    let context = Context { default_project: Name::new("bench").ok(), base_dir: "/".into(), environment: None };
+    let context = ParseContext { default_project: Name::new("bench").ok(), base_dir: "/".into(), environment: None };
     let text = format!("name = \"web\"\nrun = \"x\"\ncpu = 0.01\nmemory = \"4M\"\n{lines}\n");
     let parsed = parse_toml("bench.toml", &text, &context).unwrap_or_else(|errors| panic!("{errors}"));
     parsed.spec.workloads.into_values().next().expect("one workload")
 }
 
 /// Facts of node `n` in a production-like cluster, with a mix of zones, racks, disks, kernels and architectures.
-fn facts(n: usize) -> NodeFacts {
+fn facts(n: usize) -> NodeFingerprint {
     let label = |key: &str, value: String| (key.to_owned(), value);
-    NodeFacts {
+    NodeFingerprint {
         name: format!("host-{n}"),
         cpu: Millicores(64_000),
         memory: Bytes(256 << 30),
@@ -49,7 +49,7 @@ fn facts(n: usize) -> NodeFacts {
             label("rack", format!("r{}", n % 20)),
             label("disk", if n.is_multiple_of(2) { "ssd" } else { "hdd" }.into()),
         ]),
-        ..NodeFacts::default()
+        ..NodeFingerprint::default()
     }
 }
 
@@ -88,18 +88,18 @@ impl Bench {
 
     /// Returns placements per second for `evaluations` workloads of `copies` identical replicas, all placed in one
     /// view.
-    fn decide(&mut self, spec: &WorkloadSpec, evaluations: usize, copies: usize) -> f64 {
+    fn measure_placement_rate(&mut self, spec: &WorkloadSpec, evaluations: usize, copies: usize) -> f64 {
         let mut best = 0f64;
         for _ in 0..ROUNDS {
             let keys: Vec<WorkloadKey> = (0..evaluations).map(|n| key(&format!("e{n}"))).collect();
             let ids: Vec<AllocId> = (0..evaluations * copies).map(|_| AllocId(self.id())).collect();
             let begun = Instant::now();
-            let mut view = View::of(&self.state, NOW);
+            let mut view = SchedulerView::new(&self.state, NOW);
             let mut ids = ids.into_iter();
             let mut placed = 0;
             for key in &keys {
                 for alloc in ids.by_ref().take(copies) {
-                    placed += usize::from(view.place(Ask { key, spec, alloc, troubled: &[] }).is_some());
+                    placed += usize::from(view.place(PlacementRequest { key, spec, alloc, avoid_nodes: &[] }).is_some());
                 }
             }
             let seconds = begun.elapsed().as_secs_f64();
@@ -120,12 +120,12 @@ impl Bench {
             self.apply(Command::Deploy { items: vec![DeployItem { key: key.clone(), spec: spec.clone(), source: None, deployment }] });
             let ids: Vec<AllocId> = (0..copies).map(|_| AllocId(self.id())).collect();
             let begun = Instant::now();
-            let mut view = View::of(&self.state, NOW);
+            let mut view = SchedulerView::new(&self.state, NOW);
             let place: Vec<Placement> = ids
                 .iter()
                 .enumerate()
                 .filter_map(|(index, alloc)| {
-                    let (node, ports) = view.place(Ask { key: &key, spec: &spec, alloc: *alloc, troubled: &[] })?;
+                    let (node, ports) = view.place(PlacementRequest { key: &key, spec: &spec, alloc: *alloc, avoid_nodes: &[] })?;
                     Some(Placement { alloc: *alloc, key: key.clone(), index: index as u32, release: 1, node, ports })
                 })
                 .collect();
@@ -170,18 +170,18 @@ fn main() {
     for &nodes in &sizes {
         let mut bench = Bench::new(nodes);
         let metric = |what: &str| format!("{what}, {nodes} nodes");
-        let rate = bench.decide(&ruled, 50, 100);
+        let rate = bench.measure_placement_rate(&ruled, 50, 100);
         report(&metric("100 equal copies with constraints, affinity and spread"), "placements/s", rate);
         report(
             &metric("100 equal copies with constraints and spread over 3 zones and 20 racks"),
             "placements/s",
-            bench.decide(&racks, 20, 100),
+            bench.measure_placement_rate(&racks, 20, 100),
         );
-        report(&metric("100 equal copies"), "placements/s", bench.decide(&plain, 50, 100));
-        report(&metric("1 copy with constraints, affinity and spread"), "placements/s", bench.decide(&ruled, 200, 1));
-        report(&metric("1 copy"), "placements/s", bench.decide(&plain, 200, 1));
+        report(&metric("100 equal copies"), "placements/s", bench.measure_placement_rate(&plain, 50, 100));
+        report(&metric("1 copy with constraints, affinity and spread"), "placements/s", bench.measure_placement_rate(&ruled, 200, 1));
+        report(&metric("1 copy"), "placements/s", bench.measure_placement_rate(&plain, 200, 1));
         let begun = Instant::now();
-        let view = View::of(&bench.state, NOW);
+        let view = SchedulerView::new(&bench.state, NOW);
         report(&metric("view of all nodes"), "ms", begun.elapsed().as_secs_f64() * 1000.0);
         drop(view);
     }

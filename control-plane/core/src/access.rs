@@ -19,36 +19,36 @@ use crate::state::{Access, Binding, Event, EventKind, Subject};
 
 /// The built-in roles. Each role includes all permissions of the roles listed before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Rank {
+pub enum BuiltinRole {
     Viewer,
     Developer,
     Operator,
     Admin,
 }
 
-impl Rank {
-    pub const ALL: [Rank; 4] = [Rank::Viewer, Rank::Developer, Rank::Operator, Rank::Admin];
+impl BuiltinRole {
+    pub const ALL: [BuiltinRole; 4] = [BuiltinRole::Viewer, BuiltinRole::Developer, BuiltinRole::Operator, BuiltinRole::Admin];
 
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
-            Rank::Viewer => "viewer",
-            Rank::Developer => "developer",
-            Rank::Operator => "operator",
-            Rank::Admin => "admin",
+            BuiltinRole::Viewer => "viewer",
+            BuiltinRole::Developer => "developer",
+            BuiltinRole::Operator => "operator",
+            BuiltinRole::Admin => "admin",
         }
     }
 
-    pub fn about(self) -> &'static str {
+    pub fn description(self) -> &'static str {
         match self {
-            Rank::Viewer => "looks at everything but what workloads print and hold",
-            Rank::Developer => "deploys and runs workloads, reads their output, goes into copies, sets secrets",
-            Rank::Operator => "also runs the hosts: nodes, pools, quotas, volumes; approves protected deployments",
-            Rank::Admin => "may do everything",
+            BuiltinRole::Viewer => "looks at everything but what workloads print and hold",
+            BuiltinRole::Developer => "deploys and runs workloads, reads their output, goes into copies, sets secrets",
+            BuiltinRole::Operator => "also runs the hosts: nodes, pools, quotas, volumes; approves protected deployments",
+            BuiltinRole::Admin => "may do everything",
         }
     }
 
-    pub fn of(role: &str) -> Option<Rank> {
-        Rank::ALL.into_iter().find(|rank| rank.word() == role)
+    pub fn from_name(role: &str) -> Option<BuiltinRole> {
+        BuiltinRole::ALL.into_iter().find(|rank| rank.as_str() == role)
     }
 
     pub fn permissions(self) -> Permissions {
@@ -76,14 +76,14 @@ macro_rules! permissions {
 
             /// Returns the lowest built-in role with this permission. `None` means that no role needs it or can be
             /// given it.
-            pub fn rank(self) -> Option<Rank> {
+            pub fn rank(self) -> Option<BuiltinRole> {
                 match self { $(Permission::$name => $rank),+ }
             }
         }
     };
 }
 
-use Rank::{Admin, Developer, Operator, Viewer};
+use BuiltinRole::{Admin, Developer, Operator, Viewer};
 
 permissions! {
     /// Available without credentials: only health, version and the login methods.
@@ -220,7 +220,7 @@ impl Scope {
         }
     }
 
-    pub fn of(key: &WorkloadKey) -> Scope {
+    pub fn for_workload(key: &WorkloadKey) -> Scope {
         Scope::Environment(key.project.clone(), key.environment.clone())
     }
 
@@ -259,7 +259,7 @@ impl fmt::Display for Scope {
 }
 
 /// Returns the scope of an event. Reading the event requires the `events` permission in that scope.
-pub fn place_of(event: &Event) -> Scope {
+pub fn event_scope(event: &Event) -> Scope {
     use EventKind::*;
     match event.kind {
         ClusterCreated | ClusterUpgraded | ServerJoined | ServerLeaving | ServerLeft | NodeJoined | NodeUp | NodeDown | NodeRemoved
@@ -283,7 +283,7 @@ pub fn place_of(event: &Event) -> Scope {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
     pub binding: Binding,
-    pub may: Permissions,
+    pub permissions: Permissions,
 }
 
 /// All grants of a principal.
@@ -292,54 +292,54 @@ pub struct Grants(pub Vec<Grant>);
 
 impl Grants {
     /// Returns the grants of a user and the user's groups. A disabled user has none.
-    pub fn of(access: &Access, user: &UserName) -> Grants {
+    pub fn for_user(access: &Access, user: &UserName) -> Grants {
         match access.users.get(user) {
-            Some(row) if !row.disabled => Self::held_by(access, user),
+            Some(row) if !row.disabled => Self::for_user_even_if_disabled(access, user),
             _ => Grants::default(),
         }
     }
 
     /// Like [`Self::for_user`], but returns the grants that a disabled user would have if enabled again.
-    pub fn held_by(access: &Access, user: &UserName) -> Grants {
+    pub fn for_user_even_if_disabled(access: &Access, user: &UserName) -> Grants {
         let Some(row) = access.users.get(user) else { return Grants::default() };
         let theirs = |subject: &Subject| match subject {
             Subject::User(name) => name == user,
             Subject::Group(name) => row.groups.contains(name),
         };
         let bindings = access.bindings.keys().filter(|binding| theirs(&binding.subject));
-        Grants(bindings.map(|binding| Grant { binding: binding.clone(), may: access.permissions(&binding.role) }).collect())
+        Grants(bindings.map(|binding| Grant { binding: binding.clone(), permissions: access.permissions(&binding.role) }).collect())
     }
 
     /// Returns a grant that allows `permission` in scope `at`, if there is one.
-    pub fn by(&self, permission: Permission, at: &Scope) -> Option<&Grant> {
-        self.0.iter().find(|grant| grant.may.contains(permission) && grant.binding.scope.covers(at))
+    pub fn find(&self, permission: Permission, at: &Scope) -> Option<&Grant> {
+        self.0.iter().find(|grant| grant.permissions.contains(permission) && grant.binding.scope.covers(at))
     }
 
     /// Returns whether `permission` is granted in at least one scope.
-    pub fn anywhere(&self, permission: Permission) -> bool {
-        self.0.iter().any(|grant| grant.may.contains(permission))
+    pub fn allows_anywhere(&self, permission: Permission) -> bool {
+        self.0.iter().any(|grant| grant.permissions.contains(permission))
     }
 
     /// Returns whether the scope is visible: the principal has some permission in it or in a part of it.
-    pub fn knows(&self, at: &Scope) -> bool {
+    pub fn can_see(&self, at: &Scope) -> bool {
         self.0
             .iter()
-            .any(|grant| grant.may != Permissions::default() && (grant.binding.scope.covers(at) || at.covers(&grant.binding.scope)))
+            .any(|grant| grant.permissions != Permissions::default() && (grant.binding.scope.covers(at) || at.covers(&grant.binding.scope)))
     }
 }
 
 impl Access {
     /// Returns the permissions of a role. An unknown role has none.
     pub fn permissions(&self, role: &Name) -> Permissions {
-        match Rank::of(role.as_str()) {
+        match BuiltinRole::from_name(role.as_str()) {
             Some(rank) => rank.permissions(),
-            None => self.roles.get(role).map(|role| known(&role.permissions)).unwrap_or_default(),
+            None => self.roles.get(role).map(|role| parse_known_permissions(&role.permissions)).unwrap_or_default(),
         }
     }
 }
 
 /// Parses permission names, skipping unknown ones. A newer version may have stored names that this build never checks.
-pub fn known(names: &BTreeSet<String>) -> Permissions {
+pub fn parse_known_permissions(names: &BTreeSet<String>) -> Permissions {
     names.iter().filter_map(|name| name.parse().ok()).collect()
 }
 
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_covers_itself_and_what_is_in_it_and_nothing_that_only_begins_alike() {
+    fn scope_covers_itself_and_children_but_not_name_prefixes() {
         let environment = |project, environment| Scope::Environment(name(project), name(environment));
         let shop = Scope::Project(name("shop"));
         assert!(Scope::Everything.covers(&shop) && shop.covers(&environment("shop", "prod")) && shop.covers(&shop));
@@ -368,17 +368,17 @@ mod tests {
     }
 
     #[test]
-    fn each_built_in_role_may_do_what_the_one_before_it_may() {
-        let all: Vec<Permissions> = Rank::ALL.into_iter().map(Rank::permissions).collect();
+    fn each_builtin_role_includes_the_previous_one() {
+        let all: Vec<Permissions> = BuiltinRole::ALL.into_iter().map(BuiltinRole::permissions).collect();
         for pair in all.windows(2) {
             assert!(pair[0].iter().all(|p| pair[1].contains(p)) && pair[0] != pair[1], "{pair:?}");
         }
-        let admin = Rank::Admin.permissions();
+        let admin = BuiltinRole::Admin.permissions();
         assert!(Permission::ALL.iter().all(|p| admin.contains(*p) != matches!(p, Permission::Public | Permission::Own)));
     }
 
     #[test]
-    fn permissions_read_back_and_those_no_role_has_do_not() {
+    fn only_grantable_permissions_parse() {
         let names: BTreeSet<_> = Permission::ALL.iter().map(|p| p.as_str()).collect();
         assert_eq!(names.len(), Permission::ALL.len());
         for permission in Permission::ALL {

@@ -14,13 +14,13 @@ use std::sync::Arc;
 
 use optimus_common::api::v1::BuildPhase;
 use optimus_common::build::{AtRun, BuildPlan, Tool};
-use optimus_common::reason::{NodeRefusal, Refusal};
+use optimus_common::reason::{InfeasibleNode, InfeasibleReason};
 use optimus_common::spec::Constraint;
 use optimus_common::spec::placement::architecture;
 use optimus_common::{BuildId, NodeId, Reason, Span, Timestamp};
 
-use crate::reconciler::over_at;
-use crate::scheduler::{self, value_of};
+use crate::reconciler::wait_ends_at;
+use crate::scheduler::{self, attribute_value};
 use crate::state::{Build, BuildStep, DEFAULT_POOL, Node, State};
 
 /// Maximum concurrent builds per node. Builds share the CPUs with the node's workloads.
@@ -29,52 +29,52 @@ pub const PER_NODE_MAX: u32 = 2;
 pub const TRIES_MAX: usize = 3;
 /// Time a build waits for an eligible node. A node that has just joined reports its installed tools after a short
 /// delay.
-pub const UNABLE_FOR: Span = Span::secs(30);
+pub const NO_ELIGIBLE_NODE_TIMEOUT: Span = Span::secs(30);
 /// Time a build waits when all eligible nodes are busy.
-pub const BUSY_FOR: Span = Span::secs(3600);
+pub const QUEUE_TIMEOUT: Span = Span::secs(3600);
 /// Time allowed in addition to the build steps, for fetching the source and for packing and storing the artifact.
-pub const MARGIN: Span = Span::secs(1800);
+pub const TIMEOUT_MARGIN: Span = Span::secs(1800);
 /// Maximum number of nodes listed in the reason when none is eligible.
-const NODES_NAMED: usize = 10;
+const MAX_NODES_IN_REASON: usize = 10;
 
 /// Result of one build scheduling pass.
 #[derive(Debug, Default, PartialEq)]
-pub struct Decision {
+pub struct BuildDecision {
     pub steps: Vec<(BuildId, BuildStep)>,
     /// Builds that an agent should be working on.
     pub work: Vec<(NodeId, Arc<Build>)>,
     pub wake_at: Option<Timestamp>,
 }
 
-impl Decision {
+impl BuildDecision {
     fn wake(&mut self, at: Timestamp) {
         self.wake_at = Some(self.wake_at.map_or(at, |before| before.min(at)));
     }
 }
 
 /// Computes the next steps for all builds. The oldest build gets a node first.
-pub fn decide(state: &State, now: Timestamp) -> Decision {
-    let mut decision = Decision::default();
-    let live = || state.builds.values().filter(|build| !build.phase.is_over());
+pub fn decide(state: &State, now: Timestamp) -> BuildDecision {
+    let mut decision = BuildDecision::default();
+    let live = || state.builds.values().filter(|build| !build.phase.is_final());
     let mut busy: BTreeMap<NodeId, u32> = BTreeMap::new();
     for node in live().filter(|build| build.phase == BuildPhase::Working).filter_map(|build| build.node) {
         *busy.entry(node).or_default() += 1;
     }
     for build in live() {
-        if !state.is_wanted(build) {
+        if !state.is_build_awaited(build) {
             decision.steps.push((build.id, BuildStep::Cancel { reason: Reason::Cancelled }));
             continue;
         }
         match (build.phase, build.node) {
-            (BuildPhase::Working, Some(node)) => working(state, build, node, now, &mut decision),
-            _ => waiting(state, build, now, &mut busy, &mut decision),
+            (BuildPhase::Working, Some(node)) => check_running_build(state, build, node, now, &mut decision),
+            _ => schedule_waiting_build(state, build, now, &mut busy, &mut decision),
         }
     }
     decision
 }
 
-fn working(state: &State, build: &Arc<Build>, node: NodeId, now: Timestamp, decision: &mut Decision) {
-    let until = over_at(build.since, Span(build.plan.timeout.0.saturating_add(MARGIN.0)), now);
+fn check_running_build(state: &State, build: &Arc<Build>, node: NodeId, now: Timestamp, decision: &mut BuildDecision) {
+    let until = wait_ends_at(build.since, Span(build.plan.timeout.0.saturating_add(TIMEOUT_MARGIN.0)), now);
     let why = match state.nodes.get(&node) {
         None => Some("the node it was built on was removed".to_owned()),
         Some(row) if !row.up => Some(format!("{}, where it was built, does not answer", row.facts.name)),
@@ -90,24 +90,30 @@ fn working(state: &State, build: &Arc<Build>, node: NodeId, now: Timestamp, deci
     }
 }
 
-fn waiting(state: &State, build: &Arc<Build>, now: Timestamp, busy: &mut BTreeMap<NodeId, u32>, decision: &mut Decision) {
+fn schedule_waiting_build(
+    state: &State,
+    build: &Arc<Build>,
+    now: Timestamp,
+    busy: &mut BTreeMap<NodeId, u32>,
+    decision: &mut BuildDecision,
+) {
     let mut steps = |step| decision.steps.push((build.id, step));
     if build.lost.len() >= TRIES_MAX {
         let why = build.reason.as_ref().map(ToString::to_string).unwrap_or_default();
         let why = format!("it came to nothing {TRIES_MAX} times; the last time: {why}");
         return steps(BuildStep::Fail { reason: Reason::BuildFailed { why, last_lines: vec![] } });
     }
-    let (reason, patience) = match choose(state, build, busy) {
+    let (reason, timeout) = match select_node(state, build, busy) {
         Ok(node) => {
             *busy.entry(node).or_default() += 1;
             return steps(BuildStep::Begin { node });
         }
-        Err(Unplaced::Busy) => (None, BUSY_FOR),
-        Err(Unplaced::Unable(reason)) => (Some(reason), UNABLE_FOR),
+        Err(PlacementFailure::Busy) => (None, QUEUE_TIMEOUT),
+        Err(PlacementFailure::NoEligibleNode(reason)) => (Some(reason), NO_ELIGIBLE_NODE_TIMEOUT),
     };
-    let until = over_at(build.since, patience, now);
+    let until = wait_ends_at(build.since, timeout, now);
     if now >= until {
-        let why = match (reason, to_install(state, build)) {
+        let why = match (reason, missing_tools(state, build)) {
             (None, _) => "no node had time for it".to_owned(),
             (Some(reason), Some(tools)) => format!("{reason}; install {tools} on a node"),
             (Some(reason), None) => reason.to_string(),
@@ -130,49 +136,50 @@ fn tools(plan: &BuildPlan) -> Cow<'_, [Tool]> {
 }
 
 /// Lists the tools that no node has in a suitable version, such as `node >= 20`.
-fn to_install(state: &State, build: &Build) -> Option<String> {
+fn missing_tools(state: &State, build: &Build) -> Option<String> {
     if state.nodes.is_empty() {
         return None;
     }
-    let is_somewhere = |rule: Constraint| state.nodes.values().any(|node| rule.test.holds(value_of(node, &rule.attribute).as_deref()));
+    let is_somewhere =
+        |rule: Constraint| state.nodes.values().any(|node| rule.test.evaluate(attribute_value(node, &rule.attribute).as_deref()));
     let tools = tools(&build.plan);
     let missing = tools.iter().filter(|tool| !tool.constraint().is_none_or(is_somewhere));
     let named = missing.map(|tool| tool.version.as_ref().map_or(tool.name.clone(), |version| format!("{} {version}", tool.name)));
     Some(named.collect::<Vec<_>>().join(", ")).filter(|tools| !tools.is_empty())
 }
 
-enum Unplaced {
+enum PlacementFailure {
     /// Eligible nodes exist, but all are busy.
     Busy,
-    Unable(Reason),
+    NoEligibleNode(Reason),
 }
 
 /// Selects the node with the fewest builds, then the most unreserved memory. A node where this build has already failed
 /// is the last choice.
-fn choose(state: &State, build: &Build, busy: &BTreeMap<NodeId, u32>) -> Result<NodeId, Unplaced> {
+fn select_node(state: &State, build: &Build, busy: &BTreeMap<NodeId, u32>) -> Result<NodeId, PlacementFailure> {
     if state.nodes.is_empty() {
-        return Err(Unplaced::Unable(Reason::NoNodes));
+        return Err(PlacementFailure::NoEligibleNode(Reason::NoNodes));
     }
     let mut refused = Vec::new();
     let mut able = Vec::new();
     for node in state.nodes.values() {
-        match suits(node, build) {
+        match check_eligible(node, build) {
             Ok(()) => able.push(node),
-            Err(refusal) => refused.push(NodeRefusal { node: node.facts.name.clone(), refusal }),
+            Err(refusal) => refused.push(InfeasibleNode { node: node.facts.name.clone(), refusal }),
         }
     }
     if able.is_empty() {
-        refused.truncate(NODES_NAMED);
-        return Err(Unplaced::Unable(Reason::NoNodeFits { nodes: refused, counts: vec![] }));
+        refused.truncate(MAX_NODES_IN_REASON);
+        return Err(PlacementFailure::NoEligibleNode(Reason::NoNodeFits { nodes: refused, counts: vec![] }));
     }
     let works_on = |node: &Node| busy.get(&node.id).copied().unwrap_or(0);
-    let free = |node: &Node| node.facts.memory.0.saturating_sub(scheduler::taken(state, node.id).memory);
+    let free = |node: &Node| node.facts.memory.0.saturating_sub(scheduler::allocated_resources(state, node.id).memory);
     let rank = |node: &&&Arc<Node>| (build.lost.contains(&node.id), works_on(node), std::cmp::Reverse(free(node)), node.id);
-    able.iter().filter(|node| works_on(node) < PER_NODE_MAX).min_by_key(rank).map(|node| node.id).ok_or(Unplaced::Busy)
+    able.iter().filter(|node| works_on(node) < PER_NODE_MAX).min_by_key(rank).map(|node| node.id).ok_or(PlacementFailure::Busy)
 }
 
 /// Returns whether any node can run containers. An empty cluster is assumed to be able to.
-pub fn containers_run(state: &State) -> bool {
+pub fn cluster_supports_containers(state: &State) -> bool {
     state.nodes.is_empty() || state.nodes.values().any(|node| runs_containers(node))
 }
 
@@ -181,29 +188,29 @@ fn runs_containers(node: &Node) -> bool {
 }
 
 /// Checks whether a node is eligible for a build, regardless of its load.
-fn suits(node: &Node, build: &Build) -> Result<(), Refusal> {
+fn check_eligible(node: &Node, build: &Build) -> Result<(), InfeasibleReason> {
     if !node.up {
-        return Err(Refusal::NodeDown);
+        return Err(InfeasibleReason::NodeDown);
     }
     if node.cordoned || node.drain.is_some() {
-        return Err(Refusal::Cordoned);
+        return Err(InfeasibleReason::Cordoned);
     }
     let (wanted, found) = (build.pool.as_ref().map_or(DEFAULT_POOL, |pool| pool.as_str()), node.pool());
     if wanted != found {
-        return Err(Refusal::Pool { wanted: wanted.into(), found: found.into() });
+        return Err(InfeasibleReason::Pool { wanted: wanted.into(), found: found.into() });
     }
     let arch = architecture(&node.facts.arch);
     if !build.arch.is_empty() && !build.arch.iter().any(|a| a == arch) {
-        return Err(Refusal::Architecture { wanted: build.arch.join(" or "), found: arch.into() });
+        return Err(InfeasibleReason::Architecture { wanted: build.arch.join(" or "), found: arch.into() });
     }
     // A Dockerfile's base images come from the node's container engine.
     if build.plan.dockerfile.is_some() && !runs_containers(node) {
-        return Err(Refusal::DriverMissing { driver: "container".into() });
+        return Err(InfeasibleReason::DriverMissing { driver: "container".into() });
     }
     for rule in tools(&build.plan).iter().filter_map(|tool| tool.constraint()) {
-        let found = value_of(node, &rule.attribute);
-        if !rule.test.holds(found.as_deref()) {
-            return Err(Refusal::Constraint { rule: rule.to_string(), found: found.map(|found| found.into_owned()) });
+        let found = attribute_value(node, &rule.attribute);
+        if !rule.test.evaluate(found.as_deref()) {
+            return Err(InfeasibleReason::Constraint { rule: rule.to_string(), found: found.map(|found| found.into_owned()) });
         }
     }
     Ok(())

@@ -7,23 +7,23 @@
 use optimus_common::api::v1::{Endpoint, EndpointSet};
 use optimus_common::{Span, Timestamp, WorkloadKey};
 
-use crate::ahead::known;
+use crate::future_timestamps::zero_if_future;
 use crate::state::{Alloc, RouterRow, State};
 
 /// A router that is silent for this long is no longer awaited, and is removed.
-pub const ROUTER_SILENT: Span = Span::secs(300);
+pub const ROUTER_TIMEOUT: Span = Span::secs(300);
 /// Weight of a replica when traffic is not split between releases.
-pub const WEIGHT_PLAIN: u32 = 100;
+pub const DEFAULT_WEIGHT: u32 = 100;
 
 /// Returns the endpoints of a workload, or `None` if the workload does not exist.
-pub fn set(state: &State, key: &WorkloadKey) -> Option<EndpointSet> {
+pub fn endpoint_set(state: &State, key: &WorkloadKey) -> Option<EndpointSet> {
     let workload = state.workload(key)?;
-    let answers = |a: &Alloc| state.nodes.get(&a.node).is_some_and(|n| n.up);
+    let is_reachable = |a: &Alloc| state.nodes.get(&a.node).is_some_and(|n| n.up);
     let serves = |a: &&std::sync::Arc<Alloc>| a.run && a.is_ready() && a.draining_since.is_none() && !a.ports.is_empty();
     let mut copies: Vec<&Alloc> = state.allocs_of(key).filter(serves).map(|a| &**a).collect();
     // Clients may still reach a node that the control plane cannot, so a possibly dead endpoint is better than none.
-    if copies.iter().any(|a| answers(a)) {
-        copies.retain(|a| answers(a));
+    if copies.iter().any(|a| is_reachable(a)) {
+        copies.retain(|a| is_reachable(a));
     }
     let deployment = workload.deployment.and_then(|id| state.deployments.get(&id)).filter(|d| !d.phase.is_final());
     let share = deployment.and_then(|d| Some((d.release, d.weight?)));
@@ -31,7 +31,7 @@ pub fn set(state: &State, key: &WorkloadKey) -> Option<EndpointSet> {
         let new = copies.iter().filter(|a| share.is_some_and(|(release, _)| a.release == release)).count() as u32;
         (new, copies.len() as u32 - new)
     });
-    let shown = |a: &&Alloc| Endpoint {
+    let to_endpoint = |a: &&Alloc| Endpoint {
         alloc: a.id,
         name: a.name(),
         release: a.release,
@@ -40,16 +40,16 @@ pub fn set(state: &State, key: &WorkloadKey) -> Option<EndpointSet> {
         weight: if share.is_some_and(|(release, _)| a.release == release) { new } else { old },
     };
     let generation = state.routes.get(key).copied().unwrap_or(0);
-    Some(EndpointSet { key: key.clone(), generation, endpoints: copies.iter().map(shown).collect() })
+    Some(EndpointSet { key: key.clone(), generation, endpoints: copies.iter().map(to_endpoint).collect() })
 }
 
 /// Returns the per-replica weights of the new and old release, so that the new replicas together receive `percent` of
 /// the traffic.
 fn weights(percent: Option<u32>, count: impl Fn() -> (u32, u32)) -> (u32, u32) {
-    let (Some(percent), (new, old)) = (percent, count()) else { return (WEIGHT_PLAIN, WEIGHT_PLAIN) };
+    let (Some(percent), (new, old)) = (percent, count()) else { return (DEFAULT_WEIGHT, DEFAULT_WEIGHT) };
     // If only one release has replicas, it gets all traffic.
     if new == 0 || old == 0 {
-        return (WEIGHT_PLAIN, WEIGHT_PLAIN);
+        return (DEFAULT_WEIGHT, DEFAULT_WEIGHT);
     }
     let percent = percent.min(100);
     let (new, old) = (percent * old, (100 - percent) * new);
@@ -62,25 +62,25 @@ fn gcd(a: u32, b: u32) -> u32 {
 }
 
 /// Returns the routers that have reported within [`ROUTER_TIMEOUT`].
-fn routers(state: &State, now: Timestamp) -> impl Iterator<Item = &RouterRow> {
-    state.routers.values().filter(move |row| now.since(known(row.heard_at, now)) < ROUTER_SILENT)
+fn live_routers(state: &State, now: Timestamp) -> impl Iterator<Item = &RouterRow> {
+    state.routers.values().filter(move |row| now.since(zero_if_future(row.heard_at, now)) < ROUTER_TIMEOUT)
 }
 
 /// Returns whether every live router has acknowledged the workload's current endpoints.
 pub(crate) fn acknowledged(state: &State, key: &WorkloadKey, now: Timestamp) -> bool {
     let generation = state.routes.get(key).copied().unwrap_or(0);
-    routers(state, now).all(|row| row.generation >= generation)
+    live_routers(state, now).all(|row| row.generation >= generation)
 }
 
 /// Returns whether routers may be sending requests to a replica.
 pub(crate) fn is_routed(state: &State, alloc: &Alloc, now: Timestamp) -> bool {
     let serves = alloc.run && alloc.is_ready() && !alloc.ports.is_empty();
-    serves && state.nodes.get(&alloc.node).is_some_and(|n| n.up) && routers(state, now).next().is_some()
+    serves && state.nodes.get(&alloc.node).is_some_and(|n| n.up) && live_routers(state, now).next().is_some()
 }
 
 /// Returns whether every live router has acknowledged the removal of a replica.
-pub(crate) fn is_released(state: &State, alloc: &Alloc, now: Timestamp) -> bool {
-    alloc.unrouted_at.is_none_or(|generation| routers(state, now).all(|row| row.generation >= generation))
+pub(crate) fn is_removal_acknowledged(state: &State, alloc: &Alloc, now: Timestamp) -> bool {
+    alloc.unrouted_at.is_none_or(|generation| live_routers(state, now).all(|row| row.generation >= generation))
 }
 
 #[cfg(test)]
@@ -88,13 +88,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn weights_make_the_share_whatever_the_numbers() {
+    fn weights_give_exact_traffic_split() {
         for (percent, new, old) in [(10, 2, 10), (50, 1, 9), (1, 3, 7), (0, 2, 2), (100, 4, 4), (33, 10_000, 9_999)] {
             let (for_new, for_old) = weights(Some(percent), || (new, old));
             let (all_new, all_old) = (u64::from(for_new) * u64::from(new), u64::from(for_old) * u64::from(old));
             assert_eq!(all_new * 100, (all_new + all_old) * u64::from(percent), "{percent} % of {new} and {old}");
         }
-        assert_eq!(weights(Some(0), || (3, 0)), (WEIGHT_PLAIN, WEIGHT_PLAIN), "nobody else is there");
-        assert_eq!(weights(None, || (3, 3)), (WEIGHT_PLAIN, WEIGHT_PLAIN));
+        assert_eq!(weights(Some(0), || (3, 0)), (DEFAULT_WEIGHT, DEFAULT_WEIGHT), "nobody else is there");
+        assert_eq!(weights(None, || (3, 3)), (DEFAULT_WEIGHT, DEFAULT_WEIGHT));
     }
 }

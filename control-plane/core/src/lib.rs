@@ -5,18 +5,18 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod access;
-mod ahead;
 pub mod backups;
 pub mod builds;
-pub mod changes;
 pub mod deployments;
 pub mod drain;
 pub mod endpoints;
+mod future_timestamps;
 pub mod jobs;
 pub mod reconciler;
 pub mod scheduler;
 pub mod state;
-pub mod twins;
+pub mod state_compare;
+pub mod state_diff;
 pub mod view;
 
 #[cfg(test)]

@@ -22,26 +22,26 @@ use optimus_core::state::{Actor, AuditEntry, AuditResult, Command};
 use utoipa::openapi::RefOr;
 use utoipa::openapi::path::Parameter;
 
-use super::Shared;
-use super::gate::Trace;
+use super::ApiState;
+use super::middleware::RequestTrace;
 use super::problem::ApiError;
-use super::routes::{Place, Route};
-use crate::auth::{Attempt, AuthError, Permission, Principal, Scope, Who};
-use crate::store::{Acting, Store};
+use super::routes::{Route, ScopeSource};
+use crate::auth::{AuthError, AuthRequest, Permission, Principal, PrincipalKind, Scope};
+use crate::store::{AuditContext, Store};
 
 /// The authenticated principal of a request and the permission it was granted.
 #[derive(Debug, Clone)]
-pub(crate) struct Admitted {
+pub(crate) struct Authorized {
     pub principal: Principal,
     pub permission: Permission,
     /// Scope of the check. `None` if the handler checks each row.
-    pub at: Option<Scope>,
+    pub scope: Option<Scope>,
 }
 
-impl Admitted {
+impl Authorized {
     /// Returns whether the request would still be allowed for the refreshed `principal`.
-    fn holds_for(&self, principal: &Principal) -> bool {
-        match &self.at {
+    fn still_allows(&self, principal: &Principal) -> bool {
+        match &self.scope {
             Some(at) => principal.may(self.permission, at),
             // Any change to the principal may change which rows of a list are visible.
             None => *principal == self.principal,
@@ -50,7 +50,7 @@ impl Admitted {
 }
 
 /// Derives a route's scope from its path parameters.
-fn place(params: &[(String, String)]) -> Result<Scope, ApiError> {
+fn scope_from_path(params: &[(String, String)]) -> Result<Scope, ApiError> {
     let name = |wanted: &str| {
         let found = params.iter().find(|(name, _)| name == wanted);
         found.map(|(_, value)| Name::new(value).map_err(|e| ApiError::bad_request(format!("{wanted}: {e}")))).transpose()
@@ -60,44 +60,44 @@ fn place(params: &[(String, String)]) -> Result<Scope, ApiError> {
 }
 
 /// Builds the error for a denied request, without revealing scopes that the principal may not know about.
-pub(crate) fn refusal(principal: &Principal, permission: Permission, at: &Scope) -> AuthError {
+pub(crate) fn denial_error(principal: &Principal, permission: Permission, at: &Scope) -> AuthError {
     match at {
         Scope::Everything => AuthError::Forbidden(permission),
-        at if principal.knows(at) => AuthError::ForbiddenIn(permission, at.clone()),
+        at if principal.may_know_of(at) => AuthError::ForbiddenIn(permission, at.clone()),
         at => AuthError::Hidden(at.clone()),
     }
 }
 
 /// Authenticates a request and checks the route's permission.
-pub(crate) async fn admit(
-    shared: &Shared,
-    trace: &Trace,
+pub(crate) async fn authorize(
+    shared: &ApiState,
+    trace: &RequestTrace,
     route: &Route,
     params: &[(String, String)],
     parts: (&http::Method, &http::HeaderMap, &str),
-) -> Result<Admitted, ApiError> {
+) -> Result<Authorized, ApiError> {
     let permission = route.permission;
     let (store, auth) = (&shared.deps.store, &shared.deps.auth);
     if permission == Permission::Public {
-        return Ok(Admitted { principal: Principal::anonymous(), permission, at: None });
+        return Ok(Authorized { principal: Principal::anonymous(), permission, scope: None });
     }
     let (method, headers, path) = parts;
     let clock = &store.env.clock;
-    if trace.root.is_none() && auth.asks_the_state(headers, trace.client) {
-        auth.confirmed.check(store).await?;
+    if trace.root.is_none() && auth.requires_fresh_state(headers, trace.client) {
+        auth.freshness.check(store).await?;
     }
-    let attempt = Attempt { method, headers, address: trace.client, now: clock.monotonic(), at: clock.now() };
-    let noted = |principal: Option<&Principal>, error: &AuthError| {
+    let attempt = AuthRequest { method, headers, address: trace.client, now: clock.monotonic(), at: clock.now() };
+    let audit_denial = |principal: Option<&Principal>, error: &AuthError| {
         // Missing credentials are not audited: the console sends such requests to check whether it is logged in.
         if *error != AuthError::Missing {
-            shared.notes.denied(store, actor(trace, principal, route, path), error.to_string());
+            shared.audit_buffer.record_denial(store, actor(trace, principal, route, path), error.to_string());
         }
     };
     let principal = match &trace.root {
         Some(root) => root.clone(),
-        None => auth.identify(attempt, &store.state()).inspect_err(|error| noted(None, error))?,
+        None => auth.authenticate(attempt, &store.state()).inspect_err(|error| audit_denial(None, error))?,
     };
-    if let Some(change) = auth.take_used(attempt.now) {
+    if let Some(change) = auth.take_usage_update(attempt.now) {
         let store = store.clone();
         store.env.spawn.clone().spawn(
             "access",
@@ -109,29 +109,29 @@ pub(crate) async fn admit(
         );
     }
     let _ = trace.principal.set(principal.name().clone());
-    let at = match route.place {
-        Place::Path => Some(place(params)?),
-        Place::Rows => None,
+    let at = match route.scope_source {
+        ScopeSource::Path => Some(scope_from_path(params)?),
+        ScopeSource::Rows => None,
     };
     let allowed = match &at {
         Some(at) => principal.may(permission, at),
         None => principal.may_somewhere(permission),
     };
     if !allowed {
-        let error = refusal(&principal, permission, at.as_ref().unwrap_or(&Scope::Everything));
-        noted(Some(&principal), &error);
+        let error = denial_error(&principal, permission, at.as_ref().unwrap_or(&Scope::Everything));
+        audit_denial(Some(&principal), &error);
         return Err(error.into());
     }
-    Ok(Admitted { principal, permission, at })
+    Ok(Authorized { principal, permission, scope: at })
 }
 
 /// Describes the caller and the operation for the audit log.
-pub(crate) fn actor(trace: &Trace, principal: Option<&Principal>, route: &Route, path: &str) -> Actor {
-    let (who, by) = match principal.map(|principal| (principal.who(), principal.name())) {
-        None | Some((Who::Anonymous, _)) => ("nobody known".to_owned(), None),
-        Some((Who::AdminToken, _)) => ("admin token".to_owned(), None),
-        Some((Who::Root, name)) => (name.to_string(), None),
-        Some((Who::User(name, by), _)) => (format!("user {name}"), Some(by.to_string())),
+pub(crate) fn actor(trace: &RequestTrace, principal: Option<&Principal>, route: &Route, path: &str) -> Actor {
+    let (who, by) = match principal.map(|principal| (principal.kind(), principal.name())) {
+        None | Some((PrincipalKind::Anonymous, _)) => ("nobody known".to_owned(), None),
+        Some((PrincipalKind::AdminToken, _)) => ("admin token".to_owned(), None),
+        Some((PrincipalKind::Root, name)) => (name.to_string(), None),
+        Some((PrincipalKind::User(name, by), _)) => (format!("user {name}"), Some(by.to_string())),
     };
     let verb = route.operation.operation_id.clone().unwrap_or_default();
     let (request, trace_id) = (trace.request_id.clone(), trace.trace_id.clone());
@@ -139,7 +139,7 @@ pub(crate) fn actor(trace: &Trace, principal: Option<&Principal>, route: &Route,
 }
 
 /// Returns whether a successful request to the route is recorded in the audit log.
-fn is_told(route: &Route, parts: &Parts) -> bool {
+fn is_audited(route: &Route, parts: &Parts) -> bool {
     use Permission::{Actions, Exec, Files, Forward, Route as Routing};
     // These operations start as a GET.
     if [Exec, Actions, Forward, Files].contains(&route.permission) {
@@ -153,40 +153,40 @@ fn is_told(route: &Route, parts: &Parts) -> bool {
     let idle =
         route.permission == Routing || ["/v1/plan", "/v1/batch", "/v1/stream-tickets", "/v1/artifacts/{digest}"].contains(&route.path);
     // Routes without dry-run support ignore the `dry_run` parameter.
-    let is_asked = |parameter: &RefOr<Parameter>| matches!(parameter, RefOr::T(parameter) if parameter.name == "dry_run");
-    let rehearses = route.operation.parameters.iter().flatten().any(is_asked);
-    let rehearsed = rehearses && parts.uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "dry_run=true"));
-    !(idle || rehearsed)
+    let is_dry_run_param = |parameter: &RefOr<Parameter>| matches!(parameter, RefOr::T(parameter) if parameter.name == "dry_run");
+    let supports_dry_run = route.operation.parameters.iter().flatten().any(is_dry_run_param);
+    let is_dry_run = supports_dry_run && parts.uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "dry_run=true"));
+    !(idle || is_dry_run)
 }
 
 /// Returns the audit context for a handler's proposals, or `None` if the route changes nothing. Also `None` for public
 /// routes: during a login, only the handler knows the user.
-pub(crate) fn acting(trace: &Trace, admitted: &Admitted, route: &Route, parts: &Parts) -> Option<Arc<Acting>> {
-    let told = is_told(route, parts) && route.permission != Permission::Public;
-    told.then(|| Arc::new(Acting::new(actor(trace, Some(&admitted.principal), route, parts.uri.path()))))
+pub(crate) fn audit_context(trace: &RequestTrace, admitted: &Authorized, route: &Route, parts: &Parts) -> Option<Arc<AuditContext>> {
+    let flushed = is_audited(route, parts) && route.permission != Permission::Public;
+    flushed.then(|| Arc::new(AuditContext::new(actor(trace, Some(&admitted.principal), route, parts.uri.path()))))
 }
 
 /// Audits a successful change that wrote no Raft entry of its own, such as creating a code or transferring leadership.
-pub(crate) fn conclude(shared: &Shared, acting: &Acting, answer: &Result<Response, ApiError>) {
+pub(crate) fn audit_if_unlogged(shared: &ApiState, acting: &AuditContext, answer: &Result<Response, ApiError>) {
     let status = answer.as_ref().map_or_else(|error| error.status, |response| response.status());
     if !acting.has_proposed() && status.is_success() {
-        shared.notes.add(&shared.deps.store, acting.actor().clone(), AuditResult::Answered(status.as_u16()));
+        shared.audit_buffer.add(&shared.deps.store, acting.actor().clone(), AuditResult::Answered(status.as_u16()));
     }
 }
 
 /// Resolves when the request's authorization is revoked. Used to end long-running responses.
-pub(crate) async fn revoked(shared: Arc<Shared>, admitted: Admitted) {
+pub(crate) async fn wait_until_revoked(shared: Arc<ApiState>, admitted: Authorized) {
     /// Leaves most of [`crate::auth::state_freshness::REVOKED_WITHIN`] for the state to replicate.
-    const LOOK_EVERY: Duration = Duration::from_secs(1);
+    const POLL_INTERVAL: Duration = Duration::from_secs(1);
     let (store, auth) = (&shared.deps.store, &shared.deps.auth);
-    if !matches!(admitted.principal.who(), Who::User(..)) {
+    if !matches!(admitted.principal.kind(), PrincipalKind::User(..)) {
         return std::future::pending().await;
     }
     loop {
-        store.env.clock.sleep(LOOK_EVERY).await;
-        let confirmed = auth.confirmed.check(store).await.is_ok();
-        let now = auth.again(&admitted.principal, &store.state(), store.env.clock.now());
-        if !confirmed || !now.is_some_and(|principal| admitted.holds_for(&principal)) {
+        store.env.clock.sleep(POLL_INTERVAL).await;
+        let confirmed = auth.freshness.check(store).await.is_ok();
+        let now = auth.revalidate(&admitted.principal, &store.state(), store.env.clock.now());
+        if !confirmed || !now.is_some_and(|principal| admitted.still_allows(&principal)) {
             return;
         }
     }
@@ -209,26 +209,26 @@ pub(crate) fn while_allowed(
 }
 
 /// Maximum number of distinct audit entries waiting to be proposed. Repeats of an entry only increment its count.
-const NOTES_MAX: usize = 64;
+const AUDIT_BUFFER_MAX: usize = 64;
 /// Delay before the first flush.
-const NOTED_AFTER: Duration = Duration::from_millis(500);
+const FLUSH_DELAY: Duration = Duration::from_millis(500);
 /// Minimum interval between flushes, so that a client that is constantly denied cannot push other entries out of the
 /// audit log.
-const NOTED_EVERY: Duration = Duration::from_secs(10);
+const FLUSH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Buffers audit entries that have no accompanying state change.
 #[derive(Default)]
-pub(crate) struct Notes(Arc<Mutex<Pending>>);
+pub(crate) struct AuditBuffer(Arc<Mutex<PendingEntries>>);
 
 #[derive(Default)]
-struct Pending {
+struct PendingEntries {
     entries: BTreeMap<(String, String, String), AuditEntry>,
     /// Whether a flush task is running.
-    going_up: bool,
+    flushing: bool,
 }
 
-impl Notes {
-    pub fn denied(&self, store: &Store, actor: Actor, why: String) {
+impl AuditBuffer {
+    pub fn record_denial(&self, store: &Store, actor: Actor, why: String) {
         self.add(store, actor, AuditResult::Denied(why));
     }
 
@@ -238,28 +238,28 @@ impl Notes {
         let verb = if actor.who == "nobody known" { String::new() } else { actor.verb.clone() };
         let key = (actor.who.clone(), verb, result.to_string());
         let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let full = pending.entries.len() >= NOTES_MAX;
+        let full = pending.entries.len() >= AUDIT_BUFFER_MAX;
         match pending.entries.get_mut(&key) {
             Some(entry) => entry.times = entry.times.saturating_add(1),
             None if full => tracing::warn!(who = actor.who, verb = actor.verb, %result, "not in the audit log: too much to note"),
             None => drop(pending.entries.insert(key, AuditEntry { at, actor, named: None, result, change: None, times: 1 })),
         }
-        if !std::mem::replace(&mut pending.going_up, true) {
+        if !std::mem::replace(&mut pending.flushing, true) {
             let (notes, store) = (self.0.clone(), store.clone());
-            store.env.spawn.clone().spawn("audit", Box::pin(go_up(notes, store)));
+            store.env.spawn.clone().spawn("audit", Box::pin(flush_audit_buffer(notes, store)));
         }
     }
 }
 
 /// Proposes the buffered entries until the buffer is empty.
-async fn go_up(notes: Arc<Mutex<Pending>>, store: Store) {
-    let mut pause = NOTED_AFTER;
+async fn flush_audit_buffer(notes: Arc<Mutex<PendingEntries>>, store: Store) {
+    let mut pause = FLUSH_DELAY;
     loop {
         store.env.clock.sleep(pause).await;
         let entries = {
             let mut pending = notes.lock().unwrap_or_else(PoisonError::into_inner);
-            pending.going_up = !pending.entries.is_empty();
-            if !pending.going_up {
+            pending.flushing = !pending.entries.is_empty();
+            if !pending.flushing {
                 return;
             }
             pending.entries.values().cloned().collect::<Vec<_>>()
@@ -270,14 +270,17 @@ async fn go_up(notes: Arc<Mutex<Pending>>, store: Store) {
                 let mut pending = notes.lock().unwrap_or_else(PoisonError::into_inner);
                 pending.entries.retain(|_, held| {
                     // Keep the occurrences that arrived during the proposal for the next flush.
-                    let told = sent.iter().find(|told| told.actor == held.actor && told.result == held.result).map_or(0, |told| told.times);
-                    held.times -= told;
+                    let flushed = sent
+                        .iter()
+                        .find(|flushed| flushed.actor == held.actor && flushed.result == held.result)
+                        .map_or(0, |flushed| flushed.times);
+                    held.times -= flushed;
                     held.times > 0
                 });
             }
             Err(error) => tracing::warn!(%error, "the audit log does not have the latest denials yet"),
         }
-        pause = NOTED_EVERY;
+        pause = FLUSH_INTERVAL;
     }
 }
 
@@ -289,7 +292,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_file_breaks_off_when_its_reader_may_no_longer_have_it() {
+    async fn file_stream_fails_when_access_is_revoked() {
         let revoked = CancellationToken::new();
         let first = stream::iter([Ok(Bytes::from_static(b"a"))]);
         let mut file = Box::pin(while_allowed(first.chain(stream::pending()), revoked.clone().cancelled_owned()));

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use http::{Method, StatusCode};
 use optimus_common::Timestamp;
-use optimus_common::api::analytics::{ClientFigures, RouteFigures, SlowRequest};
+use optimus_common::api::analytics::{ClientStats, RouteStats, SlowRequest};
 
-use crate::metrics::method_word;
+use crate::metrics::method_label;
 
 /// Length of one window.
-const HALF: Duration = Duration::from_secs(30 * 60);
+const WINDOW: Duration = Duration::from_secs(30 * 60);
 /// Maximum number of clients tracked per window; further ones are counted as `others`.
 const CLIENTS_MAX: usize = 1000;
 /// Number of slowest requests kept, and of clients reported.
@@ -25,7 +25,7 @@ const PER_DOUBLING: f64 = 8.0;
 const BUCKETS: usize = 32 * PER_DOUBLING as usize;
 
 /// A completed request.
-pub(crate) struct Answered<'a> {
+pub(crate) struct CompletedRequest<'a> {
     pub method: &'a Method,
     pub route: &'static str,
     pub status: StatusCode,
@@ -37,49 +37,49 @@ pub(crate) struct Answered<'a> {
 }
 
 #[derive(Default)]
-pub(crate) struct Analytics(Mutex<Halves>);
+pub(crate) struct Analytics(Mutex<Windows>);
 
 #[derive(Default)]
-struct Halves {
-    present: Half,
-    before: Half,
+struct Windows {
+    current: Window,
+    previous: Window,
 }
 
 #[derive(Default, Clone)]
-struct Half {
+struct Window {
     since: Option<Timestamp>,
     /// Keyed by method and route.
-    routes: BTreeMap<(&'static str, &'static str), Route>,
+    routes: BTreeMap<(&'static str, &'static str), RouteCounters>,
     clients: BTreeMap<String, (u64, u64)>,
     slowest: Vec<SlowRequest>,
 }
 
 #[derive(Clone)]
-struct Route {
+struct RouteCounters {
     requests: u64,
     errors: BTreeMap<&'static str, u64>,
     buckets: Vec<u32>,
     max: Duration,
 }
 
-impl Default for Route {
+impl Default for RouteCounters {
     fn default() -> Self {
-        Route { requests: 0, errors: BTreeMap::new(), buckets: vec![0; BUCKETS], max: Duration::ZERO }
+        RouteCounters { requests: 0, errors: BTreeMap::new(), buckets: vec![0; BUCKETS], max: Duration::ZERO }
     }
 }
 
 /// Aggregated request statistics. The handler adds data from other components.
-pub(crate) struct Found {
+pub(crate) struct AnalyticsSummary {
     pub since: Timestamp,
     pub requests: u64,
     pub errors: BTreeMap<String, u64>,
-    pub routes: Vec<RouteFigures>,
+    pub routes: Vec<RouteStats>,
     pub slowest: Vec<SlowRequest>,
-    pub clients: Vec<ClientFigures>,
+    pub clients: Vec<ClientStats>,
 }
 
 /// Maps an error status to its category.
-fn kind(status: StatusCode) -> Option<&'static str> {
+fn error_category(status: StatusCode) -> Option<&'static str> {
     Some(match status.as_u16() {
         401 | 403 => "denied",
         404 | 410 => "not_found",
@@ -97,7 +97,7 @@ fn bucket(took: Duration) -> usize {
     ((micros.log2() * PER_DOUBLING) as usize).min(BUCKETS - 1)
 }
 
-impl Route {
+impl RouteCounters {
     /// Returns the upper bound of the bucket that contains the given quantile, in milliseconds.
     fn quantile(&self, share: f64) -> f64 {
         let wanted = (self.requests as f64 * share).ceil() as u64;
@@ -116,45 +116,45 @@ fn round(ms: f64) -> f64 {
 }
 
 impl Analytics {
-    pub fn observe(&self, answered: Answered<'_>, now: Timestamp) {
-        let Answered { method, route, status, took, waited, client, request_id } = answered;
-        let mut halves = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        halves.turn(now);
-        let half = &mut halves.present;
-        let method = method_word(method);
-        let figures = half.routes.entry((method, route)).or_default();
-        figures.requests += 1;
-        let kind = kind(status);
+    pub fn observe(&self, completed: CompletedRequest<'_>, now: Timestamp) {
+        let CompletedRequest { method, route, status, took, waited, client, request_id } = completed;
+        let mut windows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        windows.rotate(now);
+        let window = &mut windows.current;
+        let method = method_label(method);
+        let counters = window.routes.entry((method, route)).or_default();
+        counters.requests += 1;
+        let kind = error_category(status);
         if let Some(kind) = kind {
-            *figures.errors.entry(kind).or_default() += 1;
+            *counters.errors.entry(kind).or_default() += 1;
         }
         let faults = u64::from(kind.is_some());
-        if let Some((requests, errors)) = half.clients.get_mut(client) {
+        if let Some((requests, errors)) = window.clients.get_mut(client) {
             (*requests, *errors) = (*requests + 1, *errors + faults);
         } else {
-            let name = if half.clients.len() < CLIENTS_MAX { client } else { "others" };
-            let (requests, errors) = half.clients.entry(name.to_owned()).or_default();
+            let name = if window.clients.len() < CLIENTS_MAX { client } else { "others" };
+            let (requests, errors) = window.clients.entry(name.to_owned()).or_default();
             (*requests, *errors) = (*requests + 1, *errors + faults);
         }
         if waited {
             return;
         }
-        figures.buckets[bucket(took)] += 1;
-        figures.max = figures.max.max(took);
+        counters.buckets[bucket(took)] += 1;
+        counters.max = counters.max.max(took);
         let ms = round(took.as_secs_f64() * 1000.0);
-        if half.slowest.len() < SLOWEST_SHOWN || half.slowest.last().is_some_and(|last| last.ms < ms) {
-            let at = half.slowest.partition_point(|slow| slow.ms >= ms);
+        if window.slowest.len() < SLOWEST_SHOWN || window.slowest.last().is_some_and(|last| last.ms < ms) {
+            let at = window.slowest.partition_point(|slow| slow.ms >= ms);
             let (method, route, client, request_id) = (method.into(), route.into(), client.into(), request_id.into());
-            half.slowest.insert(at, SlowRequest { at: now, method, route, status: status.as_u16(), ms, client, request_id });
-            half.slowest.truncate(SLOWEST_SHOWN);
+            window.slowest.insert(at, SlowRequest { at: now, method, route, status: status.as_u16(), ms, client, request_id });
+            window.slowest.truncate(SLOWEST_SHOWN);
         }
     }
 
-    pub fn look(&self, now: Timestamp) -> Found {
+    pub fn summary(&self, now: Timestamp) -> AnalyticsSummary {
         let (present, before) = {
-            let mut halves = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            halves.turn(now);
-            (halves.present.clone(), halves.before.clone())
+            let mut windows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            windows.rotate(now);
+            (windows.current.clone(), windows.previous.clone())
         };
         let mut all = before;
         for (key, route) in present.routes {
@@ -176,36 +176,36 @@ impl Analytics {
         for (kind, count) in all.routes.values().flat_map(|route| &route.errors) {
             *errors.entry((*kind).to_owned()).or_default() += count;
         }
-        let mut routes: Vec<RouteFigures> = all
+        let mut routes: Vec<RouteStats> = all
             .routes
             .iter()
-            .map(|((method, route), figures)| RouteFigures {
+            .map(|((method, route), counters)| RouteStats {
                 method: (*method).to_owned(),
                 route: (*route).to_owned(),
-                requests: figures.requests,
-                errors: named(&figures.errors),
-                p50_ms: figures.quantile(0.5),
-                p99_ms: figures.quantile(0.99),
-                max_ms: round(figures.max.as_secs_f64() * 1000.0),
+                requests: counters.requests,
+                errors: named(&counters.errors),
+                p50_ms: counters.quantile(0.5),
+                p99_ms: counters.quantile(0.99),
+                max_ms: round(counters.max.as_secs_f64() * 1000.0),
             })
             .collect();
         routes.sort_by(|a, b| (b.p50_ms * b.requests as f64).total_cmp(&(a.p50_ms * a.requests as f64)));
-        let mut clients: Vec<ClientFigures> =
-            all.clients.into_iter().map(|(client, (requests, errors))| ClientFigures { client, requests, errors }).collect();
+        let mut clients: Vec<ClientStats> =
+            all.clients.into_iter().map(|(client, (requests, errors))| ClientStats { client, requests, errors }).collect();
         clients.sort_by_key(|client| std::cmp::Reverse(client.requests));
         clients.truncate(CLIENTS_SHOWN);
         let requests = routes.iter().map(|route| route.requests).sum();
-        Found { since: all.since.or(present.since).unwrap_or(now), requests, errors, routes, slowest, clients }
+        AnalyticsSummary { since: all.since.or(present.since).unwrap_or(now), requests, errors, routes, slowest, clients }
     }
 }
 
-impl Halves {
-    fn turn(&mut self, now: Timestamp) {
-        let since = *self.present.since.get_or_insert(now);
-        if now.since(since).as_duration() >= HALF {
-            let ended = std::mem::replace(&mut self.present, Half { since: Some(now), ..Half::default() });
+impl Windows {
+    fn rotate(&mut self, now: Timestamp) {
+        let since = *self.current.since.get_or_insert(now);
+        if now.since(since).as_duration() >= WINDOW {
+            let ended = std::mem::replace(&mut self.current, Window { since: Some(now), ..Window::default() });
             // Discard the previous window after a long idle period.
-            self.before = if now.since(since).as_duration() < 2 * HALF { ended } else { Half::default() };
+            self.previous = if now.since(since).as_duration() < 2 * WINDOW { ended } else { Window::default() };
         }
     }
 }
@@ -214,21 +214,21 @@ impl Halves {
 mod tests {
     use super::*;
 
-    fn ask(analytics: &Analytics, route: &'static str, status: u16, millis: u64, client: &str, at: u64) {
+    fn record_request(analytics: &Analytics, route: &'static str, status: u16, millis: u64, client: &str, at: u64) {
         let status = StatusCode::from_u16(status).unwrap_or_default();
         let took = Duration::from_millis(millis);
-        let answered = Answered { method: &Method::GET, route, status, took, waited: false, client, request_id: "r" };
-        analytics.observe(answered, Timestamp(at));
+        let completed = CompletedRequest { method: &Method::GET, route, status, took, waited: false, client, request_id: "r" };
+        analytics.observe(completed, Timestamp(at));
     }
 
     #[test]
-    fn routes_clients_and_the_slowest_are_told() {
+    fn summary_reports_routes_clients_and_slowest_requests() {
         let analytics = Analytics::default();
         for n in 0..100 {
-            ask(&analytics, "/v1/workloads", 200, if n < 98 { 10 } else { 500 }, "admin", 1000);
+            record_request(&analytics, "/v1/workloads", 200, if n < 98 { 10 } else { 500 }, "admin", 1000);
         }
-        ask(&analytics, "/v1/status", 401, 1, "192.0.2.1", 1000);
-        let found = analytics.look(Timestamp(2000));
+        record_request(&analytics, "/v1/status", 401, 1, "192.0.2.1", 1000);
+        let found = analytics.summary(Timestamp(2000));
         assert_eq!((found.requests, found.errors.get("denied")), (101, Some(&1)));
         let first = &found.routes[0];
         assert_eq!((first.route.as_str(), first.requests, first.max_ms), ("/v1/workloads", 100, 500.0));
@@ -238,21 +238,21 @@ mod tests {
     }
 
     #[test]
-    fn what_is_long_past_is_forgotten() {
+    fn old_windows_expire() {
         let analytics = Analytics::default();
-        let half = HALF.as_millis() as u64;
-        ask(&analytics, "/v1/status", 200, 1, "a", 0);
-        assert_eq!(analytics.look(Timestamp(half + 1)).requests, 1, "the half before counts");
-        ask(&analytics, "/v1/status", 200, 1, "a", half + 1);
-        assert_eq!(analytics.look(Timestamp(2 * half + 2)).requests, 1);
+        let window = WINDOW.as_millis() as u64;
+        record_request(&analytics, "/v1/status", 200, 1, "a", 0);
+        assert_eq!(analytics.summary(Timestamp(window + 1)).requests, 1, "the half before counts");
+        record_request(&analytics, "/v1/status", 200, 1, "a", window + 1);
+        assert_eq!(analytics.summary(Timestamp(2 * window + 2)).requests, 1);
     }
 
     #[test]
-    fn clients_without_number_are_others() {
+    fn excess_clients_are_counted_as_others() {
         let analytics = Analytics::default();
         for n in 0..2 * CLIENTS_MAX {
-            ask(&analytics, "/v1/status", 200, 1, &n.to_string(), 0);
+            record_request(&analytics, "/v1/status", 200, 1, &n.to_string(), 0);
         }
-        assert_eq!(analytics.look(Timestamp(1)).clients[0].client, "others");
+        assert_eq!(analytics.summary(Timestamp(1)).clients[0].client, "others");
     }
 }

@@ -32,13 +32,13 @@ const NOT_BUILT: &str = "<!doctype html><html lang=en><meta charset=utf-8><title
 <p>It was built without it. Build the console with <code>scripts/web build</code>, then the binary again. The API and the command line work without it.";
 
 /// Returns the response for a console file or page, or `None` for any other request.
-pub(super) fn page<B>(request: &Request<B>) -> Option<Response> {
+pub(super) fn try_serve<B>(request: &Request<B>) -> Option<Response> {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return None;
     }
     let path = request.uri().path().trim_start_matches('/');
     if let Some(file) = FILES.iter().find(|file| file.path == path) {
-        return Some(answer(file, request.headers()));
+        return Some(file_response(file, request.headers()));
     }
     let first = path.split('/').next().unwrap_or_default();
     let accepts = request.headers().get(ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
@@ -47,11 +47,11 @@ pub(super) fn page<B>(request: &Request<B>) -> Option<Response> {
     }
     // The console routes on the client, so every page path serves the index.
     Some(match FILES.iter().find(|file| file.path == INDEX) {
-        Some(index) => answer(index, request.headers()),
+        Some(index) => file_response(index, request.headers()),
         None => {
             let mut response = Response::new(Body::from(NOT_BUILT));
             *response.status_mut() = StatusCode::NOT_FOUND;
-            dress(&mut response, [(CONTENT_TYPE, "text/html; charset=utf-8"), (CACHE_CONTROL, "no-store")]);
+            set_headers(&mut response, [(CONTENT_TYPE, "text/html; charset=utf-8"), (CACHE_CONTROL, "no-store")]);
             response
         }
     })
@@ -62,26 +62,26 @@ pub fn is_built() -> bool {
     !FILES.is_empty()
 }
 
-fn answer(file: &File, headers: &HeaderMap) -> Response {
+fn file_response(file: &File, headers: &HeaderMap) -> Response {
     let mut encodings = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
     let brotli = file.brotli.filter(|_| encodings.any(|encoding| encoding.split(';').next().unwrap_or_default().trim() == "br"));
     let mut response = Response::new(Body::from(brotli.unwrap_or(file.bytes)));
     let cache = if file.path.starts_with(HASHED) { "public, max-age=31536000, immutable" } else { "no-cache" };
-    dress(&mut response, [(CONTENT_TYPE, kind(file.path)), (CACHE_CONTROL, cache)]);
+    set_headers(&mut response, [(CONTENT_TYPE, content_type(file.path)), (CACHE_CONTROL, cache)]);
     if brotli.is_some() {
         response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("br"));
     }
     response
 }
 
-fn dress(response: &mut Response, values: [(HeaderName, &'static str); 2]) {
+fn set_headers(response: &mut Response, values: [(HeaderName, &'static str); 2]) {
     let fixed = [(CONTENT_SECURITY_POLICY, POLICY), (VARY, "accept-encoding")];
     for (name, value) in values.into_iter().chain(fixed) {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
 }
 
-fn kind(path: &str) -> &'static str {
+fn content_type(path: &str) -> &'static str {
     match path.rsplit_once('.').map(|(_, extension)| extension) {
         Some("html") => "text/html; charset=utf-8",
         Some("js") => "text/javascript; charset=utf-8",
@@ -96,16 +96,16 @@ fn kind(path: &str) -> &'static str {
 mod tests {
     use super::*;
 
-    fn ask(method: Method, path: &str, accept: &str) -> Option<Response> {
+    fn serve_request(method: Method, path: &str, accept: &str) -> Option<Response> {
         let request = Request::builder().method(method).uri(path).header(ACCEPT, accept).body(());
-        page(&request.unwrap_or_else(|error| panic!("{error}")))
+        try_serve(&request.unwrap_or_else(|error| panic!("{error}")))
     }
 
     #[test]
-    fn only_pages_are_pages() {
+    fn only_page_requests_get_the_index() {
         let html = "text/html,application/xhtml+xml";
         for path in ["/", "/services/shop/dev/web", "/nodes"] {
-            let response = ask(Method::GET, path, html).unwrap_or_else(|| panic!("{path} is a page"));
+            let response = serve_request(Method::GET, path, html).unwrap_or_else(|| panic!("{path} is a page"));
             assert_eq!(response.headers()[CONTENT_SECURITY_POLICY], POLICY);
             assert_eq!(response.status() == StatusCode::OK, is_built());
         }
@@ -116,7 +116,7 @@ mod tests {
             (Method::GET, "/assets/none.js", html),
             (Method::GET, "/nodes", "application/json"),
         ] {
-            assert!(ask(method, path, accept).is_none(), "{path}");
+            assert!(serve_request(method, path, accept).is_none(), "{path}");
         }
     }
 }

@@ -10,20 +10,20 @@ use http::header::{CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Request, StatusCode};
 use optimus_common::{Name, Span, Timestamp, WorkloadKey};
-use optimus_core::state::{Row, State};
+use optimus_core::state::{ObjectRef, State};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::Shared;
-use super::access::{self, Admitted};
-use super::gate::Trace;
+use super::ApiState;
+use super::access::{self, Authorized};
+use super::concurrency_limit::Permit;
+use super::list_options::{ListOptions, ListPage};
+use super::middleware::RequestTrace;
 use super::paging::PageRequest;
-use super::places::Place;
 use super::problem::ApiError;
 use super::routes::{Route, version_of};
-use super::shape::{Listed, Shape};
-use super::{revision, shape};
+use super::{list_options, preconditions};
 use crate::auth::{Permission, Principal, Scope};
 use crate::store::Store;
 
@@ -57,37 +57,37 @@ pub const CATCH_UP_MAX: Duration = Duration::from_secs(5);
 
 /// Context of one authorized request.
 pub(crate) struct Ctx {
-    pub shared: Arc<Shared>,
-    pub trace: Arc<Trace>,
+    pub shared: Arc<ApiState>,
+    pub trace: Arc<RequestTrace>,
     pub route: &'static Route,
-    pub admitted: Admitted,
+    pub authorized: Authorized,
     /// API version: 1, 2 and so on.
     pub version: u8,
     /// Time at which the request arrived. Views use it as "now", so two renderings of one request differ only if the
     /// state has changed.
-    pub came_at: Timestamp,
-    shape: Shape,
+    pub received_at: Timestamp,
+    list_options: ListOptions,
     params: Vec<(String, String)>,
     pub parts: Parts,
     /// The mutex is only needed because a body is not `Sync` and a handler's future must be `Send`.
     body: Mutex<Option<Body>>,
     /// The bytes that identify a retry, if the body was replaced.
-    asked: Option<Vec<u8>>,
+    original_body: Option<Vec<u8>>,
     /// If set, reads use this state regardless of the requested consistency.
-    at: Option<Arc<State>>,
+    pinned_state: Option<Arc<State>>,
     /// Age of the state used by a stale read. Unset for other reads.
     staleness: OnceLock<Option<Span>>,
     /// Caches the last argument and result of [`Ctx::can_see`].
-    last_seen: Mutex<Option<(WorkloadKey, bool)>>,
+    visibility_cache: Mutex<Option<(WorkloadKey, bool)>>,
 }
 
 impl Ctx {
     pub fn new(
-        shared: Arc<Shared>,
-        trace: Arc<Trace>,
+        shared: Arc<ApiState>,
+        trace: Arc<RequestTrace>,
         route: &'static Route,
-        admitted: Admitted,
-        shape: Shape,
+        admitted: Authorized,
+        shape: ListOptions,
         params: Vec<(String, String)>,
         request: Request<Body>,
     ) -> Self {
@@ -97,68 +97,68 @@ impl Ctx {
             shared,
             trace,
             route,
-            admitted,
+            authorized: admitted,
             version,
-            came_at,
-            shape,
+            received_at: came_at,
+            list_options: shape,
             params,
             parts,
             body: Mutex::new(Some(body)),
-            asked: None,
-            at: None,
+            original_body: None,
+            pinned_state: None,
             staleness: OnceLock::new(),
-            last_seen: Mutex::default(),
+            visibility_cache: Mutex::default(),
         }
     }
 
     /// Clones the request without its body. The clone reads from `state` if given, and otherwise with the requested
     /// consistency.
-    pub fn again(&self, state: Option<Arc<State>>) -> Self {
+    pub fn clone_with_state(&self, state: Option<Arc<State>>) -> Self {
         Ctx {
             shared: self.shared.clone(),
             trace: self.trace.clone(),
             route: self.route,
-            admitted: self.admitted.clone(),
+            authorized: self.authorized.clone(),
             version: self.version,
-            came_at: self.came_at,
-            shape: self.shape.clone(),
+            received_at: self.received_at,
+            list_options: self.list_options.clone(),
             params: self.params.clone(),
             parts: self.parts.clone(),
             body: Mutex::default(),
-            asked: None,
-            at: state,
+            original_body: None,
+            pinned_state: state,
             staleness: OnceLock::new(),
-            last_seen: Mutex::default(),
+            visibility_cache: Mutex::default(),
         }
     }
 
     pub fn principal(&self) -> &Principal {
-        &self.admitted.principal
+        &self.authorized.principal
     }
 
     /// Returns whether the principal may see a workload. Lists call this for every row.
-    pub fn sees(&self, key: &WorkloadKey) -> bool {
+    pub fn can_see(&self, key: &WorkloadKey) -> bool {
         // Rows of the same environment are usually adjacent.
-        let mut last = self.last_seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.visibility_cache.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((of, sees)) = &*last
             && of.project == key.project
             && of.environment == key.environment
         {
             return *sees;
         }
-        let sees = self.principal().sees(&key.project, &key.environment);
+        let sees = self.principal().can_see(&key.project, &key.environment);
         *last = Some((key.clone(), sees));
         sees
     }
 
     /// Checks a permission in a scope that is named only in the body or the query. A denial is audited.
-    pub fn allow(&self, permission: Permission, at: &Scope) -> Result<(), ApiError> {
+    pub fn require(&self, permission: Permission, at: &Scope) -> Result<(), ApiError> {
         if self.principal().may(permission, at) {
             return Ok(());
         }
-        let error = access::refusal(self.principal(), permission, at);
+        let error = access::denial_error(self.principal(), permission, at);
         let actor = access::actor(&self.trace, Some(self.principal()), self.route, self.parts.uri.path());
-        self.shared.notes.denied(self.store(), actor, error.to_string());
+        self.shared.audit_buffer.record_denial(self.store(), actor, error.to_string());
         Err(error.into())
     }
 
@@ -186,7 +186,7 @@ impl Ctx {
     pub fn query<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
         Query::<T>::try_from_uri(&self.parts.uri)
             .map(|Query(query)| query)
-            .map_err(|rejection| ApiError::bad_request(format!("query: {}", deepest(&rejection))))
+            .map_err(|rejection| ApiError::bad_request(format!("query: {}", root_cause(&rejection))))
     }
 
     /// Takes the body, for use with [`super::json`]. Later calls return an empty body.
@@ -195,30 +195,30 @@ impl Ctx {
     }
 
     /// Replaces the body that the handler sees. `original` is still used to recognize a retry of the request.
-    pub fn replace_body(&mut self, body: Vec<u8>, asked: Vec<u8>) {
+    pub fn replace_body(&mut self, body: Vec<u8>, original: Vec<u8>) {
         self.body = Mutex::new(Some(Body::from(body)));
-        self.asked = Some(asked);
+        self.original_body = Some(original);
     }
 
     /// Returns the bytes that identify a retry, if the body was replaced.
-    pub fn asked(&self) -> Option<&[u8]> {
-        self.asked.as_deref()
+    pub fn original_body(&self) -> Option<&[u8]> {
+        self.original_body.as_deref()
     }
 
     /// Returns a state snapshot that meets the freshness requirements.
     pub async fn read(&self, fresh: Freshness) -> Result<Arc<State>, ApiError> {
-        if let Some(state) = &self.at {
+        if let Some(state) = &self.pinned_state {
             return Ok(state.clone());
         }
         let confirmed = async {
             match fresh.consistency.unwrap_or_default() {
-                Consistency::Linearizable => Ok(self.store().confirm().await?),
+                Consistency::Linearizable => Ok(self.store().read_barrier().await?),
                 Consistency::Stale => Ok(()),
             }
         };
         let reached = async {
             match fresh.min_index {
-                Some(index) => self.reach(index).await,
+                Some(index) => self.wait_for_index(index).await,
                 None => Ok(()),
             }
         };
@@ -235,7 +235,7 @@ impl Ctx {
     }
 
     /// Waits until this server has applied `index`.
-    async fn reach(&self, index: u64) -> Result<(), ApiError> {
+    async fn wait_for_index(&self, index: u64) -> Result<(), ApiError> {
         let mut applied = self.store().applied();
         let reached = applied.wait_for(|at| *at >= index);
         match tokio::time::timeout(CATCH_UP_MAX, reached).await {
@@ -250,22 +250,22 @@ impl Ctx {
 
     /// Turns the request into a long poll or stream: releases its in-flight permit and acquires a waiter permit, which
     /// is held until it is dropped.
-    pub fn begin_wait(&self) -> Result<Place, ApiError> {
-        let place = self.shared.waiters.take_for(self.principal().name())?;
+    pub fn begin_wait(&self) -> Result<Permit, ApiError> {
+        let permit = self.shared.waiters.try_acquire_for(self.principal().name())?;
         let _ = self.trace.waited.set(());
-        self.trace.leave();
-        Ok(place)
+        self.trace.release_permit();
+        Ok(permit)
     }
 
     /// Returns the requested page of a list, together with the list options.
     pub fn page_request(&self, size: Option<u32>, token: Option<&str>, scope: String) -> Result<PageRequest, ApiError> {
-        PageRequest::new(size, token, scope, self.shape.clone())
+        PageRequest::new(size, token, scope, self.list_options.clone())
     }
 
     /// Responds with one page of a list and an ETag of its contents, or with 304 if the client's ETag matches.
-    pub fn page<T: Serialize>(&self, page: &Listed<T>) -> Result<Response, ApiError> {
+    pub fn page<T: Serialize>(&self, page: &ListPage<T>) -> Result<Response, ApiError> {
         let body = to_json(page)?;
-        Ok(self.tagged(page.index(), etag(shape::without_index(&body)), body))
+        Ok(self.respond_with_etag(page.index(), etag(list_options::without_index(&body)), body))
     }
 
     /// Responds with 200 and a JSON body that was read at `index`.
@@ -276,7 +276,7 @@ impl Ctx {
     fn json_bytes(&self, index: u64, body: Vec<u8>) -> Response {
         let mut response = Response::new(Body::from(body));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        self.mark(&mut response, index);
+        self.add_state_headers(&mut response, index);
         response
     }
 
@@ -285,29 +285,29 @@ impl Ctx {
     /// The ETag covers the response bytes as well as the object's revision, because a workload's view includes observed
     /// values (ready replicas) that change without a new revision.
     pub fn object<T: Serialize>(&self, state: &State, value: &T) -> Result<Response, ApiError> {
-        self.object_of(state, revision::row(self, state)?.as_ref(), value)
+        self.object_for_row(state, preconditions::target_row(self, state)?.as_ref(), value)
     }
 
     /// Like [`Ctx::object`], for handlers that already know the object's row.
-    pub fn object_of<T: Serialize>(&self, state: &State, row: Option<&Row>, value: &T) -> Result<Response, ApiError> {
+    pub fn object_for_row<T: Serialize>(&self, state: &State, row: Option<&ObjectRef>, value: &T) -> Result<Response, ApiError> {
         let body = to_json(value)?;
-        let tag = revision::tag(row.and_then(|row| state.stamp(row)), &etag(&body));
-        Ok(self.tagged(state.index, tag, body))
+        let tag = preconditions::object_etag(row.and_then(|row| state.etag(row)), &etag(&body));
+        Ok(self.respond_with_etag(state.index, tag, body))
     }
 
     /// Like [`Ctx::object`], for an object that the request has changed. Never responds with 304, because the request's
     /// preconditions referred to the previous version.
     pub fn changed_object<T: Serialize>(&self, index: u64, state: &State, value: &T) -> Result<Response, ApiError> {
-        let (row, body) = (revision::row(self, state)?, to_json(value)?);
-        let tag = revision::tag(row.and_then(|row| state.stamp(&row)), &etag(&body));
+        let (row, body) = (preconditions::target_row(self, state)?, to_json(value)?);
+        let tag = preconditions::object_etag(row.and_then(|row| state.etag(&row)), &etag(&body));
         Ok(with_tag(self.json_bytes(index, body), tag))
     }
 
-    fn tagged(&self, index: u64, tag: String, body: Vec<u8>) -> Response {
-        let response = if self.has(&tag) {
+    fn respond_with_etag(&self, index: u64, tag: String, body: Vec<u8>) -> Response {
+        let response = if self.matches_if_none_match(&tag) {
             let mut response = Response::new(Body::empty());
             *response.status_mut() = StatusCode::NOT_MODIFIED;
-            self.mark(&mut response, index);
+            self.add_state_headers(&mut response, index);
             response
         } else {
             self.json_bytes(index, body)
@@ -317,9 +317,11 @@ impl Ctx {
 
     /// Returns whether `If-None-Match` matches `tag`. Only the content hash is compared, since the content includes the
     /// revision.
-    pub fn has(&self, tag: &str) -> bool {
-        let shown = |tag: &str| tag.trim().trim_start_matches("W/").trim_matches('"').rsplit('-').next().unwrap_or_default().to_owned();
-        self.if_none_match().is_some_and(|tags| tags.split(',').any(|given| given.trim() == "*" || shown(given) == shown(tag)))
+    pub fn matches_if_none_match(&self, tag: &str) -> bool {
+        let content_hash =
+            |tag: &str| tag.trim().trim_start_matches("W/").trim_matches('"').rsplit('-').next().unwrap_or_default().to_owned();
+        self.if_none_match()
+            .is_some_and(|tags| tags.split(',').any(|given| given.trim() == "*" || content_hash(given) == content_hash(tag)))
     }
 
     pub fn if_none_match(&self) -> Option<&str> {
@@ -327,7 +329,7 @@ impl Ctx {
     }
 
     /// Adds the index, leader and staleness headers. Used for every response that was read from the state.
-    pub fn mark(&self, response: &mut Response, index: u64) {
+    pub fn add_state_headers(&self, response: &mut Response, index: u64) {
         let headers = response.headers_mut();
         headers.insert(OPTIMUS_INDEX, HeaderValue::from(index));
         if let Some(age) = self.staleness.get() {
@@ -358,7 +360,7 @@ fn with_tag(mut response: Response, tag: String) -> Response {
 }
 
 /// Returns the innermost error's message, which omits the library's wrapper text.
-fn deepest(error: &dyn std::error::Error) -> String {
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
         error = source;

@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::openapi::{NEWEST, document};
+use super::openapi::{LATEST_VERSION, document};
 
 /// Flattens an OpenAPI document into lines such as `GET /v1/workloads`, `GET /v1/workloads ?page_size`, `Workload.phase
 /// WorkloadPhase` and `DeployRequest demands project`.
-fn lines(document: &Value) -> BTreeSet<String> {
+fn contract_lines(document: &Value) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
     let mut asked = BTreeSet::new();
     let empty = serde_json::Map::new();
@@ -34,25 +34,25 @@ fn lines(document: &Value) -> BTreeSet<String> {
             for (status, response) in operation["responses"].as_object().unwrap_or(&empty) {
                 for (kind, content) in response["content"].as_object().unwrap_or(&empty) {
                     if status.starts_with('2') {
-                        lines.insert(format!("{name} answers {status} {kind} {}", shape(&content["schema"])));
+                        lines.insert(format!("{name} answers {status} {kind} {}", type_name(&content["schema"])));
                     }
                 }
             }
             for content in operation["requestBody"]["content"].as_object().unwrap_or(&empty).values() {
-                reach(document, &content["schema"], &mut asked);
+                collect_refs(document, &content["schema"], &mut asked);
             }
         }
     }
     for (name, schema) in document["components"]["schemas"].as_object().unwrap_or(&empty) {
-        describe(name, schema, asked.contains(name), &mut lines);
+        add_schema_lines(name, schema, asked.contains(name), &mut lines);
     }
     lines
 }
 
 /// Adds lines for the fields of a schema, including those of its `allOf` parts.
-fn describe(name: &str, schema: &Value, asked: bool, lines: &mut BTreeSet<String>) {
+fn add_schema_lines(name: &str, schema: &Value, asked: bool, lines: &mut BTreeSet<String>) {
     for (field, inner) in schema["properties"].as_object().into_iter().flatten() {
-        lines.insert(format!("{name}.{field} {}", shape(inner)));
+        lines.insert(format!("{name}.{field} {}", type_name(inner)));
     }
     if asked {
         lines.extend(
@@ -60,63 +60,63 @@ fn describe(name: &str, schema: &Value, asked: bool, lines: &mut BTreeSet<String
         );
         // Removing an accepted value or changing a default also breaks clients.
         lines.extend(schema["enum"].as_array().into_iter().flatten().map(|value| format!("{name} takes {value}")));
-        let unsaid = schema["properties"].as_object().into_iter().flatten();
-        lines.extend(unsaid.filter_map(|(field, inner)| Some(format!("{name}.{field} is {} unless given", inner.get("default")?))));
+        let properties = schema["properties"].as_object().into_iter().flatten();
+        lines.extend(properties.filter_map(|(field, inner)| Some(format!("{name}.{field} is {} unless given", inner.get("default")?))));
     }
     // Enums are open: clients ignore variants that they do not know.
-    schema["allOf"].as_array().into_iter().flatten().for_each(|part| describe(name, part, asked, lines));
+    schema["allOf"].as_array().into_iter().flatten().for_each(|part| add_schema_lines(name, part, asked, lines));
 }
 
 /// Returns a short name for a schema's type.
-fn shape(schema: &Value) -> String {
+fn type_name(schema: &Value) -> String {
     if let Some(reference) = schema["$ref"].as_str() {
         return reference.rsplit('/').next().unwrap_or_default().to_owned();
     }
-    let some = |parts: &Value| parts.as_array().into_iter().flatten().find(|part| part["type"] != "null").map(shape);
+    let some = |parts: &Value| parts.as_array().into_iter().flatten().find(|part| part["type"] != "null").map(type_name);
     let kind = match &schema["type"] {
         Value::String(kind) => kind.clone(),
         // Nullability is not part of the type.
         Value::Array(kinds) => kinds.iter().filter_map(Value::as_str).filter(|kind| *kind != "null").collect(),
         _ => return some(&schema["oneOf"]).or_else(|| some(&schema["allOf"])).unwrap_or_else(|| "any".into()),
     };
-    if kind == "array" { format!("[{}]", shape(&schema["items"])) } else { kind }
+    if kind == "array" { format!("[{}]", type_name(&schema["items"])) } else { kind }
 }
 
 /// Collects the names of all schemas that a request body refers to.
-fn reach(document: &Value, schema: &Value, found: &mut BTreeSet<String>) {
+fn collect_refs(document: &Value, schema: &Value, found: &mut BTreeSet<String>) {
     match schema {
         Value::Object(map) => {
             if let Some(reference) = map.get("$ref").and_then(Value::as_str)
                 && found.insert(reference.rsplit('/').next().unwrap_or_default().to_owned())
                 && let Some(target) = document.pointer(reference.trim_start_matches('#'))
             {
-                reach(document, target, found);
+                collect_refs(document, target, found);
             }
-            map.values().for_each(|inner| reach(document, inner, found));
+            map.values().for_each(|inner| collect_refs(document, inner, found));
         }
-        Value::Array(items) => items.iter().for_each(|inner| reach(document, inner, found)),
+        Value::Array(items) => items.iter().for_each(|inner| collect_refs(document, inner, found)),
         _ => {}
     }
 }
 
 /// Returns the guarantees in `recorded` that `now` removes, and the requirements that it adds.
-fn broken(kept: &BTreeSet<String>, now: &BTreeSet<String>) -> Vec<String> {
-    let (demands, promises): (Vec<_>, Vec<_>) = kept.iter().partition(|line| line.contains(" demands "));
+fn breaking_changes(recorded: &BTreeSet<String>, now: &BTreeSet<String>) -> Vec<String> {
+    let (demands, promises): (Vec<_>, Vec<_>) = recorded.iter().partition(|line| line.contains(" demands "));
     let gone = promises.into_iter().filter(|line| !now.contains(*line)).map(|line| format!("- {line}"));
-    let existed = |owner: &str| kept.iter().any(|line| line == owner || line.starts_with(&format!("{owner}.")));
+    let existed = |owner: &str| recorded.iter().any(|line| line == owner || line.starts_with(&format!("{owner}.")));
     let anew = now.iter().filter(|line| !demands.contains(line));
     let anew = anew.filter(|line| line.split_once(" demands ").is_some_and(|(owner, _)| existed(owner))).map(|line| format!("+ {line}"));
     gone.chain(anew).collect()
 }
 
 #[test]
-fn the_checked_in_document_keeps_its_promises() {
-    for version in 1..=NEWEST {
+fn api_is_compatible_with_recorded_contract() {
+    for version in 1..=LATEST_VERSION {
         let path = format!("{}/../docs/reference/promises-v{version}.txt", env!("CARGO_MANIFEST_DIR"));
         let text = std::fs::read_to_string(&path).unwrap_or_default();
-        let kept: BTreeSet<String> = text.lines().map(str::to_owned).collect();
-        let now = lines(&serde_json::to_value(document(version)).unwrap_or_default());
-        let broken = broken(&kept, &now);
+        let recorded: BTreeSet<String> = text.lines().map(str::to_owned).collect();
+        let now = contract_lines(&serde_json::to_value(document(version)).unwrap_or_default());
+        let broken = breaking_changes(&recorded, &now);
         assert!(
             broken.is_empty(),
             "clients of /v{version} would break:\n{}\nadd beside what is there, or change the next version",
@@ -126,18 +126,18 @@ fn the_checked_in_document_keeps_its_promises() {
             let text: String = now.iter().flat_map(|line| [line, "\n"]).collect();
             assert!(std::fs::write(&path, text).is_ok(), "{path} cannot be written");
         } else {
-            assert!(kept == now, "promises-v{version}.txt lacks what is new; rewrite it with UPDATE_EXPECT=1");
+            assert!(recorded == now, "promises-v{version}.txt lacks what is new; rewrite it with UPDATE_EXPECT=1");
         }
     }
 }
 
 #[test]
-fn what_breaks_clients_is_found() {
+fn breaking_changes_are_detected() {
     let set = |lines: &[&str]| lines.iter().map(|line| (*line).to_owned()).collect::<BTreeSet<_>>();
-    let kept = set(&["GET /v1/a", "A.x string", "A demands x"]);
-    assert!(broken(&kept, &set(&["GET /v1/a", "A.x string", "A.y string", "B.z string", "B demands z"])).is_empty());
-    assert_eq!(broken(&kept, &set(&["GET /v1/a", "A.x integer", "A demands x"])), ["- A.x string"]);
-    assert_eq!(broken(&kept, &set(&["GET /v1/a", "A.x string", "A.y string", "A demands y"])), ["+ A demands y"]);
-    assert_eq!(broken(&kept, &set(&["A.x string"])), ["- GET /v1/a"]);
-    assert_eq!(broken(&set(&["A takes \"x\"", "A takes \"y\""]), &set(&["A takes \"y\"", "A takes \"z\""])), ["- A takes \"x\""]);
+    let recorded = set(&["GET /v1/a", "A.x string", "A demands x"]);
+    assert!(breaking_changes(&recorded, &set(&["GET /v1/a", "A.x string", "A.y string", "B.z string", "B demands z"])).is_empty());
+    assert_eq!(breaking_changes(&recorded, &set(&["GET /v1/a", "A.x integer", "A demands x"])), ["- A.x string"]);
+    assert_eq!(breaking_changes(&recorded, &set(&["GET /v1/a", "A.x string", "A.y string", "A demands y"])), ["+ A demands y"]);
+    assert_eq!(breaking_changes(&recorded, &set(&["A.x string"])), ["- GET /v1/a"]);
+    assert_eq!(breaking_changes(&set(&["A takes \"x\"", "A takes \"y\""]), &set(&["A takes \"y\"", "A takes \"z\""])), ["- A takes \"x\""]);
 }

@@ -21,7 +21,7 @@ pub(crate) enum Filter {
     All(Vec<Filter>),
     Any(Vec<Filter>),
     Not(Box<Filter>),
-    Is { field: Vec<String>, op: Op, value: String },
+    Compare { field: Vec<String>, op: Op, value: String },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,8 +30,8 @@ pub(crate) enum Op {
     NotEqual,
     Less,
     LessOrEqual,
-    More,
-    MoreOrEqual,
+    Greater,
+    GreaterOrEqual,
     Has,
 }
 
@@ -51,12 +51,12 @@ impl Filter {
         if text.len() > FILTER_MAX {
             return Err(format!("it is longer than {FILTER_MAX} bytes"));
         }
-        let tokens = tokens(text)?;
+        let tokens = tokenize(text)?;
         let mut parser = Parser { tokens: &tokens, terms: 0 };
-        let filter = parser.all(0)?;
+        let filter = parser.parse_and(0)?;
         match parser.tokens.first() {
             None => Ok(filter),
-            Some(token) => Err(format!("{} is not expected there; join terms with AND or OR", shown(token))),
+            Some(token) => Err(format!("{} is not expected there; join terms with AND or OR", describe_token(token))),
         }
     }
 
@@ -65,7 +65,7 @@ impl Filter {
         match self {
             Filter::All(parts) | Filter::Any(parts) => parts.iter().flat_map(Filter::fields).collect(),
             Filter::Not(part) => part.fields(),
-            Filter::Is { field, .. } => vec![field],
+            Filter::Compare { field, .. } => vec![field],
         }
     }
 
@@ -75,18 +75,18 @@ impl Filter {
             Filter::Any(parts) => parts.iter().any(|part| part.matches(item)),
             Filter::Not(part) => !part.matches(item),
             // `!=` holds if none of the values is equal, including when there is no value.
-            Filter::Is { field, op: Op::NotEqual, value } => !any(item, field, &mut |found| compare(found, Op::Equal, value)),
-            Filter::Is { field, op, value } => any(item, field, &mut |found| compare(found, *op, value)),
+            Filter::Compare { field, op: Op::NotEqual, value } => !any_at_path(item, field, &mut |found| compare(found, Op::Equal, value)),
+            Filter::Compare { field, op, value } => any_at_path(item, field, &mut |found| compare(found, *op, value)),
         }
     }
 }
 
 /// Returns whether `test` holds for the value at `path`. For a list, one matching item is enough.
-fn any(item: &Value, path: &[String], test: &mut dyn FnMut(&Value) -> bool) -> bool {
+fn any_at_path(item: &Value, path: &[String], test: &mut dyn FnMut(&Value) -> bool) -> bool {
     match (item, path) {
-        (Value::Array(items), _) if !items.is_empty() => items.iter().any(|item| any(item, path, test)),
+        (Value::Array(items), _) if !items.is_empty() => items.iter().any(|item| any_at_path(item, path, test)),
         (Value::Null, _) => false,
-        (Value::Object(map), [first, rest @ ..]) => map.get(first).is_some_and(|value| any(value, rest, test)),
+        (Value::Object(map), [first, rest @ ..]) => map.get(first).is_some_and(|value| any_at_path(value, rest, test)),
         (_, []) => test(item),
         _ => false,
     }
@@ -102,7 +102,7 @@ fn compare(found: &Value, op: Op, value: &str) -> bool {
         };
     }
     let order = match found {
-        Value::String(text) if op == Op::Equal && value.contains('*') => return like(text, value),
+        Value::String(text) if op == Op::Equal && value.contains('*') => return glob_match(text, value),
         Value::String(text) => text.as_str().cmp(value),
         Value::Bool(is) => match value.parse::<bool>() {
             Ok(value) => is.cmp(&value),
@@ -119,15 +119,15 @@ fn compare(found: &Value, op: Op, value: &str) -> bool {
         Op::NotEqual => order.is_ne(),
         Op::Less => order.is_lt(),
         Op::LessOrEqual => order.is_le(),
-        Op::More => order.is_gt(),
-        Op::MoreOrEqual => order.is_ge(),
+        Op::Greater => order.is_gt(),
+        Op::GreaterOrEqual => order.is_ge(),
         Op::Has => false, // handled above
     }
 }
 
 /// Matches `text` against a pattern with `*` wildcards. Each part is searched for once, starting where the previous
 /// part ended.
-fn like(text: &str, pattern: &str) -> bool {
+fn glob_match(text: &str, pattern: &str) -> bool {
     let mut parts = pattern.split('*');
     let Some(mut rest) = text.strip_prefix(parts.next().unwrap_or_default()) else { return false };
     let mut parts: Vec<&str> = parts.collect();
@@ -151,36 +151,36 @@ impl Parser<'_> {
         matches!(self.tokens.first(), Some(Token::Word(found)) if found == word)
     }
 
-    fn all(&mut self, depth: usize) -> Result<Filter, String> {
-        let mut parts = vec![self.any(depth)?];
+    fn parse_and(&mut self, depth: usize) -> Result<Filter, String> {
+        let mut parts = vec![self.parse_or(depth)?];
         while self.is_word("AND") {
             self.tokens = &self.tokens[1..];
-            parts.push(self.any(depth)?);
+            parts.push(self.parse_or(depth)?);
         }
         Ok(if parts.len() == 1 { parts.remove(0) } else { Filter::All(parts) })
     }
 
-    fn any(&mut self, depth: usize) -> Result<Filter, String> {
-        let mut parts = vec![self.term(depth)?];
+    fn parse_or(&mut self, depth: usize) -> Result<Filter, String> {
+        let mut parts = vec![self.parse_term(depth)?];
         while self.is_word("OR") {
             self.tokens = &self.tokens[1..];
-            parts.push(self.term(depth)?);
+            parts.push(self.parse_term(depth)?);
         }
         Ok(if parts.len() == 1 { parts.remove(0) } else { Filter::Any(parts) })
     }
 
-    fn term(&mut self, depth: usize) -> Result<Filter, String> {
+    fn parse_term(&mut self, depth: usize) -> Result<Filter, String> {
         if depth > DEPTH_MAX {
             return Err(format!("brackets are nested deeper than {DEPTH_MAX}"));
         }
         match self.tokens {
             [Token::Word(not), rest @ ..] if not == "NOT" => {
                 self.tokens = rest;
-                Ok(Filter::Not(Box::new(self.term(depth + 1)?)))
+                Ok(Filter::Not(Box::new(self.parse_term(depth + 1)?)))
             }
             [Token::Open, rest @ ..] => {
                 self.tokens = rest;
-                let inner = self.all(depth + 1)?;
+                let inner = self.parse_and(depth + 1)?;
                 match self.tokens {
                     [Token::Close, rest @ ..] => self.tokens = rest,
                     _ => return Err("a bracket is not closed".into()),
@@ -193,16 +193,16 @@ impl Parser<'_> {
                 if self.terms > TERMS_MAX {
                     return Err(format!("it has more than {TERMS_MAX} comparisons"));
                 }
-                Ok(Filter::Is { field: path(field)?, op: *op, value: value.clone() })
+                Ok(Filter::Compare { field: parse_path(field)?, op: *op, value: value.clone() })
             }
             [] => Err("a term is missing at the end".into()),
-            [token, ..] => Err(format!("at {}: a term is `field = value`", shown(token))),
+            [token, ..] => Err(format!("at {}: a term is `field = value`", describe_token(token))),
         }
     }
 }
 
 /// Splits a field path such as `spec.labels.team` into its names.
-pub(crate) fn path(text: &str) -> Result<Vec<String>, String> {
+pub(crate) fn parse_path(text: &str) -> Result<Vec<String>, String> {
     let names: Vec<String> = text.split('.').map(str::to_owned).collect();
     if names.iter().any(String::is_empty) {
         return Err(format!("`{}` is not a field", text.chars().take(40).collect::<String>()));
@@ -210,7 +210,7 @@ pub(crate) fn path(text: &str) -> Result<Vec<String>, String> {
     Ok(names)
 }
 
-fn shown(token: &Token) -> String {
+fn describe_token(token: &Token) -> String {
     match token {
         Token::Word(text) | Token::Quoted(text) => format!("`{}`", text.chars().take(40).collect::<String>()),
         Token::Op(_) => "a comparison".into(),
@@ -219,7 +219,7 @@ fn shown(token: &Token) -> String {
     }
 }
 
-fn tokens(text: &str) -> Result<Vec<Token>, String> {
+fn tokenize(text: &str) -> Result<Vec<Token>, String> {
     let mut tokens = Vec::new();
     let mut chars = text.chars().peekable();
     while let Some(&c) = chars.peek() {
@@ -240,8 +240,8 @@ fn tokens(text: &str) -> Result<Vec<Token>, String> {
                     ('!', true) => Op::NotEqual,
                     ('<', false) => Op::Less,
                     ('<', true) => Op::LessOrEqual,
-                    ('>', false) => Op::More,
-                    ('>', true) => Op::MoreOrEqual,
+                    ('>', false) => Op::Greater,
+                    ('>', true) => Op::GreaterOrEqual,
                     (':', _) => Op::Has,
                     _ => return Err("`!` alone is no comparison; say `!=` or NOT".into()),
                 })
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn items_are_as_a_filter_says() {
+    fn filters_match_expected_items() {
         for (filter, matches) in [
             ("phase = \"degraded\"", true),
             ("phase=ready", false),
@@ -316,10 +316,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn parse_errors_name_the_problem() {
         let deep = format!("{}a=1{}", "(".repeat(50), ")".repeat(50));
         let many = vec!["a=1"; 60].join(" AND ");
-        for (filter, why) in [
+        for (filter, expected) in [
             ("", "a term is missing"),
             ("phase", "`field = value`"),
             ("phase = ", "`field = value`"),
@@ -332,7 +332,7 @@ mod tests {
             (many.as_str(), "more than 50"),
         ] {
             let error = Filter::parse(filter).unwrap_err();
-            assert!(error.contains(why), "{filter}: {error}");
+            assert!(error.contains(expected), "{filter}: {error}");
         }
     }
 }

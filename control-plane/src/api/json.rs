@@ -63,7 +63,7 @@ pub(crate) fn parse<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result<T, 
         }
         // Probe with a number that no real field can hold. If the result is unchanged, the field is ignored and
         // therefore unknown. A field that is read but not serialized again was explicitly set to its default.
-        let with = |other: Value| read_with::<T>(&given, &field.pointer, other);
+        let with = |other: Value| round_trip_with::<T>(&given, &field.pointer, other);
         if with(Value::from(-1.5e300)).as_ref() == Some(&known) {
             return true;
         }
@@ -85,7 +85,7 @@ pub(crate) fn parse<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result<T, 
 }
 
 /// Round-trips the body with the field at `pointer` replaced by `other`. Returns `None` if deserialization fails.
-fn read_with<T: DeserializeOwned + Serialize>(given: &Value, pointer: &str, other: Value) -> Option<Value> {
+fn round_trip_with<T: DeserializeOwned + Serialize>(given: &Value, pointer: &str, other: Value) -> Option<Value> {
     let mut probe = given.clone();
     *probe.pointer_mut(pointer)? = other;
     serde_json::to_value(serde_json::from_value::<T>(probe).ok()?).ok()
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_may_hold_its_default() {
+    fn field_set_to_its_default_is_accepted() {
         let asked = parse::<JoinTokenRequest>(br#"{"role":"agent","uses":null}"#).unwrap();
         assert_eq!(asked, JoinTokenRequest { ttl: None, role: Role::Agent, uses: None });
         let error = parse::<JoinTokenRequest>(br#"{"role":"agent","rolle":"agent"}"#).unwrap_err();
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_no_object() {
+    fn array_is_rejected_where_an_object_is_expected() {
         #[derive(Serialize, Deserialize)]
         struct Outer {
             #[serde(default)]
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_deep_in_a_spec_are_looked_at() {
+    fn unknown_fields_in_a_deploy_request_are_rejected() {
         let error = parse::<DeployRequest>(br#"{"project":"a","environment":"b","workloads":{},"x":{"y":1}}"#).unwrap_err();
         assert_eq!(error.errors[0].pointer, "/x");
     }

@@ -16,30 +16,30 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::context::Ctx;
-use super::merge::{Merge, Next};
-use super::ndjson::{self, HEARTBEAT, Lines};
+use super::merge::{LogMerger, MergeEvent};
+use super::ndjson::{self, HEARTBEAT, NdjsonWriter};
 use super::problem::ApiError;
 use super::v1::{allocations, reads, workloads};
 use crate::agent_calls::{AgentCallError, AgentCalls};
 use crate::store::Store;
 
 /// Maximum number of replicas in one response. If there are more, ended replicas are left out.
-pub const COPIES_MAX: usize = 256;
+pub const REPLICAS_MAX: usize = 256;
 /// Maximum number of replicas tracked while following. At the limit, replicas that have left the state are evicted.
-const MET_MAX: usize = 4 * COPIES_MAX;
+const TRACKED_MAX: usize = 4 * REPLICAS_MAX;
 /// Maximum number of lines requested per replica.
 pub const TAIL_MAX: u32 = 1_000_000;
 /// Time limit for a node to start its response.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time that a silent replica delays the other replicas' lines to keep them in order.
-const PATIENCE: Duration = Duration::from_secs(5);
-const PATIENCE_FOLLOWING: Duration = Duration::from_millis(200);
+const MERGE_DELAY: Duration = Duration::from_secs(5);
+const MERGE_DELAY_FOLLOWING: Duration = Duration::from_millis(200);
 /// Delay before reopening the broken stream of a running replica.
 const REOPEN_PAUSE: Duration = Duration::from_secs(2);
 /// Interval between checks of the replicas while following, in addition to a check at every state change.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Stream name of the server's own notices, such as that a replica's node is not responding.
-const REMARK: &str = "optimus";
+const NOTICE_STREAM: &str = "optimus";
 
 reads! {
     LogsQuery {
@@ -60,9 +60,9 @@ reads! {
 
 /// The validated log query, applied to each replica.
 #[derive(Clone)]
-struct Asked {
+struct LogSelection {
     key: WorkloadKey,
-    copy: Option<String>,
+    replica: Option<String>,
     since: Option<Timestamp>,
     tail: Option<u32>,
     follow: bool,
@@ -87,24 +87,24 @@ pub(crate) async fn workload_logs(ctx: Ctx) -> Result<Response, ApiError> {
         return Err(ApiError::bad_request(format!("query: grep: {error}")));
     }
     let state = ctx.read(query.fresh()).await?;
-    let asked = Asked { key, copy: query.copy, since, tail: query.tail, follow: query.follow, grep: query.grep };
-    workloads::row(&state, &asked.key)?;
-    let (copies, left_out) = asked.to_read(&state);
-    if copies.len() > COPIES_MAX {
-        let detail = format!("the workload has {} copies; at most {COPIES_MAX} can be read at once", copies.len());
+    let selection = LogSelection { key, replica: query.copy, since, tail: query.tail, follow: query.follow, grep: query.grep };
+    workloads::find_workload(&state, &selection.key)?;
+    let (replicas, left_out) = selection.initial_replicas(&state);
+    if replicas.len() > REPLICAS_MAX {
+        let detail = format!("the workload has {} copies; at most {REPLICAS_MAX} can be read at once", replicas.len());
         return Err(ApiError::bad_request(detail).hint("name one with copy="));
     }
-    if copies.is_empty() && !asked.follow {
-        return Err(ApiError::not_found(match &asked.copy {
-            Some(copy) => format!("workload {} has no copy `{}`", asked.key, copy.chars().take(80).collect::<String>()),
-            None => format!("workload {} has no copies yet", asked.key),
+    if replicas.is_empty() && !selection.follow {
+        return Err(ApiError::not_found(match &selection.replica {
+            Some(copy) => format!("workload {} has no copy `{}`", selection.key, copy.chars().take(80).collect::<String>()),
+            None => format!("workload {} has no copies yet", selection.key),
         }));
     }
-    let place = ctx.begin_wait()?;
+    let permit = ctx.begin_wait()?;
     let agents = ctx.shared.deps.agents.clone();
-    let opened = open_all(&*agents, &asked, &copies).await;
+    let opened = open_all(&*agents, &selection, &replicas).await;
     // If no replica's logs can be read, an error is clearer than an empty stream.
-    if !asked.follow
+    if !selection.follow
         && opened.iter().all(|(_, result)| result.is_err())
         && let Some((alloc, Err(error))) = opened.first()
     {
@@ -113,16 +113,16 @@ pub(crate) async fn workload_logs(ctx: Ctx) -> Result<Response, ApiError> {
         return Err(answer);
     }
     let store = ctx.store().clone();
-    Ok(ndjson::respond(&ctx, state.index, place, move |lines| run(lines, store, agents, asked, opened, left_out)))
+    Ok(ndjson::respond(&ctx, state.index, permit, move |lines| stream_logs(lines, store, agents, selection, opened, left_out)))
 }
 
 /// Follows a workload's logs as one channel of a multiplexed stream. Returns when `lines` is closed.
-pub(super) async fn follow(lines: Lines, store: Store, agents: Arc<dyn AgentCalls>, key: WorkloadKey, tail: Option<u32>) {
-    let asked = Asked { key, copy: None, since: None, tail, follow: true, grep: None };
-    let (mut copies, left_out) = asked.to_read(&store.state());
-    copies.truncate(COPIES_MAX);
-    let opened = open_all(&*agents, &asked, &copies).await;
-    run(lines, store, agents, asked, opened, left_out).await;
+pub(super) async fn follow(lines: NdjsonWriter, store: Store, agents: Arc<dyn AgentCalls>, key: WorkloadKey, tail: Option<u32>) {
+    let selection = LogSelection { key, replica: None, since: None, tail, follow: true, grep: None };
+    let (mut replicas, left_out) = selection.initial_replicas(&store.state());
+    replicas.truncate(REPLICAS_MAX);
+    let opened = open_all(&*agents, &selection, &replicas).await;
+    stream_logs(lines, store, agents, selection, opened, left_out).await;
 }
 
 fn parse_since(text: &str, now: Timestamp) -> Result<Timestamp, ApiError> {
@@ -137,22 +137,22 @@ fn parse_since(text: &str, now: Timestamp) -> Result<Timestamp, ApiError> {
         .ok_or_else(|| ApiError::bad_request("query: since is neither a time (`2026-01-02T03:04:05Z`) nor a duration (`10m`)"))
 }
 
-impl Asked {
-    fn copies(&self, state: &State) -> Vec<Arc<Alloc>> {
-        let mut copies = allocations::of_workload(state, &self.key);
-        copies.retain(|alloc| match self.copy.as_deref() {
+impl LogSelection {
+    fn matching_replicas(&self, state: &State) -> Vec<Arc<Alloc>> {
+        let mut replicas = allocations::for_workload(state, &self.key);
+        replicas.retain(|alloc| match self.replica.as_deref() {
             None => true,
             Some(wanted) => wanted == alloc.name() || wanted == alloc.index.to_string() || wanted == alloc.id.to_string(),
         });
-        copies
+        replicas
     }
 
     /// Returns the replicas to read initially, and the ids of those permanently left out because of the limit.
-    fn to_read(&self, state: &State) -> (Vec<Arc<Alloc>>, BTreeSet<AllocId>) {
-        let mut copies = self.copies(state);
-        let left_out = too_many(copies.iter().map(|alloc| (alloc.id, alloc.has_ended())));
-        copies.retain(|alloc| !left_out.contains(&alloc.id));
-        (copies, left_out)
+    fn initial_replicas(&self, state: &State) -> (Vec<Arc<Alloc>>, BTreeSet<AllocId>) {
+        let mut replicas = self.matching_replicas(state);
+        let left_out = excess_replicas(replicas.iter().map(|alloc| (alloc.id, alloc.has_ended())));
+        replicas.retain(|alloc| !left_out.contains(&alloc.id));
+        (replicas, left_out)
     }
 
     fn request(&self, alloc: AllocId) -> LogRequest {
@@ -161,55 +161,55 @@ impl Asked {
 }
 
 /// Takes `(id, has_ended)` pairs and returns the oldest ended replicas in excess of [`REPLICAS_MAX`].
-fn too_many(copies: impl ExactSizeIterator<Item = (AllocId, bool)>) -> BTreeSet<AllocId> {
-    let over = copies.len().saturating_sub(COPIES_MAX);
-    let mut ended: Vec<AllocId> = copies.filter(|(_, ended)| *ended).map(|(id, _)| id).collect();
+fn excess_replicas(replicas: impl ExactSizeIterator<Item = (AllocId, bool)>) -> BTreeSet<AllocId> {
+    let over = replicas.len().saturating_sub(REPLICAS_MAX);
+    let mut ended: Vec<AllocId> = replicas.filter(|(_, ended)| *ended).map(|(id, _)| id).collect();
     ended.sort_unstable(); // ids increase over time
     ended.into_iter().take(over).collect()
 }
 
 /// At the limit, evicts replicas that have left the state. They produce no more logs, and new replicas need the space.
-fn make_room(met: &mut BTreeMap<AllocId, String>, is_there: impl Fn(&AllocId) -> bool) {
-    if met.len() >= MET_MAX {
-        met.retain(|id, _| is_there(id));
+fn evict_removed(tracked: &mut BTreeMap<AllocId, String>, is_there: impl Fn(&AllocId) -> bool) {
+    if tracked.len() >= TRACKED_MAX {
+        tracked.retain(|id, _| is_there(id));
     }
 }
 
-type Opened = Result<mpsc::Receiver<LogChunk>, AgentCallError>;
+type OpenResult = Result<mpsc::Receiver<LogChunk>, AgentCallError>;
 
-async fn open(agents: &dyn AgentCalls, alloc: Arc<Alloc>, request: LogRequest) -> (Arc<Alloc>, Opened) {
+async fn open(agents: &dyn AgentCalls, alloc: Arc<Alloc>, request: LogRequest) -> (Arc<Alloc>, OpenResult) {
     let answer = tokio::time::timeout(OPEN_TIMEOUT, agents.logs(alloc.node, request)).await;
     (alloc, answer.unwrap_or(Err(AgentCallError::TimedOut)))
 }
 
-async fn open_all(agents: &dyn AgentCalls, asked: &Asked, copies: &[Arc<Alloc>]) -> Vec<(Arc<Alloc>, Opened)> {
-    let opening: FuturesUnordered<_> = copies.iter().map(|alloc| open(agents, alloc.clone(), asked.request(alloc.id))).collect();
+async fn open_all(agents: &dyn AgentCalls, selection: &LogSelection, replicas: &[Arc<Alloc>]) -> Vec<(Arc<Alloc>, OpenResult)> {
+    let opening: FuturesUnordered<_> = replicas.iter().map(|alloc| open(agents, alloc.clone(), selection.request(alloc.id))).collect();
     let mut opened: Vec<_> = opening.collect().await;
     opened.sort_by_key(|(alloc, _)| (alloc.index, alloc.id));
     opened
 }
 
 /// A replica that should be followed but currently has no open stream.
-struct Closed {
+struct PendingReplica {
     alloc: Arc<Alloc>,
     position: Option<(Timestamp, u32)>,
-    again_at: Instant,
+    retry_at: Instant,
     /// Whether a notice about the missing logs has been sent.
-    told: bool,
+    notified: bool,
 }
 
-async fn run(
-    lines: Lines,
+async fn stream_logs(
+    lines: NdjsonWriter,
     store: Store,
     agents: Arc<dyn AgentCalls>,
-    asked: Asked,
-    opened: Vec<(Arc<Alloc>, Opened)>,
+    selection: LogSelection,
+    opened: Vec<(Arc<Alloc>, OpenResult)>,
     left_out: BTreeSet<AllocId>,
 ) {
-    let mut merge = Merge::new(if asked.follow { PATIENCE_FOLLOWING } else { PATIENCE });
+    let mut merge = LogMerger::new(if selection.follow { MERGE_DELAY_FOLLOWING } else { MERGE_DELAY });
     // Names of the replicas seen so far.
     let mut names: BTreeMap<AllocId, String> = BTreeMap::new();
-    let mut closed: Vec<Closed> = Vec::new();
+    let mut closed: Vec<PendingReplica> = Vec::new();
     for (alloc, result) in opened {
         names.insert(alloc.id, alloc.name());
         match result {
@@ -217,24 +217,24 @@ async fn run(
             // The replica ended long ago, and its node has deleted the logs.
             Err(AgentCallError::Refused(_)) if alloc.has_ended() => {}
             Err(error) => {
-                if !lines.send([&remark(&store, &alloc, &error)]).await {
+                if !lines.send([&unavailable_notice(&store, &alloc, &error)]).await {
                     return;
                 }
-                closed.push(Closed { alloc, position: None, again_at: Instant::now() + REOPEN_PAUSE, told: true });
+                closed.push(PendingReplica { alloc, position: None, retry_at: Instant::now() + REOPEN_PAUSE, notified: true });
             }
         }
     }
     let mut applied = store.applied();
     applied.mark_changed(); // replicas may have started while the streams were being opened
     let mut last_sent = Instant::now();
-    let mut look_at = Instant::now() + LOOK;
-    while asked.follow || !merge.is_empty() {
+    let mut poll_at = Instant::now() + POLL_INTERVAL;
+    while selection.follow || !merge.is_empty() {
         let next = tokio::select! {
             biased;
             () = lines.ended() => return,
             next = merge.next(), if !merge.is_empty() => Some(next),
-            () = tokio::time::sleep_until((last_sent + HEARTBEAT).min(look_at)), if asked.follow => None,
-            changed = applied.changed(), if asked.follow => {
+            () = tokio::time::sleep_until((last_sent + HEARTBEAT).min(poll_at)), if selection.follow => None,
+            changed = applied.changed(), if selection.follow => {
                 if changed.is_err() {
                     return;
                 }
@@ -242,7 +242,7 @@ async fn run(
             }
         };
         match next {
-            Some(Next::Lines(batch)) => {
+            Some(MergeEvent::Lines(batch)) => {
                 let records: Vec<LogRecord> = batch.into_iter().map(|(id, line)| record(&names, id, line)).collect();
                 if !lines.send(&records).await {
                     return;
@@ -250,16 +250,16 @@ async fn run(
                 last_sent = Instant::now();
                 continue;
             }
-            Some(Next::Ended(source)) => {
+            Some(MergeEvent::Ended(source)) => {
                 let state = store.state();
-                if let Some(alloc) = state.allocs.get(&source.key).filter(|alloc| asked.follow && !alloc.has_ended()) {
+                if let Some(alloc) = state.allocs.get(&source.key).filter(|alloc| selection.follow && !alloc.has_ended()) {
                     let again_at = Instant::now() + REOPEN_PAUSE;
-                    closed.push(Closed { alloc: alloc.clone(), position: source.position, again_at, told: false });
-                    look_at = look_at.min(again_at);
+                    closed.push(PendingReplica { alloc: alloc.clone(), position: source.position, retry_at: again_at, notified: false });
+                    poll_at = poll_at.min(again_at);
                 }
                 continue;
             }
-            Some(Next::Empty) | None => {}
+            Some(MergeEvent::Empty) | None => {}
         }
         if Instant::now() >= last_sent + HEARTBEAT {
             if !lines.heartbeat().await {
@@ -267,52 +267,52 @@ async fn run(
             }
             last_sent = Instant::now();
         }
-        if !asked.follow {
+        if !selection.follow {
             continue;
         }
         // Check the whole state for new replicas, streams to reopen, and whether more logs can still arrive.
         let state = store.state();
-        if !state.workloads.contains_key(&asked.key) && merge.is_empty() {
+        if !state.workloads.contains_key(&selection.key) && merge.is_empty() {
             return;
         }
         let now = Instant::now();
-        make_room(&mut names, |id| state.allocs.contains_key(id));
-        for alloc in asked.copies(&state) {
-            if names.len() < MET_MAX && !names.contains_key(&alloc.id) && !left_out.contains(&alloc.id) {
+        evict_removed(&mut names, |id| state.allocs.contains_key(id));
+        for alloc in selection.matching_replicas(&state) {
+            if names.len() < TRACKED_MAX && !names.contains_key(&alloc.id) && !left_out.contains(&alloc.id) {
                 names.insert(alloc.id, alloc.name());
-                closed.push(Closed { alloc, position: None, again_at: now, told: false });
+                closed.push(PendingReplica { alloc, position: None, retry_at: now, notified: false });
             }
         }
         let mut later = Vec::new();
         for mut copy in std::mem::take(&mut closed) {
-            if copy.again_at > now || merge.len() >= COPIES_MAX {
+            if copy.retry_at > now || merge.len() >= REPLICAS_MAX {
                 later.push(copy);
                 continue;
             }
             if !state.allocs.contains_key(&copy.alloc.id) {
                 continue;
             }
-            let mut request = asked.request(copy.alloc.id);
+            let mut request = selection.request(copy.alloc.id);
             // Resume a broken stream where it stopped. Read a new replica from the start.
             request.tail = None;
-            request.since = copy.position.map(|(at, _)| at).or(asked.since);
+            request.since = copy.position.map(|(at, _)| at).or(selection.since);
             let (alloc, result) = open(&*agents, copy.alloc, request).await;
             match result {
                 Ok(receiver) => merge.add(alloc.id, receiver, copy.position),
                 Err(error) => {
-                    if !copy.told && !lines.send([&remark(&store, &alloc, &error)]).await {
+                    if !copy.notified && !lines.send([&unavailable_notice(&store, &alloc, &error)]).await {
                         return;
                     }
                     copy.alloc = alloc;
-                    copy.told = true;
-                    copy.again_at = Instant::now() + REOPEN_PAUSE;
+                    copy.notified = true;
+                    copy.retry_at = Instant::now() + REOPEN_PAUSE;
                     later.push(copy);
                 }
             }
         }
         closed = later;
-        let next_try = closed.iter().map(|copy| copy.again_at).min();
-        look_at = next_try.unwrap_or(now + LOOK).min(now + LOOK).max(now + Duration::from_millis(50));
+        let next_try = closed.iter().map(|copy| copy.retry_at).min();
+        poll_at = next_try.unwrap_or(now + POLL_INTERVAL).min(now + POLL_INTERVAL).max(now + Duration::from_millis(50));
     }
 }
 
@@ -325,8 +325,13 @@ fn record(names: &BTreeMap<AllocId, String>, id: AllocId, line: LogLine) -> LogR
     }
 }
 
-fn remark(store: &Store, alloc: &Alloc, error: &AgentCallError) -> LogRecord {
-    LogRecord { at: store.env.clock.now(), copy: alloc.name(), stream: REMARK.into(), text: format!("output not available: {error}") }
+fn unavailable_notice(store: &Store, alloc: &Alloc, error: &AgentCallError) -> LogRecord {
+    LogRecord {
+        at: store.env.clock.now(),
+        copy: alloc.name(),
+        stream: NOTICE_STREAM.into(),
+        text: format!("output not available: {error}"),
+    }
 }
 
 #[cfg(test)]
@@ -338,25 +343,25 @@ mod tests {
     }
 
     #[test]
-    fn what_runs_is_read_however_much_has_ended() {
+    fn running_replicas_are_never_left_out() {
         // Each slot keeps two records of ended replicas, so 100 replicas have 300 records after two deployments.
-        let oldest: BTreeSet<AllocId> = (0..300 - COPIES_MAX).map(id).collect();
-        assert_eq!(too_many((0..300).map(|n| (id(n), n < 200))), oldest);
-        assert!(too_many((0..COPIES_MAX).map(|n| (id(n), true))).is_empty(), "there is room for all");
-        assert!(too_many((0..300).map(|n| (id(n), false))).is_empty(), "none of those that run");
+        let oldest: BTreeSet<AllocId> = (0..300 - REPLICAS_MAX).map(id).collect();
+        assert_eq!(excess_replicas((0..300).map(|n| (id(n), n < 200))), oldest);
+        assert!(excess_replicas((0..REPLICAS_MAX).map(|n| (id(n), true))).is_empty(), "there is room for all");
+        assert!(excess_replicas((0..300).map(|n| (id(n), false))).is_empty(), "none of those that run");
     }
 
     #[test]
-    fn who_follows_for_long_still_meets_new_copies() {
-        let mut met: BTreeMap<_, _> = (0..MET_MAX).map(|n| (id(n), String::new())).collect();
-        make_room(&mut met, |copy| *copy >= id(1000));
-        assert_eq!(met.len(), MET_MAX - 1000);
-        make_room(&mut met, |_| false);
-        assert_eq!(met.len(), MET_MAX - 1000, "nobody goes while there is room");
+    fn long_follow_still_tracks_new_replicas() {
+        let mut tracked: BTreeMap<_, _> = (0..TRACKED_MAX).map(|n| (id(n), String::new())).collect();
+        evict_removed(&mut tracked, |copy| *copy >= id(1000));
+        assert_eq!(tracked.len(), TRACKED_MAX - 1000);
+        evict_removed(&mut tracked, |_| false);
+        assert_eq!(tracked.len(), TRACKED_MAX - 1000, "nobody goes while there is room");
     }
 
     #[test]
-    fn since_is_a_time_or_a_span() {
+    fn since_accepts_a_timestamp_or_a_duration() {
         let now = Timestamp(1_000_000_000_000);
         assert!(matches!(parse_since("10m", now), Ok(at) if at == now - Span::secs(600)));
         assert!(matches!(parse_since("1970-01-01T00:00:05Z", now), Ok(Timestamp(5000))));

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 pub(crate) struct Source<K> {
     pub key: K,
     receiver: Option<mpsc::Receiver<LogChunk>>,
-    waiting: VecDeque<LogLine>,
+    buffered: VecDeque<LogLine>,
     /// Timestamp of the last emitted line, and the number of lines emitted with that timestamp. A broken stream resumes
     /// from here.
     pub position: Option<(Timestamp, u32)>,
@@ -26,7 +26,7 @@ pub(crate) struct Source<K> {
 }
 
 /// The result of [`LogMerger::next`].
-pub(crate) enum Next<K> {
+pub(crate) enum MergeEvent<K> {
     Lines(Vec<(K, LogLine)>),
     /// A stream has ended and was removed from the merge.
     Ended(Source<K>),
@@ -37,17 +37,17 @@ pub(crate) enum Next<K> {
 /// Maximum number of lines emitted at once.
 const BATCH: usize = 256;
 
-pub(crate) struct Merge<K> {
+pub(crate) struct LogMerger<K> {
     sources: Vec<Source<K>>,
     /// Maximum time that a silent stream may delay the others.
-    patience: Duration,
+    max_delay: Duration,
     /// Time at which buffered lines started waiting for a silent stream.
     held_since: Option<Instant>,
 }
 
-impl<K: Copy> Merge<K> {
+impl<K: Copy> LogMerger<K> {
     pub fn new(patience: Duration) -> Self {
-        Merge { sources: Vec::new(), patience, held_since: None }
+        LogMerger { sources: Vec::new(), max_delay: patience, held_since: None }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -60,34 +60,34 @@ impl<K: Copy> Merge<K> {
 
     /// Adds a stream. Pass the `position` of an earlier stream from the same source to skip the lines already emitted.
     pub fn add(&mut self, key: K, receiver: mpsc::Receiver<LogChunk>, position: Option<(Timestamp, u32)>) {
-        self.sources.push(Source { key, receiver: Some(receiver), waiting: VecDeque::new(), position, skip: position });
+        self.sources.push(Source { key, receiver: Some(receiver), buffered: VecDeque::new(), position, skip: position });
     }
 
     /// Returns the next lines in order. Cancel-safe: lines stay buffered until they are returned.
-    pub async fn next(&mut self) -> Next<K> {
+    pub async fn next(&mut self) -> MergeEvent<K> {
         loop {
             self.fill_ready();
-            if let Some(ended) = self.sources.iter().position(|source| source.receiver.is_none() && source.waiting.is_empty()) {
-                return Next::Ended(self.sources.swap_remove(ended));
+            if let Some(ended) = self.sources.iter().position(|source| source.receiver.is_none() && source.buffered.is_empty()) {
+                return MergeEvent::Ended(self.sources.swap_remove(ended));
             }
             if self.sources.is_empty() {
-                return Next::Empty;
+                return MergeEvent::Empty;
             }
-            let silent = self.sources.iter().any(|source| source.waiting.is_empty());
-            let holding = self.sources.iter().any(|source| !source.waiting.is_empty());
+            let silent = self.sources.iter().any(|source| source.buffered.is_empty());
+            let holding = self.sources.iter().any(|source| !source.buffered.is_empty());
             if !silent {
                 self.held_since = None;
-                return Next::Lines(self.take(false));
+                return MergeEvent::Lines(self.take(false));
             }
             if !holding {
                 self.held_since = None;
                 self.receive().await;
                 continue;
             }
-            let until = *self.held_since.get_or_insert_with(Instant::now) + self.patience;
+            let until = *self.held_since.get_or_insert_with(Instant::now) + self.max_delay;
             if tokio::time::timeout_at(until, self.receive()).await.is_err() {
                 self.held_since = None;
-                return Next::Lines(self.take(true));
+                return MergeEvent::Lines(self.take(true));
             }
         }
     }
@@ -96,16 +96,16 @@ impl<K: Copy> Merge<K> {
     fn take(&mut self, late: bool) -> Vec<(K, LogLine)> {
         let mut lines = Vec::new();
         while lines.len() < BATCH {
-            let heads = self.sources.iter_mut().filter(|source| !source.waiting.is_empty());
+            let heads = self.sources.iter_mut().filter(|source| !source.buffered.is_empty());
             // Ties go to the first stream, which keeps the order stable within one timestamp.
-            let Some(source) = heads.min_by_key(|source| source.waiting.front().map(|line| line.at)) else { break };
-            let Some(line) = source.waiting.pop_front() else { break };
+            let Some(source) = heads.min_by_key(|source| source.buffered.front().map(|line| line.at)) else { break };
+            let Some(line) = source.buffered.pop_front() else { break };
             source.position = Some(match source.position {
                 Some((at, count)) if at == line.at => (at, count.saturating_add(1)),
                 _ => (line.at, 1),
             });
             lines.push((source.key, line));
-            if source.waiting.is_empty() && !late && source.receiver.is_some() {
+            if source.buffered.is_empty() && !late && source.receiver.is_some() {
                 break; // this stream's next line may precede those of the others
             }
         }
@@ -114,7 +114,7 @@ impl<K: Copy> Merge<K> {
 
     fn fill_ready(&mut self) {
         for source in &mut self.sources {
-            while source.waiting.is_empty() {
+            while source.buffered.is_empty() {
                 let Some(receiver) = &mut source.receiver else { break };
                 match receiver.try_recv() {
                     Ok(chunk) => source.put(chunk),
@@ -129,7 +129,7 @@ impl<K: Copy> Merge<K> {
     async fn receive(&mut self) {
         poll_fn(|cx| {
             let mut progress = false;
-            for source in self.sources.iter_mut().filter(|source| source.waiting.is_empty()) {
+            for source in self.sources.iter_mut().filter(|source| source.buffered.is_empty()) {
                 let Some(receiver) = &mut source.receiver else { continue };
                 match receiver.poll_recv(cx) {
                     Poll::Ready(Some(chunk)) => source.put(chunk),
@@ -157,7 +157,7 @@ impl<K> Source<K> {
                 }
                 self.skip = None;
             }
-            self.waiting.push_back(line);
+            self.buffered.push_back(line);
         }
     }
 }
@@ -175,20 +175,20 @@ mod tests {
         to.send(LogChunk { lines: times.iter().map(|at| line(*at, &at.to_string())).collect() }).await.unwrap();
     }
 
-    async fn all(merge: &mut Merge<u8>) -> Vec<(u8, u64)> {
+    async fn all(merge: &mut LogMerger<u8>) -> Vec<(u8, u64)> {
         let mut seen = Vec::new();
         loop {
             match merge.next().await {
-                Next::Lines(lines) => seen.extend(lines.iter().map(|(key, line)| (*key, line.at.0))),
-                Next::Ended(_) => {}
-                Next::Empty => return seen,
+                MergeEvent::Lines(lines) => seen.extend(lines.iter().map(|(key, line)| (*key, line.at.0))),
+                MergeEvent::Ended(_) => {}
+                MergeEvent::Empty => return seen,
             }
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn ended_streams_merge_in_exact_order() {
-        let mut merge = Merge::new(Duration::from_secs(5));
+        let mut merge = LogMerger::new(Duration::from_secs(5));
         let (a, ra) = mpsc::channel(8);
         let (b, rb) = mpsc::channel(8);
         merge.add(0, ra, None);
@@ -201,21 +201,21 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_stream_holds_the_others_back_for_a_while_only() {
-        let mut merge = Merge::new(Duration::from_millis(250));
+    async fn silent_stream_delays_others_for_a_limited_time() {
+        let mut merge = LogMerger::new(Duration::from_millis(250));
         let (a, ra) = mpsc::channel(8);
         let (_silent, rb) = mpsc::channel(8);
         merge.add(0, ra, None);
         merge.add(1, rb, None);
         send(&a, &[1, 2]).await;
         let began = Instant::now();
-        assert!(matches!(merge.next().await, Next::Lines(lines) if lines.len() == 2));
+        assert!(matches!(merge.next().await, MergeEvent::Lines(lines) if lines.len() == 2));
         assert!(began.elapsed() >= Duration::from_millis(250) && began.elapsed() < Duration::from_secs(1));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stream_that_broke_goes_on_without_gap_or_repeat() {
-        let mut merge = Merge::new(Duration::from_millis(250));
+    async fn broken_stream_resumes_without_gaps_or_duplicates() {
+        let mut merge = LogMerger::new(Duration::from_millis(250));
         let (a, ra) = mpsc::channel(8);
         merge.add(0, ra, None);
         send(&a, &[1, 5, 5]).await;
@@ -223,9 +223,9 @@ mod tests {
         let mut seen = 0;
         let position = loop {
             match merge.next().await {
-                Next::Lines(lines) => seen += lines.len(),
-                Next::Ended(source) => break source.position,
-                Next::Empty => unreachable!(),
+                MergeEvent::Lines(lines) => seen += lines.len(),
+                MergeEvent::Ended(source) => break source.position,
+                MergeEvent::Empty => unreachable!(),
             }
         };
         assert_eq!((seen, position), (3, Some((Timestamp(5), 2))));

@@ -6,32 +6,32 @@
 //! does, and the core crate renders the views.
 
 mod access;
-mod address;
+mod allowed_hosts;
 mod analytics;
+mod client_ip;
 mod compress;
+mod concurrency_limit;
 mod console;
 mod context;
 #[cfg(test)]
 mod contract;
 mod filter;
-mod gate;
-mod host;
 mod idempotency;
 mod json;
-mod leaf;
+mod list_options;
 mod logs;
 mod merge;
+mod middleware;
 mod ndjson;
 pub mod openapi;
 mod paging;
-mod part;
-mod places;
+mod preconditions;
 pub mod problem;
-mod rates;
-mod revision;
+mod projection;
+mod rate_limit;
 pub mod routes;
 pub mod server;
-mod shape;
+mod sort_key;
 pub mod stream;
 pub mod v1;
 mod watch;
@@ -39,7 +39,7 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
-use optimus_common::Network;
+use optimus_common::Cidr;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -60,11 +60,11 @@ use crate::join_tokens::JoinTokens;
 use crate::metrics::Metrics;
 use crate::sources::Sources;
 use crate::store::Store;
-use crate::webhooks::Sender;
+use crate::webhooks::WebhookSender;
+use allowed_hosts::AllowedHosts;
 use analytics::Analytics;
-use host::AllowedHosts;
-use places::Places;
-use rates::Rates;
+use concurrency_limit::ConcurrencyLimiter;
+use rate_limit::RateLimiter;
 use stream::{Hub, Streams};
 
 /// Maximum number of requests in flight; further ones get 503. One user may hold half of them.
@@ -115,8 +115,8 @@ impl Default for Limits {
             handshake: server::HANDSHAKE_TIMEOUT,
             header: server::HEADER_TIMEOUT,
             request: routes::REQUEST_TIMEOUT,
-            user_rate: rates::USER_RATE,
-            address_rate: rates::ADDRESS_RATE,
+            user_rate: rate_limit::USER_RATE,
+            address_rate: rate_limit::ADDRESS_RATE,
         }
     }
 }
@@ -132,7 +132,7 @@ pub struct ApiConfig {
     /// Allowed host names (or `name:port`), in addition to `localhost`, loopback and the listen addresses.
     pub allowed_hosts: Vec<String>,
     /// Proxies whose forwarding headers are trusted to identify the client.
-    pub trusted_proxies: Vec<Network>,
+    pub trusted_proxies: Vec<Cidr>,
     pub limits: Limits,
 }
 
@@ -151,50 +151,50 @@ pub struct ApiDeps {
     /// Circuit breakers for calls to the leader and to agents.
     pub breakers: Arc<Breakers>,
     /// Sends test deliveries to webhooks.
-    pub webhooks: Sender,
+    pub webhooks: WebhookSender,
     pub sources: Option<Sources>,
 }
 
 /// State shared by all requests of one API server.
-pub(crate) struct Shared {
+pub(crate) struct ApiState {
     pub deps: ApiDeps,
     pub hosts: AllowedHosts,
-    pub proxies: Vec<Network>,
-    pub rates: Rates,
+    pub proxies: Vec<Cidr>,
+    pub rates: RateLimiter,
     pub analytics: Analytics,
-    pub in_flight: Places,
-    pub waiters: Places,
+    pub in_flight: ConcurrencyLimiter,
+    pub waiters: ConcurrencyLimiter,
     /// Permits for running exports.
     pub exports: Arc<Semaphore>,
     pub streams: Streams,
     /// Audit entries that have no accompanying state change.
-    pub notes: access::Notes,
+    pub audit_buffer: access::AuditBuffer,
     pub limits: Limits,
     pub shutdown: CancellationToken,
 }
 
-impl Shared {
+impl ApiState {
     fn new(
         mut deps: ApiDeps,
         hosts: AllowedHosts,
-        proxies: Vec<Network>,
+        proxies: Vec<Cidr>,
         limits: Limits,
         shutdown: CancellationToken,
     ) -> Result<Self, prometheus::Error> {
         deps.breakers.register(deps.metrics.registry())?;
         deps.store = breakers::guarded(&deps.store, deps.breakers.clone());
         let hub = Arc::new(Hub::new(deps.store.clone(), deps.agents.clone(), deps.metrics.registry())?);
-        Ok(Shared {
+        Ok(ApiState {
             deps,
             hosts,
             proxies,
-            rates: Rates::new(limits.user_rate, limits.address_rate),
+            rates: RateLimiter::new(limits.user_rate, limits.address_rate),
             analytics: Analytics::default(),
             streams: Streams::new(hub, limits.streams, limits.streams_per_user),
-            in_flight: Places::halved("requests", limits.in_flight),
-            waiters: Places::halved("long polls and streams", limits.waiters),
+            in_flight: ConcurrencyLimiter::with_half_per_user("requests", limits.in_flight),
+            waiters: ConcurrencyLimiter::with_half_per_user("long polls and streams", limits.waiters),
             exports: Arc::new(Semaphore::new(EXPORTS_MAX)),
-            notes: access::Notes::default(),
+            audit_buffer: access::AuditBuffer::default(),
             limits,
             shutdown,
         })

@@ -14,8 +14,8 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::access;
+use super::concurrency_limit::Permit;
 use super::context::Ctx;
-use super::places::Place;
 
 pub const NDJSON: &str = "application/x-ndjson";
 /// A blank line is sent after this much silence.
@@ -24,17 +24,17 @@ pub const HEARTBEAT: Duration = Duration::from_secs(10);
 const QUEUE: usize = 16;
 
 /// The writing end of an NDJSON stream. Writes wait for the reader, and return `false` if it has disconnected.
-pub(crate) struct Lines {
+pub(crate) struct NdjsonWriter {
     queue: mpsc::Sender<Bytes>,
     /// Cancelled when the server shuts down. Unbounded streams must then end.
     pub shutdown: CancellationToken,
-    _place: Place,
+    _permit: Permit,
 }
 
-impl Lines {
+impl NdjsonWriter {
     /// Creates a writer for a stream that is not an HTTP response of its own.
-    pub fn new(queue: mpsc::Sender<Bytes>, shutdown: CancellationToken, place: Place) -> Self {
-        Lines { queue, shutdown, _place: place }
+    pub fn new(queue: mpsc::Sender<Bytes>, shutdown: CancellationToken, permit: Permit) -> Self {
+        NdjsonWriter { queue, shutdown, _permit: permit }
     }
 
     /// Sends the values as one chunk, one line per value.
@@ -65,14 +65,14 @@ impl Lines {
 
 /// Responds with the stream that `write` produces. The task runs until it finishes or the reader disconnects. `write`
 /// must watch [`NdjsonWriter::ended`].
-pub(crate) fn respond<F, Fut>(ctx: &Ctx, index: u64, place: Place, write: F) -> Response
+pub(crate) fn respond<F, Fut>(ctx: &Ctx, index: u64, permit: Permit, write: F) -> Response
 where
-    F: FnOnce(Lines) -> Fut,
+    F: FnOnce(NdjsonWriter) -> Fut,
     Fut: Future<Output = ()> + Send + 'static,
 {
     let (queue, pieces) = mpsc::channel(QUEUE);
-    let lines = write(Lines { queue, shutdown: ctx.shared.shutdown.clone(), _place: place });
-    let revoked = access::revoked(ctx.shared.clone(), ctx.admitted.clone());
+    let lines = write(NdjsonWriter { queue, shutdown: ctx.shared.shutdown.clone(), _permit: permit });
+    let revoked = access::wait_until_revoked(ctx.shared.clone(), ctx.authorized.clone());
     let task = async {
         // End the stream when access is revoked or changes. The client must send a new request.
         tokio::select! {
@@ -95,6 +95,6 @@ where
     });
     let mut response = Response::new(Body::from_stream(body));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(NDJSON));
-    ctx.mark(&mut response, index);
+    ctx.add_state_headers(&mut response, index);
     response
 }

@@ -19,15 +19,15 @@ use optimus_common::api::v1::{FieldError, Problem};
 
 use super::context::Consistency;
 use super::problem::PROBLEM_JSON;
-use super::routes::{Patience, Route, find, split_verb, table};
+use super::routes::{Route, TimeoutClass, find, split_verb, table};
 use super::v1::patch::MERGE_PATCH;
 use crate::auth::Permission;
 
 /// The latest API version. All versions are served side by side.
-pub const NEWEST: u8 = 2;
+pub const LATEST_VERSION: u8 = 2;
 
 /// Prefix of a schema reference in the document.
-pub(crate) const SCHEMAS: &str = "#/components/schemas/";
+pub(crate) const SCHEMA_REF_PREFIX: &str = "#/components/schemas/";
 
 /// Name of the security scheme.
 const BEARER: &str = "bearer";
@@ -42,7 +42,7 @@ pub fn document(version: u8) -> OpenApi {
         (route.schemas)(&mut schemas);
         components.schemas.extend(schemas.drain(..));
         let Some(path) = route.path_in(version) else { continue };
-        paths.add_path_operation(path, vec![http_method(route)], describe(route, version));
+        paths.add_path_operation(path, vec![http_method(route)], complete_operation(route, version));
     }
     components.schemas.insert(Problem::name().into_owned(), Problem::schema());
     components.schemas.insert(FieldError::name().into_owned(), FieldError::schema());
@@ -65,20 +65,20 @@ pub fn document(version: u8) -> OpenApi {
 /// Serializes the document in the form that is served and checked in.
 pub fn document_json(version: u8) -> Bytes {
     let mut document = serde_json::to_value(document(version)).expect("the document holds strings and numbers only");
-    say_bounds(&mut document);
+    add_unsigned_bounds(&mut document);
     let mut text = serde_json::to_string_pretty(&document).expect("the document holds strings and numbers only");
     text.push('\n');
     text.into()
 }
 
 /// Returns the serialized document for a version, building it on first use.
-pub fn served(version: u8) -> Bytes {
-    static MADE: [OnceLock<Bytes>; NEWEST as usize] = [const { OnceLock::new() }; NEWEST as usize];
+pub fn cached_document(version: u8) -> Bytes {
+    static MADE: [OnceLock<Bytes>; LATEST_VERSION as usize] = [const { OnceLock::new() }; LATEST_VERSION as usize];
     MADE[usize::from(version) - 1].get_or_init(|| document_json(version)).clone()
 }
 
 /// Adds a `maximum` to unsigned integers, because OpenAPI has no unsigned formats.
-fn say_bounds(schema: &mut Value) {
+fn add_unsigned_bounds(schema: &mut Value) {
     match schema {
         Value::Object(map) => {
             let most = match map.get("format").and_then(Value::as_str) {
@@ -91,9 +91,9 @@ fn say_bounds(schema: &mut Value) {
                 map.remove("format");
                 map.entry("maximum").or_insert_with(|| most.into());
             }
-            map.values_mut().for_each(say_bounds);
+            map.values_mut().for_each(add_unsigned_bounds);
         }
-        Value::Array(items) => items.iter_mut().for_each(say_bounds),
+        Value::Array(items) => items.iter_mut().for_each(add_unsigned_bounds),
         _ => {}
     }
 }
@@ -109,7 +109,7 @@ fn http_method(route: &Route) -> HttpMethod {
 }
 
 /// Adds the parameters, responses and headers common to all operations, so that no handler can omit them.
-fn describe(route: &Route, version: u8) -> Operation {
+fn complete_operation(route: &Route, version: u8) -> Operation {
     let mut operation = route.operation.clone();
     operation.extensions = Some(ExtensionsBuilder::new().add("x-permission", route.permission.as_str()).build());
     operation.security = Some(match route.permission {
@@ -129,8 +129,8 @@ fn describe(route: &Route, version: u8) -> Operation {
         }
     }
     if is_list(route) {
-        let waiting = WAITING.into_iter().filter(|_| route.patience == Patience::Plain);
-        for (name, about) in LISTS.into_iter().chain(waiting) {
+        let waiting = LONG_POLL_PARAMETERS.into_iter().filter(|_| route.timeout == TimeoutClass::Plain);
+        for (name, about) in LIST_PARAMETERS.into_iter().chain(waiting) {
             let text = ObjectBuilder::new().schema_type(if name == "index" { Type::Integer } else { Type::String });
             let parameter = ParameterBuilder::new().name(name).parameter_in(ParameterIn::Query).required(Required::False);
             parameters.push(RefOr::T(parameter.description(Some(about)).schema(Some(text)).build()));
@@ -143,13 +143,13 @@ fn describe(route: &Route, version: u8) -> Operation {
         let body = RequestBodyBuilder::new().content(MERGE_PATCH, content).required(Some(Required::True)).build();
         operation.request_body = Some(RefOr::T(body));
     }
-    if replaces(route) && (route.path.ends_with('}') || find(&http::Method::GET, route.path).is_some_and(|read| !is_list(read))) {
+    if modifies_existing(route) && (route.path.ends_with('}') || find(&http::Method::GET, route.path).is_some_and(|read| !is_list(read))) {
         let about = "The ETag of the object as you saw it, or `*`: the change is refused (412) if it is another one now.";
         let text = ObjectBuilder::new().schema_type(Type::String);
         let parameter = ParameterBuilder::new().name("If-Match").parameter_in(ParameterIn::Header).required(Required::False);
         parameters.push(RefOr::T(parameter.description(Some(about)).schema(Some(text)).build()));
     }
-    if route.method != http::Method::GET && !ONCE.contains(&route.path) {
+    if route.method != http::Method::GET && !NON_IDEMPOTENT_PATHS.contains(&route.path) {
         let key = ParameterBuilder::new()
             .name("Idempotency-Key")
             .parameter_in(ParameterIn::Header)
@@ -162,7 +162,7 @@ fn describe(route: &Route, version: u8) -> Operation {
     if route.successor().is_some() {
         operation.deprecated = Some(utoipa::openapi::Deprecated::True);
     }
-    for (status, response) in errors(route, version) {
+    for (status, response) in error_responses(route, version) {
         operation.responses.responses.entry(status.to_owned()).or_insert(RefOr::T(response));
     }
     for response in operation.responses.responses.values_mut() {
@@ -177,20 +177,20 @@ fn describe(route: &Route, version: u8) -> Operation {
 }
 
 /// Parameters that every list accepts.
-const LISTS: [(&str, &str); 3] = [
+const LIST_PARAMETERS: [(&str, &str); 3] = [
     ("filter", "Only items of which this is so (AIP-160): `phase = \"degraded\" AND spec.labels.team = \"web\"`."),
     ("order_by", "`field` or `field desc`, with commas between. Default: the order told above."),
     ("fields", "Only these fields of each item, with commas between: `workload,phase,deployment.phase`."),
 ];
 
 /// Long-poll parameters for lists that do not declare their own.
-const WAITING: [(&str, &str); 2] = [
+const LONG_POLL_PARAMETERS: [(&str, &str); 2] = [
     ("index", "Answer when the page is another than it was at this state index; or send `If-None-Match`."),
     ("wait", "How long to wait for it: default 30 s, at most 60 s."),
 ];
 
 /// Routes that produce a new result on every call, so an idempotency key has no effect.
-const ONCE: [&str; 9] = [
+const NON_IDEMPOTENT_PATHS: [&str; 9] = [
     "/v1/join-tokens",
     "/v1/login-codes",
     "/v1/sessions",
@@ -203,28 +203,28 @@ const ONCE: [&str; 9] = [
 ];
 
 /// Returns whether the route modifies or removes an existing object.
-fn replaces(route: &Route) -> bool {
+fn modifies_existing(route: &Route) -> bool {
     matches!(route.method, http::Method::PUT | http::Method::PATCH | http::Method::DELETE)
 }
 
 /// Returns the name of the route's page schema, if the route is a paginated list.
-pub(crate) fn page_of(route: &Route) -> Option<&str> {
+pub(crate) fn page_schema_name(route: &Route) -> Option<&str> {
     let Some(RefOr::T(response)) = route.operation.responses.responses.get("200") else { return None };
     let Some(RefOr::T(content)) = response.content.get("application/json") else { return None };
     let Some(RefOr::Ref(page)) = &content.schema else { return None };
-    page.ref_location.strip_prefix(SCHEMAS).filter(|name| name.starts_with("Page_"))
+    page.ref_location.strip_prefix(SCHEMA_REF_PREFIX).filter(|name| name.starts_with("Page_"))
 }
 
 /// Returns whether the route is a paginated list.
 fn is_list(route: &Route) -> bool {
-    page_of(route).is_some()
+    page_schema_name(route).is_some()
 }
 
 fn path_parameters(path: &str) -> Vec<&str> {
     split_verb(path).0.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}')).collect()
 }
 
-fn errors(route: &Route, version: u8) -> Vec<(&'static str, Response)> {
+fn error_responses(route: &Route, version: u8) -> Vec<(&'static str, Response)> {
     let mut errors = vec![
         ("400", "The request is malformed."),
         ("403", "The host, the origin or the credential does not allow it."),
@@ -250,21 +250,24 @@ fn errors(route: &Route, version: u8) -> Vec<(&'static str, Response)> {
     if route.method != http::Method::GET {
         errors.push(("409", "The state does not allow it."));
         errors.push(("412", "The object is not as `If-Match` says."));
-        if version >= 2 && replaces(route) {
+        if version >= 2 && modifies_existing(route) {
             errors.push(("428", "The request says neither `If-Match` nor `If-None-Match`."));
         }
         errors.push(("413", "The body is too large."));
         errors.push(("415", "The body is not JSON."));
         errors.push(("422", "The body breaks a rule, or the Idempotency-Key was used for another request."));
     }
-    errors.into_iter().map(|(status, what)| (status, if what.is_empty() { unmodified() } else { problem(what) })).collect()
+    errors
+        .into_iter()
+        .map(|(status, what)| (status, if what.is_empty() { not_modified_response() } else { problem_response(what) }))
+        .collect()
 }
 
-fn unmodified() -> Response {
+fn not_modified_response() -> Response {
     ResponseBuilder::new().description("As `If-None-Match` says you have it.").build()
 }
 
-fn problem(what: &str) -> Response {
+fn problem_response(what: &str) -> Response {
     let content = ContentBuilder::new().schema(Some(Ref::from_schema_name(Problem::name()))).build();
     ResponseBuilder::new().description(what).content(PROBLEM_JSON, content).build()
 }
@@ -275,8 +278,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_checked_in_document_is_the_one_served() {
-        for version in 1..=NEWEST {
+    fn checked_in_document_is_up_to_date() {
+        for version in 1..=LATEST_VERSION {
             let name = format!("docs/reference/openapi-v{version}.json");
             let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(&name);
             let document = document_json(version);
@@ -308,7 +311,7 @@ mod tests {
 
     /// With duplicate names, the last schema would replace the other. Use `#[schema(as = Other)]` to rename one.
     #[test]
-    fn no_two_types_have_one_name() {
+    fn schema_names_are_unique() {
         let described = serde_json::to_value(document(1)).unwrap()["components"]["schemas"].take();
         let mut schemas = Vec::new();
         for route in table() {
@@ -320,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn every_reference_leads_somewhere() {
+    fn every_schema_reference_resolves() {
         fn walk(value: &serde_json::Value, root: &serde_json::Value) {
             match value {
                 serde_json::Value::Object(map) => {

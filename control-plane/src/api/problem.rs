@@ -10,9 +10,9 @@ use http::{HeaderValue, StatusCode};
 use optimus_common::Span;
 use optimus_common::api::v1::{FieldError, Problem};
 use optimus_common::reason::{Code, code};
-use optimus_core::state::command::Refusal;
+use optimus_core::state::command::CommandError;
 
-use super::gate::Trace;
+use super::middleware::RequestTrace;
 use crate::agent_calls::AgentCallError;
 use crate::auth::oidc::ProviderError;
 use crate::auth::{AuthError, LoginError, Permission};
@@ -30,11 +30,11 @@ pub const RETRY_DEFAULT: Duration = Duration::from_secs(1);
 
 /// An error that will be sent as a [`Problem`]. The request id is added when the response is built.
 #[derive(Debug, Clone)]
-pub struct ApiError(Box<Fault>);
+pub struct ApiError(Box<ApiErrorInner>);
 
 /// The contents of an [`ApiError`]. Boxed to keep results small on the success path.
 #[derive(Debug, Clone)]
-pub struct Fault {
+pub struct ApiErrorInner {
     pub status: StatusCode,
     pub code: Code,
     pub detail: String,
@@ -47,14 +47,14 @@ pub struct Fault {
     /// The `Upgrade` header of a 426 response.
     pub upgrade: Option<&'static str>,
     /// Name of the rate limit policy that was exceeded.
-    pub violated: Option<&'static str>,
+    pub violated_policy: Option<&'static str>,
 }
 
 impl ApiError {
     pub fn new(status: StatusCode, code: Code, detail: impl Into<String>) -> Self {
         let detail = detail.into();
         let (hint, errors, retry_after, allow, upgrade, violated) = (None, Vec::new(), None, None, None, None);
-        ApiError(Box::new(Fault { status, code, detail, hint, errors, retry_after, allow, upgrade, violated }))
+        ApiError(Box::new(ApiErrorInner { status, code, detail, hint, errors, retry_after, allow, upgrade, violated_policy: violated }))
     }
 
     pub fn bad_request(detail: impl Into<String>) -> Self {
@@ -135,7 +135,7 @@ impl ApiError {
         let retryable = matches!(self.status.as_u16(), 429 | 502 | 503 | 504);
         let docs_url = format!("{ERRORS_URI}{}", self.code.code);
         Problem {
-            kind: self.violated.map_or_else(|| docs_url.clone(), |_| QUOTA_EXCEEDED.into()),
+            kind: self.violated_policy.map_or_else(|| docs_url.clone(), |_| QUOTA_EXCEEDED.into()),
             title: self.code.title.into(),
             status: self.status.as_u16(),
             detail: self.detail.clone(),
@@ -145,13 +145,13 @@ impl ApiError {
             trace_id: None,
             hint: Some(self.hint.clone().unwrap_or_else(|| self.code.about.into())),
             docs_url,
-            violated_policies: self.violated.into_iter().map(str::to_owned).collect(),
+            violated_policies: self.violated_policy.into_iter().map(str::to_owned).collect(),
             errors: self.errors.clone(),
             retryable,
         }
     }
 
-    pub(crate) fn into_response(self, trace: &Trace) -> Response {
+    pub(crate) fn into_response(self, trace: &RequestTrace) -> Response {
         let (instance, trace_id) = (Some(trace.path.clone()), trace.trace_id.clone());
         let problem = Problem { instance, trace_id, ..self.problem(&trace.request_id) };
         let body = serde_json::to_vec(&problem).expect("a problem holds only strings and numbers");
@@ -177,13 +177,13 @@ impl ApiError {
 }
 
 impl Deref for ApiError {
-    type Target = Fault;
-    fn deref(&self) -> &Fault {
+    type Target = ApiErrorInner;
+    fn deref(&self) -> &ApiErrorInner {
         &self.0
     }
 }
 impl DerefMut for ApiError {
-    fn deref_mut(&mut self) -> &mut Fault {
+    fn deref_mut(&mut self) -> &mut ApiErrorInner {
         &mut self.0
     }
 }
@@ -208,11 +208,11 @@ impl From<ProposeError> for ApiError {
 }
 
 /// Returns a hint on how to obtain `permission`.
-fn allowed_by(permission: Permission) -> String {
+fn permission_hint(permission: Permission) -> String {
     match permission.rank() {
         Some(rank) => format!(
             "it takes a role with `{permission}` that covers this, such as {}: whoever manages access can give it; an API key may also be limited to less than its user may",
-            rank.word()
+            rank.as_str()
         ),
         None => "an API key that is limited cannot do it: log in as its user".to_owned(),
     }
@@ -229,12 +229,14 @@ impl From<AuthError> for ApiError {
             AuthError::Invalid => {
                 ApiError::unauthenticated(detail, "log in again, or take another API key: this one is mistyped, expired or revoked")
             }
-            AuthError::Elsewhere(_) => ApiError::forbidden(
+            AuthError::AddressNotAllowed(_) => ApiError::forbidden(
                 detail,
                 "`optimus access keys` shows where it is taken from; behind a proxy, servers must know it: --trust-proxy",
             ),
-            AuthError::Forbidden(permission) | AuthError::ForbiddenIn(permission, _) => ApiError::forbidden(detail, allowed_by(permission)),
-            AuthError::ForeignPage => ApiError::forbidden(
+            AuthError::Forbidden(permission) | AuthError::ForbiddenIn(permission, _) => {
+                ApiError::forbidden(detail, permission_hint(permission))
+            }
+            AuthError::MissingOrigin => ApiError::forbidden(
                 detail,
                 "browsers say by themselves from which page a request comes (Origin); a program sends an API key and no cookie",
             ),
@@ -244,7 +246,7 @@ impl From<AuthError> for ApiError {
                     "a session, token or API key that is good is taken all the same; logging in has to wait as long as `Retry-After` says";
                 ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::UNAUTHENTICATED, detail).retry(retry_after).hint(hint)
             }
-            AuthError::Unconfirmed { retry_after } => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NO_LEADER, detail)
+            AuthError::StaleState { retry_after } => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NO_LEADER, detail)
                 .retry(retry_after)
                 .hint("ask another server; on a server's own host `optimus` still works for root"),
         }
@@ -255,11 +257,11 @@ impl From<LoginError> for ApiError {
     fn from(error: LoginError) -> Self {
         let detail = error.to_string();
         match error {
-            LoginError::Wrong => ApiError::unauthenticated(
+            LoginError::WrongCredentials => ApiError::unauthenticated(
                 detail,
                 "whoever manages access sees with `optimus access users` whether there is such a user, and sets another password",
             ),
-            LoginError::Over => ApiError::unauthenticated(detail, "`optimus login`"),
+            LoginError::InvalidRefreshToken => ApiError::unauthenticated(detail, "`optimus login`"),
             LoginError::Busy => ApiError::overloaded(detail),
             LoginError::NotAdmitted => ApiError::not_found(detail),
             LoginError::Provider(error) => error.into(),
@@ -277,15 +279,17 @@ impl From<ProviderError> for ApiError {
         let detail = error.to_string();
         match error {
             ProviderError::Unknown(_) => ApiError::not_found(detail).hint("`optimus access providers` lists them"),
-            ProviderError::NotBegun => ApiError::unauthenticated(detail, "log in again"),
-            ProviderError::Refused(_) | ProviderError::Bad(_) => ApiError::unauthenticated(
+            ProviderError::NotStarted => ApiError::unauthenticated(detail, "log in again"),
+            ProviderError::Refused(_) | ProviderError::InvalidToken(_) => ApiError::unauthenticated(
                 detail,
                 "log in again; if that does not help, `optimus access providers` shows how the provider is set up",
             ),
-            ProviderError::NotLetIn(_) => {
+            ProviderError::ClaimsRejected(_) => {
                 ApiError::forbidden(detail, "whoever manages access sets with `optimus access providers` what is asked for")
             }
-            ProviderError::Away(_) => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::PROVIDER_AWAY, detail).retry(RETRY_DEFAULT),
+            ProviderError::Unavailable(_) => {
+                ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::PROVIDER_AWAY, detail).retry(RETRY_DEFAULT)
+            }
             ProviderError::Busy => ApiError::overloaded(detail),
         }
     }
@@ -296,7 +300,7 @@ impl From<AgentCallError> for ApiError {
         let detail = error.to_string();
         match error {
             AgentCallError::NotConnected => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NODE_DOWN, detail).retry(RETRY_DEFAULT),
-            AgentCallError::Silent(pause) => {
+            AgentCallError::CircuitOpen(pause) => {
                 ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NODE_DOWN, detail).retry(pause.as_duration())
             }
             AgentCallError::TimedOut => ApiError::new(StatusCode::GATEWAY_TIMEOUT, code::TIMED_OUT, detail),
@@ -305,62 +309,62 @@ impl From<AgentCallError> for ApiError {
     }
 }
 
-impl From<Refusal> for ApiError {
-    fn from(refusal: Refusal) -> Self {
+impl From<CommandError> for ApiError {
+    fn from(refusal: CommandError) -> Self {
         let detail = refusal.to_string();
         match refusal {
-            Refusal::NoSuchWorkload(_)
-            | Refusal::NoSuchNode(_)
-            | Refusal::NoSuchRelease { .. }
-            | Refusal::NoSuchQuota(_)
-            | Refusal::NoSuchEnvironment(_)
-            | Refusal::NoSuchPool(_)
-            | Refusal::NoSuchVolume(_)
-            | Refusal::NoSuchSecret(_)
-            | Refusal::NoSuchWebhook(_)
-            | Refusal::NoBackups(_) => ApiError::not_found(detail),
-            Refusal::NotAsSeen(_) => ApiError::new(StatusCode::PRECONDITION_FAILED, code::PRECONDITION_FAILED, detail),
-            Refusal::Access(refusal) if refusal.is_missing() => ApiError::not_found(detail),
-            Refusal::Access(_) => ApiError::conflict(detail),
-            Refusal::RequestReused => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::CONFLICT, detail)
+            CommandError::NoSuchWorkload(_)
+            | CommandError::NoSuchNode(_)
+            | CommandError::NoSuchRelease { .. }
+            | CommandError::NoSuchQuota(_)
+            | CommandError::NoSuchEnvironment(_)
+            | CommandError::NoSuchPool(_)
+            | CommandError::NoSuchVolume(_)
+            | CommandError::NoSuchSecret(_)
+            | CommandError::NoSuchWebhook(_)
+            | CommandError::NoBackups(_) => ApiError::not_found(detail),
+            CommandError::NotAsSeen(_) => ApiError::new(StatusCode::PRECONDITION_FAILED, code::PRECONDITION_FAILED, detail),
+            CommandError::Access(refusal) if refusal.is_not_found() => ApiError::not_found(detail),
+            CommandError::Access(_) => ApiError::conflict(detail),
+            CommandError::RequestReused => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::CONFLICT, detail)
                 .hint("an Idempotency-Key belongs to one request; take a new key for another"),
-            Refusal::KeysUsedUp => ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::RATE_LIMITED, detail)
+            CommandError::KeysUsedUp => ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::RATE_LIMITED, detail)
                 .retry(Duration::from_secs(600))
                 .hint("the answer to each is kept for 24 hours; leave the key out where a change does no harm if it is made twice"),
-            Refusal::TokenUnknown | Refusal::TokenExpired | Refusal::TokenUsedUp => {
+            CommandError::TokenUnknown | CommandError::TokenExpired | CommandError::TokenUsedUp => {
                 ApiError::new(StatusCode::FORBIDDEN, code::TOKEN_REFUSED, detail)
             }
-            Refusal::TokenRole { .. } => ApiError::new(StatusCode::FORBIDDEN, code::TOKEN_REFUSED, detail),
-            Refusal::NoSuchServer(_) | Refusal::NoSuchRun(..) => ApiError::not_found(detail),
-            Refusal::RunsFull { .. } => ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::OVERLOADED, detail).retry(RETRY_DEFAULT),
-            Refusal::RunInput(_) => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::BAD_REQUEST, detail),
-            Refusal::BeingRemoved(_)
-            | Refusal::CannotSteer { .. }
-            | Refusal::ChangedSince { .. }
-            | Refusal::TooMany { .. }
-            | Refusal::ClusterExists
-            | Refusal::TooOld { .. }
-            | Refusal::LastServer(_)
-            | Refusal::NoCluster
-            | Refusal::RotationUnderWay
-            | Refusal::NoRotation
-            | Refusal::RootKeyNotHeld(_)
-            | Refusal::RotationPastAbort
-            | Refusal::NotYet { .. }
-            | Refusal::SecretInUse { .. }
-            | Refusal::BackupUnderWay { .. }
-            | Refusal::EnvironmentInUse { .. }
-            | Refusal::EnvironmentChanged { .. }
-            | Refusal::AboveMaximum { .. }
-            | Refusal::OtherVault(_)
-            | Refusal::NotAJob(_)
-            | Refusal::Stopped(_)
-            | Refusal::RunOver(..)
-            | Refusal::NoCopies(_)
-            | Refusal::AfterCircle { .. }
-            | Refusal::ArtifactNotStored(_)
-            | Refusal::VolumeInUse { .. }
-            | Refusal::KindChanged { .. } => ApiError::conflict(detail),
+            CommandError::TokenRole { .. } => ApiError::new(StatusCode::FORBIDDEN, code::TOKEN_REFUSED, detail),
+            CommandError::NoSuchServer(_) | CommandError::NoSuchRun(..) => ApiError::not_found(detail),
+            CommandError::RunsFull { .. } => ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::OVERLOADED, detail).retry(RETRY_DEFAULT),
+            CommandError::RunInput(_) => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::BAD_REQUEST, detail),
+            CommandError::BeingRemoved(_)
+            | CommandError::CannotSteer { .. }
+            | CommandError::ChangedSince { .. }
+            | CommandError::TooMany { .. }
+            | CommandError::ClusterExists
+            | CommandError::TooOld { .. }
+            | CommandError::LastServer(_)
+            | CommandError::NoCluster
+            | CommandError::RotationUnderWay
+            | CommandError::NoRotation
+            | CommandError::RootKeyNotHeld(_)
+            | CommandError::RotationPastAbort
+            | CommandError::NotYet { .. }
+            | CommandError::SecretInUse { .. }
+            | CommandError::BackupUnderWay { .. }
+            | CommandError::EnvironmentInUse { .. }
+            | CommandError::EnvironmentChanged { .. }
+            | CommandError::AboveMaximum { .. }
+            | CommandError::OtherVault(_)
+            | CommandError::NotAJob(_)
+            | CommandError::Stopped(_)
+            | CommandError::RunOver(..)
+            | CommandError::NoCopies(_)
+            | CommandError::AfterCircle { .. }
+            | CommandError::ArtifactNotStored(_)
+            | CommandError::VolumeInUse { .. }
+            | CommandError::KindChanged { .. } => ApiError::conflict(detail),
         }
     }
 }
@@ -372,18 +376,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_is_turned_away_is_told_what_helps_in_their_case() {
+    fn each_auth_error_has_its_own_hint() {
         let retry_after = RETRY_DEFAULT;
         let by_credential = [
             AuthError::Missing,
             AuthError::Invalid,
             AuthError::Throttled { retry_after },
-            AuthError::ForeignPage,
-            AuthError::Elsewhere(IpAddr::from([192, 0, 2, 1])),
+            AuthError::MissingOrigin,
+            AuthError::AddressNotAllowed(IpAddr::from([192, 0, 2, 1])),
             AuthError::Forbidden(Permission::NodesAdmin),
             AuthError::Forbidden(Permission::Own),
         ];
-        let by_login = [LoginError::Wrong, LoginError::Over, LoginError::Provider(ProviderError::NotBegun)];
+        let by_login = [LoginError::WrongCredentials, LoginError::InvalidRefreshToken, LoginError::Provider(ProviderError::NotStarted)];
         let errors: Vec<ApiError> = by_credential.into_iter().map(Into::into).chain(by_login.into_iter().map(Into::into)).collect();
         let hints: std::collections::BTreeSet<&str> = errors.iter().filter_map(|error| error.hint.as_deref()).collect();
         assert_eq!(hints.len(), errors.len(), "two cases with one hint, or none: {hints:?}");

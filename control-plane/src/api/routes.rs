@@ -19,23 +19,23 @@ use utoipa::openapi::RefOr;
 use utoipa::openapi::path::{HttpMethod, Operation};
 use utoipa::openapi::schema::Schema;
 
-use super::Shared;
+use super::ApiState;
 use super::context::Ctx;
-use super::gate::{Trace, shown};
 use super::idempotency::IDEMPOTENCY_KEY;
-use super::openapi::NEWEST;
+use super::list_options::{ItemSchema, ListOptions};
+use super::middleware::{RequestTrace, truncate_path};
+use super::openapi::LATEST_VERSION;
 use super::problem::ApiError;
-use super::rates::Who;
-use super::shape::{Fields, Shape};
+use super::rate_limit::RateLimitKey;
 use super::{access, compress, console, idempotency, logs, stream, v1, watch};
-use crate::auth::{self, By, Permission};
+use crate::auth::{self, AuthMethod, Permission};
 
 /// A route handler. It runs after the permission check.
 pub(crate) type Handler = fn(Ctx) -> Pin<Box<dyn Future<Output = Result<Response, ApiError>> + Send>>;
 
 /// Selects the time limit for a handler to start its response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Patience {
+pub enum TimeoutClass {
     /// [`REQUEST_TIMEOUT`].
     Plain,
     /// Supports long polling, which adds up to [`super::watch::WAIT_MAX`].
@@ -45,18 +45,18 @@ pub enum Patience {
 /// Time limit for a handler to start its response.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-impl Patience {
+impl TimeoutClass {
     fn limit(self, request: Duration) -> Duration {
         match self {
-            Patience::Plain => request,
-            Patience::Waits => request + super::watch::WAIT_MAX,
+            TimeoutClass::Plain => request,
+            TimeoutClass::Waits => request + super::watch::WAIT_MAX,
         }
     }
 }
 
 /// Determines the scope in which a route's permission is checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum ScopeSource {
     /// The project and environment in the path, or the whole cluster if the path has neither.
     Path,
     /// Each row's own scope. The handler returns or accepts only rows that the principal may access.
@@ -69,33 +69,33 @@ pub struct Route {
     /// The documented path, such as `/v1/projects/{project}/envs/{env}/workloads/{workload}:scale`.
     pub path: &'static str,
     /// The paths in later API versions that have this route, starting with v2.
-    pub later: Vec<&'static str>,
+    pub later_paths: Vec<&'static str>,
     pub permission: Permission,
-    pub patience: Patience,
-    pub place: Place,
+    pub timeout: TimeoutClass,
+    pub scope_source: ScopeSource,
     pub(crate) handler: Handler,
     pub(crate) operation: Operation,
     /// Collects the schemas that the route refers to, directly or indirectly. They are not kept in memory, because
     /// those of all routes take 100 MB.
     pub(crate) schemas: fn(&mut Vec<(String, RefOr<Schema>)>),
     /// The fields of the list's items, computed when a request first needs them.
-    pub(crate) fields: OnceLock<Option<Fields>>,
+    pub(crate) fields: OnceLock<Option<ItemSchema>>,
 }
 
 macro_rules! route {
-    ($($module:ident)::+ => $handler:ident, $permission:ident, $patience:ident) => {
-        route!($($module)::+ => $handler, $permission, $patience, Path)
+    ($($module:ident)::+ => $handler:ident, $permission:ident, $timeout:ident) => {
+        route!($($module)::+ => $handler, $permission, $timeout, Path)
     };
-    ($($module:ident)::+ => $handler:ident, $permission:ident, $patience:ident, $place:ident) => {
+    ($($module:ident)::+ => $handler:ident, $permission:ident, $timeout:ident, $scope_source:ident) => {
         utoipa_axum::paste! {{
             type Documented = $($module)::+::[<__path_ $handler>];
             Route {
                 method: method(&<Documented as utoipa::Path>::methods()),
                 path: <Documented as utoipa::Path>::path().leak(),
-                later: later(&<Documented as utoipa::Path>::path()),
+                later_paths: paths_after_v1(&<Documented as utoipa::Path>::path()),
                 permission: Permission::$permission,
-                patience: Patience::$patience,
-                place: Place::$place,
+                timeout: TimeoutClass::$timeout,
+                scope_source: ScopeSource::$scope_source,
                 handler: |ctx| Box::pin($($module)::+::$handler(ctx)),
                 operation: <Documented as utoipa::Path>::operation(),
                 schemas: <Documented as utoipa::__dev::SchemaReferences>::schemas,
@@ -117,9 +117,9 @@ pub(crate) fn version_of(path: &str) -> u8 {
 }
 
 /// Returns a route's paths in the versions after v1.
-fn later(path: &str) -> Vec<&'static str> {
+fn paths_after_v1(path: &str) -> Vec<&'static str> {
     let Some(rest) = path.strip_prefix("/v1/").filter(|_| ENDS_WITH_V1.iter().all(|(ends, _)| *ends != path)) else { return vec![] };
-    (2..=NEWEST).map(|version| &*format!("/v{version}/{rest}").leak()).collect()
+    (2..=LATEST_VERSION).map(|version| &*format!("/v{version}/{rest}").leak()).collect()
 }
 
 impl Route {
@@ -128,7 +128,7 @@ impl Route {
         match version {
             1 => Some(self.path),
             _ if !self.path.starts_with("/v1/") => Some(self.path),
-            _ => self.later.get(usize::from(version) - 2).copied(),
+            _ => self.later_paths.get(usize::from(version) - 2).copied(),
         }
     }
 
@@ -150,7 +150,7 @@ fn method(methods: &[HttpMethod]) -> Method {
 }
 
 /// Generates a PATCH route for every path that has a GET and a PUT with a JSON body.
-fn patches(routes: &[Route]) -> Vec<Route> {
+fn patch_routes(routes: &[Route]) -> Vec<Route> {
     let is_read = |path: &str| routes.iter().any(|route| route.method == Method::GET && route.path == path);
     let replaces = |route: &&Route| {
         let body = route.operation.request_body.as_ref();
@@ -163,10 +163,10 @@ fn patches(routes: &[Route]) -> Vec<Route> {
         Route {
             method: Method::PATCH,
             path: whole.path,
-            later: whole.later.clone(),
+            later_paths: whole.later_paths.clone(),
             permission: whole.permission,
-            patience: whole.patience,
-            place: whole.place,
+            timeout: whole.timeout,
+            scope_source: whole.scope_source,
             handler: |ctx| Box::pin(v1::patch::patch(ctx)),
             operation,
             schemas: |_| {},
@@ -206,24 +206,24 @@ pub fn table() -> &'static [Route] {
             route!(v1::actions => scale_workload, Scale, Plain),
             route!(v1::actions => restart_workload, Restart, Plain),
             route!(v1::actions => stop_workload, Stop, Plain),
-            route!(v1::steering => promote, Deploy, Plain),
-            route!(v1::steering => pause, Deploy, Plain),
-            route!(v1::steering => resume, Deploy, Plain),
-            route!(v1::steering => abort, Deploy, Plain),
-            route!(v1::steering => retry, Deploy, Plain),
-            route!(v1::steering => rollback, Deploy, Plain),
-            route!(v1::steering => approve, Approve, Plain),
+            route!(v1::deployment_actions => promote, Deploy, Plain),
+            route!(v1::deployment_actions => pause, Deploy, Plain),
+            route!(v1::deployment_actions => resume, Deploy, Plain),
+            route!(v1::deployment_actions => abort, Deploy, Plain),
+            route!(v1::deployment_actions => retry, Deploy, Plain),
+            route!(v1::deployment_actions => rollback, Deploy, Plain),
+            route!(v1::deployment_actions => approve, Approve, Plain),
             route!(v1::allocations => list_workload_allocations, View, Plain),
             route!(v1::allocations => list_allocations, View, Plain, Rows),
             route!(v1::allocations => get_allocation, View, Plain),
             route!(v1::allocations => explain_allocation, View, Plain),
-            route!(v1::inside => exec, Exec, Plain),
-            route!(v1::inside => run_action, Actions, Plain),
-            route!(v1::inside => forward, Forward, Plain),
-            route!(v1::inside => download, Files, Plain),
-            route!(v1::inside => upload, Files, Plain),
-            route!(v1::inside => signal, Signal, Plain),
-            route!(v1::inside => list_checks, View, Plain),
+            route!(v1::attach => exec, Exec, Plain),
+            route!(v1::attach => run_action, Actions, Plain),
+            route!(v1::attach => forward, Forward, Plain),
+            route!(v1::attach => download, Files, Plain),
+            route!(v1::attach => upload, Files, Plain),
+            route!(v1::attach => signal, Signal, Plain),
+            route!(v1::attach => list_checks, View, Plain),
             route!(logs => workload_logs, Logs, Plain),
             route!(v1::releases => list_releases, View, Plain),
             route!(v1::releases => get_release, View, Plain),
@@ -366,7 +366,7 @@ pub fn table() -> &'static [Route] {
             route!(v1::cluster => rotate_root_key, ClusterAdmin, Plain),
             route!(v1::cluster => remove_server, ClusterAdmin, Plain),
         ];
-        routes.extend(patches(&routes));
+        routes.extend(patch_routes(&routes));
         routes
     })
 }
@@ -384,22 +384,22 @@ pub(crate) fn split_verb(path: &str) -> (&str, Option<&str>) {
 }
 
 /// Builds the router. Each path has one entry, which selects the route by custom verb and method.
-pub(crate) fn router(shared: Arc<Shared>) -> Router {
+pub(crate) fn router(shared: Arc<ApiState>) -> Router {
     let mut paths: BTreeMap<&'static str, Vec<&'static Route>> = BTreeMap::new();
     for route in table() {
-        for path in route.later.iter().chain([&route.path]) {
+        for path in route.later_paths.iter().chain([&route.path]) {
             paths.entry(split_verb(path).0).or_default().push(route);
         }
     }
     let mut router = Router::new();
     for (path, routes) in paths {
-        let (shared, routes) = (shared.clone(), Arc::new(Siblings::new(path, routes)));
+        let (shared, routes) = (shared.clone(), Arc::new(PathRoutes::new(path, routes)));
         router = router.route(
             path,
             axum::routing::any(move |request: Request<Body>| {
                 let (shared, routes) = (shared.clone(), routes.clone());
                 async move {
-                    let trace = trace(&request);
+                    let trace = request_trace(&request);
                     match dispatch(shared, &routes, request).await {
                         Ok(response) => response,
                         Err(error) => error.into_response(&trace),
@@ -409,25 +409,25 @@ pub(crate) fn router(shared: Arc<Shared>) -> Router {
         );
     }
     let router = router.fallback(|request: Request<Body>| async move {
-        let trace = trace(&request);
-        if let Some(page) = console::page(&request) {
+        let trace = request_trace(&request);
+        if let Some(page) = console::try_serve(&request) {
             let _ = trace.route.set("console");
             return page;
         }
-        ApiError::not_found(format!("there is no {}", shown(request.uri().path())))
+        ApiError::not_found(format!("there is no {}", truncate_path(request.uri().path())))
             .hint("GET /v1/openapi.json lists every path")
             .into_response(&trace)
     });
     router.layer(compress::layer())
 }
 
-fn trace(request: &Request<Body>) -> Arc<Trace> {
-    request.extensions().get::<Arc<Trace>>().expect("the gate puts a trace into every request").clone()
+fn request_trace(request: &Request<Body>) -> Arc<RequestTrace> {
+    request.extensions().get::<Arc<RequestTrace>>().expect("the gate puts a trace into every request").clone()
 }
 
 /// Selects the route, checks its permission and runs its handler under the time limit.
-async fn dispatch(shared: Arc<Shared>, routes: &Siblings, mut request: Request<Body>) -> Result<Response, ApiError> {
-    let trace = trace(&request);
+async fn dispatch(shared: Arc<ApiState>, routes: &PathRoutes, mut request: Request<Body>) -> Result<Response, ApiError> {
+    let trace = request_trace(&request);
     let params = request
         .extract_parts::<RawPathParams>()
         .await
@@ -437,37 +437,38 @@ async fn dispatch(shared: Arc<Shared>, routes: &Siblings, mut request: Request<B
     let route = routes.choose(request.method(), &mut params)?;
     let version = version_of(request.uri().path());
     let _ = trace.route.set(route.path_in(version).unwrap_or(route.path));
-    stream::redeem(&shared.streams, &mut request, shared.deps.store.env.clock.now())?;
-    let admitted = access::admit(&shared, &trace, route, &params, (request.method(), request.headers(), request.uri().path())).await?;
-    if !admitted.principal.is_anonymous() {
-        trace.belongs(&shared, admitted.principal.name())?;
-        if let auth::Who::User(_, By::Key(id)) = admitted.principal.who() {
-            trace.count(&shared, Who::Key(*id))?;
+    stream::redeem_ticket(&shared.streams, &mut request, shared.deps.store.env.clock.now())?;
+    let authorized =
+        access::authorize(&shared, &trace, route, &params, (request.method(), request.headers(), request.uri().path())).await?;
+    if !authorized.principal.is_anonymous() {
+        trace.assign_user(&shared, authorized.principal.name())?;
+        if let auth::PrincipalKind::User(_, AuthMethod::Key(id)) = authorized.principal.kind() {
+            trace.check_rate(&shared, RateLimitKey::Key(*id))?;
         }
-        trace.count(&shared, Who::User(admitted.principal.name().clone()))?;
+        trace.check_rate(&shared, RateLimitKey::User(authorized.principal.name().clone()))?;
     }
 
     // Always reject a malformed key, even on routes where a retry would get the same response without one.
     if let Some(key) = request.headers().get(IDEMPOTENCY_KEY) {
-        idempotency::checked(key)?;
+        idempotency::parse_key(key)?;
     }
-    let shape = Shape::take(request.uri_mut(), route)?;
-    let wait = watch::wanted(shape.index, shape.wait, request.headers())?;
-    let limit = wait.map_or(route.patience, |_| Patience::Waits).limit(shared.limits.request);
-    let ctx = Ctx::new(shared.clone(), trace.clone(), route, admitted, shape, params, request);
-    let acting = access::acting(&trace, &ctx.admitted, route, &ctx.parts);
+    let options = ListOptions::extract(request.uri_mut(), route)?;
+    let wait = watch::parse_long_poll(options.index, options.wait, request.headers())?;
+    let limit = wait.map_or(route.timeout, |_| TimeoutClass::Waits).limit(shared.limits.request);
+    let ctx = Ctx::new(shared.clone(), trace.clone(), route, authorized, options, params, request);
+    let audit = access::audit_context(&trace, &ctx.authorized, route, &ctx.parts);
     let answer: Pin<Box<dyn Future<Output = _> + Send>> = match wait {
         None => (route.handler)(ctx),
-        Some(wait) => Box::pin(watch::page(ctx, wait)),
+        Some(wait) => Box::pin(watch::poll_list(ctx, wait)),
     };
     let handled = tokio::time::timeout(limit, answer);
-    let handled = match &acting {
-        Some(acting) => acting.answers_for(handled).await,
+    let handled = match &audit {
+        Some(audit) => audit.scope(handled).await,
         None => handled.await,
     };
     let answer = handled.unwrap_or_else(|_| Err(ApiError::timed_out(limit)));
-    if let Some(acting) = &acting {
-        access::conclude(&shared, acting, &answer);
+    if let Some(audit) = &audit {
+        access::audit_if_unlogged(&shared, audit, &answer);
     }
     let mut answer = answer?;
     if let Some(successor) = route.successor() {
@@ -481,18 +482,18 @@ async fn dispatch(shared: Arc<Shared>, routes: &Siblings, mut request: Request<B
 }
 
 /// The routes that share one path.
-struct Siblings {
+struct PathRoutes {
     /// Each route with its custom verb, such as `scale`.
     routes: Vec<(Option<&'static str>, &'static Route)>,
     /// Whether a custom verb may follow the last parameter. Names never contain a colon.
     has_verbs: bool,
 }
 
-impl Siblings {
+impl PathRoutes {
     fn new(path: &str, routes: Vec<&'static Route>) -> Self {
         let routes: Vec<_> = routes.into_iter().map(|route| (split_verb(route.path).1, route)).collect();
         let has_verbs = path.ends_with('}') && routes.iter().any(|(verb, _)| verb.is_some());
-        Siblings { routes, has_verbs }
+        PathRoutes { routes, has_verbs }
     }
 
     /// Selects the route by method and custom verb, and strips the verb from the last parameter.
@@ -513,7 +514,7 @@ impl Siblings {
         let mut allow = candidates().map(|route| route.method.as_str()).collect::<Vec<_>>().join(", ");
         if allow.is_empty() {
             return Err(ApiError::not_found(match asked {
-                Some(verb) => format!("there is no action `:{}` here", shown(verb)),
+                Some(verb) => format!("there is no action `:{}` here", truncate_path(verb)),
                 None => "there is only an action here, no object".into(),
             }));
         }
@@ -529,7 +530,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn verbs_split_off() {
+    fn custom_verb_is_split_from_the_path() {
         assert_eq!(split_verb("/a/{b}:scale"), ("/a/{b}", Some("scale")));
         assert_eq!(split_verb("/a/{b}"), ("/a/{b}", None));
         assert_eq!(split_verb("/healthz"), ("/healthz", None));
@@ -538,7 +539,7 @@ mod tests {
     #[test]
     fn verb_and_method_choose_among_the_routes_of_a_path() {
         let path = "/v1/projects/{project}/envs/{env}/workloads/{workload}";
-        let routes = Siblings::new(path, table().iter().filter(|route| split_verb(route.path).0 == path).collect());
+        let routes = PathRoutes::new(path, table().iter().filter(|route| split_verb(route.path).0 == path).collect());
         let choose = |method: Method, last: &str| {
             let mut params = [("workload".to_owned(), last.to_owned())];
             let chosen = routes.choose(&method, &mut params).map(|route| route.path).map_err(|error| error.status.as_u16());
@@ -551,19 +552,19 @@ mod tests {
     }
 
     #[test]
-    fn a_route_is_in_each_version_until_it_ends() {
+    fn route_exists_in_every_version_unless_deprecated() {
         let find = |path: &str| table().iter().find(|route| route.path == path).expect("a route");
         assert_eq!(find("/v1/workloads").path_in(2), Some("/v2/workloads"));
         assert_eq!(find("/healthz").path_in(2), Some("/healthz"));
         assert_eq!(find("/v1/status").path_in(2), None);
         for (ends, successor) in ENDS_WITH_V1 {
-            assert!(find(ends).later.is_empty());
-            assert!(table().iter().any(|route| route.later.contains(&successor)), "{successor} leads nowhere");
+            assert!(find(ends).later_paths.is_empty());
+            assert!(table().iter().any(|route| route.later_paths.contains(&successor)), "{successor} leads nowhere");
         }
     }
 
     #[test]
-    fn no_two_routes_are_the_same() {
+    fn routes_are_unique() {
         let mut seen = std::collections::BTreeSet::new();
         for route in table() {
             assert!(seen.insert((route.path, route.method.as_str())), "{} {} is listed twice", route.method, route.path);
@@ -571,7 +572,7 @@ mod tests {
     }
 
     #[test]
-    fn only_health_version_and_the_way_in_are_public() {
+    fn only_health_version_and_login_routes_are_public() {
         let public: Vec<_> = table().iter().filter(|r| r.permission == Permission::Public).map(|r| r.path).collect();
         let ways_in = [
             "/v1/sessions",

@@ -18,8 +18,8 @@ use axum::body::Body;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use optimus_common::network::holder;
-use optimus_host::spawn::keep_up;
+use optimus_common::cidr::client_prefix;
+use optimus_host::spawn::restart_on_panic;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
@@ -27,12 +27,12 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use super::gate::{self, Peer};
-use super::host::AllowedHosts;
-use super::places::Places;
-use super::{ApiConfig, ApiDeps, Shared, routes, v1};
+use super::allowed_hosts::AllowedHosts;
+use super::concurrency_limit::ConcurrencyLimiter;
+use super::middleware::{self, Peer};
+use super::{ApiConfig, ApiDeps, ApiState, routes, v1};
 use crate::auth::Principal;
-use crate::rate_shares;
+use crate::rate_limit_sync;
 
 /// Maximum number of open connections. Further ones wait in the kernel's accept queue.
 pub const CONNECTIONS_MAX: usize = 4096;
@@ -114,24 +114,24 @@ pub async fn serve(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken
     let ApiConfig { listeners, root, tls, allowed_hosts, trusted_proxies, limits } = config;
     let addresses = listeners.iter().map(TcpListener::local_addr).collect::<io::Result<Vec<SocketAddr>>>()?;
     let hosts = AllowedHosts::new(&addresses, &allowed_hosts);
-    let shared = Shared::new(deps, hosts, trusted_proxies, limits, shutdown.clone()).map_err(io::Error::other)?;
+    let shared = ApiState::new(deps, hosts, trusted_proxies, limits, shutdown.clone()).map_err(io::Error::other)?;
     let shared = Arc::new(shared);
     let router = routes::router(shared.clone());
     let mut tls = ServerConfig::clone(&tls);
     tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(tls));
-    let places = Arc::new(Places::new("connections", limits.connections, limits.connections_per_address));
+    let limiter = Arc::new(ConcurrencyLimiter::new("connections", limits.connections, limits.connections_per_address));
     let mut loops = JoinSet::new();
-    loops.spawn(keep("streams", shared.clone(), shutdown.clone(), |shared, end| async move { shared.streams.hub.run(end).await }));
-    loops.spawn(keep("rates", shared.clone(), shutdown.clone(), share_rates));
-    loops.spawn(keep("audit head", shared.clone(), shutdown.clone(), v1::audit::tell_head));
+    loops.spawn(supervise("streams", shared.clone(), shutdown.clone(), |shared, end| async move { shared.streams.hub.run(end).await }));
+    loops.spawn(supervise("rates", shared.clone(), shutdown.clone(), sync_rate_limits));
+    loops.spawn(supervise("audit head", shared.clone(), shutdown.clone(), v1::audit::log_head_periodically));
     for listener in listeners {
         let listener = Listener::Network(listener, acceptor.clone());
-        loops.spawn(accept(listener, places.clone(), shared.clone(), router.clone(), shutdown.clone()));
+        loops.spawn(accept_loop(listener, limiter.clone(), shared.clone(), router.clone(), shutdown.clone()));
     }
     if let Some(root) = root {
-        let places = Arc::new(Places::new("connections of root", ROOT_CONNECTIONS_MAX, ROOT_CONNECTIONS_MAX));
-        loops.spawn(accept(Listener::Root(root), places, shared.clone(), router.clone(), shutdown.clone()));
+        let limiter = Arc::new(ConcurrencyLimiter::new("connections of root", ROOT_CONNECTIONS_MAX, ROOT_CONNECTIONS_MAX));
+        loops.spawn(accept_loop(Listener::Root(root), limiter, shared.clone(), router.clone(), shutdown.clone()));
     }
     while let Some(ended) = loops.join_next().await {
         ended.map_err(io::Error::other)?;
@@ -145,46 +145,52 @@ pub async fn serve(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken
 }
 
 /// Runs a background task under supervision.
-async fn keep<F: Future<Output = ()>>(
+async fn supervise<F: Future<Output = ()>>(
     name: &'static str,
-    shared: Arc<Shared>,
+    shared: Arc<ApiState>,
     end: CancellationToken,
-    run: impl Fn(Arc<Shared>, CancellationToken) -> F,
+    run: impl Fn(Arc<ApiState>, CancellationToken) -> F,
 ) {
     let clock = shared.deps.store.env.clock.clone();
-    keep_up(name, &*clock, &end, || run(shared.clone(), end.clone())).await;
+    restart_on_panic(name, &*clock, &end, || run(shared.clone(), end.clone())).await;
 }
 
 /// Periodically reports this server's busiest clients and receives their usage on the other servers.
-async fn share_rates(shared: Arc<Shared>, shutdown: CancellationToken) {
+async fn sync_rate_limits(shared: Arc<ApiState>, shutdown: CancellationToken) {
     let clock = shared.deps.store.env.clock.clone();
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(rate_shares::TOLD_EVERY) => {}
+            () = tokio::time::sleep(rate_limit_sync::SYNC_INTERVAL) => {}
         }
-        let busy = shared.rates.busy(clock.monotonic());
+        let busy = shared.rates.busiest_clients(clock.monotonic());
         if !busy.is_empty()
-            && let Ok(elsewhere) = shared.deps.cluster.share_rates(busy).await
+            && let Ok(remote_usage) = shared.deps.cluster.share_rates(busy).await
         {
-            shared.rates.hear(&elsewhere, clock.monotonic());
+            shared.rates.record_remote_usage(&remote_usage, clock.monotonic());
         }
     }
 }
 
-async fn accept(listener: Listener, places: Arc<Places>, shared: Arc<Shared>, router: Router, shutdown: CancellationToken) {
+async fn accept_loop(
+    listener: Listener,
+    limiter: Arc<ConcurrencyLimiter>,
+    shared: Arc<ApiState>,
+    router: Router,
+    shutdown: CancellationToken,
+) {
     let mut connections = JoinSet::new();
     loop {
-        let mut place = tokio::select! {
+        let mut permit = tokio::select! {
             biased;
             () = shutdown.cancelled() => break,
-            place = places.wait() => place,
+            permit = limiter.acquire() => permit,
         };
         let accepted = tokio::select! {
             biased;
             () = shutdown.cancelled() => break,
             Some(ended) = connections.join_next() => {
-                log_end(ended);
+                log_panic(ended);
                 continue;
             }
             accepted = listener.accept() => accepted,
@@ -192,16 +198,16 @@ async fn accept(listener: Listener, places: Arc<Places>, shared: Arc<Shared>, ro
         match accepted {
             Ok(accepted) => {
                 if let Accepted::Network(_, peer, _) = &accepted
-                    && !shared.proxies.iter().any(|proxy| proxy.holds(peer.ip()))
-                    && places.belongs(&mut place, &holder(peer.ip()).to_string().into()).is_err()
+                    && !shared.proxies.iter().any(|proxy| proxy.contains(peer.ip()))
+                    && limiter.assign(&mut permit, &client_prefix(peer.ip()).to_string().into()).is_err()
                 {
                     tracing::debug!(%peer, "connection closed: its address has as many as it may");
                     continue;
                 }
-                let connection = connection(accepted, shared.clone(), router.clone(), shutdown.clone());
+                let connection = handle_connection(accepted, shared.clone(), router.clone(), shutdown.clone());
                 connections.spawn(async move {
                     connection.await;
-                    drop(place);
+                    drop(permit);
                 });
             }
             Err(error) => {
@@ -213,7 +219,7 @@ async fn accept(listener: Listener, places: Arc<Places>, shared: Arc<Shared>, ro
     drop(listener);
     let drained = async {
         while let Some(ended) = connections.join_next().await {
-            log_end(ended);
+            log_panic(ended);
         }
     };
     if tokio::time::timeout(GRACE, drained).await.is_err() {
@@ -222,7 +228,7 @@ async fn accept(listener: Listener, places: Arc<Places>, shared: Arc<Shared>, ro
     }
 }
 
-fn log_end(ended: Result<(), tokio::task::JoinError>) {
+fn log_panic(ended: Result<(), tokio::task::JoinError>) {
     if let Err(error) = ended
         && error.is_panic()
     {
@@ -230,11 +236,11 @@ fn log_end(ended: Result<(), tokio::task::JoinError>) {
     }
 }
 
-async fn connection(accepted: Accepted, shared: Arc<Shared>, router: Router, shutdown: CancellationToken) {
+async fn handle_connection(accepted: Accepted, shared: Arc<ApiState>, router: Router, shutdown: CancellationToken) {
     let (stream, peer, acceptor) = match accepted {
         Accepted::Network(stream, peer, acceptor) => (stream, peer, acceptor),
-        Accepted::Root(stream, root) if is_root_or_us(&stream) => {
-            return talk(stream, false, Peer::Root(root), shared, router, shutdown).await;
+        Accepted::Root(stream, root) if is_root_or_same_user(&stream) => {
+            return serve_http(stream, false, Peer::Root(root), shared, router, shutdown).await;
         }
         Accepted::Root(..) => return tracing::warn!("somebody who is not root was refused at the socket in the data directory"),
     };
@@ -253,22 +259,22 @@ async fn connection(accepted: Accepted, shared: Arc<Shared>, router: Router, shu
     };
     // Use the protocol negotiated by ALPN. Detecting it from the first bytes would wait for them without a timeout.
     let h2 = tls.get_ref().1.alpn_protocol() == Some(b"h2");
-    talk(tls, h2, Peer::Network(peer.ip()), shared, router, shutdown).await;
+    serve_http(tls, h2, Peer::Network(peer.ip()), shared, router, shutdown).await;
 }
 
 /// Checks the peer's uid, in case the socket's file mode was changed. A process with the server's own uid could read
 /// all its data anyway.
-fn is_root_or_us(stream: &UnixStream) -> bool {
+fn is_root_or_same_user(stream: &UnixStream) -> bool {
     let us = rustix::process::geteuid().as_raw();
     stream.peer_cred().is_ok_and(|peer| peer.uid() == 0 || peer.uid() == us)
 }
 
 /// Serves a connection's requests until either side closes it.
-async fn talk(
+async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     h2: bool,
     peer: Peer,
-    shared: Arc<Shared>,
+    shared: Arc<ApiState>,
     router: Router,
     shutdown: CancellationToken,
 ) {
@@ -276,7 +282,7 @@ async fn talk(
     let answered = peer.clone();
     let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
         let (shared, router, peer) = (shared.clone(), router.clone(), answered.clone());
-        async move { Ok::<_, std::convert::Infallible>(gate::answer(shared, router, peer, request.map(Body::new)).await) }
+        async move { Ok::<_, std::convert::Infallible>(middleware::handle_request(shared, router, peer, request.map(Body::new)).await) }
     });
     let builder = builder(h2, header_timeout);
     let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));

@@ -19,8 +19,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::access;
+use super::concurrency_limit::Permit;
 use super::context::{Ctx, OPTIMUS_INDEX, etag};
-use super::places::Place;
 use super::problem::ApiError;
 use crate::store::Store;
 
@@ -32,45 +32,45 @@ pub const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 const COALESCE: Duration = Duration::from_millis(20);
 /// After re-rendering a response, pause for this multiple of the rendering time. In a busy cluster, a long poll on a
 /// large list then uses at most a quarter of a CPU.
-const REST: u32 = 3;
+const BACKOFF_FACTOR: u32 = 3;
 
 /// The parameters of a long poll.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Wait {
+pub(crate) struct LongPoll {
     pub index: Option<u64>,
     pub limit: Duration,
 }
 
 /// Parses `index` and `wait`. Returns `None` if the request is not a long poll.
-pub(crate) fn wanted(index: Option<u64>, wait: Option<Span>, headers: &HeaderMap) -> Result<Option<Wait>, ApiError> {
+pub(crate) fn parse_long_poll(index: Option<u64>, wait: Option<Span>, headers: &HeaderMap) -> Result<Option<LongPoll>, ApiError> {
     let limit = wait.map_or(WAIT_DEFAULT, Span::as_duration).min(WAIT_MAX);
     match (index, wait) {
         (None, None) => Ok(None),
         (None, Some(_)) if !headers.contains_key(http::header::IF_NONE_MATCH) => {
             Err(ApiError::bad_request("query: wait needs index=N or an If-None-Match header, to know what you have"))
         }
-        (index, _) => Ok(Some(Wait { index, limit })),
+        (index, _) => Ok(Some(LongPoll { index, limit })),
     }
 }
 
 /// Waits until the output of `render` changes or the wait expires, and returns the state to respond from.
-pub(crate) async fn changed(
+pub(crate) async fn wait_for_change(
     ctx: &Ctx,
     state: Arc<State>,
-    wait: Wait,
+    wait: LongPoll,
     about: impl Fn(&str) -> bool,
     render: impl Fn(&State) -> Result<Vec<u8>, ApiError>,
 ) -> Result<Arc<State>, ApiError> {
     let tag = etag(&render(&state)?);
     let known = match (ctx.if_none_match(), wait.index) {
-        (Some(_), _) => ctx.has(&tag),
+        (Some(_), _) => ctx.matches_if_none_match(&tag),
         (None, Some(index)) => !changed_since(&state, index, about),
         (None, None) => false,
     };
     if !known {
         return Ok(state);
     }
-    let mut changes = Changes::of(ctx, wait.limit)?;
+    let mut changes = StateChanges::new(ctx, wait.limit)?;
     let mut state = state;
     while let Some(newest) = changes.next(state.index).await? {
         state = newest;
@@ -83,10 +83,10 @@ pub(crate) async fn changed(
 
 /// Long-polls a list whose handler does not wait itself, by calling the handler after every state change until the page
 /// differs.
-pub(crate) async fn page(ctx: Ctx, wait: Wait) -> Result<Response, ApiError> {
-    let ask = |state: Option<Arc<State>>| (ctx.route.handler)(ctx.again(state));
+pub(crate) async fn poll_list(ctx: Ctx, wait: LongPoll) -> Result<Response, ApiError> {
+    let call_handler = |state: Option<Arc<State>>| (ctx.route.handler)(ctx.clone_with_state(state));
     let tag = |response: &Response| response.headers().get(ETAG).cloned();
-    let mut response = ask(None).await?;
+    let mut response = call_handler(None).await?;
     let index = response.headers().get(OPTIMUS_INDEX).and_then(|index| index.to_str().ok()?.parse::<u64>().ok());
     // Responses that are not pages are returned as they are.
     let Some(mut seen) = index.filter(|_| tag(&response).is_some()) else { return Ok(response) };
@@ -94,9 +94,9 @@ pub(crate) async fn page(ctx: Ctx, wait: Wait) -> Result<Response, ApiError> {
         (Some(_), _) => response.status() == StatusCode::NOT_MODIFIED,
         (None, Some(index)) if index >= seen => true,
         (None, Some(index)) => {
-            let then = ctx.store().steps(index.saturating_sub(1)).into_iter().next().filter(|state| state.index == index);
+            let then = ctx.store().states_after(index.saturating_sub(1)).into_iter().next().filter(|state| state.index == index);
             match then {
-                Some(then) => tag(&ask(Some(then)).await?) == tag(&response),
+                Some(then) => tag(&call_handler(Some(then)).await?) == tag(&response),
                 None => false, // the state at that index is no longer retained
             }
         }
@@ -105,11 +105,11 @@ pub(crate) async fn page(ctx: Ctx, wait: Wait) -> Result<Response, ApiError> {
     if !known {
         return Ok(response);
     }
-    let mut changes = Changes::of(&ctx, wait.limit)?;
+    let mut changes = StateChanges::new(&ctx, wait.limit)?;
     while let Some(state) = changes.next(seen).await? {
         seen = state.index;
         let before = tag(&response);
-        response = ask(Some(state)).await?;
+        response = call_handler(Some(state)).await?;
         if tag(&response) != before {
             break;
         }
@@ -118,40 +118,40 @@ pub(crate) async fn page(ctx: Ctx, wait: Wait) -> Result<Response, ApiError> {
 }
 
 /// Yields new states while a request waits for a change.
-struct Changes {
+struct StateChanges {
     store: Store,
     applied: Receiver<u64>,
     deadline: Instant,
     /// Time at which the previous state was returned to the caller.
-    given_at: Option<Instant>,
+    yielded_at: Option<Instant>,
     shutdown: CancellationToken,
     revoked: Pin<Box<dyn Future<Output = ()> + Send>>,
-    _place: Place,
+    _permit: Permit,
 }
 
-impl Changes {
-    fn of(ctx: &Ctx, limit: Duration) -> Result<Self, ApiError> {
+impl StateChanges {
+    fn new(ctx: &Ctx, limit: Duration) -> Result<Self, ApiError> {
         let store = ctx.store().clone();
-        Ok(Changes {
-            _place: ctx.begin_wait()?,
+        Ok(StateChanges {
+            _permit: ctx.begin_wait()?,
             applied: store.applied(),
             store,
             deadline: Instant::now() + limit,
-            given_at: None,
+            yielded_at: None,
             shutdown: ctx.shared.shutdown.clone(),
-            revoked: Box::pin(access::revoked(ctx.shared.clone(), ctx.admitted.clone())),
+            revoked: Box::pin(access::wait_until_revoked(ctx.shared.clone(), ctx.authorized.clone())),
         })
     }
 
     /// Returns the state once its index differs from `index`, or `None` when the wait ends.
     async fn next(&mut self, index: u64) -> Result<Option<Arc<State>>, ApiError> {
-        if let Some(given_at) = self.given_at {
+        if let Some(given_at) = self.yielded_at {
             tokio::select! {
-                () = tokio::time::sleep_until(self.deadline.min(Instant::now() + REST * given_at.elapsed())) => {}
+                () = tokio::time::sleep_until(self.deadline.min(Instant::now() + BACKOFF_FACTOR * given_at.elapsed())) => {}
                 () = self.shutdown.cancelled() => return Ok(None),
                 // Check revocation here too: if a newer state is always available, the `select!` below is never
                 // reached.
-                () = &mut self.revoked => return Err(no_longer()),
+                () = &mut self.revoked => return Err(revoked_error()),
             }
         }
         // Check the deadline explicitly, because newer but irrelevant states may keep arriving.
@@ -160,13 +160,13 @@ impl Changes {
             self.applied.mark_unchanged();
             let newest = self.store.state();
             if newest.index != index {
-                self.given_at = Some(Instant::now());
+                self.yielded_at = Some(Instant::now());
                 return Ok(Some(newest));
             }
             tokio::select! {
                 () = tokio::time::sleep_until(self.deadline) => return Ok(None),
                 () = self.shutdown.cancelled() => return Ok(None),
-                () = &mut self.revoked => return Err(no_longer()),
+                () = &mut self.revoked => return Err(revoked_error()),
                 changed = self.applied.changed() => if changed.is_err() { return Ok(None) },
             }
             tokio::time::sleep(COALESCE).await;
@@ -175,7 +175,7 @@ impl Changes {
     }
 }
 
-fn no_longer() -> ApiError {
+fn revoked_error() -> ApiError {
     ApiError::unauthenticated("who you are, or what you may do, has changed while this waited", "ask again")
 }
 
@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copies_belong_to_their_workload_only() {
+    fn replica_subjects_match_only_their_workload() {
         let name = |text: &str| Name::new(text).unwrap();
         let key = WorkloadKey { project: name("shop"), environment: name("prod"), workload: name("web") };
         assert!(is_about("shop/prod/web", &key));

@@ -12,16 +12,16 @@ use std::time::{Duration, SystemTime};
 
 use optimus_common::Bytes;
 use optimus_common::artifact::{ARTIFACT_MAX, Digest};
-use optimus_host::bundle::digest_of;
+use optimus_host::bundle::compute_digest;
 use tokio::io::{AsyncSeekExt as _, AsyncWriteExt as _};
 
 const PARTIAL: &str = "partial";
 /// Disk space to leave free for the Raft log and snapshots, which share the disk.
-const ROOM_LEFT: u64 = 512 << 20;
+const RESERVED_SPACE: u64 = 512 << 20;
 /// A partial upload is deleted after this long without progress.
-const PARTIAL_KEPT: Duration = Duration::from_secs(24 * 3600);
+const PARTIAL_TTL: Duration = Duration::from_secs(24 * 3600);
 /// A file that is not in the state is kept this long, because it may be about to be registered.
-const UNTOLD_KEPT: Duration = Duration::from_secs(3600);
+const UNREGISTERED_TTL: Duration = Duration::from_secs(3600);
 
 /// Error from receiving part of an artifact.
 #[derive(Debug, thiserror::Error)]
@@ -32,8 +32,8 @@ pub enum ReceiveError {
     Size(Bytes),
     #[error("the next byte wanted is {wanted}, not {given}")]
     Offset { wanted: u64, given: u64 },
-    #[error("this server's disk has {free} left, and {} are kept for its log; {wanted} more do not fit", Bytes(ROOM_LEFT))]
-    NoRoom { free: Bytes, wanted: Bytes },
+    #[error("this server's disk has {free} left, and {} are kept for its log; {wanted} more do not fit", Bytes(RESERVED_SPACE))]
+    NoSpace { free: Bytes, wanted: Bytes },
     #[error("what was sent is not artifact {0}; send it again from the start")]
     Corrupt(Digest),
     #[error("failed to write the artifact")]
@@ -41,22 +41,22 @@ pub enum ReceiveError {
 }
 
 /// The directory that holds this server's artifacts.
-pub struct Files {
+pub struct ArtifactFiles {
     dir: PathBuf,
     /// Digests with an upload in progress.
     receiving: Mutex<BTreeSet<Digest>>,
 }
 
-impl Files {
-    pub fn open(dir: &Path) -> io::Result<Files> {
+impl ArtifactFiles {
+    pub fn open(dir: &Path) -> io::Result<ArtifactFiles> {
         optimus_host::files::create_private_dir(&dir.join(PARTIAL))?;
-        Ok(Files { dir: dir.to_owned(), receiving: Mutex::default() })
+        Ok(ArtifactFiles { dir: dir.to_owned(), receiving: Mutex::default() })
     }
 
     fn path(&self, digest: Digest) -> PathBuf {
         self.dir.join(digest.to_string())
     }
-    fn partial(&self, digest: Digest) -> PathBuf {
+    fn partial_path(&self, digest: Digest) -> PathBuf {
         self.dir.join(PARTIAL).join(digest.to_string())
     }
     fn lock(&self) -> MutexGuard<'_, BTreeSet<Digest>> {
@@ -64,13 +64,13 @@ impl Files {
     }
 
     /// Returns the artifact's size if its file is complete.
-    pub fn held(&self, digest: Digest) -> Option<Bytes> {
+    pub fn complete_size(&self, digest: Digest) -> Option<Bytes> {
         fs::metadata(self.path(digest)).ok().map(|meta| Bytes(meta.len()))
     }
 
     /// Returns how many bytes of the artifact have been received.
     pub fn received(&self, digest: Digest) -> Bytes {
-        self.held(digest).unwrap_or_else(|| Bytes(fs::metadata(self.partial(digest)).map_or(0, |meta| meta.len())))
+        self.complete_size(digest).unwrap_or_else(|| Bytes(fs::metadata(self.partial_path(digest)).map_or(0, |meta| meta.len())))
     }
 
     pub fn read(&self, digest: Digest) -> io::Result<File> {
@@ -85,7 +85,7 @@ impl Files {
     }
 
     /// Lists the complete artifacts with their sizes.
-    pub fn all(&self) -> io::Result<BTreeMap<Digest, Bytes>> {
+    pub fn list(&self) -> io::Result<BTreeMap<Digest, Bytes>> {
         let mut found = BTreeMap::new();
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
@@ -103,14 +103,14 @@ impl Files {
                 fs::metadata(path).and_then(|meta| meta.modified()).map(|at| SystemTime::now().duration_since(at).unwrap_or_default());
             age.is_ok_and(|age| age >= than)
         };
-        for digest in self.all()?.into_keys() {
-            if !wanted(digest) && older(&self.path(digest), UNTOLD_KEPT) {
+        for digest in self.list()?.into_keys() {
+            if !wanted(digest) && older(&self.path(digest), UNREGISTERED_TTL) {
                 self.remove(digest)?;
             }
         }
         for entry in fs::read_dir(self.dir.join(PARTIAL))? {
             let path = entry?.path();
-            if older(&path, PARTIAL_KEPT) {
+            if older(&path, PARTIAL_TTL) {
                 fs::remove_file(path)?;
             }
         }
@@ -118,15 +118,15 @@ impl Files {
     }
 
     /// Starts or resumes an upload at `offset`, which must not exceed the bytes already received.
-    pub async fn receive(self: &Arc<Self>, digest: Digest, size: Bytes, offset: u64) -> Result<Receiving, ReceiveError> {
+    pub async fn receive(self: &Arc<Self>, digest: Digest, size: Bytes, offset: u64) -> Result<Upload, ReceiveError> {
         if size.0 == 0 || size > ARTIFACT_MAX {
             return Err(ReceiveError::Size(size));
         }
         if !self.lock().insert(digest) {
             return Err(ReceiveError::Busy(digest));
         }
-        let claim = Claim { files: self.clone(), digest };
-        let path = self.partial(digest);
+        let claim = UploadGuard { files: self.clone(), digest };
+        let path = self.partial_path(digest);
         let mut file = tokio::fs::OpenOptions::new().write(true).create(true).truncate(false).open(&path).await?;
         let here = file.metadata().await?.len();
         if offset > here.min(size.0) {
@@ -135,38 +135,38 @@ impl Files {
         let left = size.0 - offset;
         let disk = rustix::fs::statvfs(&self.dir).map_err(io::Error::from)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        if free < left.saturating_add(ROOM_LEFT) {
-            return Err(ReceiveError::NoRoom { free: Bytes(free), wanted: Bytes(left) });
+        if free < left.saturating_add(RESERVED_SPACE) {
+            return Err(ReceiveError::NoSpace { free: Bytes(free), wanted: Bytes(left) });
         }
         file.set_len(offset).await?;
         file.seek(io::SeekFrom::Start(offset)).await?;
-        Ok(Receiving { claim, size, at: offset, file })
+        Ok(Upload { claim, size, at: offset, file })
     }
 }
 
 /// Exclusive right to upload one digest, released on drop.
-struct Claim {
-    files: Arc<Files>,
+struct UploadGuard {
+    files: Arc<ArtifactFiles>,
     digest: Digest,
 }
 
-impl Drop for Claim {
+impl Drop for UploadGuard {
     fn drop(&mut self) {
         self.files.lock().remove(&self.digest);
     }
 }
 
 /// An upload in progress. Dropping it keeps the bytes written so far.
-pub struct Receiving {
-    claim: Claim,
+pub struct Upload {
+    claim: UploadGuard,
     size: Bytes,
     at: u64,
     file: tokio::fs::File,
 }
 
-impl Receiving {
+impl Upload {
     /// Offset of the next expected byte.
-    pub fn at(&self) -> u64 {
+    pub fn offset(&self) -> u64 {
         self.at
     }
 
@@ -182,7 +182,7 @@ impl Receiving {
 
     /// Finishes this part. Returns true if the artifact is now complete, verified and synced.
     pub async fn finish(self) -> Result<bool, ReceiveError> {
-        let Receiving { claim, size, at, mut file } = self;
+        let Upload { claim, size, at, mut file } = self;
         file.flush().await?;
         if at < size.0 {
             return Ok(false);
@@ -190,9 +190,9 @@ impl Receiving {
         drop(file);
         let done = tokio::task::spawn_blocking(move || {
             let (files, digest) = (&claim.files, claim.digest);
-            let (partial, path) = (files.partial(digest), files.path(digest));
+            let (partial, path) = (files.partial_path(digest), files.path(digest));
             let file = File::open(&partial)?;
-            if digest_of(&file)? != (digest, size) {
+            if compute_digest(&file)? != (digest, size) {
                 fs::remove_file(&partial)?;
                 return Err(ReceiveError::Corrupt(digest));
             }
@@ -210,35 +210,35 @@ impl Receiving {
 mod tests {
     use super::*;
 
-    async fn put(files: &Arc<Files>, digest: Digest, size: u64, offset: u64, bytes: &[u8]) -> Result<bool, ReceiveError> {
+    async fn put(files: &Arc<ArtifactFiles>, digest: Digest, size: u64, offset: u64, bytes: &[u8]) -> Result<bool, ReceiveError> {
         let mut receiving = files.receive(digest, Bytes(size), offset).await?;
         receiving.write(bytes).await?;
         receiving.finish().await
     }
 
     #[tokio::test]
-    async fn an_artifact_comes_in_parts_and_is_checked_before_it_counts() {
+    async fn artifact_is_received_in_parts_and_verified() {
         let dir = tempfile::tempdir().unwrap();
-        let files = Arc::new(Files::open(dir.path()).unwrap());
-        let (digest, size) = digest_of(&b"hello world"[..]).unwrap();
+        let files = Arc::new(ArtifactFiles::open(dir.path()).unwrap());
+        let (digest, size) = compute_digest(&b"hello world"[..]).unwrap();
         assert!(!put(&files, digest, size.0, 0, b"hello ").await.unwrap());
-        assert_eq!((files.received(digest), files.held(digest)), (Bytes(6), None));
+        assert_eq!((files.received(digest), files.complete_size(digest)), (Bytes(6), None));
         // The upload resumes after the directory is reopened.
-        let files = Arc::new(Files::open(dir.path()).unwrap());
+        let files = Arc::new(ArtifactFiles::open(dir.path()).unwrap());
         assert!(matches!(put(&files, digest, size.0, 7, b"orld").await, Err(ReceiveError::Offset { wanted: 6, given: 7 })));
         assert!(matches!(put(&files, digest, size.0, 6, b"world and more").await, Err(ReceiveError::Size(_))));
         let first = files.receive(digest, size, 6).await.unwrap();
         assert!(matches!(files.receive(digest, size, 6).await, Err(ReceiveError::Busy(_))));
         drop(first);
         assert!(put(&files, digest, size.0, 6, b"world").await.unwrap());
-        assert_eq!(files.held(digest), Some(size));
+        assert_eq!(files.complete_size(digest), Some(size));
         assert_eq!(io::read_to_string(files.read(digest).unwrap()).unwrap(), "hello world");
-        assert_eq!(files.all().unwrap(), BTreeMap::from([(digest, size)]));
+        assert_eq!(files.list().unwrap(), BTreeMap::from([(digest, size)]));
 
         let other = Digest([7; 32]);
         assert!(matches!(put(&files, other, 3, 0, b"bad").await, Err(ReceiveError::Corrupt(_))));
         assert_eq!(files.received(other), Bytes(0), "nothing is left to go on with");
         files.sweep(|_| false).unwrap();
-        assert_eq!(files.held(digest), Some(size), "it may be about to be told");
+        assert_eq!(files.complete_size(digest), Some(size), "it may be about to be told");
     }
 }

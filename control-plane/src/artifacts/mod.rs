@@ -10,8 +10,8 @@
 //! joins or lost its disk. The leader drops unused artifacts.
 
 pub mod files;
-pub mod keeper;
 mod pull;
+pub mod reconciler;
 
 use std::fs::File;
 use std::sync::{Arc, OnceLock};
@@ -22,38 +22,38 @@ use futures_util::future::BoxFuture;
 use optimus_common::api::v1::BuildPhase;
 use optimus_common::artifact::Digest;
 use optimus_common::{Bytes, WorkloadKey};
-use optimus_core::state::{Applied, Artifact, ArtifactChange, Build, Command, MadeOf, Refusal, State};
+use optimus_core::state::{ApplyResult, Artifact, ArtifactChange, ArtifactProvenance, Build, Command, CommandError, State};
 use tokio::sync::Notify;
 
 use crate::consensus::CoreMachine;
 use crate::raft::{PeerError, PeerRpc, RaftNode};
 use crate::store::{ProposeError, Store};
-pub use files::{Files, ReceiveError, Receiving};
-pub use pull::answer;
+pub use files::{ArtifactFiles, ReceiveError, Upload};
+pub use pull::serve_chunk;
 
 /// How long to wait for a new cluster to reach a version that supports artifacts.
-const UNDERSTOOD_WITHIN: Duration = Duration::from_secs(5);
+const VERSION_WAIT: Duration = Duration::from_secs(5);
 /// Pause between retries during [`VERSION_WAIT`].
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Requests chunks of an artifact from another server.
-pub trait Peers: Send + Sync + 'static {
-    fn ask(&self, server: u64, body: Body, within: Duration) -> BoxFuture<'_, Result<Body, PeerError>>;
+pub trait ArtifactPeers: Send + Sync + 'static {
+    fn request(&self, server: u64, body: Body, within: Duration) -> BoxFuture<'_, Result<Body, PeerError>>;
 }
 
-impl Peers for RaftNode<CoreMachine> {
-    fn ask(&self, server: u64, body: Body, within: Duration) -> BoxFuture<'_, Result<Body, PeerError>> {
-        Box::pin(RaftNode::ask(self, server, PeerRpc::Artifact, body, within))
+impl ArtifactPeers for RaftNode<CoreMachine> {
+    fn request(&self, server: u64, body: Body, within: Duration) -> BoxFuture<'_, Result<Body, PeerError>> {
+        Box::pin(RaftNode::call_peer(self, server, PeerRpc::Artifact, body, within))
     }
 }
 
 /// Error from recording an artifact in the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TellError {
+pub enum RegisterError {
     #[error(transparent)]
     Propose(#[from] ProposeError),
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] CommandError),
 }
 
 /// Error from [`Artifacts::obtain`].
@@ -73,44 +73,44 @@ pub enum ObtainError {
 
 /// One server's artifact store.
 pub struct Artifacts {
-    pub files: Arc<Files>,
+    pub files: Arc<ArtifactFiles>,
     store: Store,
     /// Unset if there are no other servers.
-    peers: OnceLock<Arc<dyn Peers>>,
+    peers: OnceLock<Arc<dyn ArtifactPeers>>,
     /// Wakes the reconciler when an artifact is needed or has arrived.
-    look: Notify,
+    wake: Notify,
 }
 
 impl Artifacts {
-    pub fn new(files: Files, store: Store) -> Arc<Self> {
-        Arc::new(Artifacts { files: Arc::new(files), store, peers: OnceLock::new(), look: Notify::new() })
+    pub fn new(files: ArtifactFiles, store: Store) -> Arc<Self> {
+        Arc::new(Artifacts { files: Arc::new(files), store, peers: OnceLock::new(), wake: Notify::new() })
     }
 
     /// Sets the transport to the other servers. Only the first call has an effect.
-    pub fn set_peers(&self, peers: Arc<dyn Peers>) {
+    pub fn set_peers(&self, peers: Arc<dyn ArtifactPeers>) {
         let _ = self.peers.set(peers); // called once, at server startup
     }
 
-    fn me(&self) -> u64 {
+    fn server_id(&self) -> u64 {
         self.store.status().server
     }
 
     /// Records this server as a holder of an artifact, which makes the other servers fetch it.
-    pub async fn tell_held(&self, digest: Digest, size: Bytes, made_of: Option<MadeOf>) -> Result<(), TellError> {
+    pub async fn register_held(&self, digest: Digest, size: Bytes, made_of: Option<ArtifactProvenance>) -> Result<(), RegisterError> {
         let clock = &self.store.env.clock;
-        let until = clock.monotonic() + UNDERSTOOD_WITHIN;
+        let until = clock.monotonic() + VERSION_WAIT;
         loop {
-            let change = ArtifactChange::Held { digest, size, server: self.me(), made_of: made_of.clone() };
+            let change = ArtifactChange::Held { digest, size, server: self.server_id(), made_of: made_of.clone() };
             match self.store.propose(Command::Artifact(change)).await? {
-                Applied::Refused(Refusal::NotYet { .. }) if clock.monotonic() < until => clock.sleep(LOOK_AGAIN).await,
-                Applied::Refused(refusal) => return Err(refusal.into()),
+                ApplyResult::Refused(CommandError::NotYet { .. }) if clock.monotonic() < until => clock.sleep(RETRY_INTERVAL).await,
+                ApplyResult::Refused(refusal) => return Err(refusal.into()),
                 _ => return Ok(()),
             }
         }
     }
 
     /// Waits until a majority of the servers hold the artifact.
-    pub async fn stored(&self, digest: Digest) -> Result<(), ObtainError> {
+    pub async fn wait_until_stored(&self, digest: Digest) -> Result<(), ObtainError> {
         let mut applied = self.store.applied();
         loop {
             applied.mark_unchanged();
@@ -130,9 +130,9 @@ impl Artifacts {
     pub async fn obtain(&self, digest: Digest) -> Result<(File, Artifact), ObtainError> {
         let state = self.store.state();
         let row = state.artifacts.get(&digest).ok_or(ObtainError::Unknown(digest))?;
-        if self.files.held(digest) != Some(row.size) {
+        if self.files.complete_size(digest) != Some(row.size) {
             self.pull(&state, digest, row).await.map_err(|why| ObtainError::Nowhere { digest, why })?;
-            self.look.notify_one(); // so that the reconciler registers the new file
+            self.wake.notify_one(); // so that the reconciler registers the new file
         }
         let file = self.files.read(digest).map_err(|source| ObtainError::Read { digest, source })?;
         Ok((file, Artifact::clone(row)))
@@ -140,16 +140,16 @@ impl Artifacts {
 
     /// Whether a node needs an artifact for a replica, its replacement or a build. Agents are served no other
     /// artifacts.
-    pub fn is_for(state: &State, node: optimus_common::NodeId, digest: Digest) -> bool {
+    pub fn is_needed_by(state: &State, node: optimus_common::NodeId, digest: Digest) -> bool {
         let names = |key: &WorkloadKey, release| state.release(key, release).is_some_and(|r| r.spec.artifact == Some(digest));
         // A node prefetches the next release's artifact while the previous release still runs there.
         let follows = |key: &WorkloadKey| state.workload(key).is_some_and(|workload| names(key, workload.release));
-        let builds = || state.builds.values().any(|build| works_on(build, node) && build.source == digest);
+        let builds = || state.builds.values().any(|build| is_building_on(build, node) && build.source == digest);
         state.allocs_on(node).any(|alloc| !alloc.has_ended() && (names(&alloc.key, alloc.release) || follows(&alloc.key))) || builds()
     }
 }
 
 /// Whether `node` is currently running `build`.
-pub fn works_on(build: &Build, node: optimus_common::NodeId) -> bool {
+pub fn is_building_on(build: &Build, node: optimus_common::NodeId) -> bool {
     build.phase == BuildPhase::Working && build.node == Some(node)
 }

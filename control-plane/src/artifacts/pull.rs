@@ -9,34 +9,34 @@ use bytes::Bytes as Body;
 use futures_util::{StreamExt as _, stream};
 use optimus_common::artifact::Digest;
 use optimus_core::state::{Artifact, State};
-use optimus_host::telemetry::Chain;
+use optimus_host::telemetry::ErrorChain;
 
 use super::files::ReceiveError;
-use super::{Artifacts, Files};
+use super::{ArtifactFiles, Artifacts};
 use crate::raft::PeerError;
 
 /// Chunk size in bytes.
-const PART: u32 = 1 << 20;
+const CHUNK_SIZE: u32 = 1 << 20;
 /// Number of chunk requests in flight.
-const AHEAD: usize = 4;
+const PIPELINE_DEPTH: usize = 4;
 /// Timeout for one chunk.
-const PART_WITHIN: Duration = Duration::from_secs(20);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for the first byte. It is short so that a dead holder does not delay trying the next one.
-const FIRST_WITHIN: Duration = Duration::from_secs(2);
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause while another task is receiving the same artifact.
 const BUSY_PAUSE: Duration = Duration::from_millis(200);
 
-fn request(digest: Digest, offset: u64, length: u32) -> Body {
+fn encode_request(digest: Digest, offset: u64, length: u32) -> Body {
     [&digest.0[..], &offset.to_le_bytes(), &length.to_le_bytes()].concat().into()
 }
 
 /// Serves another server's request for a chunk.
-pub fn answer(files: &Files, body: &[u8]) -> Result<Body, PeerError> {
+pub fn serve_chunk(files: &ArtifactFiles, body: &[u8]) -> Result<Body, PeerError> {
     let refuse = |why: &str| PeerError::Refused(why.to_owned());
     let (digest, rest) = body.split_first_chunk::<32>().ok_or_else(|| refuse("a digest is missing"))?;
     let (offset, rest) = rest.split_first_chunk::<8>().ok_or_else(|| refuse("an offset is missing"))?;
     let length = <[u8; 4]>::try_from(rest).map_err(|_| refuse("a length is missing"))?;
-    let (digest, offset, length) = (Digest(*digest), u64::from_le_bytes(*offset), u32::from_le_bytes(length).min(PART));
+    let (digest, offset, length) = (Digest(*digest), u64::from_le_bytes(*offset), u32::from_le_bytes(length).min(CHUNK_SIZE));
     let read = || {
         let mut file = files.read(digest)?;
         file.seek(io::SeekFrom::Start(offset))?;
@@ -50,7 +50,7 @@ pub fn answer(files: &Files, body: &[u8]) -> Result<Body, PeerError> {
 impl Artifacts {
     /// Fetches an artifact from the first holder that can supply it. The error describes the last failure.
     pub(super) async fn pull(&self, state: &State, digest: Digest, row: &Artifact) -> Result<(), String> {
-        let me = self.me();
+        let me = self.server_id();
         let mut why = "no server holds it".to_owned();
         for server in row.holders.iter().copied().filter(|id| *id != me && state.servers.contains_key(id)) {
             match self.pull_from(server, digest, row).await {
@@ -69,33 +69,34 @@ impl Artifacts {
 
     async fn pull_from(&self, server: u64, digest: Digest, row: &Artifact) -> Result<(), String> {
         let peers = self.peers.get().ok_or("the way to it is not open yet")?;
-        peers.ask(server, request(digest, 0, 1), FIRST_WITHIN).await.map_err(|error| error.to_string())?;
+        peers.request(server, encode_request(digest, 0, 1), FIRST_BYTE_TIMEOUT).await.map_err(|error| error.to_string())?;
         let mut receiving = loop {
-            if self.files.held(digest) == Some(row.size) {
+            if self.files.complete_size(digest) == Some(row.size) {
                 return Ok(()); // another task finished it first
             }
             let offset = self.files.received(digest).0.min(row.size.0);
             match self.files.receive(digest, row.size, offset).await {
                 Ok(receiving) => break receiving,
                 Err(ReceiveError::Busy(_)) => self.store.env.clock.sleep(BUSY_PAUSE).await,
-                Err(error) => return Err(Chain(&error).to_string()),
+                Err(error) => return Err(ErrorChain(&error).to_string()),
             }
         };
-        let offsets = (receiving.at()..row.size.0).step_by(PART as usize);
-        let ask = |offset| async move { (offset, peers.ask(server, request(digest, offset, PART), PART_WITHIN).await) };
-        let mut parts = std::pin::pin!(stream::iter(offsets.map(ask)).buffered(AHEAD));
+        let offsets = (receiving.offset()..row.size.0).step_by(CHUNK_SIZE as usize);
+        let fetch_chunk =
+            |offset| async move { (offset, peers.request(server, encode_request(digest, offset, CHUNK_SIZE), CHUNK_TIMEOUT).await) };
+        let mut parts = std::pin::pin!(stream::iter(offsets.map(fetch_chunk)).buffered(PIPELINE_DEPTH));
         while let Some((offset, part)) = parts.next().await {
             let part = part.map_err(|error| error.to_string())?;
-            let expected = (row.size.0 - offset).min(u64::from(PART));
+            let expected = (row.size.0 - offset).min(u64::from(CHUNK_SIZE));
             if part.len() as u64 != expected {
                 return Err(format!("it sent {} bytes of {expected}", part.len()));
             }
-            receiving.write(&part).await.map_err(|error| Chain(&error).to_string())?;
+            receiving.write(&part).await.map_err(|error| ErrorChain(&error).to_string())?;
         }
         match receiving.finish().await {
             Ok(true) => Ok(()),
             Ok(false) => Err("it was not whole".into()),
-            Err(error) => Err(Chain(&error).to_string()),
+            Err(error) => Err(ErrorChain(&error).to_string()),
         }
     }
 }

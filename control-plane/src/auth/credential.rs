@@ -12,19 +12,19 @@ use zeroize::Zeroizing;
 
 /// The purpose of a credential. One kind is never accepted as another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum CredentialKind {
     Key,
     Refresh,
     /// A browser's session cookie.
     Session,
 }
 
-impl Kind {
+impl CredentialKind {
     pub(super) fn prefix(self) -> &'static str {
         match self {
-            Kind::Key => "opt_key_",
-            Kind::Refresh => "opt_refresh_",
-            Kind::Session => "opt_session_",
+            CredentialKind::Key => "opt_key_",
+            CredentialKind::Refresh => "opt_refresh_",
+            CredentialKind::Session => "opt_session_",
         }
     }
 }
@@ -54,12 +54,12 @@ impl Credential {
     }
 
     /// Parses a credential of the given kind and verifies its checksum.
-    pub fn parse(kind: Kind, text: &str) -> Option<Self> {
-        let (said, checksum) = text.rsplit_once('_')?;
-        if !is_hex(checksum, 8) || u32::from_str_radix(checksum, 16).ok()? != crc32fast::hash(said.as_bytes()) {
+    pub fn parse(kind: CredentialKind, text: &str) -> Option<Self> {
+        let (payload, checksum) = text.rsplit_once('_')?;
+        if !is_hex(checksum, 8) || u32::from_str_radix(checksum, 16).ok()? != crc32fast::hash(payload.as_bytes()) {
             return None;
         }
-        let (id, secret) = said.strip_prefix(kind.prefix())?.split_once('_')?;
+        let (id, secret) = payload.strip_prefix(kind.prefix())?.split_once('_')?;
         if !is_hex(id, 32) || !is_hex(secret, 2 * SECRET_BYTES) {
             return None;
         }
@@ -70,7 +70,7 @@ impl Credential {
         Some(Credential { id: Uuid::try_parse(id).ok()?, secret: bytes })
     }
 
-    pub fn expose(&self, kind: Kind) -> Zeroizing<String> {
+    pub fn expose(&self, kind: CredentialKind) -> Zeroizing<String> {
         let mut text = Zeroizing::new(String::with_capacity(128)); // never reallocates, so no copy is left in memory
         text.push_str(kind.prefix());
         text.push_str(&self.id.simple().to_string());
@@ -119,26 +119,26 @@ fn is_hex(text: &str, length: usize) -> bool {
 mod tests {
     use super::*;
 
-    struct Counting;
-    impl Entropy for Counting {
+    struct CountingEntropy;
+    impl Entropy for CountingEntropy {
         fn fill(&self, bytes: &mut [u8]) {
             bytes.iter_mut().zip(1..).for_each(|(byte, n)| *byte = n);
         }
     }
 
     #[test]
-    fn a_credential_reads_back_as_its_own_kind_and_no_typo_does() {
-        let key = Credential::generate(Uuid::from_u128(7), &Counting);
-        let text = key.expose(Kind::Key);
-        let read = Credential::parse(Kind::Key, &text).unwrap();
+    fn credential_round_trips_and_rejects_typos_and_other_kinds() {
+        let key = Credential::generate(Uuid::from_u128(7), &CountingEntropy);
+        let text = key.expose(CredentialKind::Key);
+        let read = Credential::parse(CredentialKind::Key, &text).unwrap();
         assert!(read.id == key.id && read.matches(&key.hash()) && !read.matches(&[0; 32]) && !read.matches(&[]));
-        assert!(Credential::parse(Kind::Refresh, &text).is_none() && Credential::parse(Kind::Session, &text).is_none());
+        assert!(Credential::parse(CredentialKind::Refresh, &text).is_none() && Credential::parse(CredentialKind::Session, &text).is_none());
         for at in 0..text.len() {
             for other in ["0", "f", "_", "é"] {
                 let mut typo = text[..at].to_owned() + other + &text[at + 1..];
-                assert!(typo == **text || Credential::parse(Kind::Key, &typo).is_none(), "{typo}");
+                assert!(typo == **text || Credential::parse(CredentialKind::Key, &typo).is_none(), "{typo}");
                 typo.truncate(at);
-                assert!(Credential::parse(Kind::Key, &typo).is_none());
+                assert!(Credential::parse(CredentialKind::Key, &typo).is_none());
             }
         }
         assert!(!format!("{key:?}").contains("0102"));

@@ -48,7 +48,7 @@ pub struct Claims {
 
 impl Claims {
     /// Returns whether the token is within its validity period.
-    pub fn is_good_at(&self, now: Timestamp) -> bool {
+    pub fn is_valid_at(&self, now: Timestamp) -> bool {
         let (now, skew) = (now.0 / 1000, SKEW.0 / 1000);
         let begun = self.nbf <= now + skew && self.iat <= now + skew;
         // Also reject a lifetime longer than that of any token we issue.
@@ -94,14 +94,14 @@ impl Signer {
         let (begins, ends) = (now.0 / 1000, (now + TOKEN_TTL).0 / 1000);
         let claims =
             Claims { iss: issuer(cluster), aud: AUDIENCE.into(), sub: user.clone(), sid: session, iat: begins, nbf: begins, exp: ends };
-        (self.signed(TYPE, &claims), Timestamp(ends * 1000))
+        (self.sign_claims(TYPE, &claims), Timestamp(ends * 1000))
     }
 
     pub fn sign_head(&self, cluster: ClusterId, number: u64, hash: String, now: Timestamp) -> String {
-        self.signed(HEAD_TYPE, &AuditHead { iss: issuer(cluster), number, hash, iat: now.0 / 1000 })
+        self.sign_claims(HEAD_TYPE, &AuditHead { iss: issuer(cluster), number, hash, iat: now.0 / 1000 })
     }
 
-    fn signed(&self, kind: &str, claims: &impl Serialize) -> String {
+    fn sign_claims(&self, kind: &str, claims: &impl Serialize) -> String {
         let header = Header { alg: ALGORITHM.into(), typ: kind.into(), kid: self.id.clone() };
         let signed = format!("{}.{}", encode(&header), encode(claims));
         let signature = URL_SAFE_NO_PAD.encode(self.pair.sign(signed.as_bytes()));
@@ -118,15 +118,16 @@ fn decode<T: for<'de> Deserialize<'de>>(part: &str) -> Option<T> {
 }
 
 /// Returns whether the text has the shape of a JWT.
-pub fn looks_like(text: &str) -> bool {
+pub fn looks_like_jwt(text: &str) -> bool {
     text.len() <= TOKEN_MAX && text.bytes().filter(|b| *b == b'.').count() == 2
 }
 
 /// Verifies that one of `keys` signed the token for this cluster and that it is currently valid. Returns the claims and
 /// the key id.
 pub fn verify(token: &str, keys: &[std::sync::Arc<SigningKey>], cluster: ClusterId, now: Timestamp) -> Option<(Claims, String)> {
-    let (claims, key): (Claims, _) = opened(token, TYPE, |id| keys.iter().find(|key| key.id == id).map(|key| key.public.clone()))?;
-    (claims.iss == issuer(cluster) && claims.aud == AUDIENCE && claims.is_good_at(now)).then_some((claims, key))
+    let (claims, key): (Claims, _) =
+        verify_signature(token, TYPE, |id| keys.iter().find(|key| key.id == id).map(|key| key.public.clone()))?;
+    (claims.iss == issuer(cluster) && claims.aud == AUDIENCE && claims.is_valid_at(now)).then_some((claims, key))
 }
 
 /// Verifies a signed audit log head against a JSON Web Key Set, regardless of its age.
@@ -135,12 +136,16 @@ pub fn verify_head(text: &str, keys: &serde_json::Value) -> Option<AuditHead> {
         let key = keys["keys"].as_array()?.iter().find(|key| key["kid"] == id && key["crv"] == "Ed25519")?;
         URL_SAFE_NO_PAD.decode(key["x"].as_str()?).ok()
     };
-    opened(text, HEAD_TYPE, public).map(|(head, _)| head)
+    verify_signature(text, HEAD_TYPE, public).map(|(head, _)| head)
 }
 
 /// Verifies a token's type and signature, and returns its claims and key id.
-fn opened<T: for<'de> Deserialize<'de>>(token: &str, kind: &str, key: impl FnOnce(&str) -> Option<Vec<u8>>) -> Option<(T, String)> {
-    if !looks_like(token) {
+fn verify_signature<T: for<'de> Deserialize<'de>>(
+    token: &str,
+    kind: &str,
+    key: impl FnOnce(&str) -> Option<Vec<u8>>,
+) -> Option<(T, String)> {
+    if !looks_like_jwt(token) {
         return None;
     }
     let (signed, signature) = token.rsplit_once('.')?;
@@ -177,23 +182,23 @@ mod tests {
         json!({"iss": issuer(CLUSTER), "aud": AUDIENCE, "sub": "ana", "sid": Uuid::from_u128(2), "iat": now, "nbf": now, "exp": ends})
     }
 
-    fn sealed(signer: &Signer, header: &str, claims: &str) -> String {
+    fn sign_raw(signer: &Signer, header: &str, claims: &str) -> String {
         let signed = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims));
         let signature = URL_SAFE_NO_PAD.encode(signer.pair.sign(signed.as_bytes()));
         format!("{signed}.{signature}")
     }
 
     #[test]
-    fn a_token_is_good_in_its_time_in_its_cluster_and_under_its_key() {
+    fn token_is_valid_only_for_its_lifetime_cluster_and_key() {
         let (signer, other) = (Signer::new(&[1; 32]).unwrap(), Signer::new(&[2; 32]).unwrap());
         let user = UserName::new("ana").unwrap();
         let (token, ends) = signer.sign(CLUSTER, &user, SessionId(Uuid::from_u128(2)), NOW);
         let keys = [key(&other), key(&signer)];
-        let ask = |now| verify(&token, &keys, CLUSTER, now);
-        assert_eq!(ask(NOW).unwrap().0.sub, user);
+        let check = |now| verify(&token, &keys, CLUSTER, now);
+        assert_eq!(check(NOW).unwrap().0.sub, user);
         assert_eq!(ends, NOW + TOKEN_TTL);
-        assert!(ask(ends).is_none(), "expired");
-        assert!(ask(Timestamp(NOW.0 - SKEW.0 - 1000)).is_none(), "not yet");
+        assert!(check(ends).is_none(), "expired");
+        assert!(check(Timestamp(NOW.0 - SKEW.0 - 1000)).is_none(), "not yet");
         assert!(verify(&token, &keys, ClusterId(Uuid::from_u128(9)), NOW).is_none(), "another cluster's");
         assert!(verify(&token, &keys[..1], CLUSTER, NOW).is_none(), "its key is gone");
         let renamed = SigningKey { id: signer.id.clone(), ..SigningKey::clone(&key(&other)) };
@@ -201,13 +206,13 @@ mod tests {
     }
 
     #[test]
-    fn no_header_talks_its_way_in() {
+    fn malicious_headers_are_rejected() {
         let signer = Signer::new(&[1; 32]).unwrap();
         let keys = [key(&signer)];
         let kid = &signer.id;
-        let ask = |header: &str, claims: &str| verify(&sealed(&signer, header, claims), &keys, CLUSTER, NOW).is_some();
+        let check = |header: &str, claims: &str| verify(&sign_raw(&signer, header, claims), &keys, CLUSTER, NOW).is_some();
         let good = json!({"alg": "EdDSA", "typ": "at+jwt", "kid": kid}).to_string();
-        assert!(ask(&good, &claims().to_string()));
+        assert!(check(&good, &claims().to_string()));
         let with = |name: &str, value: Value| {
             let mut header: Value = serde_json::from_str(&good).unwrap();
             header[name] = value;
@@ -231,7 +236,7 @@ mod tests {
             "[]".into(),
             String::new(),
         ] {
-            assert!(!ask(&header, &claims().to_string()), "{header}");
+            assert!(!check(&header, &claims().to_string()), "{header}");
         }
         // Try no signature, and an HMAC that uses the public key as its secret.
         let signed = |header: &str| format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims().to_string()));
@@ -244,15 +249,15 @@ mod tests {
     }
 
     #[test]
-    fn every_claim_is_required_and_none_is_stretched() {
+    fn missing_or_invalid_claims_are_rejected() {
         let signer = Signer::new(&[1; 32]).unwrap();
         let keys = [key(&signer)];
         let header = json!({"alg": "EdDSA", "typ": "at+jwt", "kid": signer.id}).to_string();
-        let ask = |claims: &str| verify(&sealed(&signer, &header, claims), &keys, CLUSTER, NOW).is_some();
+        let check = |claims: &str| verify(&sign_raw(&signer, &header, claims), &keys, CLUSTER, NOW).is_some();
         for name in ["iss", "aud", "sub", "sid", "iat", "nbf", "exp"] {
             let mut without = claims();
             without.as_object_mut().unwrap().remove(name);
-            assert!(!ask(&without.to_string()), "without {name}");
+            assert!(!check(&without.to_string()), "without {name}");
         }
         let now = NOW.0 / 1000;
         for (name, value) in [
@@ -272,10 +277,10 @@ mod tests {
         ] {
             let mut other = claims();
             other[name] = value;
-            assert!(!ask(&other.to_string()), "{other}");
+            assert!(!check(&other.to_string()), "{other}");
         }
         let twice = claims().to_string().replace("\"sub\":\"ana\"", "\"sub\":\"ana\",\"sub\":\"eve\"");
-        assert!(twice.contains("eve") && !ask(&twice), "a claim that is there twice");
-        assert!(!ask(&format!("{} {{}}", claims())));
+        assert!(twice.contains("eve") && !check(&twice), "a claim that is there twice");
+        assert!(!check(&format!("{} {{}}", claims())));
     }
 }

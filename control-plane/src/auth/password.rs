@@ -17,7 +17,7 @@ const SALT_BYTES: usize = 16;
 const HASH_BYTES: usize = 32;
 
 /// Maximum number of concurrent hashes. Each takes 19 MiB and one core for tens of milliseconds.
-const AT_ONCE: usize = 2;
+const CONCURRENT_MAX: usize = 2;
 /// Maximum number of queued logins. Further ones are asked to retry.
 const WAITING_MAX: usize = 64;
 
@@ -33,21 +33,21 @@ pub enum BadPassword {
     #[error("a password has at most {PASSWORD_MAX} bytes")]
     Long,
     #[error("a password is not made of one or two characters alone")]
-    Plain,
+    TooSimple,
 }
 
 /// Error returned when too many logins are in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Busy;
+pub struct HasherBusy;
 
 /// A plaintext password, zeroized on drop.
-pub type Typed = Zeroizing<String>;
+pub type PlainPassword = Zeroizing<String>;
 
 /// Validates a new password. Length is what matters: character class rules only make users write passwords down.
 ///
 /// # Errors
 /// [`BadPassword`] if it is too short, too long or too simple.
-pub fn check_new(typed: &str) -> Result<(), BadPassword> {
+pub fn validate_new_password(typed: &str) -> Result<(), BadPassword> {
     if typed.len() > PASSWORD_MAX {
         return Err(BadPassword::Long);
     }
@@ -55,32 +55,35 @@ pub fn check_new(typed: &str) -> Result<(), BadPassword> {
         return Err(BadPassword::Short);
     }
     let distinct: std::collections::BTreeSet<char> = typed.chars().collect();
-    if distinct.len() < 3 { Err(BadPassword::Plain) } else { Ok(()) }
+    if distinct.len() < 3 { Err(BadPassword::TooSimple) } else { Ok(()) }
 }
 
 /// Hashes passwords on blocking threads, so that other requests do not wait.
-pub(super) struct Passwords {
-    turns: Arc<Semaphore>,
+pub(super) struct PasswordHasher {
+    running: Arc<Semaphore>,
     waiting: Arc<Semaphore>,
 }
 
-impl Passwords {
+impl PasswordHasher {
     pub fn new() -> Self {
-        Passwords { turns: Arc::new(Semaphore::new(AT_ONCE)), waiting: Arc::new(Semaphore::new(AT_ONCE + WAITING_MAX)) }
+        PasswordHasher {
+            running: Arc::new(Semaphore::new(CONCURRENT_MAX)),
+            waiting: Arc::new(Semaphore::new(CONCURRENT_MAX + WAITING_MAX)),
+        }
     }
 
-    async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Busy> {
-        let _place = self.waiting.try_acquire().map_err(|_| Busy)?;
-        let turn = self.turns.clone().acquire_owned().await.map_err(|_| Busy)?;
+    async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, HasherBusy> {
+        let _queue_permit = self.waiting.try_acquire().map_err(|_| HasherBusy)?;
+        let turn = self.running.clone().acquire_owned().await.map_err(|_| HasherBusy)?;
         let hashing = tokio::task::spawn_blocking(move || {
             // Hold the permit until the work ends, even if the caller has stopped waiting.
             let _turn = turn;
             work()
         });
-        hashing.await.map_err(|_| Busy)
+        hashing.await.map_err(|_| HasherBusy)
     }
 
-    pub async fn hash(&self, typed: Typed, entropy: &dyn Entropy) -> Result<PasswordHash, Busy> {
+    pub async fn hash(&self, typed: PlainPassword, entropy: &dyn Entropy) -> Result<PasswordHash, HasherBusy> {
         let mut salt = vec![0u8; SALT_BYTES];
         entropy.fill(&mut salt);
         self.run(move || {
@@ -91,14 +94,14 @@ impl Passwords {
     }
 
     /// Verifies a password. Without a stored hash, takes equally long and returns `false`.
-    pub async fn matches(&self, typed: Typed, held: Option<PasswordHash>) -> Result<bool, Busy> {
+    pub async fn matches(&self, typed: PlainPassword, stored: Option<PasswordHash>) -> Result<bool, HasherBusy> {
         self.run(move || {
-            let (held, real) = match held {
-                Some(held) => (held, true),
-                None => (nobodys().clone(), false),
+            let (stored, real) = match stored {
+                Some(stored) => (stored, true),
+                None => (dummy_hash().clone(), false),
             };
-            let made = derive(&typed, &held.salt, held.memory_kib, held.passes, held.lanes);
-            let same = made.is_some_and(|made| bool::from(made.ct_eq(&held.hash)));
+            let made = derive(&typed, &stored.salt, stored.memory_kib, stored.passes, stored.lanes);
+            let same = made.is_some_and(|made| bool::from(made.ct_eq(&stored.hash)));
             same && real
         })
         .await
@@ -113,9 +116,9 @@ fn derive(typed: &str, salt: &[u8], memory_kib: u32, passes: u32, lanes: u32) ->
 }
 
 /// Returns the dummy hash that an unknown user's password is compared with.
-fn nobodys() -> &'static PasswordHash {
-    static NOBODYS: OnceLock<PasswordHash> = OnceLock::new();
-    NOBODYS.get_or_init(|| PasswordHash {
+fn dummy_hash() -> &'static PasswordHash {
+    static DUMMY: OnceLock<PasswordHash> = OnceLock::new();
+    DUMMY.get_or_init(|| PasswordHash {
         memory_kib: MEMORY_KIB,
         passes: PASSES,
         lanes: LANES,
@@ -129,33 +132,33 @@ fn nobodys() -> &'static PasswordHash {
 mod tests {
     use super::*;
 
-    struct Fixed(u8);
-    impl Entropy for Fixed {
+    struct FixedEntropy(u8);
+    impl Entropy for FixedEntropy {
         fn fill(&self, bytes: &mut [u8]) {
             bytes.fill(self.0);
         }
     }
 
-    fn typed(text: &str) -> Typed {
+    fn typed(text: &str) -> PlainPassword {
         Zeroizing::new(text.to_owned())
     }
 
     #[tokio::test]
-    async fn the_right_password_matches_and_nothing_matches_nobody() {
-        let passwords = Passwords::new();
-        let held = passwords.hash(typed("correct horse battery"), &Fixed(1)).await.unwrap();
-        assert_eq!((held.memory_kib, held.passes, held.lanes), (19_456, 2, 1));
-        assert_ne!(held, passwords.hash(typed("correct horse battery"), &Fixed(2)).await.unwrap(), "another salt");
-        assert!(passwords.matches(typed("correct horse battery"), Some(held.clone())).await.unwrap());
-        assert!(!passwords.matches(typed("correct horse batterx"), Some(held)).await.unwrap());
+    async fn only_the_correct_password_of_a_known_user_matches() {
+        let passwords = PasswordHasher::new();
+        let stored = passwords.hash(typed("correct horse battery"), &FixedEntropy(1)).await.unwrap();
+        assert_eq!((stored.memory_kib, stored.passes, stored.lanes), (19_456, 2, 1));
+        assert_ne!(stored, passwords.hash(typed("correct horse battery"), &FixedEntropy(2)).await.unwrap(), "another salt");
+        assert!(passwords.matches(typed("correct horse battery"), Some(stored.clone())).await.unwrap());
+        assert!(!passwords.matches(typed("correct horse batterx"), Some(stored)).await.unwrap());
         assert!(!passwords.matches(typed(""), None).await.unwrap());
     }
 
     #[test]
-    fn a_new_password_is_long_enough_to_be_worth_its_name() {
-        assert_eq!(check_new("short"), Err(BadPassword::Short));
-        assert_eq!(check_new(&"a".repeat(20)), Err(BadPassword::Plain));
-        assert_eq!(check_new(&"abc".repeat(1000)), Err(BadPassword::Long));
-        assert_eq!(check_new("three words long"), Ok(()));
+    fn new_passwords_are_validated() {
+        assert_eq!(validate_new_password("short"), Err(BadPassword::Short));
+        assert_eq!(validate_new_password(&"a".repeat(20)), Err(BadPassword::TooSimple));
+        assert_eq!(validate_new_password(&"abc".repeat(1000)), Err(BadPassword::Long));
+        assert_eq!(validate_new_password("three words long"), Ok(()));
     }
 }

@@ -18,7 +18,7 @@ use http::header::COOKIE;
 use optimus_common::Timestamp;
 use optimus_common::env::Entropy;
 
-use super::token::AdminToken;
+use super::admin_token::AdminToken;
 
 /// Lifetime of a login code.
 pub const CODE_TTL: Duration = Duration::from_secs(5 * 60);
@@ -44,15 +44,15 @@ struct Inner {
     ended: BTreeMap<Nonce, Timestamp>,
 }
 
-pub(super) struct Sessions {
+pub(super) struct AdminSessions {
     key: [u8; 32],
     inner: Mutex<Inner>,
 }
 
-impl Sessions {
+impl AdminSessions {
     pub fn new(admin: &AdminToken) -> Self {
         let key = blake3::derive_key("optimus 2026-11-24 sessions of browsers", admin.expose().as_bytes());
-        Sessions { key, inner: Mutex::default() }
+        AdminSessions { key, inner: Mutex::default() }
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
@@ -60,7 +60,7 @@ impl Sessions {
     }
 
     /// Creates a code for one session, and returns it with its expiry time.
-    pub fn code(&self, now: Timestamp, entropy: &dyn Entropy) -> (String, Timestamp) {
+    pub fn issue_code(&self, now: Timestamp, entropy: &dyn Entropy) -> (String, Timestamp) {
         let mut bytes = [0u8; NONCE];
         entropy.fill(&mut bytes);
         let (code, expires_at) = (URL_SAFE_NO_PAD.encode(bytes), now + CODE_TTL.into());
@@ -73,7 +73,7 @@ impl Sessions {
     }
 
     /// Consumes a code and returns the session's cookie value and expiry time.
-    pub fn open(&self, code: &str, now: Timestamp, entropy: &dyn Entropy) -> Option<(String, Timestamp)> {
+    pub fn redeem_code(&self, code: &str, now: Timestamp, entropy: &dyn Entropy) -> Option<(String, Timestamp)> {
         let hash = blake3::hash(code.as_bytes());
         let mut inner = self.inner();
         inner.codes.retain(|(_, until)| *until > now);
@@ -91,13 +91,13 @@ impl Sessions {
     }
 
     /// Returns whether the cookie belongs to a valid session.
-    pub fn knows(&self, cookie: &str, now: Timestamp) -> bool {
-        self.read(cookie).is_some_and(|(nonce, until)| until > now && !self.inner().ended.contains_key(&nonce))
+    pub fn is_valid(&self, cookie: &str, now: Timestamp) -> bool {
+        self.verify_cookie(cookie).is_some_and(|(nonce, until)| until > now && !self.inner().ended.contains_key(&nonce))
     }
 
     /// Ends a session on this server. Other servers would still accept the cookie, but the browser has discarded it.
     pub fn end(&self, cookie: &str, now: Timestamp) {
-        let Some((nonce, until)) = self.read(cookie) else { return };
+        let Some((nonce, until)) = self.verify_cookie(cookie) else { return };
         let mut inner = self.inner();
         inner.ended.retain(|_, until| *until > now);
         if inner.ended.len() >= ENDED_MAX
@@ -108,14 +108,14 @@ impl Sessions {
         inner.ended.insert(nonce, until);
     }
 
-    fn read(&self, cookie: &str) -> Option<(Nonce, Timestamp)> {
+    fn verify_cookie(&self, cookie: &str) -> Option<(Nonce, Timestamp)> {
         let bytes: [u8; COOKIE_BYTES] = URL_SAFE_NO_PAD.decode(cookie).ok()?.try_into().ok()?;
-        let (said, mac) = bytes.split_at(8 + NONCE);
+        let (payload, mac) = bytes.split_at(8 + NONCE);
         let mac: [u8; MAC] = mac.try_into().ok()?;
-        if blake3::keyed_hash(&self.key, said) != mac {
+        if blake3::keyed_hash(&self.key, payload) != mac {
             return None;
         }
-        let (until, nonce) = said.split_at(8);
+        let (until, nonce) = payload.split_at(8);
         Some((nonce.try_into().ok()?, Timestamp(u64::from_be_bytes(until.try_into().ok()?))))
     }
 }
@@ -143,8 +143,8 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct Counting(AtomicU8);
-    impl Entropy for Counting {
+    struct CountingEntropy(AtomicU8);
+    impl Entropy for CountingEntropy {
         fn fill(&self, bytes: &mut [u8]) {
             bytes.fill(self.0.fetch_add(1, Ordering::Relaxed));
         }
@@ -153,42 +153,42 @@ mod tests {
     const NOW: Timestamp = Timestamp(1_000_000_000_000);
 
     #[test]
-    fn a_code_is_good_once_and_not_for_long() {
-        let dice = Counting::default();
-        let sessions = Sessions::new(&AdminToken::generate(&dice));
-        let (code, until) = sessions.code(NOW, &dice);
-        assert!(sessions.open("AAAA", NOW, &dice).is_none());
-        assert!(sessions.open(&code, NOW, &dice).is_some());
-        assert!(sessions.open(&code, NOW, &dice).is_none(), "used twice");
-        let (late, _) = sessions.code(NOW, &dice);
-        assert!(sessions.open(&late, until, &dice).is_none(), "used too late");
-        let codes: Vec<_> = (0..=CODES_MAX).map(|_| sessions.code(NOW, &dice).0).collect();
-        assert!(sessions.open(&codes[0], NOW, &dice).is_none() && sessions.open(&codes[1], NOW, &dice).is_some());
+    fn login_code_is_single_use_and_expires() {
+        let entropy = CountingEntropy::default();
+        let sessions = AdminSessions::new(&AdminToken::generate(&entropy));
+        let (code, until) = sessions.issue_code(NOW, &entropy);
+        assert!(sessions.redeem_code("AAAA", NOW, &entropy).is_none());
+        assert!(sessions.redeem_code(&code, NOW, &entropy).is_some());
+        assert!(sessions.redeem_code(&code, NOW, &entropy).is_none(), "used twice");
+        let (late, _) = sessions.issue_code(NOW, &entropy);
+        assert!(sessions.redeem_code(&late, until, &entropy).is_none(), "used too late");
+        let codes: Vec<_> = (0..=CODES_MAX).map(|_| sessions.issue_code(NOW, &entropy).0).collect();
+        assert!(sessions.redeem_code(&codes[0], NOW, &entropy).is_none() && sessions.redeem_code(&codes[1], NOW, &entropy).is_some());
     }
 
     #[test]
-    fn a_cookie_is_good_on_every_server_until_its_end() {
-        let dice = Counting::default();
-        let token = AdminToken::generate(&dice);
-        let (here, there) = (Sessions::new(&token), Sessions::new(&token));
-        let (cookie, until) = here.open(&here.code(NOW, &dice).0, NOW, &dice).unwrap();
-        assert!(here.knows(&cookie, NOW) && there.knows(&cookie, NOW) && !there.knows(&cookie, until));
-        assert!(!Sessions::new(&AdminToken::generate(&dice)).knows(&cookie, NOW), "another token, other sessions");
+    fn cookie_is_valid_on_every_server_until_it_expires() {
+        let entropy = CountingEntropy::default();
+        let token = AdminToken::generate(&entropy);
+        let (here, there) = (AdminSessions::new(&token), AdminSessions::new(&token));
+        let (cookie, until) = here.redeem_code(&here.issue_code(NOW, &entropy).0, NOW, &entropy).unwrap();
+        assert!(here.is_valid(&cookie, NOW) && there.is_valid(&cookie, NOW) && !there.is_valid(&cookie, until));
+        assert!(!AdminSessions::new(&AdminToken::generate(&entropy)).is_valid(&cookie, NOW), "another token, other sessions");
         let mut forged = URL_SAFE_NO_PAD.decode(&cookie).unwrap();
         for at in 0..forged.len() {
             forged[at] ^= 1;
-            assert!(!here.knows(&URL_SAFE_NO_PAD.encode(&forged), NOW), "byte {at} changed");
+            assert!(!here.is_valid(&URL_SAFE_NO_PAD.encode(&forged), NOW), "byte {at} changed");
             forged[at] ^= 1;
         }
         for bad in ["", "x", "====", &cookie[1..]] {
-            assert!(!here.knows(bad, NOW), "{bad}");
+            assert!(!here.is_valid(bad, NOW), "{bad}");
         }
         here.end(&cookie, NOW);
-        assert!(!here.knows(&cookie, NOW));
+        assert!(!here.is_valid(&cookie, NOW));
     }
 
     #[test]
-    fn the_cookie_is_found_among_others_and_two_are_none() {
+    fn cookie_is_found_among_others_and_duplicates_are_rejected() {
         let of = |values: &[&str]| {
             let mut headers = HeaderMap::new();
             for value in values {

@@ -8,26 +8,26 @@ use optimus_core::state::{AccessChange, Command, State};
 use zeroize::Zeroizing;
 
 use super::jwt::Signer;
-use super::login::{LoginError, done};
+use super::login::{LoginError, check_applied};
 use crate::identity::TokenBox;
 use crate::store::Store;
 
 /// Age at which a signing key is rotated.
-pub const SIGNING_FOR: Span = Span::secs(30 * 24 * 3600);
+pub const KEY_ROTATION_INTERVAL: Span = Span::secs(30 * 24 * 3600);
 /// Number of attempts to create a key, since other servers may do so concurrently.
-pub const TRIES: usize = 3;
+pub const KEY_CREATION_ATTEMPTS: usize = 3;
 
 /// Returns the current signer. Creates a key if there is no current one that this server can unseal.
-pub async fn signer(tokens: &dyn TokenBox, store: &Store) -> Result<(Signer, ClusterId), LoginError> {
-    for _ in 0..TRIES {
+pub async fn ensure_signer(tokens: &dyn TokenBox, store: &Store) -> Result<(Signer, ClusterId), LoginError> {
+    for _ in 0..KEY_CREATION_ATTEMPTS {
         let state = store.read().await?;
         let cluster = state.cluster.as_ref().ok_or(LoginError::NoSigner)?.id;
-        if let Some(signer) = present(tokens, &state, store.env.clock.now()) {
+        if let Some(signer) = current_signer(tokens, &state, store.env.clock.now()) {
             return Ok((signer, cluster));
         }
         let key = new_key(tokens, &store.env).ok_or(LoginError::NoSigner)?;
         let after = state.access.signing.last().map(|newest| newest.id.clone());
-        done(store.propose(Command::Access(AccessChange::AddSigningKey { key, after, vouches: false })).await?)?;
+        check_applied(store.propose(Command::Access(AccessChange::AddSigningKey { key, after, vouches: false })).await?)?;
     }
     Err(LoginError::NoSigner)
 }
@@ -37,15 +37,15 @@ pub async fn signer(tokens: &dyn TokenBox, store: &Store) -> Result<(Signer, Clu
 /// # Errors
 /// Fails if no signing key is available.
 pub async fn audit_head(tokens: &dyn TokenBox, store: &Store) -> Result<(u64, String), LoginError> {
-    let (signer, cluster) = signer(tokens, store).await?;
+    let (signer, cluster) = ensure_signer(tokens, store).await?;
     let state = store.state();
     let hash = state.audit.head.iter().map(|byte| format!("{byte:02x}")).collect();
     Ok((state.audit.newest, signer.sign_head(cluster, state.audit.newest, hash, store.env.clock.now())))
 }
 
 /// Returns a signer for the newest key, if this server can unseal it and it is not due for rotation.
-pub fn present(tokens: &dyn TokenBox, state: &State, now: Timestamp) -> Option<Signer> {
-    let newest = state.access.signing.last().filter(|key| now.since(key.created_at) < SIGNING_FOR)?;
+pub fn current_signer(tokens: &dyn TokenBox, state: &State, now: Timestamp) -> Option<Signer> {
+    let newest = state.access.signing.last().filter(|key| now.since(key.created_at) < KEY_ROTATION_INTERVAL)?;
     Signer::new(&tokens.open_seed(newest)?)
 }
 

@@ -10,15 +10,15 @@ use zeroize::Zeroizing;
 
 use super::*;
 
-struct Fixed(u8);
-impl Entropy for Fixed {
+struct FixedEntropy(u8);
+impl Entropy for FixedEntropy {
     fn fill(&self, bytes: &mut [u8]) {
         bytes.fill(self.0);
     }
 }
 
-struct Open;
-impl TokenBox for Open {
+struct PlaintextTokenBox;
+impl TokenBox for PlaintextTokenBox {
     fn seal_seed(&self, _: &str, seed: &[u8]) -> Vec<u8> {
         seed.to_vec()
     }
@@ -34,7 +34,7 @@ impl TokenBox for Open {
 }
 
 fn auth(token: &AdminToken) -> Auth {
-    Auth::new(token, Arc::new(Open))
+    Auth::new(token, Arc::new(PlaintextTokenBox))
 }
 
 fn headers(value: &str) -> HeaderMap {
@@ -43,10 +43,10 @@ fn headers(value: &str) -> HeaderMap {
     headers
 }
 
-const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+const LOOPBACK: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
-fn from(headers: &HeaderMap, address: IpAddr) -> Attempt<'_> {
-    Attempt { method: &Method::GET, headers, address, now: Duration::from_secs(100), at: Timestamp(0) }
+fn request_from(headers: &HeaderMap, address: IpAddr) -> AuthRequest<'_> {
+    AuthRequest { method: &Method::GET, headers, address, now: Duration::from_secs(100), at: Timestamp(0) }
 }
 
 fn name(text: &str) -> Name {
@@ -54,13 +54,13 @@ fn name(text: &str) -> Name {
 }
 
 #[test]
-fn only_the_right_token_gets_in() {
-    let token = AdminToken::generate(&Fixed(7));
-    let other = AdminToken::generate(&Fixed(8));
+fn only_the_correct_admin_token_is_accepted() {
+    let token = AdminToken::generate(&FixedEntropy(7));
+    let other = AdminToken::generate(&FixedEntropy(8));
     let (auth, state) = (auth(&token), State::default());
-    let ask = |value: &str| auth.identify(from(&headers(value), HERE), &state);
-    assert_eq!(ask(&format!("Bearer {}", token.expose())), Ok(Principal::admin_token()));
-    assert_eq!(ask(&format!("bearer {}", token.expose())), Ok(Principal::admin_token()));
+    let authenticate = |value: &str| auth.authenticate(request_from(&headers(value), LOOPBACK), &state);
+    assert_eq!(authenticate(&format!("Bearer {}", token.expose())), Ok(Principal::admin_token()));
+    assert_eq!(authenticate(&format!("bearer {}", token.expose())), Ok(Principal::admin_token()));
     for wrong in [
         format!("Bearer {}", other.expose()),
         format!("Basic {}", token.expose()),
@@ -72,14 +72,14 @@ fn only_the_right_token_gets_in() {
         format!("Bearer {}x", token.expose()),
         format!("Bearer {}", &token.expose()[..token.expose().len() - 1]),
     ] {
-        assert_eq!(ask(&wrong), Err(AuthError::Invalid), "{wrong}");
+        assert_eq!(authenticate(&wrong), Err(AuthError::Invalid), "{wrong}");
     }
-    assert_eq!(auth.identify(from(&HeaderMap::new(), HERE), &state), Err(AuthError::Missing));
+    assert_eq!(auth.authenticate(request_from(&HeaderMap::new(), LOOPBACK), &state), Err(AuthError::Missing));
 }
 
 #[test]
-fn only_this_host_is_served_from_an_old_state_and_only_with_the_admin_token() {
-    let token = AdminToken::generate(&Fixed(7));
+fn only_the_local_admin_token_works_with_stale_state() {
+    let token = AdminToken::generate(&FixedEntropy(7));
     let auth = auth(&token);
     let admin = headers(&format!("Bearer {}", token.expose()));
     let mut session = HeaderMap::new();
@@ -87,41 +87,41 @@ fn only_this_host_is_served_from_an_old_state_and_only_with_the_admin_token() {
     let mapped: IpAddr = "::ffff:127.0.0.1".parse().unwrap();
     let elsewhere = IpAddr::from([10, 0, 0, 1]);
     for given in [&admin, &session] {
-        assert!(!auth.asks_the_state(given, HERE) && !auth.asks_the_state(given, mapped), "{given:?}");
-        assert!(auth.asks_the_state(given, elsewhere), "{given:?}");
+        assert!(!auth.requires_fresh_state(given, LOOPBACK) && !auth.requires_fresh_state(given, mapped), "{given:?}");
+        assert!(auth.requires_fresh_state(given, elsewhere), "{given:?}");
     }
     for users in ["Bearer opt_key_x", "Bearer a.b.c"] {
-        assert!(auth.asks_the_state(&headers(users), HERE), "{users}");
+        assert!(auth.requires_fresh_state(&headers(users), LOOPBACK), "{users}");
     }
 }
 
 #[test]
 fn two_credentials_are_refused() {
-    let token = AdminToken::generate(&Fixed(7));
+    let token = AdminToken::generate(&FixedEntropy(7));
     let mut two = headers(&format!("Bearer {}", token.expose()));
     two.append(AUTHORIZATION, "Bearer x".parse().unwrap());
-    assert_eq!(auth(&token).identify(from(&two, HERE), &State::default()), Err(AuthError::Invalid));
+    assert_eq!(auth(&token).authenticate(request_from(&two, LOOPBACK), &State::default()), Err(AuthError::Invalid));
 }
 
 #[test]
-fn guessing_is_slowed_down_but_locks_nobody_out() {
-    let token = AdminToken::generate(&Fixed(7));
+fn guessing_is_throttled_but_locks_nobody_out() {
+    let token = AdminToken::generate(&FixedEntropy(7));
     let (auth, state) = (auth(&token), State::default());
     let wrong = headers("Bearer nope");
     for _ in 0..FAILURES_BURST as usize {
-        assert_eq!(auth.identify(from(&wrong, HERE), &state), Err(AuthError::Invalid));
+        assert_eq!(auth.authenticate(request_from(&wrong, LOOPBACK), &state), Err(AuthError::Invalid));
     }
-    assert!(matches!(auth.identify(from(&wrong, HERE), &state), Err(AuthError::Throttled { .. })));
+    assert!(matches!(auth.authenticate(request_from(&wrong, LOOPBACK), &state), Err(AuthError::Throttled { .. })));
     let right = headers(&format!("Bearer {}", token.expose()));
-    assert_eq!(auth.identify(from(&right, HERE), &state), Ok(Principal::admin_token()));
+    assert_eq!(auth.authenticate(request_from(&right, LOOPBACK), &state), Ok(Principal::admin_token()));
     let elsewhere = IpAddr::from([10, 0, 0, 1]);
-    assert_eq!(auth.identify(from(&wrong, elsewhere), &state), Err(AuthError::Invalid));
+    assert_eq!(auth.authenticate(request_from(&wrong, elsewhere), &state), Err(AuthError::Invalid));
 }
 
 /// Builds a state in which ana is a developer in shop/prod and a viewer of all of blog. Her API key may only deploy,
 /// and only in shop.
-fn world() -> (Auth, State, Credential) {
-    let token = AdminToken::generate(&Fixed(7));
+fn fixture() -> (Auth, State, Credential) {
+    let token = AdminToken::generate(&FixedEntropy(7));
     let ana = UserName::new("ana").unwrap();
     let mut access = Access { changed: 1, ..Access::default() };
     let row = User { password: None, disabled: false, groups: ["readers".to_owned()].into(), identity: None, created_at: Timestamp(0) };
@@ -134,7 +134,7 @@ fn world() -> (Auth, State, Credential) {
     ] {
         access.bindings.insert(Binding { subject, scope, role: name(role) }, Timestamp(0));
     }
-    let credential = Credential::generate(Uuid::from_u128(5), &Fixed(9));
+    let credential = Credential::generate(Uuid::from_u128(5), &FixedEntropy(9));
     let key = ApiKey {
         user: ana,
         label: "ci".into(),
@@ -153,56 +153,60 @@ fn world() -> (Auth, State, Credential) {
 }
 
 #[test]
-fn a_key_acts_for_its_user_within_its_limits_until_it_ends() {
-    let (auth, mut state, credential) = world();
-    let given = headers(&format!("Bearer {}", &*credential.expose(Kind::Key)));
-    let ask = |state: &State, at: u64| auth.identify(Attempt { at: Timestamp(at), ..from(&given, HERE) }, state);
-    let key = ask(&state, 0).unwrap();
-    let place = |project, environment| Scope::Environment(name(project), name(environment));
-    assert!(key.may(Permission::Deploy, &place("shop", "prod")));
-    assert!(!key.may(Permission::View, &place("shop", "prod")), "its user may, the key may not");
-    assert!(!key.may(Permission::Deploy, &place("shop", "dev")), "the key may, its user may not");
+fn api_key_acts_as_its_user_within_its_limits_until_expiry() {
+    let (auth, mut state, credential) = fixture();
+    let given = headers(&format!("Bearer {}", &*credential.expose(CredentialKind::Key)));
+    let authenticate =
+        |state: &State, at: u64| auth.authenticate(AuthRequest { at: Timestamp(at), ..request_from(&given, LOOPBACK) }, state);
+    let key = authenticate(&state, 0).unwrap();
+    let scope_of = |project, environment| Scope::Environment(name(project), name(environment));
+    assert!(key.may(Permission::Deploy, &scope_of("shop", "prod")));
+    assert!(!key.may(Permission::View, &scope_of("shop", "prod")), "its user may, the key may not");
+    assert!(!key.may(Permission::Deploy, &scope_of("shop", "dev")), "the key may, its user may not");
     assert!(key.may_somewhere(Permission::Deploy) && !key.may_somewhere(Permission::View));
-    assert!(key.knows(&place("shop", "prod")) && !key.knows(&place("blog", "prod")));
-    assert_eq!(auth.take_used(Duration::from_secs(1)), Some(AccessChange::Used { keys: vec![KeyId(credential.id)], sessions: vec![] }));
-    assert_eq!(ask(&state, 1000), Err(AuthError::Invalid), "expired");
+    assert!(key.may_know_of(&scope_of("shop", "prod")) && !key.may_know_of(&scope_of("blog", "prod")));
+    assert_eq!(
+        auth.take_usage_update(Duration::from_secs(1)),
+        Some(AccessChange::Used { keys: vec![KeyId(credential.id)], sessions: vec![] })
+    );
+    assert_eq!(authenticate(&state, 1000), Err(AuthError::Invalid), "expired");
     let id = KeyId(credential.id);
     let limit = |state: &mut State, to: &str| {
         Arc::make_mut(Arc::make_mut(&mut state.access).keys.get_mut(&id).unwrap()).networks = vec![to.parse().unwrap()];
     };
     limit(&mut state, "203.0.113.0/24");
-    assert_eq!(ask(&state, 0), Err(AuthError::Elsewhere(HERE)));
-    limit(&mut state, &HERE.to_string());
-    assert!(ask(&state, 0).is_ok());
-    let forged = Credential::generate(credential.id, &Fixed(1));
-    let forged = headers(&format!("Bearer {}", &*forged.expose(Kind::Key)));
-    assert_eq!(auth.identify(from(&forged, HERE), &state), Err(AuthError::Invalid));
+    assert_eq!(authenticate(&state, 0), Err(AuthError::AddressNotAllowed(LOOPBACK)));
+    limit(&mut state, &LOOPBACK.to_string());
+    assert!(authenticate(&state, 0).is_ok());
+    let forged = Credential::generate(credential.id, &FixedEntropy(1));
+    let forged = headers(&format!("Bearer {}", &*forged.expose(CredentialKind::Key)));
+    assert_eq!(auth.authenticate(request_from(&forged, LOOPBACK), &state), Err(AuthError::Invalid));
     let access = Arc::make_mut(&mut state.access);
     Arc::make_mut(access.users.get_mut(&UserName::new("ana").unwrap()).unwrap()).disabled = true;
-    assert_eq!(ask(&state, 0), Err(AuthError::Invalid), "its user is disabled");
-    assert_eq!(auth.again(&key, &state, Timestamp(0)), None);
+    assert_eq!(authenticate(&state, 0), Err(AuthError::Invalid), "its user is disabled");
+    assert_eq!(auth.revalidate(&key, &state, Timestamp(0)), None);
 }
 
 #[test]
-fn roles_hold_where_they_were_given_and_groups_are_compared_whole() {
-    let (auth, state, _) = world();
+fn roles_apply_in_their_scope_and_group_names_match_exactly() {
+    let (auth, state, _) = fixture();
     let ana = UserName::new("ana").unwrap();
     let grants = auth.grants_of(&state.access, &ana).unwrap();
-    let who = Principal::user_by(ana, By::Session(SessionId(Uuid::nil())), grants, None);
-    let place = |project, environment| Scope::Environment(name(project), name(environment));
-    assert!(who.may(Permission::Scale, &place("shop", "prod")) && !who.may(Permission::Scale, &place("shop", "dev")));
-    assert!(who.may(Permission::View, &place("blog", "any")) && !who.may(Permission::Scale, &place("blog", "any")));
+    let who = Principal::for_user(ana, AuthMethod::Session(SessionId(Uuid::nil())), grants, None);
+    let scope_of = |project, environment| Scope::Environment(name(project), name(environment));
+    assert!(who.may(Permission::Scale, &scope_of("shop", "prod")) && !who.may(Permission::Scale, &scope_of("shop", "dev")));
+    assert!(who.may(Permission::View, &scope_of("blog", "any")) && !who.may(Permission::Scale, &scope_of("blog", "any")));
     assert!(!who.may(Permission::View, &Scope::Everything) && !who.may(Permission::View, &Scope::Project(name("shop"))));
-    assert!(who.knows(&Scope::Project(name("shop"))) && !who.knows(&Scope::Project(name("sho"))));
-    assert!(who.sees(&name("blog"), &name("x")) && !who.sees(&name("shop"), &name("dev")));
+    assert!(who.may_know_of(&Scope::Project(name("shop"))) && !who.may_know_of(&Scope::Project(name("sho"))));
+    assert!(who.can_see(&name("blog"), &name("x")) && !who.can_see(&name("shop"), &name("dev")));
 }
 
 #[test]
-fn a_busy_key_hides_no_other() {
+fn repeated_use_of_one_key_does_not_crowd_out_others() {
     let mut used = BTreeSet::new();
-    (0..2 * TOLD_MAX).for_each(|_| note(&mut used, 0));
-    note(&mut used, 1);
+    (0..2 * USAGE_BATCH_MAX).for_each(|_| record_use(&mut used, 0));
+    record_use(&mut used, 1);
     assert_eq!(used.len(), 2);
-    (0..2 * TOLD_MAX).for_each(|id| note(&mut used, id));
-    assert_eq!(used.len(), TOLD_MAX);
+    (0..2 * USAGE_BATCH_MAX).for_each(|id| record_use(&mut used, id));
+    assert_eq!(used.len(), USAGE_BATCH_MAX);
 }

@@ -43,7 +43,7 @@ impl<K: Ord + Clone> Throttle<K> {
     /// Takes one token, or returns the time until one is available.
     pub fn take(&mut self, key: K, now: Duration) -> Result<(), Duration> {
         if !self.buckets.contains_key(&key) && self.buckets.len() >= THROTTLED_ADDRESSES_MAX {
-            self.make_room(now);
+            self.evict(now);
         }
         let held = self.buckets.get(&key).copied().unwrap_or(Bucket { left: self.burst, updated: now });
         let left = self.refilled(held, now);
@@ -53,18 +53,18 @@ impl<K: Ord + Clone> Throttle<K> {
     }
 
     /// Returns a token that was taken for an attempt that succeeded.
-    pub fn give_back(&mut self, key: &K) {
+    pub fn refund(&mut self, key: &K) {
         if let Some(bucket) = self.buckets.get_mut(key) {
             bucket.left = (bucket.left + 1.0).min(self.burst);
         }
     }
 
     /// Resets the key's bucket.
-    pub fn forget(&mut self, key: &K) {
+    pub fn reset(&mut self, key: &K) {
         self.buckets.remove(key);
     }
 
-    fn make_room(&mut self, now: Duration) {
+    fn evict(&mut self, now: Duration) {
         let full: Vec<K> = self.buckets.iter().filter(|(_, b)| self.refilled(**b, now) >= self.burst).map(|(key, _)| key.clone()).collect();
         for key in &full {
             self.buckets.remove(key);
@@ -78,7 +78,7 @@ impl<K: Ord + Clone> Throttle<K> {
 }
 
 /// Maps an IPv6 address to its /64, because a client with one address usually controls the whole prefix.
-pub(super) fn network(address: IpAddr) -> IpAddr {
+pub(super) fn throttle_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => {
             let [a, b, c, d, ..] = v6.segments();
@@ -106,16 +106,16 @@ mod tests {
         assert_eq!(taken, FAILURES_BURST as usize);
         assert!(throttle.take(address, NOW + Duration::from_secs(2)).is_ok());
         assert!(throttle.take(address, NOW).is_err() || throttle.take(address, NOW).is_err(), "time that goes back refills nothing");
-        throttle.forget(&address);
+        throttle.reset(&address);
         assert!(throttle.take(address, NOW).is_ok());
     }
 
     #[test]
     fn one_ipv6_network_is_one_address() {
-        let of = |last: [u16; 5]| network(IpAddr::from([0x2001, 0xdb8, 0, last[0], last[1], last[2], last[3], last[4]]));
+        let of = |last: [u16; 5]| throttle_key(IpAddr::from([0x2001, 0xdb8, 0, last[0], last[1], last[2], last[3], last[4]]));
         assert_eq!(of([0, 0, 0, 0, 1]), of([0, 9, 9, 9, 9]));
         assert_ne!(of([0, 0, 0, 0, 1]), of([1, 0, 0, 0, 1]));
-        assert_eq!(network(IpAddr::from([0, 0, 0, 0, 0, 0xffff, 0xc000, 0x0201])), IpAddr::from([192, 0, 2, 1]));
+        assert_eq!(throttle_key(IpAddr::from([0, 0, 0, 0, 0, 0xffff, 0xc000, 0x0201])), IpAddr::from([192, 0, 2, 1]));
     }
 
     #[test]

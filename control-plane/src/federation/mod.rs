@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use optimus_common::{Figures, NodeId};
+use optimus_common::{NodeId, ResourceStats};
 use optimus_core::state::State;
 
 pub use selector::{Selector, SelectorError};
@@ -17,14 +17,14 @@ pub use selector::{Selector, SelectorError};
 use crate::agent_calls::NodeUsage;
 
 /// Samples older than this are omitted.
-pub const FRESH: Duration = Duration::from_secs(35);
+pub const MAX_SAMPLE_AGE: Duration = Duration::from_secs(35);
 /// Maximum number of series in one response.
 pub const SERIES_MAX: usize = 50_000;
 
 /// More than [`SERIES_MAX`] series match the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("more than {SERIES_MAX} series match; ask in parts, for example by match[]={{project=\"...\"}} or match[]={{node=~\"a.*\"}}")]
-pub struct TooMany;
+pub struct TooManySeries;
 
 enum Kind {
     Counter,
@@ -38,7 +38,7 @@ struct Family {
     kind: Kind,
     /// Factor that converts the raw value into the family's unit.
     scale: f64,
-    value: fn(&Figures) -> Option<u64>,
+    value: fn(&ResourceStats) -> Option<u64>,
 }
 
 const MICRO: f64 = 1e-6;
@@ -47,7 +47,7 @@ const FAMILIES: &[Family] = &[
     family("cpu_seconds_total", "CPU time used.", Kind::Counter, MICRO, |f| f.cpu_usec),
     family("cpu_throttled_seconds_total", "Time held back by the CPU limit.", Kind::Counter, MICRO, |f| f.throttled_usec),
     family("memory_bytes", "Memory charged, with the file cache.", Kind::Gauge, 1.0, |f| f.memory),
-    family("memory_working_set_bytes", "Memory that cannot be taken back without harm.", Kind::Gauge, 1.0, Figures::memory_working),
+    family("memory_working_set_bytes", "Memory that cannot be taken back without harm.", Kind::Gauge, 1.0, ResourceStats::memory_working),
     family("memory_peak_bytes", "The most memory charged at once.", Kind::Gauge, 1.0, |f| f.memory_peak),
     family("oom_kills_total", "Processes killed for want of memory.", Kind::Counter, 1.0, |f| f.oom_kills),
     family("pids", "Processes and threads.", Kind::Gauge, 1.0, |f| f.pids),
@@ -64,7 +64,7 @@ const FAMILIES: &[Family] = &[
     family("disk_free_bytes", "Left on the file system of the agent's data.", Kind::Gauge, 1.0, |f| f.disk_free),
 ];
 
-const fn family(name: &'static str, help: &'static str, kind: Kind, scale: f64, value: fn(&Figures) -> Option<u64>) -> Family {
+const fn family(name: &'static str, help: &'static str, kind: Kind, scale: f64, value: fn(&ResourceStats) -> Option<u64>) -> Family {
     Family { name, help, kind, scale, value }
 }
 
@@ -72,10 +72,10 @@ const fn family(name: &'static str, help: &'static str, kind: Kind, scale: f64, 
 type Labels<'a> = Vec<(&'a str, &'a str)>;
 
 /// Renders every series that matches one of `selectors` in the Prometheus text format.
-pub fn render(state: &State, usages: &[(NodeId, NodeUsage)], now: Duration, selectors: &[Selector]) -> Result<String, TooMany> {
+pub fn render(state: &State, usages: &[(NodeId, NodeUsage)], now: Duration, selectors: &[Selector]) -> Result<String, TooManySeries> {
     let usages: BTreeMap<NodeId, &NodeUsage> = usages.iter().map(|(id, usage)| (*id, usage)).collect();
-    let fresh = |id: &NodeId| usages.get(id).copied().filter(|usage| now.saturating_sub(usage.came) <= FRESH);
-    let mut out = Text { selectors, text: String::new(), series: 0 };
+    let fresh = |id: &NodeId| usages.get(id).copied().filter(|usage| now.saturating_sub(usage.received_at) <= MAX_SAMPLE_AGE);
+    let mut out = SeriesWriter { selectors, text: String::new(), series: 0 };
     out.family("optimus_node_measured", "Whether what the node uses is known here.", &Kind::Gauge, |put| {
         for node in state.nodes.values() {
             put(&vec![("node", node.facts.name.as_str())], f64::from(u8::from(fresh(&node.id).is_some())), None)?;
@@ -86,7 +86,7 @@ pub fn render(state: &State, usages: &[(NodeId, NodeUsage)], now: Duration, sele
     for family in FAMILIES {
         out.family(&format!("optimus_node_{}", family.name), family.help, &family.kind, |put| {
             for (node, usage) in &nodes {
-                if let Some(value) = (family.value)(&usage.host.figures) {
+                if let Some(value) = (family.value)(&usage.host.stats) {
                     put(&vec![("node", node.facts.name.as_str())], value as f64 * family.scale, Some(usage.at.0))?;
                 }
             }
@@ -98,7 +98,7 @@ pub fn render(state: &State, usages: &[(NodeId, NodeUsage)], now: Duration, sele
             for (node, usage) in &nodes {
                 for (id, measured) in &usage.allocs {
                     // Skip allocations that are not in the state; their agent is about to forget them too.
-                    let (Some(value), Some(alloc)) = ((family.value)(&measured.figures), state.allocs.get(id)) else { continue };
+                    let (Some(value), Some(alloc)) = ((family.value)(&measured.stats), state.allocs.get(id)) else { continue };
                     let name = alloc.name();
                     let labels = vec![
                         ("node", node.facts.name.as_str()),
@@ -116,30 +116,30 @@ pub fn render(state: &State, usages: &[(NodeId, NodeUsage)], now: Duration, sele
     Ok(out.text)
 }
 
-struct Text<'a> {
+struct SeriesWriter<'a> {
     selectors: &'a [Selector],
     text: String,
     series: usize,
 }
 
-impl Text<'_> {
+impl SeriesWriter<'_> {
     /// Writes a family's matching series, with the HELP and TYPE lines before the first.
     fn family(
         &mut self,
         name: &str,
         help: &str,
         kind: &Kind,
-        fill: impl FnOnce(&mut dyn FnMut(&Labels<'_>, f64, Option<u64>) -> Result<(), TooMany>) -> Result<(), TooMany>,
-    ) -> Result<(), TooMany> {
+        fill: impl FnOnce(&mut dyn FnMut(&Labels<'_>, f64, Option<u64>) -> Result<(), TooManySeries>) -> Result<(), TooManySeries>,
+    ) -> Result<(), TooManySeries> {
         let mut begun = false;
-        let Text { selectors, text, series } = self;
+        let SeriesWriter { selectors, text, series } = self;
         fill(&mut |labels, value, at| {
             if !selectors.iter().any(|selector| selector.matches(name, labels)) {
                 return Ok(());
             }
             *series += 1;
             if *series > SERIES_MAX {
-                return Err(TooMany);
+                return Err(TooManySeries);
             }
             if !std::mem::replace(&mut begun, true) {
                 let kind = match kind {
@@ -167,13 +167,13 @@ impl Text<'_> {
 mod tests {
     use std::sync::Arc;
 
-    use optimus_common::protocol::NodeFacts;
+    use optimus_common::protocol::NodeFingerprint;
     use optimus_common::{AllocId, Timestamp};
     use optimus_core::state::{Alloc, Node};
     use uuid::Uuid;
 
     use super::*;
-    use crate::agent_calls::Measured;
+    use crate::agent_calls::UsageSample;
 
     /// Builds a row from the fields that matter to the test. The others take their serde defaults.
     fn row<T: serde::de::DeserializeOwned>(fields: serde_json::Value) -> Arc<T> {
@@ -182,19 +182,20 @@ mod tests {
 
     fn node(n: u128, name: &str) -> (NodeId, Arc<Node>) {
         let id = NodeId(Uuid::from_u128(n));
-        let facts = NodeFacts { name: name.into(), ..NodeFacts::default() };
+        let facts = NodeFingerprint { name: name.into(), ..NodeFingerprint::default() };
         let at = Timestamp(0);
         let fields = serde_json::json!({ "id": id, "facts": facts, "joined_at": at, "up": true, "changed_at": at,
             "certificate_expires_at": at, "key_fingerprint": [] });
         (id, row(fields))
     }
 
-    fn usage(came: u64, copies: u128) -> NodeUsage {
-        let measured = |figures| Measured { figures, cpu: None };
-        let host = measured(Figures { cpu_usec: Some(1_500_000), memory: Some(4096), ..Figures::default() });
-        let allocs =
-            (0..copies).map(|n| (AllocId(Uuid::from_u128(100 + n)), measured(Figures { pids: Some(2), ..Figures::default() }))).collect();
-        NodeUsage { at: Timestamp(7000), came: Duration::from_secs(came), host, allocs }
+    fn usage(came: u64, replicas: u128) -> NodeUsage {
+        let measured = |figures| UsageSample { stats: figures, cpu: None };
+        let host = measured(ResourceStats { cpu_usec: Some(1_500_000), memory: Some(4096), ..ResourceStats::default() });
+        let allocs = (0..replicas)
+            .map(|n| (AllocId(Uuid::from_u128(100 + n)), measured(ResourceStats { pids: Some(2), ..ResourceStats::default() })))
+            .collect();
+        NodeUsage { at: Timestamp(7000), received_at: Duration::from_secs(came), host, allocs }
     }
 
     fn state() -> State {
@@ -212,10 +213,10 @@ mod tests {
     }
 
     #[test]
-    fn series_carry_their_labels_and_their_time_and_the_stale_are_missing() {
+    fn series_have_labels_and_timestamps_and_stale_ones_are_omitted() {
         let usages = [(NodeId(Uuid::from_u128(1)), usage(95, 2)), (NodeId(Uuid::from_u128(2)), usage(10, 0))];
-        let asked = selectors(&[r#"{__name__=~"optimus_node_(measured|cpu.*)"}"#, "optimus_allocation_pids"]);
-        let text = render(&state(), &usages, Duration::from_secs(100), &asked).unwrap();
+        let requested = selectors(&[r#"{__name__=~"optimus_node_(measured|cpu.*)"}"#, "optimus_allocation_pids"]);
+        let text = render(&state(), &usages, Duration::from_secs(100), &requested).unwrap();
         insta::assert_snapshot!(text, @r##"
         # HELP optimus_node_measured Whether what the node uses is known here.
         # TYPE optimus_node_measured gauge
@@ -240,6 +241,6 @@ mod tests {
         let many = SERIES_MAX as u128 + 1;
         state.allocs = (0..many).map(|n| (AllocId(Uuid::from_u128(100 + n)), alloc.clone())).collect();
         let usages = [(NodeId(Uuid::from_u128(1)), usage(100, many))];
-        assert_eq!(render(&state, &usages, Duration::from_secs(100), &selectors(&[r#"{project="shop"}"#])), Err(TooMany));
+        assert_eq!(render(&state, &usages, Duration::from_secs(100), &selectors(&[r#"{project="shop"}"#])), Err(TooManySeries));
     }
 }

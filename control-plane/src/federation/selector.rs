@@ -19,7 +19,7 @@ pub struct SelectorError {
 }
 
 #[derive(Debug)]
-enum Test {
+enum Matcher {
     Equal(String),
     NotEqual(String),
     Matches(Regex),
@@ -29,7 +29,7 @@ enum Test {
 /// A series selector. A series must satisfy every matcher.
 #[derive(Debug)]
 pub struct Selector {
-    matchers: Vec<(String, Test)>,
+    matchers: Vec<(String, Matcher)>,
 }
 
 /// The label that holds the metric's name.
@@ -37,34 +37,34 @@ const NAME: &str = "__name__";
 
 impl Selector {
     pub fn parse(text: &str) -> Result<Selector, SelectorError> {
-        let shown: String = text.chars().take(120).collect();
-        let fail = |why: String| SelectorError { selector: shown.clone(), why };
+        let excerpt: String = text.chars().take(120).collect();
+        let fail = |why: String| SelectorError { selector: excerpt.clone(), why };
         if text.len() > SELECTOR_MAX {
             return Err(fail(format!("it is longer than {SELECTOR_MAX} bytes")));
         }
-        let mut rest = Rest(text.trim());
+        let mut rest = Cursor(text.trim());
         let mut matchers = Vec::new();
-        let name = rest.word(|c| c.is_ascii_alphanumeric() || c == '_' || c == ':');
+        let name = rest.take_while(|c| c.is_ascii_alphanumeric() || c == '_' || c == ':');
         if !name.is_empty() {
-            matchers.push((NAME.to_owned(), Test::Equal(name.to_owned())));
+            matchers.push((NAME.to_owned(), Matcher::Equal(name.to_owned())));
         }
-        rest.space();
-        if rest.take("{") {
+        rest.skip_whitespace();
+        if rest.eat("{") {
             loop {
-                rest.space();
-                if rest.take("}") {
+                rest.skip_whitespace();
+                if rest.eat("}") {
                     break;
                 }
-                let label = rest.word(|c| c.is_ascii_alphanumeric() || c == '_').to_owned();
+                let label = rest.take_while(|c| c.is_ascii_alphanumeric() || c == '_').to_owned();
                 if label.is_empty() {
-                    return Err(fail(format!("a label was expected at `{}`", rest.shown())));
+                    return Err(fail(format!("a label was expected at `{}`", rest.preview())));
                 }
-                rest.space();
-                let Some(operator) = ["=~", "!~", "!=", "="].into_iter().find(|op| rest.take(op)) else {
-                    return Err(fail(format!("=, !=, =~ or !~ was expected at `{}`", rest.shown())));
+                rest.skip_whitespace();
+                let Some(operator) = ["=~", "!~", "!=", "="].into_iter().find(|op| rest.eat(op)) else {
+                    return Err(fail(format!("=, !=, =~ or !~ was expected at `{}`", rest.preview())));
                 };
-                rest.space();
-                let value = rest.quoted().ok_or_else(|| fail(format!("a quoted value was expected at `{}`", rest.shown())))?;
+                rest.skip_whitespace();
+                let value = rest.quoted().ok_or_else(|| fail(format!("a quoted value was expected at `{}`", rest.preview())))?;
                 let regex = || {
                     // Anchored, as in Prometheus.
                     let built = regex::RegexBuilder::new(&format!("^(?s:{value})$")).size_limit(REGEX_BYTES_MAX).build();
@@ -72,27 +72,27 @@ impl Selector {
                         fail(format!("`{value}` is not an expression: {}", error.to_string().lines().last().unwrap_or_default()))
                     })
                 };
-                let test = match operator {
-                    "=~" => Test::Matches(regex()?),
-                    "!~" => Test::NotMatches(regex()?),
-                    "!=" => Test::NotEqual(value),
-                    _ => Test::Equal(value),
+                let matcher = match operator {
+                    "=~" => Matcher::Matches(regex()?),
+                    "!~" => Matcher::NotMatches(regex()?),
+                    "!=" => Matcher::NotEqual(value),
+                    _ => Matcher::Equal(value),
                 };
                 if matchers.len() >= MATCHERS_MAX {
                     return Err(fail(format!("it has more than {MATCHERS_MAX} matchers")));
                 }
-                matchers.push((label, test));
-                rest.space();
-                if !rest.take(",") && !rest.0.starts_with('}') {
-                    return Err(fail(format!("`,` or `}}` was expected at `{}`", rest.shown())));
+                matchers.push((label, matcher));
+                rest.skip_whitespace();
+                if !rest.eat(",") && !rest.0.starts_with('}') {
+                    return Err(fail(format!("`,` or `}}` was expected at `{}`", rest.preview())));
                 }
             }
         }
         if !rest.0.trim().is_empty() {
-            return Err(fail(format!("nothing more was expected at `{}`", rest.shown())));
+            return Err(fail(format!("nothing more was expected at `{}`", rest.preview())));
         }
         // Prometheus rejects these too, because they usually select everything by mistake.
-        if !matchers.iter().any(|(_, test)| !test.holds("")) {
+        if !matchers.iter().any(|(_, matcher)| !matcher.matches("")) {
             return Err(fail("at least one matcher must exclude an empty value".into()));
         }
         Ok(Selector { matchers })
@@ -100,32 +100,32 @@ impl Selector {
 
     /// Whether the selector matches a series with this name and these labels. A missing label counts as empty.
     pub fn matches(&self, name: &str, labels: &[(&str, &str)]) -> bool {
-        self.matchers.iter().all(|(label, test)| {
+        self.matchers.iter().all(|(label, matcher)| {
             let value = if label == NAME { name } else { labels.iter().find(|(l, _)| l == label).map_or("", |(_, v)| v) };
-            test.holds(value)
+            matcher.matches(value)
         })
     }
 }
 
-impl Test {
-    fn holds(&self, value: &str) -> bool {
+impl Matcher {
+    fn matches(&self, value: &str) -> bool {
         match self {
-            Test::Equal(wanted) => value == wanted,
-            Test::NotEqual(other) => value != other,
-            Test::Matches(regex) => regex.is_match(value),
-            Test::NotMatches(regex) => !regex.is_match(value),
+            Matcher::Equal(wanted) => value == wanted,
+            Matcher::NotEqual(other) => value != other,
+            Matcher::Matches(regex) => regex.is_match(value),
+            Matcher::NotMatches(regex) => !regex.is_match(value),
         }
     }
 }
 
 /// The unparsed remainder of the input.
-struct Rest<'a>(&'a str);
+struct Cursor<'a>(&'a str);
 
-impl<'a> Rest<'a> {
-    fn space(&mut self) {
+impl<'a> Cursor<'a> {
+    fn skip_whitespace(&mut self) {
         self.0 = self.0.trim_start();
     }
-    fn take(&mut self, word: &str) -> bool {
+    fn eat(&mut self, word: &str) -> bool {
         match self.0.strip_prefix(word) {
             Some(rest) => {
                 self.0 = rest;
@@ -134,13 +134,13 @@ impl<'a> Rest<'a> {
             None => false,
         }
     }
-    fn word(&mut self, part: impl Fn(char) -> bool) -> &'a str {
+    fn take_while(&mut self, part: impl Fn(char) -> bool) -> &'a str {
         let end = self.0.find(|c| !part(c)).unwrap_or(self.0.len());
         let (word, rest) = self.0.split_at(end);
         self.0 = rest;
         word
     }
-    fn shown(&self) -> String {
+    fn preview(&self) -> String {
         self.0.chars().take(20).collect()
     }
     /// Parses a value in double or single quotes, with backslash escapes.
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_mean_what_prometheus_means() {
+    fn selectors_match_as_in_prometheus() {
         let labels = [("node", "db-1"), ("project", "shop")];
         for (selector, expected) in [
             ("up", true),
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_selector_is_refused_with_the_place() {
+    fn invalid_selector_error_shows_the_position() {
         for (selector, why) in [
             ("", "exclude an empty value"),
             ("{}", "exclude an empty value"),

@@ -9,10 +9,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// Maximum number of unauthenticated peers, in total and per address. Many agents may share one address behind a NAT.
-pub const PLACES: usize = 256;
-pub const PLACES_PER_ADDRESS: usize = 64;
+pub const MAX_PENDING: usize = 256;
+pub const MAX_PENDING_PER_ADDRESS: usize = 64;
 /// Once this many permits are taken, peers must validate their address first, which costs one more round trip.
-const BUSY: usize = 32;
+const BUSY_THRESHOLD: usize = 32;
 
 /// An address is rate-limited after this many failed joins within [`FAILURE_WINDOW`].
 pub const FAILURES_MAX: u32 = 10;
@@ -33,7 +33,7 @@ struct Inner {
 pub struct Admission(Mutex<Inner>);
 
 /// The permit of one unauthenticated peer, released on drop.
-pub struct Place {
+pub struct AdmissionPermit {
     admission: Arc<Admission>,
     address: IpAddr,
 }
@@ -47,27 +47,27 @@ impl Admission {
         self.0.lock().unwrap_or_else(|e| e.into_inner()) // the counts stay consistent: nothing panics while holding the lock
     }
 
-    pub fn busy(&self) -> bool {
-        self.inner().taken >= BUSY
+    pub fn is_busy(&self) -> bool {
+        self.inner().taken >= BUSY_THRESHOLD
     }
 
     /// Takes a permit for a peer, or returns `None` if a limit is reached.
-    pub fn enter(self: &Arc<Self>, address: IpAddr) -> Option<Place> {
+    pub fn try_acquire(self: &Arc<Self>, address: IpAddr) -> Option<AdmissionPermit> {
         let mut inner = self.inner();
-        if inner.taken >= PLACES {
+        if inner.taken >= MAX_PENDING {
             return None;
         }
         let from_here = inner.by_address.entry(address).or_default();
-        if *from_here >= PLACES_PER_ADDRESS {
+        if *from_here >= MAX_PENDING_PER_ADDRESS {
             return None;
         }
         *from_here += 1;
         inner.taken += 1;
-        Some(Place { admission: self.clone(), address })
+        Some(AdmissionPermit { admission: self.clone(), address })
     }
 
     /// Returns how long `address` must wait before its next join attempt, or `None` if it may try now.
-    pub fn must_wait(&self, address: IpAddr, now: Duration) -> Option<Duration> {
+    pub fn retry_after(&self, address: IpAddr, now: Duration) -> Option<Duration> {
         let inner = self.inner();
         let &(since, count) = inner.failures.get(&address)?;
         let end = since + FAILURE_WINDOW;
@@ -75,7 +75,7 @@ impl Admission {
     }
 
     /// Records a failed join.
-    pub fn failed(&self, address: IpAddr, now: Duration) {
+    pub fn record_failure(&self, address: IpAddr, now: Duration) {
         let mut inner = self.inner();
         if !inner.failures.contains_key(&address) && inner.failures.len() >= FAILURE_ADDRESSES {
             let oldest = inner.failures.iter().min_by_key(|(_, (since, _))| *since).map(|(a, _)| *a);
@@ -91,7 +91,7 @@ impl Admission {
     }
 }
 
-impl Drop for Place {
+impl Drop for AdmissionPermit {
     fn drop(&mut self) {
         let mut inner = self.admission.inner();
         inner.taken -= 1;
@@ -114,32 +114,33 @@ mod tests {
     }
 
     #[test]
-    fn places_are_bounded_and_given_back() {
+    fn permits_are_bounded_and_released() {
         let admission = Admission::new();
-        let held: Vec<Place> = (0..PLACES_PER_ADDRESS).map(|_| admission.enter(address(1)).unwrap()).collect();
-        assert!(admission.enter(address(1)).is_none(), "one address cannot take more");
-        assert!(admission.busy());
-        let rest: Vec<Place> = (2..=4).flat_map(|n| [n; PLACES_PER_ADDRESS]).filter_map(|n| admission.enter(address(n))).collect();
-        assert_eq!(held.len() + rest.len(), PLACES);
-        assert!(admission.enter(address(9)).is_none(), "all are taken");
+        let held: Vec<AdmissionPermit> = (0..MAX_PENDING_PER_ADDRESS).map(|_| admission.try_acquire(address(1)).unwrap()).collect();
+        assert!(admission.try_acquire(address(1)).is_none(), "one address cannot take more");
+        assert!(admission.is_busy());
+        let rest: Vec<AdmissionPermit> =
+            (2..=4).flat_map(|n| [n; MAX_PENDING_PER_ADDRESS]).filter_map(|n| admission.try_acquire(address(n))).collect();
+        assert_eq!(held.len() + rest.len(), MAX_PENDING);
+        assert!(admission.try_acquire(address(9)).is_none(), "all are taken");
         drop((held, rest));
-        assert!(!admission.busy());
-        assert!(admission.enter(address(1)).is_some());
+        assert!(!admission.is_busy());
+        assert!(admission.try_acquire(address(1)).is_some());
     }
 
     #[test]
-    fn an_address_that_fails_too_often_waits() {
+    fn address_is_rate_limited_after_repeated_failures() {
         let admission = Admission::new();
         let start = Duration::from_secs(100);
         for _ in 0..FAILURES_MAX {
-            assert_eq!(admission.must_wait(address(1), start), None);
-            admission.failed(address(1), start);
+            assert_eq!(admission.retry_after(address(1), start), None);
+            admission.record_failure(address(1), start);
         }
-        assert_eq!(admission.must_wait(address(1), start), Some(FAILURE_WINDOW));
-        assert_eq!(admission.must_wait(address(2), start), None);
-        assert_eq!(admission.must_wait(address(1), start + FAILURE_WINDOW), None);
+        assert_eq!(admission.retry_after(address(1), start), Some(FAILURE_WINDOW));
+        assert_eq!(admission.retry_after(address(2), start), None);
+        assert_eq!(admission.retry_after(address(1), start + FAILURE_WINDOW), None);
         for n in 0..FAILURE_ADDRESSES + 10 {
-            admission.failed(IpAddr::from(u32::try_from(n).unwrap().to_be_bytes()), start);
+            admission.record_failure(IpAddr::from(u32::try_from(n).unwrap().to_be_bytes()), start);
         }
         assert!(admission.inner().failures.len() <= FAILURE_ADDRESSES);
     }

@@ -7,26 +7,26 @@ use std::time::Duration;
 
 use optimus_common::NodeId;
 use optimus_common::artifact::{ArtifactHead, ArtifactRequest};
-use optimus_common::protocol::{ArtifactOffer, ArtifactTaken, ArtifactWanted, Message, Refused, VERSION_ARTIFACTS};
+use optimus_common::protocol::{ArtifactAccept, ArtifactAck, ArtifactOffer, Message, PeerRejection, VERSION_ARTIFACTS};
 use optimus_common::reason::code;
-use optimus_core::state::MadeOf;
-use optimus_host::telemetry::Chain;
+use optimus_core::state::ArtifactProvenance;
+use optimus_host::telemetry::ErrorChain;
 use optimus_host::transport::{FrameReader, FrameWriter, HANDSHAKE_TIMEOUT};
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
 use tokio::task::JoinSet;
 
 use super::{Shared, repositories};
-use crate::artifacts::{Artifacts, works_on};
+use crate::artifacts::{Artifacts, is_building_on};
 
 /// Maximum size of a stream's first frame.
 const REQUEST_MAX: usize = 4 << 10;
 /// Bytes read from disk at a time.
-const STEP: usize = 256 << 10;
+const CHUNK_SIZE: usize = 256 << 10;
 /// A transfer is aborted if the agent stalls it for this long.
-const STALLED: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for replicating build output to a majority of servers. The agent then offers it again.
-const STORED_WITHIN: Duration = Duration::from_secs(120);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Serves one agent's streams until its session ends.
 pub(super) async fn serve(shared: &Arc<Shared>, connection: &Connection, node: NodeId, version: u16) {
@@ -37,7 +37,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: &Connection, node: N
     loop {
         tokio::select! {
             stream = connection.accept_bi() => match stream {
-                Ok((send, receive)) => drop(open.spawn(answer(shared.clone(), artifacts.clone(), node, send, receive))),
+                Ok((send, receive)) => drop(open.spawn(serve_stream(shared.clone(), artifacts.clone(), node, send, receive))),
                 Err(_) => return std::future::pending().await, // the session's reader reports the cause
             },
             Some(ended) = open.join_next() => if ended.is_err_and(|e| e.is_panic()) {
@@ -47,28 +47,28 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: &Connection, node: N
     }
 }
 
-async fn answer(shared: Arc<Shared>, artifacts: Arc<Artifacts>, node: NodeId, send: SendStream, receive: RecvStream) {
+async fn serve_stream(shared: Arc<Shared>, artifacts: Arc<Artifacts>, node: NodeId, send: SendStream, receive: RecvStream) {
     let mut writer = FrameWriter::new(send);
     let mut reader = FrameReader::new(receive, REQUEST_MAX);
-    let given = match tokio::time::timeout(HANDSHAKE_TIMEOUT, reader.next()).await {
-        Ok(Ok(Some(Message::ArtifactRequest(request)))) => give(&shared, &artifacts, node, request, &mut writer).await,
+    let download = match tokio::time::timeout(HANDSHAKE_TIMEOUT, reader.next()).await {
+        Ok(Ok(Some(Message::ArtifactRequest(request)))) => start_download(&shared, &artifacts, node, request, &mut writer).await,
         Ok(Ok(Some(Message::RepositoryOpen(request)))) => return repositories::open(&shared, node, request, reader, writer).await,
         Ok(Ok(Some(Message::ArtifactOffer(offer)))) => {
-            let taken = take(&shared, &artifacts, node, offer, reader, &mut writer).await;
-            let told = match taken {
-                Ok(()) => writer.send(ArtifactTaken {}).await,
-                Err(why) => writer.send(Refused { code: code::CONFLICT.code.into(), message: why }).await,
+            let taken = receive_upload(&shared, &artifacts, node, offer, reader, &mut writer).await;
+            let sent = match taken {
+                Ok(()) => writer.send(ArtifactAck {}).await,
+                Err(why) => writer.send(PeerRejection { code: code::CONFLICT.code.into(), message: why }).await,
             };
-            let _ = told.and_then(|()| writer.finish()); // if the agent has disconnected, it repeats the offer
+            let _ = sent.and_then(|()| writer.finish()); // if the agent has disconnected, it repeats the offer
             return;
         }
         Ok(Ok(Some(_))) => Err((&code::BAD_REQUEST, "this server does not know the request".to_owned())),
         _ => return, // the agent disconnected
     };
-    let (file, offset) = match given {
-        Ok(given) => given,
+    let (file, offset) = match download {
+        Ok(download) => download,
         Err((code, message)) => {
-            let refused = Refused { code: code.code.into(), message };
+            let refused = PeerRejection { code: code.code.into(), message };
             let _ = writer.send(refused).await.and_then(|()| writer.finish()); // the agent may have disconnected
             return;
         }
@@ -78,22 +78,22 @@ async fn answer(shared: Arc<Shared>, artifacts: Arc<Artifacts>, node: NodeId, se
     }
 }
 
-type No = (&'static optimus_common::reason::Code, String);
+type Rejection = (&'static optimus_common::reason::Code, String);
 
 /// Sends the header of a requested artifact and returns its file and offset. An agent may download only the artifacts
 /// that its node needs.
-async fn give(
+async fn start_download(
     shared: &Shared,
     artifacts: &Artifacts,
     node: NodeId,
     request: ArtifactRequest,
     writer: &mut FrameWriter,
-) -> Result<(File, u64), No> {
+) -> Result<(File, u64), Rejection> {
     let ArtifactRequest { digest, offset } = request;
-    if !Artifacts::is_for(&shared.store.state(), node, digest) {
+    if !Artifacts::is_needed_by(&shared.store.state(), node, digest) {
         return Err((&code::NOT_FOUND, format!("no copy on this node runs from artifact {digest}")));
     }
-    let (file, row) = artifacts.obtain(digest).await.map_err(|error| (&code::BEHIND, Chain(&error).to_string()))?;
+    let (file, row) = artifacts.obtain(digest).await.map_err(|error| (&code::BEHIND, ErrorChain(&error).to_string()))?;
     if offset > row.size.0 {
         return Err((&code::BAD_REQUEST, format!("artifact {digest} ends at {}", row.size.0)));
     }
@@ -105,18 +105,18 @@ async fn give(
 async fn send_file(file: File, offset: u64, mut to: SendStream) -> std::io::Result<()> {
     let mut file = tokio::fs::File::from_std(file);
     file.seek(std::io::SeekFrom::Start(offset)).await?;
-    let mut buffer = vec![0; STEP];
+    let mut buffer = vec![0; CHUNK_SIZE];
     loop {
         let n = file.read(&mut buffer).await?;
         if n == 0 {
             return Ok(to.finish()?);
         }
-        tokio::time::timeout(STALLED, to.write_all(&buffer[..n])).await??;
+        tokio::time::timeout(STALL_TIMEOUT, to.write_all(&buffer[..n])).await??;
     }
 }
 
 /// Receives the output of an agent's build and waits until a majority of servers hold it.
-async fn take(
+async fn receive_upload(
     shared: &Shared,
     artifacts: &Artifacts,
     node: NodeId,
@@ -125,16 +125,17 @@ async fn take(
     writer: &mut FrameWriter,
 ) -> Result<(), String> {
     let ArtifactOffer { build, digest, size } = offer;
-    let text = |error: &(dyn std::error::Error + 'static)| Chain(error).to_string();
+    let text = |error: &(dyn std::error::Error + 'static)| ErrorChain(error).to_string();
     let state = shared.store.state();
-    let build = state.builds.get(&build).filter(|row| works_on(row, node)).ok_or("this node is not carrying out that build")?;
-    if artifacts.files.held(digest) != Some(size) {
+    let build = state.builds.get(&build).filter(|row| is_building_on(row, node)).ok_or("this node is not carrying out that build")?;
+    if artifacts.files.complete_size(digest) != Some(size) {
         let offset = artifacts.files.received(digest).0.min(size.0);
         let mut receiving = artifacts.files.receive(digest, size, offset).await.map_err(|e| text(&e))?;
-        writer.send(ArtifactWanted { offset }).await.map_err(|e| text(&e))?;
+        writer.send(ArtifactAccept { offset }).await.map_err(|e| text(&e))?;
         let mut stream = reader.into_stream();
         loop {
-            let chunk = tokio::time::timeout(STALLED, stream.read_chunk(STEP, true)).await.map_err(|_| "the agent fell silent")?;
+            let chunk =
+                tokio::time::timeout(STALL_TIMEOUT, stream.read_chunk(CHUNK_SIZE, true)).await.map_err(|_| "the agent fell silent")?;
             let Some(chunk) = chunk.map_err(|e| text(&e))? else { break };
             receiving.write(&chunk.bytes).await.map_err(|e| text(&e))?;
         }
@@ -142,10 +143,10 @@ async fn take(
             return Err("it did not come whole".into());
         }
     } else {
-        writer.send(ArtifactWanted { offset: size.0 }).await.map_err(|e| text(&e))?;
+        writer.send(ArtifactAccept { offset: size.0 }).await.map_err(|e| text(&e))?;
     }
-    let made_of = MadeOf { source: build.source, plan: build.digest, tools: Default::default() };
-    artifacts.tell_held(digest, size, Some(made_of)).await.map_err(|e| text(&e))?;
-    let stored = tokio::time::timeout(STORED_WITHIN, artifacts.stored(digest)).await;
+    let made_of = ArtifactProvenance { source: build.source, plan: build.digest, tools: Default::default() };
+    artifacts.register_held(digest, size, Some(made_of)).await.map_err(|e| text(&e))?;
+    let stored = tokio::time::timeout(REPLICATION_TIMEOUT, artifacts.wait_until_stored(digest)).await;
     stored.map_err(|_| "most servers do not have it yet")?.map_err(|e| text(&e))
 }

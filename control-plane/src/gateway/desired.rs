@@ -15,7 +15,7 @@ use optimus_core::state::{Alloc, State};
 use super::Shared;
 
 /// Returns the nodes whose desired set may differ between two states.
-fn concerned(before: &State, now: &State) -> BTreeSet<NodeId> {
+fn affected_nodes(before: &State, now: &State) -> BTreeSet<NodeId> {
     let mut nodes = BTreeSet::new();
     for change in before.allocs.diff(&now.allocs) {
         match change {
@@ -23,7 +23,7 @@ fn concerned(before: &State, now: &State) -> BTreeSet<NodeId> {
                 nodes.insert(alloc.node);
             }
             DiffItem::Update { old: (_, old), new: (_, new) } => {
-                if Known::of(old) != Known::of(new) {
+                if SentAlloc::of(old) != SentAlloc::of(new) {
                     nodes.insert(new.node);
                 }
             }
@@ -35,35 +35,35 @@ fn concerned(before: &State, now: &State) -> BTreeSet<NodeId> {
 /// The mutable fields of an allocation that are sent to its node. The release determines the spec. Most other changes
 /// to an allocation are the node's own status reports.
 #[derive(Debug, PartialEq)]
-struct Known {
+struct SentAlloc {
     run: bool,
     release: u64,
     index: u32,
     ports: Vec<u16>,
 }
 
-impl Known {
+impl SentAlloc {
     fn of(alloc: &Alloc) -> Self {
-        Known { run: alloc.run, release: alloc.release, index: alloc.index, ports: alloc.ports.iter().map(|(_, port)| *port).collect() }
+        SentAlloc { run: alloc.run, release: alloc.release, index: alloc.index, ports: alloc.ports.iter().map(|(_, port)| *port).collect() }
     }
 }
 
 /// A desired set as it was sent to an agent.
 #[derive(Debug, PartialEq)]
-pub struct Told(BTreeMap<AllocId, Known>);
+pub struct SentSet(BTreeMap<AllocId, SentAlloc>);
 
-impl Told {
+impl SentSet {
     pub fn of(state: &State, node: NodeId) -> Self {
-        Told(desired_allocs(state, node).map(|alloc| (alloc.id, Known::of(alloc))).collect())
+        SentSet(desired_allocs(state, node).map(|alloc| (alloc.id, SentAlloc::of(alloc))).collect())
     }
 
     /// Whether the agent already has the allocation in its current form.
-    pub fn has(&self, alloc: &Alloc) -> bool {
-        self.0.get(&alloc.id).is_some_and(|known| *known == Known::of(alloc))
+    pub fn is_current(&self, alloc: &Alloc) -> bool {
+        self.0.get(&alloc.id).is_some_and(|known| *known == SentAlloc::of(alloc))
     }
 
     /// Returns the allocations that are missing from the set `now`.
-    pub fn gone(&self, now: &Told) -> Vec<AllocId> {
+    pub fn removed_in(&self, now: &SentSet) -> Vec<AllocId> {
         self.0.keys().filter(|id| !now.0.contains_key(id)).copied().collect()
     }
 }
@@ -79,7 +79,7 @@ pub async fn run(shared: Arc<Shared>) {
             changed = applied.changed() => if changed.is_err() { return },
         }
         let now = shared.store.state();
-        for node in concerned(&before, &now) {
+        for node in affected_nodes(&before, &now) {
             if let Some(session) = shared.sessions.get(node) {
                 session.wake.notify_one();
             }
@@ -91,7 +91,7 @@ pub async fn run(shared: Arc<Shared>) {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use optimus_common::protocol::{Blob, Desired, DesiredAlloc, DesiredChange};
+    use optimus_common::protocol::{Blob, DesiredAlloc, DesiredSetDelta, DesiredSetFrame};
     use optimus_common::{Name, Timestamp, WorkloadKey};
     use uuid::Uuid;
 
@@ -100,11 +100,11 @@ mod tests {
     const NODE: NodeId = NodeId(Uuid::from_u128(1));
 
     /// Builds a state with one node and these allocations: id, release, and whether it should run.
-    fn state(copies: impl Iterator<Item = (u128, u64, bool)>) -> State {
+    fn state(allocs: impl Iterator<Item = (u128, u64, bool)>) -> State {
         let name = |text: &str| Name::new(text).unwrap();
         let key = WorkloadKey { project: name("p"), environment: name("e"), workload: name("w") };
         let mut state = State::default();
-        for (id, release, run) in copies {
+        for (id, release, run) in allocs {
             let alloc = Alloc {
                 id: AllocId(Uuid::from_u128(id)),
                 key: key.clone(),
@@ -127,25 +127,25 @@ mod tests {
         state
     }
 
-    fn told<'a>(allocs: impl Iterator<Item = &'a Arc<Alloc>>) -> Vec<DesiredAlloc> {
-        let told = |alloc: &Arc<Alloc>| {
+    fn to_desired<'a>(allocs: impl Iterator<Item = &'a Arc<Alloc>>) -> Vec<DesiredAlloc> {
+        let convert = |alloc: &Arc<Alloc>| {
             let (key, ports) = (alloc.key.clone(), alloc.ports.clone());
             DesiredAlloc { id: alloc.id, key, index: alloc.index, release: alloc.release, run: alloc.run, ports, spec: Blob(vec![]) }
         };
-        allocs.map(told).collect()
+        allocs.map(convert).collect()
     }
 
     #[test]
-    fn of_hundreds_of_copies_an_agent_is_told_those_that_are_others_now() {
+    fn only_changed_allocations_are_sent() {
         let before = state((1..=200).map(|id| (id, 1, true)));
         // One is removed, one is added, one changes release and one is to stop.
         let now = state((2..=201).map(|id| (id, if id == 7 { 2 } else { 1 }, id != 9)));
-        let (was, is) = (Told::of(&before, NODE), Told::of(&now, NODE));
-        let allocs = told(desired_allocs(&now, NODE).filter(|alloc| !was.has(alloc)));
-        let change = DesiredChange { generation: 2, allocs, gone: was.gone(&is) };
+        let (was, is) = (SentSet::of(&before, NODE), SentSet::of(&now, NODE));
+        let allocs = to_desired(desired_allocs(&now, NODE).filter(|alloc| !was.is_current(alloc)));
+        let change = DesiredSetDelta { generation: 2, allocs, gone: was.removed_in(&is) };
         assert_eq!((change.allocs.len(), change.gone.len()), (3, 1));
-        let mut held = Desired { generation: 1, allocs: told(desired_allocs(&before, NODE)) };
-        held.change(change);
-        assert_eq!(held, Desired { generation: 2, allocs: told(desired_allocs(&now, NODE)) });
+        let mut held = DesiredSetFrame { generation: 1, allocs: to_desired(desired_allocs(&before, NODE)) };
+        held.apply_delta(change);
+        assert_eq!(held, DesiredSetFrame { generation: 2, allocs: to_desired(desired_allocs(&now, NODE)) });
     }
 }

@@ -9,22 +9,22 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use optimus_common::api::v1::JoinTokenAnswer;
+use optimus_common::api::v1::JoinTokenResponse;
 use optimus_common::join_token::{JoinToken, Role, is_host_port};
-use optimus_common::protocol::{Blob, JoinAnswer, JoinRequest, Message, PROTOCOL, Refused, ServerJoinAnswer, ServerJoinRequest};
+use optimus_common::protocol::{Blob, JoinRequest, JoinResponse, Message, PROTOCOL, PeerRejection, ServerJoinRequest, ServerJoinResponse};
 use optimus_common::reason::{Code, code};
 use optimus_common::{NodeId, Span, Timestamp, TokenId};
-use optimus_core::state::command::Refusal;
-use optimus_core::state::{Applied, Command, JoinToken as TokenRow, ServerFacts, ServerRow, State};
-use optimus_host::telemetry::Chain;
+use optimus_core::state::command::CommandError;
+use optimus_core::state::{ApplyResult, Command, JoinToken as TokenRow, ServerFacts, ServerRow, State};
+use optimus_host::telemetry::ErrorChain;
 use optimus_host::tls;
 use optimus_host::transport::{self, FrameReader, FrameWriter, HANDSHAKE_TIMEOUT, close};
 use quinn::{Connection, VarInt};
 use subtle::ConstantTimeEq as _;
 
-use super::admission::Place;
+use super::admission::AdmissionPermit;
 use super::{Gateway, Shared};
-use crate::identity::CheckedRequest;
+use crate::identity::VerifiedCsr;
 use crate::identity::ca::AGENT_LIFETIME;
 use crate::join_tokens::{JoinTokenError, JoinTokens};
 
@@ -37,7 +37,7 @@ const REQUEST_MAX: usize = 16 << 10;
 /// Maximum length of a host name.
 const NAME_MAX: usize = 253;
 /// Timeout for delivering the response.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl JoinTokens for Gateway {
     fn create(
@@ -45,16 +45,16 @@ impl JoinTokens for Gateway {
         role: Role,
         ttl: Span,
         uses: u32,
-    ) -> Pin<Box<dyn Future<Output = Result<JoinTokenAnswer, JoinTokenError>> + Send + '_>> {
+    ) -> Pin<Box<dyn Future<Output = Result<JoinTokenResponse, JoinTokenError>> + Send + '_>> {
         Box::pin(create(&self.shared, role, ttl, uses))
     }
 
     fn next_ca(&self, overlap: Span) -> Result<Command, JoinTokenError> {
-        self.shared.identity.next_ca(&self.shared.store.state(), overlap).map_err(|e| JoinTokenError::Refused(Chain(&e).to_string()))
+        self.shared.identity.next_ca(&self.shared.store.state(), overlap).map_err(|e| JoinTokenError::Refused(ErrorChain(&e).to_string()))
     }
 }
 
-async fn create(shared: &Shared, role: Role, ttl: Span, uses: u32) -> Result<JoinTokenAnswer, JoinTokenError> {
+async fn create(shared: &Shared, role: Role, ttl: Span, uses: u32) -> Result<JoinTokenResponse, JoinTokenError> {
     if ttl.0 == 0 || ttl > TTL_MAX {
         return Err(JoinTokenError::Refused(format!("a join token lives longer than nothing and at most {TTL_MAX}")));
     }
@@ -67,29 +67,29 @@ async fn create(shared: &Shared, role: Role, ttl: Span, uses: u32) -> Result<Joi
     let secret = URL_SAFE_NO_PAD.encode(random);
     let (id, expires_at) = (TokenId(env.new_id()), env.clock.now() + ttl);
     let command = Command::CreateToken { id, secret_hash: tls::sha256(secret.as_bytes()).to_vec(), expires_at, uses, role };
-    if let Applied::Refused(refusal) = shared.store.propose(command).await? {
+    if let ApplyResult::Refused(refusal) = shared.store.propose(command).await? {
         return Err(JoinTokenError::Refused(refusal.to_string()));
     }
     let servers = super::servers::addresses(shared);
     let token = JoinToken { servers, ca_sha256: shared.identity.ca_fingerprint(), role, id, secret, expires_at };
     tracing::info!(token = %id, %expires_at, uses, "join token made");
-    Ok(JoinTokenAnswer { token: token.encode(), id: id.to_string(), expires_at, uses })
+    Ok(JoinTokenResponse { token: token.encode(), id: id.to_string(), expires_at, uses })
 }
 
 /// The reason for refusing a join.
-struct No {
+struct Rejection {
     code: &'static Code,
     message: String,
 }
 
-impl No {
+impl Rejection {
     fn token(message: impl Into<String>) -> Self {
-        No { code: &code::TOKEN_REFUSED, message: message.into() }
+        Rejection { code: &code::TOKEN_REFUSED, message: message.into() }
     }
 }
 
 /// Serves one join request.
-pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, _place: Place) {
+pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, _permit: AdmissionPermit) {
     let address = connection.remote_address();
     let request = async {
         let (send, receive) = connection.accept_bi().await?;
@@ -102,7 +102,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, _place: 
         Ok(Ok((_, other))) => {
             let got = match &other {
                 Ok(_) => "another message".to_owned(),
-                Err(error) => Chain(error).to_string(),
+                Err(error) => ErrorChain(error).to_string(),
             };
             tracing::warn!(%address, got, "a joiner did not send a join request");
             return connection.close(VarInt::from_u32(close::PROTOCOL), b"a join request was expected");
@@ -110,22 +110,23 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, _place: 
         Ok(Err(_)) | Err(_) => return connection.close(VarInt::from_u32(close::PROTOCOL), b"no join request in time"),
     };
     let now = shared.store.env.clock.monotonic();
-    let answer = match shared.admission.must_wait(address.ip(), now) {
-        Some(wait) => {
-            Err(No { code: &code::OVERLOADED, message: format!("too many failed joins from this address; wait {} s", wait.as_secs() + 1) })
-        }
+    let answer = match shared.admission.retry_after(address.ip(), now) {
+        Some(wait) => Err(Rejection {
+            code: &code::OVERLOADED,
+            message: format!("too many failed joins from this address; wait {} s", wait.as_secs() + 1),
+        }),
         None => {
             let answer = match &request {
-                Joiner::Agent(request) => redeem(shared, request).await.map(|a| (format!("node {}", a.node), Message::from(a))),
+                Joiner::Agent(request) => redeem_agent(shared, request).await.map(|a| (format!("node {}", a.node), Message::from(a))),
                 Joiner::Server(request) => redeem_server(shared, request).await.map(|a| (format!("server {}", a.server), Message::from(a))),
             };
-            if matches!(&answer, Err(no) if no.code.code == code::TOKEN_REFUSED.code) {
-                shared.admission.failed(address.ip(), now);
+            if matches!(&answer, Err(rejection) if rejection.code.code == code::TOKEN_REFUSED.code) {
+                shared.admission.record_failure(address.ip(), now);
             }
             answer
         }
     };
-    let token = short(request.token());
+    let token = sanitize(request.token());
     match answer {
         Ok((who, answer)) => {
             tracing::info!(%address, who, token, "joined");
@@ -135,14 +136,14 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, _place: 
                 writer.stopped().await;
                 Ok::<_, transport::FrameError>(())
             };
-            if !matches!(tokio::time::timeout(ANSWER_PATIENCE, sent).await, Ok(Ok(()))) {
+            if !matches!(tokio::time::timeout(RESPONSE_TIMEOUT, sent).await, Ok(Ok(()))) {
                 tracing::warn!(%address, "the answer to a join may not have arrived; the joiner can ask again with the same key");
             }
             connection.close(VarInt::from_u32(close::DONE), b"");
         }
-        Err(No { code, message }) => {
+        Err(Rejection { code, message }) => {
             tracing::warn!(%address, token, code = code.code, reason = message, "join refused");
-            transport::refuse(&connection, Some(&mut writer), Refused { code: code.code.into(), message }).await;
+            transport::refuse(&connection, Some(&mut writer), PeerRejection { code: code.code.into(), message }).await;
         }
     }
 }
@@ -163,12 +164,12 @@ impl Joiner {
 }
 
 /// Sanitizes and truncates untrusted text for logging.
-fn short(text: &str) -> String {
+fn sanitize(text: &str) -> String {
     text.chars().filter(|c| c.is_ascii_graphic()).take(40).collect()
 }
 
 /// Verifies a token's secret. A wrong secret and an unknown token give the same result in the same time.
-fn check<'a>(state: &'a State, id: Option<TokenId>, secret: &str) -> Option<&'a TokenRow> {
+fn verify_secret<'a>(state: &'a State, id: Option<TokenId>, secret: &str) -> Option<&'a TokenRow> {
     let row = id.and_then(|id| state.tokens.get(&id));
     let stored = row.map_or([0u8; 32].as_slice(), |row| row.secret_hash.as_slice());
     let same: bool = tls::sha256(secret.as_bytes()).as_slice().ct_eq(stored).into();
@@ -176,40 +177,49 @@ fn check<'a>(state: &'a State, id: Option<TokenId>, secret: &str) -> Option<&'a 
 }
 
 /// Validates the presented token, and returns it with the state in which it was found.
-async fn token_of(shared: &Shared, versions: (u16, u16), token_id: &str, secret: &str, wanted: Role) -> Result<(Arc<State>, TokenRow), No> {
-    if super::greeting::negotiate(PROTOCOL, versions).is_none() {
-        return Err(No { code: &code::PROTOCOL_MISMATCH, message: super::greeting::mismatch(versions) });
+async fn validate_token(
+    shared: &Shared,
+    versions: (u16, u16),
+    token_id: &str,
+    secret: &str,
+    wanted: Role,
+) -> Result<(Arc<State>, TokenRow), Rejection> {
+    if super::handshake::negotiate(PROTOCOL, versions).is_none() {
+        return Err(Rejection { code: &code::PROTOCOL_MISMATCH, message: super::handshake::version_mismatch_message(versions) });
     }
     let id: Option<TokenId> = token_id.parse().ok();
     // Use a linearizable read: another server may have just created the token, or admitted this host in a response that
     // was lost.
     let state = shared.store.read().await.map_err(unavailable)?;
-    let Some(row) = check(&state, id, secret) else {
-        return Err(No::token("the join token is not known: wrong, revoked, or of another cluster"));
+    let Some(row) = verify_secret(&state, id, secret) else {
+        return Err(Rejection::token("the join token is not known: wrong, revoked, or of another cluster"));
     };
     if row.role != wanted {
-        return Err(No::token(Refusal::TokenRole { is: row.role, wanted }.to_string()));
+        return Err(Rejection::token(CommandError::TokenRole { is: row.role, wanted }.to_string()));
     }
     if shared.store.env.clock.now() >= row.expires_at {
-        return Err(No::token(format!("the join token expired at {}", row.expires_at)));
+        return Err(Rejection::token(format!("the join token expired at {}", row.expires_at)));
     }
     let row = row.clone();
     Ok((state, row))
 }
 
-async fn redeem(shared: &Shared, request: &JoinRequest) -> Result<JoinAnswer, No> {
+async fn redeem_agent(shared: &Shared, request: &JoinRequest) -> Result<JoinResponse, Rejection> {
     let JoinRequest { versions, token_id, secret, csr, name } = request;
-    let (state, row) = token_of(shared, *versions, token_id, secret, Role::Agent).await?;
+    let (state, row) = validate_token(shared, *versions, token_id, secret, Role::Agent).await?;
     let now = shared.store.env.clock.now();
     if name.is_empty() || name.len() > NAME_MAX || name.chars().any(char::is_control) {
-        return Err(No { code: &code::BAD_REQUEST, message: format!("the host name must have 1 to {NAME_MAX} printable characters") });
+        return Err(Rejection {
+            code: &code::BAD_REQUEST,
+            message: format!("the host name must have 1 to {NAME_MAX} printable characters"),
+        });
     }
-    let key = CheckedRequest::parse(csr).map_err(|e| No { code: &code::BAD_REQUEST, message: Chain(&e).to_string() })?;
+    let key = VerifiedCsr::parse(csr).map_err(|e| Rejection { code: &code::BAD_REQUEST, message: ErrorChain(&e).to_string() })?;
     let known = state.nodes.values().find(|n| n.key_fingerprint == key.key_fingerprint).map(|n| n.id);
     let expires_at: Timestamp = now + AGENT_LIFETIME;
     let (node, command) = match known {
         Some(node) => (node, Command::NodeCertificate { node, key_fingerprint: key.key_fingerprint.to_vec(), expires_at }),
-        None if row.uses_left == 0 => return Err(No::token("the join token has been used up")),
+        None if row.uses_left == 0 => return Err(Rejection::token("the join token has been used up")),
         None => {
             let node = NodeId(shared.store.env.new_id());
             let key_fingerprint = key.key_fingerprint.to_vec();
@@ -218,43 +228,47 @@ async fn redeem(shared: &Shared, request: &JoinRequest) -> Result<JoinAnswer, No
     };
     // Sign before committing, so that a failed signature does not consume the token.
     let issued = shared.identity.issue_agent(&key, node).map_err(|e| {
-        tracing::error!(error = %Chain(&e), "failed to issue a certificate");
-        No { code: &code::INTERNAL, message: "the server failed to issue a certificate; its log says why".into() }
+        tracing::error!(error = %ErrorChain(&e), "failed to issue a certificate");
+        Rejection { code: &code::INTERNAL, message: "the server failed to issue a certificate; its log says why".into() }
     })?;
     match shared.store.propose(command).await.map_err(unavailable)? {
         // Another host used the token first, or it has just expired.
-        Applied::Refused(refusal @ (Refusal::TokenUnknown | Refusal::TokenExpired | Refusal::TokenUsedUp | Refusal::TokenRole { .. })) => {
-            Err(No::token(refusal.to_string()))
-        }
-        Applied::Refused(refusal) => Err(No { code: &code::CONFLICT, message: refusal.to_string() }),
-        _ => Ok(JoinAnswer { cluster: shared.identity.cluster(), node, certificate: issued.certificate, ca: issued.issuer }),
+        ApplyResult::Refused(
+            refusal
+            @ (CommandError::TokenUnknown | CommandError::TokenExpired | CommandError::TokenUsedUp | CommandError::TokenRole { .. }),
+        ) => Err(Rejection::token(refusal.to_string())),
+        ApplyResult::Refused(refusal) => Err(Rejection { code: &code::CONFLICT, message: refusal.to_string() }),
+        _ => Ok(JoinResponse { cluster: shared.identity.cluster(), node, certificate: issued.certificate, ca: issued.issuer }),
     }
 }
 
 /// Admits a server and returns the credentials and membership that it needs.
-async fn redeem_server(shared: &Shared, request: &ServerJoinRequest) -> Result<ServerJoinAnswer, No> {
+async fn redeem_server(shared: &Shared, request: &ServerJoinRequest) -> Result<ServerJoinResponse, Rejection> {
     let ServerJoinRequest { versions, token_id, secret, csr, server } = request;
-    let (state, row) = token_of(shared, *versions, token_id, secret, Role::Server).await?;
-    let bad = |message: String| No { code: &code::BAD_REQUEST, message };
-    let server: ServerFacts = server.open().map_err(|_| bad("what the server says of itself does not decode".into()))?;
+    let (state, row) = validate_token(shared, *versions, token_id, secret, Role::Server).await?;
+    let bad = |message: String| Rejection { code: &code::BAD_REQUEST, message };
+    let server: ServerFacts = server.decode().map_err(|_| bad("what the server says of itself does not decode".into()))?;
     let printable = |text: &str| !text.is_empty() && text.len() <= NAME_MAX && !text.chars().any(char::is_control);
     if !printable(&server.name) || !printable(&server.version) {
         return Err(bad(format!("the host name and the version must have 1 to {NAME_MAX} printable characters")));
     }
     if let Some(address) = [&server.address, &server.api].into_iter().find(|a| !is_host_port(a)) {
-        return Err(bad(format!("`{}` is not an address of the form host:port", short(address))));
+        return Err(bad(format!("`{}` is not an address of the form host:port", sanitize(address))));
     }
-    let key = CheckedRequest::parse(csr).map_err(|e| bad(Chain(&e).to_string()))?;
+    let key = VerifiedCsr::parse(csr).map_err(|e| bad(ErrorChain(&e).to_string()))?;
     let known = |state: &State| state.servers.values().find(|s| s.key_fingerprint == key.key_fingerprint).map(|s| s.id);
     if known(&state).is_none() && row.uses_left == 0 {
-        return Err(No::token("the join token has been used up"));
+        return Err(Rejection::token("the join token has been used up"));
     }
     let command = Command::AdmitServer { token: Some(row.id), server, key_fingerprint: key.key_fingerprint.to_vec() };
     match shared.store.propose(command).await.map_err(unavailable)? {
-        Applied::Refused(refusal @ (Refusal::TokenUnknown | Refusal::TokenExpired | Refusal::TokenUsedUp | Refusal::TokenRole { .. })) => {
-            return Err(No::token(refusal.to_string()));
+        ApplyResult::Refused(
+            refusal
+            @ (CommandError::TokenUnknown | CommandError::TokenExpired | CommandError::TokenUsedUp | CommandError::TokenRole { .. }),
+        ) => {
+            return Err(Rejection::token(refusal.to_string()));
         }
-        Applied::Refused(refusal) => return Err(No { code: &code::CONFLICT, message: refusal.to_string() }),
+        ApplyResult::Refused(refusal) => return Err(Rejection { code: &code::CONFLICT, message: refusal.to_string() }),
         _ => {}
     }
     let mut state = shared.store.state();
@@ -262,21 +276,21 @@ async fn redeem_server(shared: &Shared, request: &ServerJoinRequest) -> Result<S
         // The command was committed through another server and is not yet applied here.
         state = shared.store.read().await.map_err(unavailable)?;
     }
-    let internal = |message: &str| No { code: &code::INTERNAL, message: message.into() };
+    let internal = |message: &str| Rejection { code: &code::INTERNAL, message: message.into() };
     let id = known(&state).ok_or_else(|| internal("the server was admitted and is not in the state"))?;
     let cluster = state.cluster.as_ref().ok_or_else(|| internal("the cluster has not been created yet"))?;
     let servers: Vec<&ServerRow> = state.servers.values().map(|row| &**row).collect();
-    let replaced = || No { code: &code::NO_LEADER, message: "the root key is being replaced at this moment; try again".into() };
+    let replaced = || Rejection { code: &code::NO_LEADER, message: "the root key is being replaced at this moment; try again".into() };
     let root_key = shared.identity.root_key_text(cluster).ok_or_else(replaced)?;
-    Ok(ServerJoinAnswer {
+    Ok(ServerJoinResponse {
         server: id,
-        cluster: Blob::of(&cluster.without_rest()),
+        cluster: Blob::encode(&cluster.without_recovery_hold()),
         root_key: root_key.as_bytes().to_vec(),
         admin_token: shared.admin.expose().to_owned(),
-        servers: Blob::of(&servers),
+        servers: Blob::encode(&servers),
     })
 }
 
-fn unavailable(error: crate::store::ProposeError) -> No {
-    No { code: &code::NO_LEADER, message: error.to_string() }
+fn unavailable(error: crate::store::ProposeError) -> Rejection {
+    Rejection { code: &code::NO_LEADER, message: error.to_string() }
 }

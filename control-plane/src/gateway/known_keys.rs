@@ -28,11 +28,11 @@ impl fmt::Debug for KnownKeys {
 }
 
 impl PinnedKeys for KnownKeys {
-    fn key_of(&self, server: u64) -> Option<[u8; 32]> {
-        self.servers.key_of(server)
+    fn server_key(&self, server: u64) -> Option<[u8; 32]> {
+        self.servers.server_key(server)
     }
 
-    fn key_of_node(&self, node: NodeId) -> Option<[u8; 32]> {
+    fn node_key(&self, node: NodeId) -> Option<[u8; 32]> {
         self.store.state().nodes.get(&node)?.key_fingerprint.as_slice().try_into().ok()
     }
 }

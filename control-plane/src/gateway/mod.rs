@@ -21,23 +21,23 @@
 mod admission;
 mod artifacts;
 mod calls;
+pub mod cluster_usage;
 mod desired;
-mod greeting;
+mod discovery;
+mod handshake;
 mod join;
 mod known_keys;
 pub mod leases;
-pub mod lines;
 mod relay;
 mod reports;
 mod repositories;
 mod servers;
-mod services;
 mod session;
 pub mod sessions;
-pub mod totals;
 mod trust;
 pub mod usage;
-mod vouching;
+mod workload_tokens;
+pub mod workload_usage;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -45,8 +45,8 @@ use std::time::Duration;
 
 use optimus_common::protocol::{ALPN_AGENT, ALPN_JOIN, ALPN_RAFT, ALPN_RELAY};
 use optimus_common::{NodeId, Span};
-use optimus_host::spawn::keep_up;
-use optimus_host::telemetry::Chain;
+use optimus_host::spawn::restart_on_panic;
+use optimus_host::telemetry::ErrorChain;
 use optimus_host::tls::NoPins;
 use optimus_host::transport::{self, HANDSHAKE_TIMEOUT, close};
 use quinn::crypto::rustls::HandshakeData;
@@ -61,12 +61,12 @@ use crate::identity::{Identity, IdentityError};
 use crate::peers::PeerServe;
 use crate::raft::PeerHandler;
 use crate::store::Store;
-use admission::{Admission, Place};
+use admission::{Admission, AdmissionPermit};
 use known_keys::KnownKeys;
 use leases::Leases;
 use sessions::Sessions;
 
-pub use leases::LeaseReports;
+pub use leases::LeaseTransport;
 
 /// Interval between pings to an agent.
 pub const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -75,7 +75,7 @@ pub const LEASE: Duration = Duration::from_secs(5);
 /// After the whole cluster starts, nodes have this long to reconnect before they are declared down.
 pub const GRACE: Duration = Duration::from_secs(10);
 /// How long shutdown waits for sessions to close.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The gateway's listen address and the settings for joining hosts.
 #[derive(Debug, Clone)]
@@ -112,13 +112,13 @@ struct Shared {
     admin: AdminToken,
     admission: Arc<Admission>,
     sessions: Arc<Sessions>,
-    reports: reports::Reports,
+    reports: reports::ReportQueue,
     /// Serves connections from other servers. If unset, their ALPN negotiation fails.
     peers: Option<Arc<dyn PeerServe>>,
     leases: Arc<Leases>,
-    usages: usage::Usages,
-    totals: totals::Kept,
-    lines: lines::Kept,
+    usages: usage::UsageCache,
+    cluster_usage: cluster_usage::ClusterUsageStore,
+    workload_usage: workload_usage::WorkloadUsageStore,
     relays: relay::Relays,
     /// The artifacts served to agents; set at server startup.
     artifacts: OnceLock<Arc<Artifacts>>,
@@ -169,12 +169,12 @@ impl Gateway {
             admin: config.admin,
             admission: Admission::new(),
             sessions,
-            reports: reports::Reports::default(),
+            reports: reports::ReportQueue::default(),
             peers,
             leases,
-            usages: usage::Usages::default(),
-            totals: totals::Kept::default(),
-            lines: lines::Kept::default(),
+            usages: usage::UsageCache::default(),
+            cluster_usage: cluster_usage::ClusterUsageStore::default(),
+            workload_usage: workload_usage::WorkloadUsageStore::default(),
             relays: relay::Relays::default(),
             artifacts: OnceLock::new(),
             breakers,
@@ -195,7 +195,7 @@ impl Gateway {
 
     /// Sets the transport to the leader. Without one, this server is assumed to be the only one. Only the first call
     /// has an effect.
-    pub fn set_peers(&self, peers: Arc<dyn LeaseReports>) {
+    pub fn set_peers(&self, peers: Arc<dyn LeaseTransport>) {
         self.shared.leases.set_peers(peers);
     }
 
@@ -229,14 +229,14 @@ impl Gateway {
     /// Serves until `shutdown`; then closes all sessions and waits for their tasks.
     pub async fn run(&self, shutdown: CancellationToken) {
         let shared = &self.shared;
-        self.keep("desired sets", desired::run);
-        self.keep("reports", reports::run);
-        self.keep("totals", totals::run);
-        self.keep("lines", lines::run);
+        self.spawn_supervised("desired sets", desired::run);
+        self.spawn_supervised("reports", reports::run);
+        self.spawn_supervised("totals", cluster_usage::run);
+        self.spawn_supervised("lines", workload_usage::run);
         // Start serving before the first session, so that the earliest sessions count towards leases.
         shared.leases.serving_since(shared.store.env.clock.monotonic(), &shared.store.status());
-        self.keep("leases", |shared| leases::watch(shared.leases.clone()));
-        self.keep("lease reports", |shared| leases::report(shared.leases.clone()));
+        self.spawn_supervised("leases", |shared| leases::expiry_loop(shared.leases.clone()));
+        self.spawn_supervised("lease reports", |shared| leases::report_loop(shared.leases.clone()));
         tracing::info!(address = %self.local, "waiting for agents");
         loop {
             tokio::select! {
@@ -250,7 +250,7 @@ impl Gateway {
         shared.stop.cancel();
         self.endpoint.close(VarInt::from_u32(close::GOING_AWAY), b"the server is stopping");
         shared.tasks.close();
-        if tokio::time::timeout(CLOSE_PATIENCE, shared.tasks.wait()).await.is_err() {
+        if tokio::time::timeout(CLOSE_TIMEOUT, shared.tasks.wait()).await.is_err() {
             tracing::warn!(tasks = shared.tasks.len(), "some sessions did not end in time");
         }
         // Lets the close frames go out; connections linger briefly to answer late packets.
@@ -258,22 +258,26 @@ impl Gateway {
     }
 
     /// Runs a background loop, restarting it if necessary, until the gateway stops.
-    fn keep<F: Future<Output = ()> + Send + 'static>(&self, name: &'static str, run: impl Fn(Arc<Shared>) -> F + Send + 'static) {
+    fn spawn_supervised<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        name: &'static str,
+        run: impl Fn(Arc<Shared>) -> F + Send + 'static,
+    ) {
         let (shared, with) = (self.shared.clone(), self.shared.clone());
         let begin = move || run(with.clone());
-        self.shared.tasks.spawn(async move { keep_up(name, &*shared.store.env.clock, &shared.stop, begin).await });
+        self.shared.tasks.spawn(async move { restart_on_panic(name, &*shared.store.env.clock, &shared.stop, begin).await });
     }
 
     /// Accepts, retries or refuses an incoming connection without blocking.
     fn admit(&self, incoming: Incoming) {
         let shared = &self.shared;
         let address = incoming.remote_address();
-        if shared.admission.busy() && !incoming.remote_address_validated() && incoming.may_retry() {
+        if shared.admission.is_busy() && !incoming.remote_address_validated() && incoming.may_retry() {
             // A sender with a spoofed address never sees the Retry packet, and no state is kept for it.
             let _ = incoming.retry(); // `may_retry` was true
             return;
         }
-        let Some(place) = shared.admission.enter(address.ip()) else {
+        let Some(permit) = shared.admission.try_acquire(address.ip()) else {
             tracing::debug!(%address, "connection refused: too many handshakes");
             incoming.refuse();
             return;
@@ -289,19 +293,19 @@ impl Gateway {
         self.shared.tasks.spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
-                () = serve(shared, connecting, address, place) => {}
+                () = serve(shared, connecting, address, permit) => {}
             }
         });
     }
 }
 
 /// Serves one connection from its handshake until it closes.
-async fn serve(shared: Arc<Shared>, connecting: quinn::Connecting, address: SocketAddr, place: Place) {
+async fn serve(shared: Arc<Shared>, connecting: quinn::Connecting, address: SocketAddr, permit: AdmissionPermit) {
     let connection: Connection = match tokio::time::timeout(HANDSHAKE_TIMEOUT, connecting).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => {
             // This includes certificates from other clusters and long-expired ones.
-            tracing::warn!(%address, reason = %transport::explain(&error), "connection refused in the handshake");
+            tracing::warn!(%address, reason = %transport::describe_connection_error(&error), "connection refused in the handshake");
             return;
         }
         Err(_) => {
@@ -311,14 +315,14 @@ async fn serve(shared: Arc<Shared>, connecting: quinn::Connecting, address: Sock
     };
     let alpn = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok()).and_then(|data| data.protocol);
     match (alpn.as_deref(), &shared.peers) {
-        (Some(protocol), _) if protocol == ALPN_AGENT => session::serve(&shared, connection, place).await,
-        (Some(protocol), _) if protocol == ALPN_JOIN => join::serve(&shared, connection, place).await,
+        (Some(protocol), _) if protocol == ALPN_AGENT => session::serve(&shared, connection, permit).await,
+        (Some(protocol), _) if protocol == ALPN_JOIN => join::serve(&shared, connection, permit).await,
         (Some(protocol), Some(peers)) if protocol == ALPN_RAFT => {
-            drop(place); // non-members are refused before the first byte is read
+            drop(permit); // non-members are refused before the first byte is read
             peers.serve(connection).await;
         }
         (Some(protocol), Some(peers)) if protocol == ALPN_RELAY => {
-            drop(place);
+            drop(permit);
             relay::serve(&shared, &**peers, connection).await;
         }
         // rustls rejects a handshake without a common ALPN; this arm guards against that changing.
@@ -327,10 +331,10 @@ async fn serve(shared: Arc<Shared>, connecting: quinn::Connecting, address: Sock
 }
 
 /// Logs a disconnect caused by the agent or the network.
-fn log_end(address: SocketAddr, node: NodeId, error: &transport::FrameError) {
+fn log_disconnect(address: SocketAddr, node: NodeId, error: &transport::FrameError) {
     match error.connection() {
-        Some(lost) => tracing::info!(%node, %address, reason = %transport::explain(lost), "agent disconnected"),
-        None if error.is_violation() => tracing::warn!(%node, %address, error = %Chain(error), "agent broke the protocol"),
-        None => tracing::info!(%node, %address, error = %Chain(error), "agent disconnected"),
+        Some(lost) => tracing::info!(%node, %address, reason = %transport::describe_connection_error(lost), "agent disconnected"),
+        None if error.is_violation() => tracing::warn!(%node, %address, error = %ErrorChain(error), "agent broke the protocol"),
+        None => tracing::info!(%node, %address, error = %ErrorChain(error), "agent disconnected"),
     }
 }

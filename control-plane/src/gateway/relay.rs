@@ -20,20 +20,20 @@ use futures_util::stream::FuturesUnordered;
 use optimus_common::codec::{self, DecodeError};
 use optimus_common::protocol::ALPN_RELAY;
 use optimus_common::{NodeId, WorkloadKey};
-use optimus_host::telemetry::Chain;
+use optimus_host::telemetry::ErrorChain;
 use optimus_host::tls::{self, ExpectedServer, SERVER_NAME};
 use optimus_host::transport::{self, HANDSHAKE_TIMEOUT, RELAY_STREAMS, close};
 use quinn::{Connection, Endpoint, RecvStream, SendStream, VarInt};
 
-use super::totals::Total;
-use super::{Shared, lines, usage};
+use super::cluster_usage::UsageTotal;
+use super::{Shared, usage, workload_usage};
 use crate::agent_calls::{AgentCallError, NodeUsage};
 use crate::peers::{self, PeerServe};
 
 /// Timeout for connecting to another server.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of bytes forwarded at a time.
-const STEP: usize = 64 << 10;
+const CHUNK_SIZE: usize = 64 << 10;
 /// First byte of a response: the agent's response follows.
 const HERE: u8 = 1;
 /// Only byte of a response: this server has no session with the node.
@@ -56,7 +56,7 @@ const USAGES_MAX: usize = 64 << 20;
 pub struct Relays(Mutex<BTreeMap<u64, Connection>>);
 
 impl Relays {
-    fn held(&self) -> MutexGuard<'_, BTreeMap<u64, Connection>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Connection>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -65,7 +65,7 @@ impl Relays {
 pub async fn open(shared: &Shared, endpoint: &Endpoint, node: NodeId) -> Result<(SendStream, RecvStream), AgentCallError> {
     let (state, me) = (shared.store.state(), shared.store.status().server);
     let others = state.servers.values().filter(|row| row.id != me).map(|row| row.id);
-    let mut asked: FuturesUnordered<_> = others.map(|server| through(shared, endpoint, server, node)).collect();
+    let mut asked: FuturesUnordered<_> = others.map(|server| open_via(shared, endpoint, server, node)).collect();
     while let Some(answer) = asked.next().await {
         match answer {
             Ok(Some(streams)) => return Ok(streams),
@@ -77,61 +77,61 @@ pub async fn open(shared: &Shared, endpoint: &Endpoint, node: NodeId) -> Result<
 }
 
 /// Opens a stream through `server`. Returns `None` if that server has no session with the node.
-async fn through(shared: &Shared, endpoint: &Endpoint, server: u64, node: NodeId) -> Result<Option<(SendStream, RecvStream)>, String> {
-    let connection = connection(shared, endpoint, server).await?;
-    let ask = async {
-        let (mut send, mut receive) = connection.open_bi().await.map_err(|e| transport::explain(&e))?;
+async fn open_via(shared: &Shared, endpoint: &Endpoint, server: u64, node: NodeId) -> Result<Option<(SendStream, RecvStream)>, String> {
+    let connection = get_or_dial(shared, endpoint, server).await?;
+    let query = async {
+        let (mut send, mut receive) = connection.open_bi().await.map_err(|e| transport::describe_connection_error(&e))?;
         send.write_all(node.0.as_bytes()).await.map_err(|e| e.to_string())?;
         let mut first = [ELSEWHERE];
         receive.read_exact(&mut first).await.map_err(|e| e.to_string())?;
         Ok((first == [HERE]).then_some((send, receive)))
     };
-    ask.await
+    query.await
 }
 
 /// Returns the usage of the nodes of every other server that responds in time.
 pub async fn usages(shared: &Shared, endpoint: &Endpoint, watch: bool) -> Vec<(NodeId, NodeUsage)> {
-    let ask = if watch { USAGES_WATCHED } else { USAGES };
-    ask_all(shared, endpoint, ask, usage::hear).await.into_iter().flatten().collect()
+    let query = if watch { USAGES_WATCHED } else { USAGES };
+    query_all(shared, endpoint, query, usage::decode_usages).await.into_iter().flatten().collect()
 }
 
 /// Returns the summed node usage of each other server that responds in time. Older servers do not support the request.
-pub async fn totals(shared: &Shared, endpoint: &Endpoint) -> Vec<Total> {
-    ask_all(shared, endpoint, TOTAL, |bytes, _| codec::from_msgpack(bytes)).await
+pub async fn totals(shared: &Shared, endpoint: &Endpoint) -> Vec<UsageTotal> {
+    query_all(shared, endpoint, TOTAL, |bytes, _| codec::from_msgpack(bytes)).await
 }
 
 /// Like [`totals`], but by workload.
-pub async fn workloads(shared: &Shared, endpoint: &Endpoint) -> Vec<BTreeMap<WorkloadKey, Total>> {
-    ask_all(shared, endpoint, WORKLOADS, |bytes, _| codec::from_msgpack(bytes)).await
+pub async fn workload_totals(shared: &Shared, endpoint: &Endpoint) -> Vec<BTreeMap<WorkloadKey, UsageTotal>> {
+    query_all(shared, endpoint, WORKLOADS, |bytes, _| codec::from_msgpack(bytes)).await
 }
 
 /// Queries all other servers. `read` decodes a response and also receives its arrival time on the monotonic clock.
-async fn ask_all<T>(shared: &Shared, endpoint: &Endpoint, ask: NodeId, read: fn(&[u8], Duration) -> Result<T, DecodeError>) -> Vec<T> {
+async fn query_all<T>(shared: &Shared, endpoint: &Endpoint, query: NodeId, read: fn(&[u8], Duration) -> Result<T, DecodeError>) -> Vec<T> {
     let (state, me) = (shared.store.state(), shared.store.status().server);
     let others = state.servers.values().filter(|row| row.id != me).map(|row| row.id);
     let mut asked: FuturesUnordered<_> = others
         .map(|server| async move {
-            let heard = async {
-                let Some((_, mut receive)) = through(shared, endpoint, server, ask).await? else { return Ok(None) };
+            let response = async {
+                let Some((_, mut receive)) = open_via(shared, endpoint, server, query).await? else { return Ok(None) };
                 let bytes = receive.read_to_end(USAGES_MAX).await.map_err(|e| e.to_string())?;
                 read(&bytes, shared.store.env.clock.monotonic()).map(Some).map_err(|e| e.to_string())
             };
-            let heard = tokio::time::timeout(USAGES_TIMEOUT, heard).await.unwrap_or_else(|_| Err("no answer in time".to_owned()));
-            heard.unwrap_or_else(|why| {
+            let response = tokio::time::timeout(USAGES_TIMEOUT, response).await.unwrap_or_else(|_| Err("no answer in time".to_owned()));
+            response.unwrap_or_else(|why| {
                 tracing::debug!(server, why, "a server does not say what its nodes use");
                 None
             })
         })
         .collect();
     let mut all = Vec::new();
-    while let Some(heard) = asked.next().await {
-        all.extend(heard);
+    while let Some(response) = asked.next().await {
+        all.extend(response);
     }
     all
 }
 
-async fn connection(shared: &Shared, endpoint: &Endpoint, server: u64) -> Result<Connection, String> {
-    let held = shared.relays.held().get(&server).filter(|c| c.close_reason().is_none()).cloned();
+async fn get_or_dial(shared: &Shared, endpoint: &Endpoint, server: u64) -> Result<Connection, String> {
+    let held = shared.relays.lock().get(&server).filter(|c| c.close_reason().is_none()).cloned();
     if let Some(connection) = held {
         return Ok(connection);
     }
@@ -140,16 +140,16 @@ async fn connection(shared: &Shared, endpoint: &Endpoint, server: u64) -> Result
     let settings = shared.identity.peer_settings(Arc::new(members.clone()));
     let expected = ExpectedServer { cluster: settings.cluster, server };
     let tls = tls::peer_client(&settings.roots, expected, settings.certificate, settings.pins, ALPN_RELAY, &settings.env.clock);
-    let config = transport::relay_config(tls.map_err(|e| Chain(&e).to_string())?).map_err(|e| Chain(&e).to_string())?;
+    let config = transport::relay_config(tls.map_err(|e| ErrorChain(&e).to_string())?).map_err(|e| ErrorChain(&e).to_string())?;
     let dial = async {
         let ours: SocketAddr = endpoint.local_addr().map_err(|e| e.to_string())?;
         let mut found = tokio::net::lookup_host(&*address).await.map_err(|e| format!("{address}: {e}"))?;
         let target = found.find(|a| ours.is_ipv6() || a.is_ipv4()).ok_or_else(|| format!("{address}: no address this server can reach"))?;
         let connecting = endpoint.connect_with(config, target, SERVER_NAME).map_err(|e| e.to_string())?;
-        connecting.await.map_err(|e| transport::explain(&e))
+        connecting.await.map_err(|e| transport::describe_connection_error(&e))
     };
     let connection = tokio::time::timeout(DIAL_TIMEOUT, dial).await.map_err(|_| format!("server {server} does not answer"))??;
-    let mut held = shared.relays.held();
+    let mut held = shared.relays.lock();
     held.retain(|id, connection| connection.close_reason().is_none() && members.address(*id).is_some());
     // If two tasks dial at once, each uses its own connection. The one that is not stored closes when idle.
     held.insert(server, connection.clone());
@@ -169,13 +169,13 @@ pub async fn serve(shared: &Arc<Shared>, peers: &dyn PeerServe, connection: Conn
         shared.tasks.clone().spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
-                () = pass_on(&shared, send, receive) => {}
+                () = relay_stream(&shared, send, receive) => {}
             }
         });
     }
 }
 
-async fn pass_on(shared: &Shared, mut send: SendStream, mut receive: RecvStream) {
+async fn relay_stream(shared: &Shared, mut send: SendStream, mut receive: RecvStream) {
     let mut id = [0u8; 16];
     if !matches!(tokio::time::timeout(HANDSHAKE_TIMEOUT, receive.read_exact(&mut id)).await, Ok(Ok(()))) {
         return;
@@ -186,14 +186,14 @@ async fn pass_on(shared: &Shared, mut send: SendStream, mut receive: RecvStream)
         if asked == USAGES_WATCHED {
             shared.usages.watch(now);
         }
-        let told = if asked == TOTAL {
+        let response = if asked == TOTAL {
             codec::to_msgpack(&shared.usages.total(now))
         } else if asked == WORKLOADS {
-            codec::to_msgpack(&lines::here(shared))
+            codec::to_msgpack(&workload_usage::local_usage(shared))
         } else {
-            usage::tell(shared.usages.all(), now)
+            usage::encode_usages(shared.usages.all(), now)
         };
-        if send.write_all(&[HERE]).await.is_ok() && send.write_all(&told).await.is_ok() {
+        if send.write_all(&[HERE]).await.is_ok() && send.write_all(&response).await.is_ok() {
             let _ = send.finish(); // fails only if the requester has gone
             let _ = send.stopped().await;
         }
@@ -208,17 +208,17 @@ async fn pass_on(shared: &Shared, mut send: SendStream, mut receive: RecvStream)
     if send.write_all(&[first]).await.is_ok()
         && let Some((to_agent, from_agent)) = opened
     {
-        tokio::join!(copy(receive, to_agent), copy(from_agent, send));
+        tokio::join!(forward(receive, to_agent), forward(from_agent, send));
     }
 }
 
 /// Forwards a stream until it ends, and propagates a stop from the receiver back to the sender.
-pub(super) async fn copy(mut from: RecvStream, mut to: SendStream) {
+pub(super) async fn forward(mut from: RecvStream, mut to: SendStream) {
     let unwanted = to.stopped();
     tokio::pin!(unwanted);
     loop {
         let step = tokio::select! {
-            step = from.read_chunk(STEP, true) => step,
+            step = from.read_chunk(CHUNK_SIZE, true) => step,
             _ = &mut unwanted => {
                 let _ = from.stop(VarInt::from_u32(close::DONE)); // the stream may have ended already
                 return;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use optimus_common::protocol::{AllocStatus, LAST_LINES_MAX, Report, STATUS_MAX, TEXT_MAX};
 use optimus_common::{AllocId, NodeId};
-use optimus_core::state::{Applied, Command, State};
+use optimus_core::state::{ApplyResult, Command, State};
 use tokio::sync::Notify;
 
 use super::Shared;
@@ -49,13 +49,13 @@ impl Pending {
 
 /// Reports waiting to be proposed, by node.
 #[derive(Default)]
-pub struct Reports {
+pub struct ReportQueue {
     pending: Mutex<BTreeMap<NodeId, Pending>>,
     wake: Notify,
     has_begun: AtomicBool,
 }
 
-impl Reports {
+impl ReportQueue {
     fn pending(&self) -> MutexGuard<'_, BTreeMap<NodeId, Pending>> {
         self.pending.lock().unwrap_or_else(|e| e.into_inner())
     }
@@ -63,22 +63,22 @@ impl Reports {
     /// Queues the parts of a report that belong to `node` and are newer than `state`.
     pub fn submit(&self, node: NodeId, report: Report, state: &State) {
         let Report { generation: _, statuses, gone } = report;
-        let mut news = Vec::new();
+        let mut updates = Vec::new();
         let (mut foreign, mut malformed) = (0u32, 0u32);
         for blob in statuses {
             if blob.0.len() > STATUS_MAX {
                 malformed += 1;
                 continue;
             }
-            let Ok(status) = blob.open::<AllocStatus>() else {
+            let Ok(status) = blob.decode::<AllocStatus>() else {
                 malformed += 1;
                 continue;
             };
             match state.allocs.get(&status.id) {
                 Some(alloc) if alloc.node != node => foreign += 1,
                 Some(alloc) if alloc.status.as_ref().is_some_and(|s| s.seq >= status.seq) => {}
-                Some(_) => news.push(bounded(status)),
-                None if state.is_at_rest() => news.push(bounded(status)),
+                Some(_) => updates.push(truncate_status(status)),
+                None if state.is_in_recovery_hold() => updates.push(truncate_status(status)),
                 None => {} // the allocation was removed meanwhile
             }
         }
@@ -96,18 +96,18 @@ impl Reports {
         if malformed > 0 {
             tracing::warn!(%node, count = malformed, "an agent sent statuses that cannot be read; ignored");
         }
-        if news.is_empty() && ended.is_empty() {
+        if updates.is_empty() && ended.is_empty() {
             return;
         }
         let mut pending = self.pending();
         let waiting = pending.entry(node).or_default();
-        news.into_iter().for_each(|status| waiting.add(status));
+        updates.into_iter().for_each(|status| waiting.add(status));
         waiting.gone.extend(ended);
         drop(pending);
         self.wake.notify_one();
     }
 
-    fn put_back(&self, node: NodeId, statuses: Vec<AllocStatus>, gone: Vec<AllocId>) {
+    fn requeue(&self, node: NodeId, statuses: Vec<AllocStatus>, gone: Vec<AllocId>) {
         let mut pending = self.pending();
         let waiting = pending.entry(node).or_default();
         statuses.into_iter().for_each(|status| waiting.add(status));
@@ -116,7 +116,7 @@ impl Reports {
 }
 
 /// Truncates a status to the protocol's limits, so that no status is dropped for its length.
-fn bounded(mut status: AllocStatus) -> AllocStatus {
+fn truncate_status(mut status: AllocStatus) -> AllocStatus {
     status.last_lines.truncate(LAST_LINES_MAX);
     status.unenforced.truncate(UNENFORCED_MAX);
     for text in status.last_lines.iter_mut().chain(&mut status.unenforced) {
@@ -143,7 +143,7 @@ pub async fn run(shared: Arc<Shared>) {
             .map(|(node, (statuses, gone))| async move {
                 let command = Command::Report { node, statuses: statuses.clone(), gone: gone.clone() };
                 match shared.store.propose(command).await {
-                    Ok(Applied::Refused(refusal)) => {
+                    Ok(ApplyResult::Refused(refusal)) => {
                         tracing::warn!(%node, %refusal, "report refused");
                         true
                     }
@@ -152,7 +152,7 @@ pub async fn run(shared: Arc<Shared>) {
                         // If the session has ended, the agent resends everything in its next one.
                         if shared.sessions.get(node).is_some() {
                             tracing::debug!(%node, %error, "report not committed; trying again");
-                            shared.reports.put_back(node, statuses, gone);
+                            shared.reports.requeue(node, statuses, gone);
                         }
                         false
                     }
@@ -204,7 +204,7 @@ mod tests {
     use optimus_core::state::Alloc;
 
     #[test]
-    fn only_news_of_the_nodes_own_allocations_is_taken() {
+    fn only_newer_statuses_of_own_allocations_are_queued() {
         let name = |n: &str| Name::new(n).unwrap();
         let key = WorkloadKey { project: name("p"), environment: name("e"), workload: name("w") };
         let (mine, other) = (NodeId(uuid::Uuid::from_u128(1)), NodeId(uuid::Uuid::from_u128(2)));
@@ -228,15 +228,15 @@ mod tests {
         let mut state = State::default();
         state.allocs.insert(alloc.id, Arc::new(alloc));
         let taken = |node, statuses: Vec<Blob>, gone: Vec<AllocId>| {
-            let reports = Reports::default();
+            let reports = ReportQueue::default();
             reports.submit(node, Report { generation: 1, statuses, gone }, &state);
             reports.pending.into_inner().unwrap().remove(&node).map_or((0, 0), |p| (p.statuses.len(), p.gone.len()))
         };
-        let newer = Blob::of(&status(10, 6));
+        let newer = Blob::encode(&status(10, 6));
         assert_eq!(taken(mine, vec![newer.clone()], vec![known.id]), (1, 1));
         assert_eq!(taken(other, vec![newer], vec![known.id]), (0, 0), "of another node");
-        assert_eq!(taken(mine, vec![Blob::of(&known)], vec![]), (0, 0), "on record already");
-        assert_eq!(taken(mine, vec![Blob::of(&status(11, 1))], vec![AllocId(uuid::Uuid::from_u128(11))]), (0, 0), "unknown");
+        assert_eq!(taken(mine, vec![Blob::encode(&known)], vec![]), (0, 0), "on record already");
+        assert_eq!(taken(mine, vec![Blob::encode(&status(11, 1))], vec![AllocId(uuid::Uuid::from_u128(11))]), (0, 0), "unknown");
         assert_eq!(taken(mine, vec![Blob(vec![0xc1]), Blob(vec![0; STATUS_MAX + 1])], vec![]), (0, 0), "malformed");
     }
 
@@ -283,10 +283,10 @@ mod tests {
     }
 
     #[test]
-    fn long_texts_are_cut_and_not_in_the_middle_of_a_character() {
+    fn long_texts_are_truncated_at_char_boundaries() {
         let mut long = status(1, 1);
         long.last_lines = vec!["é".repeat(TEXT_MAX); LAST_LINES_MAX + 5];
-        let cut = bounded(long);
+        let cut = truncate_status(long);
         assert_eq!(cut.last_lines.len(), LAST_LINES_MAX);
         assert!(cut.last_lines.iter().all(|l| l.len() <= TEXT_MAX && !l.is_empty()));
     }

@@ -9,9 +9,9 @@
 //! Stream flow control provides backpressure; the server buffers nothing.
 
 use optimus_common::NodeId;
-use optimus_common::protocol::{Refused, RepositoryOpen, RepositoryServe};
+use optimus_common::protocol::{PeerRejection, RepositoryOpen, RepositoryServe};
 use optimus_common::reason::code;
-use optimus_core::backups::reachable;
+use optimus_core::backups::authorize_repository_access;
 use optimus_host::transport::{FrameReader, FrameWriter};
 use quinn::{RecvStream, SendStream};
 
@@ -19,31 +19,35 @@ use super::{Shared, calls, relay};
 
 /// Serves a request from node `requester` until the stream ends.
 pub(super) async fn open(shared: &Shared, asker: NodeId, request: RepositoryOpen, reader: FrameReader, mut writer: FrameWriter) {
-    let (to_keeper, from_keeper) = match way(shared, asker, &request).await {
-        Ok(way) => way,
+    let (to_keeper, from_keeper) = match authorize_and_connect(shared, asker, &request).await {
+        Ok(streams) => streams,
         Err(refused) => {
             tracing::info!(node = %asker, workload = %request.workload, why = refused.message, "an agent was not let into a repository");
             let _ = writer.send(refused).await.and_then(|()| writer.finish()); // the requester may have disconnected
             return;
         }
     };
-    tokio::join!(relay::copy(reader.into_stream(), to_keeper), relay::copy(from_keeper, writer.into_stream()));
+    tokio::join!(relay::forward(reader.into_stream(), to_keeper), relay::forward(from_keeper, writer.into_stream()));
 }
 
 /// Authorizes the request and opens a stream to the repository's host. A forbidden agent is told so and does not retry.
-async fn way(shared: &Shared, asker: NodeId, request: &RepositoryOpen) -> Result<(SendStream, RecvStream), Refused> {
+async fn authorize_and_connect(
+    shared: &Shared,
+    requester: NodeId,
+    request: &RepositoryOpen,
+) -> Result<(SendStream, RecvStream), PeerRejection> {
     let RepositoryOpen { workload, run, to } = request;
-    let not_now = |message: String| Refused { code: code::NOT_FOUND.code.into(), message };
-    let mut keeper = reachable(&shared.store.state(), workload, *run, asker, to);
+    let retryable = |message: String| PeerRejection { code: code::NOT_FOUND.code.into(), message };
+    let mut keeper = authorize_repository_access(&shared.store.state(), workload, *run, requester, to);
     if keeper.is_err() {
         // The leader may have started the run before this server applied it.
-        let state = shared.store.read().await.map_err(|error| not_now(error.to_string()))?;
-        keeper = reachable(&state, workload, *run, asker, to);
+        let state = shared.store.read().await.map_err(|error| retryable(error.to_string()))?;
+        keeper = authorize_repository_access(&state, workload, *run, requester, to);
     }
-    let keeper = keeper.map_err(|message| Refused { code: code::FORBIDDEN.code.into(), message })?;
-    let (send, receive) = calls::open(shared, keeper).await.map_err(|why| not_now(format!("{to} cannot be reached: {why}")))?;
+    let keeper = keeper.map_err(|message| PeerRejection { code: code::FORBIDDEN.code.into(), message })?;
+    let (send, receive) = calls::open(shared, keeper).await.map_err(|why| retryable(format!("{to} cannot be reached: {why}")))?;
     let mut writer = FrameWriter::new(send);
     let serve = RepositoryServe { project: workload.project.clone(), environment: workload.environment.clone() };
-    writer.send(serve).await.map_err(|error| not_now(format!("{to} cannot be reached: {error}")))?;
+    writer.send(serve).await.map_err(|error| retryable(format!("{to} cannot be reached: {error}")))?;
     Ok((writer.into_stream(), receive))
 }

@@ -12,18 +12,18 @@ use optimus_host::transport::close;
 use quinn::{Connection, VarInt};
 use tokio::sync::Notify;
 
-use super::leases::{Hearing, RECENT};
+use super::leases::{NodeContact, RECENT_WINDOW};
 
 /// The part of an agent connection that leases need. Implemented by QUIC connections and by the simulator's stub.
-pub trait Line: Clone + Send + Sync + 'static {
-    fn hang_up(&self, code: u32, why: &str);
+pub trait AgentConnection: Clone + Send + Sync + 'static {
+    fn disconnect(&self, code: u32, why: &str);
     fn is_closed(&self) -> bool;
     /// The remote address, for logging.
     fn address(&self) -> SocketAddr;
 }
 
-impl Line for Connection {
-    fn hang_up(&self, code: u32, why: &str) {
+impl AgentConnection for Connection {
+    fn disconnect(&self, code: u32, why: &str) {
         self.close(VarInt::from_u32(code), why.as_bytes());
     }
     fn is_closed(&self) -> bool {
@@ -36,9 +36,9 @@ impl Line for Connection {
 
 /// When a node was last heard, in milliseconds of the monotonic clock.
 #[derive(Debug, Default)]
-pub struct Heard(AtomicU64);
+pub struct LastHeard(AtomicU64);
 
-impl Heard {
+impl LastHeard {
     pub fn touch(&self, now: Duration) {
         self.0.fetch_max(u64::try_from(now.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
@@ -57,14 +57,14 @@ pub struct Session<L = Connection> {
     pub connection: L,
     /// Wakes the session to check the desired set.
     pub wake: Arc<Notify>,
-    pub heard: Arc<Heard>,
+    pub heard: Arc<LastHeard>,
 }
 
 struct Inner<L> {
     next: u64,
     sessions: BTreeMap<NodeId, Session<L>>,
     /// Outlives sessions. Pruned to the nodes in the state.
-    heard: BTreeMap<NodeId, Arc<Heard>>,
+    heard: BTreeMap<NodeId, Arc<LastHeard>>,
 }
 
 /// All agent sessions on this server.
@@ -76,14 +76,14 @@ impl<L> Default for Sessions<L> {
     }
 }
 
-impl<L: Line> Sessions<L> {
+impl<L: AgentConnection> Sessions<L> {
     fn inner(&self) -> MutexGuard<'_, Inner<L>> {
         self.0.lock().unwrap_or_else(|e| e.into_inner())
     }
 
     /// Registers an authenticated session, replacing any older one. Two hosts with one identity (a cloned disk) keep
     /// replacing each other's sessions, so replacing a live session logs a warning.
-    pub fn enter(&self, node: NodeId, connection: L, now: Duration) -> Session<L> {
+    pub fn register(&self, node: NodeId, connection: L, now: Duration) -> Session<L> {
         let mut inner = self.inner();
         inner.next += 1;
         let heard = inner.heard.entry(node).or_default().clone();
@@ -99,14 +99,14 @@ impl<L: Line> Sessions<L> {
                     "second session of a node whose first was alive: the newer one is kept; if this repeats, two hosts use one identity"
                 );
             }
-            older.connection.hang_up(close::REPLACED, "replaced by a newer session of this node");
+            older.connection.disconnect(close::REPLACED, "replaced by a newer session of this node");
         }
         session.heard.touch(now);
         session
     }
 
     /// Removes an ended session. Returns false if it has already been replaced.
-    pub fn leave(&self, node: NodeId, session: &Session<L>) -> bool {
+    pub fn unregister(&self, node: NodeId, session: &Session<L>) -> bool {
         let mut inner = self.inner();
         let last = inner.sessions.get(&node).is_some_and(|s| s.number == session.number);
         if last {
@@ -124,32 +124,32 @@ impl<L: Line> Sessions<L> {
     }
 
     /// Returns when a node's session started.
-    pub fn began(&self, node: NodeId) -> Option<Duration> {
+    pub fn started_at(&self, node: NodeId) -> Option<Duration> {
         self.inner().sessions.get(&node).map(|s| s.began)
     }
 
     /// Returns every node that is connected or was heard recently.
-    pub fn hearings(&self, now: Duration) -> BTreeMap<NodeId, Hearing> {
+    pub fn contacts(&self, now: Duration) -> BTreeMap<NodeId, NodeContact> {
         let inner = self.inner();
         let hearings = inner.heard.iter().filter_map(|(&node, heard)| {
             let (heard, session) = (heard.at(), inner.sessions.get(&node).map(|s| s.began));
-            (session.is_some() || now.saturating_sub(heard) <= RECENT).then_some((node, Hearing { heard, session }))
+            (session.is_some() || now.saturating_sub(heard) <= RECENT_WINDOW).then_some((node, NodeContact { heard, session }))
         });
         hearings.collect()
     }
 
     /// Closes a node's session if it is older than the node's session on another server, which started at `newer`.
-    pub fn replace(&self, node: NodeId, younger: Duration) {
-        let Some(session) = self.get(node).filter(|s| s.began < younger) else { return };
+    pub fn close_if_older(&self, node: NodeId, newer: Duration) {
+        let Some(session) = self.get(node).filter(|s| s.began < newer) else { return };
         tracing::info!(%node, address = %session.connection.address(), "the node has a younger session at another server: this one ends");
-        session.connection.hang_up(close::REPLACED, "replaced by a newer session of this node at another server");
+        session.connection.disconnect(close::REPLACED, "replaced by a newer session of this node at another server");
     }
 
     /// Closes all sessions, so that the agents move to other servers. Returns the number of sessions.
     pub fn close_all(&self) -> usize {
         let inner = self.inner();
         for session in inner.sessions.values().filter(|s| !s.connection.is_closed()) {
-            session.connection.hang_up(close::GOING_AWAY, "this server has heard no leader for a while");
+            session.connection.disconnect(close::GOING_AWAY, "this server has heard no leader for a while");
         }
         inner.sessions.len()
     }
@@ -163,7 +163,7 @@ impl<L: Line> Sessions<L> {
         let mut inner = self.inner();
         for (node, session) in inner.sessions.iter().filter(|(node, _)| !state.nodes.contains_key(*node)) {
             tracing::warn!(%node, "the node was removed: its session ends");
-            session.connection.hang_up(close::REFUSED, "OPT-1202 the node was removed from the cluster");
+            session.connection.disconnect(close::REFUSED, "OPT-1202 the node was removed from the cluster");
         }
         if inner.heard.len() > state.nodes.len() {
             inner.heard.retain(|node, _| state.nodes.contains_key(node));

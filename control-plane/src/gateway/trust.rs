@@ -5,47 +5,47 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use optimus_common::clock_skew::{ClockSkew, in_words};
+use optimus_common::clock_skew::{ClockSkew, format_skew};
 use optimus_common::env::Clock;
-use optimus_common::protocol::{ClockPong, ROOTS_MAX, Trust, Trusting};
-use optimus_core::state::{Cluster, Command, Member, Node, State};
+use optimus_common::protocol::{ClockPong, ROOTS_MAX, TrustBundle, TrustBundleAck};
+use optimus_core::state::{Cluster, ClusterMember, Command, Node, State};
 use optimus_host::tls;
 
 use super::Shared;
 
 /// Timeout for a proposal made at a heartbeat. The next heartbeat retries it.
-const TELL_WITHIN: Duration = Duration::from_secs(1);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of heartbeats between clock skew updates for one node.
-const CLOCK_EVERY: u64 = 10;
+const CLOCK_UPDATE_HEARTBEATS: u64 = 10;
 
 /// One session's view of the agent's trusted CAs and clock skew.
 #[derive(Default)]
-pub struct Known(Mutex<Inner>);
+pub struct TrustTracker(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    trusting: Option<Trusting>,
+    ack: Option<TrustBundleAck>,
     clock: ClockSkew,
     /// The ping in flight: its number and its send time on the monotonic clock.
     ping: Option<(u64, Duration)>,
     beats: u64,
 }
 
-impl Known {
+impl TrustTracker {
     fn inner(&self) -> std::sync::MutexGuard<'_, Inner> {
         self.0.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    pub fn told(&self, trusting: Trusting) {
+    pub fn on_trust_ack(&self, trusting: TrustBundleAck) {
         // An acknowledgement with more roots than the limit is invalid, because that many are never sent.
-        self.inner().trusting = (trusting.roots.len() <= ROOTS_MAX).then_some(trusting);
+        self.inner().ack = (trusting.roots.len() <= ROOTS_MAX).then_some(trusting);
     }
 
-    pub fn pinged(&self, n: u64, clock: &dyn Clock) {
+    pub fn on_ping(&self, n: u64, clock: &dyn Clock) {
         self.inner().ping = Some((n, clock.monotonic()));
     }
 
-    pub fn answered(&self, pong: &ClockPong, clock: &dyn Clock) {
+    pub fn on_pong(&self, pong: &ClockPong, clock: &dyn Clock) {
         let mut inner = self.inner();
         if let Some((_, sent)) = inner.ping.take_if(|(n, _)| *n == pong.n) {
             let rtt = clock.monotonic().saturating_sub(sent);
@@ -54,7 +54,7 @@ impl Known {
     }
 
     /// Proposes the changes to the node's `row`. Called at each heartbeat.
-    pub async fn tell(&self, shared: &Shared, state: &State, row: &Node) {
+    pub async fn propose_changes(&self, shared: &Shared, state: &State, row: &Node) {
         let Some(cluster) = state.cluster.as_ref() else { return };
         for command in self.commands(cluster, row) {
             if command.level() > cluster.version {
@@ -62,11 +62,11 @@ impl Known {
             }
             if let Command::MemberClock { skew_ms, .. } = &command {
                 match skew_ms {
-                    Some(ms) => tracing::warn!(node = row.facts.name, "the node's clock is {}", in_words(*ms)),
+                    Some(ms) => tracing::warn!(node = row.facts.name, "the node's clock is {}", format_skew(*ms)),
                     None => tracing::info!(node = row.facts.name, "the node's clock agrees with this server's again"),
                 }
             }
-            match tokio::time::timeout(TELL_WITHIN, shared.store.propose(command)).await {
+            match tokio::time::timeout(PROPOSE_TIMEOUT, shared.store.propose(command)).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => tracing::debug!(node = %row.id, %error, "not told yet what the node trusts"),
                 Err(_) => tracing::debug!(node = %row.id, "not told yet what the node trusts"),
@@ -76,16 +76,16 @@ impl Known {
 
     fn commands(&self, cluster: &Cluster, row: &Node) -> Vec<Command> {
         let mut inner = self.inner();
-        let member = Member::Node(row.id);
+        let member = ClusterMember::Node(row.id);
         let mut commands = Vec::new();
-        if let Some((trusted, signer)) = inner.trusting.as_ref().and_then(|t| numbers(cluster, t))
+        if let Some((trusted, signer)) = inner.ack.as_ref().and_then(|t| ca_numbers(cluster, t))
             && (trusted, signer) != (row.ca_trusted, row.ca_signer)
         {
             commands.push(Command::MemberCa { member, trusted, signer });
         }
         inner.beats += 1;
-        if inner.beats.is_multiple_of(CLOCK_EVERY)
-            && let Some(skew_ms) = inner.clock.news(row.clock_skew_ms)
+        if inner.beats.is_multiple_of(CLOCK_UPDATE_HEARTBEATS)
+            && let Some(skew_ms) = inner.clock.significant_change(row.clock_skew_ms)
         {
             commands.push(Command::MemberClock { member, skew_ms });
         }
@@ -95,13 +95,13 @@ impl Known {
 
 /// Returns the numbers of the newest trusted CA and of the signing CA, or `None` if the state does not know them (yet,
 /// or any more).
-fn numbers(cluster: &Cluster, told: &Trusting) -> Option<(u32, u32)> {
+fn ca_numbers(cluster: &Cluster, ack: &TrustBundleAck) -> Option<(u32, u32)> {
     let number = |hash: &[u8; 32]| cluster.number_of(|certificate| tls::sha256(certificate) == *hash);
-    Some((told.roots.iter().filter_map(number).max()?, number(&told.signer)?))
+    Some((ack.roots.iter().filter_map(number).max()?, number(&ack.signer)?))
 }
 
 /// Returns the trust bundle if it differs from the one last `sent`.
-pub fn due(shared: &Shared, sent: &[Vec<u8>]) -> Option<Trust> {
-    let (progress, roots) = shared.identity.trust();
-    (roots != sent).then_some(Trust { progress, roots })
+pub fn pending_bundle(shared: &Shared, sent: &[Vec<u8>]) -> Option<TrustBundle> {
+    let (progress, roots) = shared.identity.trust_bundle();
+    (roots != sent).then_some(TrustBundle { progress, roots })
 }

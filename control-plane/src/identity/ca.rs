@@ -20,7 +20,7 @@ pub const SERVER_LIFETIME: Span = Span(90 * DAY);
 /// Certificates are backdated by this much, for peers whose clocks are behind.
 pub const BACKDATE: Span = Span(5 * 60_000);
 /// Path length constraint. Peers that trust only the previous CA see its successor as an intermediate.
-const SUCCESSORS: u8 = 1;
+const MAX_PATH_LEN: u8 = 1;
 const DAY: u64 = 24 * 3_600_000;
 /// Length of an uncompressed P-256 point.
 const P256_POINT: usize = 65;
@@ -44,7 +44,7 @@ pub enum IssueError {
 
 /// An issued certificate and the details that the cluster records about it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Issued {
+pub struct IssuedCertificate {
     /// DER.
     pub certificate: Vec<u8>,
     pub key_fingerprint: [u8; 32],
@@ -54,12 +54,12 @@ pub struct Issued {
 }
 
 /// A certificate signing request whose signature proved possession of its key.
-pub struct CheckedRequest {
+pub struct VerifiedCsr {
     public_key: rcgen::PublicKey,
     pub key_fingerprint: [u8; 32],
 }
 
-impl CheckedRequest {
+impl VerifiedCsr {
     /// Parses a PKCS#10 request in DER and verifies its signature. Only its public key is used.
     pub fn parse(der: &[u8]) -> Result<Self, IssueError> {
         if der.len() > DER_MAX {
@@ -72,12 +72,12 @@ impl CheckedRequest {
             return Err(IssueError::Algorithm);
         }
         let key_fingerprint = tls::sha256(&public_key.subject_public_key_info());
-        Ok(CheckedRequest { public_key, key_fingerprint })
+        Ok(VerifiedCsr { public_key, key_fingerprint })
     }
 }
 
 /// A new CA that does not sign yet.
-pub struct Successor {
+pub struct SuccessorCa {
     /// DER.
     pub certificate: Vec<u8>,
     /// Cross-certificate in DER: the same name and key, signed by the previous CA.
@@ -99,19 +99,19 @@ impl Ca {
         let key = Key::generate()?;
         let secret = key.to_pkcs8();
         let certificate =
-            authority(format!("optimus cluster {cluster}"), SUCCESSORS, env).self_signed(key.pair()).map_err(IssueError::Sign)?;
+            ca_params(format!("optimus cluster {cluster}"), MAX_PATH_LEN, env).self_signed(key.pair()).map_err(IssueError::Sign)?;
         Ok((Self::open(cluster, certificate.der(), key)?, secret))
     }
 
     /// Creates this CA's successor, as the cluster's CA number `number`.
-    pub fn successor(&self, number: u32, env: &Env) -> Result<Successor, IssueError> {
+    pub fn successor(&self, number: u32, env: &Env) -> Result<SuccessorCa, IssueError> {
         let key = Key::generate()?;
         let name = format!("optimus cluster {} CA {number}", self.cluster);
-        let certificate = authority(name.clone(), SUCCESSORS, env).self_signed(key.pair()).map_err(IssueError::Sign)?;
-        let mut params = authority(name, 0, env);
+        let certificate = ca_params(name.clone(), MAX_PATH_LEN, env).self_signed(key.pair()).map_err(IssueError::Sign)?;
+        let mut params = ca_params(name, 0, env);
         params.use_authority_key_identifier_extension = true;
         let cross = params.signed_by(key.pair(), &self.issuer).map_err(IssueError::Sign)?;
-        Ok(Successor { certificate: certificate.der().to_vec(), cross: cross.der().to_vec(), secret: key.to_pkcs8() })
+        Ok(SuccessorCa { certificate: certificate.der().to_vec(), cross: cross.der().to_vec(), secret: key.to_pkcs8() })
     }
 
     /// Loads the CA of an existing cluster.
@@ -126,21 +126,21 @@ impl Ca {
     }
 
     /// Issues an agent certificate for `node` with the key in `request`.
-    pub fn issue_agent(&self, request: &CheckedRequest, node: NodeId, env: &Env) -> Result<Issued, IssueError> {
-        let mut params = base(format!("optimus agent {node}"), env, AGENT_LIFETIME);
+    pub fn issue_agent(&self, request: &VerifiedCsr, node: NodeId, env: &Env) -> Result<IssuedCertificate, IssueError> {
+        let mut params = base_params(format!("optimus agent {node}"), env, AGENT_LIFETIME);
         params.subject_alt_names = vec![self.uri(Role::Agent(node))?];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         self.sign(params, &request.public_key, request.key_fingerprint, env)
     }
 
     /// Issues a certificate for server `number` with `key`, valid for `names`.
-    pub fn issue_server(&self, key: &Key, number: u64, names: &[String], env: &Env) -> Result<Issued, IssueError> {
-        let mut params = base(format!("optimus server {number}"), env, SERVER_LIFETIME);
-        params.subject_alt_names = vec![self.uri(Role::Server(number))?, dns(SERVER_NAME)?];
+    pub fn issue_server(&self, key: &Key, number: u64, names: &[String], env: &Env) -> Result<IssuedCertificate, IssueError> {
+        let mut params = base_params(format!("optimus server {number}"), env, SERVER_LIFETIME);
+        params.subject_alt_names = vec![self.uri(Role::Server(number))?, dns_san(SERVER_NAME)?];
         for name in names {
             params.subject_alt_names.push(match name.parse::<IpAddr>() {
                 Ok(address) => SanType::IpAddress(address),
-                Err(_) => dns(name)?,
+                Err(_) => dns_san(name)?,
             });
         }
         // Servers also dial each other.
@@ -159,26 +159,26 @@ impl Ca {
         key: &impl PublicKeyData,
         key_fingerprint: [u8; 32],
         env: &Env,
-    ) -> Result<Issued, IssueError> {
+    ) -> Result<IssuedCertificate, IssueError> {
         let mut params = params;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         let expires_at = Timestamp(u64::try_from(params.not_after.unix_timestamp()).unwrap_or(0) * 1000);
         debug_assert!(expires_at > env.clock.now());
         let certificate = params.signed_by(key, &self.issuer).map_err(IssueError::Sign)?;
-        Ok(Issued { certificate: certificate.der().to_vec(), key_fingerprint, expires_at, issuer: self.certificate.to_vec() })
+        Ok(IssuedCertificate { certificate: certificate.der().to_vec(), key_fingerprint, expires_at, issuer: self.certificate.to_vec() })
     }
 }
 
 /// Common parameters of CA certificates. `path_len` is the maximum number of intermediate CAs below this one.
-fn authority(name: String, below: u8, env: &Env) -> CertificateParams {
-    let mut params = base(name, env, CA_LIFETIME);
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(below));
+fn ca_params(name: String, path_len: u8, env: &Env) -> CertificateParams {
+    let mut params = base_params(name, env, CA_LIFETIME);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(path_len));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
 }
 
-fn dns(name: &str) -> Result<SanType, IssueError> {
+fn dns_san(name: &str) -> Result<SanType, IssueError> {
     let valid = !name.is_empty()
         && name.len() <= 253
         && name.split('.').all(|label| {
@@ -195,7 +195,7 @@ fn dns(name: &str) -> Result<SanType, IssueError> {
 }
 
 /// Common parameters of all certificates.
-fn base(common_name: String, env: &Env, lifetime: Span) -> CertificateParams {
+fn base_params(common_name: String, env: &Env, lifetime: Span) -> CertificateParams {
     let now = env.clock.now();
     let at = |time: Timestamp| rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs(time.0 / 1000);
     let mut serial = [0u8; 16];
@@ -219,14 +219,14 @@ mod tests {
     use optimus_host::tls::PeerIdentity;
 
     #[test]
-    fn a_certificate_says_who_it_is_for_and_how_long() {
+    fn certificate_carries_identity_and_validity() {
         let env = HostEnv::new();
         let (cluster, node) = (ClusterId(env.new_id()), NodeId(env.new_id()));
         let (ca, _) = Ca::create(cluster, &env).unwrap();
         let key = Key::generate().unwrap();
-        let request = CheckedRequest::parse(&key.request().unwrap()).unwrap();
+        let request = VerifiedCsr::parse(&key.signing_request().unwrap()).unwrap();
         let issued = ca.issue_agent(&request, node, &env).unwrap();
-        let identity = PeerIdentity::of(&issued.certificate).unwrap();
+        let identity = PeerIdentity::from_certificate(&issued.certificate).unwrap();
         assert_eq!((identity.cluster, identity.role), (cluster, Role::Agent(node)));
         assert_eq!(identity.key_fingerprint, key.fingerprint());
         assert_eq!(identity.key_fingerprint, issued.key_fingerprint);
@@ -237,16 +237,16 @@ mod tests {
 
     #[test]
     fn a_request_must_prove_its_key() {
-        let good = Key::generate().unwrap().request().unwrap();
-        assert!(CheckedRequest::parse(&good).is_ok());
+        let good = Key::generate().unwrap().signing_request().unwrap();
+        assert!(VerifiedCsr::parse(&good).is_ok());
         let mut bad = good.clone();
         let last = bad.len() - 1;
         bad[last] ^= 1;
-        assert!(CheckedRequest::parse(&bad).is_err());
-        assert!(CheckedRequest::parse(&vec![0x30; DER_MAX + 1]).is_err());
+        assert!(VerifiedCsr::parse(&bad).is_err());
+        assert!(VerifiedCsr::parse(&vec![0x30; DER_MAX + 1]).is_err());
         let p384 = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
         let request = CertificateParams::default().serialize_request(&p384).unwrap();
-        assert!(matches!(CheckedRequest::parse(request.der()), Err(IssueError::Algorithm)));
+        assert!(matches!(VerifiedCsr::parse(request.der()), Err(IssueError::Algorithm)));
     }
 
     #[test]

@@ -5,27 +5,27 @@ use std::time::Duration;
 
 use optimus_common::env::Env;
 use optimus_common::join_token::{JoinToken, JoinTokenError, Role};
-use optimus_common::protocol::{ALPN_JOIN, Blob, Message, PROTOCOL, Refused, ServerJoinAnswer, ServerJoinRequest};
+use optimus_common::protocol::{ALPN_JOIN, Blob, Message, PROTOCOL, PeerRejection, ServerJoinRequest, ServerJoinResponse};
 use optimus_common::reason::code;
 use optimus_core::state::{Cluster, ServerFacts, ServerRow};
 use optimus_host::dial::{DialError, dial};
 use optimus_host::files;
-use optimus_host::telemetry::Chain;
+use optimus_host::telemetry::ErrorChain;
 use optimus_host::tls::{self, PIN_MISMATCH, TlsError};
 use optimus_host::transport::{self, FrameError, FrameReader, FrameWriter, SetupError, close};
 use quinn::Connection;
 
-use super::record::{self, Record, RecordError};
+use super::record::{self, IdentityRecord, RecordError};
 use super::root_key::{RootKey, RootKeyError};
 use crate::auth::AdminToken;
 
 /// Timeout for the response. The cluster commits the new server before it responds.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for connecting to one server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-const ANSWER_MAX: usize = 64 << 10;
+const RESPONSE_MAX: usize = 64 << 10;
 /// How long to keep retrying while the cluster has no leader.
-const PATIENCE: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Error from joining a cluster as a server.
@@ -63,9 +63,9 @@ pub enum JoinError {
 
 /// Joins the cluster of `token` as the server that `facts` describe. On success, the record, the root key and the admin
 /// token are durable in `data_dir`. Retrying after a crash does not consume another use of the token.
-pub async fn join(token: &str, facts: &ServerFacts, data_dir: &Path, env: &Env) -> Result<Record, JoinError> {
+pub async fn join(token: &str, facts: &ServerFacts, data_dir: &Path, env: &Env) -> Result<IdentityRecord, JoinError> {
     let token = JoinToken::decode(token)?;
-    token.check(env.clock.now())?;
+    token.check_expiry(env.clock.now())?;
     if token.role != Role::Server {
         return Err(JoinError::Role { is: token.role });
     }
@@ -78,34 +78,38 @@ pub async fn join(token: &str, facts: &ServerFacts, data_dir: &Path, env: &Env) 
         versions: PROTOCOL,
         token_id: token.id.to_string(),
         secret: token.secret.clone(),
-        csr: key.request()?,
-        server: Blob::of(facts),
+        csr: key.signing_request()?,
+        server: Blob::encode(facts),
     };
-    let (server, answer) = ask_until(&token, &request, env).await?;
-    let understood = |what: &str| JoinError::Answer { server: server.clone(), what: what.to_owned() };
-    let cluster: Cluster = answer.cluster.open().map_err(|_| understood("a cluster that does not decode"))?;
-    let servers: Vec<ServerRow> = answer.servers.open().map_err(|_| understood("servers that do not decode"))?;
+    let (server, answer) = request_with_retries(&token, &request, env).await?;
+    let malformed = |what: &str| JoinError::Answer { server: server.clone(), what: what.to_owned() };
+    let cluster: Cluster = answer.cluster.decode().map_err(|_| malformed("a cluster that does not decode"))?;
+    let servers: Vec<ServerRow> = answer.servers.decode().map_err(|_| malformed("servers that do not decode"))?;
     // The pinned handshake has authenticated the server, but a faulty response must still not be stored.
     if !cluster.roots().iter().any(|root| tls::sha256(root) == token.ca_sha256) {
-        return Err(understood("a CA other than the pinned one"));
+        return Err(malformed("a CA other than the pinned one"));
     }
-    let admin = AdminToken::parse(&answer.admin_token).ok_or_else(|| understood("a malformed administrator's token"))?;
+    let admin = AdminToken::parse(&answer.admin_token).ok_or_else(|| malformed("a malformed administrator's token"))?;
     let root = RootKey::adopt(data_dir, &answer.root_key)?;
     let path = data_dir.join(crate::auth::TOKEN_FILE);
     files::write_private(&path, format!("{}\n", admin.expose()).as_bytes()).map_err(|source| JoinError::Write { path, source })?;
-    let record = Record::new(answer.server, cluster, &key, servers, &root, env);
+    let record = IdentityRecord::new(answer.server, cluster, &key, servers, &root, env);
     // Store the record last, because it makes this server a member.
     record.store(data_dir)?;
-    record::forget_pending(data_dir);
+    record::remove_pending_key(data_dir);
     tracing::info!(cluster = %record.cluster.id, server = record.server, through = server, "joined the cluster");
     Ok(record)
 }
 
 /// Tries the token's servers until one responds, for at most `JOIN_TIMEOUT`.
-async fn ask_until(token: &JoinToken, request: &ServerJoinRequest, env: &Env) -> Result<(String, ServerJoinAnswer), JoinError> {
+async fn request_with_retries(
+    token: &JoinToken,
+    request: &ServerJoinRequest,
+    env: &Env,
+) -> Result<(String, ServerJoinResponse), JoinError> {
     let config = transport::client_config(tls::pinned_client(token.ca_sha256, ALPN_JOIN, &env.clock)?)?;
     let endpoint = transport::client_endpoint()?;
-    let deadline = env.clock.monotonic() + PATIENCE;
+    let deadline = env.clock.monotonic() + JOIN_TIMEOUT;
     loop {
         let mut tried = Vec::new();
         let mut wrong = None;
@@ -121,23 +125,23 @@ async fn ask_until(token: &JoinToken, request: &ServerJoinRequest, env: &Env) ->
                     continue;
                 }
             };
-            let answer = tokio::time::timeout(ANSWER_TIMEOUT, ask(&connection, request)).await;
+            let answer = tokio::time::timeout(RESPONSE_TIMEOUT, send_request(&connection, request)).await;
             connection.close(close::DONE.into(), b"");
             match answer {
-                Ok(Ok(Message::ServerJoinAnswer(answer))) => return Ok((server.clone(), answer)),
-                Ok(Ok(Message::Refused(Refused { code, message }))) if code == code::NO_LEADER.code => {
+                Ok(Ok(Message::ServerJoinResponse(answer))) => return Ok((server.clone(), answer)),
+                Ok(Ok(Message::PeerRejection(PeerRejection { code, message }))) if code == code::NO_LEADER.code => {
                     tried.push(format!("{server}: {message}"));
                 }
-                Ok(Ok(Message::Refused(Refused { code, message }))) => return Err(JoinError::Refused { code, message }),
+                Ok(Ok(Message::PeerRejection(PeerRejection { code, message }))) => return Err(JoinError::Refused { code, message }),
                 Ok(Ok(_)) => return Err(JoinError::Answer { server: server.clone(), what: "another message than an answer".into() }),
                 Ok(Err(error)) if error.is_violation() => {
-                    return Err(JoinError::Answer { server: server.clone(), what: Chain(&error).to_string() });
+                    return Err(JoinError::Answer { server: server.clone(), what: ErrorChain(&error).to_string() });
                 }
                 Ok(Err(error)) => {
-                    let why = error.connection().map_or_else(|| Chain(&error).to_string(), transport::explain);
+                    let why = error.connection().map_or_else(|| ErrorChain(&error).to_string(), transport::describe_connection_error);
                     tried.push(format!("{server}: {why}"));
                 }
-                Err(_) => tried.push(format!("{server}: no answer for {} s", ANSWER_TIMEOUT.as_secs())),
+                Err(_) => tried.push(format!("{server}: no answer for {} s", RESPONSE_TIMEOUT.as_secs())),
             }
         }
         match wrong {
@@ -153,10 +157,10 @@ async fn ask_until(token: &JoinToken, request: &ServerJoinRequest, env: &Env) ->
     }
 }
 
-async fn ask(connection: &Connection, request: &ServerJoinRequest) -> Result<Message, FrameError> {
+async fn send_request(connection: &Connection, request: &ServerJoinRequest) -> Result<Message, FrameError> {
     let (send, receive) = connection.open_bi().await.map_err(quinn::ReadError::ConnectionLost)?;
     let mut writer = FrameWriter::new(send);
     writer.send(request.clone()).await?;
     writer.finish()?;
-    FrameReader::new(receive, ANSWER_MAX).next().await?.ok_or(FrameError::CutOff)
+    FrameReader::new(receive, RESPONSE_MAX).next().await?.ok_or(FrameError::CutOff)
 }

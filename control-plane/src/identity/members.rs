@@ -11,7 +11,7 @@ use optimus_common::env::Env;
 use optimus_core::state::{ServerRow, State};
 use optimus_host::tls::{Key, PinnedKeys};
 
-use super::record::{Record, RecordError};
+use super::record::{IdentityRecord, RecordError};
 use super::root_key::RootKey;
 
 /// The address book; cheap to clone.
@@ -20,7 +20,7 @@ pub struct Members(Arc<Inner>);
 
 struct Inner {
     rows: RwLock<BTreeMap<u64, ServerRow>>,
-    record: RwLock<Record>,
+    record: RwLock<IdentityRecord>,
     data_dir: PathBuf,
 }
 
@@ -31,13 +31,13 @@ impl std::fmt::Debug for Members {
 }
 
 impl PinnedKeys for Members {
-    fn key_of(&self, id: u64) -> Option<[u8; 32]> {
+    fn server_key(&self, id: u64) -> Option<[u8; 32]> {
         self.rows().get(&id).and_then(|row| row.key_fingerprint.as_slice().try_into().ok())
     }
 }
 
 impl Members {
-    pub fn new(record: Record, data_dir: PathBuf) -> Self {
+    pub fn new(record: IdentityRecord, data_dir: PathBuf) -> Self {
         let rows = record.servers.iter().map(|row| (row.id, row.clone())).collect();
         Members(Arc::new(Inner { rows: RwLock::new(rows), record: RwLock::new(record), data_dir }))
     }
@@ -65,7 +65,7 @@ impl Members {
     /// sends the rest of the log. Ids are assigned in log order, so those servers can be identified and kept.
     pub fn update(&self, state: &State) -> Result<bool, RecordError> {
         let Some(cluster) = state.cluster.as_ref().filter(|_| !state.servers.is_empty()) else { return Ok(false) };
-        let cluster = cluster.without_rest();
+        let cluster = cluster.without_recovery_hold();
         let fresh: BTreeMap<u64, ServerRow> = {
             let rows = self.rows();
             let later = rows.range(state.next_server..).map(|(id, row)| (*id, row.clone()));
@@ -92,7 +92,7 @@ impl Members {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use optimus_common::{AllocId, ClusterId, NodeId, Timestamp};
-    use optimus_core::state::{Cluster, Rest, STRANGERS_MAX};
+    use optimus_core::state::{Cluster, RecoveryHold, UNKNOWN_ALLOCS_MAX};
     use optimus_host::env::HostEnv;
 
     use super::*;
@@ -137,12 +137,12 @@ mod tests {
 
     /// Server 90 joins a cluster led by 40 and replays the log from the start, when only server 1 existed.
     #[test]
-    fn a_server_that_replays_the_log_does_not_forget_who_joined_since() {
+    fn replaying_the_log_keeps_servers_that_joined_later() {
         let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
         let root = RootKey::create(dir.path(), &env).unwrap();
-        let record = Record::new(90, cluster(), &Key::generate().unwrap(), [1, 40, 90].map(row).to_vec(), &root, &env);
+        let record = IdentityRecord::new(90, cluster(), &Key::generate().unwrap(), [1, 40, 90].map(row).to_vec(), &root, &env);
         let members = Members::new(record, dir.path().to_owned());
-        let known = || [1, 40, 90].map(|id| members.key_of(id).is_some());
+        let known = || [1, 40, 90].map(|id| members.server_key(id).is_some());
         for replayed in [[1].as_slice(), &[1, 40], &[1, 40, 90]] {
             assert!(!members.update(&state(replayed)).unwrap(), "{replayed:?} is no news");
             assert_eq!(known(), [true; 3], "at {replayed:?}");
@@ -154,20 +154,20 @@ mod tests {
 
     /// There may be thousands of unknown replicas, and the record must stay within its size limit.
     #[test]
-    fn copies_that_a_restored_cluster_does_not_know_are_not_in_the_record() {
+    fn record_omits_unknown_replicas_of_a_restored_cluster() {
         let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
         let root = RootKey::create(dir.path(), &env).unwrap();
         let mut resting = state(&[1]);
         let of = |count: usize| {
             let ids = (0..count as u128).map(uuid::Uuid::from_u128);
-            Some(Rest { since: Timestamp(1), strangers: ids.map(|id| (NodeId(id), AllocId(id))).collect() })
+            Some(RecoveryHold { since: Timestamp(1), strangers: ids.map(|id| (NodeId(id), AllocId(id))).collect() })
         };
-        let before = Cluster { rest: of(STRANGERS_MAX), ..cluster() };
-        let record = Record::new(1, before, &Key::generate().unwrap(), vec![row(1)], &root, &env);
+        let before = Cluster { rest: of(UNKNOWN_ALLOCS_MAX), ..cluster() };
+        let record = IdentityRecord::new(1, before, &Key::generate().unwrap(), vec![row(1)], &root, &env);
         record.store(dir.path()).unwrap();
-        assert!(Record::load(dir.path()).unwrap().is_some());
+        assert!(IdentityRecord::load(dir.path()).unwrap().is_some());
         let members = Members::new(record, dir.path().to_owned());
-        resting.cluster.as_mut().unwrap().rest = of(STRANGERS_MAX - 1);
+        resting.cluster.as_mut().unwrap().rest = of(UNKNOWN_ALLOCS_MAX - 1);
         assert!(!members.update(&resting).unwrap(), "one more or less is no news");
     }
 }

@@ -10,12 +10,12 @@
 pub mod ca;
 pub mod joining;
 pub mod members;
+pub mod passphrase;
 pub mod record;
 pub mod root_key;
-pub mod root_lock;
 pub mod rotation;
+mod secret_keys;
 mod signing;
-mod vaults;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -25,10 +25,10 @@ use std::time::Duration;
 use optimus_common::env::Env;
 use optimus_common::protocol::{ALPN_AGENT, ALPN_JOIN, ALPN_RAFT, ALPN_RELAY};
 use optimus_common::{ClusterId, NodeId, Timestamp};
-use optimus_core::state::command::Refusal;
-use optimus_core::state::{Applied, Cluster, Command, Member, State};
-use optimus_host::telemetry::Chain;
-use optimus_host::tls::{self, Key, PinnedKeys, Roots, TlsError};
+use optimus_core::state::command::CommandError;
+use optimus_core::state::{ApplyResult, Cluster, ClusterMember, Command, State};
+use optimus_host::telemetry::ErrorChain;
+use optimus_host::tls::{self, Key, PinnedKeys, TlsError, TrustRoots};
 use optimus_host::transport::{self, SetupError};
 use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -36,18 +36,18 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 
-pub use ca::{Ca, CheckedRequest, IssueError, Issued};
+pub use ca::{Ca, IssueError, IssuedCertificate, VerifiedCsr};
 pub use members::Members;
-use record::{Record, RecordError};
+use record::{IdentityRecord, RecordError};
 use root_key::{RootKey, RootKeyError};
+pub use secret_keys::SecretBox;
 pub use signing::TokenBox;
-pub use vaults::SecretBox;
 
 use crate::peers::PeerSettings;
 use crate::store::{ProposeError, Store};
 
 /// How long startup waits for a leader that can create the cluster.
-const CREATE_PATIENCE: Duration = Duration::from_secs(30);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 const CREATE_RETRY: Duration = Duration::from_millis(100);
 /// Interval between checks for certificate renewal. It is short because clocks get adjusted and hosts resume after
 /// months, and until the next check the server presents a certificate that no peer accepts.
@@ -64,8 +64,8 @@ pub enum IdentityError {
     #[error("failed to create the cluster")]
     Propose(#[source] ProposeError),
     #[error("failed to create the cluster: {0}")]
-    Refused(Refusal),
-    #[error("the cluster was created, but its record did not appear within {} s", CREATE_PATIENCE.as_secs())]
+    Refused(CommandError),
+    #[error("the cluster was created, but its record did not appear within {} s", CREATE_TIMEOUT.as_secs())]
     NotApplied,
     #[error("failed to issue a certificate")]
     Issue(#[from] IssueError),
@@ -91,25 +91,25 @@ pub struct ServerNames {
 pub struct Identity {
     env: Env,
     cluster: ClusterId,
-    authority: RwLock<Arc<Authority>>,
+    authority: RwLock<Arc<CaState>>,
     data_dir: PathBuf,
     root: RwLock<RootKey>,
     server: u64,
     key: Key,
     names: Vec<String>,
-    roots: Arc<Roots>,
+    roots: Arc<TrustRoots>,
     certificate: Arc<OwnCertificate>,
     members: Members,
-    opened: vaults::Opened,
+    key_cache: secret_keys::KeyCache,
 }
 
 impl Identity {
     /// Bootstraps the cluster in `store`: creates the root key, the CA, and this server's key and record. If
     /// interrupted, it resumes where it stopped.
-    pub async fn found(data_dir: &Path, store: &Store, names: &ServerNames) -> Result<Arc<Self>, IdentityError> {
+    pub async fn bootstrap(data_dir: &Path, store: &Store, names: &ServerNames) -> Result<Arc<Self>, IdentityError> {
         let env = store.env.clone();
         let key = RootKey::open(data_dir)?;
-        let (cluster, key) = match (settled(store).await?.cluster.clone(), key) {
+        let (cluster, key) = match (current_state(store).await?.cluster.clone(), key) {
             (Some(cluster), Some(key)) => (cluster, key),
             // A new key could not unseal the existing CA, and creating one would only hide the problem.
             (Some(_), None) => return Err(RootKeyError::Missing { path: data_dir.join(root_key::FILE) }.into()),
@@ -118,13 +118,13 @@ impl Identity {
                     Some(key) => key, // left by an interrupted first start
                     None => RootKey::create(data_dir, &env)?,
                 };
-                (create(store, &key).await?, key)
+                (create_cluster(store, &key).await?, key)
             }
         };
-        let record = match Record::load(data_dir)? {
+        let record = match IdentityRecord::load(data_dir)? {
             Some(record) if record.cluster.id == cluster.id && record.server == names.server => record,
             _ => {
-                let record = Record::new(names.server, cluster, &Key::generate()?, vec![], &key, &env);
+                let record = IdentityRecord::new(names.server, cluster, &Key::generate()?, vec![], &key, &env);
                 record.store(data_dir)?;
                 record
             }
@@ -133,11 +133,11 @@ impl Identity {
     }
 
     /// Loads the identity from the data directory's record, without contacting other servers.
-    pub fn open(data_dir: &Path, record: Record, names: &ServerNames, env: &Env) -> Result<Arc<Self>, IdentityError> {
+    pub fn open(data_dir: &Path, record: IdentityRecord, names: &ServerNames, env: &Env) -> Result<Arc<Self>, IdentityError> {
         let fits = |key: &RootKey| check_root_key(&record.cluster, key).is_ok();
         let root = RootKey::find(data_dir, fits)?.ok_or_else(|| RootKeyError::Missing { path: data_dir.join(root_key::FILE) })?;
         let cluster = record.cluster.id;
-        let authority = Authority::open(&record.cluster, &root)?;
+        let authority = CaState::open(&record.cluster, &root)?;
         // After an interrupted root key rotation, the record's key may still be sealed with the previous root key.
         let key = match (record.key(&root), RootKey::open(data_dir)?) {
             (Err(_), Some(before)) => record.key(&before)?,
@@ -151,8 +151,8 @@ impl Identity {
         all.extend(names.names.iter().cloned());
         all.sort();
         all.dedup();
-        let own = certify(&authority, &key, record.server, &all, env)?;
-        let roots = Roots::new(&authority.of.roots())?;
+        let own = issue_own_certificate(&authority, &key, record.server, &all, env)?;
+        let roots = TrustRoots::new(&authority.cluster.roots())?;
         Ok(Arc::new(Identity {
             env: env.clone(),
             cluster,
@@ -165,7 +165,7 @@ impl Identity {
             roots,
             certificate: Arc::new(OwnCertificate(RwLock::new(own))),
             members: Members::new(record, data_dir.to_owned()),
-            opened: vaults::Opened::default(),
+            key_cache: secret_keys::KeyCache::default(),
         }))
     }
 
@@ -199,24 +199,24 @@ impl Identity {
         self.root.read().unwrap_or_else(|e| e.into_inner()).clone()
     }
 
-    fn authority(&self) -> Arc<Authority> {
+    fn authority(&self) -> Arc<CaState> {
         self.authority.read().unwrap_or_else(|e| e.into_inner()).clone()
     }
 
     /// The signing CA's certificate in DER.
     pub fn ca_der(&self) -> Vec<u8> {
-        self.authority().of.ca_certificate.clone()
+        self.authority().cluster.ca_certificate.clone()
     }
 
     /// The certificates of all currently trusted CAs in DER, starting with the signing CA.
     pub fn trusted(&self) -> Vec<Vec<u8>> {
-        self.trust().1
+        self.trust_bundle().1
     }
 
     /// Like [`Self::trusted`], along with the CA rotation progress counter.
-    pub fn trust(&self) -> (u64, Vec<Vec<u8>>) {
+    pub fn trust_bundle(&self) -> (u64, Vec<Vec<u8>>) {
         let held = self.authority();
-        (held.of.ca_progress(), held.of.roots().into_iter().map(<[u8]>::to_vec).collect())
+        (held.cluster.ca_progress(), held.cluster.roots().into_iter().map(<[u8]>::to_vec).collect())
     }
 
     /// The trusted CA certificates in PEM, for HTTPS clients.
@@ -230,13 +230,13 @@ impl Identity {
     }
 
     /// Issues a certificate for the agent of `node`, valid for [`ca::AGENT_LIFETIME`].
-    pub fn issue_agent(&self, request: &CheckedRequest, node: NodeId) -> Result<Issued, IssueError> {
+    pub fn issue_agent(&self, request: &VerifiedCsr, node: NodeId) -> Result<IssuedCertificate, IssueError> {
         self.authority().ca.issue_agent(request, node, &self.env)
     }
 
     /// TLS configuration for the HTTPS API. It picks up renewed certificates automatically.
-    pub fn api_tls(&self, shown: Arc<dyn rustls::server::ResolvesServerCert>) -> Result<Arc<rustls::ServerConfig>, IdentityError> {
-        Ok(Arc::new(tls::https_server(shown, &self.env.clock)?))
+    pub fn api_tls(&self, resolver: Arc<dyn rustls::server::ResolvesServerCert>) -> Result<Arc<rustls::ServerConfig>, IdentityError> {
+        Ok(Arc::new(tls::https_server(resolver, &self.env.clock)?))
     }
 
     /// This server's certificate, which the API presents unless the operator provides one.
@@ -260,7 +260,7 @@ impl Identity {
     }
 
     /// The trust store shared by every TLS configuration created from this identity.
-    pub fn roots(&self) -> &Arc<Roots> {
+    pub fn roots(&self) -> &Arc<TrustRoots> {
         &self.roots
     }
 
@@ -293,7 +293,7 @@ impl Identity {
         if (held.valid_from..held.renew_at).contains(&self.env.clock.now()) {
             return Ok(false);
         }
-        let fresh = certify(&self.authority(), &self.key, self.server, &self.names, &self.env)?;
+        let fresh = issue_own_certificate(&self.authority(), &self.key, self.server, &self.names, &self.env)?;
         tracing::info!(expires_at = %fresh.expires_at, "server certificate renewed");
         self.certificate.replace(fresh);
         Ok(true)
@@ -302,8 +302,8 @@ impl Identity {
 
 /// Returns the state once it has a cluster or is known to be current, so that a log still being replayed is not
 /// mistaken for an empty cluster.
-async fn settled(store: &Store) -> Result<Arc<State>, IdentityError> {
-    let deadline = store.env.clock.monotonic() + CREATE_PATIENCE;
+async fn current_state(store: &Store) -> Result<Arc<State>, IdentityError> {
+    let deadline = store.env.clock.monotonic() + CREATE_TIMEOUT;
     loop {
         let state = store.state();
         if state.cluster.is_some() {
@@ -319,21 +319,21 @@ async fn settled(store: &Store) -> Result<Arc<State>, IdentityError> {
 }
 
 /// Creates the cluster, or returns the one that another server created meanwhile.
-async fn create(store: &Store, key: &RootKey) -> Result<Cluster, IdentityError> {
+async fn create_cluster(store: &Store, key: &RootKey) -> Result<Cluster, IdentityError> {
     let env = &store.env;
     let id = ClusterId(env.new_id());
     let (ca, secret) = Ca::create(id, env)?;
     let ca_key_sealed = key.seal(&secret, CA_KEY, id.0.as_bytes(), env);
     let command = Command::CreateCluster { id, ca_certificate: ca.certificate().to_vec(), ca_key_sealed };
-    let deadline = env.clock.monotonic() + CREATE_PATIENCE;
+    let deadline = env.clock.monotonic() + CREATE_TIMEOUT;
     // Retry the same command, so that whichever attempt commits uses the key held here.
     loop {
         if store.state().cluster.is_some() {
             break;
         }
         match store.propose(command.clone()).await {
-            Ok(Applied::Refused(Refusal::ClusterExists)) => break,
-            Ok(Applied::Refused(other)) => return Err(IdentityError::Refused(other)),
+            Ok(ApplyResult::Refused(CommandError::ClusterExists)) => break,
+            Ok(ApplyResult::Refused(other)) => return Err(IdentityError::Refused(other)),
             Ok(_) => break,
             Err(error @ ProposeError::Stopping) => return Err(IdentityError::Propose(error)),
             Err(error) if env.clock.monotonic() >= deadline => return Err(IdentityError::Propose(error)),
@@ -378,32 +378,38 @@ pub fn host_name() -> Option<String> {
     fits.then_some(name)
 }
 
-fn certify(authority: &Authority, key: &Key, server: u64, names: &[String], env: &Env) -> Result<Own, IdentityError> {
+fn issue_own_certificate(
+    authority: &CaState,
+    key: &Key,
+    server: u64,
+    names: &[String],
+    env: &Env,
+) -> Result<ServerCertificate, IdentityError> {
     let issued = authority.ca.issue_server(key, server, names, env)?;
     let now = env.clock.now();
     // Include the CA certificates for peers that know only a CA's hash, and the cross-certificate from the previous CA
     // to the signing one.
     let mut chain = vec![CertificateDer::from(issued.certificate)];
-    let cross = &authority.of.authorities.cross;
+    let cross = &authority.cluster.authorities.cross;
     if !cross.is_empty() {
         chain.push(cross.clone().into());
     }
-    chain.extend(authority.of.roots().into_iter().map(|root| CertificateDer::from(root.to_vec())));
+    chain.extend(authority.cluster.roots().into_iter().map(|root| CertificateDer::from(root.to_vec())));
     let certified = CertifiedKey::from_der(chain, key.private_der(), &tls::provider()).map_err(IdentityError::Key)?;
     let renew_at = Timestamp(now.0 + issued.expires_at.since(now).0 / 2);
-    Ok(Own { certified: Arc::new(certified), valid_from: now - ca::BACKDATE, expires_at: issued.expires_at, renew_at })
+    Ok(ServerCertificate { certified: Arc::new(certified), valid_from: now - ca::BACKDATE, expires_at: issued.expires_at, renew_at })
 }
 
 /// A snapshot of the signing CA and the trusted CAs.
-struct Authority {
-    of: Cluster,
+struct CaState {
+    cluster: Cluster,
     ca: Ca,
 }
 
-impl Authority {
+impl CaState {
     fn open(of: &Cluster, root: &RootKey) -> Result<Self, IdentityError> {
         let secret = root.unseal(&of.ca_key_sealed, CA_KEY, of.id.0.as_bytes())?;
-        Ok(Authority { of: of.clone(), ca: Ca::open(of.id, &of.ca_certificate, Key::from_pkcs8(&secret)?)? })
+        Ok(CaState { cluster: of.clone(), ca: Ca::open(of.id, &of.ca_certificate, Key::from_pkcs8(&secret)?)? })
     }
 }
 
@@ -416,7 +422,7 @@ pub fn pem(der: &[u8]) -> String {
 }
 
 #[derive(Clone)]
-struct Own {
+struct ServerCertificate {
     certified: Arc<CertifiedKey>,
     valid_from: Timestamp,
     expires_at: Timestamp,
@@ -424,14 +430,14 @@ struct Own {
 }
 
 /// The certificate presented on new connections.
-struct OwnCertificate(RwLock<Own>);
+struct OwnCertificate(RwLock<ServerCertificate>);
 
 impl OwnCertificate {
-    fn replace(&self, fresh: Own) {
+    fn replace(&self, fresh: ServerCertificate) {
         *self.0.write().unwrap_or_else(|e| e.into_inner()) = fresh;
     }
 
-    fn current(&self) -> Own {
+    fn current(&self) -> ServerCertificate {
         self.0.read().unwrap_or_else(|e| e.into_inner()).clone()
     }
 }

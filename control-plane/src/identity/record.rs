@@ -53,7 +53,7 @@ pub enum RecordError {
 
 /// The contents of the identity file.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub struct Record {
+pub struct IdentityRecord {
     /// This server's Raft id.
     pub server: u64,
     pub cluster: Cluster,
@@ -63,10 +63,10 @@ pub struct Record {
     pub servers: Vec<ServerRow>,
 }
 
-impl Record {
+impl IdentityRecord {
     pub fn new(server: u64, cluster: Cluster, key: &Key, servers: Vec<ServerRow>, root: &RootKey, env: &Env) -> Self {
         let key_sealed = root.seal(&key.to_pkcs8(), SERVER_KEY, cluster.id.0.as_bytes(), env);
-        Record { server, cluster: Cluster { rest: None, ..cluster }, key_sealed, servers }
+        IdentityRecord { server, cluster: Cluster { rest: None, ..cluster }, key_sealed, servers }
     }
 
     /// Loads the record. Returns `None` if this server has neither created nor joined a cluster.
@@ -81,18 +81,18 @@ impl Record {
     /// Writes the record. Durable on return.
     pub fn store(&self, data_dir: &Path) -> Result<(), RecordError> {
         let path = data_dir.join(FILE);
-        let bounded = Record { servers: self.servers.iter().take(SERVERS_MAX).cloned().collect(), ..self.clone() };
+        let bounded = IdentityRecord { servers: self.servers.iter().take(SERVERS_MAX).cloned().collect(), ..self.clone() };
         files::write_private(&path, &codec::envelope(KIND, VERSION, &bounded)).map_err(|source| RecordError::Io { path, source })
     }
 
     /// Returns the record with its secrets sealed with another root key.
     pub fn resealed(&self, key: &Key, root: &RootKey, env: &Env) -> Self {
-        Record::new(self.server, self.cluster.clone(), key, self.servers.clone(), root, env)
+        IdentityRecord::new(self.server, self.cluster.clone(), key, self.servers.clone(), root, env)
     }
 
     /// Returns the record with new cluster details and servers.
     pub fn updated(&self, cluster: Cluster, servers: Vec<ServerRow>) -> Self {
-        Record { server: self.server, cluster, key_sealed: self.key_sealed.clone(), servers }
+        IdentityRecord { server: self.server, cluster, key_sealed: self.key_sealed.clone(), servers }
     }
 
     /// This server's key pair.
@@ -117,7 +117,7 @@ pub fn pending_key(data_dir: &Path) -> Result<Key, RecordError> {
 }
 
 /// Deletes the pending key once it is stored in the record.
-pub fn forget_pending(data_dir: &Path) {
+pub fn remove_pending_key(data_dir: &Path) {
     // A leftover file is harmless: it is not read once the record exists.
     let _ = std::fs::remove_file(data_dir.join(PENDING));
 }
@@ -143,9 +143,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_comes_back_and_damage_is_told() {
+    fn record_round_trips_and_corruption_is_detected() {
         let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
-        assert!(Record::load(dir.path()).unwrap().is_none());
+        assert!(IdentityRecord::load(dir.path()).unwrap().is_none());
         let root = RootKey::create(dir.path(), &env).unwrap();
         let cluster = Cluster {
             id: ClusterId(env.new_id()),
@@ -157,9 +157,9 @@ mod tests {
             rest: None,
         };
         let key = Key::generate().unwrap();
-        let record = Record::new(7, cluster, &key, vec![], &root, &env);
+        let record = IdentityRecord::new(7, cluster, &key, vec![], &root, &env);
         record.store(dir.path()).unwrap();
-        let back = Record::load(dir.path()).unwrap().unwrap();
+        let back = IdentityRecord::load(dir.path()).unwrap().unwrap();
         assert!(back == record);
         assert_eq!(back.key(&root).unwrap().fingerprint(), key.fingerprint());
         let bytes = std::fs::read(dir.path().join(FILE)).unwrap();
@@ -170,15 +170,15 @@ mod tests {
         let mut bad = bytes.clone();
         *bad.last_mut().unwrap() ^= 1;
         files::write_private(&dir.path().join(FILE), &bad).unwrap();
-        assert!(matches!(Record::load(dir.path()), Err(RecordError::Damaged { .. })));
+        assert!(matches!(IdentityRecord::load(dir.path()), Err(RecordError::Damaged { .. })));
     }
 
     #[test]
-    fn a_join_that_is_asked_for_again_uses_the_same_key() {
+    fn retried_join_reuses_the_key() {
         let dir = tempfile::tempdir().unwrap();
         let first = pending_key(dir.path()).unwrap().fingerprint();
         assert_eq!(pending_key(dir.path()).unwrap().fingerprint(), first);
-        forget_pending(dir.path());
+        remove_pending_key(dir.path());
         assert_ne!(pending_key(dir.path()).unwrap().fingerprint(), first);
     }
 }

@@ -13,12 +13,12 @@ use optimus_common::env::Env;
 use optimus_host::files;
 use zeroize::Zeroizing;
 
-use super::root_lock::{self, Shut};
+use super::passphrase::{self, UnlockError};
 
 /// Name of the file in the data directory.
 pub const FILE: &str = "root.key";
 /// File name prefix of staged keys, which may replace the current one. The fingerprint follows.
-const NEXT: &str = "root.key.next-";
+const NEXT_PREFIX: &str = "root.key.next-";
 /// File name of the previous key, which is needed to restore exports and archives made with it.
 pub const RETIRED: &str = "root.key.retired";
 /// Maximum number of staged keys. Each rotation attempt leaves one.
@@ -27,7 +27,7 @@ const NEXT_MAX: usize = 8;
 /// key.
 pub const FINGERPRINT_BYTES: usize = 16;
 
-const HEAD: &str = "optimus-root-key-1:";
+const TEXT_PREFIX: &str = "optimus-root-key-1:";
 const KEY_BYTES: usize = 32;
 const NONCE_BYTES: usize = 24;
 /// Format version: the first byte of the output of [`RootKey::seal`].
@@ -79,8 +79,8 @@ impl RootKey {
             Err(e) => return Err(io(e)),
         };
         files::check_private(&path).map_err(io)?;
-        let key = read(&text, &path)?;
-        if root_lock::is_set() && !root_lock::is_locked(&text) {
+        let key = decode_file(&text, &path)?;
+        if passphrase::is_set() && !passphrase::is_locked(&text) {
             key.store(data_dir)?;
             Self::lock_retired(data_dir)?;
             tracing::info!(path = %path.display(), "the root key is locked with the passphrase from now on");
@@ -94,7 +94,7 @@ impl RootKey {
         let io = |source| RootKeyError::Io { path: path.clone(), source };
         match files::read_bounded(&path, FILE_MAX).map(Zeroizing::new) {
             Ok(text) => match parse(&text) {
-                Some(old) => files::write_private(&path, root_lock::file_text(&old).as_bytes()).map_err(io),
+                Some(old) => files::write_private(&path, passphrase::file_text(&old).as_bytes()).map_err(io),
                 None => Ok(()), // locked already
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -131,7 +131,7 @@ impl RootKey {
     /// Writes this key as the data directory's key. Durable on return.
     pub fn store(&self, data_dir: &Path) -> Result<(), RootKeyError> {
         let path = data_dir.join(FILE);
-        files::write_private(&path, root_lock::file_text(self).as_bytes()).map_err(|source| RootKeyError::Io { path, source })
+        files::write_private(&path, passphrase::file_text(self).as_bytes()).map_err(|source| RootKeyError::Io { path, source })
     }
 
     /// Stages this key as a possible replacement of the data directory's key. Durable on return.
@@ -139,14 +139,14 @@ impl RootKey {
         let path = data_dir.join(self.next_name());
         let io = |source| RootKeyError::Io { path: path.clone(), source };
         let mut others: Vec<(std::time::SystemTime, PathBuf)> = Vec::new();
-        for held in nexts(data_dir).map_err(io)? {
+        for held in staged_key_paths(data_dir).map_err(io)? {
             others.push((held.metadata().and_then(|m| m.modified()).map_err(io)?, held));
         }
         others.sort();
         for (_, old) in others.iter().take((others.len() + 1).saturating_sub(NEXT_MAX)) {
             std::fs::remove_file(old).map_err(io)?;
         }
-        files::write_private(&path, root_lock::file_text(self).as_bytes()).map_err(io)
+        files::write_private(&path, passphrase::file_text(self).as_bytes()).map_err(io)
     }
 
     /// Returns the first key that `fits`, trying the current key and then the staged ones. Falls back to the current
@@ -157,10 +157,10 @@ impl RootKey {
             return Ok(Some(key));
         }
         let io = |source| RootKeyError::Io { path: data_dir.to_owned(), source };
-        for path in nexts(data_dir).map_err(io)? {
+        for path in staged_key_paths(data_dir).map_err(io)? {
             files::check_private(&path).map_err(io)?;
             let text = Zeroizing::new(files::read_bounded(&path, FILE_MAX).map_err(io)?);
-            match read(&text, &path) {
+            match decode_file(&text, &path) {
                 Ok(next) if fits(&next) => return Ok(Some(next)),
                 _ => {}
             }
@@ -175,11 +175,11 @@ impl RootKey {
     pub fn replace(&self, data_dir: &Path) -> Result<(), RootKeyError> {
         let io = |source| RootKeyError::Io { path: data_dir.join(FILE), source };
         if let Some(old) = Self::open(data_dir)?.filter(|old| old.0 != self.0) {
-            files::write_private(&data_dir.join(RETIRED), root_lock::file_text(&old).as_bytes()).map_err(io)?;
+            files::write_private(&data_dir.join(RETIRED), passphrase::file_text(&old).as_bytes()).map_err(io)?;
         }
         self.store(data_dir)?;
         let written = |path: &Path| path.metadata().and_then(|m| m.modified());
-        let (own, held) = (data_dir.join(self.next_name()), nexts(data_dir).map_err(io)?);
+        let (own, held) = (data_dir.join(self.next_name()), staged_key_paths(data_dir).map_err(io)?);
         if !held.contains(&own) {
             return Ok(()); // adopted earlier, so all staged keys are newer
         }
@@ -209,13 +209,13 @@ impl RootKey {
     }
 
     fn next_name(&self) -> String {
-        self.fingerprint().iter().fold(NEXT.to_owned(), |name, byte| format!("{name}{byte:02x}"))
+        self.fingerprint().iter().fold(NEXT_PREFIX.to_owned(), |name, byte| format!("{name}{byte:02x}"))
     }
 
     /// Encodes the key in the unlocked file format.
     pub fn to_text(&self) -> Zeroizing<String> {
         let mut text = Zeroizing::new(String::with_capacity(FILE_MAX)); // never reallocates, so no copy is left in memory
-        text.push_str(HEAD);
+        text.push_str(TEXT_PREFIX);
         for byte in self.0.iter() {
             text.push_str(&format!("{byte:02x}"));
         }
@@ -225,7 +225,7 @@ impl RootKey {
 
     /// Parses the contents of a key file, locked or not. Returns `None` if that fails.
     pub fn from_text(text: &[u8]) -> Option<Self> {
-        if root_lock::is_locked(text) { root_lock::open(text).ok() } else { parse(text) }
+        if passphrase::is_locked(text) { passphrase::unlock(text).ok() } else { parse(text) }
     }
 
     /// Encrypts `plain`. Unsealing requires the same `what` and `context`.
@@ -261,11 +261,11 @@ impl RootKey {
 }
 
 /// Lists the files of staged keys.
-fn nexts(data_dir: &Path) -> io::Result<Vec<PathBuf>> {
+fn staged_key_paths(data_dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(data_dir)? {
         let entry = entry?;
-        if entry.file_name().to_string_lossy().starts_with(NEXT) {
+        if entry.file_name().to_string_lossy().starts_with(NEXT_PREFIX) {
             found.push(entry.path());
         }
     }
@@ -278,19 +278,19 @@ fn aad(what: &str, context: &[u8]) -> Vec<u8> {
 }
 
 /// Decodes one of this host's key files, locked or not.
-fn read(text: &[u8], path: &Path) -> Result<RootKey, RootKeyError> {
+fn decode_file(text: &[u8], path: &Path) -> Result<RootKey, RootKeyError> {
     let path = path.to_owned();
-    if !root_lock::is_locked(text) {
+    if !passphrase::is_locked(text) {
         return parse(text).ok_or(RootKeyError::Malformed { path });
     }
-    root_lock::open(text).map_err(|shut| match shut {
-        Shut::NoPassphrase => RootKeyError::Locked { path },
-        Shut::Wrong => RootKeyError::WrongPassphrase { path },
+    passphrase::unlock(text).map_err(|error| match error {
+        UnlockError::NoPassphrase => RootKeyError::Locked { path },
+        UnlockError::Wrong => RootKeyError::WrongPassphrase { path },
     })
 }
 
 fn parse(text: &[u8]) -> Option<RootKey> {
-    let hex = std::str::from_utf8(text).ok()?.trim_end().strip_prefix(HEAD)?;
+    let hex = std::str::from_utf8(text).ok()?.trim_end().strip_prefix(TEXT_PREFIX)?;
     if hex.len() != 2 * KEY_BYTES || !hex.bytes().all(|b| b.is_ascii_hexdigit()) {
         return None;
     }
@@ -309,7 +309,7 @@ mod tests {
     use optimus_host::env::HostEnv;
 
     #[test]
-    fn what_is_sealed_opens_with_the_same_key_for_the_same_use_only() {
+    fn unseal_requires_the_same_key_purpose_and_context() {
         let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
         assert!(RootKey::open(dir.path()).unwrap().is_none());
         let key = RootKey::create(dir.path(), &env).unwrap();
@@ -329,14 +329,14 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_replaced_is_kept_and_those_that_were_not_taken_are_not() {
+    fn replace_retires_the_old_key_and_removes_unused_staged_keys() {
         let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
         let old = RootKey::create(dir.path(), &env).unwrap();
         let nexts: Vec<RootKey> = (0..NEXT_MAX + 3).map(|_| RootKey::generate(&env)).collect();
         for next in &nexts {
             next.store_next(dir.path()).unwrap();
         }
-        assert_eq!(super::nexts(dir.path()).unwrap().len(), NEXT_MAX, "bounded");
+        assert_eq!(super::staged_key_paths(dir.path()).unwrap().len(), NEXT_MAX, "bounded");
         let newest = nexts.last().unwrap();
         let is_newest = |key: &RootKey| key.fingerprint() == newest.fingerprint();
         assert_eq!(RootKey::find(dir.path(), |key| key.0 == old.0).unwrap().unwrap().0, old.0);
@@ -345,11 +345,11 @@ mod tests {
         found.replace(dir.path()).unwrap(); // repeated after a crash
         assert_eq!(RootKey::open(dir.path()).unwrap().unwrap().0, newest.0);
         assert_eq!(parse(&std::fs::read(dir.path().join(RETIRED)).unwrap()).unwrap().0, old.0);
-        assert!(super::nexts(dir.path()).unwrap().is_empty());
+        assert!(super::staged_key_paths(dir.path()).unwrap().is_empty());
     }
 
     #[test]
-    fn a_key_that_came_after_the_one_taken_up_is_kept() {
+    fn replace_keeps_keys_staged_later() {
         let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
         RootKey::create(dir.path(), &env).unwrap();
         let (first, second) = (RootKey::generate(&env), RootKey::generate(&env));
@@ -362,19 +362,24 @@ mod tests {
             assert_eq!(RootKey::open(dir.path()).unwrap().unwrap().0, first.0);
             assert_eq!(RootKey::find(dir.path(), |key| key.0 == second.0).unwrap().unwrap().0, second.0);
         }
-        assert_eq!(super::nexts(dir.path()).unwrap().len(), 1);
+        assert_eq!(super::staged_key_paths(dir.path()).unwrap().len(), 1);
     }
 
     #[test]
     fn a_bad_root_key_file_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE);
-        for bad in [String::new(), HEAD.into(), format!("{HEAD}{}", "0".repeat(64)), format!("{HEAD}{}", "é".repeat(32)), "x".repeat(300)]
-        {
+        for bad in [
+            String::new(),
+            TEXT_PREFIX.into(),
+            format!("{TEXT_PREFIX}{}", "0".repeat(64)),
+            format!("{TEXT_PREFIX}{}", "é".repeat(32)),
+            "x".repeat(300),
+        ] {
             files::write_private(&path, bad.as_bytes()).unwrap();
             assert!(RootKey::open(dir.path()).is_err(), "{bad:?}");
         }
-        files::write_atomic(&path, format!("{HEAD}{}", "ab".repeat(32)).as_bytes(), 0o644).unwrap();
+        files::write_atomic(&path, format!("{TEXT_PREFIX}{}", "ab".repeat(32)).as_bytes(), 0o644).unwrap();
         assert!(RootKey::open(dir.path()).is_err(), "readable by others");
     }
 }

@@ -16,7 +16,7 @@ use super::*;
 /// Pause before retrying a failed step.
 const RETRY: Duration = Duration::from_millis(500);
 /// Timeout for a proposal, which is retried if necessary.
-const TELL_WITHIN: Duration = Duration::from_secs(5);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Identity {
     /// Follows the replicated state and renews this server's certificate, until `shutdown`.
@@ -24,26 +24,26 @@ impl Identity {
         let clock = self.env.clock.clone();
         let mut applied = store.applied();
         let mut seen: Option<Arc<State>> = None;
-        let mut look = clock.monotonic() + RENEWAL_CHECK;
+        let mut next_check = clock.monotonic() + RENEWAL_CHECK;
         loop {
             applied.mark_unchanged();
             let state = store.state();
-            let mut wait = look.saturating_sub(clock.monotonic());
+            let mut wait = next_check.saturating_sub(clock.monotonic());
             // Compare by pointer first, because most state changes are unrelated.
             if seen.as_ref().is_none_or(|s| !s.servers.ptr_eq(&state.servers) || s.cluster != state.cluster) {
                 let followed = tokio::select! {
                     () = shutdown.cancelled() => return,
-                    followed = self.follow(&store, &state) => followed,
+                    followed = self.sync_with_state(&store, &state) => followed,
                 };
                 match followed {
                     true => seen = Some(state),
                     false => wait = RETRY,
                 }
             }
-            if clock.monotonic() >= look {
-                look = clock.monotonic() + RENEWAL_CHECK;
+            if clock.monotonic() >= next_check {
+                next_check = clock.monotonic() + RENEWAL_CHECK;
                 if let Err(error) = self.renew_if_due() {
-                    tracing::error!(error = %Chain(&error), "failed to renew the server certificate; trying again");
+                    tracing::error!(error = %ErrorChain(&error), "failed to renew the server certificate; trying again");
                 }
             }
             tokio::select! {
@@ -55,31 +55,31 @@ impl Identity {
     }
 
     /// Handles a state change. Returns false if it must be retried.
-    async fn follow(&self, store: &Store, state: &State) -> bool {
+    async fn sync_with_state(&self, store: &Store, state: &State) -> bool {
         if let Err(error) = self.members.update(state) {
-            tracing::error!(error = %Chain(&error), "failed to store the list of servers; trying again");
+            tracing::error!(error = %ErrorChain(&error), "failed to store the list of servers; trying again");
             return false;
         }
         let Some(cluster) = state.cluster.as_ref().filter(|_| !state.servers.is_empty()) else { return true };
         if let Err(error) = self.adopt(cluster) {
-            tracing::error!(error = %Chain(&error), "failed to take up the cluster's CAs; trying again");
+            tracing::error!(error = %ErrorChain(&error), "failed to take up the cluster's CAs; trying again");
             return false;
         }
-        self.tell(store, state).await
+        self.report_ca_numbers(store, state).await
     }
 
     /// Adopts the trusted and signing CAs of `cluster`, unless this server's are at least as new. Returns whether
     /// anything changed.
     pub fn adopt(&self, cluster: &Cluster) -> Result<bool, IdentityError> {
         let held = self.authority();
-        if cluster.ca_progress() <= held.of.ca_progress() {
+        if cluster.ca_progress() <= held.cluster.ca_progress() {
             return Ok(false); // unchanged, or the log is still being replayed
         }
-        let root = self.root_of(cluster)?;
-        let fresh = Authority::open(cluster, &root)?;
+        let root = self.adopt_root_key(cluster)?;
+        let fresh = CaState::open(cluster, &root)?;
         // Update the trust store first: peers that see a certificate from the new CA may immediately present theirs.
         self.roots.replace(&cluster.roots())?;
-        let own = certify(&fresh, &self.key, self.server, &self.names, &self.env)?;
+        let own = issue_own_certificate(&fresh, &self.key, self.server, &self.names, &self.env)?;
         self.certificate.replace(own);
         tracing::info!(signing = cluster.authorities.signing, trusted = cluster.roots().len(), "the cluster's CAs have changed");
         *self.authority.write().unwrap_or_else(|e| e.into_inner()) = Arc::new(fresh);
@@ -101,7 +101,7 @@ impl Identity {
 
     /// Like [`Self::root_for`], but also makes a staged key the current one. The record is resealed first, and then the
     /// data directory's key is replaced.
-    fn root_of(&self, cluster: &Cluster) -> Result<RootKey, IdentityError> {
+    fn adopt_root_key(&self, cluster: &Cluster) -> Result<RootKey, IdentityError> {
         let next = self.root_for(cluster)?;
         if next.bytes() == self.root().bytes() {
             return Ok(next);
@@ -114,7 +114,7 @@ impl Identity {
     }
 
     /// Stages a root key that may be activated, and returns its fingerprint. Durable on return.
-    pub fn hold_root_key(&self, text: &[u8]) -> Result<Vec<u8>, IdentityError> {
+    pub fn stage_root_key(&self, text: &[u8]) -> Result<Vec<u8>, IdentityError> {
         let malformed = || RootKeyError::Malformed { path: self.data_dir.clone() };
         let key = RootKey::from_text(text).ok_or_else(malformed)?;
         key.store_next(&self.data_dir)?;
@@ -127,13 +127,13 @@ impl Identity {
         let next = RootKey::generate(&self.env);
         next.store_next(&self.data_dir)?;
         let held = self.authority();
-        let of = state.cluster.as_ref().unwrap_or(&held.of);
+        let of = state.cluster.as_ref().unwrap_or(&held.cluster);
         let secret = self.root_for(of)?.unseal(&of.ca_key_sealed, CA_KEY, of.id.0.as_bytes())?;
         let ca_key_sealed = next.seal(&secret, CA_KEY, of.id.0.as_bytes(), &self.env);
         let mut vaults = Vec::new();
         for (at, vault) in &state.vaults {
-            let key = self.vault_key(state, at, vault)?;
-            vaults.push((at.clone(), vault.id.clone(), vaults::wrap(&next, at, &key, &self.env)));
+            let key = self.environment_key(state, at, vault)?;
+            vaults.push((at.clone(), vault.id.clone(), secret_keys::wrap(&next, at, &key, &self.env)));
         }
         let (steps, root_key, holders) = (of.authorities.steps, next.fingerprint(), vec![self.server]);
         let rewrap = Rewrap { steps, root_key, ca_key_sealed, holders, vaults };
@@ -143,23 +143,23 @@ impl Identity {
     /// Returns the numbers of the newest CA that this server trusts and of the CA that signed its certificate.
     pub fn ca_numbers(&self) -> (u32, u32) {
         let held = self.authority();
-        (held.of.trusted().1, held.of.authorities.signing)
+        (held.cluster.trusted().1, held.cluster.authorities.signing)
     }
 
     /// Records this server's CA numbers in the state if they differ. Returns false if it must be retried.
-    async fn tell(&self, store: &Store, state: &State) -> bool {
+    async fn report_ca_numbers(&self, store: &Store, state: &State) -> bool {
         let (trusted, signer) = self.ca_numbers();
         let Some(row) = state.servers.get(&self.server) else { return true };
-        let command = Command::MemberCa { member: Member::Server(self.server), trusted, signer };
+        let command = Command::MemberCa { member: ClusterMember::Server(self.server), trusted, signer };
         if (row.ca_trusted, row.ca_signer) == (trusted, signer) || state.cluster.as_ref().is_none_or(|c| c.version < command.level()) {
             return true;
         }
-        let told = tokio::select! {
-            told = store.propose(command) => told,
-            () = self.env.clock.sleep(TELL_WITHIN) => return false,
+        let proposed = tokio::select! {
+            proposed = store.propose(command) => proposed,
+            () = self.env.clock.sleep(PROPOSE_TIMEOUT) => return false,
         };
-        match told {
-            Ok(Applied::Refused(refusal)) => {
+        match proposed {
+            Ok(ApplyResult::Refused(refusal)) => {
                 tracing::warn!(%refusal, "the cluster did not take which CA this server trusts");
                 false
             }
@@ -175,10 +175,10 @@ impl Identity {
     /// sealed with the root key of `state`, which this server may not have adopted yet.
     pub fn next_ca(&self, state: &State, overlap: Span) -> Result<Command, IdentityError> {
         let held = self.authority();
-        let cluster = state.cluster.as_ref().unwrap_or(&held.of);
+        let cluster = state.cluster.as_ref().unwrap_or(&held.cluster);
         let root = self.root_for(cluster)?;
         let number = cluster.authorities.newest.saturating_add(1);
-        let ca::Successor { certificate, cross, secret } = Authority::open(cluster, &root)?.ca.successor(number, &self.env)?;
+        let ca::SuccessorCa { certificate, cross, secret } = CaState::open(cluster, &root)?.ca.successor(number, &self.env)?;
         let key_sealed = root.seal(&secret, CA_KEY, self.cluster.0.as_bytes(), &self.env);
         Ok(Command::RotateCa { number, certificate, key_sealed, cross, overlap })
     }
@@ -196,15 +196,15 @@ mod tests {
     use crate::memory_store::memory_store;
 
     fn open(dir: &Path, env: &Env) -> Arc<Identity> {
-        let record = Record::load(dir).unwrap().unwrap();
+        let record = IdentityRecord::load(dir).unwrap().unwrap();
         Identity::open(dir, record, &ServerNames { server: 1, names: vec![] }, env).unwrap()
     }
 
     #[tokio::test]
-    async fn another_root_key_is_taken_up_wherever_it_was_cut_short() {
+    async fn interrupted_root_key_rotation_completes_on_restart() {
         let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
         let store = memory_store(env.clone());
-        let before = Identity::found(dir.path(), &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
+        let before = Identity::bootstrap(dir.path(), &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
         let mut state = State::clone(&store.state());
         let (next, rewrap) = before.next_root_key(&State::default()).unwrap();
         let cluster = state.cluster.as_mut().unwrap();
@@ -249,10 +249,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_restarts_before_the_new_root_key_is_in_use_still_holds_it() {
+    async fn staged_root_key_survives_a_restart() {
         let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
         let store = memory_store(env.clone());
-        let before = Identity::found(dir.path(), &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
+        let before = Identity::bootstrap(dir.path(), &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
         let (next, rewrap) = before.next_root_key(&State::default()).unwrap();
         let started = open(dir.path(), &env);
         let mut cluster = store.state().cluster.clone().unwrap();

@@ -24,40 +24,40 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::wire::{self, Fault};
+use super::wire::{self, StreamError};
 use crate::raft::{Peer, PeerError, PeerRpc};
 
 /// A link that has had no calls for this long is not dialed.
-const WANTED: Duration = Duration::from_secs(2);
+const IDLE_AFTER: Duration = Duration::from_secs(2);
 /// Pause between attempts to reach an unresponsive peer. It is short so that a restarted server is reconnected quickly;
 /// a dead one costs only a packet per attempt.
-const REDIAL: Duration = Duration::from_millis(80);
+const REDIAL_INTERVAL: Duration = Duration::from_millis(80);
 /// Initial and maximum backoff after a peer refuses this server or closes a connection without responding.
 const REFUSED_PAUSE: Duration = Duration::from_millis(50);
 const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Handshake timeout. It is far longer than [`REDIAL_INTERVAL`], so attempts overlap and a slow network is not mistaken
 /// for a dead one.
-const ATTEMPT: Duration = Duration::from_millis(800);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(800);
 /// Maximum number of overlapping attempts.
 const ATTEMPTS_MAX: usize = 12;
 /// A connection is replaced if calls go unanswered and no packet arrives for this long, and for at least two round
 /// trips.
-const SILENT: Duration = Duration::from_millis(100);
+const SILENCE_THRESHOLD: Duration = Duration::from_millis(100);
 /// Maximum number of addresses tried for one name.
 const ADDRESSES_MAX: usize = 8;
 
 /// A connection and its pooled streams. `answered` records whether it has delivered a response, because a peer that
 /// rejects this server's certificate does so after the handshake has completed on this side.
 #[derive(Debug)]
-struct Live {
+struct LiveConnection {
     connection: Connection,
     answered: AtomicBool,
-    kept: wire::Kept,
+    pool: wire::StreamPool,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    live: Option<Arc<Live>>,
+struct LinkState {
+    live: Option<Arc<LiveConnection>>,
     /// The number of refusals so far. `reason` describes the latest one.
     refusals: u64,
     reason: String,
@@ -69,22 +69,22 @@ pub(super) struct Link {
     config: quinn::ClientConfig,
     env: Env,
     address: Mutex<Arc<str>>,
-    born: Instant,
+    created_at: Instant,
     /// Time of the latest call, in milliseconds since `created_at`.
-    wanted: AtomicU64,
+    last_call: AtomicU64,
     /// The connection should be replaced, because it is silent or the peer's address has changed.
     stale: AtomicBool,
     /// The peer has just connected to this server.
-    knocked: AtomicBool,
+    peer_connected: AtomicBool,
     /// Wakes the link's task to recheck the four fields above.
-    poke: Notify,
-    state: watch::Sender<State>,
+    wake: Notify,
+    state: watch::Sender<LinkState>,
     /// Start of the current silence while calls are waiting: the time, the connection's id and its packet count then.
     silence: Mutex<Option<(Instant, usize, u64)>>,
 }
 
 /// The reason that a dial attempt failed.
-enum Failed {
+enum DialFailure {
     /// No response: the peer may be down, or the network slow.
     Silent,
     Refused(String),
@@ -98,34 +98,34 @@ impl Link {
             config,
             env,
             address: Mutex::new(peer.addr.as_str().into()),
-            born: Instant::now(),
-            wanted: AtomicU64::new(0),
+            created_at: Instant::now(),
+            last_call: AtomicU64::new(0),
             stale: AtomicBool::new(false),
-            knocked: AtomicBool::new(false),
-            poke: Notify::new(),
-            state: watch::Sender::new(State::default()),
+            peer_connected: AtomicBool::new(false),
+            wake: Notify::new(),
+            state: watch::Sender::new(LinkState::default()),
             silence: Mutex::new(None),
         })
     }
 
     /// Makes one call. `ttl` includes the wait for a connection.
     pub async fn call(&self, address: &str, kind: PeerRpc, body: Bytes, ttl: Duration) -> Result<Bytes, PeerError> {
-        let most = wire::body_max(kind);
-        if body.len() > most {
-            return Err(PeerError::Refused(format!("{kind:?} request of {} bytes is longer than {most}", body.len())));
+        let limit = wire::body_max(kind);
+        if body.len() > limit {
+            return Err(PeerError::Refused(format!("{kind:?} request of {} bytes is longer than {limit}", body.len())));
         }
         let deadline = Instant::now() + ttl;
-        self.want(address);
-        timeout_at(deadline, self.answered(kind, body)).await.unwrap_or(Err(PeerError::Timeout))
+        self.record_call(address);
+        timeout_at(deadline, self.call_with_retry(kind, body)).await.unwrap_or(Err(PeerError::Timeout))
     }
 
-    async fn answered(&self, kind: PeerRpc, body: Bytes) -> Result<Bytes, PeerError> {
+    async fn call_with_retry(&self, kind: PeerRpc, body: Bytes) -> Result<Bytes, PeerError> {
         // Raft's own requests are safe to repeat. Retrying a proposal is up to its sender.
         let mut again = matches!(kind, PeerRpc::Append | PeerRpc::Vote | PeerRpc::ReadIndex);
         loop {
-            let live = self.connected().await?;
-            let mut waiting = Waiting { link: self, live: &live, answered: false };
-            let outcome = wire::exchange(&live.connection, &live.kept, kind, body.clone()).await;
+            let live = self.wait_for_connection().await?;
+            let mut waiting = CallGuard { link: self, live: &live, answered: false };
+            let outcome = wire::exchange(&live.connection, &live.pool, kind, body.clone()).await;
             waiting.answered = true;
             drop(waiting);
             match outcome {
@@ -133,19 +133,19 @@ impl Link {
                     live.answered.store(true, Ordering::Relaxed);
                     return answer;
                 }
-                Err(Fault::Lost(_)) if again => {
-                    self.forget(&live);
+                Err(StreamError::Lost(_)) if again => {
+                    self.discard(&live);
                     again = false;
                 }
-                Err(Fault::Lost(error)) => {
-                    self.forget(&live);
-                    return Err(PeerError::Unreachable(transport::explain(&error)));
+                Err(StreamError::Lost(error)) => {
+                    self.discard(&live);
+                    return Err(PeerError::Unreachable(transport::describe_connection_error(&error)));
                 }
-                Err(fault @ Fault::GivenUp) => return Err(PeerError::Unreachable(fault.to_string())),
-                Err(Fault::Violation(what)) => {
+                Err(fault @ StreamError::Abandoned) => return Err(PeerError::Unreachable(fault.to_string())),
+                Err(StreamError::Violation(what)) => {
                     tracing::warn!(peer = self.id, error = what, "a peer broke the protocol");
                     live.connection.close(VarInt::from_u32(close::PROTOCOL), what.as_bytes());
-                    self.forget(&live);
+                    self.discard(&live);
                     return Err(PeerError::Unreachable(what));
                 }
             }
@@ -153,28 +153,28 @@ impl Link {
     }
 
     /// Waits for a connection. Fails with the reason if the peer refuses.
-    async fn connected(&self) -> Result<Arc<Live>, PeerError> {
+    async fn wait_for_connection(&self) -> Result<Arc<LiveConnection>, PeerError> {
         if let Some(live) = &self.state.borrow().live {
             return Ok(live.clone());
         }
         let mut state = self.state.subscribe();
         let refusals = state.borrow().refusals;
-        self.poke.notify_one();
+        self.wake.notify_one();
         match state.wait_for(|s| s.live.is_some() || s.refusals != refusals).await {
             Ok(s) => s.live.clone().ok_or_else(|| PeerError::NotSent(s.reason.clone())),
             Err(_) => Err(PeerError::NotSent("this server is stopping".to_owned())),
         }
     }
 
-    fn want(&self, address: &str) {
-        let now = u64::try_from(self.born.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.wanted.store(now, Ordering::Relaxed);
+    fn record_call(&self, address: &str) {
+        let now = u64::try_from(self.created_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.last_call.store(now, Ordering::Relaxed);
         let mut held = self.address.lock().unwrap_or_else(PoisonError::into_inner);
         if **held != *address {
             tracing::info!(peer = self.id, from = %held, to = address, "a peer has another address");
             *held = address.into();
             drop(held);
-            self.replace();
+            self.mark_stale();
         }
     }
 
@@ -183,22 +183,22 @@ impl Link {
         self.state.borrow().live.as_ref().map(|live| live.connection.rtt())
     }
 
-    fn is_wanted(&self) -> bool {
-        self.born.elapsed().saturating_sub(Duration::from_millis(self.wanted.load(Ordering::Relaxed))) < WANTED
+    fn is_in_use(&self) -> bool {
+        self.created_at.elapsed().saturating_sub(Duration::from_millis(self.last_call.load(Ordering::Relaxed))) < IDLE_AFTER
     }
 
-    fn replace(&self) {
+    fn mark_stale(&self) {
         self.stale.store(true, Ordering::Release);
-        self.poke.notify_one();
+        self.wake.notify_one();
     }
 
-    pub fn knocked(&self) {
-        self.knocked.store(true, Ordering::Release);
-        self.poke.notify_one();
+    pub fn on_peer_connected(&self) {
+        self.peer_connected.store(true, Ordering::Release);
+        self.wake.notify_one();
     }
 
     /// Takes a broken connection out of use.
-    fn forget(&self, broken: &Arc<Live>) {
+    fn discard(&self, broken: &Arc<LiveConnection>) {
         let forgotten = self.state.send_if_modified(|state| {
             let same = state.live.as_ref().is_some_and(|live| Arc::ptr_eq(live, broken));
             if same {
@@ -207,21 +207,21 @@ impl Link {
             same
         });
         if forgotten {
-            self.poke.notify_one();
+            self.wake.notify_one();
         }
     }
 
     /// Records an abandoned call. One such call may only mean slow work at the peer, but a live peer still acknowledges
     /// packets.
-    fn unanswered(&self, live: &Live) {
+    fn record_unanswered(&self, live: &LiveConnection) {
         let (id, packets) = (live.connection.stable_id(), live.connection.stats().udp_rx.datagrams);
         let now = Instant::now();
         let mut silence = self.silence.lock().unwrap_or_else(PoisonError::into_inner);
         match *silence {
             Some((since, of, then)) if of == id && then == packets => {
-                if now - since >= SILENT.max(live.connection.rtt() * 2) {
+                if now - since >= SILENCE_THRESHOLD.max(live.connection.rtt() * 2) {
                     drop(silence);
-                    self.replace();
+                    self.mark_stale();
                 }
             }
             _ => *silence = Some((now, id, packets)),
@@ -232,7 +232,7 @@ impl Link {
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}
-            never = self.keep() => match never {},
+            never = self.maintain() => match never {},
         }
         self.state.send_modify(|state| {
             if let Some(live) = state.live.take() {
@@ -243,11 +243,11 @@ impl Link {
         });
     }
 
-    async fn keep(&self) -> std::convert::Infallible {
+    async fn maintain(&self) -> std::convert::Infallible {
         let mut refusals = 0u32;
         loop {
             let live = self.state.borrow().live.clone();
-            if self.is_wanted() && (live.is_none() || self.stale.load(Ordering::Acquire)) {
+            if self.is_in_use() && (live.is_none() || self.stale.load(Ordering::Acquire)) {
                 let Some(connection) = self.dial(&mut refusals).await else { continue };
                 self.publish(connection);
                 continue;
@@ -259,9 +259,9 @@ impl Link {
                 }
             };
             tokio::select! {
-                () = self.poke.notified() => {}
+                () = self.wake.notified() => {}
                 error = broken => if let Some(live) = live {
-                    self.ended(&live, &error, &mut refusals);
+                    self.on_closed(&live, &error, &mut refusals);
                 },
             }
         }
@@ -270,7 +270,7 @@ impl Link {
     fn publish(&self, connection: Connection) {
         tracing::debug!(peer = self.id, address = %connection.remote_address(), "connected to a peer");
         self.stale.store(false, Ordering::Release);
-        let fresh = Arc::new(Live { connection, answered: AtomicBool::new(false), kept: wire::Kept::default() });
+        let fresh = Arc::new(LiveConnection { connection, answered: AtomicBool::new(false), pool: wire::StreamPool::default() });
         let mut old = None;
         self.state.send_modify(|state| old = state.live.replace(fresh));
         if let Some(old) = old {
@@ -279,20 +279,20 @@ impl Link {
         }
     }
 
-    fn ended(&self, live: &Arc<Live>, error: &ConnectionError, refusals: &mut u32) {
-        let reason = transport::explain(error);
+    fn on_closed(&self, live: &Arc<LiveConnection>, error: &ConnectionError, refusals: &mut u32) {
+        let reason = transport::describe_connection_error(error);
         if live.answered.load(Ordering::Relaxed) {
             *refusals = 0;
             tracing::info!(peer = self.id, reason, "the connection to a peer ended");
-            self.forget(live);
+            self.discard(live);
             return;
         }
         *refusals = refusals.saturating_add(1);
-        self.forget(live);
-        self.refused(reason, *refusals);
+        self.discard(live);
+        self.on_refused(reason, *refusals);
     }
 
-    fn refused(&self, reason: String, refusals: u32) {
+    fn on_refused(&self, reason: String, refusals: u32) {
         if refusals == 1 {
             tracing::warn!(peer = self.id, address = %self.address(), reason, "a peer refuses this server; trying again");
         } else {
@@ -311,31 +311,31 @@ impl Link {
     /// Dials until connected, or returns `None` once the link is idle. Refusals increase the backoff, and an incoming
     /// connection from the peer resets it.
     async fn dial(&self, refusals: &mut u32) -> Option<Connection> {
-        let mut flying = FuturesUnordered::new();
+        let mut attempts = FuturesUnordered::new();
         let mut started = 0;
-        let mut next = Instant::now() + if *refusals == 0 { Duration::ZERO } else { self.pause(*refusals) };
+        let mut next = Instant::now() + if *refusals == 0 { Duration::ZERO } else { self.backoff(*refusals) };
         loop {
             tokio::select! {
                 biased;
-                Some(done) = flying.next() => match done {
+                Some(done) = attempts.next() => match done {
                     Ok(connection) => return Some(connection),
-                    Err(Failed::Silent) => {}
-                    Err(Failed::Refused(reason)) => {
+                    Err(DialFailure::Silent) => {}
+                    Err(DialFailure::Refused(reason)) => {
                         *refusals = refusals.saturating_add(1);
-                        self.refused(reason, *refusals);
-                        next = Instant::now() + self.pause(*refusals);
+                        self.on_refused(reason, *refusals);
+                        next = Instant::now() + self.backoff(*refusals);
                     }
                 },
-                () = tokio::time::sleep_until(next), if flying.len() < ATTEMPTS_MAX => {
-                    if self.is_wanted() {
-                        flying.push(self.attempt(started));
+                () = tokio::time::sleep_until(next), if attempts.len() < ATTEMPTS_MAX => {
+                    if self.is_in_use() {
+                        attempts.push(self.attempt(started));
                         started += 1;
-                    } else if flying.is_empty() {
+                    } else if attempts.is_empty() {
                         return None;
                     }
-                    next = Instant::now() + self.pause(*refusals);
+                    next = Instant::now() + self.backoff(*refusals);
                 }
-                () = self.poke.notified() => if self.knocked.swap(false, Ordering::AcqRel) {
+                () = self.wake.notified() => if self.peer_connected.swap(false, Ordering::AcqRel) {
                     *refusals = 0;
                     next = Instant::now();
                 },
@@ -343,25 +343,25 @@ impl Link {
         }
     }
 
-    fn pause(&self, refusals: u32) -> Duration {
+    fn backoff(&self, refusals: u32) -> Duration {
         let pause = match refusals {
-            0 => REDIAL,
+            0 => REDIAL_INTERVAL,
             n => (REFUSED_PAUSE * 2u32.saturating_pow(n.min(8) - 1)).min(REFUSED_PAUSE_MAX),
         };
-        pause.mul_f64(0.75 + self.env.fraction() / 2.0)
+        pause.mul_f64(0.75 + self.env.random_fraction() / 2.0)
     }
 
-    async fn attempt(&self, number: usize) -> Result<Connection, Failed> {
+    async fn attempt(&self, number: usize) -> Result<Connection, DialFailure> {
         let connect = async {
             let address = self.address();
-            let target = self.resolve(&address, number).await.map_err(Failed::Refused)?;
+            let target = self.resolve(&address, number).await.map_err(DialFailure::Refused)?;
             let connecting = self.endpoint.connect_with(self.config.clone(), target, SERVER_NAME);
-            connecting.map_err(|e| Failed::Refused(format!("{address}: {e}")))?.await.map_err(|e| match e {
-                ConnectionError::TimedOut => Failed::Silent,
-                other => Failed::Refused(format!("{address}: {}", transport::explain(&other))),
+            connecting.map_err(|e| DialFailure::Refused(format!("{address}: {e}")))?.await.map_err(|e| match e {
+                ConnectionError::TimedOut => DialFailure::Silent,
+                other => DialFailure::Refused(format!("{address}: {}", transport::describe_connection_error(&other))),
             })
         };
-        timeout(ATTEMPT, connect).await.unwrap_or(Err(Failed::Silent))
+        timeout(ATTEMPT_TIMEOUT, connect).await.unwrap_or(Err(DialFailure::Silent))
     }
 
     /// Resolves the address for attempt `number`, rotating through the addresses of the name.
@@ -378,16 +378,16 @@ impl Link {
 
 /// Guard for a call in flight. If it is dropped without a response, for whatever reason, the call counts towards
 /// silence.
-struct Waiting<'a> {
+struct CallGuard<'a> {
     link: &'a Link,
-    live: &'a Live,
+    live: &'a LiveConnection,
     answered: bool,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
         if !self.answered {
-            self.link.unanswered(self.live);
+            self.link.record_unanswered(self.live);
         }
     }
 }

@@ -28,7 +28,7 @@ use futures_util::future::BoxFuture;
 use optimus_common::ClusterId;
 use optimus_common::env::Env;
 use optimus_common::protocol::ALPN_RAFT;
-use optimus_host::tls::{self, ExpectedServer, PinnedKeys, Roots, TlsError};
+use optimus_host::tls::{self, ExpectedServer, PinnedKeys, TlsError, TrustRoots};
 use optimus_host::transport::{self, SetupError, close};
 use quinn::{Endpoint, VarInt};
 use rustls::client::ResolvesClientCert;
@@ -46,7 +46,7 @@ pub use wire::{BODY_MAX, PART_MAX};
 /// Maximum number of peers that one server calls. A cluster has five servers, and a few more during membership changes.
 pub const LINKS_MAX: usize = 32;
 /// How long shutdown waits for connections to close.
-const CLOSE_PATIENCE: Duration = Duration::from_millis(500);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// This server's credentials, and the peers that it trusts.
 #[derive(Clone)]
@@ -54,7 +54,7 @@ pub struct PeerSettings {
     pub cluster: ClusterId,
     /// This server's id.
     pub server: u64,
-    pub roots: Arc<Roots>,
+    pub roots: Arc<TrustRoots>,
     /// This server's certificate. It is resolved at each handshake, so renewals take effect.
     pub certificate: Arc<dyn ResolvesClientCert>,
     /// The pinned keys of the members.
@@ -82,7 +82,7 @@ pub struct QuicPeers {
     settings: PeerSettings,
     endpoint: Endpoint,
     /// The runtime on which links are created and driven, regardless of which task makes the first call.
-    home: Handle,
+    runtime: Handle,
     links: Mutex<BTreeMap<u64, (Arc<Link>, CancellationToken)>>,
     tasks: TaskTracker,
     stop: CancellationToken,
@@ -101,13 +101,13 @@ impl QuicPeers {
     /// # Errors
     /// [`SetupError::Bind`] if the socket cannot be bound.
     pub fn new(settings: PeerSettings) -> Result<Arc<Self>, SetupError> {
-        Ok(Self::on(settings, transport::client_endpoint()?))
+        Ok(Self::with_endpoint(settings, transport::client_endpoint()?))
     }
 
     /// Creates a transport that dials from `endpoint`.
-    pub fn on(settings: PeerSettings, endpoint: Endpoint) -> Arc<Self> {
+    pub fn with_endpoint(settings: PeerSettings, endpoint: Endpoint) -> Arc<Self> {
         let (links, tasks, stop) = (Mutex::default(), TaskTracker::new(), CancellationToken::new());
-        Arc::new(QuicPeers { settings, endpoint, home: Handle::current(), links, tasks, stop })
+        Arc::new(QuicPeers { settings, endpoint, runtime: Handle::current(), links, tasks, stop })
     }
 
     fn links(&self) -> MutexGuard<'_, BTreeMap<u64, (Arc<Link>, CancellationToken)>> {
@@ -126,7 +126,7 @@ impl QuicPeers {
         // Drop the links to removed members whenever a new link is created.
         let pins = &self.settings.pins;
         links.retain(|id, (_, stop)| {
-            let member = pins.key_of(*id).is_some();
+            let member = pins.server_key(*id).is_some();
             if !member {
                 stop.cancel();
             }
@@ -137,11 +137,11 @@ impl QuicPeers {
         }
         let config = match self.client_config(peer.id) {
             Ok(config) => config,
-            Err(error) => return unreachable(optimus_host::telemetry::Chain(&error).to_string()),
+            Err(error) => return unreachable(optimus_host::telemetry::ErrorChain(&error).to_string()),
         };
         let link = Link::new(peer, self.endpoint.clone(), config, self.settings.env.clone());
         let stop = self.stop.child_token();
-        self.tasks.spawn_on(link.clone().run(stop.clone()), &self.home);
+        self.tasks.spawn_on(link.clone().run(stop.clone()), &self.runtime);
         links.insert(peer.id, (link.clone(), stop));
         Ok(link)
     }
@@ -154,9 +154,9 @@ impl QuicPeers {
     }
 
     /// Notes that server `id` has just connected to this one, so a pending dial to it can be retried immediately.
-    pub fn knocked(&self, id: u64) {
+    pub fn on_peer_connected(&self, id: u64) {
         if let Some((link, _)) = self.links().get(&id) {
-            link.knocked();
+            link.on_peer_connected();
         }
     }
 
@@ -172,7 +172,7 @@ impl QuicPeers {
     pub async fn close_endpoint(&self) {
         self.close().await;
         self.endpoint.close(VarInt::from_u32(close::GOING_AWAY), b"the server is stopping");
-        let _ = tokio::time::timeout(CLOSE_PATIENCE, self.endpoint.wait_idle()).await; // on timeout, the peers notice later
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await; // on timeout, the peers notice later
     }
 }
 

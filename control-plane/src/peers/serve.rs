@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use super::wire::{self, BODY_MAX, Fault, PART_MAX};
+use super::wire::{self, BODY_MAX, PART_MAX, StreamError};
 use super::{PeerSettings, QuicPeers};
 use crate::raft::{Machine, PeerError, PeerHandler, PeerRpc, RaftNode};
 
@@ -23,11 +23,11 @@ use crate::raft::{Machine, PeerError, PeerHandler, PeerRpc, RaftNode};
 /// first.
 const CONNECTIONS_MAX: usize = 4;
 /// Timeout for reading the rest of a request.
-const BODY_PATIENCE: Duration = Duration::from_secs(30);
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// A larger body counts against [`LARGE_BODY_BUDGET_KIB`] until its request is handled.
-const LARGE: usize = 256 << 10;
+const LARGE_BODY: usize = 256 << 10;
 /// Total size of the large bodies held at once per connection, in KiB. Further ones wait.
-const LARGE_TOTAL: usize = 2 * BODY_MAX / 1024;
+const LARGE_BODY_BUDGET_KIB: usize = 2 * BODY_MAX / 1024;
 
 /// Serves connections from other servers.
 pub trait PeerServe: Send + Sync + 'static {
@@ -61,7 +61,7 @@ struct Shared {
     peers: Option<Arc<QuicPeers>>,
     connections: Mutex<BTreeMap<u64, VecDeque<Connection>>>,
     tasks: TaskTracker,
-    home: Handle,
+    runtime: Handle,
 }
 
 impl fmt::Debug for PeerServer {
@@ -81,7 +81,7 @@ impl PeerServer {
             peers,
             connections: Mutex::default(),
             tasks: TaskTracker::new(),
-            home: Handle::current(),
+            runtime: Handle::current(),
         }))
     }
 
@@ -98,9 +98,9 @@ impl PeerServer {
 impl PeerServe for PeerServer {
     fn serve(&self, connection: Connection) -> BoxFuture<'static, ()> {
         let shared = self.0.clone();
-        let home = shared.home.clone();
+        let runtime = shared.runtime.clone();
         Box::pin(async move {
-            let served = AbortOnDropHandle::new(home.spawn(shared.serve(connection))).await;
+            let served = AbortOnDropHandle::new(runtime.spawn(shared.serve(connection))).await;
             if let Err(error) = served {
                 tracing::error!(%error, "serving a peer ended badly");
             }
@@ -127,20 +127,20 @@ impl Shared {
         let Some(certificate) = chain.as_ref().and_then(|chain| chain.first()) else {
             return Err("servers must show a certificate".to_owned());
         };
-        let identity = PeerIdentity::of(certificate).map_err(|e| e.to_string())?;
+        let identity = PeerIdentity::from_certificate(certificate).map_err(|e| e.to_string())?;
         if identity.cluster != self.cluster {
             return Err(format!("the certificate is for cluster {}, this is {}", identity.cluster, self.cluster));
         }
         match identity.role {
             Role::Server(number) if number == self.server => Err(format!("the certificate is that of server {number}, which is this one")),
-            Role::Server(number) => self.member(number).map(|()| number),
+            Role::Server(number) => self.check_member(number).map(|()| number),
             role @ Role::Agent(_) => Err(format!("the certificate is that of {role}, not of a server")),
         }
     }
 
-    fn member(&self, number: u64) -> Result<(), String> {
+    fn check_member(&self, number: u64) -> Result<(), String> {
         self.pins
-            .key_of(number)
+            .server_key(number)
             .map(drop)
             .ok_or_else(|| format!("server {number} is not a member of this cluster: it was removed, or never joined"))
     }
@@ -152,36 +152,36 @@ impl Shared {
             Ok(from) => from,
             Err(reason) => return refuse(&connection, &reason),
         };
-        let entered = Entered::new(self.clone(), from, connection);
-        let connection = &entered.connection;
+        let guard = ConnectionGuard::new(self.clone(), from, connection);
+        let connection = &guard.connection;
         connection.set_max_concurrent_bi_streams(VarInt::from_u32(PEER_STREAMS));
         tracing::debug!(peer = from, %address, "a peer connected");
         if let Some(peers) = &self.peers {
-            peers.knocked(from);
+            peers.on_peer_connected(from);
         }
         // The stream limit is not enough, because an abandoned request frees its stream while it is still being
         // handled.
-        let places = Arc::new(Semaphore::new(PEER_STREAMS as usize));
-        let large = Arc::new(Semaphore::new(LARGE_TOTAL));
+        let permits = Arc::new(Semaphore::new(PEER_STREAMS as usize));
+        let large = Arc::new(Semaphore::new(LARGE_BODY_BUDGET_KIB));
         loop {
-            let Ok(place) = places.clone().acquire_owned().await else { return };
+            let Ok(permit) = permits.clone().acquire_owned().await else { return };
             let streams = match connection.accept_bi().await {
                 Ok(streams) => streams,
                 Err(error) => {
-                    tracing::debug!(peer = from, %address, reason = %transport::explain(&error), "a peer disconnected");
+                    tracing::debug!(peer = from, %address, reason = %transport::describe_connection_error(&error), "a peer disconnected");
                     return;
                 }
             };
             let (shared, connection, large) = (self.clone(), connection.clone(), large.clone());
             self.tasks.spawn(async move {
-                let _place = place;
-                match shared.answer(from, &connection, streams, &large).await {
+                let _permit = permit;
+                match shared.serve_stream(from, &connection, streams, &large).await {
                     Ok(()) => {}
-                    Err(Fault::Violation(what)) => {
+                    Err(StreamError::Violation(what)) => {
                         tracing::warn!(peer = from, %address, error = what, "a peer broke the protocol");
                         connection.close(VarInt::from_u32(close::PROTOCOL), what.as_bytes());
                     }
-                    Err(fault @ (Fault::Lost(_) | Fault::GivenUp)) => {
+                    Err(fault @ (StreamError::Lost(_) | StreamError::Abandoned)) => {
                         tracing::trace!(peer = from, error = %fault, "an answer was not wanted any more");
                     }
                 }
@@ -190,17 +190,18 @@ impl Shared {
     }
 
     /// Serves one stream's requests in sequence.
-    async fn answer(
+    async fn serve_stream(
         &self,
         from: u64,
         connection: &Connection,
         (mut send, mut receive): (SendStream, RecvStream),
         large: &Arc<Semaphore>,
-    ) -> Result<(), Fault> {
-        let begun = tokio::time::timeout(BODY_PATIENCE, wire::begin(&mut receive)).await.unwrap_or(Err(Fault::GivenUp))?;
-        let mut begun = begun.ok_or_else(wire::cut_off)?;
+    ) -> Result<(), StreamError> {
+        let begun =
+            tokio::time::timeout(BODY_TIMEOUT, wire::read_first_chunk(&mut receive)).await.unwrap_or(Err(StreamError::Abandoned))?;
+        let mut begun = begun.ok_or_else(wire::truncated_error)?;
         loop {
-            if let Err(reason) = self.member(from) {
+            if let Err(reason) = self.check_member(from) {
                 refuse(connection, &reason);
                 return Ok(());
             }
@@ -208,37 +209,37 @@ impl Shared {
                 let (number, length, rest) = wire::read_head(&mut receive, begun).await?;
                 let kind = PeerRpc::try_from(number);
                 // An unknown request kind gets an error response, unless it is too large.
-                let most = kind.as_ref().map_or(PART_MAX, |kind| wire::body_max(*kind));
-                if length > most {
-                    return Err(Fault::Violation(format!("request {number} of {length} bytes is longer than {most}")));
+                let limit = kind.as_ref().map_or(PART_MAX, |kind| wire::body_max(*kind));
+                if length > limit {
+                    return Err(StreamError::Violation(format!("request {number} of {length} bytes is longer than {limit}")));
                 }
-                let room = match length {
-                    0..=LARGE => None,
+                let reservation = match length {
+                    0..=LARGE_BODY => None,
                     _ => {
-                        let kib = u32::try_from(length.div_ceil(1024)).map_err(|e| Fault::Violation(e.to_string()))?;
-                        Some(large.clone().acquire_many_owned(kib).await.map_err(|_| Fault::GivenUp)?)
+                        let kib = u32::try_from(length.div_ceil(1024)).map_err(|e| StreamError::Violation(e.to_string()))?;
+                        Some(large.clone().acquire_many_owned(kib).await.map_err(|_| StreamError::Abandoned)?)
                     }
                 };
                 let body = wire::read_body(&mut receive, length, rest).await?;
-                Ok((kind, body, room))
+                Ok((kind, body, reservation))
             };
-            let (kind, body, room) = match tokio::time::timeout(BODY_PATIENCE, read).await {
+            let (kind, body, reservation) = match tokio::time::timeout(BODY_TIMEOUT, read).await {
                 Ok(read) => read?,
-                Err(_) => return Err(Fault::GivenUp),
+                Err(_) => return Err(StreamError::Abandoned),
             };
             let kind = match kind {
                 Ok(kind) => kind,
                 Err(unknown) => return wire::reply(&mut send, PeerRpc::Append, Err(unknown), true).await,
             };
             let answer = self.handler.handle(from, kind, body).await;
-            drop(room);
-            let last = wire::ended(&mut receive)?;
+            drop(reservation);
+            let last = wire::has_ended(&mut receive)?;
             wire::reply(&mut send, kind, answer, last).await?;
             if last {
                 return Ok(());
             }
             // A pooled stream may stay idle indefinitely.
-            let Some(next) = wire::begin(&mut receive).await? else { return Ok(()) };
+            let Some(next) = wire::read_first_chunk(&mut receive).await? else { return Ok(()) };
             begun = next;
         }
     }
@@ -251,13 +252,13 @@ pub(crate) fn refuse(connection: &Connection, reason: &str) {
 }
 
 /// Keeps a connection in the table of served connections, and removes it on drop.
-struct Entered {
+struct ConnectionGuard {
     shared: Arc<Shared>,
     from: u64,
     connection: Connection,
 }
 
-impl Entered {
+impl ConnectionGuard {
     fn new(shared: Arc<Shared>, from: u64, connection: Connection) -> Self {
         {
             let mut connections = shared.connections();
@@ -269,11 +270,11 @@ impl Entered {
             }
             held.push_back(connection.clone());
         }
-        Entered { shared, from, connection }
+        ConnectionGuard { shared, from, connection }
     }
 }
 
-impl Drop for Entered {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         // Close explicitly, because idle streams would otherwise keep the connection and its port alive.
         self.connection.close(VarInt::from_u32(close::GOING_AWAY), b"no longer served");

@@ -21,9 +21,9 @@ pub const BODY_MAX: usize = 64 << 20;
 pub const PART_MAX: usize = (4 << 20) + (64 << 10);
 /// Maximum length of the reason in an error response.
 const REASON_MAX: usize = 1 << 10;
-const HEAD: usize = 5;
+const HEADER_LEN: usize = 5;
 /// Maximum capacity allocated for a body up front. Beyond that, the buffer grows as data arrives.
-const ROOM: usize = PART_MAX;
+const PREALLOCATE_MAX: usize = PART_MAX;
 
 /// Returns the maximum body size for a request of `kind`.
 pub(super) fn body_max(kind: PeerRpc) -> usize {
@@ -54,45 +54,45 @@ fn priority(kind: PeerRpc) -> i32 {
 
 /// The reason that a call got no response.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Fault {
+pub(super) enum StreamError {
     /// The connection was lost. The request may or may not have arrived.
     #[error("the connection broke")]
     Lost(#[from] ConnectionError),
     /// The other side abandoned this stream.
     #[error("the other side gave up")]
-    GivenUp,
+    Abandoned,
     /// The received data violates the protocol.
     #[error("{0}")]
     Violation(String),
 }
 
-impl From<ReadError> for Fault {
+impl From<ReadError> for StreamError {
     fn from(error: ReadError) -> Self {
         match error {
-            ReadError::ConnectionLost(e) => Fault::Lost(e),
-            ReadError::Reset(_) | ReadError::ClosedStream | ReadError::ZeroRttRejected => Fault::GivenUp,
-            ReadError::IllegalOrderedRead => Fault::Violation(error.to_string()),
+            ReadError::ConnectionLost(e) => StreamError::Lost(e),
+            ReadError::Reset(_) | ReadError::ClosedStream | ReadError::ZeroRttRejected => StreamError::Abandoned,
+            ReadError::IllegalOrderedRead => StreamError::Violation(error.to_string()),
         }
     }
 }
 
-impl From<WriteError> for Fault {
+impl From<WriteError> for StreamError {
     fn from(error: WriteError) -> Self {
         match error {
-            WriteError::ConnectionLost(e) => Fault::Lost(e),
-            WriteError::Stopped(_) | WriteError::ClosedStream | WriteError::ZeroRttRejected => Fault::GivenUp,
+            WriteError::ConnectionLost(e) => StreamError::Lost(e),
+            WriteError::Stopped(_) | WriteError::ClosedStream | WriteError::ZeroRttRejected => StreamError::Abandoned,
         }
     }
 }
 
 /// Maximum number of idle streams pooled per connection.
-const KEPT_MAX: usize = 8;
+const POOL_MAX: usize = 8;
 
 /// A connection's idle streams, ready for reuse.
 #[derive(Debug, Default)]
-pub(super) struct Kept(Mutex<Vec<(SendStream, RecvStream)>>);
+pub(super) struct StreamPool(Mutex<Vec<(SendStream, RecvStream)>>);
 
-impl Kept {
+impl StreamPool {
     fn take(&self) -> Option<(SendStream, RecvStream)> {
         loop {
             let mut streams = self.0.lock().unwrap_or_else(PoisonError::into_inner).pop()?;
@@ -104,53 +104,58 @@ impl Kept {
     }
 
     fn put(&self, streams: (SendStream, RecvStream)) {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if kept.len() < KEPT_MAX {
-            kept.push(streams);
+        let mut pool = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if pool.len() < POOL_MAX {
+            pool.push(streams);
         }
     }
 }
 
 /// Sends one request and reads its response. Dropping the future cancels the request if the peer has not read it yet.
-pub(super) async fn exchange(connection: &Connection, kept: &Kept, kind: PeerRpc, body: Bytes) -> Result<Result<Bytes, PeerError>, Fault> {
+pub(super) async fn exchange(
+    connection: &Connection,
+    pool: &StreamPool,
+    kind: PeerRpc,
+    body: Bytes,
+) -> Result<Result<Bytes, PeerError>, StreamError> {
     // Only appends reuse streams. They are sent continuously, and opening a stream costs both ends more than the call.
     if kind != PeerRpc::Append {
-        return ask(&mut connection.open_bi().await?, kind, body, true).await;
+        return call_on_stream(&mut connection.open_bi().await?, kind, body, true).await;
     }
-    if let Some(mut streams) = kept.take() {
-        match ask(&mut streams, kind, body.clone(), false).await {
+    if let Some(mut streams) = pool.take() {
+        match call_on_stream(&mut streams, kind, body.clone(), false).await {
             // The stream ended just as it was taken from the pool. Appends are safe to repeat.
-            Err(Fault::GivenUp) => {}
+            Err(StreamError::Abandoned) => {}
             answer => {
                 if answer.is_ok() {
-                    kept.put(streams);
+                    pool.put(streams);
                 }
                 return answer;
             }
         }
     }
     let mut streams = connection.open_bi().await?;
-    let answer = ask(&mut streams, kind, body, false).await?;
-    kept.put(streams);
+    let answer = call_on_stream(&mut streams, kind, body, false).await?;
+    pool.put(streams);
     Ok(answer)
 }
 
 /// Makes one call on a stream, and finishes the stream if it is the `last`.
-async fn ask(
+async fn call_on_stream(
     (send, receive): &mut (SendStream, RecvStream),
     kind: PeerRpc,
     body: Bytes,
     last: bool,
-) -> Result<Result<Bytes, PeerError>, Fault> {
+) -> Result<Result<Bytes, PeerError>, StreamError> {
     write(send, kind, kind as u8, body, last).await?;
-    let begun = begin(receive).await?.ok_or(Fault::GivenUp)?;
+    let begun = read_first_chunk(receive).await?.ok_or(StreamError::Abandoned)?;
     let (status, length, rest) = read_head(receive, begun).await?;
     if length > BODY_MAX {
-        return Err(Fault::Violation(format!("an answer of {length} bytes is longer than {BODY_MAX}")));
+        return Err(StreamError::Violation(format!("an answer of {length} bytes is longer than {BODY_MAX}")));
     }
     let body = read_body(receive, length, rest).await?;
     if last {
-        ended(receive)?;
+        has_ended(receive)?;
     }
     let reason = || String::from_utf8_lossy(&body).chars().filter(|c| !c.is_control()).take(REASON_MAX).collect::<String>();
     Ok(match status {
@@ -159,26 +164,26 @@ async fn ask(
         2 => Err(PeerError::Stopped(reason())),
         3 => Err(PeerError::Unreachable(reason())),
         4 => Err(PeerError::Timeout),
-        other => return Err(Fault::Violation(format!("unknown status {other} of an answer"))),
+        other => return Err(StreamError::Violation(format!("unknown status {other} of an answer"))),
     })
 }
 
 /// Sends the response to a request of `kind`, and finishes the stream if it is the `last`.
-pub(super) async fn reply(send: &mut SendStream, kind: PeerRpc, answer: Result<Bytes, PeerError>, last: bool) -> Result<(), Fault> {
+pub(super) async fn reply(send: &mut SendStream, kind: PeerRpc, answer: Result<Bytes, PeerError>, last: bool) -> Result<(), StreamError> {
     let (status, body) = match answer {
         Ok(body) if body.len() > BODY_MAX => {
             (1, Bytes::from(format!("the answer of {} bytes is longer than the {BODY_MAX} that can be sent", body.len())))
         }
         Ok(body) => (0, body),
-        Err(PeerError::Refused(reason)) => (1, short(reason)),
-        Err(PeerError::Stopped(reason)) => (2, short(reason)),
-        Err(PeerError::Unreachable(reason) | PeerError::NotSent(reason)) => (3, short(reason)),
+        Err(PeerError::Refused(reason)) => (1, truncate_reason(reason)),
+        Err(PeerError::Stopped(reason)) => (2, truncate_reason(reason)),
+        Err(PeerError::Unreachable(reason) | PeerError::NotSent(reason)) => (3, truncate_reason(reason)),
         Err(PeerError::Timeout) => (4, Bytes::new()),
     };
     write(send, kind, status, body, last).await
 }
 
-fn short(reason: String) -> Bytes {
+fn truncate_reason(reason: String) -> Bytes {
     let mut reason = reason.into_bytes();
     reason.truncate(REASON_MAX); // the reader replaces a split character
     reason.into()
@@ -186,9 +191,9 @@ fn short(reason: String) -> Bytes {
 
 /// Resets a stream on drop unless the message was fully written. A plain drop would finish the stream as if it were
 /// complete.
-struct Sending<'a>(Option<&'a mut SendStream>);
+struct ResetOnDrop<'a>(Option<&'a mut SendStream>);
 
-impl Drop for Sending<'_> {
+impl Drop for ResetOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(stream) = &mut self.0 {
             let _ = stream.reset(VarInt::from_u32(0)); // fails only if the stream has already ended
@@ -196,15 +201,15 @@ impl Drop for Sending<'_> {
     }
 }
 
-async fn write(send: &mut SendStream, kind: PeerRpc, first: u8, body: Bytes, last: bool) -> Result<(), Fault> {
-    let mut sending = Sending(Some(send));
-    let Some(stream) = &mut sending.0 else { return Err(Fault::GivenUp) };
+async fn write(send: &mut SendStream, kind: PeerRpc, first: u8, body: Bytes, last: bool) -> Result<(), StreamError> {
+    let mut sending = ResetOnDrop(Some(send));
+    let Some(stream) = &mut sending.0 else { return Err(StreamError::Abandoned) };
     let priority = priority(kind);
     if priority != 0 {
-        stream.set_priority(priority).map_err(|_| Fault::GivenUp)?;
+        stream.set_priority(priority).map_err(|_| StreamError::Abandoned)?;
     }
-    let length = u32::try_from(body.len()).map_err(|_| Fault::Violation(format!("a body of {} bytes cannot be sent", body.len())))?;
-    let mut head = [0u8; HEAD];
+    let length = u32::try_from(body.len()).map_err(|_| StreamError::Violation(format!("a body of {} bytes cannot be sent", body.len())))?;
+    let mut head = [0u8; HEADER_LEN];
     head[0] = first;
     head[1..].copy_from_slice(&length.to_le_bytes());
     let head = Bytes::copy_from_slice(&head);
@@ -215,60 +220,60 @@ async fn write(send: &mut SendStream, kind: PeerRpc, first: u8, body: Bytes, las
         stream.write_all_chunks(&mut [head, body]).await?;
     }
     if last {
-        stream.finish().map_err(|_| Fault::GivenUp)?;
+        stream.finish().map_err(|_| StreamError::Abandoned)?;
     }
     sending.0 = None;
     Ok(())
 }
 
-pub(super) fn cut_off() -> Fault {
-    Fault::Violation("the stream ended inside a message".to_owned())
+pub(super) fn truncated_error() -> StreamError {
+    StreamError::Violation("the stream ended inside a message".to_owned())
 }
 
 /// Reads the first bytes of the next message, or returns `None` at the end of the stream.
-pub(super) async fn begin(receive: &mut RecvStream) -> Result<Option<Bytes>, Fault> {
+pub(super) async fn read_first_chunk(receive: &mut RecvStream) -> Result<Option<Bytes>, StreamError> {
     Ok(receive.read_chunk(usize::MAX, true).await?.map(|chunk| chunk.bytes))
 }
 
 /// Reads the header of the message that starts with `chunk`. Returns the first byte, the length and any body bytes
 /// already read.
-pub(super) async fn read_head(receive: &mut RecvStream, mut chunk: Bytes) -> Result<(u8, usize, Bytes), Fault> {
-    if chunk.len() < HEAD {
-        let mut head = BytesMut::with_capacity(HEAD);
+pub(super) async fn read_head(receive: &mut RecvStream, mut chunk: Bytes) -> Result<(u8, usize, Bytes), StreamError> {
+    if chunk.len() < HEADER_LEN {
+        let mut head = BytesMut::with_capacity(HEADER_LEN);
         head.extend_from_slice(&chunk);
-        while head.len() < HEAD {
-            let more = receive.read_chunk(HEAD - head.len(), true).await?.ok_or_else(cut_off)?;
+        while head.len() < HEADER_LEN {
+            let more = receive.read_chunk(HEADER_LEN - head.len(), true).await?.ok_or_else(truncated_error)?;
             head.extend_from_slice(&more.bytes);
         }
         chunk = head.freeze();
     }
     let length = u32::from_le_bytes([chunk[1], chunk[2], chunk[3], chunk[4]]) as usize;
-    Ok((chunk[0], length, chunk.slice(HEAD..)))
+    Ok((chunk[0], length, chunk.slice(HEADER_LEN..)))
 }
 
 /// Reads the body. A body that arrived in one chunk is not copied.
-pub(super) async fn read_body(receive: &mut RecvStream, length: usize, rest: Bytes) -> Result<Bytes, Fault> {
-    let too_much = || Fault::Violation(format!("more came than the {length} bytes announced"));
+pub(super) async fn read_body(receive: &mut RecvStream, length: usize, rest: Bytes) -> Result<Bytes, StreamError> {
+    let too_much = || StreamError::Violation(format!("more came than the {length} bytes announced"));
     if rest.len() > length {
         return Err(too_much());
     }
     if rest.len() == length {
         return Ok(rest);
     }
-    let mut body = BytesMut::with_capacity(length.min(ROOM));
+    let mut body = BytesMut::with_capacity(length.min(PREALLOCATE_MAX));
     body.extend_from_slice(&rest);
     drop(rest);
     while body.len() < length {
-        let chunk = receive.read_chunk(length - body.len(), true).await?.ok_or_else(cut_off)?;
+        let chunk = receive.read_chunk(length - body.len(), true).await?.ok_or_else(truncated_error)?;
         body.extend_from_slice(&chunk.bytes);
     }
     Ok(body.freeze())
 }
 
 /// Checks without waiting whether the stream has ended. Any data after the body is a protocol violation.
-pub(super) fn ended(receive: &mut RecvStream) -> Result<bool, Fault> {
+pub(super) fn has_ended(receive: &mut RecvStream) -> Result<bool, StreamError> {
     match receive.read_chunk(1, true).now_or_never() {
-        Some(Ok(Some(_))) => Err(Fault::Violation("more came than was announced".to_owned())),
+        Some(Ok(Some(_))) => Err(StreamError::Violation("more came than was announced".to_owned())),
         Some(Ok(None) | Err(_)) => Ok(true),
         None => Ok(false),
     }

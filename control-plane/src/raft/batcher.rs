@@ -12,11 +12,11 @@ use bytes::Bytes;
 use openraft::error::{ClientWriteError, Fatal as RaftFatal, RaftError};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::clock::Clock;
+use super::clock::ElectionClock;
 use super::error::ProposeError;
-use super::fatal::Fatal;
+use super::fatal::FatalSignal;
 use super::machine::Machine;
-use super::stored::named;
+use super::stored::to_msgpack_named;
 use super::tuning::Tuning;
 use super::types::{Batch, Blob, Raft};
 
@@ -41,7 +41,7 @@ impl<A> Proposal<A> {
 
 /// Encodes commands and checks that they fit one entry.
 pub(crate) fn encode<M: Machine>(commands: &[M::Command]) -> Result<Vec<Blob>, ProposeError> {
-    let encoded = commands.iter().map(|c| named(c).map(|bytes| Blob(Bytes::copy_from_slice(&bytes))));
+    let encoded = commands.iter().map(|c| to_msgpack_named(c).map(|bytes| Blob(Bytes::copy_from_slice(&bytes))));
     let encoded: Vec<Blob> = encoded.collect::<Result<_, _>>().map_err(|e| ProposeError::Encode(e.to_string()))?;
     let bytes = encoded.iter().map(|c| c.0.len()).sum();
     if encoded.len() > MAX_BATCH_COMMANDS || bytes > MAX_BATCH_BYTES {
@@ -54,11 +54,11 @@ pub(crate) fn encode<M: Machine>(commands: &[M::Command]) -> Result<Vec<Blob>, P
 /// The task that turns proposals into entries.
 pub(crate) struct Batcher<M: Machine> {
     pub raft: Raft,
-    pub queue: mpsc::Receiver<Proposal<M::Answer>>,
+    pub queue: mpsc::Receiver<Proposal<M::Response>>,
     pub stop: watch::Receiver<bool>,
-    pub fatal: Fatal,
+    pub fatal: FatalSignal,
     pub tuning: Arc<Tuning>,
-    pub clock: Arc<Clock>,
+    pub clock: Arc<ElectionClock>,
     /// Held while an entry is written and during a leadership transfer. Proposals queue up meanwhile.
     pub gate: Arc<tokio::sync::Mutex<()>>,
 }
@@ -87,35 +87,35 @@ impl<M: Machine> Batcher<M> {
         }
         // After a leadership transfer, these proposals were never appended and can be redirected to the new leader.
         let elsewhere = self.cannot_lead().flatten().map(|leader| ProposeError::NoLeader { leader: Some(leader) });
-        answer_all(left, &elsewhere.unwrap_or(ProposeError::Stopped));
+        fail_all(left, &elsewhere.unwrap_or(ProposeError::Stopped));
     }
 
     /// Proposes one entry and gives each proposer its share of the responses.
-    async fn write(&mut self, batch: Vec<Proposal<M::Answer>>) {
+    async fn write(&mut self, batch: Vec<Proposal<M::Response>>) {
         let gate = self.gate.clone();
         let _writing = gate.lock().await;
         if let Some(reason) = self.fatal.get() {
-            return answer_all(batch, &ProposeError::Fatal(reason));
+            return fail_all(batch, &ProposeError::Fatal(reason));
         }
         if let Some(leader) = self.cannot_lead() {
-            return answer_all(batch, &ProposeError::NoLeader { leader });
+            return fail_all(batch, &ProposeError::NoLeader { leader });
         }
         let commands: Vec<Blob> = batch.iter().flat_map(|p| p.commands.iter().cloned()).collect();
         let mut stop = self.stop.clone();
         let written = tokio::select! {
             biased;
-            written = self.tuning.patiently(self.raft.client_write(Batch(Arc::new(commands)))) => written,
-            _ = stop.wait_for(|s| *s) => return answer_all(batch, &ProposeError::Stopped),
+            written = self.tuning.with_timeout(self.raft.client_write(Batch(Arc::new(commands)))) => written,
+            _ = stop.wait_for(|s| *s) => return fail_all(batch, &ProposeError::Stopped),
             // openraft 0.9.25 does not fail proposals when the state machine task dies, so this one would wait until
             // its timeout.
-            reason = self.fatal.wait() => return answer_all(batch, &ProposeError::Fatal(reason)),
+            reason = self.fatal.wait() => return fail_all(batch, &ProposeError::Fatal(reason)),
         };
         let response = match written {
-            None => return answer_all(batch, &ProposeError::Timeout),
-            Some(Err(e)) => return answer_all(batch, &self.explain(e)),
+            None => return fail_all(batch, &ProposeError::Timeout),
+            Some(Err(e)) => return fail_all(batch, &self.map_write_error(e)),
             Some(Ok(response)) => response,
         };
-        let answers = response.data.0.and_then(|any| any.downcast::<Vec<M::Answer>>().ok());
+        let answers = response.data.0.and_then(|any| any.downcast::<Vec<M::Response>>().ok());
         let expected: usize = batch.iter().map(|p| p.commands.len()).sum();
         match answers {
             Some(answers) if answers.len() == expected => fan_out(response.log_id.index, batch, *answers),
@@ -124,7 +124,7 @@ impl<M: Machine> Batcher<M> {
             _ => {
                 let reason = format!("log entry {} of {expected} commands came back with other answers", response.log_id.index);
                 self.fatal.raise(reason.clone());
-                answer_all(batch, &ProposeError::Fatal(reason));
+                fail_all(batch, &ProposeError::Fatal(reason));
             }
         }
     }
@@ -143,7 +143,7 @@ impl<M: Machine> Batcher<M> {
         (silent && !alone).then_some(None)
     }
 
-    fn explain(&self, e: RaftError<u64, ClientWriteError<u64, openraft::BasicNode>>) -> ProposeError {
+    fn map_write_error(&self, e: RaftError<u64, ClientWriteError<u64, openraft::BasicNode>>) -> ProposeError {
         match e {
             // openraft returns this both before appending and after a new leader has truncated the entry from this log.
             // In the second case, another server may still hold the entry and win the next election.
@@ -179,7 +179,7 @@ fn fan_out<A>(index: u64, batch: Vec<Proposal<A>>, answers: Vec<A>) {
     }
 }
 
-pub(crate) fn answer_all<A>(batch: Vec<Proposal<A>>, error: &ProposeError) {
+pub(crate) fn fail_all<A>(batch: Vec<Proposal<A>>, error: &ProposeError) {
     for proposal in batch {
         let _ = proposal.reply.send(Err(error.clone()));
     }

@@ -15,7 +15,7 @@ use super::tuning::Tuning;
 use super::types::Vote;
 
 /// A late tick counts as at most this many ticks.
-const TICKS_AT_ONCE: u32 = 2;
+const MAX_TICKS_PER_ADVANCE: u32 = 2;
 /// Ticks in one heartbeat interval.
 const TICKS_PER_HEARTBEAT: u32 = 2;
 /// Maximum factor by which the timers grow. A slower disk is unfit for consensus, and an election is the lesser harm.
@@ -30,12 +30,12 @@ const ONE: u32 = 1000;
 
 /// A decaying histogram of flush latency. Its bucket bounds are powers of the square root of two.
 #[derive(Debug, Default)]
-pub(crate) struct Latency(Mutex<Buckets>);
+pub(crate) struct LatencyHistogram(Mutex<Buckets>);
 
 /// Number of buckets, covering 16 us to beyond 60 s.
 const BUCKETS: usize = 48;
 /// When the histogram holds this many samples, all counts are halved, so that a slow minute is forgotten in the next.
-const FORGET_AT: u32 = 1024;
+const DECAY_AT: u32 = 1024;
 
 #[derive(Debug)]
 struct Buckets {
@@ -50,19 +50,19 @@ impl Default for Buckets {
 }
 
 /// Returns a bucket's upper bound.
-fn bound(bucket: usize) -> Duration {
+fn upper_bound(bucket: usize) -> Duration {
     let whole = 16u64 << (bucket / 2);
     Duration::from_micros(if bucket.is_multiple_of(2) { whole } else { whole + whole * 2 / 5 })
 }
 
-impl Latency {
+impl LatencyHistogram {
     /// Records one flush.
     pub(crate) fn record(&self, took: Duration) {
-        let bucket = (0..BUCKETS - 1).find(|b| took <= bound(*b)).unwrap_or(BUCKETS - 1);
+        let bucket = (0..BUCKETS - 1).find(|b| took <= upper_bound(*b)).unwrap_or(BUCKETS - 1);
         let mut b = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         b.counts[bucket] += 1;
         b.total += 1;
-        if b.total >= FORGET_AT {
+        if b.total >= DECAY_AT {
             for c in &mut b.counts {
                 *c /= 2;
             }
@@ -77,7 +77,7 @@ impl Latency {
         let mut left = (b.total / 100).max(1);
         for bucket in (0..BUCKETS).rev() {
             if b.counts[bucket] > left {
-                return bound(bucket);
+                return upper_bound(bucket);
             }
             left -= b.counts[bucket];
         }
@@ -87,16 +87,16 @@ impl Latency {
 
 /// One server's election clock, shared by the append handler, the vote handler and the election driver.
 #[derive(Debug)]
-pub(crate) struct Clock {
+pub(crate) struct ElectionClock {
     tick: Duration,
     min: Duration,
     max: Duration,
-    pub latency: Arc<Latency>,
-    state: Mutex<State>,
+    pub latency: Arc<LatencyHistogram>,
+    state: Mutex<ClockState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct ClockState {
     /// Counted running time of this server.
     now: Duration,
     /// The leader that was last heard, and when.
@@ -116,8 +116,8 @@ struct State {
     stretch: u32,
 }
 
-impl Clock {
-    pub(crate) fn new(tuning: &Tuning, latency: Arc<Latency>) -> Self {
+impl ElectionClock {
+    pub(crate) fn new(tuning: &Tuning, latency: Arc<LatencyHistogram>) -> Self {
         Self {
             tick: (tuning.heartbeat / TICKS_PER_HEARTBEAT).max(Duration::from_millis(1)),
             min: tuning.election_min,
@@ -127,7 +127,7 @@ impl Clock {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ClockState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -143,7 +143,7 @@ impl Clock {
         let wanted = (wanted.as_micros() * u128::from(ONE) / self.min.as_micros().max(1)).min(u128::from(SCALE_MAX * ONE));
         let wanted = (wanted as u32).saturating_sub(ONE); // at most SCALE_MAX * ONE, by the previous line
         let mut s = self.state();
-        s.now += elapsed.min(self.tick * TICKS_AT_ONCE);
+        s.now += elapsed.min(self.tick * MAX_TICKS_PER_ADVANCE);
         if wanted > s.stretch {
             s.stretch += (wanted - s.stretch).div_ceil(4);
         } else {
@@ -168,7 +168,7 @@ impl Clock {
     }
 
     /// Records a message from the leader with this vote. A leader older than the last one heard is ignored.
-    pub(crate) fn heard(&self, leader: Vote) {
+    pub(crate) fn record_leader_contact(&self, leader: Vote) {
         let mut s = self.state();
         let now = s.now;
         match &mut s.heard {
@@ -185,20 +185,20 @@ impl Clock {
     }
 
     /// Marks one of the leader's appends as being written until the guard is dropped.
-    pub(crate) fn writing(&self) -> Writing<'_> {
+    pub(crate) fn begin_write(&self) -> WriteGuard<'_> {
         self.state().writing += 1;
-        Writing(self)
+        WriteGuard(self)
     }
 
     /// Records that this server voted for another server.
-    pub(crate) fn voted(&self) {
+    pub(crate) fn record_vote(&self) {
         self.restart();
         let mut s = self.state();
         s.voted = Some(s.now);
     }
 
     /// Whether the candidate that this server last voted for may still be about to announce its leadership.
-    pub(crate) fn voted_lately(&self) -> bool {
+    pub(crate) fn voted_recently(&self) -> bool {
         let lease = self.lease();
         let s = self.state();
         s.voted.is_some_and(|at| s.now.saturating_sub(at) < lease)
@@ -217,7 +217,7 @@ impl Clock {
     }
 
     /// Delays the next attempt, because the others still hear the leader or have longer logs.
-    pub(crate) fn put_off(&self, by: Duration) {
+    pub(crate) fn postpone(&self, by: Duration) {
         let mut s = self.state();
         s.not_before = s.now + by;
     }
@@ -252,9 +252,9 @@ impl Clock {
 }
 
 /// See [`ElectionClock::begin_write`].
-pub(crate) struct Writing<'a>(&'a Clock);
+pub(crate) struct WriteGuard<'a>(&'a ElectionClock);
 
-impl Drop for Writing<'_> {
+impl Drop for WriteGuard<'_> {
     fn drop(&mut self) {
         self.0.state().writing -= 1;
     }
@@ -264,50 +264,50 @@ impl Drop for Writing<'_> {
 mod tests {
     use super::*;
 
-    fn clock() -> Clock {
+    fn clock() -> ElectionClock {
         let ms = Duration::from_millis;
-        Clock::new(&Tuning { heartbeat: ms(50), election_min: ms(200), election_max: ms(400), ..Tuning::default() }, Arc::default())
+        ElectionClock::new(&Tuning { heartbeat: ms(50), election_min: ms(200), election_max: ms(400), ..Tuning::default() }, Arc::default())
     }
 
-    fn pass(clock: &Clock, ms: u64) {
-        pass_far(clock, ms, Duration::ZERO);
+    fn advance_ms(clock: &ElectionClock, ms: u64) {
+        advance_ms_with_rtt(clock, ms, Duration::ZERO);
     }
 
-    fn pass_far(clock: &Clock, ms: u64, trip: Duration) {
+    fn advance_ms_with_rtt(clock: &ElectionClock, ms: u64, trip: Duration) {
         for _ in 0..ms / 25 {
             clock.advance(Duration::from_millis(25), trip);
         }
     }
 
     #[test]
-    fn an_election_is_due_between_the_two_timeouts_after_the_last_word() {
+    fn election_is_due_between_min_and_max_timeout_after_last_contact() {
         for random in [0, 400, 999] {
             let clock = clock();
-            clock.heard(Vote::new_committed(3, 1));
-            pass(&clock, 150);
-            clock.heard(Vote::new_committed(3, 1));
+            clock.record_leader_contact(Vote::new_committed(3, 1));
+            advance_ms(&clock, 150);
+            clock.record_leader_contact(Vote::new_committed(3, 1));
             let due = clock.due_in(|| random);
             assert_eq!(due, Duration::from_millis(200) + Duration::from_micros(200 * random));
-            pass(&clock, 400);
+            advance_ms(&clock, 400);
             assert_eq!(clock.due_in(|| 0), Duration::ZERO);
         }
     }
 
     #[test]
-    fn a_deposed_leader_does_not_put_the_election_off() {
+    fn deposed_leader_does_not_reset_the_election_timer() {
         let clock = clock();
-        clock.heard(Vote::new_committed(3, 1));
-        pass(&clock, 200);
-        clock.heard(Vote::new_committed(2, 2));
+        clock.record_leader_contact(Vote::new_committed(3, 1));
+        advance_ms(&clock, 200);
+        clock.record_leader_contact(Vote::new_committed(2, 2));
         assert_eq!(clock.due_in(|| 0), Duration::ZERO);
         assert!(!clock.lease_holds(Vote::new_committed(3, 1)));
     }
 
     /// SIGSTOP, a suspended machine or a starved runtime: the silence was this server's own.
     #[test]
-    fn a_server_that_was_away_waits_for_the_leader_before_it_stands() {
+    fn paused_server_waits_for_the_leader_before_campaigning() {
         let clock = clock();
-        clock.heard(Vote::new_committed(3, 1));
+        clock.record_leader_contact(Vote::new_committed(3, 1));
         clock.advance(Duration::from_secs(3600), Duration::ZERO);
         assert!(clock.due_in(|| 0) >= Duration::from_millis(150));
         assert!(clock.lease_holds(Vote::new_committed(3, 1)));
@@ -316,26 +316,26 @@ mod tests {
     #[test]
     fn a_leader_whose_append_is_being_written_is_not_silent() {
         let clock = clock();
-        clock.heard(Vote::new_committed(3, 1));
-        let writing = clock.writing();
-        pass(&clock, 2000);
+        clock.record_leader_contact(Vote::new_committed(3, 1));
+        let writing = clock.begin_write();
+        advance_ms(&clock, 2000);
         assert!(clock.lease_holds(Vote::new_committed(3, 1)));
         drop(writing);
-        pass(&clock, 200);
+        advance_ms(&clock, 200);
         assert_eq!(clock.due_in(|| 0), Duration::ZERO);
     }
 
     #[test]
-    fn timers_follow_the_disk_within_bounds_and_come_back() {
+    fn timers_scale_with_disk_latency_within_bounds_and_recover() {
         let clock = clock();
-        pass(&clock, 1000);
+        advance_ms(&clock, 1000);
         assert_eq!(clock.timeout_max(), Duration::from_millis(400));
         for _ in 0..200 {
             clock.latency.record(Duration::from_millis(50));
         }
         let mut before = clock.timeout_max();
         for _ in 0..100 {
-            pass(&clock, 25);
+            advance_ms(&clock, 25);
             assert!(clock.timeout_max() >= before && clock.timeout_max() <= before * 2, "it jumped");
             before = clock.timeout_max();
         }
@@ -343,12 +343,12 @@ mod tests {
         for _ in 0..200 {
             clock.latency.record(Duration::from_secs(30));
         }
-        pass(&clock, 10_000);
+        advance_ms(&clock, 10_000);
         assert_eq!(clock.timeout_max(), Duration::from_millis(400) * SCALE_MAX);
         for _ in 0..20_000 {
             clock.latency.record(Duration::from_millis(1));
         }
-        pass(&clock, 60_000);
+        advance_ms(&clock, 60_000);
         assert_eq!(clock.timeout_max(), Duration::from_millis(400));
     }
 
@@ -357,24 +357,24 @@ mod tests {
     #[test]
     fn a_call_has_time_for_several_round_trips_to_the_farthest_server() {
         let clock = clock();
-        pass_far(&clock, 1000, Duration::from_millis(5));
+        advance_ms_with_rtt(&clock, 1000, Duration::from_millis(5));
         assert_eq!(clock.call_ttl(), Duration::from_millis(100));
-        pass_far(&clock, 1000, Duration::from_millis(180));
+        advance_ms_with_rtt(&clock, 1000, Duration::from_millis(180));
         assert!(clock.call_ttl() >= Duration::from_millis(180) * 3, "{:?}", clock.call_ttl());
-        pass(&clock, 60_000);
+        advance_ms(&clock, 60_000);
         assert_eq!(clock.call_ttl(), Duration::from_millis(100));
     }
 
     #[test]
     fn the_p99_is_within_a_bucket_of_the_truth() {
-        let latency = Latency::default();
+        let latency = LatencyHistogram::default();
         assert_eq!(latency.p99(), Duration::ZERO);
         for i in 1..=1000u64 {
             latency.record(Duration::from_micros(if i % 50 == 0 { 80_000 } else { 2_000 }));
         }
         let p99 = latency.p99();
         assert!((Duration::from_millis(80)..Duration::from_millis(120)).contains(&p99), "{p99:?}");
-        let one = Latency::default();
+        let one = LatencyHistogram::default();
         one.record(Duration::from_secs(1));
         one.record(Duration::from_millis(1));
         assert!(one.p99() < Duration::from_millis(2), "a single slow flush counts for nothing");

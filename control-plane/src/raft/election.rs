@@ -24,19 +24,19 @@ use openraft::{AsyncRuntime, ServerState};
 use rand_core_06::RngCore;
 use tokio::sync::watch;
 
-use super::clock::{Clock, Writing};
+use super::clock::{ElectionClock, WriteGuard};
 use super::log_store::LogReader;
 use super::network::{Peer, PeerError, PeerRpc, PeerTransport};
 use super::runtime::Runtime;
 use super::snapshots::SnapshotFile;
-use super::transfer::{Consent, Message};
+use super::transfer::{Consent, ElectionMessage};
 use super::types::{LogId, Membership, Raft, SnapshotMeta, Vote};
 
 pub(crate) type Now = <Runtime as AsyncRuntime>::Instant;
 
 /// A leader's permission to elect its successor before its lease expires. Valid for one vote.
 #[derive(Debug)]
-struct Allowed {
+struct TransferPermission {
     leader: Vote,
     target: u64,
     /// Expiry on this server's election clock.
@@ -48,22 +48,22 @@ pub(crate) struct Elector {
     id: u64,
     raft: Raft,
     log: LogReader,
-    pub clock: Arc<Clock>,
+    pub clock: Arc<ElectionClock>,
     transport: Arc<dyn PeerTransport>,
     /// Whether this server is the leader and reaches a quorum.
     leads: watch::Receiver<bool>,
-    allowed: Mutex<Option<Allowed>>,
+    allowed: Mutex<Option<TransferPermission>>,
 }
 
 /// The state of openraft's core, read after it has processed everything queued earlier.
 #[derive(Clone, Debug)]
-pub(crate) struct Standing {
+pub(crate) struct CoreState {
     pub vote: Vote,
     pub last: Option<LogId>,
     pub membership: Membership,
 }
 
-impl Standing {
+impl CoreState {
     pub(crate) fn voters(&self) -> BTreeMap<u64, Peer> {
         let m = &self.membership;
         let peer = |id| Peer { id, addr: m.get_node(&id).map(|n| n.addr.clone()).unwrap_or_default() };
@@ -81,17 +81,17 @@ impl Elector {
         id: u64,
         raft: Raft,
         log: LogReader,
-        clock: Arc<Clock>,
+        clock: Arc<ElectionClock>,
         transport: Arc<dyn PeerTransport>,
         leads: watch::Receiver<bool>,
     ) -> Self {
         Self { id, raft, log, clock, transport, leads, allowed: Mutex::default() }
     }
 
-    pub(crate) async fn standing(&self) -> Result<Standing, RaftFatal<u64>> {
+    pub(crate) async fn core_state(&self) -> Result<CoreState, RaftFatal<u64>> {
         let core = self.raft.with_raft_state(|s| (*s.vote_ref(), s.membership_state.effective().membership().clone()));
         let (vote, membership) = core.await?;
-        Ok(Standing { vote, last: self.last(), membership })
+        Ok(CoreState { vote, last: self.last(), membership })
     }
 
     /// The last locally durable entry.
@@ -112,9 +112,9 @@ impl Elector {
 
     async fn drive(&self) -> RaftFatal<u64> {
         let mut before = Now::now();
-        let mut beat = before;
+        let mut next_heartbeat = before;
         // The last time that this server was either not the leader, or the leader with a quorum.
-        let mut sound = before;
+        let mut last_healthy = before;
         loop {
             let tick = self.clock.tick();
             let (state, voter) = {
@@ -131,22 +131,22 @@ impl Elector {
             self.clock.advance(now - before, self.transport.round_trip());
             before = now;
             if state != ServerState::Leader || *self.leads.borrow() {
-                sound = now;
+                last_healthy = now;
             }
             let done = match state {
-                ServerState::Leader if now - sound > self.clock.timeout_max() => {
-                    sound = now;
+                ServerState::Leader if now - last_healthy > self.clock.timeout_max() => {
+                    last_healthy = now;
                     self.step_down().await
                 }
                 ServerState::Leader => {
                     self.clock.restart();
-                    if now < beat {
+                    if now < next_heartbeat {
                         continue;
                     }
-                    beat = now + tick * 2;
+                    next_heartbeat = now + tick * 2;
                     self.heartbeat().await
                 }
-                ServerState::Follower | ServerState::Candidate if voter && self.due_in().is_zero() => self.stand().await,
+                ServerState::Follower | ServerState::Candidate if voter && self.due_in().is_zero() => self.campaign().await,
                 _ => Ok(()),
             };
             if let Err(e) = done {
@@ -171,55 +171,55 @@ impl Elector {
     ///
     /// The next term's vote goes to server 0, which does not exist, so every real candidate of that term outranks it.
     async fn step_down(&self) -> Result<(), RaftFatal<u64>> {
-        let standing = self.standing().await?;
-        let own = standing.vote.committed && standing.vote.leader_id.node_id == self.id;
+        let current = self.core_state().await?;
+        let own = current.vote.committed && current.vote.leader_id.node_id == self.id;
         if !own || *self.leads.borrow() {
             return Ok(());
         }
-        tracing::warn!(term = standing.vote.leader_id.term, "no quorum confirms this leader, it steps down");
-        self.leave_leader(Vote::new(standing.vote.leader_id.term + 1, 0)).await
+        tracing::warn!(term = current.vote.leader_id.term, "no quorum confirms this leader, it steps down");
+        self.advance_term(Vote::new(current.vote.leader_id.term + 1, 0)).await
     }
 
     /// Starts an election if the pre-vote succeeds.
-    async fn stand(&self) -> Result<(), RaftFatal<u64>> {
-        let standing = self.standing().await?;
+    async fn campaign(&self) -> Result<(), RaftFatal<u64>> {
+        let current = self.core_state().await?;
         // An append from the leader may have been queued ahead of the state query.
-        if !self.due_in().is_zero() || !standing.voters().contains_key(&self.id) {
+        if !self.due_in().is_zero() || !current.voters().contains_key(&self.id) {
             return Ok(());
         }
-        if !self.agreed(&standing).await {
+        if !self.pre_vote(&current).await {
             // Retry sooner than a full timeout: a pre-vote is harmless, and the others may lose the leader a moment
             // later.
             let spread = self.clock.tick() * (1 + Runtime::thread_rng().next_u32() % 3);
-            self.clock.put_off(self.clock.tick() + spread);
+            self.clock.postpone(self.clock.tick() + spread);
             return Ok(());
         }
         if !self.due_in().is_zero() {
             return Ok(());
         }
-        tracing::info!(term = standing.vote.leader_id.term + 1, "standing for election");
+        tracing::info!(term = current.vote.leader_id.term + 1, "standing for election");
         self.clock.restart();
         self.raft.trigger().elect().await
     }
 
     /// Asks the other voters whether they would vote for this server. Returns as soon as a quorum agrees, so a slow or
     /// dead voter causes no delay.
-    async fn agreed(&self, standing: &Standing) -> bool {
+    async fn pre_vote(&self, current: &CoreState) -> bool {
         let mut agreed = vec![self.id];
-        if standing.is_quorum(&agreed) {
+        if current.is_quorum(&agreed) {
             return true;
         }
-        let question = Message::WouldVote { last: standing.last.map(Into::into) };
+        let question = ElectionMessage::WouldVote { last: current.last.map(Into::into) };
         let ttl = self.clock.call_ttl();
-        let others = standing.voters().into_values().filter(|p| p.id != self.id);
-        let mut answers: FuturesUnordered<_> = others.map(|peer| self.ask(peer, &question, ttl)).collect();
+        let others = current.voters().into_values().filter(|p| p.id != self.id);
+        let mut answers: FuturesUnordered<_> = others.map(|peer| self.request_consent(peer, &question, ttl)).collect();
         while let Some((id, answer)) = answers.next().await {
             match answer {
                 Ok(consent) if consent.agreed => agreed.push(id),
                 Ok(consent) => tracing::debug!(peer = id, reason = consent.reason, "no pre-vote"),
                 Err(e) => tracing::debug!(peer = id, error = %e, "no answer to a pre-vote"),
             }
-            if standing.is_quorum(&agreed) {
+            if current.is_quorum(&agreed) {
                 return true;
             }
         }
@@ -227,10 +227,10 @@ impl Elector {
     }
 
     /// Sends `message` to `peer` and returns the peer's id and response.
-    pub(crate) fn ask(
+    pub(crate) fn request_consent(
         &self,
         peer: Peer,
-        message: &Message,
+        message: &ElectionMessage,
         ttl: Duration,
     ) -> impl Future<Output = (u64, Result<Consent, PeerError>)> + use<> {
         let id = peer.id;
@@ -243,29 +243,29 @@ impl Elector {
     }
 
     /// Returns the reason that this server would refuse a candidate whose log ends at `last`, if any.
-    pub(crate) fn objection(&self, standing: &Standing, last: Option<LogId>) -> Option<String> {
-        if let Some(reason) = self.bound_to(standing) {
+    pub(crate) fn objection(&self, current: &CoreState, last: Option<LogId>) -> Option<String> {
+        if let Some(reason) = self.bound_to(current) {
             return Some(reason);
         }
-        (last < standing.last).then(|| "it holds less of the log".to_owned())
+        (last < current.last).then(|| "it holds less of the log".to_owned())
     }
 
     /// Returns the reason that this server is bound to its current leader, if it is.
-    fn bound_to(&self, standing: &Standing) -> Option<String> {
-        let leader = standing.vote.leader_id.node_id;
-        if !standing.vote.committed {
-            return self.clock.voted_lately().then(|| format!("it has just voted for server {leader}"));
+    fn bound_to(&self, current: &CoreState) -> Option<String> {
+        let leader = current.vote.leader_id.node_id;
+        if !current.vote.committed {
+            return self.clock.voted_recently().then(|| format!("it has just voted for server {leader}"));
         }
         let held = match leader == self.id {
             true => *self.leads.borrow(),
-            false => self.clock.lease_holds(standing.vote),
+            false => self.clock.lease_holds(current.vote),
         };
         held.then(|| format!("server {leader} leads"))
     }
 
     /// Permits one vote for `target` within `ttl`, despite the lease of `leader`.
     pub(crate) fn allow(&self, leader: Vote, target: u64, ttl: Duration) {
-        let allowed = Allowed { leader, target, until: self.clock.now() + ttl };
+        let allowed = TransferPermission { leader, target, until: self.clock.now() + ttl };
         *self.allowed.lock().unwrap_or_else(PoisonError::into_inner) = Some(allowed);
     }
 
@@ -277,31 +277,31 @@ impl Elector {
     }
 
     /// Records a message from `leader`, which counts as being processed until the guard is dropped.
-    pub(crate) fn hear(&self, leader: Vote) -> Option<Heard<'_>> {
+    pub(crate) fn on_leader_message(&self, leader: Vote) -> Option<LeaderMessageGuard<'_>> {
         if leader < self.raft.metrics().borrow().vote {
             return None; // deposed; the response will tell it so
         }
-        self.clock.heard(leader);
-        Some(Heard { _writing: self.clock.writing(), clock: &self.clock, leader })
+        self.clock.record_leader_contact(leader);
+        Some(LeaderMessageGuard { _writing: self.clock.begin_write(), clock: &self.clock, leader })
     }
 
     /// Handles a vote request.
     pub(crate) async fn vote(&self, request: VoteRequest<u64>) -> Result<VoteResponse<u64>, RaftError<u64>> {
-        let standing = self.standing().await.map_err(RaftError::Fatal)?;
+        let current = self.core_state().await.map_err(RaftError::Fatal)?;
         let candidate = request.vote.leader_id.node_id;
-        if standing.vote.committed && request.vote > standing.vote {
-            let allowed = self.take_permission(standing.vote, candidate);
-            if !allowed && let Some(reason) = self.bound_to(&standing) {
+        if current.vote.committed && request.vote > current.vote {
+            let allowed = self.take_permission(current.vote, candidate);
+            if !allowed && let Some(reason) = self.bound_to(&current) {
                 tracing::debug!(candidate, reason, "no vote");
-                return Ok(VoteResponse { vote: standing.vote, vote_granted: false, last_log_id: standing.last });
+                return Ok(VoteResponse { vote: current.vote, vote_granted: false, last_log_id: current.last });
             }
-            if request.last_log_id >= standing.last {
-                self.leave_leader(request.vote).await.map_err(RaftError::Fatal)?;
+            if request.last_log_id >= current.last {
+                self.advance_term(request.vote).await.map_err(RaftError::Fatal)?;
             }
         }
         let answer = self.raft.vote(request).await?;
         if answer.vote_granted {
-            self.clock.voted();
+            self.clock.record_vote();
         }
         Ok(answer)
     }
@@ -312,13 +312,13 @@ impl Elector {
     ///
     /// The term is delivered in an empty snapshot. openraft adopts the term of every snapshot it is offered, and
     /// ignores one that covers no more than what is committed.
-    async fn leave_leader(&self, later: Vote) -> Result<(), RaftFatal<u64>> {
+    async fn advance_term(&self, later: Vote) -> Result<(), RaftFatal<u64>> {
         let nothing = Snapshot { meta: SnapshotMeta::default(), snapshot: Box::new(SnapshotFile::default()) };
         self.raft.install_full_snapshot(later, nothing).await.map(drop)
     }
 
     /// Starts an election immediately, at the leader's request.
-    pub(crate) async fn take_over(&self) -> Result<(), RaftFatal<u64>> {
+    pub(crate) async fn elect_now(&self) -> Result<(), RaftFatal<u64>> {
         self.clock.restart();
         self.raft.trigger().elect().await
     }
@@ -326,14 +326,14 @@ impl Elector {
 
 /// See [`Elector::on_leader_message`]. Dropping it counts as contact with the leader, whose next message could not have
 /// arrived earlier.
-pub(crate) struct Heard<'a> {
-    _writing: Writing<'a>,
-    clock: &'a Clock,
+pub(crate) struct LeaderMessageGuard<'a> {
+    _writing: WriteGuard<'a>,
+    clock: &'a ElectionClock,
     leader: Vote,
 }
 
-impl Drop for Heard<'_> {
+impl Drop for LeaderMessageGuard<'_> {
     fn drop(&mut self) {
-        self.clock.heard(self.leader);
+        self.clock.record_leader_contact(self.leader);
     }
 }

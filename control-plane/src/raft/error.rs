@@ -11,7 +11,7 @@ const ADVICE: &str = "do not delete the file: replace this server (remove it fro
                       or restore a single server from its newest backup";
 
 /// Free space to ask for after the disk filled up, in bytes. It lets the log grow by a few snapshots' worth.
-const ROOM: u64 = 256 << 20;
+const RECOMMENDED_FREE_SPACE: u64 = 256 << 20;
 
 /// The durable store failed or is damaged.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -42,7 +42,7 @@ pub enum StoreError {
     /// The disk is full.
     #[error(
         "no space left on the disk to {operation} {file}: nothing acknowledged is lost; free at least {} MiB on the file system of the data directory, then start this server again",
-        ROOM >> 20
+        RECOMMENDED_FREE_SPACE >> 20
     )]
     Full {
         /// The attempted operation.

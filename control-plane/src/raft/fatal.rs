@@ -12,9 +12,9 @@ use tokio::sync::watch;
 
 /// A cheaply cloned handle to the signal. Only the first reason is kept.
 #[derive(Clone, Debug)]
-pub(crate) struct Fatal(Arc<watch::Sender<Option<String>>>);
+pub(crate) struct FatalSignal(Arc<watch::Sender<Option<String>>>);
 
-impl Fatal {
+impl FatalSignal {
     pub(crate) fn new() -> Self {
         Self(Arc::new(watch::Sender::new(None)))
     }
@@ -60,8 +60,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_panic_of_what_cannot_begin_again_stops_the_server() {
-        let fatal = Fatal::new();
+    async fn panic_in_a_guarded_task_raises_the_signal() {
+        let fatal = FatalSignal::new();
         fatal.clone().guard("batcher", async {}).await;
         assert_eq!(fatal.get(), None);
         fatal.clone().guard("batcher", async { panic!("on purpose") }).await;

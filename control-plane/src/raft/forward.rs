@@ -21,11 +21,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::batcher::{self, MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Outcome, Proposal};
 use super::error::ProposeError;
-use super::fatal::Fatal;
+use super::fatal::FatalSignal;
 use super::machine::Machine;
-use super::network::forwarded::{self, Taken};
+use super::network::forwarded::{self, ForwardOutcome};
 use super::network::{PeerError, PeerRpc};
-use super::route::{Compass, Counters, Jitter, Patience};
+use super::route::{Counters, Jitter, LeaderLocator, RetryBudget};
 use super::runtime::Runtime;
 use super::tuning::Tuning;
 use super::types::Blob;
@@ -43,13 +43,13 @@ pub(crate) type Committed<A> = (u64, Vec<A>, bool);
 
 /// Proposes locally or through the leader. Implements [`RaftNode::propose`](super::RaftNode::propose).
 pub(crate) struct Proposer<M: Machine> {
-    pub compass: Compass,
+    pub locator: LeaderLocator,
     /// The batcher's queue.
-    pub here: mpsc::Sender<Proposal<M::Answer>>,
+    pub local_queue: mpsc::Sender<Proposal<M::Response>>,
     /// The forwarder's queue.
-    pub away: mpsc::Sender<Proposal<M::Answer>>,
+    pub forward_queue: mpsc::Sender<Proposal<M::Response>>,
     pub tuning: Arc<Tuning>,
-    pub fatal: Fatal,
+    pub fatal: FatalSignal,
     pub jitter: Arc<Jitter>,
     pub counters: Arc<Counters>,
 }
@@ -60,11 +60,11 @@ impl<M: Machine> Proposer<M> {
     }
 
     /// Proposes on this server only, without retries.
-    pub(crate) async fn propose_here(&self, commands: Vec<Blob>) -> Outcome<M::Answer> {
-        self.send(&self.here, commands).await
+    pub(crate) async fn propose_local(&self, commands: Vec<Blob>) -> Outcome<M::Response> {
+        self.send(&self.local_queue, commands).await
     }
 
-    async fn send(&self, queue: &mpsc::Sender<Proposal<M::Answer>>, commands: Vec<Blob>) -> Outcome<M::Answer> {
+    async fn send(&self, queue: &mpsc::Sender<Proposal<M::Response>>, commands: Vec<Blob>) -> Outcome<M::Response> {
         let (reply, answer) = oneshot::channel();
         queue.try_send(Proposal { commands, reply }).map_err(|e| match e {
             mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
@@ -74,28 +74,28 @@ impl<M: Machine> Proposer<M> {
     }
 
     /// Proposes through the current leader, retrying until the timeout as long as that is safe.
-    pub(crate) async fn propose(&self, commands: Vec<Blob>, retry_safe: bool) -> Result<Committed<M::Answer>, ProposeError> {
-        let mut patience = Patience::new(&self.tuning, self.tuning.patience * TRIES);
+    pub(crate) async fn propose(&self, commands: Vec<Blob>, retry_safe: bool) -> Result<Committed<M::Response>, ProposeError> {
+        let mut budget = RetryBudget::new(&self.tuning, self.tuning.request_timeout * TRIES);
         let mut unknown = None;
         loop {
-            if self.here.is_closed() || self.fatal.get().is_some() {
+            if self.local_queue.is_closed() || self.fatal.get().is_some() {
                 return Err(unknown.unwrap_or_else(|| self.stopped()));
             }
-            let leader = self.compass.leader();
+            let leader = self.locator.leader();
             let queue = match leader {
                 None => None,
-                Some(id) if id == self.compass.id => Some(&self.here),
-                Some(_) => Some(&self.away),
+                Some(id) if id == self.locator.id => Some(&self.local_queue),
+                Some(_) => Some(&self.forward_queue),
             };
             let outcome = match queue {
                 None => Err(ProposeError::NoLeader { leader: None }),
                 Some(queue) => {
                     let sent = self.send(queue, commands.clone());
-                    Runtime::timeout(patience.left(), sent).await.unwrap_or(Err(ProposeError::Timeout))
+                    Runtime::timeout(budget.remaining(), sent).await.unwrap_or(Err(ProposeError::Timeout))
                 }
             };
             let error = match outcome {
-                Ok((index, answers)) => return Ok((index, answers, leader != Some(self.compass.id))),
+                Ok((index, answers)) => return Ok((index, answers, leader != Some(self.locator.id))),
                 Err(error) => error,
             };
             match error {
@@ -103,7 +103,7 @@ impl<M: Machine> Proposer<M> {
                 ProposeError::Timeout | ProposeError::Unknown if retry_safe => unknown = Some(error.clone()),
                 _ => return Err(error),
             }
-            if !patience.pause(&self.compass, &self.jitter, leader).await {
+            if !budget.backoff(&self.locator, &self.jitter, leader).await {
                 // An earlier attempt may have been accepted, whatever the last one returned.
                 return Err(unknown.unwrap_or(error));
             }
@@ -113,56 +113,56 @@ impl<M: Machine> Proposer<M> {
 
     /// Handles proposals forwarded by another server. They are never forwarded again.
     pub(crate) async fn serve(&self, from: u64, body: &[u8]) -> Result<Bytes, PeerError> {
-        let groups = forwarded::decode_propose(self.compass.id, from, body)?;
+        let groups = forwarded::decode_propose(self.locator.id, from, body)?;
         check_bounds(&groups).map_err(PeerError::Refused)?;
-        if !self.compass.leads() {
-            let leader = self.compass.leader();
-            return Ok(forwarded::encode_taken(groups.iter().map(|_| Taken::NotLeader { leader }).collect()));
+        if !self.locator.is_leader() {
+            let leader = self.locator.leader();
+            return Ok(forwarded::encode_outcomes(groups.iter().map(|_| ForwardOutcome::NotLeader { leader }).collect()));
         }
         Counters::add(&self.counters.taken, groups.len());
         // Queue all groups before awaiting any, so that they share an entry.
-        let waiting: Vec<_> = groups.into_iter().map(|commands| self.take(commands)).collect();
+        let waiting: Vec<_> = groups.into_iter().map(|commands| self.enqueue(commands)).collect();
         let mut taken = Vec::with_capacity(waiting.len());
         for group in waiting {
             taken.push(match group {
                 Err(refused) => refused,
-                Ok(answer) => self.told(answer.await.unwrap_or_else(|_| Err(self.stopped()))),
+                Ok(answer) => self.encode_outcome(answer.await.unwrap_or_else(|_| Err(self.stopped()))),
             });
         }
-        Ok(forwarded::encode_taken(taken))
+        Ok(forwarded::encode_outcomes(taken))
     }
 
     /// Queues one group of commands, or returns the reason for rejecting it.
-    fn take(&self, commands: Vec<Blob>) -> Result<oneshot::Receiver<Outcome<M::Answer>>, Taken> {
+    fn enqueue(&self, commands: Vec<Blob>) -> Result<oneshot::Receiver<Outcome<M::Response>>, ForwardOutcome> {
         // A command in the log that this binary cannot decode would stop every server.
         for command in &commands {
             if let Err(e) = rmp_serde::from_slice::<M::Command>(&command.0) {
-                return Err(Taken::Refused(format!("the command does not decode here: {e}")));
+                return Err(ForwardOutcome::Refused(format!("the command does not decode here: {e}")));
             }
         }
         let (reply, answer) = oneshot::channel();
-        match self.here.try_send(Proposal { commands, reply }) {
+        match self.local_queue.try_send(Proposal { commands, reply }) {
             Ok(()) => Ok(answer),
-            Err(mpsc::error::TrySendError::Full(_)) => Err(Taken::Overloaded),
-            Err(mpsc::error::TrySendError::Closed(_)) => Err(Taken::NotLeader { leader: None }),
+            Err(mpsc::error::TrySendError::Full(_)) => Err(ForwardOutcome::Overloaded),
+            Err(mpsc::error::TrySendError::Closed(_)) => Err(ForwardOutcome::NotLeader { leader: None }),
         }
     }
 
-    fn told(&self, outcome: Outcome<M::Answer>) -> Taken {
+    fn encode_outcome(&self, outcome: Outcome<M::Response>) -> ForwardOutcome {
         match outcome {
             Ok((index, answers)) => {
                 let answers: Result<Vec<Blob>, _> = answers.iter().map(|a| rmp_serde::to_vec_named(a).map(|b| Blob(b.into()))).collect();
                 match answers {
-                    Ok(answers) => Taken::Done { index, answers },
+                    Ok(answers) => ForwardOutcome::Done { index, answers },
                     Err(e) => {
                         tracing::error!(index, error = %e, "the answer to a forwarded proposal does not encode");
-                        Taken::Unknown
+                        ForwardOutcome::Unknown
                     }
                 }
             }
-            Err(ProposeError::NoLeader { leader }) => Taken::NotLeader { leader },
-            Err(ProposeError::Overloaded) => Taken::Overloaded,
-            Err(_) => Taken::Unknown,
+            Err(ProposeError::NoLeader { leader }) => ForwardOutcome::NotLeader { leader },
+            Err(ProposeError::Overloaded) => ForwardOutcome::Overloaded,
+            Err(_) => ForwardOutcome::Unknown,
         }
     }
 }
@@ -183,8 +183,8 @@ fn check_bounds(groups: &[Vec<Blob>]) -> Result<(), String> {
 
 /// The task that forwards queued proposals to the leader.
 pub(crate) struct Forwarder<M: Machine> {
-    pub carrier: Carrier,
-    pub queue: mpsc::Receiver<Proposal<M::Answer>>,
+    pub client: ForwardClient,
+    pub queue: mpsc::Receiver<Proposal<M::Response>>,
     pub stop: watch::Receiver<bool>,
 }
 
@@ -195,24 +195,24 @@ impl<M: Machine> Forwarder<M> {
         tokio::select! {
             biased;
             _ = stop.wait_for(|s| *s) => {}
-            () = self.carry() => {}
+            () = self.forward_loop() => {}
         }
     }
 
-    async fn carry(&mut self) {
-        let mut waiting: VecDeque<Proposal<M::Answer>> = VecDeque::new();
+    async fn forward_loop(&mut self) {
+        let mut waiting: VecDeque<Proposal<M::Response>> = VecDeque::new();
         let mut taken = Vec::with_capacity(MAX_BATCH_COMMANDS);
-        let mut flying = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         loop {
             // Skip proposals whose proposer has given up.
             waiting.retain(|p| !p.reply.is_closed());
-            if !waiting.is_empty() && flying.len() < IN_FLIGHT {
-                flying.push(self.carrier.carry::<M>(batcher::next_batch(&mut waiting)));
+            if !waiting.is_empty() && in_flight.len() < IN_FLIGHT {
+                in_flight.push(self.client.forward_batch::<M>(batcher::next_batch(&mut waiting)));
                 continue;
             }
             tokio::select! {
                 biased;
-                Some(()) = flying.next(), if !flying.is_empty() => {}
+                Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
                 n = self.queue.recv_many(&mut taken, MAX_BATCH_COMMANDS), if waiting.is_empty() => {
                     if n == 0 {
                         return;
@@ -225,43 +225,43 @@ impl<M: Machine> Forwarder<M> {
 }
 
 /// Sends batches of proposals to the leader.
-pub(crate) struct Carrier {
-    compass: Compass,
+pub(crate) struct ForwardClient {
+    locator: LeaderLocator,
     tuning: Arc<Tuning>,
     counters: Arc<Counters>,
     /// The leader named by the last contacted server, used for the next request only. 0 means none.
     hint: AtomicU64,
 }
 
-impl Carrier {
-    pub(crate) fn new(compass: Compass, tuning: Arc<Tuning>, counters: Arc<Counters>) -> Self {
-        Self { compass, tuning, counters, hint: AtomicU64::new(0) }
+impl ForwardClient {
+    pub(crate) fn new(compass: LeaderLocator, tuning: Arc<Tuning>, counters: Arc<Counters>) -> Self {
+        Self { locator: compass, tuning, counters, hint: AtomicU64::new(0) }
     }
 
     /// Sends one batch to the leader and gives each proposer its outcome.
-    async fn carry<M: Machine>(&self, batch: Vec<Proposal<M::Answer>>) {
-        let known = self.compass.leader();
+    async fn forward_batch<M: Machine>(&self, batch: Vec<Proposal<M::Response>>) {
+        let known = self.locator.leader();
         let hint = Some(self.hint.swap(0, Ordering::Relaxed)).filter(|id| *id != 0);
-        let Some(peer) = hint.or(known).and_then(|id| self.compass.peer(id)) else {
-            return batcher::answer_all(batch, &ProposeError::NoLeader { leader: known });
+        let Some(peer) = hint.or(known).and_then(|id| self.locator.peer(id)) else {
+            return batcher::fail_all(batch, &ProposeError::NoLeader { leader: known });
         };
         Counters::add(&self.counters.forwards, 1);
         Counters::add(&self.counters.forwarded, batch.len());
         let body = forwarded::encode_propose(peer.id, batch.iter().map(|p| p.commands.clone()).collect());
         let (asked, grace) = (peer.id, grace(&self.tuning));
-        let answer = self.compass.ask(peer, PeerRpc::Propose, body, self.tuning.patience, grace).await;
+        let answer = self.locator.call(peer, PeerRpc::Propose, body, self.tuning.request_timeout, grace).await;
         let error = match answer {
-            Ok(body) => match forwarded::decode_taken(&body).filter(|groups| groups.len() == batch.len()) {
+            Ok(body) => match forwarded::decode_outcomes(&body).filter(|groups| groups.len() == batch.len()) {
                 Some(groups) => {
                     for (proposal, taken) in batch.into_iter().zip(groups) {
                         // Heartbeats still point to the wrong server, so try the one that it names, once.
-                        if let Taken::NotLeader { leader: Some(leader) } = &taken
-                            && ![asked, self.compass.id].contains(leader)
+                        if let ForwardOutcome::NotLeader { leader: Some(leader) } = &taken
+                            && ![asked, self.locator.id].contains(leader)
                             && known == Some(asked)
                         {
                             self.hint.store(*leader, Ordering::Relaxed);
                         }
-                        let outcome = outcome::<M>(taken, proposal.commands.len());
+                        let outcome = decode_outcome::<M>(taken, proposal.commands.len());
                         let _ = proposal.reply.send(outcome); // the proposer may have gone away
                     }
                     return;
@@ -277,7 +277,7 @@ impl Carrier {
             Err(PeerError::Unreachable(_) | PeerError::Stopped(_) | PeerError::Refused(_)) => ProposeError::Unknown,
         };
         tracing::debug!(peer = asked, %error, "proposals were not forwarded");
-        batcher::answer_all(batch, &error);
+        batcher::fail_all(batch, &error);
     }
 }
 
@@ -287,9 +287,9 @@ pub(crate) fn grace(tuning: &Tuning) -> Duration {
     tuning.heartbeat / 2
 }
 
-fn outcome<M: Machine>(taken: Taken, expected: usize) -> Outcome<M::Answer> {
+fn decode_outcome<M: Machine>(taken: ForwardOutcome, expected: usize) -> Outcome<M::Response> {
     match taken {
-        Taken::Done { index, answers } => {
+        ForwardOutcome::Done { index, answers } => {
             let wrong = |reason: String| ProposeError::Answer { index, reason };
             if answers.len() != expected {
                 return Err(wrong(format!("{} answers to {expected} commands", answers.len())));
@@ -297,9 +297,9 @@ fn outcome<M: Machine>(taken: Taken, expected: usize) -> Outcome<M::Answer> {
             let answers = answers.iter().map(|a| rmp_serde::from_slice(&a.0)).collect::<Result<_, _>>();
             answers.map(|answers| (index, answers)).map_err(|e| wrong(e.to_string()))
         }
-        Taken::NotLeader { leader } => Err(ProposeError::NoLeader { leader }),
-        Taken::Overloaded => Err(ProposeError::Overloaded),
-        Taken::Refused(reason) => Err(ProposeError::Refused(reason)),
-        Taken::Unknown => Err(ProposeError::Unknown),
+        ForwardOutcome::NotLeader { leader } => Err(ProposeError::NoLeader { leader }),
+        ForwardOutcome::Overloaded => Err(ProposeError::Overloaded),
+        ForwardOutcome::Refused(reason) => Err(ProposeError::Refused(reason)),
+        ForwardOutcome::Unknown => Err(ProposeError::Unknown),
     }
 }

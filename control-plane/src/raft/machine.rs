@@ -17,12 +17,12 @@ pub trait Machine: Send + Sync + 'static {
     /// a command this binary cannot decode stops the server.
     type Command: Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static;
     /// The result of applying a command, including refusals.
-    type Answer: Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static;
+    type Response: Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static;
 
     /// Applies one committed command. Deterministic and total.
     ///
     /// Commands that were batched into one log entry share its `index` and are applied in order.
-    fn apply(&mut self, index: u64, command: Self::Command) -> Self::Answer;
+    fn apply(&mut self, index: u64, command: Self::Command) -> Self::Response;
 
     /// Whether the command is idempotent, even with other commands in between, either inherently or because the state
     /// remembers its request id. Only such a command is retried when its outcome is unknown.
@@ -41,7 +41,7 @@ pub trait Machine: Send + Sync + 'static {
 
     /// Returns a reason if the state now requires a newer binary. Called after each batch of applies.
     /// [`Machine::restore`] must refuse such a state itself.
-    fn outgrown(&self) -> Option<String> {
+    fn version_error(&self) -> Option<String> {
         None
     }
 

@@ -14,29 +14,31 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::batcher::{self, Batcher};
-use super::clock::Clock;
+use super::clock::ElectionClock;
 use super::election::{Elector, Now};
 use super::error::{AdminError, ProposeError, ReadError, StartError, StoreError, TransferError};
-use super::fatal::Fatal;
-use super::forward::{Carrier, Forwarder, Proposer};
+use super::fatal::FatalSignal;
+use super::forward::{ForwardClient, Forwarder, Proposer};
 use super::log_store::{LogReader, LogStore, WriterHandle};
 use super::machine::Machine;
-use super::network::{Contacts, Early, Pace, PeerError, PeerHandler, PeerNetwork, PeerRpc, PeerTransport, Reply, Request, check_append};
-use super::read_index::{Reader, Rounds};
-use super::receiving::Receiver;
-use super::route::{Compass, Counters, Heard, Instant, Jitter, Patience, Traffic};
+use super::network::{
+    AppendPipeline, Contacts, PeerError, PeerHandler, PeerNetwork, PeerRpc, PeerTransport, Reply, Request, SnapshotThrottle, check_append,
+};
+use super::offline::{self, LogEntry};
+use super::read_index::{ReadBatcher, Reader};
+use super::route::{Counters, Instant, Jitter, LeaderLocator, RetryBudget, Staleness, Traffic};
 use super::runtime::Runtime;
-use super::seed::{self, LogEntry};
+use super::snapshot_receiver::SnapshotReceiver;
 use super::snapshots::SnapshotStore;
 use super::state_machine::{self, StateMachine};
 use super::status::Status;
-use super::transfer::{self, HandOver};
+use super::transfer::{self, LeadershipTransfer};
 use super::tuning::Tuning;
 use super::types::Raft;
 use super::watchdog;
 
 /// Shutdown timeout for a failed node. Its core may hang, and a replacement starts only after this process exits.
-const FAILED_END: Duration = Duration::from_secs(3);
+const FAILED_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Configuration for [`RaftNode::start`].
 pub struct RaftConfig<M: Machine> {
@@ -69,29 +71,29 @@ struct Inner<M: Machine> {
     log: LogReader,
     proposer: Proposer<M>,
     reader: Reader,
-    heard: Heard,
+    staleness: Staleness,
     applied: watch::Receiver<u64>,
     leads: watch::Receiver<bool>,
-    fatal: Fatal,
+    fatal: FatalSignal,
     tuning: Arc<Tuning>,
     transport: Arc<dyn PeerTransport>,
     contacts: Contacts,
     handler: std::sync::OnceLock<Arc<dyn PeerHandler>>,
     /// Taken by `shutdown`, so that a stopped node releases the disk.
-    receiver: std::sync::Mutex<Option<Arc<Receiver>>>,
+    receiver: std::sync::Mutex<Option<Arc<SnapshotReceiver>>>,
     stop: watch::Sender<bool>,
     /// Taken by the first `shutdown`. Concurrent calls wait on this lock.
-    parts: tokio::sync::Mutex<Option<Parts>>,
+    parts: tokio::sync::Mutex<Option<BackgroundTasks>>,
     /// Serializes membership changes. openraft may report success for two concurrent changes and end up with neither.
     membership: tokio::sync::Mutex<()>,
     /// Set once a change of voters has been requested. openraft's metrics about the voters may be stale from then on.
-    revoted: AtomicBool,
+    voters_changed: AtomicBool,
     elector: Arc<Elector>,
     /// Shared with the batcher, to pause proposals during a leadership transfer.
     gate: Arc<tokio::sync::Mutex<()>>,
 }
 
-struct Parts {
+struct BackgroundTasks {
     /// In the order in which shutdown awaits them.
     tasks: Vec<(&'static str, tokio::task::JoinHandle<()>)>,
     writer: WriterHandle,
@@ -105,23 +107,23 @@ impl<M: Machine> RaftNode<M> {
     /// See [`StartError`]. For a damaged store, the error names the file, the record and the remedy.
     pub async fn start(config: RaftConfig<M>) -> Result<Self, StartError> {
         let RaftConfig { node_id, disk, machine, tuning, network } = config;
-        let settings = Arc::new(tuning.openraft()?);
+        let settings = Arc::new(tuning.to_openraft_config()?);
         let tuning = Arc::new(tuning);
-        let fatal = Fatal::new();
+        let fatal = FatalSignal::new();
 
         let snapshot_disk = disk.clone();
-        seed::refuse_half_seeded(&*disk)?;
+        offline::refuse_half_seeded(&*disk)?;
         let (snapshots, newest) = tuning.io.run(move || SnapshotStore::open(snapshot_disk)).await?;
         let snapshots = Arc::new(snapshots);
-        let receiver = Arc::new(Receiver::new(snapshots.disk(), fatal.clone(), tuning.io));
+        let receiver = Arc::new(SnapshotReceiver::new(snapshots.disk(), fatal.clone(), tuning.io));
         let (mut log, writer) = LogStore::open(disk, node_id, snapshots.gate(), fatal.clone(), tuning.io).await?;
-        let (clock, log_reader) = (Arc::new(Clock::new(&tuning, log.flushes())), log.reader());
+        let (clock, log_reader) = (Arc::new(ElectionClock::new(&tuning, log.flushes())), log.reader());
 
-        let early = Arc::new(Early::new(node_id, network.clone(), clock.clone()));
-        log.send_early(early.clone());
+        let early = Arc::new(AppendPipeline::new(node_id, network.clone(), clock.clone()));
+        log.set_pipeline(early.clone());
 
-        let at_start = newest.as_ref().and_then(|s| state_machine::mark(&s.meta));
-        log.tell_opened(at_start);
+        let at_start = newest.as_ref().and_then(|s| state_machine::snapshot_summary(&s.meta));
+        log.report_opened(at_start);
         let purged = log.bounds().0.map(|id| id.index);
         let reached = newest.as_ref().and_then(|s| s.meta.last_log_id).map(|id| id.index);
         if let Some(purged) = purged.filter(|p| reached.is_none_or(|r| r < *p)) {
@@ -140,19 +142,19 @@ impl<M: Machine> RaftNode<M> {
             }
         };
         let contacts = Contacts::default();
-        let (pace, snapshot_ttl) = (Arc::new(Pace::new(tuning.snapshot_rate)), tuning.snapshot_ttl);
+        let (pace, snapshot_ttl) = (Arc::new(SnapshotThrottle::new(tuning.snapshot_rate)), tuning.snapshot_ttl);
         let (transport, contacts_in, clock_in) = (network.clone(), contacts.clone(), clock.clone());
         let peers = PeerNetwork {
             transport,
             snapshot_ttl,
             clock: clock_in,
             contacts: contacts_in,
-            early,
-            pace,
+            pipeline: early,
+            throttle: pace,
             io: tuning.io,
             fatal: fatal.clone(),
         };
-        let busy = log.busy();
+        let busy = log.busy_probe();
         let raft = match Raft::new(node_id, settings, peers, log, machine).await {
             Ok(raft) => raft,
             Err(e) => {
@@ -175,16 +177,16 @@ impl<M: Machine> RaftNode<M> {
         };
         let batcher = Runtime::spawn(fatal.clone().guard("batcher", batcher.run()));
 
-        let compass = Compass { id: node_id, raft: raft.clone(), transport: network.clone() };
+        let compass = LeaderLocator { id: node_id, raft: raft.clone(), transport: network.clone() };
         let (jitter, counters) = (Arc::new(Jitter::new()), Arc::new(Counters::default()));
         let (away, queue) = mpsc::channel(tuning.queue);
-        let carrier = Carrier::new(compass.clone(), tuning.clone(), counters.clone());
-        let forwarder = Forwarder::<M> { carrier, queue, stop: stopping.clone() };
+        let carrier = ForwardClient::new(compass.clone(), tuning.clone(), counters.clone());
+        let forwarder = Forwarder::<M> { client: carrier, queue, stop: stopping.clone() };
         let forwarder = Runtime::spawn(fatal.clone().guard("forwarder", forwarder.run()));
         let (asks, asked) = mpsc::channel(tuning.queue);
-        let rounds = Rounds {
-            compass: compass.clone(),
-            asks: asked,
+        let rounds = ReadBatcher {
+            locator: compass.clone(),
+            queue: asked,
             stop: stopping.clone(),
             tuning: tuning.clone(),
             fatal: fatal.clone(),
@@ -192,15 +194,15 @@ impl<M: Machine> RaftNode<M> {
         };
         let rounds = Runtime::spawn(fatal.clone().guard("rounds of reads", rounds.run()));
         let proposer = Proposer {
-            compass: compass.clone(),
-            here: proposals,
-            away,
+            locator: compass.clone(),
+            local_queue: proposals,
+            forward_queue: away,
             tuning: tuning.clone(),
             fatal: fatal.clone(),
             jitter: jitter.clone(),
             counters: counters.clone(),
         };
-        let reader = Reader { compass, asks, fatal: fatal.clone(), jitter, counters };
+        let reader = Reader { locator: compass, queue: asks, fatal: fatal.clone(), jitter, counters };
 
         let (leads_now, leads) = watch::channel(false);
         let follow = watch_metrics(raft.clone(), clock.clone(), leads_now, stopping.clone(), fatal.clone());
@@ -217,7 +219,7 @@ impl<M: Machine> RaftNode<M> {
             log: log_reader,
             proposer,
             reader,
-            heard: Heard::default(),
+            staleness: Staleness::default(),
             applied: applied_seen,
             leads,
             fatal,
@@ -227,9 +229,9 @@ impl<M: Machine> RaftNode<M> {
             handler: std::sync::OnceLock::new(),
             receiver: std::sync::Mutex::new(Some(receiver)),
             stop,
-            parts: tokio::sync::Mutex::new(Some(Parts { tasks, writer })),
+            parts: tokio::sync::Mutex::new(Some(BackgroundTasks { tasks, writer })),
             membership,
-            revoted: AtomicBool::new(false),
+            voters_changed: AtomicBool::new(false),
             elector,
             gate,
         };
@@ -237,10 +239,10 @@ impl<M: Machine> RaftNode<M> {
 
         // A sole voter cannot lose, so waiting for an election timeout would only delay startup. The metrics do not
         // show the membership yet, so `is_sole_voter` reads openraft's own state.
-        let elected = if node.is_alone().await { node.inner.raft.trigger().elect().await } else { Ok(()) };
+        let elected = if node.is_sole_voter().await { node.inner.raft.trigger().elect().await } else { Ok(()) };
         if let Err(e) = elected {
             node.shutdown().await;
-            return Err(StartError::Raft(node.reason(e.to_string())));
+            return Err(StartError::Raft(node.fatal_reason_or(e.to_string())));
         }
         Ok(node)
     }
@@ -269,15 +271,15 @@ impl<M: Machine> RaftNode<M> {
     /// [`AdminError::Refused`] if this server is not among the members.
     pub async fn initialize(&self, members: BTreeMap<u64, String>) -> Result<(), AdminError> {
         // Check first, because openraft logs an error when it is initialized twice.
-        if matches!(self.inner.tuning.patiently(self.inner.raft.is_initialized()).await, Some(Ok(true))) {
+        if matches!(self.inner.tuning.with_timeout(self.inner.raft.is_initialized()).await, Some(Ok(true))) {
             return Ok(());
         }
         let members: BTreeMap<u64, BasicNode> = members.into_iter().map(|(id, addr)| (id, BasicNode { addr })).collect();
-        match self.inner.tuning.patiently(self.inner.raft.initialize(members)).await {
+        match self.inner.tuning.with_timeout(self.inner.raft.initialize(members)).await {
             None => Err(AdminError::Timeout),
             Some(Ok(())) | Some(Err(RaftError::APIError(InitializeError::NotAllowed(_)))) => Ok(()),
             Some(Err(RaftError::APIError(e))) => Err(AdminError::Refused(e.to_string())),
-            Some(Err(RaftError::Fatal(e))) => Err(AdminError::Fatal(self.reason(e.to_string()))),
+            Some(Err(RaftError::Fatal(e))) => Err(AdminError::Fatal(self.fatal_reason_or(e.to_string()))),
         }
     }
 
@@ -288,7 +290,7 @@ impl<M: Machine> RaftNode<M> {
     ///
     /// # Errors
     /// See [`ProposeError`] for which errors leave the outcome unknown.
-    pub async fn propose(&self, command: M::Command) -> Result<(u64, M::Answer), ProposeError> {
+    pub async fn propose(&self, command: M::Command) -> Result<(u64, M::Response), ProposeError> {
         single(self.propose_many(vec![command]).await?)
     }
 
@@ -297,7 +299,7 @@ impl<M: Machine> RaftNode<M> {
     /// # Errors
     /// [`ProposeError::TooLarge`] above [`MAX_BATCH_COMMANDS`](super::MAX_BATCH_COMMANDS) or
     /// [`MAX_BATCH_BYTES`](super::MAX_BATCH_BYTES); otherwise as for [`propose`](Self::propose).
-    pub async fn propose_many(&self, commands: Vec<M::Command>) -> Result<(u64, Vec<M::Answer>), ProposeError> {
+    pub async fn propose_many(&self, commands: Vec<M::Command>) -> Result<(u64, Vec<M::Response>), ProposeError> {
         let retry_safe = commands.iter().all(M::retry_safe);
         let encoded = batcher::encode::<M>(&commands)?;
         if encoded.is_empty() {
@@ -315,9 +317,9 @@ impl<M: Machine> RaftNode<M> {
     ///
     /// # Errors
     /// [`ProposeError::NoLeader`] immediately if this server is not the leader.
-    pub async fn propose_here(&self, command: M::Command) -> Result<(u64, M::Answer), ProposeError> {
+    pub async fn propose_local(&self, command: M::Command) -> Result<(u64, M::Response), ProposeError> {
         let encoded = batcher::encode::<M>(&[command])?;
-        single(self.inner.proposer.propose_here(encoded).await?)
+        single(self.inner.proposer.propose_local(encoded).await?)
     }
 
     /// Waits until this server's state includes every write that any server acknowledged before the call, and returns
@@ -327,15 +329,15 @@ impl<M: Machine> RaftNode<M> {
     /// # Errors
     /// See [`ReadError`].
     pub async fn linearizable(&self) -> Result<u64, ReadError> {
-        let mut patience = Patience::new(&self.inner.tuning, self.inner.tuning.patience);
-        let index = self.inner.reader.anywhere(&mut patience).await?;
-        let applied = Runtime::timeout(patience.left(), self.wait_applied(index)).await;
+        let mut budget = RetryBudget::new(&self.inner.tuning, self.inner.tuning.request_timeout);
+        let index = self.inner.reader.leader_index(&mut budget).await?;
+        let applied = Runtime::timeout(budget.remaining(), self.wait_applied(index)).await;
         applied.unwrap_or(Err(ReadError::Timeout)).map(|()| index)
     }
 
     /// Whether the local state is known, without any communication, to include every acknowledged write. That holds on
     /// a leader that is the sole voter: no other server acknowledges writes, and this one applies them first.
-    pub fn is_newest(&self) -> bool {
+    pub fn is_up_to_date(&self) -> bool {
         let metrics = self.inner.raft.metrics();
         let m = metrics.borrow();
         // Being the sole voter is not enough. A leader that removed its own vote keeps leading briefly, and just after
@@ -344,7 +346,7 @@ impl<M: Machine> RaftNode<M> {
         // Writes acknowledged in earlier terms precede this term's first entry.
         let caught_up = m.last_applied.is_some_and(|id| id.leader_id.term == m.current_term);
         let alone = m.membership_config.membership().voter_ids().eq([m.id]);
-        leads && caught_up && alone && !self.inner.revoted.load(Ordering::Acquire)
+        leads && caught_up && alone && !self.inner.voters_changed.load(Ordering::Acquire)
     }
 
     /// Returns the index that a linearizable read must wait for, confirmed by this server with a quorum.
@@ -352,7 +354,7 @@ impl<M: Machine> RaftNode<M> {
     /// # Errors
     /// [`ReadError::NoLeader`] immediately if this server is not the leader.
     pub async fn read_index(&self) -> Result<u64, ReadError> {
-        self.inner.reader.here().await
+        self.inner.reader.local_index().await
     }
 
     /// Waits until this server's state has reached `index`.
@@ -372,7 +374,7 @@ impl<M: Machine> RaftNode<M> {
                 _ = stop.wait_for(|s| *s) => Err(ReadError::Stopped),
             }
         };
-        self.inner.tuning.patiently(wait).await.unwrap_or(Err(ReadError::Timeout))
+        self.inner.tuning.with_timeout(wait).await.unwrap_or(Err(ReadError::Timeout))
     }
 
     /// Reads the applied, unpurged entries of `from..=upto` in order: about `max_bytes` of them, and at least one. If
@@ -392,19 +394,19 @@ impl<M: Machine> RaftNode<M> {
 
     /// The current leader, as far as this server knows.
     pub fn leader(&self) -> Option<u64> {
-        self.inner.reader.compass.leader()
+        self.inner.reader.locator.leader()
     }
 
     /// Returns this node's status.
     pub fn status(&self) -> Status {
-        let Inner { raft, contacts, elector, fatal, heard, applied, .. } = &*self.inner;
+        let Inner { raft, contacts, elector, fatal, staleness: heard, applied, .. } = &*self.inner;
         let heard_ms = heard.age_ms(*applied.borrow());
         Status::new(&raft.metrics().borrow(), heard_ms, contacts.ages_ms(), &elector.clock, fatal.get())
     }
 
     /// Returns the counters for traffic between this server and the leader.
     pub fn traffic(&self) -> Traffic {
-        self.inner.reader.counters.now()
+        self.inner.reader.counters.snapshot()
     }
 
     /// Watches the index of the published state.
@@ -424,7 +426,7 @@ impl<M: Machine> RaftNode<M> {
     }
 
     /// Runs an essential task that cannot be restarted. If it exits before `end` is cancelled, the server must stop.
-    pub(crate) async fn rely_on(&self, name: &'static str, end: CancellationToken, part: impl Future<Output = ()>) {
+    pub(crate) async fn run_essential(&self, name: &'static str, end: CancellationToken, part: impl Future<Output = ()>) {
         self.inner.fatal.clone().guard(name, part).await;
         if !end.is_cancelled() {
             self.inner.fatal.raise(format!("its {name} has ended"));
@@ -436,7 +438,7 @@ impl<M: Machine> RaftNode<M> {
     /// # Errors
     /// [`AdminError::Fatal`] when the node has stopped.
     pub async fn trigger_snapshot(&self) -> Result<(), AdminError> {
-        self.inner.raft.trigger().snapshot().await.map_err(|e| AdminError::Fatal(self.reason(e.to_string())))
+        self.inner.raft.trigger().snapshot().await.map_err(|e| AdminError::Fatal(self.fatal_reason_or(e.to_string())))
     }
 
     /// Adds a learner and waits until it is reachable and no longer thousands of entries behind. Returns the log index.
@@ -445,7 +447,7 @@ impl<M: Machine> RaftNode<M> {
     /// [`AdminError::Timeout`] if that takes too long. The server stays a learner; call again to keep waiting.
     pub async fn add_learner(&self, id: u64, addr: &str) -> Result<u64, AdminError> {
         let node = BasicNode { addr: addr.to_owned() };
-        self.change(self.inner.raft.add_learner(id, node, true)).await
+        self.run_membership_change(self.inner.raft.add_learner(id, node, true)).await
     }
 
     /// Adds a learner without waiting for it to catch up. Returns the log index.
@@ -454,7 +456,7 @@ impl<M: Machine> RaftNode<M> {
     /// See [`AdminError`].
     pub async fn start_learner(&self, id: u64, addr: &str) -> Result<u64, AdminError> {
         let node = BasicNode { addr: addr.to_owned() };
-        self.change(self.inner.raft.add_learner(id, node, false)).await
+        self.run_membership_change(self.inner.raft.add_learner(id, node, false)).await
     }
 
     /// Removes a learner from the cluster. Returns the log index.
@@ -462,11 +464,12 @@ impl<M: Machine> RaftNode<M> {
     /// # Errors
     /// See [`AdminError`].
     pub async fn remove_learner(&self, id: u64) -> Result<u64, AdminError> {
-        self.change(self.inner.raft.change_membership(openraft::ChangeMembers::RemoveNodes(BTreeSet::from([id])), true)).await
+        self.run_membership_change(self.inner.raft.change_membership(openraft::ChangeMembers::RemoveNodes(BTreeSet::from([id])), true))
+            .await
     }
 
     /// Whether this server is the only voter, in which case it becomes the leader as soon as its vote is durable.
-    pub async fn is_alone(&self) -> bool {
+    pub async fn is_sole_voter(&self) -> bool {
         let id = self.inner.id;
         let alone = self.inner.raft.with_raft_state(move |s| s.membership_state.effective().membership().voter_ids().eq([id]));
         alone.await.unwrap_or(false)
@@ -482,12 +485,12 @@ impl<M: Machine> RaftNode<M> {
     /// # Errors
     /// See [`AdminError`].
     pub async fn change_voters(&self, voters: BTreeSet<u64>) -> Result<u64, AdminError> {
-        self.inner.revoted.store(true, Ordering::Release);
+        self.inner.voters_changed.store(true, Ordering::Release);
         let keep = voters.contains(&self.inner.id);
-        self.change(self.inner.raft.change_membership(voters, keep)).await
+        self.run_membership_change(self.inner.raft.change_membership(voters, keep)).await
     }
 
-    async fn change(
+    async fn run_membership_change(
         &self,
         work: impl Future<
             Output = Result<openraft::raft::ClientWriteResponse<super::types::Types>, RaftError<u64, ClientWriteError<u64, BasicNode>>>,
@@ -497,16 +500,16 @@ impl<M: Machine> RaftNode<M> {
             let _one_at_a_time = self.inner.membership.lock().await;
             work.await
         };
-        match self.inner.tuning.patiently(change).await {
+        match self.inner.tuning.with_timeout(change).await {
             None => Err(AdminError::Timeout),
             Some(Ok(response)) => Ok(response.log_id.index),
             Some(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(f)))) => Err(AdminError::NoLeader { leader: f.leader_id }),
             Some(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(e)))) => Err(AdminError::Refused(e.to_string())),
-            Some(Err(RaftError::Fatal(e))) => Err(AdminError::Fatal(self.reason(e.to_string()))),
+            Some(Err(RaftError::Fatal(e))) => Err(AdminError::Fatal(self.fatal_reason_or(e.to_string()))),
         }
     }
 
-    fn reason(&self, otherwise: String) -> String {
+    fn fatal_reason_or(&self, otherwise: String) -> String {
         self.inner.fatal.get().unwrap_or(otherwise)
     }
 
@@ -520,18 +523,18 @@ impl<M: Machine> RaftNode<M> {
     ///
     /// # Errors
     /// [`PeerError::NotSent`] if no leader is known or this server is the leader.
-    pub async fn ask_leader(&self, kind: PeerRpc, body: Bytes, ttl: std::time::Duration) -> Result<Bytes, PeerError> {
-        let leader = self.inner.reader.compass.leader();
+    pub async fn call_leader(&self, kind: PeerRpc, body: Bytes, ttl: std::time::Duration) -> Result<Bytes, PeerError> {
+        let leader = self.inner.reader.locator.leader();
         let leader = leader.ok_or_else(|| PeerError::NotSent("no other server is known to lead".to_owned()))?;
-        self.ask(leader, kind, body, ttl).await
+        self.call_peer(leader, kind, body, ttl).await
     }
 
     /// Sends a request to another server's handler. After an error, the request may or may not have arrived.
     ///
     /// # Errors
     /// [`PeerError::NotSent`] if `server` is not another member.
-    pub async fn ask(&self, server: u64, kind: PeerRpc, body: Bytes, ttl: std::time::Duration) -> Result<Bytes, PeerError> {
-        let peer = self.inner.reader.compass.peer(server);
+    pub async fn call_peer(&self, server: u64, kind: PeerRpc, body: Bytes, ttl: std::time::Duration) -> Result<Bytes, PeerError> {
+        let peer = self.inner.reader.locator.peer(server);
         let peer = peer.ok_or_else(|| PeerError::NotSent(format!("server {server} is not known here")))?;
         let call = self.inner.transport.call(peer, kind, body, ttl);
         Runtime::timeout(ttl, call).await.map_err(|_| PeerError::Timeout)?
@@ -559,7 +562,7 @@ impl<M: Machine> RaftNode<M> {
         let raft = &self.inner.raft;
         let stopped = |e: String| PeerError::Stopped(e);
         let request = Request::decode(self.inner.id, from, kind, &body)?;
-        let _heard = request.leader().and_then(|leader| self.inner.elector.hear(leader));
+        let _heard = request.leader().and_then(|leader| self.inner.elector.on_leader_message(leader));
         match request {
             Request::Append(request) => {
                 // G3, the receiver's side.
@@ -567,7 +570,7 @@ impl<M: Machine> RaftNode<M> {
                 let (at, committed) = (Instant::now(), request.leader_commit.map_or(0, |id| id.index));
                 let answer = raft.append_entries(request).await.map_err(|e| stopped(e.to_string()))?;
                 if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-                    self.inner.heard.said(at, committed, *self.inner.applied.borrow());
+                    self.inner.staleness.record_commit(at, committed, *self.inner.applied.borrow());
                 }
                 Ok(Reply::encode_append(&answer))
             }
@@ -578,7 +581,7 @@ impl<M: Machine> RaftNode<M> {
             Request::Snapshot { vote, part } => {
                 let receiver = self.inner.receiver.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 let receiver = receiver.ok_or_else(|| stopped("it is shutting down".to_owned()))?;
-                receiver.take(raft, vote, part).await
+                receiver.receive_chunk(raft, vote, part).await
             }
         }
     }
@@ -593,7 +596,7 @@ impl<M: Machine> RaftNode<M> {
             return Err(TransferError::Fatal(reason));
         }
         let Inner { id, raft, elector, gate, membership, .. } = &*self.inner;
-        HandOver { id: *id, raft, elector, gate, membership }.run(to).await
+        LeadershipTransfer { id: *id, raft, elector, gate, membership }.run(to).await
     }
 
     /// Shuts down in the reverse order of startup. A leader first transfers leadership (for at most a second). Then
@@ -605,19 +608,19 @@ impl<M: Machine> RaftNode<M> {
         let mut parts = self.inner.parts.lock().await;
         if parts.is_some() && *self.inner.leads.borrow() {
             // Failures are logged by the transfer. Without a successor, the others elect a leader.
-            let _ = Runtime::timeout(transfer::PAUSE, self.transfer_leader(None)).await;
+            let _ = Runtime::timeout(transfer::MAX_PAUSE, self.transfer_leader(None)).await;
         }
         self.inner.stop.send_replace(true);
         let Some(parts) = parts.take() else { return };
         if self.inner.fatal.get().is_none() {
-            return self.end(parts).await;
+            return self.join_all(parts).await;
         }
-        if Runtime::timeout(FAILED_END, self.end(parts)).await.is_err() {
+        if Runtime::timeout(FAILED_SHUTDOWN_TIMEOUT, self.join_all(parts)).await.is_err() {
             tracing::error!("a part of raft that has failed does not end, and is left behind");
         }
     }
 
-    async fn end(&self, Parts { tasks, writer }: Parts) {
+    async fn join_all(&self, BackgroundTasks { tasks, writer }: BackgroundTasks) {
         for (name, task) in tasks {
             if let Err(e) = task.await {
                 tracing::error!(task = name, error = %e, "a raft task did not end well");
@@ -642,16 +645,16 @@ fn single<A>((index, mut answers): (u64, Vec<A>)) -> Result<(u64, A), ProposeErr
 async fn watch_core(
     raft: Raft,
     busy: impl Fn() -> bool,
-    receiver: Arc<Receiver>,
+    receiver: Arc<SnapshotReceiver>,
     applied: watch::Receiver<u64>,
     stop: watch::Receiver<bool>,
-    fatal: Fatal,
+    fatal: FatalSignal,
 ) {
-    let ask = || async {
+    let probe = || async {
         let committed = raft.with_raft_state(|state| state.committed.map_or(0, |id| id.index)).await;
         committed.map_err(|e| e.to_string())
     };
-    watchdog::watch(ask, busy, applied, || receiver.tick(), stop, fatal).await;
+    watchdog::watch(probe, busy, applied, || receiver.tick(), stop, fatal).await;
 }
 
 /// Follows openraft's metrics to publish whether this server is the leader, and to detect that the core has died.
@@ -659,7 +662,13 @@ async fn watch_core(
 /// openraft 0.9 has no check-quorum, so a partitioned leader still considers itself the leader. Here it counts as the
 /// leader only while a quorum has confirmed it within an election timeout, so that two servers never run the leader
 /// loops for long.
-async fn watch_metrics(raft: Raft, clock: Arc<Clock>, leads: watch::Sender<bool>, mut stop: watch::Receiver<bool>, fatal: Fatal) {
+async fn watch_metrics(
+    raft: Raft,
+    clock: Arc<ElectionClock>,
+    leads: watch::Sender<bool>,
+    mut stop: watch::Receiver<bool>,
+    fatal: FatalSignal,
+) {
     // openraft updates its full metrics several times per write. Wake only for changes of leader or voters, and poll
     // the age of the quorum's confirmation.
     let (mut metrics, mut server) = (raft.metrics(), raft.server_metrics());
@@ -671,7 +680,7 @@ async fn watch_metrics(raft: Raft, clock: Arc<Clock>, leads: watch::Sender<bool>
         if metrics.has_changed().unwrap_or(false) {
             seen = now;
         }
-        let said = metrics.borrow_and_update().millis_since_quorum_ack;
+        let ack_age = metrics.borrow_and_update().millis_since_quorum_ack;
         let (elected, alone) = {
             let m = server.borrow_and_update();
             (m.current_leader == Some(m.id), m.membership_config.membership().voter_ids().eq([m.id]))
@@ -679,7 +688,7 @@ async fn watch_metrics(raft: Raft, clock: Arc<Clock>, leads: watch::Sender<bool>
         since = elected.then(|| since.unwrap_or(now));
         // The last confirmation keeps ageing when openraft publishes nothing, because its core may be waiting for the
         // disk. For a new leader, which may never get a response, count from its election.
-        let silence = match said {
+        let silence = match ack_age {
             Some(ms) => Duration::from_millis(ms) + (now - seen),
             None => now - since.unwrap_or(now),
         };

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::AsyncRuntime;
 use openraft::error::{CheckIsLeaderError, RaftError};
-use optimus_common::planted::planted;
+use optimus_common::injected_bugs::is_injected;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::error::ReadError;
-use super::fatal::Fatal;
+use super::fatal::FatalSignal;
 use super::forward::grace;
-use super::network::forwarded::{self, ReadAt};
+use super::network::forwarded::{self, ReadIndexResponse};
 use super::network::{PeerError, PeerRpc};
-use super::route::{Compass, Counters, Jitter, Patience};
+use super::route::{Counters, Jitter, LeaderLocator, RetryBudget};
 use super::runtime::Runtime;
 use super::tuning::Tuning;
 
@@ -25,30 +25,30 @@ use super::tuning::Tuning;
 const ROUND_MAX: usize = 4096;
 
 /// A read that is waiting for its index.
-pub(crate) struct Ask {
+pub(crate) struct PendingRead {
     /// Only this server may confirm the read; it must not be forwarded.
-    here: bool,
+    local_only: bool,
     reply: oneshot::Sender<Result<u64, ReadError>>,
 }
 
 /// Requests read indexes. Implements [`RaftNode::linearizable`](super::RaftNode::linearizable).
 pub(crate) struct Reader {
-    pub compass: Compass,
-    pub asks: mpsc::Sender<Ask>,
-    pub fatal: Fatal,
+    pub locator: LeaderLocator,
+    pub queue: mpsc::Sender<PendingRead>,
+    pub fatal: FatalSignal,
     pub jitter: Arc<Jitter>,
     pub counters: Arc<Counters>,
 }
 
 impl Reader {
     /// Returns the read index if this server is the leader.
-    pub(crate) async fn here(&self) -> Result<u64, ReadError> {
-        self.ask(true).await
+    pub(crate) async fn local_index(&self) -> Result<u64, ReadError> {
+        self.enqueue(true).await
     }
 
-    async fn ask(&self, here: bool) -> Result<u64, ReadError> {
+    async fn enqueue(&self, here: bool) -> Result<u64, ReadError> {
         let (reply, answer) = oneshot::channel();
-        self.asks.try_send(Ask { here, reply }).map_err(|e| match e {
+        self.queue.try_send(PendingRead { local_only: here, reply }).map_err(|e| match e {
             mpsc::error::TrySendError::Full(_) => ReadError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => self.stopped(),
         })?;
@@ -60,19 +60,19 @@ impl Reader {
     }
 
     /// Returns the read index from the current leader, retrying until the budget runs out.
-    pub(crate) async fn anywhere(&self, patience: &mut Patience) -> Result<u64, ReadError> {
+    pub(crate) async fn leader_index(&self, budget: &mut RetryBudget) -> Result<u64, ReadError> {
         loop {
-            let leader = self.compass.leader();
-            let asked = match leader {
-                None if self.asks.is_closed() || self.fatal.get().is_some() => return Err(self.stopped()),
+            let leader = self.locator.leader();
+            let result = match leader {
+                None if self.queue.is_closed() || self.fatal.get().is_some() => return Err(self.stopped()),
                 None => Err(ReadError::NoLeader { leader: None }),
-                Some(_) => Runtime::timeout(patience.left(), self.ask(false)).await.unwrap_or(Err(ReadError::Timeout)),
+                Some(_) => Runtime::timeout(budget.remaining(), self.enqueue(false)).await.unwrap_or(Err(ReadError::Timeout)),
             };
-            let error = match asked {
+            let error = match result {
                 Err(error @ (ReadError::NoLeader { .. } | ReadError::Timeout)) => error,
                 done => return done,
             };
-            if !patience.pause(&self.compass, &self.jitter, leader).await {
+            if !budget.backoff(&self.locator, &self.jitter, leader).await {
                 return Err(error);
             }
             Counters::add(&self.counters.retries, 1);
@@ -81,70 +81,70 @@ impl Reader {
 
     /// Handles another server's read index request. It is never forwarded again.
     pub(crate) async fn serve(&self, from: u64, body: &[u8]) -> Result<Bytes, PeerError> {
-        forwarded::decode_read_index(self.compass.id, from, body)?;
-        let at = match self.here().await {
-            Ok(index) => ReadAt::Index(index),
-            Err(ReadError::NoLeader { leader }) => ReadAt::NotLeader { leader },
+        forwarded::decode_read_index(self.locator.id, from, body)?;
+        let at = match self.local_index().await {
+            Ok(index) => ReadIndexResponse::Index(index),
+            Err(ReadError::NoLeader { leader }) => ReadIndexResponse::NotLeader { leader },
             Err(ReadError::Stopped | ReadError::Fatal(_)) => return Err(PeerError::Stopped("it is stopping".to_owned())),
-            Err(ReadError::Overloaded | ReadError::Timeout) => ReadAt::NotLeader { leader: None },
+            Err(ReadError::Overloaded | ReadError::Timeout) => ReadIndexResponse::NotLeader { leader: None },
         };
-        Ok(forwarded::encode_read_at(at))
+        Ok(forwarded::encode_read_index_response(at))
     }
 }
 
 /// The task that runs the confirmation rounds.
-pub(crate) struct Rounds {
-    pub compass: Compass,
-    pub asks: mpsc::Receiver<Ask>,
+pub(crate) struct ReadBatcher {
+    pub locator: LeaderLocator,
+    pub queue: mpsc::Receiver<PendingRead>,
     pub stop: watch::Receiver<bool>,
     pub tuning: Arc<Tuning>,
-    pub fatal: Fatal,
+    pub fatal: FatalSignal,
     pub counters: Arc<Counters>,
 }
 
-impl Rounds {
+impl ReadBatcher {
     pub(crate) async fn run(mut self) {
         let mut stop = self.stop.clone();
         // Reads still queued at shutdown are dropped, and their callers get a stopped error.
         tokio::select! {
             biased;
             _ = stop.wait_for(|s| *s) => {}
-            () = self.go_round() => {}
+            () = self.run_rounds() => {}
         }
     }
 
-    async fn go_round(&mut self) {
+    async fn run_rounds(&mut self) {
         let mut waiting = Vec::new();
-        while self.asks.recv_many(&mut waiting, ROUND_MAX).await > 0 {
-            waiting.retain(|ask| !ask.reply.is_closed());
-            let leader = self.compass.leader();
-            let leads = leader == Some(self.compass.id);
+        while self.queue.recv_many(&mut waiting, ROUND_MAX).await > 0 {
+            waiting.retain(|read| !read.reply.is_closed());
+            let leader = self.locator.leader();
+            let leads = leader == Some(self.locator.id);
             // Immediately reject requests from servers that wrongly believe that this one is the leader.
-            for ask in waiting.extract_if(.., |ask| ask.here && !leads) {
-                let _ = ask.reply.send(Err(ReadError::NoLeader { leader }));
+            for read in waiting.extract_if(.., |read| read.local_only && !leads) {
+                let _ = read.reply.send(Err(ReadError::NoLeader { leader }));
             }
             if waiting.is_empty() {
                 continue;
             }
             let index = match leader {
                 Some(_) if leads => self.confirm().await,
-                Some(other) => self.ask(other).await,
+                Some(other) => self.request_from_leader(other).await,
                 None => Err(ReadError::NoLeader { leader: None }),
             };
             Counters::add(&self.counters.read_rounds, 1);
             Counters::add(&self.counters.reads, waiting.len());
-            for ask in waiting.drain(..) {
-                let _ = ask.reply.send(index.clone()); // the caller may have gone away
+            for read in waiting.drain(..) {
+                let _ = read.reply.send(index.clone()); // the caller may have gone away
             }
         }
     }
 
     /// Confirms with a quorum that this server leads.
     async fn confirm(&self) -> Result<u64, ReadError> {
-        if planted("stale-read") {
+        if is_injected("stale-read") {
             return Ok(0);
         }
-        match self.tuning.patiently(self.compass.raft.get_read_log_id()).await {
+        match self.tuning.with_timeout(self.locator.raft.get_read_log_id()).await {
             None => Err(ReadError::Timeout),
             Some(Ok((read, _))) => Ok(read.map_or(0, |id| id.index)),
             Some(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(f)))) => Err(ReadError::NoLeader { leader: f.leader_id }),
@@ -157,13 +157,13 @@ impl Rounds {
         }
     }
 
-    async fn ask(&self, leader: u64) -> Result<u64, ReadError> {
-        let Some(peer) = self.compass.peer(leader) else { return Err(ReadError::NoLeader { leader: None }) };
+    async fn request_from_leader(&self, leader: u64) -> Result<u64, ReadError> {
+        let Some(peer) = self.locator.peer(leader) else { return Err(ReadError::NoLeader { leader: None }) };
         let body = forwarded::encode_read_index(leader);
-        let answer = self.compass.ask(peer, PeerRpc::ReadIndex, body, self.tuning.patience, grace(&self.tuning)).await;
-        match answer.map(|body| forwarded::decode_read_at(&body)) {
-            Ok(Some(ReadAt::Index(index))) => Ok(index),
-            Ok(Some(ReadAt::NotLeader { leader })) => Err(ReadError::NoLeader { leader }),
+        let answer = self.locator.call(peer, PeerRpc::ReadIndex, body, self.tuning.request_timeout, grace(&self.tuning)).await;
+        match answer.map(|body| forwarded::decode_read_index_response(&body)) {
+            Ok(Some(ReadIndexResponse::Index(index))) => Ok(index),
+            Ok(Some(ReadIndexResponse::NotLeader { leader })) => Err(ReadError::NoLeader { leader }),
             Err(PeerError::Timeout) => Err(ReadError::Timeout),
             Ok(None) | Err(_) => Err(ReadError::NoLeader { leader: None }),
         }

@@ -27,18 +27,18 @@ fn file(index: u64, length: usize) -> (SnapshotKey, Bytes) {
     (key, bytes.into())
 }
 
-fn part(key: &SnapshotKey, bytes: &Bytes, offset: u64) -> SnapshotPart {
-    let end = (offset as usize + PART).min(bytes.len());
-    SnapshotPart { key: key.clone(), offset, bytes: bytes.slice(offset as usize..end) }
+fn part(key: &SnapshotKey, bytes: &Bytes, offset: u64) -> SnapshotChunk {
+    let end = (offset as usize + CHUNK_SIZE).min(bytes.len());
+    SnapshotChunk { key: key.clone(), offset, bytes: bytes.slice(offset as usize..end) }
 }
 
-fn receiver(disk: &MemDisk) -> Receiver {
-    Receiver::new(Arc::new(disk.clone()), Fatal::new(), IoMode::Inline)
+fn receiver(disk: &MemDisk) -> SnapshotReceiver {
+    SnapshotReceiver::new(Arc::new(disk.clone()), FatalSignal::new(), IoMode::Inline)
 }
 
 const VOTE: Vote = Vote { leader_id: openraft::LeaderId { term: 3, node_id: 1 }, committed: true };
 
-fn wants(r: &Receiver, part: &SnapshotPart) -> u64 {
+fn accept_expecting_more(r: &SnapshotReceiver, part: &SnapshotChunk) -> u64 {
     match r.accept(VOTE, part).unwrap() {
         Outcome::Wants(at) => at,
         other => panic!("{other:?}"),
@@ -46,20 +46,20 @@ fn wants(r: &Receiver, part: &SnapshotPart) -> u64 {
 }
 
 #[test]
-fn parts_in_any_order_twice_and_with_gaps_give_the_file() {
-    let (key, bytes) = file(5, 5 * PART / 2);
+fn reordered_duplicated_and_missing_chunks_still_give_the_file() {
+    let (key, bytes) = file(5, 5 * CHUNK_SIZE / 2);
     let mut random = 7u64;
     for _ in 0..50 {
         let disk = MemDisk::new();
         let r = receiver(&disk);
-        let mut at = wants(&r, &part(&key, &bytes, 0));
+        let mut at = accept_expecting_more(&r, &part(&key, &bytes, 0));
         let held = loop {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             // Send the requested offset, or a random one: a repeated chunk or a premature one.
             let offset = if random >> 63 == 0 { at } else { (random >> 33) % (key.total + 1) };
             match r.accept(VOTE, &part(&key, &bytes, offset)).unwrap() {
                 Outcome::Wants(next) => {
-                    assert!(next == at || (offset == at && next == (at + PART as u64).min(key.total)), "{offset}: {at} to {next}");
+                    assert!(next == at || (offset == at && next == (at + CHUNK_SIZE as u64).min(key.total)), "{offset}: {at} to {next}");
                     at = next;
                 }
                 Outcome::Whole(held) => break held,
@@ -67,8 +67,8 @@ fn parts_in_any_order_twice_and_with_gaps_give_the_file() {
             }
         };
         assert_eq!(held.meta(), meta(5));
-        assert_eq!(held.load().unwrap().content, bytes.slice(held.start() as usize..));
-        assert_eq!(wants(&r, &part(&key, &bytes, 0)), key.total, "it is being installed");
+        assert_eq!(held.load().unwrap().content, bytes.slice(held.header_len() as usize..));
+        assert_eq!(accept_expecting_more(&r, &part(&key, &bytes, 0)), key.total, "it is being installed");
         r.reset(State::Done(key.clone())).unwrap();
         assert!(matches!(r.accept(VOTE, &part(&key, &bytes, 0)), Ok(Outcome::Done)), "a late part of it");
         assert!(disk.list().unwrap().is_empty());
@@ -76,44 +76,44 @@ fn parts_in_any_order_twice_and_with_gaps_give_the_file() {
 }
 
 #[test]
-fn a_transfer_goes_on_where_it_was_interrupted_and_begins_anew_after_a_restart() {
+fn transfer_resumes_after_an_interruption_and_starts_over_after_a_restart() {
     let disk = MemDisk::new();
-    let (key, bytes) = file(5, 3 * PART);
+    let (key, bytes) = file(5, 3 * CHUNK_SIZE);
     let r = receiver(&disk);
-    let at = wants(&r, &part(&key, &bytes, 0));
-    assert_eq!(wants(&r, &part(&key, &bytes, at)), 2 * PART as u64);
+    let at = accept_expecting_more(&r, &part(&key, &bytes, 0));
+    assert_eq!(accept_expecting_more(&r, &part(&key, &bytes, at)), 2 * CHUNK_SIZE as u64);
     // The sender starts over under a later vote.
-    let head = SnapshotPart { key: key.clone(), offset: 0, bytes: bytes.slice(..100) };
+    let head = SnapshotChunk { key: key.clone(), offset: 0, bytes: bytes.slice(..100) };
     let later = Vote::new_committed(4, 1);
-    assert!(matches!(r.accept(later, &head), Ok(Outcome::Wants(at)) if at == 2 * PART as u64));
+    assert!(matches!(r.accept(later, &head), Ok(Outcome::Wants(at)) if at == 2 * CHUNK_SIZE as u64));
 
     disk.crash(Crash::KeepAll);
     assert!(disk.exists(RECEIVING).unwrap());
     SnapshotStore::open(Arc::new(disk.clone())).unwrap();
     assert!(!disk.exists(RECEIVING).unwrap(), "removed at the start");
     let r = receiver(&disk);
-    assert_eq!(wants(&r, &part(&key, &bytes, 2 * PART as u64)), 0, "nothing is known of it");
+    assert_eq!(accept_expecting_more(&r, &part(&key, &bytes, 2 * CHUNK_SIZE as u64)), 0, "nothing is known of it");
 }
 
 #[test]
 fn a_newer_snapshot_replaces_an_older_one_and_not_the_other_way() {
     let disk = MemDisk::new();
     let r = receiver(&disk);
-    let ((old, old_bytes), (new, new_bytes)) = (file(5, 2 * PART), file(9, 3 * PART));
-    assert_eq!(wants(&r, &part(&old, &old_bytes, 0)), PART as u64);
-    assert_eq!(wants(&r, &part(&new, &new_bytes, PART as u64)), 0, "a part from its middle begins nothing");
-    assert_eq!(wants(&r, &part(&new, &new_bytes, 0)), PART as u64);
-    for offset in [0, PART as u64] {
+    let ((old, old_bytes), (new, new_bytes)) = (file(5, 2 * CHUNK_SIZE), file(9, 3 * CHUNK_SIZE));
+    assert_eq!(accept_expecting_more(&r, &part(&old, &old_bytes, 0)), CHUNK_SIZE as u64);
+    assert_eq!(accept_expecting_more(&r, &part(&new, &new_bytes, CHUNK_SIZE as u64)), 0, "a part from its middle begins nothing");
+    assert_eq!(accept_expecting_more(&r, &part(&new, &new_bytes, 0)), CHUNK_SIZE as u64);
+    for offset in [0, CHUNK_SIZE as u64] {
         assert!(matches!(r.accept(VOTE, &part(&old, &old_bytes, offset)), Err(Failure::Refused(_))), "a late part of the old one");
     }
     // A newer leader's snapshot wins even if it has a lower index.
-    assert!(matches!(r.accept(Vote::new_committed(4, 2), &part(&old, &old_bytes, 0)), Ok(Outcome::Wants(at)) if at == PART as u64));
+    assert!(matches!(r.accept(Vote::new_committed(4, 2), &part(&old, &old_bytes, 0)), Ok(Outcome::Wants(at)) if at == CHUNK_SIZE as u64));
     assert!(matches!(r.accept(VOTE, &part(&new, &new_bytes, 0)), Err(Failure::Refused(_))));
     assert_eq!(disk.list().unwrap(), [RECEIVING]);
 }
 
 #[test]
-fn what_is_damaged_too_long_or_something_else_is_refused_and_leaves_nothing() {
+fn corrupt_oversized_or_mismatched_snapshot_is_refused_and_removed() {
     let disk = MemDisk::new();
     let r = receiver(&disk);
     let (key, bytes) = file(5, 1000);
@@ -132,8 +132,8 @@ fn what_is_damaged_too_long_or_something_else_is_refused_and_leaves_nothing() {
     }
     let short = SnapshotKey { total: 500, ..key.clone() };
     assert!(matches!(r.accept(VOTE, &part(&short, &bytes, 0)), Err(Failure::Refused(_))), "more bytes than announced");
-    let far = SnapshotPart { key, offset: u64::MAX, bytes };
-    assert_eq!(wants(&r, &far), 0);
+    let far = SnapshotChunk { key, offset: u64::MAX, bytes };
+    assert_eq!(accept_expecting_more(&r, &far), 0);
     assert!(disk.list().unwrap().is_empty());
 }
 
@@ -141,35 +141,35 @@ fn what_is_damaged_too_long_or_something_else_is_refused_and_leaves_nothing() {
 fn a_full_disk_refuses_the_snapshot_and_a_failed_flush_ends_the_server() {
     let disk = MemDisk::new();
     let r = receiver(&disk);
-    let (key, bytes) = file(5, 2 * PART);
-    disk.set_capacity(Some(PART as u64 + 10));
-    assert_eq!(wants(&r, &part(&key, &bytes, 0)), PART as u64);
-    let refused = r.accept(VOTE, &part(&key, &bytes, PART as u64));
+    let (key, bytes) = file(5, 2 * CHUNK_SIZE);
+    disk.set_capacity(Some(CHUNK_SIZE as u64 + 10));
+    assert_eq!(accept_expecting_more(&r, &part(&key, &bytes, 0)), CHUNK_SIZE as u64);
+    let refused = r.accept(VOTE, &part(&key, &bytes, CHUNK_SIZE as u64));
     assert!(matches!(&refused, Err(Failure::Refused(why)) if why.contains("no space left")), "{refused:?}");
     assert!(disk.list().unwrap().is_empty());
     disk.set_capacity(None);
-    assert_eq!(wants(&r, &part(&key, &bytes, 0)), PART as u64);
-    assert_eq!(wants(&r, &part(&key, &bytes, PART as u64)), 2 * PART as u64);
+    assert_eq!(accept_expecting_more(&r, &part(&key, &bytes, 0)), CHUNK_SIZE as u64);
+    assert_eq!(accept_expecting_more(&r, &part(&key, &bytes, CHUNK_SIZE as u64)), 2 * CHUNK_SIZE as u64);
     disk.fail_sync(1);
-    let failed = r.accept(VOTE, &part(&key, &bytes, 2 * PART as u64));
+    let failed = r.accept(VOTE, &part(&key, &bytes, 2 * CHUNK_SIZE as u64));
     assert!(matches!(&failed, Err(Failure::Disk(e)) if e.chain().contains("simulated sync failure")), "{failed:?}");
 }
 
 #[tokio::test]
-async fn an_abandoned_transfer_is_given_up() {
+async fn idle_transfer_is_abandoned() {
     let disk = MemDisk::new();
     let r = Arc::new(receiver(&disk));
-    let (key, bytes) = file(5, 2 * PART);
-    wants(&r, &part(&key, &bytes, 0));
-    for _ in 1..QUIET {
+    let (key, bytes) = file(5, 2 * CHUNK_SIZE);
+    accept_expecting_more(&r, &part(&key, &bytes, 0));
+    for _ in 1..IDLE_TIMEOUT_SECS {
         r.tick().await;
     }
-    assert_eq!(wants(&r, &part(&key, &bytes, 0)), PART as u64, "still known");
-    for _ in 1..QUIET {
+    assert_eq!(accept_expecting_more(&r, &part(&key, &bytes, 0)), CHUNK_SIZE as u64, "still known");
+    for _ in 1..IDLE_TIMEOUT_SECS {
         r.tick().await;
     }
     assert!(disk.exists(RECEIVING).unwrap());
     r.tick().await;
     assert!(disk.list().unwrap().is_empty());
-    assert_eq!(wants(&r, &part(&key, &bytes, PART as u64)), 0);
+    assert_eq!(accept_expecting_more(&r, &part(&key, &bytes, CHUNK_SIZE as u64)), 0);
 }

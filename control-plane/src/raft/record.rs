@@ -51,35 +51,35 @@ pub(crate) enum Damage {
     Content(String),
 }
 
-fn checksum(header: &[u8], place: u64, payload: &[u8]) -> u32 {
+fn checksum(header: &[u8], position: u64, payload: &[u8]) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     crc.update(header);
-    crc.update(&place.to_le_bytes());
+    crc.update(&position.to_le_bytes());
     crc.update(payload);
     crc.finalize()
 }
 
 /// Wraps a payload in an envelope. Callers keep payloads far below 4 GiB.
-pub(crate) fn seal(kind: Kind, version: u16, place: u64, payload: &[u8]) -> Vec<u8> {
+pub(crate) fn seal(kind: Kind, version: u16, position: u64, payload: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER + payload.len());
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&[FORMAT, kind as u8]);
     out.extend_from_slice(&version.to_le_bytes());
     out.extend_from_slice(&(payload.len() as u32).to_le_bytes());
-    let crc = checksum(&out[4..12], place, payload);
+    let crc = checksum(&out[4..12], position, payload);
     out.extend_from_slice(&crc.to_le_bytes());
     out.extend_from_slice(payload);
     out
 }
 
 /// Whether `bytes` start with the envelope's magic.
-pub(crate) fn begins(bytes: &[u8]) -> bool {
+pub(crate) fn has_magic(bytes: &[u8]) -> bool {
     bytes.starts_with(MAGIC)
 }
 
 /// Returns the declared length of the envelope at the start of `bytes`, including its header.
 pub(crate) fn length(bytes: &[u8]) -> Option<usize> {
-    let header = bytes.first_chunk::<HEADER>().filter(|h| begins(*h))?;
+    let header = bytes.first_chunk::<HEADER>().filter(|h| has_magic(*h))?;
     (u32::from_le_bytes([header[8], header[9], header[10], header[11]]) as usize).checked_add(HEADER)
 }
 
@@ -87,7 +87,7 @@ pub(crate) fn length(bytes: &[u8]) -> Option<usize> {
 ///
 /// # Errors
 /// Returns the [`Damage`]. Never panics, whatever the bytes.
-pub(crate) fn open(kind: Kind, place: u64, bytes: &[u8]) -> Result<(u16, &[u8]), Damage> {
+pub(crate) fn open(kind: Kind, position: u64, bytes: &[u8]) -> Result<(u16, &[u8]), Damage> {
     let Some((header, payload)) = bytes.split_at_checked(HEADER) else { return Err(Damage::Short(bytes.len())) };
     if &header[..4] != MAGIC {
         return Err(Damage::Magic);
@@ -97,7 +97,7 @@ pub(crate) fn open(kind: Kind, place: u64, bytes: &[u8]) -> Result<(u16, &[u8]),
         return Err(Damage::Length { said, has: payload.len() });
     }
     let crc = u32::from_le_bytes([header[12], header[13], header[14], header[15]]);
-    if crc != checksum(&header[4..12], place, payload) {
+    if crc != checksum(&header[4..12], position, payload) {
         return Err(Damage::Checksum);
     }
     // Check these after the checksum, so that an intact record of another format or kind is not reported as corrupt.
@@ -118,11 +118,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_sealed_opens(place: u64, version: u16, payload in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let sealed = seal(Kind::Entry, version, place, &payload);
-            prop_assert_eq!(open(Kind::Entry, place, &sealed), Ok((version, payload.as_slice())));
-            prop_assert!(open(Kind::Vote, place, &sealed).is_err());
-            prop_assert_eq!(open(Kind::Entry, place.wrapping_add(1), &sealed), Err(Damage::Checksum));
+        fn sealed_record_round_trips(position: u64, version: u16, payload in proptest::collection::vec(any::<u8>(), 0..200)) {
+            let sealed = seal(Kind::Entry, version, position, &payload);
+            prop_assert_eq!(open(Kind::Entry, position, &sealed), Ok((version, payload.as_slice())));
+            prop_assert!(open(Kind::Vote, position, &sealed).is_err());
+            prop_assert_eq!(open(Kind::Entry, position.wrapping_add(1), &sealed), Err(Damage::Checksum));
         }
 
         #[test]

@@ -57,7 +57,7 @@ impl Counters {
         counter.fetch_add(n as u64, Ordering::Relaxed);
     }
 
-    pub(crate) fn now(&self) -> Traffic {
+    pub(crate) fn snapshot(&self) -> Traffic {
         let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let Self { forwarded, forwards, taken, read_rounds, reads, retries } = self;
         Traffic {
@@ -73,51 +73,51 @@ impl Counters {
 
 /// Tracks a follower's staleness: the time since which its state may lack entries that the leader has committed.
 #[derive(Default)]
-pub(crate) struct Heard(Mutex<Words>);
+pub(crate) struct Staleness(Mutex<CommitMarks>);
 
 #[derive(Default)]
-struct Words {
+struct CommitMarks {
     /// Arrival time of the last commit index from the leader that the state has reached.
     caught_up: Option<Instant>,
     /// Arrival time and value of the next commit index.
     next: Option<(Instant, u64)>,
 }
 
-impl Heard {
+impl Staleness {
     /// Records that the leader reported commit index `committed` at time `at`. `applied` is the state's current index.
-    pub(crate) fn said(&self, at: Instant, committed: u64, applied: u64) {
-        let mut words = self.words(applied);
-        words.next = words.next.or(Some((at, committed)));
+    pub(crate) fn record_commit(&self, at: Instant, committed: u64, applied: u64) {
+        let mut marks = self.advance(applied);
+        marks.next = marks.next.or(Some((at, committed)));
     }
 
     pub(crate) fn age_ms(&self, applied: u64) -> Option<u64> {
-        let at = self.words(applied).caught_up;
+        let at = self.advance(applied).caught_up;
         at.map(|at| u64::try_from((Instant::now() - at).as_millis()).unwrap_or(u64::MAX))
     }
 
-    fn words(&self, applied: u64) -> MutexGuard<'_, Words> {
-        let mut words = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((at, _)) = words.next.filter(|(_, committed)| *committed <= applied) {
-            *words = Words { caught_up: Some(at), next: None };
+    fn advance(&self, applied: u64) -> MutexGuard<'_, CommitMarks> {
+        let mut marks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((at, _)) = marks.next.filter(|(_, committed)| *committed <= applied) {
+            *marks = CommitMarks { caught_up: Some(at), next: None };
         }
-        words
+        marks
     }
 }
 
 /// Finds the current leader, as far as this server knows, and sends requests to it.
 #[derive(Clone)]
-pub(crate) struct Compass {
+pub(crate) struct LeaderLocator {
     pub id: u64,
     pub raft: Raft,
     pub transport: Arc<dyn PeerTransport>,
 }
 
-impl Compass {
+impl LeaderLocator {
     pub(crate) fn leader(&self) -> Option<u64> {
         self.raft.server_metrics().borrow().current_leader
     }
 
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.leader() == Some(self.id)
     }
 
@@ -130,7 +130,7 @@ impl Compass {
     }
 
     /// Resolves once the leader differs from `before`, including when there is none.
-    pub(crate) async fn moved(&self, before: Option<u64>) {
+    pub(crate) async fn leader_changed(&self, before: Option<u64>) {
         let mut metrics = self.raft.server_metrics();
         if metrics.wait_for(|m| m.current_leader != before).await.is_err() {
             std::future::pending::<()>().await; // openraft has stopped; the stop signal ends the waiters
@@ -138,11 +138,11 @@ impl Compass {
     }
 
     /// Calls `peer`, giving up `grace` after a leader change, because a partitioned former leader never responds.
-    pub(crate) async fn ask(&self, peer: Peer, kind: PeerRpc, body: Bytes, ttl: Duration, grace: Duration) -> Result<Bytes, PeerError> {
+    pub(crate) async fn call(&self, peer: Peer, kind: PeerRpc, body: Bytes, ttl: Duration, grace: Duration) -> Result<Bytes, PeerError> {
         let seen = self.leader();
         let call = self.transport.call(peer, kind, body, ttl);
         let moved = async {
-            self.moved(seen).await;
+            self.leader_changed(seen).await;
             Runtime::sleep(grace).await;
         };
         tokio::select! {
@@ -163,17 +163,17 @@ impl Jitter {
     }
 
     /// Returns a random duration between 0.25 ms and `max`, using SplitMix64.
-    fn below(&self, most: Duration) -> Duration {
+    fn below(&self, max: Duration) -> Duration {
         let mut z = self.0.fetch_add(0x9E37_79B9_7F4A_7C15, Ordering::Relaxed);
         z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        let micros = u64::try_from(most.as_micros()).unwrap_or(u64::MAX).max(251);
+        let micros = u64::try_from(max.as_micros()).unwrap_or(u64::MAX).max(251);
         Duration::from_micros(250 + (z ^ (z >> 31)) % (micros - 250))
     }
 }
 
 /// The deadline and backoff state of one request.
-pub(crate) struct Patience {
+pub(crate) struct RetryBudget {
     pub deadline: Instant,
     /// The time at which to stop waiting for a leader. Set at the first retry.
     leader_by: Option<Instant>,
@@ -181,18 +181,18 @@ pub(crate) struct Patience {
     pause: Duration,
 }
 
-impl Patience {
+impl RetryBudget {
     pub(crate) fn new(tuning: &Tuning, total: Duration) -> Self {
-        Self { deadline: Instant::now() + total, leader_by: None, leader_wait: LEADER_WAIT.min(tuning.patience), pause: PAUSE_MIN }
+        Self { deadline: Instant::now() + total, leader_by: None, leader_wait: LEADER_WAIT.min(tuning.request_timeout), pause: PAUSE_MIN }
     }
 
-    pub(crate) fn left(&self) -> Duration {
+    pub(crate) fn remaining(&self) -> Duration {
         let now = Instant::now();
         if now >= self.deadline { Duration::ZERO } else { self.deadline - now }
     }
 
     /// Waits before the next attempt, returning early if `leader` changes. Returns false when it is time to give up.
-    pub(crate) async fn pause(&mut self, compass: &Compass, jitter: &Jitter, asked: Option<u64>) -> bool {
+    pub(crate) async fn backoff(&mut self, locator: &LeaderLocator, jitter: &Jitter, leader: Option<u64>) -> bool {
         let now = Instant::now();
         let until = (*self.leader_by.get_or_insert(now + self.leader_wait)).min(self.deadline);
         if now >= until {
@@ -202,7 +202,7 @@ impl Patience {
         self.pause = (self.pause * 2).min(PAUSE_MAX);
         tokio::select! {
             biased;
-            () = compass.moved(asked) => self.pause = PAUSE_MIN,
+            () = locator.leader_changed(leader) => self.pause = PAUSE_MIN,
             () = Runtime::sleep(pause) => {}
         }
         true
@@ -214,20 +214,20 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_state_is_as_old_as_what_it_lacks() {
-        let (heard, second) = (Heard::default(), Duration::from_secs(1));
-        assert_eq!(heard.age_ms(0), None);
+    async fn staleness_counts_from_the_oldest_unapplied_commit() {
+        let (staleness, second) = (Staleness::default(), Duration::from_secs(1));
+        assert_eq!(staleness.age_ms(0), None);
         // The server has just started, and the leader is far ahead.
-        heard.said(Instant::now(), 10, 3);
-        assert_eq!(heard.age_ms(9), None);
+        staleness.record_commit(Instant::now(), 10, 3);
+        assert_eq!(staleness.age_ms(9), None);
         tokio::time::advance(7 * second).await;
-        heard.said(Instant::now(), 20, 9);
-        assert_eq!(heard.age_ms(10), Some(7000), "what was committed meanwhile is not here");
-        heard.said(Instant::now(), 20, 12);
-        assert_eq!(heard.age_ms(19), Some(7000));
-        assert_eq!(heard.age_ms(20), Some(0));
+        staleness.record_commit(Instant::now(), 20, 9);
+        assert_eq!(staleness.age_ms(10), Some(7000), "what was committed meanwhile is not here");
+        staleness.record_commit(Instant::now(), 20, 12);
+        assert_eq!(staleness.age_ms(19), Some(7000));
+        assert_eq!(staleness.age_ms(20), Some(0));
         // The leader goes silent.
         tokio::time::advance(second).await;
-        assert_eq!(heard.age_ms(20), Some(1000));
+        assert_eq!(staleness.age_ms(20), Some(1000));
     }
 }

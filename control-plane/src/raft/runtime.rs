@@ -33,12 +33,12 @@ pub trait Hooks: Debug + Send + Sync + 'static {
         Duration::ZERO
     }
     /// Reports an operation that the store has completed or is about to perform.
-    fn stored(&self, _what: Stored) {}
+    fn on_store_event(&self, _event: StoreEvent) {}
 }
 
 /// A log entry without its commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mark {
+pub struct EntrySummary {
     /// The entry's log index.
     pub index: u64,
     /// Term and id of the leader that created the entry.
@@ -47,13 +47,13 @@ pub struct Mark {
     pub voters: Option<Vec<BTreeSet<u64>>>,
 }
 
-impl From<LogId> for Mark {
+impl From<LogId> for EntrySummary {
     fn from(id: LogId) -> Self {
         Self { index: id.index, leader: (id.leader_id.term, id.leader_id.node_id), voters: None }
     }
 }
 
-impl From<&Entry> for Mark {
+impl From<&Entry> for EntrySummary {
     fn from(entry: &Entry) -> Self {
         let voters = match &entry.payload {
             EntryPayload::Membership(m) => Some(m.get_joint_config().clone()),
@@ -65,34 +65,34 @@ impl From<&Entry> for Mark {
 
 /// A store operation, reported to [`Hooks::on_store_event`] once it is durable or just before it starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stored {
+pub enum StoreEvent {
     /// The log was opened with these contents.
     Opened {
         /// Term, server and whether a quorum granted it.
         vote: Option<(u64, u64, bool)>,
         /// Last entry purged.
-        purged: Option<Mark>,
+        purged: Option<EntrySummary>,
         /// The entries after the purged one.
-        entries: Vec<Mark>,
+        entries: Vec<EntrySummary>,
         /// The last entry known to be committed.
-        committed: Option<Mark>,
+        committed: Option<EntrySummary>,
         /// Last entry of the newest snapshot.
-        snapshot: Option<Mark>,
+        snapshot: Option<EntrySummary>,
     },
     /// A vote was saved: term, server and whether a quorum granted it.
     Vote(u64, u64, bool),
     /// Entries were appended.
-    Appended(Vec<Mark>),
+    Appended(Vec<EntrySummary>),
     /// All entries from this index on are about to be removed.
     Truncating(u64),
     /// All entries up to this one are about to be purged.
-    Purging(Mark),
+    Purging(EntrySummary),
     /// openraft knows that everything up to here is committed, and is about to apply it.
-    Committed(Mark),
+    Committed(EntrySummary),
     /// A snapshot was saved or installed.
     Snapshot {
         /// The snapshot's last entry, with its membership.
-        last: Mark,
+        last: EntrySummary,
         /// Whether the leader sent it.
         installed: bool,
     },
@@ -117,14 +117,14 @@ pub async fn scope<F: Future>(hooks: Arc<dyn Hooks>, future: F) -> F::Output {
 }
 
 /// Whether hooks are installed. If not, data that only they need can be skipped.
-pub(crate) fn watched() -> bool {
+pub(crate) fn has_hooks() -> bool {
     HOOKS.try_with(|_| ()).is_ok()
 }
 
 /// Reports an event to the scope's hooks. Outside a scope, the closure is not called.
-pub(crate) fn stored(what: impl FnOnce() -> Stored) {
+pub(crate) fn emit_store_event(event: impl FnOnce() -> StoreEvent) {
     if let Ok(hooks) = HOOKS.try_with(Arc::clone) {
-        hooks.stored(what());
+        hooks.on_store_event(event());
     }
 }
 

@@ -16,14 +16,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use optimus_common::disk::{Disk, DiskFile};
-use optimus_common::planted::planted;
+use optimus_common::injected_bugs::is_injected;
 use optimus_host::failpoint;
 use tokio::sync::watch;
 
 use super::error::StoreError;
 use super::log_store::SnapshotGate;
 use super::record::{self, Damage, Kind};
-use super::runtime::{Stored, stored};
+use super::runtime::{StoreEvent, emit_store_event};
 use super::state_machine;
 use super::stored::{SnapshotHeadV1, decode, encode};
 use super::types::SnapshotMeta;
@@ -37,7 +37,7 @@ const HEAD_MAX: u64 = 1 << 20;
 /// Size of the first read, which covers almost every header.
 const HEAD_USUAL: u64 = 4 << 10;
 /// Bytes read or written at a time.
-const PIECE: usize = 1 << 20;
+const IO_CHUNK: usize = 1 << 20;
 /// Bytes written between flushes. Flushing a gigabyte at once would stall every log flush on the same disk.
 const FLUSH_EVERY: u64 = 8 << 20;
 const SUFFIX: &str = ".snap";
@@ -45,18 +45,18 @@ const TEMPORARY: &str = ".tmp";
 
 /// A verified snapshot in memory.
 #[derive(Clone, Debug)]
-pub(crate) struct Loaded {
+pub(crate) struct LoadedSnapshot {
     pub meta: SnapshotMeta,
     pub content: Bytes,
 }
 
 /// A handle to a snapshot. It is empty only until it is filled.
 #[derive(Clone, Debug, Default)]
-pub struct SnapshotFile(pub(crate) Option<Arc<Held>>);
+pub struct SnapshotFile(pub(crate) Option<Arc<OpenSnapshot>>);
 
 /// An open snapshot file with a verified header. It stays readable if the file is pruned meanwhile.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct OpenSnapshot {
     name: String,
     file: Box<dyn DiskFile>,
     head: SnapshotHeadV1,
@@ -66,15 +66,15 @@ pub(crate) struct Held {
     checked: AtomicBool,
 }
 
-impl Held {
+impl OpenSnapshot {
     /// Opens an existing file and verifies its header and length, but not its content.
     pub(crate) fn open(disk: &dyn Disk, name: &str) -> Result<Self, StoreError> {
         let io = |e| StoreError::io("read", name, e);
-        let damaged = |d| StoreError::damaged(name, "(snapshot)", place(name), d);
+        let damaged = |d| StoreError::damaged(name, "(snapshot)", index_of(name), d);
         let file = disk.open(name).map_err(io)?;
         let length = file.len().map_err(io)?;
-        let beginning = |most: u64| {
-            let mut bytes = vec![0; length.min(most) as usize];
+        let beginning = |limit: u64| {
+            let mut bytes = vec![0; length.min(limit) as usize];
             file.read_at(0, &mut bytes).map(|()| bytes).map_err(io)
         };
         let (head, start) = match split_head(&beginning(HEAD_USUAL)?) {
@@ -102,18 +102,18 @@ impl Held {
     }
 
     /// Length of the header in bytes.
-    pub(crate) fn start(&self) -> u64 {
+    pub(crate) fn header_len(&self) -> u64 {
         self.start
     }
 
     /// Length of the file, in bytes.
-    pub(crate) fn total(&self) -> u64 {
+    pub(crate) fn file_len(&self) -> u64 {
         self.start + self.head.length
     }
 
     /// Reads up to `length` bytes of the file at `offset`.
     pub(crate) fn read(&self, offset: u64, length: usize) -> Result<Bytes, StoreError> {
-        let mut bytes = vec![0; length.min(self.total().saturating_sub(offset) as usize)];
+        let mut bytes = vec![0; length.min(self.file_len().saturating_sub(offset) as usize)];
         self.file.read_at(offset, &mut bytes).map_err(|e| StoreError::io("read", &self.name, e))?;
         Ok(bytes.into())
     }
@@ -121,29 +121,29 @@ impl Held {
     /// Verifies the content against its hash, once per handle.
     pub(crate) fn verify(&self) -> Result<(), StoreError> {
         if !self.checked.load(Ordering::Relaxed) {
-            self.walk(|_| ())?;
+            self.read_verified(|_| ())?;
         }
         Ok(())
     }
 
     /// Reads and verifies the whole content.
-    pub(crate) fn load(&self) -> Result<Loaded, StoreError> {
+    pub(crate) fn load(&self) -> Result<LoadedSnapshot, StoreError> {
         let mut content = Vec::with_capacity(self.head.length as usize);
-        self.walk(|piece| content.extend_from_slice(piece))?;
-        Ok(Loaded { meta: self.meta(), content: content.into() })
+        self.read_verified(|piece| content.extend_from_slice(piece))?;
+        Ok(LoadedSnapshot { meta: self.meta(), content: content.into() })
     }
 
-    fn walk(&self, mut see: impl FnMut(&[u8])) -> Result<(), StoreError> {
+    fn read_verified(&self, mut visit: impl FnMut(&[u8])) -> Result<(), StoreError> {
         let mut hash = blake3::Hasher::new();
         let mut at = self.start;
-        while at < self.total() {
-            let piece = self.read(at, PIECE)?;
+        while at < self.file_len() {
+            let piece = self.read(at, IO_CHUNK)?;
             hash.update(&piece);
-            see(&piece);
+            visit(&piece);
             at += piece.len() as u64;
         }
         if hash.finalize().as_bytes() != &self.head.hash {
-            return Err(StoreError::damaged(&self.name, "(snapshot)", place(&self.name), Damage::Checksum));
+            return Err(StoreError::damaged(&self.name, "(snapshot)", index_of(&self.name), Damage::Checksum));
         }
         self.checked.store(true, Ordering::Relaxed);
         Ok(())
@@ -156,7 +156,7 @@ pub(crate) struct SnapshotStore {
     /// Index of the newest durable snapshot.
     durable: watch::Sender<Option<u64>>,
     /// The newest snapshot, opened once and shared by all senders.
-    newest: Mutex<Option<Arc<Held>>>,
+    newest: Mutex<Option<Arc<OpenSnapshot>>>,
     /// Serializes renames, because one snapshot may be built while another is received.
     naming: Mutex<()>,
 }
@@ -167,7 +167,7 @@ fn parse(name: &str) -> Option<(u64, u64)> {
     Some((index.parse().ok()?, number.parse().ok()?))
 }
 
-fn place(name: &str) -> u64 {
+fn index_of(name: &str) -> u64 {
     parse(name).map_or(0, |p| p.0)
 }
 
@@ -181,7 +181,7 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// Fails if the newest snapshot is damaged. An older one does not help, because the log after it has been purged.
-    pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<(Self, Option<Loaded>), StoreError> {
+    pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<(Self, Option<LoadedSnapshot>), StoreError> {
         let store = Self { disk, durable: watch::Sender::new(None), newest: Mutex::new(None), naming: Mutex::new(()) };
         let names = store.disk.list().map_err(|e| StoreError::io("list", "snapshots", e))?;
         let unfinished = |n: &str| (n.starts_with("snapshot-") && n.ends_with(TEMPORARY)) || n == RECEIVING;
@@ -212,12 +212,12 @@ impl SnapshotStore {
     }
 
     /// Returns a handle to the newest snapshot. It reads at most the header, so it may be called on the apply path.
-    pub(crate) fn newest(&self) -> Result<Option<Arc<Held>>, StoreError> {
+    pub(crate) fn newest(&self) -> Result<Option<Arc<OpenSnapshot>>, StoreError> {
         let Some(name) = self.names()?.pop() else { return Ok(None) };
         let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         match &*newest {
             Some(held) if held.name == name => Ok(Some(held.clone())),
-            _ => Ok(Some(newest.insert(Arc::new(Held::open(&*self.disk, &name)?)).clone())),
+            _ => Ok(Some(newest.insert(Arc::new(OpenSnapshot::open(&*self.disk, &name)?)).clone())),
         }
     }
 
@@ -230,7 +230,7 @@ impl SnapshotStore {
         let head = seal_head(meta, content);
         file.write_at(0, &head).map_err(|e| fail("write", e))?;
         let (mut at, mut unflushed) = (head.len() as u64, 0);
-        for piece in content.chunks(PIECE) {
+        for piece in content.chunks(IO_CHUNK) {
             file.write_at(at, piece).map_err(|e| fail("write", e))?;
             at += piece.len() as u64;
             unflushed += piece.len() as u64;
@@ -239,8 +239,8 @@ impl SnapshotStore {
                 unflushed = 0;
             }
         }
-        failpoint::fails("snapshot.before_sync").map_err(|e| fail("flush", e))?;
-        if !planted("rename-before-fsync") {
+        failpoint::try_hit("snapshot.before_sync").map_err(|e| fail("flush", e))?;
+        if !is_injected("rename-before-fsync") {
             file.sync_data().map_err(|e| fail("flush", e))?;
         }
         self.publish(&temporary, meta)
@@ -263,8 +263,8 @@ impl SnapshotStore {
         self.disk.sync_dir().map_err(|e| StoreError::io("flush the directory of", &name, e))?;
         failpoint::hit("snapshot.durable");
         self.durable.send_modify(|held| *held = (*held).max(meta.last_log_id.map(|id| id.index)));
-        if let Some(last) = state_machine::mark(meta) {
-            stored(|| Stored::Snapshot { last, installed: from == RECEIVING });
+        if let Some(last) = state_machine::snapshot_summary(meta) {
+            emit_store_event(|| StoreEvent::Snapshot { last, installed: from == RECEIVING });
         }
         self.prune()
     }
@@ -315,7 +315,7 @@ mod tests {
         SnapshotMeta { last_log_id: Some(last), last_membership: Default::default(), snapshot_id: format!("s{index}") }
     }
 
-    fn open(disk: &MemDisk) -> (SnapshotStore, Option<Loaded>) {
+    fn open(disk: &MemDisk) -> (SnapshotStore, Option<LoadedSnapshot>) {
         SnapshotStore::open(Arc::new(disk.clone())).unwrap()
     }
 

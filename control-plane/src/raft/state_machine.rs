@@ -8,17 +8,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, StorageIOError};
-use optimus_common::planted::planted;
+use optimus_common::injected_bugs::is_injected;
 use optimus_host::failpoint;
 use tokio::sync::watch;
 
 use super::IoMode;
 use super::error::StoreError;
-use super::fatal::Fatal;
+use super::fatal::FatalSignal;
 use super::machine::{Capture, Machine};
-use super::runtime::Mark;
-use super::snapshots::{Held, Loaded, RECEIVING, SnapshotFile, SnapshotStore};
-use super::types::{Answers, Batch, Entry, LogId, SnapshotMeta, StorageError, StoredMembership, Types};
+use super::runtime::EntrySummary;
+use super::snapshots::{LoadedSnapshot, OpenSnapshot, RECEIVING, SnapshotFile, SnapshotStore};
+use super::types::{Batch, BatchResponses, Entry, LogId, SnapshotMeta, StorageError, StoredMembership, Types};
 
 /// The replicated state and its position in the log.
 pub(crate) struct StateMachine<M: Machine> {
@@ -27,7 +27,7 @@ pub(crate) struct StateMachine<M: Machine> {
     membership: StoredMembership,
     snapshots: Arc<SnapshotStore>,
     applied: watch::Sender<u64>,
-    fatal: Fatal,
+    fatal: FatalSignal,
     io: IoMode,
     /// Counter that makes snapshot ids unique within this run. The log id makes them unique across runs.
     built: u64,
@@ -40,15 +40,15 @@ impl<M: Machine> StateMachine<M> {
     /// Returns the machine's error if it refuses the snapshot.
     pub(crate) fn new(
         machine: M,
-        newest: Option<Loaded>,
+        newest: Option<LoadedSnapshot>,
         snapshots: Arc<SnapshotStore>,
         applied: watch::Sender<u64>,
-        fatal: Fatal,
+        fatal: FatalSignal,
         io: IoMode,
     ) -> Result<Self, String> {
         let mut this = Self { machine, last: None, membership: StoredMembership::default(), snapshots, applied, fatal, io, built: 0 };
         if let Some(loaded) = newest {
-            guarded("restore a snapshot", || this.machine.restore(&loaded.content))?;
+            catch_panic("restore a snapshot", || this.machine.restore(&loaded.content))?;
             this.restored(&loaded.meta);
         }
         Ok(this)
@@ -56,7 +56,7 @@ impl<M: Machine> StateMachine<M> {
 
     fn restored(&mut self, meta: &SnapshotMeta) {
         self.last = meta.last_log_id;
-        if let Some(last) = self.last.as_mut().filter(|_| planted("skip-after-snapshot")) {
+        if let Some(last) = self.last.as_mut().filter(|_| is_injected("skip-after-snapshot")) {
             last.index += 1;
         }
         self.membership = meta.last_membership.clone();
@@ -72,7 +72,7 @@ impl<M: Machine> StateMachine<M> {
     /// Decodes all commands before applying any, so that a batch is applied entirely or not at all.
     // The size of the error is openraft's choice; every method of its traits returns it.
     #[allow(clippy::result_large_err)]
-    fn apply_batch(&mut self, id: LogId, batch: &Batch) -> Result<Answers, StorageError> {
+    fn apply_batch(&mut self, id: LogId, batch: &Batch) -> Result<BatchResponses, StorageError> {
         let mut commands = Vec::with_capacity(batch.0.len());
         for (n, bytes) in batch.0.iter().enumerate() {
             match rmp_serde::from_slice::<M::Command>(&bytes.0) {
@@ -88,15 +88,15 @@ impl<M: Machine> StateMachine<M> {
                 }
             }
         }
-        if planted("half-batch") && commands.len() > 1 {
+        if is_injected("half-batch") && commands.len() > 1 {
             commands.pop();
         }
         // openraft 0.9.25 does not notice a panic here until the next command, and the proposer would wait forever.
-        let applied = guarded("apply a command", || Ok(commands.into_iter().map(|c| self.machine.apply(id.index, c)).collect()));
-        let answers: Vec<M::Answer> = applied.map_err(|reason| {
+        let applied = catch_panic("apply a command", || Ok(commands.into_iter().map(|c| self.machine.apply(id.index, c)).collect()));
+        let answers: Vec<M::Response> = applied.map_err(|reason| {
             self.fail(ErrorSubject::Apply(id), ErrorVerb::Write, format!("log entry {} was not applied: {reason}", id.index))
         })?;
-        Ok(Answers(Some(Box::new(answers))))
+        Ok(BatchResponses(Some(Box::new(answers))))
     }
 
     fn fail(&self, subject: ErrorSubject<u64>, verb: ErrorVerb, reason: String) -> StorageError {
@@ -106,22 +106,22 @@ impl<M: Machine> StateMachine<M> {
 }
 
 /// Runs the machine's code and turns a panic into a fatal error, because the state may be half updated.
-fn guarded<T>(what: &str, work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+fn catch_panic<T>(what: &str, work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).unwrap_or_else(|panic| {
-        let said = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-        Err(format!("the state machine panicked while asked to {what}: {}", said.unwrap_or("no message")))
+        let message = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
+        Err(format!("the state machine panicked while asked to {what}: {}", message.unwrap_or("no message")))
     })
 }
 
-fn snapshot_error(fatal: &Fatal, verb: ErrorVerb, e: &StoreError) -> StorageError {
+fn snapshot_error(fatal: &FatalSignal, verb: ErrorVerb, e: &StoreError) -> StorageError {
     fatal.raise(e.chain());
     StorageIOError::new(ErrorSubject::Snapshot(None), verb, openraft::AnyError::error(e.chain())).into()
 }
 
 /// Summarizes a snapshot by its last entry and its membership.
-pub(crate) fn mark(meta: &SnapshotMeta) -> Option<Mark> {
+pub(crate) fn snapshot_summary(meta: &SnapshotMeta) -> Option<EntrySummary> {
     let voters = Some(meta.last_membership.membership().get_joint_config().clone());
-    meta.last_log_id.map(|id| Mark { voters, ..id.into() })
+    meta.last_log_id.map(|id| EntrySummary { voters, ..id.into() })
 }
 
 impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
@@ -131,7 +131,7 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
         Ok((self.last, self.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Answers>, StorageError>
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<BatchResponses>, StorageError>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -140,17 +140,17 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
         failpoint::hit("apply.before");
         for entry in entries {
             let answers = match entry.payload {
-                EntryPayload::Blank => Answers::default(),
+                EntryPayload::Blank => BatchResponses::default(),
                 EntryPayload::Normal(batch) => self.apply_batch(entry.log_id, &batch)?,
                 EntryPayload::Membership(membership) => {
                     self.membership = StoredMembership::new(Some(entry.log_id), membership);
-                    Answers::default()
+                    BatchResponses::default()
                 }
             };
             self.last = Some(entry.log_id);
             all.push(answers);
         }
-        if let Some(reason) = self.machine.outgrown() {
+        if let Some(reason) = self.machine.version_error() {
             return Err(self.fail(ErrorSubject::StateMachine, ErrorVerb::Write, reason));
         }
         self.publish();
@@ -188,7 +188,7 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
         let received = held.name() == RECEIVING;
         let loaded = self.io.run(move || held.load()).await.map_err(|e| snapshot_error(&self.fatal, ErrorVerb::Read, &e))?;
         // Restore before saving, so that a snapshot the machine refuses never becomes the one that a restart loads.
-        if let Err(reason) = guarded("restore a snapshot", || self.machine.restore(&loaded.content)) {
+        if let Err(reason) = catch_panic("restore a snapshot", || self.machine.restore(&loaded.content)) {
             let reason = format!("the state refuses snapshot {}: {reason}", meta.snapshot_id);
             return Err(self.fail(ErrorSubject::Snapshot(None), ErrorVerb::Write, reason));
         }
@@ -204,11 +204,11 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
         let snapshots = self.snapshots.clone();
         let newest = self.io.run(move || snapshots.newest()).await;
         let newest = newest.map_err(|e| snapshot_error(&self.fatal, ErrorVerb::Read, &e))?;
-        Ok(newest.map(handle))
+        Ok(newest.map(to_snapshot))
     }
 }
 
-fn handle(held: Arc<Held>) -> Snapshot<Types> {
+fn to_snapshot(held: Arc<OpenSnapshot>) -> Snapshot<Types> {
     Snapshot { meta: held.meta(), snapshot: Box::new(SnapshotFile(Some(held))) }
 }
 
@@ -218,7 +218,7 @@ pub(crate) struct SnapshotBuilder {
     /// In a mutex only because openraft wants the builder to be `Sync`.
     capture: Mutex<Option<Capture>>,
     snapshots: Arc<SnapshotStore>,
-    fatal: Fatal,
+    fatal: FatalSignal,
     io: IoMode,
 }
 
@@ -231,7 +231,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
         };
         let (snapshots, meta) = (self.snapshots.clone(), self.meta.clone());
         let built = self.io.run(move || {
-            let content = guarded("write a snapshot", || Ok(capture())).map_err(StoreError::Stopped)?;
+            let content = catch_panic("write a snapshot", || Ok(capture())).map_err(StoreError::Stopped)?;
             snapshots.save(&meta, &content)?;
             snapshots.newest()
         });

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use openraft::{RaftMetrics, ServerState};
 use serde::Serialize;
 
-use super::clock::Clock;
+use super::clock::ElectionClock;
 
 /// A server's Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -75,7 +75,7 @@ impl Status {
         m: &RaftMetrics<u64, openraft::BasicNode>,
         heard_ms: Option<u64>,
         contact_age_ms: BTreeMap<u64, u64>,
-        clock: &Clock,
+        clock: &ElectionClock,
         fatal: Option<String>,
     ) -> Self {
         let membership = m.membership_config.membership();

@@ -18,24 +18,24 @@ use super::types::{Batch, Blob, Entry, LogId, Membership, StoredMembership, Vote
 const V1: u16 = 1;
 
 /// Initial buffer capacity in bytes, enough for most values. An empty buffer would be reallocated eight times.
-const ROOM: usize = 1 << 10;
+const INITIAL_CAPACITY: usize = 1 << 10;
 
 /// Encodes as MessagePack with field names. The buffer has spare capacity, so copy it for long-term storage.
-pub(crate) fn named<T: Serialize>(value: &T) -> Result<Vec<u8>, rmp_serde::encode::Error> {
-    let mut bytes = Vec::with_capacity(ROOM);
+pub(crate) fn to_msgpack_named<T: Serialize>(value: &T) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+    let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
     rmp_serde::encode::write_named(&mut bytes, value)?;
     Ok(bytes)
 }
 
 /// Encodes into a sealed record.
-pub(crate) fn encode<T: Serialize>(kind: Kind, place: u64, value: &T) -> Vec<u8> {
-    let payload = named(value).expect("our own shapes have no map key or type MessagePack refuses");
-    record::seal(kind, V1, place, &payload)
+pub(crate) fn encode<T: Serialize>(kind: Kind, position: u64, value: &T) -> Vec<u8> {
+    let payload = to_msgpack_named(value).expect("our own shapes have no map key or type MessagePack refuses");
+    record::seal(kind, V1, position, &payload)
 }
 
 /// Opens and decodes a sealed record.
-pub(crate) fn decode<T: DeserializeOwned>(kind: Kind, place: u64, bytes: &[u8]) -> Result<T, Damage> {
-    match record::open(kind, place, bytes)? {
+pub(crate) fn decode<T: DeserializeOwned>(kind: Kind, position: u64, bytes: &[u8]) -> Result<T, Damage> {
+    match record::open(kind, position, bytes)? {
         (V1, payload) => rmp_serde::from_slice(payload).map_err(|e| Damage::Content(e.to_string())),
         (version, _) => Err(Damage::Version(version)),
     }

@@ -58,7 +58,7 @@ pub struct Tuning {
     /// [`ProposeError::Overloaded`](super::ProposeError::Overloaded).
     pub queue: usize,
     /// Timeout for a proposal, a read or an administrative request.
-    pub patience: Duration,
+    pub request_timeout: Duration,
     /// Selects where disk I/O runs.
     pub io: IoMode,
 }
@@ -84,7 +84,7 @@ impl Default for Tuning {
             snapshot_ttl: Duration::from_secs(60),
             snapshot_rate: 64 << 20,
             queue: 4096,
-            patience: Duration::from_secs(5),
+            request_timeout: Duration::from_secs(5),
             io: IoMode::Threads,
         }
     }
@@ -101,7 +101,7 @@ impl Tuning {
         }
     }
 
-    pub(crate) fn openraft(&self) -> Result<Config, StartError> {
+    pub(crate) fn to_openraft_config(&self) -> Result<Config, StartError> {
         let ms = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
         if self.queue == 0 || self.snapshot_every == 0 {
             return Err(StartError::Settings("`queue` and `snapshot_every` must be at least 1".to_owned()));
@@ -136,7 +136,7 @@ impl Tuning {
     }
 
     /// Runs `work` with the request timeout. Returns `None` if it expires.
-    pub(crate) async fn patiently<T>(&self, work: impl Future<Output = T> + Send) -> Option<T> {
-        Runtime::timeout(self.patience, work).await.ok()
+    pub(crate) async fn with_timeout<T>(&self, work: impl Future<Output = T> + Send) -> Option<T> {
+        Runtime::timeout(self.request_timeout, work).await.ok()
     }
 }

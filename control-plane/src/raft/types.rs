@@ -16,7 +16,7 @@ openraft::declare_raft_types!(
     /// passed in encoded form.
     pub Types:
         D = Batch,
-        R = Answers,
+        R = BatchResponses,
         NodeId = u64,
         Node = BasicNode,
         Entry = openraft::Entry<Types>,
@@ -71,21 +71,21 @@ impl<'de> Deserialize<'de> for Blob {
 ///
 /// It holds a type-erased `Vec<M::Response>`. It never leaves the process, so it cannot be serialized.
 #[derive(Default)]
-pub struct Answers(pub(crate) Option<Box<dyn Any + Send + Sync>>);
+pub struct BatchResponses(pub(crate) Option<Box<dyn Any + Send + Sync>>);
 
-impl fmt::Debug for Answers {
+impl fmt::Debug for BatchResponses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Answers")
     }
 }
 
-impl Serialize for Answers {
+impl Serialize for BatchResponses {
     fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
         Err(serde::ser::Error::custom("answers do not leave the process"))
     }
 }
 
-impl<'de> Deserialize<'de> for Answers {
+impl<'de> Deserialize<'de> for BatchResponses {
     fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
         Err(serde::de::Error::custom("answers do not leave the process"))
     }

@@ -10,30 +10,30 @@ use std::time::Duration;
 use openraft::AsyncRuntime;
 use tokio::sync::watch;
 
-use super::fatal::Fatal;
+use super::fatal::FatalSignal;
 use super::runtime::Runtime;
 
 /// Interval between probes, and the unit of the limits below. A pause of the whole process counts as one tick.
 const TICK: Duration = Duration::from_secs(1);
 /// The core is stuck after this many ticks without a response while the log store is idle.
-const SILENT: u32 = 5;
+const STUCK_CORE_TICKS: u32 = 5;
 /// The disk is considered dead after this many ticks without a response.
-const SLOW: u32 = 60;
+const DEAD_DISK_TICKS: u32 = 60;
 /// Limit on ticks in which no committed entry is applied. It is much longer, because restoring a large snapshot takes
 /// time.
-const UNAPPLIED: u32 = 300;
+const STALLED_APPLY_TICKS: u32 = 300;
 
 /// Runs until `stop`, or until the fatal signal is raised.
 ///
 /// `probe` returns the committed index, `busy` returns whether the core is waiting for the log store, and `on_tick`
 /// runs once per tick.
 pub(crate) async fn watch<A, E>(
-    ask: impl Fn() -> A,
+    probe: impl Fn() -> A,
     busy: impl Fn() -> bool,
     applied: watch::Receiver<u64>,
-    each: impl Fn() -> E,
+    on_tick: impl Fn() -> E,
     mut stop: watch::Receiver<bool>,
-    fatal: Fatal,
+    fatal: FatalSignal,
 ) where
     A: Future<Output = Result<u64, String>>,
     E: Future<Output = ()>,
@@ -45,8 +45,8 @@ pub(crate) async fn watch<A, E>(
             _ = stop.wait_for(|s| *s) => return,
             () = Runtime::sleep(TICK) => {}
         }
-        each().await;
-        let mut answer = std::pin::pin!(ask());
+        on_tick().await;
+        let mut answer = std::pin::pin!(probe());
         let (mut silent, mut waited) = (0, 0);
         let committed = loop {
             tokio::select! {
@@ -57,11 +57,13 @@ pub(crate) async fn watch<A, E>(
             }
             waited += 1;
             silent = if busy() { 0 } else { silent + 1 };
-            if silent == SILENT {
-                return fatal.raise(format!("the raft core has not answered for {SILENT} s although it does not wait for the disk"));
+            if silent == STUCK_CORE_TICKS {
+                return fatal
+                    .raise(format!("the raft core has not answered for {STUCK_CORE_TICKS} s although it does not wait for the disk"));
             }
-            if waited == SLOW {
-                return fatal.raise(format!("the raft core has not answered for {SLOW} s: the disk does not finish a write or a flush"));
+            if waited == DEAD_DISK_TICKS {
+                return fatal
+                    .raise(format!("the raft core has not answered for {DEAD_DISK_TICKS} s: the disk does not finish a write or a flush"));
             }
         };
         let at = *applied.borrow();
@@ -71,8 +73,8 @@ pub(crate) async fn watch<A, E>(
             Ok(_) => unapplied = 0,
         }
         seen = at;
-        if unapplied == UNAPPLIED {
-            return fatal.raise(format!("the state machine has applied nothing for {UNAPPLIED} s and stands at log entry {at}"));
+        if unapplied == STALLED_APPLY_TICKS {
+            return fatal.raise(format!("the state machine has applied nothing for {STALLED_APPLY_TICKS} s and stands at log entry {at}"));
         }
     }
 }
@@ -85,13 +87,17 @@ mod tests {
 
     /// Runs the watchdog against a core whose behaviour is a function of the elapsed seconds. Returns the end time and
     /// the fatal reason.
-    async fn after(core: impl Fn(u64) -> Option<Result<u64, String>>, busy: impl Fn(u64) -> bool, applied: u64) -> (u64, Option<String>) {
-        let (fatal, began) = (Fatal::new(), tokio::time::Instant::now());
+    async fn run_watchdog(
+        core: impl Fn(u64) -> Option<Result<u64, String>>,
+        busy: impl Fn(u64) -> bool,
+        applied: u64,
+    ) -> (u64, Option<String>) {
+        let (fatal, began) = (FatalSignal::new(), tokio::time::Instant::now());
         let second = || began.elapsed().as_secs();
         let (_stop, stopping) = watch::channel(false);
         let (_applied, applied) = watch::channel(applied);
         let ticks = Cell::new(0u64);
-        let ask = || async {
+        let probe = || async {
             loop {
                 match core(second()) {
                     Some(answer) => return answer,
@@ -99,31 +105,31 @@ mod tests {
                 }
             }
         };
-        let each = || async { ticks.set(ticks.get() + 1) };
-        let watching = watch(ask, || busy(second()), applied, each, stopping, fatal.clone());
+        let on_tick = || async { ticks.set(ticks.get() + 1) };
+        let watching = watch(probe, || busy(second()), applied, on_tick, stopping, fatal.clone());
         let _ = tokio::time::timeout(Duration::from_secs(1000), watching).await;
         assert!(ticks.get() > 0);
         (second(), fatal.get())
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_living_core_and_a_slow_flush_are_left_alone() {
-        assert_eq!(after(|_| Some(Ok(7)), |_| false, 7).await, (1000, None));
+    async fn live_core_and_slow_flush_are_not_fatal() {
+        assert_eq!(run_watchdog(|_| Some(Ok(7)), |_| false, 7).await, (1000, None));
         // One flush takes 30 seconds.
-        assert_eq!(after(|s| (!(10..40).contains(&s)).then_some(Ok(7)), |s| (10..40).contains(&s), 7).await, (1000, None));
+        assert_eq!(run_watchdog(|s| (!(10..40).contains(&s)).then_some(Ok(7)), |s| (10..40).contains(&s), 7).await, (1000, None));
         // Unexplained pauses of four seconds.
-        assert_eq!(after(|s| (s % 10 > 4).then_some(Ok(7)), |_| false, 7).await, (1000, None));
+        assert_eq!(run_watchdog(|s| (s % 10 > 4).then_some(Ok(7)), |_| false, 7).await, (1000, None));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stuck_core_a_dead_disk_a_dead_core_and_a_stuck_machine_end_the_server() {
-        let (at, reason) = after(|s| (s < 10).then_some(Ok(7)), |_| false, 7).await;
+    async fn stuck_or_dead_core_disk_or_state_machine_is_fatal() {
+        let (at, reason) = run_watchdog(|s| (s < 10).then_some(Ok(7)), |_| false, 7).await;
         assert!((15..=16).contains(&at) && reason.as_ref().is_some_and(|r| r.contains("does not wait for the disk")), "{at} {reason:?}");
-        let (at, reason) = after(|s| (s < 10).then_some(Ok(7)), |_| true, 7).await;
+        let (at, reason) = run_watchdog(|s| (s < 10).then_some(Ok(7)), |_| true, 7).await;
         assert!((70..=71).contains(&at) && reason.as_ref().is_some_and(|r| r.contains("flush")), "{at} {reason:?}");
-        let (at, reason) = after(|s| Some(if s < 10 { Ok(7) } else { Err("panicked".to_owned()) }), |_| true, 7).await;
+        let (at, reason) = run_watchdog(|s| Some(if s < 10 { Ok(7) } else { Err("panicked".to_owned()) }), |_| true, 7).await;
         assert!(at == 10 && reason.as_ref().is_some_and(|r| r.contains("panicked")), "{at} {reason:?}");
-        let (at, reason) = after(|_| Some(Ok(8)), |_| false, 7).await;
+        let (at, reason) = run_watchdog(|_| Some(Ok(8)), |_| false, 7).await;
         assert!((300..=302).contains(&at) && reason.as_ref().is_some_and(|r| r.contains("log entry 7")), "{at} {reason:?}");
     }
 }

@@ -16,7 +16,7 @@ use optimus_core::view;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-pub use send::{Sender, host};
+pub use send::{WebhookSender, host};
 
 use crate::api::Filter;
 use crate::breakers::{Breakers, Downstream};
@@ -27,47 +27,47 @@ const BATCH: usize = 100;
 /// Events within this time are delivered together, since one deploy produces several.
 const COALESCE: Duration = Duration::from_millis(500);
 /// Maximum time between passes.
-const LOOK_AT_LEAST_EVERY: Duration = Duration::from_secs(5);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause after a failed attempt while the breaker is still closed.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// After this many log entries without a matching event, the cursor is committed anyway. Otherwise a new leader would
 /// consider those events missed.
-const NOTED_EVERY: u64 = 1000;
+const CHECKPOINT_EVERY: u64 = 1000;
 
 /// A position in the event log: the log index and the event's number within that entry.
-type Place = (u64, u32);
+type EventCursor = (u64, u32);
 
 /// This leader's in-memory delivery state for one webhook.
-struct Held {
+struct DeliveryState {
     revision: u64,
     filter: Option<Filter>,
     /// All events up to here were delivered or filtered out.
-    at: Place,
+    cursor: EventCursor,
     /// Earliest time of the next attempt, on the monotonic clock.
     not_before: Duration,
     is_busy: bool,
 }
 
 /// The result of a delivery attempt.
-struct Tried {
+struct DeliveryAttempt {
     name: Name,
     revision: u64,
-    up_to: Place,
+    up_to: EventCursor,
     outcome: Result<(), String>,
 }
 
 /// Runs until `shutdown`.
-pub async fn run(store: Store, sender: Sender, breakers: Arc<Breakers>, shutdown: CancellationToken) {
+pub async fn run(store: Store, sender: WebhookSender, breakers: Arc<Breakers>, shutdown: CancellationToken) {
     let mut applied = store.applied();
-    let mut held = BTreeMap::new();
-    let mut tries: JoinSet<Tried> = JoinSet::new();
+    let mut delivery = BTreeMap::new();
+    let mut attempts: JoinSet<DeliveryAttempt> = JoinSet::new();
     loop {
         applied.mark_unchanged();
         if store.status().is_leader {
-            look(&store, &sender, &breakers, &mut held, &mut tries).await;
+            start_deliveries(&store, &sender, &breakers, &mut delivery, &mut attempts).await;
         } else {
-            forget(&breakers, &mut held, |_, _| false);
-            tries.abort_all();
+            retain_webhooks(&breakers, &mut delivery, |_, _| false);
+            attempts.abort_all();
         }
         tokio::select! {
             () = shutdown.cancelled() => return,
@@ -77,38 +77,38 @@ pub async fn run(store: Store, sender: Sender, breakers: Arc<Breakers>, shutdown
                 }
                 store.env.clock.sleep(COALESCE).await;
             }
-            Some(ended) = tries.join_next() => match ended {
-                Ok(tried) => settle(&store, &breakers, &mut held, tried).await,
+            Some(ended) = attempts.join_next() => match ended {
+                Ok(tried) => finish_attempt(&store, &breakers, &mut delivery, tried).await,
                 Err(error) if error.is_panic() => {
                     tracing::error!(%error, "telling a webhook broke down");
                     // The failed task is unknown, so retry all deliveries in flight.
-                    tries.abort_all();
-                    forget(&breakers, &mut held, |_, _| false);
-                    store.env.clock.sleep(PAUSE).await;
+                    attempts.abort_all();
+                    retain_webhooks(&breakers, &mut delivery, |_, _| false);
+                    store.env.clock.sleep(RETRY_DELAY).await;
                 }
                 Err(_) => {}
             },
-            () = store.env.clock.sleep(next_look(&held, store.env.clock.monotonic())) => {}
+            () = store.env.clock.sleep(next_poll(&delivery, store.env.clock.monotonic())) => {}
         }
     }
 }
 
 /// Returns the time until the next retry is due.
-fn next_look(held: &BTreeMap<Name, Held>, now: Duration) -> Duration {
-    let pauses = held.values().map(|held| held.not_before.saturating_sub(now)).filter(|pause| !pause.is_zero());
-    pauses.min().unwrap_or(LOOK_AT_LEAST_EVERY).min(LOOK_AT_LEAST_EVERY)
+fn next_poll(delivery: &BTreeMap<Name, DeliveryState>, now: Duration) -> Duration {
+    let pauses = delivery.values().map(|delivery| delivery.not_before.saturating_sub(now)).filter(|pause| !pause.is_zero());
+    pauses.min().unwrap_or(MAX_POLL_INTERVAL).min(MAX_POLL_INTERVAL)
 }
 
 /// Returns a webhook's next events after `at`, and the position up to which the log was scanned.
-fn next(state: &State, filter: Option<&Filter>, at: Place) -> (Vec<Event>, Place) {
+fn next_batch(state: &State, filter: Option<&Filter>, at: EventCursor) -> (Vec<Event>, EventCursor) {
     let (mut events, mut up_to) = (Vec::new(), at);
-    for (place, row) in state.events.range((std::ops::Bound::Excluded(at), std::ops::Bound::Unbounded)) {
+    for (position, row) in state.events.range((std::ops::Bound::Excluded(at), std::ops::Bound::Unbounded)) {
         let event = view::event(row);
         let wanted = |filter: &Filter| serde_json::to_value(&event).is_ok_and(|event| filter.matches(&event));
         if filter.is_none_or(wanted) {
             events.push(event);
         }
-        up_to = *place;
+        up_to = *position;
         if events.len() >= BATCH {
             break;
         }
@@ -117,74 +117,80 @@ fn next(state: &State, filter: Option<&Filter>, at: Place) -> (Vec<Event>, Place
 }
 
 /// Drops the state and breaker of every webhook that `stays` rejects, so that a new URL or a new leader starts afresh.
-fn forget(breakers: &Breakers, held: &mut BTreeMap<Name, Held>, stays: impl Fn(&Name, &Held) -> bool) {
-    for (name, _) in held.extract_if(.., |name, held| !stays(name, held)) {
-        breakers.forget(&Downstream::Webhook(name));
+fn retain_webhooks(breakers: &Breakers, delivery: &mut BTreeMap<Name, DeliveryState>, stays: impl Fn(&Name, &DeliveryState) -> bool) {
+    for (name, _) in delivery.extract_if(.., |name, delivery| !stays(name, delivery)) {
+        breakers.reset(&Downstream::Webhook(name));
     }
 }
 
-async fn look(store: &Store, sender: &Sender, breakers: &Breakers, held: &mut BTreeMap<Name, Held>, tries: &mut JoinSet<Tried>) {
+async fn start_deliveries(
+    store: &Store,
+    sender: &WebhookSender,
+    breakers: &Breakers,
+    delivery: &mut BTreeMap<Name, DeliveryState>,
+    attempts: &mut JoinSet<DeliveryAttempt>,
+) {
     let state = store.state();
-    forget(breakers, held, |name, held| state.webhooks.get(name).is_some_and(|hook| hook.revision == held.revision));
+    retain_webhooks(breakers, delivery, |name, delivery| state.webhooks.get(name).is_some_and(|hook| hook.revision == delivery.revision));
     let now = store.env.clock.monotonic();
     for (name, hook) in &state.webhooks {
-        let held = held.entry(name.clone()).or_insert_with(|| begin(hook));
-        if held.is_busy || now < held.not_before {
+        let delivery = delivery.entry(name.clone()).or_insert_with(|| initial_state(hook));
+        if delivery.is_busy || now < delivery.not_before {
             continue;
         }
-        let (events, up_to) = next(&state, held.filter.as_ref(), held.at);
+        let (events, up_to) = next_batch(&state, delivery.filter.as_ref(), delivery.cursor);
         if events.is_empty() {
-            held.at = up_to;
-            if up_to.0.saturating_sub(hook.told.0) > NOTED_EVERY {
-                tell(store, name, hook.revision, up_to, None, false).await;
+            delivery.cursor = up_to;
+            if up_to.0.saturating_sub(hook.told.0) > CHECKPOINT_EVERY {
+                commit_progress(store, name, hook.revision, up_to, None, false).await;
             }
             continue;
         }
-        if let Err(pause) = breakers.ask(&Downstream::Webhook(name.clone())) {
-            held.not_before = now + pause;
+        if let Err(pause) = breakers.try_acquire(&Downstream::Webhook(name.clone())) {
+            delivery.not_before = now + pause;
             continue;
         }
-        held.is_busy = true;
-        let missed = state.events.len() >= EVENTS_KEPT && state.events.get_min().is_some_and(|(first, _)| *first > held.at);
+        delivery.is_busy = true;
+        let missed = state.events.len() >= EVENTS_KEPT && state.events.get_min().is_some_and(|(first, _)| *first > delivery.cursor);
         let (sender, state, name, hook, at) = (sender.clone(), state.clone(), name.clone(), hook.clone(), store.env.clock.now());
-        tries.spawn(async move {
+        attempts.spawn(async move {
             let outcome = sender.send(&state, (&name, &*hook), events, missed, at).await;
-            Tried { revision: hook.revision, name, up_to, outcome }
+            DeliveryAttempt { revision: hook.revision, name, up_to, outcome }
         });
     }
 }
 
-fn begin(hook: &Webhook) -> Held {
+fn initial_state(hook: &Webhook) -> DeliveryState {
     // The filter was validated when it was set.
     let filter = Filter::parse(&hook.filter).ok();
-    Held { revision: hook.revision, filter, at: hook.told, not_before: Duration::ZERO, is_busy: false }
+    DeliveryState { revision: hook.revision, filter, cursor: hook.told, not_before: Duration::ZERO, is_busy: false }
 }
 
-async fn settle(store: &Store, breakers: &Breakers, held: &mut BTreeMap<Name, Held>, tried: Tried) {
-    let Tried { name, revision, up_to, outcome } = tried;
-    let Some(held) = held.get_mut(&name).filter(|held| held.revision == revision) else { return };
+async fn finish_attempt(store: &Store, breakers: &Breakers, delivery: &mut BTreeMap<Name, DeliveryState>, tried: DeliveryAttempt) {
+    let DeliveryAttempt { name, revision, up_to, outcome } = tried;
+    let Some(delivery) = delivery.get_mut(&name).filter(|delivery| delivery.revision == revision) else { return };
     let now = store.env.clock.monotonic();
-    held.is_busy = false;
-    breakers.tell(&Downstream::Webhook(name.clone()), outcome.is_ok());
+    delivery.is_busy = false;
+    breakers.record(&Downstream::Webhook(name.clone()), outcome.is_ok());
     match outcome {
         Ok(()) => {
-            held.at = up_to;
-            tell(store, &name, revision, up_to, None, true).await;
+            delivery.cursor = up_to;
+            commit_progress(store, &name, revision, up_to, None, true).await;
         }
         Err(why) => {
-            held.not_before = now + PAUSE;
+            delivery.not_before = now + RETRY_DELAY;
             let known = store.state().webhooks.get(&name).is_some_and(|hook| hook.failing.as_ref().is_some_and(|(_, known)| *known == why));
             if !known {
                 tracing::warn!(webhook = %name, why, "a webhook does not take what it is told");
-                tell(store, &name, revision, up_to, Some(why), true).await;
+                commit_progress(store, &name, revision, up_to, Some(why), true).await;
             }
         }
     }
 }
 
-async fn tell(store: &Store, name: &Name, revision: u64, told: Place, failed: Option<String>, tried: bool) {
+async fn commit_progress(store: &Store, name: &Name, revision: u64, told: EventCursor, failed: Option<String>, tried: bool) {
     let change = WebhookChange::Told { name: name.clone(), revision, told, failed, tried };
-    if let Err(error) = store.propose_leading(Command::Webhook(change)).await {
+    if let Err(error) = store.propose_as_leader(Command::Webhook(change)).await {
         // The webhook may receive some events twice.
         tracing::debug!(webhook = %name, %error, "how far a webhook was told is not noted this time");
     }

@@ -7,21 +7,21 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::CONTENT_TYPE;
 use optimus_common::api::v1::Event;
-use optimus_common::api::webhooks::{WebhookBody, WebhookForm, WebhookRequest};
+use optimus_common::api::webhooks::{WebhookBody, WebhookFormat, WebhookRequest};
 use optimus_common::secret::SecretValue;
 use optimus_common::{Name, Timestamp};
 use optimus_core::state::{State, Webhook};
 use reqwest::{Client, Url, redirect};
 use serde::{Deserialize, Serialize};
 
+use crate::egress_policy::{FilteringResolver, check_url};
 use crate::identity::SecretBox;
-use crate::outbound::{Guarded, checked};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The sealed part of a webhook: its URL and signing secret.
 #[derive(Serialize, Deserialize)]
-struct Sealed {
+struct WebhookSecrets {
     url: String,
     #[serde(default)]
     secret: Option<String>,
@@ -29,7 +29,7 @@ struct Sealed {
 
 /// The HTTP client for webhooks.
 #[derive(Clone)]
-pub struct Sender {
+pub struct WebhookSender {
     secrets: Arc<dyn SecretBox>,
     /// Created on first use, because most clusters have no webhooks.
     client: Arc<OnceLock<Client>>,
@@ -42,23 +42,23 @@ pub fn host(url: &Url) -> String {
     url.port().map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"))
 }
 
-impl Sender {
+impl WebhookSender {
     /// `local` allows loopback addresses.
     pub fn new(secrets: Arc<dyn SecretBox>, local: bool) -> Self {
-        Sender { secrets, client: Arc::default(), local }
+        WebhookSender { secrets, client: Arc::default(), local }
     }
 
-    pub fn is_local(&self) -> bool {
+    pub fn allows_loopback(&self) -> bool {
         self.local
     }
 
     /// Encodes a webhook's URL and secret as one string for sealing.
-    pub fn text(url: &Url, secret: Option<&SecretValue>) -> String {
-        let sealed = Sealed { url: url.to_string(), secret: secret.map(|secret| secret.reveal().to_owned()) };
+    pub fn encode_secrets(url: &Url, secret: Option<&SecretValue>) -> String {
+        let sealed = WebhookSecrets { url: url.to_string(), secret: secret.map(|secret| secret.reveal().to_owned()) };
         serde_json::to_string(&sealed).expect("two strings are JSON")
     }
 
-    fn opened(&self, state: &State, name: &Name, hook: &Webhook) -> Result<Sealed, String> {
+    fn unseal(&self, state: &State, name: &Name, hook: &Webhook) -> Result<WebhookSecrets, String> {
         let opened = self.secrets.open(state, &Webhook::secret_key(name), &hook.sealed).map_err(|error| error.to_string())?;
         serde_json::from_str(opened.reveal()).map_err(|_| "its stored address is damaged".to_owned())
     }
@@ -68,8 +68,8 @@ impl Sender {
     ///
     /// # Errors
     /// Fails if the URL cannot be unsealed.
-    pub fn request(&self, state: &State, name: &Name, hook: &Webhook) -> Result<WebhookRequest, String> {
-        let Sealed { url, secret } = self.opened(state, name, hook)?;
+    pub fn to_request(&self, state: &State, name: &Name, hook: &Webhook) -> Result<WebhookRequest, String> {
+        let WebhookSecrets { url, secret } = self.unseal(state, name, hook)?;
         let text = |text: String| SecretValue::new(text).map_err(|error| error.to_string());
         let secret = secret.map(text).transpose()?;
         Ok(WebhookRequest { url: text(url)?, form: hook.form, filter: Some(hook.filter.clone()), secret })
@@ -80,12 +80,12 @@ impl Sender {
             return Ok(client);
         }
         let builder = Client::builder()
-            .dns_resolver(Arc::new(Guarded { local: self.local }))
+            .dns_resolver(Arc::new(FilteringResolver { local: self.local }))
             .redirect(redirect::Policy::none())
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(TIMEOUT)
             .user_agent(concat!("optimus/", env!("CARGO_PKG_VERSION")));
-        let made = builder.build().map_err(|error| cause(&error))?;
+        let made = builder.build().map_err(|error| root_cause(&error))?;
         Ok(self.client.get_or_init(|| made))
     }
 
@@ -101,15 +101,15 @@ impl Sender {
         missed: bool,
         now: Timestamp,
     ) -> Result<(), String> {
-        let Sealed { url, secret } = self.opened(state, name, hook)?;
-        let url = checked(&url, self.local)?;
+        let WebhookSecrets { url, secret } = self.unseal(state, name, hook)?;
+        let url = check_url(&url, self.local)?;
         let id = events.last().map(|last| format!("{name}-{}-{}", last.index, last.n)).unwrap_or_default();
         let body = match hook.form {
-            WebhookForm::Json => {
+            WebhookFormat::Json => {
                 let cluster = state.cluster.as_ref().map(|cluster| cluster.id).ok_or("there is no cluster yet")?;
                 serde_json::to_vec(&WebhookBody { cluster, webhook: name.clone(), events, missed })
             }
-            WebhookForm::Text => serde_json::to_vec(&serde_json::json!({ "text": lines(&events, missed) })),
+            WebhookFormat::Text => serde_json::to_vec(&serde_json::json!({ "text": format_text(&events, missed) })),
         };
         let body = body.map_err(|error| error.to_string())?;
         let seconds = now.0 / 1000;
@@ -118,7 +118,7 @@ impl Sender {
             request = request.header("webhook-signature", signature(&secret, &id, seconds, &body));
         }
         let request = request.header("webhook-id", id).header("webhook-timestamp", seconds.to_string()).body(body);
-        let response = request.send().await.map_err(|error| cause(&error.without_url()))?;
+        let response = request.send().await.map_err(|error| root_cause(&error.without_url()))?;
         match response.status() {
             status if status.is_success() => Ok(()),
             status => Err(format!("it answered {status}")),
@@ -135,7 +135,7 @@ fn signature(secret: &str, id: &str, seconds: u64, body: &[u8]) -> String {
 }
 
 /// Formats one line per event, for chat services.
-fn lines(events: &[Event], missed: bool) -> String {
+fn format_text(events: &[Event], missed: bool) -> String {
     let missed = missed.then(|| "Some events before these are lost.".to_owned());
     let line = |event: &Event| match &event.reason {
         Some(reason) => format!("{}: {} ({})", event.subject, event.message, reason.message),
@@ -145,7 +145,7 @@ fn lines(events: &[Event], missed: bool) -> String {
 }
 
 /// Returns the root cause, which is more informative than the errors that wrap it.
-fn cause(error: &dyn std::error::Error) -> String {
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
         error = source;
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_sent_is_signed_as_others_do() {
+    fn signature_matches_standard_webhooks() {
         // The example from the standard's documentation.
         let secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
         let body = br#"{"test": 2432232314}"#;

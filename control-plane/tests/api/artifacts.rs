@@ -1,16 +1,16 @@
 //! Artifact uploads: parts, resumption, verification, and deploying only complete artifacts.
 
-use optimus_host::bundle::digest_of;
+use optimus_host::bundle::compute_digest;
 use serde_json::{Value, json};
 
-use crate::support::{Answer, Server, project, start};
+use crate::support::{TestResponse, TestServer, project, start};
 
-async fn put(server: &Server, path: &str, body: &[u8]) -> Answer {
+async fn put(server: &TestServer, path: &str, body: &[u8]) -> TestResponse {
     let request = server.request("PUT", path).header("content-type", "application/octet-stream").body(body.to_vec());
-    Answer::of(request.send().await.unwrap()).await
+    TestResponse::read(request.send().await.unwrap()).await
 }
 
-fn from(digest: &str) -> Value {
+fn project_with_artifact(digest: &str) -> Value {
     let mut project = project(&["web"]);
     project["workloads"]["web"]["artifact"] = digest.into();
     project
@@ -19,36 +19,36 @@ fn from(digest: &str) -> Value {
 #[tokio::test]
 async fn an_artifact_is_uploaded_in_parts_and_then_deployed() {
     let server = start().await;
-    server.understand_all().await;
-    let digest = digest_of(&b"hello world"[..]).unwrap().0.to_string();
+    server.raise_cluster_version().await;
+    let digest = compute_digest(&b"hello world"[..]).unwrap().0.to_string();
     let path = format!("/v1/artifacts/{digest}");
     assert_eq!(server.get(&path).await.json()["received"], 0);
-    let refused = server.post("/v1/deploy", &from(&digest)).await;
-    assert!(refused.problem(409, "OPT-1109")["detail"].as_str().unwrap().contains("upload it first"));
+    let refused = server.post("/v1/deploy", &project_with_artifact(&digest)).await;
+    assert!(refused.assert_problem(409, "OPT-1109")["detail"].as_str().unwrap().contains("upload it first"));
 
     let part = put(&server, &format!("{path}?offset=0&size=11"), b"hello ").await.json();
     assert_eq!((&part["received"], &part["stored"]), (&json!(6), &json!(false)));
-    put(&server, &format!("{path}?offset=8&size=11"), b"rld").await.problem(409, "OPT-1109");
+    put(&server, &format!("{path}?offset=8&size=11"), b"rld").await.assert_problem(409, "OPT-1109");
     let whole = put(&server, &format!("{path}?offset=6&size=11"), b"world").await.json();
     assert_eq!((&whole["received"], &whole["stored"], &whole["holders"]), (&json!(11), &json!(true), &json!([1])));
     assert_eq!(put(&server, &format!("{path}?offset=6&size=11"), b"world").await.json()["stored"], true, "a retry");
-    assert_eq!(server.post("/v1/deploy", &from(&digest)).await.status, 200);
+    assert_eq!(server.post("/v1/deploy", &project_with_artifact(&digest)).await.status, 200);
     assert_eq!(server.get("/v1/artifacts").await.json()["items"], json!([whole]));
     server.stop().await;
 }
 
 #[tokio::test]
-async fn what_is_not_what_it_says_is_not_taken() {
+async fn invalid_uploads_are_rejected() {
     let server = start().await;
-    server.understand_all().await;
+    server.raise_cluster_version().await;
     let digest = "ab".repeat(32);
     let path = format!("/v1/artifacts/{digest}");
-    put(&server, &format!("{path}?offset=0&size=3"), b"bad").await.problem(422, "OPT-1101");
+    put(&server, &format!("{path}?offset=0&size=3"), b"bad").await.assert_problem(422, "OPT-1101");
     assert_eq!(server.get(&path).await.json()["received"], 0, "nothing is kept of it");
-    put(&server, &format!("{path}?offset=0&size=3"), b"more than three").await.problem(400, "OPT-1101");
-    put(&server, &format!("{path}?offset=0&size=99999999999999"), b"x").await.problem(400, "OPT-1101");
-    put(&server, "/v1/artifacts/..%2f..%2fadmin.token?offset=0&size=3", b"bad").await.problem(400, "OPT-1101");
+    put(&server, &format!("{path}?offset=0&size=3"), b"more than three").await.assert_problem(400, "OPT-1101");
+    put(&server, &format!("{path}?offset=0&size=99999999999999"), b"x").await.assert_problem(400, "OPT-1101");
+    put(&server, "/v1/artifacts/..%2f..%2fadmin.token?offset=0&size=3", b"bad").await.assert_problem(400, "OPT-1101");
     let long = vec![0; optimus_common::api::v1::UPLOAD_PART_MAX + 1];
-    put(&server, &format!("{path}?offset=0&size=99999999"), &long).await.problem(413, "OPT-1107");
+    put(&server, &format!("{path}?offset=0&size=99999999"), &long).await.assert_problem(413, "OPT-1107");
     server.stop().await;
 }

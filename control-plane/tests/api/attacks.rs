@@ -4,12 +4,12 @@
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::people::fresh;
-use crate::support::{Answer, Server, start};
+use crate::support::{TestResponse, TestServer, start};
+use crate::users::start_upgraded;
 
 /// Sends raw bytes and returns everything that the server responds with.
-async fn answers(server: &Server, bytes: &str) -> String {
-    let mut stream = server.raw().await;
+async fn raw_exchange(server: &TestServer, bytes: &str) -> String {
+    let mut stream = server.connect_raw().await;
     stream.write_all(bytes.as_bytes()).await.unwrap();
     let mut answer = Vec::new();
     let _ = tokio::time::timeout(std::time::Duration::from_secs(5), stream.read_to_end(&mut answer)).await;
@@ -17,7 +17,7 @@ async fn answers(server: &Server, bytes: &str) -> String {
 }
 
 #[tokio::test]
-async fn no_request_is_smuggled_in_another() {
+async fn request_smuggling_is_rejected() {
     let server = start().await;
     let bearer = format!("authorization: Bearer {}\r\n", server.token.expose());
     let hidden = "POST /v1/login-codes HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n";
@@ -36,19 +36,19 @@ async fn no_request_is_smuggled_in_another() {
         ("transfer-encoding : chunked".into(), "0\r\n\r\n"),
         ("x: a\r\n transfer-encoding: chunked".into(), "0\r\n\r\n"),
     ] {
-        let said = answers(&server, &outer(&headers, body)).await;
+        let response = raw_exchange(&server, &outer(&headers, body)).await;
         // Anything parsed as a second request has no credential, because it does not inherit that of the first.
-        let (answered, refused) = (said.matches("HTTP/1.1 ").count(), said.matches("HTTP/1.1 4").count());
-        assert!(answered >= 1 && answered == refused, "{headers}: {said}");
+        let (answered, refused) = (response.matches("HTTP/1.1 ").count(), response.matches("HTTP/1.1 4").count());
+        assert!(answered >= 1 && answered == refused, "{headers}: {response}");
     }
     server.stop().await;
 }
 
 #[tokio::test]
-async fn no_header_makes_another_request_or_another_client_of_it() {
-    let server = fresh().await;
-    server.user("ana", &[("viewer", None, None)]).await;
-    let key = server.key_of("ana", json!({})).await;
+async fn override_headers_are_ignored() {
+    let server = start_upgraded().await;
+    server.add_user("ana", &[("viewer", None, None)]).await;
+    let key = server.create_api_key("ana", json!({})).await;
     for (name, value) in [
         ("x-http-method-override", "DELETE"),
         ("x-original-url", "/v1/users/ana"),
@@ -56,13 +56,13 @@ async fn no_header_makes_another_request_or_another_client_of_it() {
         ("x-forwarded-user", "root"),
         ("x-remote-user", "root"),
     ] {
-        let asked = server.bare("GET", "/v1/me").bearer_auth(&key).header(name, value);
-        assert_eq!(Answer::of(asked.send().await.unwrap()).await.json()["user"], "ana", "{name}");
+        let asked = server.anonymous("GET", "/v1/me").bearer_auth(&key).header(name, value);
+        assert_eq!(TestResponse::read(asked.send().await.unwrap()).await.json()["user"], "ana", "{name}");
     }
     // Only a configured trusted proxy can set the client address.
-    let login = server.bare("POST", "/v1/tokens").header("x-forwarded-for", "203.0.113.9").header("forwarded", "for=203.0.113.9");
-    let login = login.json(&json!({"user": "ana", "password": crate::people::PASSWORD}));
-    assert_eq!(Answer::of(login.send().await.unwrap()).await.status, 201);
+    let login = server.anonymous("POST", "/v1/tokens").header("x-forwarded-for", "203.0.113.9").header("forwarded", "for=203.0.113.9");
+    let login = login.json(&json!({"user": "ana", "password": crate::users::PASSWORD}));
+    assert_eq!(TestResponse::read(login.send().await.unwrap()).await.status, 201);
     assert_eq!(server.get("/v1/sessions").await.json()["items"][0]["address"], "127.0.0.1");
     server.stop().await;
 }

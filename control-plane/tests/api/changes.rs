@@ -2,14 +2,14 @@
 
 use serde_json::{Value, json};
 
-use crate::bounds::back_up;
-use crate::support::{Answer, WEB, project, start};
+use crate::limits::seed_backup;
+use crate::support::{TestResponse, WEB, project, start};
 
 #[tokio::test]
 async fn a_retry_with_the_same_key_has_one_effect() {
     let server = start().await;
     let send = async |key: &str, body: &Value| {
-        Answer::of(server.request("POST", "/v1/deploy").header("idempotency-key", key).json(body).send().await.unwrap()).await
+        TestResponse::read(server.request("POST", "/v1/deploy").header("idempotency-key", key).json(body).send().await.unwrap()).await
     };
     let body = project(&["web"]);
     let first = send("deploy-1", &body).await;
@@ -21,9 +21,9 @@ async fn a_retry_with_the_same_key_has_one_effect() {
     assert_eq!(again.json()["index"], first.json()["index"]);
     assert_eq!(server.store.state().deployments.len(), 1);
 
-    send("deploy-1", &project(&["web", "api"])).await.problem(422, "OPT-1109");
+    send("deploy-1", &project(&["web", "api"])).await.assert_problem(422, "OPT-1109");
     let elsewhere = server.request("POST", &format!("{WEB}:stop")).header("idempotency-key", "deploy-1").send().await.unwrap();
-    Answer::of(elsewhere).await.problem(422, "OPT-1109");
+    TestResponse::read(elsewhere).await.assert_problem(422, "OPT-1109");
 
     // The response links to the operation and lists the changed fields.
     let operation = server.get(first.header("location")).await.json();
@@ -46,22 +46,22 @@ async fn a_retry_with_the_same_key_has_one_effect() {
 }
 
 #[tokio::test]
-async fn a_retry_of_a_new_root_key_makes_no_other() {
+async fn retried_root_key_rotation_creates_no_second_key() {
     let server = start().await.upgraded().await;
     let rotate = async |key: &str| {
-        Answer::of(server.request("POST", "/v1/cluster:rotate-root-key").header("idempotency-key", key).send().await.unwrap()).await
+        TestResponse::read(server.request("POST", "/v1/cluster:rotate-root-key").header("idempotency-key", key).send().await.unwrap()).await
     };
     let first = rotate("a").await;
     assert_eq!(first.status, 200, "{}", first.json());
     // A server may be unreachable by now, which must not affect the retry.
     let again = rotate("a").await;
     assert_eq!((again.status, again.header("idempotency-replayed")), (200, "true"), "{}", again.json());
-    rotate("b").await.problem(409, "OPT-1109");
+    rotate("b").await.assert_problem(409, "OPT-1109");
     server.stop().await;
 }
 
 #[tokio::test]
-async fn a_dry_run_gives_the_verdict_and_changes_nothing() {
+async fn dry_run_returns_the_result_and_changes_nothing() {
     let server = start().await;
     let dry = server.post("/v1/deploy?dry_run=true", &project(&["web"])).await;
     assert_eq!(dry.json()["deployments"].as_array().unwrap().len(), 1, "{}", dry.json());
@@ -69,13 +69,16 @@ async fn a_dry_run_gives_the_verdict_and_changes_nothing() {
     server.deploy(&["web"]).await;
     let index = server.store.state().index;
     assert_eq!(server.post("/v1/deploy?dry_run=true", &project(&["web"])).await.json()["unchanged"].as_array().unwrap().len(), 1);
-    server.post("/v1/projects/shop/envs/prod/workloads/none:scale?dry_run=true", &json!({"copies": 1})).await.problem(404, "OPT-1104");
+    server
+        .post("/v1/projects/shop/envs/prod/workloads/none:scale?dry_run=true", &json!({"copies": 1}))
+        .await
+        .assert_problem(404, "OPT-1104");
     assert_eq!(server.store.state().index, index);
     server.stop().await;
 }
 
 #[tokio::test]
-async fn actions_change_what_they_say() {
+async fn workload_actions_take_effect() {
     let server = start().await;
     server.deploy(&["web"]).await;
     let scaled = server.post(&format!("{WEB}:scale"), &json!({"copies": 5})).await;
@@ -83,39 +86,40 @@ async fn actions_change_what_they_say() {
     assert_eq!(server.get(WEB).await.json()["copies_wanted"], 5);
     assert_eq!(server.post(&format!("{WEB}:scale"), &json!({"copies": 5})).await.json()["changed"], false);
     for action in [":restart", ":stop"] {
-        let answer = Answer::of(server.request("POST", &format!("{WEB}{action}")).send().await.unwrap()).await;
+        let answer = TestResponse::read(server.request("POST", &format!("{WEB}{action}")).send().await.unwrap()).await;
         assert_eq!(answer.status, 200, "{action}: {}", answer.json());
     }
-    let removed = Answer::of(server.request("DELETE", WEB).send().await.unwrap()).await;
+    let removed = TestResponse::read(server.request("DELETE", WEB).send().await.unwrap()).await;
     assert_eq!(removed.status, 200, "{}", removed.json());
     let token = server.post("/v1/join-tokens", &json!({"ttl": "2h", "uses": 3})).await;
     assert_eq!((token.status, &token.json()["uses"]), (201, &json!(3)));
-    server.post("/v1/join-tokens", &json!({"ttl": "90d"})).await.problem(422, "OPT-1101");
-    server.post("/v1/join-tokens", &json!({"uses": 0})).await.problem(422, "OPT-1101");
+    server.post("/v1/join-tokens", &json!({"ttl": "90d"})).await.assert_problem(422, "OPT-1101");
+    server.post("/v1/join-tokens", &json!({"uses": 0})).await.assert_problem(422, "OPT-1101");
     server.stop().await;
 }
 
 #[tokio::test]
-async fn backups_are_removed_once_it_was_said_what_is_lost_and_not_by_who_only_makes_them() {
-    let server = crate::people::fresh().await;
+async fn removing_backups_needs_confirmation_and_the_remove_permission() {
+    let server = crate::users::start_upgraded().await;
     server.deploy(&["web"]).await;
-    let (id, path) = (back_up(&server).await, format!("{WEB}:remove-backups"));
-    server.post(&path, &json!({})).await.problem(400, "OPT-1101");
-    server.post(&path, &json!({"backups": ["ffffffff"]})).await.problem(404, "OPT-1104");
-    let refused = server.post(&path, &json!({"backups": [&id[..6]]})).await.problem(409, "OPT-1109");
+    let (id, path) = (seed_backup(&server).await, format!("{WEB}:remove-backups"));
+    server.post(&path, &json!({})).await.assert_problem(400, "OPT-1101");
+    server.post(&path, &json!({"backups": ["ffffffff"]})).await.assert_problem(404, "OPT-1104");
+    let refused = server.post(&path, &json!({"backups": [&id[..6]]})).await.assert_problem(409, "OPT-1109");
     assert!(refused["detail"].as_str().unwrap().contains("nothing to restore shop/prod/web from"), "{refused}");
     let dry = server.post(&format!("{path}?dry_run=true"), &json!({"all": true})).await.json();
     assert_eq!((&dry["changed"], &dry["backups"], dry["loses"].as_array().map(Vec::len)), (&json!(false), &json!([id]), Some(1)), "{dry}");
 
     assert_eq!(server.put("/v1/roles/saver", &json!({"permissions": ["view", "backup"]})).await.status, 200);
-    server.user("sam", &[("saver", None, None)]).await;
-    let sam = server.key_of("sam", json!({})).await;
+    server.add_user("sam", &[("saver", None, None)]).await;
+    let sam = server.create_api_key("sam", json!({})).await;
     let body = json!({"backups": [id], "anyway": true});
-    let theirs = server.bare("POST", &path).bearer_auth(&sam).json(&body).send().await.unwrap();
-    Answer::of(theirs).await.problem(403, "OPT-1103");
+    let theirs = server.anonymous("POST", &path).bearer_auth(&sam).json(&body).send().await.unwrap();
+    TestResponse::read(theirs).await.assert_problem(403, "OPT-1103");
 
-    let remove =
-        async || Answer::of(server.request("POST", &path).header("idempotency-key", "rm-1").json(&body).send().await.unwrap()).await;
+    let remove = async || {
+        TestResponse::read(server.request("POST", &path).header("idempotency-key", "rm-1").json(&body).send().await.unwrap()).await
+    };
     let (first, again) = (remove().await, remove().await);
     assert_eq!((first.status, &first.json()["changed"]), (200, &json!(true)), "{}", first.json());
     assert_eq!((again.header("idempotency-replayed"), again.json()), ("true", first.json()));
@@ -124,15 +128,15 @@ async fn backups_are_removed_once_it_was_said_what_is_lost_and_not_by_who_only_m
 }
 
 #[tokio::test]
-async fn a_batch_is_what_its_changes_would_be_alone() {
-    let server = crate::people::fresh().await;
+async fn batch_behaves_like_separate_requests() {
+    let server = crate::users::start_upgraded().await;
     server.deploy(&["web", "api"]).await;
     let change = |workload: &str, verb: &str, body: Value| json!({"method": "POST", "path": format!("/v1/projects/shop/envs/prod/workloads/{workload}{verb}"), "body": body});
     let send = async |who: &str, key: &str, body: Value| {
-        let request = server.bare("POST", "/v1/batch").bearer_auth(who).header("idempotency-key", key).json(&body);
-        Answer::of(request.send().await.unwrap()).await
+        let request = server.anonymous("POST", "/v1/batch").bearer_auth(who).header("idempotency-key", key).json(&body);
+        TestResponse::read(request.send().await.unwrap()).await
     };
-    let statuses = |answer: &Answer| -> Vec<u64> {
+    let statuses = |answer: &TestResponse| -> Vec<u64> {
         answer.json()["results"].as_array().unwrap().iter().map(|result| result["status"].as_u64().unwrap()).collect()
     };
     let admin = server.token.expose().to_owned();
@@ -155,14 +159,14 @@ async fn a_batch_is_what_its_changes_would_be_alone() {
     assert_eq!(statuses(&send(&admin, "b2", careful).await), [200, 404]);
 
     // A batch grants no extra permissions, and each change is audited.
-    server.user("ana", &[("viewer", None, None)]).await;
-    let ana = server.key_of("ana", json!({})).await;
+    server.add_user("ana", &[("viewer", None, None)]).await;
+    let ana = server.create_api_key("ana", json!({})).await;
     let theirs = json!({"changes": [change("web", ":scale", json!({"copies": 1}))]});
     assert_eq!(statuses(&send(&ana, "b3", theirs).await), [403]);
     let rows = server.get("/v1/audit?after=0&page_size=1000").await.json()["items"].as_array().unwrap().clone();
     assert!(rows.iter().any(|row| row["verb"] == "scale_workload" && row["who"] == "admin token"), "{rows:?}");
     for bad in [json!({"changes": []}), json!({"changes": vec![change("web", ":restart", json!({})); 101]})] {
-        send(&admin, "b4", bad).await.problem(400, "OPT-1101");
+        send(&admin, "b4", bad).await.assert_problem(400, "OPT-1101");
     }
     server.stop().await;
 }

@@ -4,15 +4,15 @@ use optimus_control_plane::api::Limits;
 use optimus_core::state::LEVEL;
 use serde_json::{Value, json};
 
-use crate::support::{Answer, WEB, start, start_with};
+use crate::support::{TestResponse, WEB, start, start_with};
 
 #[tokio::test]
-async fn lists_are_filtered_ordered_and_cut_to_the_fields_asked_for() {
+async fn lists_support_filter_order_and_field_selection() {
     let server = start().await;
     server.deploy(&["api", "web", "worker"]).await;
     server.post(&format!("{WEB}:scale"), &json!({"copies": 5})).await;
     let ask = async |query: &str| server.get(&format!("/v1/workloads?{query}")).await;
-    let names = |answer: &Answer| -> Vec<String> {
+    let names = |answer: &TestResponse| -> Vec<String> {
         answer.json()["items"].as_array().unwrap().iter().map(|item| item["workload"].as_str().unwrap().to_owned()).collect()
     };
     assert_eq!(names(&ask("filter=copies_wanted%20%3D%205%20OR%20workload%20%3D%20work*").await), ["web", "worker"]);
@@ -28,11 +28,11 @@ async fn lists_are_filtered_ordered_and_cut_to_the_fields_asked_for() {
     for (query, total) in [("page_size=1", 3), ("filter=workload%20%3D%20w*", 2), ("fields=workload&page_size=1", 3), ("project=blog", 0)] {
         assert_eq!(ask(query).await.json()["total_size_estimate"], total, "{query}");
     }
-    ask(&format!("page_size=2&page_token={token}")).await.problem(400, "OPT-1101");
+    ask(&format!("page_size=2&page_token={token}")).await.assert_problem(400, "OPT-1101");
 
     // Sorting by cheap fields gives the same order as sorting fully rendered items. `restarts` forces rendering and is
     // equal for all.
-    server.place("web", 0).await;
+    server.place_replica("web", 0).await;
     let common = ["project", "environment", "workload", "release", "phase", "created_at"];
     let of_workloads = ["copies_wanted", "copies_ready", "updated_at", "revision", "deployment.phase", "deployment.ended_at"];
     for field in common.into_iter().chain(of_workloads) {
@@ -53,7 +53,7 @@ async fn lists_are_filtered_ordered_and_cut_to_the_fields_asked_for() {
     }
 
     for bad in ["filter=phse%20%3D%20ready", "filter=phase", "order_by=color", "fields=nothing"] {
-        ask(bad).await.problem(400, "OPT-1101");
+        ask(bad).await.assert_problem(400, "OPT-1101");
     }
     server.get("/v1/nodes?filter=name%20%3D%20host-1&fields=name").await.json()["items"].as_array().unwrap().first().unwrap();
 
@@ -61,24 +61,24 @@ async fn lists_are_filtered_ordered_and_cut_to_the_fields_asked_for() {
     let page = ask("fields=workload").await;
     server.post("/v1/join-tokens", &json!({})).await;
     let again = server.request("GET", "/v1/workloads?fields=workload").header("if-none-match", page.header("etag"));
-    assert_eq!(Answer::of(again.send().await.unwrap()).await.status, 304);
+    assert_eq!(TestResponse::read(again.send().await.unwrap()).await.status, 304);
     server.stop().await;
 }
 
 #[tokio::test]
-async fn a_change_of_what_somebody_else_changed_is_refused() {
+async fn stale_if_match_is_rejected() {
     let server = start().await;
     server.memory.edit(|state| state.cluster.as_mut().unwrap().version = LEVEL);
     server.deploy(&["web"]).await;
     let seen = server.get(WEB).await.header("etag").to_owned();
     let scale = async |copies: u32, tag: &str| {
         let request = server.request("POST", &format!("{WEB}:scale")).header("if-match", tag).json(&json!({"copies": copies}));
-        Answer::of(request.send().await.unwrap()).await
+        TestResponse::read(request.send().await.unwrap()).await
     };
     // Placement and observed state do not invalidate the ETag for writes.
-    server.place("web", 0).await;
+    server.place_replica("web", 0).await;
     assert_eq!(scale(4, &seen).await.status, 200);
-    scale(5, &seen).await.problem(412, "OPT-1131");
+    scale(5, &seen).await.assert_problem(412, "OPT-1131");
     assert_eq!(scale(6, "*").await.status, 200);
 
     let put = async |path: &str, header: Option<(&str, &str)>| {
@@ -86,25 +86,25 @@ async fn a_change_of_what_somebody_else_changed_is_refused() {
         if let Some((name, value)) = header {
             request = request.header(name, value);
         }
-        Answer::of(request.send().await.unwrap()).await
+        TestResponse::read(request.send().await.unwrap()).await
     };
     // Preconditions are optional in v1 and required in v2.
     assert_eq!(put("/v1/pools/gpu", Some(("if-none-match", "*"))).await.status, 200);
-    put("/v1/pools/gpu", Some(("if-none-match", "*"))).await.problem(412, "OPT-1131");
+    put("/v1/pools/gpu", Some(("if-none-match", "*"))).await.assert_problem(412, "OPT-1131");
     assert_eq!(put("/v1/pools/gpu", None).await.status, 200);
-    put("/v2/pools/gpu", None).await.problem(428, "OPT-1132");
+    put("/v2/pools/gpu", None).await.assert_problem(428, "OPT-1132");
     let tag = server.get("/v2/pools/gpu").await.header("etag").to_owned();
     assert_eq!(put("/v2/pools/gpu", Some(("if-match", &tag))).await.status, 200);
     // A precondition on a route without a revision is rejected, not ignored.
     let nowhere = server.request("POST", "/v1/deploy").header("if-match", "*").json(&crate::support::project(&["web"]));
-    Answer::of(nowhere.send().await.unwrap()).await.problem(400, "OPT-1101");
+    TestResponse::read(nowhere.send().await.unwrap()).await.assert_problem(400, "OPT-1101");
     server.stop().await;
 }
 
 #[tokio::test]
-async fn who_replaces_something_says_what_they_have_seen_of_it() {
-    let server = crate::people::fresh().await;
-    server.user("ana", &[]).await;
+async fn v2_requires_a_precondition_to_replace_or_delete() {
+    let server = crate::users::start_upgraded().await;
+    server.add_user("ana", &[]).await;
     let provider = |label: &str| json!({"issuer": "https://id.example", "client_id": "optimus", "label": label});
     let hook = |filter: &str| json!({"url": "http://127.0.0.1:9/hook", "filter": filter});
     let send = async |method: &str, path: &str, (name, tag): (&'static str, &str), body: &Value| {
@@ -112,7 +112,7 @@ async fn who_replaces_something_says_what_they_have_seen_of_it() {
         if !name.is_empty() {
             request = request.header(name, tag);
         }
-        Answer::of(request.send().await.unwrap()).await
+        TestResponse::read(request.send().await.unwrap()).await
     };
     let nothing = ("", "");
     for (path, made, other) in [
@@ -128,32 +128,32 @@ async fn who_replaces_something_says_what_they_have_seen_of_it() {
         assert_eq!(created.status, 200, "{path}: {}", created.json_or_text());
         let seen = server.get(path).await.header("etag").to_owned();
         assert!(seen.contains('-'), "{path}: {seen} names no revision");
-        send("PUT", path, nothing, &other).await.problem(428, "OPT-1132");
+        send("PUT", path, nothing, &other).await.assert_problem(428, "OPT-1132");
         let changed = send("PUT", path, ("if-match", seen.as_str()), &other).await;
         assert_eq!(changed.status, 200, "{path}: {}", changed.json_or_text());
         let now = server.get(path).await;
         assert_eq!((now.header("etag"), now.json()), (changed.header("etag"), changed.json()), "{path}: a change shows what it made");
-        send("PUT", path, ("if-match", seen.as_str()), &made).await.problem(412, "OPT-1131");
-        send("DELETE", path, nothing, &json!({})).await.problem(428, "OPT-1132");
-        send("DELETE", path, ("if-match", seen.as_str()), &json!({})).await.problem(412, "OPT-1131");
+        send("PUT", path, ("if-match", seen.as_str()), &made).await.assert_problem(412, "OPT-1131");
+        send("DELETE", path, nothing, &json!({})).await.assert_problem(428, "OPT-1132");
+        send("DELETE", path, ("if-match", seen.as_str()), &json!({})).await.assert_problem(412, "OPT-1131");
         assert_eq!(send("DELETE", path, ("if-match", now.header("etag")), &json!({})).await.status, 200, "{path}");
-        server.get(path).await.problem(404, "OPT-1104");
+        server.get(path).await.assert_problem(404, "OPT-1104");
     }
     // A built-in role can be read but not changed.
     let viewer = server.get("/v2/roles/viewer").await;
     assert_eq!((viewer.status, &viewer.json()["built_in"]), (200, &json!(true)));
     let taken = send("PUT", "/v2/roles/viewer", ("if-match", viewer.header("etag")), &json!({"permissions": ["view"]})).await;
-    taken.problem(409, "OPT-1109");
+    taken.assert_problem(409, "OPT-1109");
     server.stop().await;
 }
 
 #[tokio::test]
-async fn what_can_be_replaced_can_be_changed_in_part() {
-    let server = crate::people::fresh().await;
-    server.user("ana", &[]).await;
+async fn replaceable_objects_support_patch() {
+    let server = crate::users::start_upgraded().await;
+    server.add_user("ana", &[]).await;
     let patch = async |path: &str, (name, value): (&'static str, &str), body: &Value| {
         let request = server.request("PATCH", path).header("content-type", "application/merge-patch+json").header(name, value);
-        Answer::of(request.json(body).send().await.unwrap()).await
+        TestResponse::read(request.json(body).send().await.unwrap()).await
     };
     let provider = json!({"issuer": "https://id.example", "client_id": "optimus", "client_secret": "s", "label": "Staff"});
     let hook = json!({"url": "http://127.0.0.1:9/hook", "filter": "kind = node_down"});
@@ -193,12 +193,12 @@ async fn what_can_be_replaced_can_be_changed_in_part() {
         assert!([400, 422].contains(&unknown.status), "{path}: {}", unknown.json());
         let changed = patch(path, ("if-match", seen.as_str()), &part).await;
         assert_eq!((changed.status, changed.json().pointer(at)), (200, Some(&expected)), "{path}: {}", changed.json());
-        patch(path, ("if-match", seen.as_str()), &part).await.problem(412, "OPT-1131");
-        patch(&path.replace("/v1/", "/v2/"), ("x-request-id", "r"), &part).await.problem(428, "OPT-1132");
+        patch(path, ("if-match", seen.as_str()), &part).await.assert_problem(412, "OPT-1131");
+        patch(&path.replace("/v1/", "/v2/"), ("x-request-id", "r"), &part).await.assert_problem(428, "OPT-1132");
         let whole = server.request("PATCH", path).json(&json!([1]));
-        Answer::of(whole.send().await.unwrap()).await.problem(400, "OPT-1101");
+        TestResponse::read(whole.send().await.unwrap()).await.assert_problem(400, "OPT-1101");
     }
-    patch("/v1/pools/none", ("x-request-id", "r"), &json!({"layout": "spread"})).await.problem(404, "OPT-1104");
+    patch("/v1/pools/none", ("x-request-id", "r"), &json!({"layout": "spread"})).await.assert_problem(404, "OPT-1104");
     assert_eq!(server.request("PATCH", "/v1/nodes").send().await.unwrap().status(), 405);
 
     // A retry is recognized by the patch as sent, even if the object has changed since.
@@ -211,14 +211,14 @@ async fn what_can_be_replaced_can_be_changed_in_part() {
 }
 
 #[tokio::test]
-async fn one_field_of_a_workload_is_changed_and_the_rest_stays() {
-    let server = crate::people::fresh().await;
+async fn patching_a_workload_changes_only_the_given_field() {
+    let server = crate::users::start_upgraded().await;
     server.deploy(&["web"]).await;
     server.post(&format!("{WEB}:scale"), &json!({"copies": 5})).await;
     let before = server.get(WEB).await;
     let patch = async |body: Value| {
         let request = server.request("PATCH", WEB).header("if-match", before.header("etag")).json(&body);
-        Answer::of(request.send().await.unwrap()).await
+        TestResponse::read(request.send().await.unwrap()).await
     };
     let refused = patch(json!({"spec": {"env": {"MODE": "dark"}, "colour": "red"}})).await;
     assert_eq!((refused.status, &refused.json()["errors"][0]["pointer"]), (422, &json!("/spec/colour")), "{}", refused.json());
@@ -227,7 +227,7 @@ async fn one_field_of_a_workload_is_changed_and_the_rest_stays() {
     expected["env"]["MODE"] = json!("dark");
     expected["copies"] = json!(5);
     assert_eq!((&changed["spec"], &changed["copies_wanted"], &changed["release"]), (&expected, &json!(5), &json!(2)));
-    patch(json!({"spec": {"env": {"MODE": null}}})).await.problem(412, "OPT-1131");
+    patch(json!({"spec": {"env": {"MODE": null}}})).await.assert_problem(412, "OPT-1131");
     server.stop().await;
 }
 
@@ -238,7 +238,7 @@ async fn versions_are_served_side_by_side() {
     assert_eq!(server.get("/v2/workloads").await.json()["items"], server.get("/v1/workloads").await.json()["items"]);
     let old = server.get("/v1/status").await;
     assert!(old.header("deprecation").starts_with('@') && old.header("link").contains("/v2/fleet/summary"), "{:?}", old.headers);
-    server.get("/v2/status").await.problem(404, "OPT-1104");
+    server.get("/v2/status").await.assert_problem(404, "OPT-1104");
     let summary = server.get("/v2/fleet/summary").await.json();
     assert_eq!((&summary["copies_wanted"], &summary["nodes"]), (&json!(3), &json!({"up": 1})));
     let groups = server.get("/v1/workloads:summarize?group_by=project").await.json();
@@ -252,7 +252,7 @@ async fn versions_are_served_side_by_side() {
 }
 
 #[tokio::test]
-async fn who_asks_too_much_is_told_so_before_and_when() {
+async fn rate_limit_is_reported_in_headers_and_enforced() {
     let server = start_with(Limits { user_rate: 3, ..Limits::default() }).await;
     let first = server.get("/v1/version").await;
     assert!(first.header("ratelimit").starts_with("\"address\";r="), "{:?}", first.headers);
@@ -262,27 +262,27 @@ async fn who_asks_too_much_is_told_so_before_and_when() {
         .collect();
     assert_eq!(left, ["r=2", "r=1", "r=0"]);
     let refused = server.get("/v1/workloads").await;
-    let problem = refused.problem(429, "OPT-1130");
+    let problem = refused.assert_problem(429, "OPT-1130");
     assert_eq!((&problem["violated-policies"], &problem["instance"]), (&json!(["user"]), &json!("/v1/workloads")), "{problem}");
     assert!(problem["type"].as_str().unwrap().ends_with("#quota-exceeded"), "{problem}");
     assert!(refused.header("retry-after").parse::<u64>().unwrap() > 0);
     assert_eq!(refused.header("ratelimit-policy"), "\"user\";q=3;w=60");
     // Unauthenticated requests are not affected by the user's limit.
-    assert_eq!(Answer::of(server.bare("GET", "/healthz").send().await.unwrap()).await.status, 200);
+    assert_eq!(TestResponse::read(server.anonymous("GET", "/healthz").send().await.unwrap()).await.status, 200);
     server.stop().await;
 }
 
 #[tokio::test]
-async fn a_server_tells_what_it_was_asked() {
+async fn analytics_report_recent_requests() {
     let server = start().await;
     server.get("/v1/workloads").await;
     server.get("/v1/nothing").await;
     let trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
-    let traced = Answer::of(server.request("GET", "/v1/workloads").header("traceparent", trace).send().await.unwrap()).await;
+    let traced = TestResponse::read(server.request("GET", "/v1/workloads").header("traceparent", trace).send().await.unwrap()).await;
     assert!(traced.header("traceparent").starts_with("00-4bf92f3577b34da6a3ce929d0e0e4736-"));
     assert_ne!(traced.header("traceparent"), trace, "a span of its own");
     let refused = server.request("POST", &format!("{WEB}:stop")).header("traceparent", trace).send().await.unwrap();
-    assert_eq!(Answer::of(refused).await.problem(404, "OPT-1104")["trace_id"], "4bf92f3577b34da6a3ce929d0e0e4736");
+    assert_eq!(TestResponse::read(refused).await.assert_problem(404, "OPT-1104")["trace_id"], "4bf92f3577b34da6a3ce929d0e0e4736");
     let told = server.get("/v1/analytics").await.json();
     let route = |name: &str| told["routes"].as_array().unwrap().iter().find(|route| route["route"] == name).cloned().unwrap_or(Value::Null);
     assert_eq!(route("/v1/workloads")["requests"], 2);
@@ -293,23 +293,23 @@ async fn a_server_tells_what_it_was_asked() {
 }
 
 #[tokio::test]
-async fn a_large_answer_is_made_smaller_for_who_can_read_it_so() {
+async fn large_responses_are_compressed() {
     let server = start().await;
     let names: Vec<String> = (0..20).map(|n| format!("w-{n}")).collect();
     server.deploy(&names.iter().map(String::as_str).collect::<Vec<_>>()).await;
     let plain = server.get("/v1/workloads").await;
     assert_eq!((plain.header("content-encoding"), plain.header("etag").starts_with('"')), ("", true));
     let ask = |path: &str| server.request("GET", path).header("accept-encoding", "gzip");
-    let small = Answer::of(ask("/v1/workloads").send().await.unwrap()).await;
+    let small = TestResponse::read(ask("/v1/workloads").send().await.unwrap()).await;
     assert_eq!((small.status, small.header("content-encoding"), small.header("vary")), (200, "gzip", "accept-encoding"));
     assert!(small.bytes.starts_with(&[0x1f, 0x8b]) && small.bytes.len() < plain.bytes.len() / 4, "{} bytes", small.bytes.len());
     // The weak ETag identifies the same page and works with `If-None-Match`.
     assert_eq!(small.header("etag"), format!("W/{}", plain.header("etag")));
     let known = ask("/v1/workloads").header("if-none-match", small.header("etag"));
-    assert_eq!(Answer::of(known.send().await.unwrap()).await.status, 304);
-    assert_eq!(Answer::of(ask("/v1/version").send().await.unwrap()).await.header("content-encoding"), "", "not worth it");
+    assert_eq!(TestResponse::read(known.send().await.unwrap()).await.status, 304);
+    assert_eq!(TestResponse::read(ask("/v1/version").send().await.unwrap()).await.header("content-encoding"), "", "not worth it");
     // A 201 response may contain a credential, so it is not compressed.
     let made = server.request("POST", "/v1/login-codes").header("accept-encoding", "gzip").json(&json!({}));
-    assert_eq!(Answer::of(made.send().await.unwrap()).await.header("content-encoding"), "");
+    assert_eq!(TestResponse::read(made.send().await.unwrap()).await.header("content-encoding"), "");
     server.stop().await;
 }

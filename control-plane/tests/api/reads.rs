@@ -3,7 +3,7 @@
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::support::{Answer, WEB, key, spec, start};
+use crate::support::{TestResponse, WEB, key, spec, start};
 
 #[tokio::test]
 async fn pages_hold_every_workload_once() {
@@ -33,7 +33,7 @@ async fn pages_hold_every_workload_once() {
     let rest = server.get(&format!("/v1/workloads?page_size=100&page_token={token}")).await.json();
     assert_eq!(rest["items"][0]["workload"], "w060");
     assert_eq!(rest["items"].as_array().unwrap().len(), 60);
-    server.get(&format!("/v1/workloads?project=shop&page_token={token}")).await.problem(400, "OPT-1101");
+    server.get(&format!("/v1/workloads?project=shop&page_token={token}")).await.assert_problem(400, "OPT-1101");
     assert_eq!(server.get("/v1/workloads?project=other").await.json()["items"], json!([]));
     assert_eq!(server.get("/v1/workloads?environment=prod&page_size=200").await.json()["items"].as_array().unwrap().len(), 121);
 
@@ -48,23 +48,23 @@ async fn pages_hold_every_workload_once() {
 }
 
 #[tokio::test]
-async fn a_scrape_says_which_series_it_wants() {
+async fn federate_requires_a_valid_selector() {
     let server = start().await;
     for query in ["", "?match%5B%5D=%7B", "?watch=true"] {
-        server.get(&format!("/federate{query}")).await.problem(400, "OPT-1101");
+        server.get(&format!("/federate{query}")).await.assert_problem(400, "OPT-1101");
     }
     assert_eq!(server.get("/federate?match%5B%5D=optimus_node_measured").await.status, 200);
 }
 
 #[tokio::test]
-async fn copies_are_listed_and_found_by_name_and_id() {
+async fn replicas_are_listed_and_found_by_name_and_id() {
     let server = start().await;
     server.deploy(&["web", "api"]).await;
     let mut ids = Vec::new();
     for index in 0..3 {
-        ids.push(server.place("web", index).await);
+        ids.push(server.place_replica("web", index).await);
     }
-    server.place("api", 0).await;
+    server.place_replica("api", 0).await;
     let page = server.get(&format!("{WEB}/allocations?page_size=2")).await.json();
     assert_eq!(page["items"][1]["name"], "web-1");
     let rest = server.get(&format!("{WEB}/allocations?page_size=2&page_token={}", page["next_page_token"].as_str().unwrap())).await.json();
@@ -78,12 +78,12 @@ async fn copies_are_listed_and_found_by_name_and_id() {
     }
     assert_eq!(server.get(&format!("{WEB}:explain")).await.status, 200);
     // An allocation is not found under another workload.
-    server.get(&format!("/v1/projects/shop/envs/prod/workloads/api/allocations/{}", ids[1])).await.problem(404, "OPT-1104");
+    server.get(&format!("/v1/projects/shop/envs/prod/workloads/api/allocations/{}", ids[1])).await.assert_problem(404, "OPT-1104");
     server.stop().await;
 }
 
 #[tokio::test]
-async fn releases_are_listed_and_one_comes_with_the_file_it_was_made_from() {
+async fn releases_are_listed_and_get_includes_the_project_file() {
     let server = start().await;
     let file = "# why it is so\n[service.web]\n";
     for cpu in [0.1, 0.2, 0.3] {
@@ -101,8 +101,8 @@ async fn releases_are_listed_and_one_comes_with_the_file_it_was_made_from() {
     assert_eq!((rest["items"].as_array().unwrap().len(), &rest["items"][0]["number"]), (1, &json!(1)));
     let first = server.get(&format!("{WEB}/releases/1")).await.json();
     assert_eq!((&first["source"], &first["spec"]["resources"]["cpu"], &first["current"]), (&json!(file), &json!(0.1), &json!(false)));
-    server.get(&format!("{WEB}/releases/9")).await.problem(404, "OPT-1104");
-    server.get(&format!("{WEB}/releases/newest")).await.problem(400, "OPT-1101");
+    server.get(&format!("{WEB}/releases/9")).await.assert_problem(404, "OPT-1104");
+    server.get(&format!("{WEB}/releases/newest")).await.assert_problem(400, "OPT-1101");
     server.stop().await;
 }
 
@@ -113,13 +113,13 @@ async fn unchanged_objects_are_not_sent_again() {
     let first = server.get(WEB).await;
     let tag = first.header("etag").to_owned();
     assert!(tag.starts_with('"'));
-    let again = Answer::of(server.request("GET", WEB).header("if-none-match", &tag).send().await.unwrap()).await;
+    let again = TestResponse::read(server.request("GET", WEB).header("if-none-match", &tag).send().await.unwrap()).await;
     assert_eq!((again.status, again.bytes.len(), again.header("etag")), (304, 0, tag.as_str()));
     server.post(&format!("{WEB}:scale"), &json!({"copies": 7})).await;
-    let changed = Answer::of(server.request("GET", WEB).header("if-none-match", &tag).send().await.unwrap()).await;
+    let changed = TestResponse::read(server.request("GET", WEB).header("if-none-match", &tag).send().await.unwrap()).await;
     assert_eq!(changed.status, 200);
     assert_ne!(changed.header("etag"), tag);
-    let head = Answer::of(server.request("HEAD", WEB).send().await.unwrap()).await;
+    let head = TestResponse::read(server.request("HEAD", WEB).send().await.unwrap()).await;
     assert_eq!((head.status, head.bytes.len()), (200, 0));
     assert_eq!(head.header("etag"), changed.header("etag"));
     assert_eq!(head.header("content-length"), changed.bytes.len().to_string());
@@ -127,13 +127,13 @@ async fn unchanged_objects_are_not_sent_again() {
 }
 
 #[tokio::test]
-async fn figures_and_the_document_are_served() {
+async fn metrics_and_openapi_document_are_served() {
     let server = start().await;
     server.deploy(&["web"]).await;
     server.get("/v1/nonsense").await;
-    let figures = server.get("/metrics").await;
-    assert!(figures.header("content-type").starts_with("text/plain"));
-    let text = String::from_utf8(figures.bytes).unwrap();
+    let metrics = server.get("/metrics").await;
+    assert!(metrics.header("content-type").starts_with("text/plain"));
+    let text = String::from_utf8(metrics.bytes).unwrap();
     for line in [
         r#"optimus_api_requests_total{method="POST",route="/v1/deploy",status="200"} 1"#,
         r#"optimus_api_requests_total{method="GET",route="unmatched",status="404"} 1"#,
@@ -148,11 +148,11 @@ async fn figures_and_the_document_are_served() {
 }
 
 #[tokio::test]
-async fn both_versions_of_http_are_spoken() {
+async fn http1_and_http2_are_supported() {
     let server = start().await;
-    let response = server.bare("GET", "/v1/version").send().await.unwrap();
+    let response = server.anonymous("GET", "/v1/version").send().await.unwrap();
     let version = format!("{:?}", response.version());
-    let mut stream = server.raw().await;
+    let mut stream = server.connect_raw().await;
     stream.write_all(b"GET /v1/version HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await.unwrap();
     let mut answer = String::new();
     let _ = stream.read_to_string(&mut answer).await;
@@ -176,6 +176,6 @@ async fn a_spec_reads_back_as_sent() {
     // The workload's id works like its name, but only within its environment.
     let id = workload["id"].as_str().unwrap();
     assert_eq!(server.get(&format!("/v1/projects/shop/envs/prod/workloads/{id}")).await.json(), workload);
-    server.get(&format!("/v1/projects/shop/envs/dev/workloads/{id}")).await.problem(404, "OPT-1104");
+    server.get(&format!("/v1/projects/shop/envs/dev/workloads/{id}")).await.assert_problem(404, "OPT-1104");
     server.stop().await;
 }

@@ -3,32 +3,32 @@
 use serde_json::{Value, json};
 
 use crate::operate::upgraded;
-use crate::support::{Answer, Server, project};
+use crate::support::{TestResponse, TestServer, project};
 
 const SECRET: &str = "/v1/projects/shop/envs/prod/secrets/DATABASE_URL";
 
-async fn put(server: &Server, path: &str, body: Value) -> Answer {
-    Answer::of(server.request("PUT", path).json(&body).send().await.unwrap()).await
+async fn put(server: &TestServer, path: &str, body: Value) -> TestResponse {
+    TestResponse::read(server.request("PUT", path).json(&body).send().await.unwrap()).await
 }
 
-async fn set(server: &Server, value: &str) -> Value {
+async fn set(server: &TestServer, value: &str) -> Value {
     let answer = put(server, SECRET, json!({ "value": value })).await;
     assert_eq!(answer.status, 200, "{}", answer.json());
     assert!(!String::from_utf8_lossy(&answer.bytes).contains(value), "the answer holds the value");
     answer.json()
 }
 
-async fn deploy_reader(server: &Server) {
+async fn deploy_reader(server: &TestServer) {
     let mut body = project(&["web"]);
     body["workloads"]["web"]["secrets"] = json!(["DATABASE_URL"]);
-    let answer = Answer::of(server.request("POST", "/v1/deploy").json(&body).send().await.unwrap()).await;
+    let answer = TestResponse::read(server.request("POST", "/v1/deploy").json(&body).send().await.unwrap()).await;
     assert_eq!(answer.status, 200, "{}", answer.json());
 }
 
 #[tokio::test]
 async fn a_secret_is_set_shown_without_its_value_and_removed() {
     let server = upgraded().await;
-    server.get(SECRET).await.problem(404, "OPT-1104");
+    server.get(SECRET).await.assert_problem(404, "OPT-1104");
     let first = set(&server, "hunter2").await;
     assert_eq!((&first["changed"], &first["secret"]["version"]), (&json!(true), &json!(1)));
     let same = set(&server, "hunter2").await;
@@ -42,27 +42,27 @@ async fn a_secret_is_set_shown_without_its_value_and_removed() {
     let listed = server.get("/v1/secrets?project=shop&environment=prod").await.json();
     assert_eq!(listed["items"], json!([shown]));
     assert_eq!(server.get("/v1/secrets?environment=dev").await.json()["items"], json!([]));
-    let refused = Answer::of(server.request("DELETE", SECRET).send().await.unwrap()).await;
-    refused.problem(409, "OPT-1109");
+    let refused = TestResponse::read(server.request("DELETE", SECRET).send().await.unwrap()).await;
+    refused.assert_problem(409, "OPT-1109");
 
     let state = server.store.state();
     let bytes = state.to_bytes();
     assert!(!bytes.windows(6).any(|w| w == b"hunter"), "the replicated state holds a value");
 
     put(&server, "/v1/projects/shop/envs/prod/secrets/UNUSED", json!({ "value": "x" })).await;
-    let removed = Answer::of(server.request("DELETE", "/v1/projects/shop/envs/prod/secrets/UNUSED").send().await.unwrap()).await;
+    let removed = TestResponse::read(server.request("DELETE", "/v1/projects/shop/envs/prod/secrets/UNUSED").send().await.unwrap()).await;
     assert_eq!(removed.status, 200);
 }
 
 #[tokio::test]
-async fn a_deploy_is_refused_with_the_names_of_the_secrets_that_are_not_there() {
+async fn deploy_with_missing_secrets_is_rejected_and_names_them() {
     let server = upgraded().await;
     let mut body = project(&["web"]);
     body["workloads"]["web"]["secrets"] = json!(["KEY", "DATABASE_URL"]);
     let plan = server.post("/v1/plan", &body).await.json();
     assert!(plan["workloads"][0]["waits"]["message"].as_str().unwrap().contains("there is no secret DATABASE_URL in shop/prod"), "{plan}");
     for path in ["/v1/deploy?dry_run=true", "/v1/deploy"] {
-        let refused = server.post(path, &body).await.problem(409, "OPT-2518");
+        let refused = server.post(path, &body).await.assert_problem(409, "OPT-2518");
         assert_eq!(refused["detail"], "there are no secrets DATABASE_URL, KEY in shop/prod", "{path}");
         assert!(refused["hint"].as_str().unwrap().contains("optimus secret set DATABASE_URL --project shop --env prod"), "{refused}");
     }
@@ -72,13 +72,13 @@ async fn a_deploy_is_refused_with_the_names_of_the_secrets_that_are_not_there() 
     deploy_reader(&server).await;
     let path = "/v1/projects/shop/envs/prod/workloads/web";
     let change = json!({"spec": {"secrets": ["DATABASE_URL", "KEY"]}});
-    let changed = Answer::of(server.request("PATCH", path).json(&change).send().await.unwrap()).await;
-    assert_eq!(changed.problem(409, "OPT-2518")["detail"], "there is no secret KEY in shop/prod");
+    let changed = TestResponse::read(server.request("PATCH", path).json(&change).send().await.unwrap()).await;
+    assert_eq!(changed.assert_problem(409, "OPT-2518")["detail"], "there is no secret KEY in shop/prod");
     server.stop().await;
 }
 
 #[tokio::test]
-async fn what_is_refused_does_not_show_the_value() {
+async fn error_responses_do_not_reveal_the_value() {
     let server = upgraded().await;
     let long = "7".repeat(70_000);
     for body in [
@@ -93,15 +93,15 @@ async fn what_is_refused_does_not_show_the_value() {
         let answer = put(&server, SECRET, body.clone()).await;
         let text = String::from_utf8_lossy(&answer.bytes).into_owned();
         assert!(!text.contains("hunter7") && !text.contains("7777"), "{text}");
-        answer.problem(400, "OPT-1101");
+        answer.assert_problem(400, "OPT-1101");
     }
     for name in ["1A", "A-B", "PORT", "OPTIMUS_X", &"A".repeat(129)] {
-        put(&server, &format!("/v1/projects/shop/envs/prod/secrets/{name}"), json!({ "value": "x" })).await.problem(400, "OPT-1101");
+        put(&server, &format!("/v1/projects/shop/envs/prod/secrets/{name}"), json!({ "value": "x" })).await.assert_problem(400, "OPT-1101");
     }
 }
 
 #[tokio::test]
-async fn a_new_version_restarts_what_is_behind_when_asked_to() {
+async fn restart_flag_restarts_workloads_with_an_older_version() {
     let server = upgraded().await;
     set(&server, "one").await;
     deploy_reader(&server).await;

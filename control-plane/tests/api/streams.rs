@@ -7,18 +7,18 @@ use optimus_control_plane::api::WAIT_MAX;
 use optimus_core::state::{Command, EVENTS_KEPT};
 use serde_json::{Value, json};
 
-use crate::support::{Answer, DEADLINE, Output, Server, WEB, chunk, start, until_waiting};
+use crate::support::{DEADLINE, FakeLogs, TestResponse, TestServer, WEB, chunk, start, until_waiting};
 
 #[tokio::test]
-async fn every_list_can_wait_for_its_change() {
-    let server = crate::people::fresh().await;
+async fn every_list_supports_long_polling() {
+    let server = crate::users::start_upgraded().await;
     let index = server.get("/v1/nodes").await.json()["index"].as_u64().unwrap();
     // Unrelated changes do not wake the poll, whether they happen before or after the request.
     server.deploy(&["web"]).await;
     let began = Instant::now();
     let waiting = tokio::spawn(server.request("GET", &format!("/v1/nodes?index={index}&wait=300ms")).send());
     server.deploy(&["api"]).await;
-    let same = Answer::of(waiting.await.unwrap().unwrap()).await;
+    let same = TestResponse::read(waiting.await.unwrap().unwrap()).await;
     assert!(began.elapsed() >= Duration::from_millis(300) && same.status == 200, "{}", same.json());
 
     let first = server.get("/v1/pools").await;
@@ -28,18 +28,18 @@ async fn every_list_can_wait_for_its_change() {
     until_waiting(&server, 2).await;
     assert_eq!(server.put("/v1/pools/default", &json!({"layout": "bin-pack"})).await.status, 200);
     for answer in [waiting, tagged] {
-        let answer = Answer::of(answer.await.unwrap().unwrap()).await;
+        let answer = TestResponse::read(answer.await.unwrap().unwrap()).await;
         assert_eq!(answer.json()["items"][0]["layout"], "bin-pack", "{}", answer.json());
     }
     // A poll with an outdated index returns immediately.
     assert_eq!(server.get(&format!("/v1/pools?index={index}&wait=30s")).await.json()["items"][0]["layout"], "bin-pack");
-    server.get("/v1/pools?wait=1s").await.problem(400, "OPT-1101");
-    server.get("/v1/pools/default?index=1").await.problem(400, "OPT-1101");
+    server.get("/v1/pools?wait=1s").await.assert_problem(400, "OPT-1101");
+    server.get("/v1/pools/default?index=1").await.assert_problem(400, "OPT-1101");
     server.stop().await;
 }
 
 /// Changes the state continuously, so that a newer state is always available.
-fn keep_busy(server: &Server) -> tokio::task::JoinHandle<()> {
+fn keep_busy(server: &TestServer) -> tokio::task::JoinHandle<()> {
     let store = server.store.clone();
     tokio::spawn(async move {
         loop {
@@ -50,8 +50,8 @@ fn keep_busy(server: &Server) -> tokio::task::JoinHandle<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_long_poll_ends_in_its_time_however_much_happens_elsewhere() {
-    let server = crate::people::fresh().await;
+async fn long_poll_times_out_despite_constant_unrelated_changes() {
+    let server = crate::users::start_upgraded().await;
     let index = server.get("/v1/nodes").await.json()["index"].as_u64().unwrap();
     let busy = keep_busy(&server);
     let path = format!("/v1/nodes?index={index}&wait=500ms");
@@ -62,19 +62,19 @@ async fn a_long_poll_ends_in_its_time_however_much_happens_elsewhere() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_may_no_longer_see_it_waits_for_no_change_however_much_happens_elsewhere() {
-    let server = crate::people::fresh().await;
-    server.user("ana", &[("viewer", None, None)]).await;
-    let ana = server.key_of("ana", json!({})).await;
+async fn long_poll_ends_on_revocation_despite_constant_unrelated_changes() {
+    let server = crate::users::start_upgraded().await;
+    server.add_user("ana", &[("viewer", None, None)]).await;
+    let ana = server.create_api_key("ana", json!({})).await;
     let index = server.get("/v1/nodes").await.json()["index"].as_u64().unwrap();
     let busy = keep_busy(&server);
     let path = format!("/v1/nodes?index={index}&wait=60s");
-    let waiting = tokio::spawn(server.bare("GET", &path).bearer_auth(&ana).send());
+    let waiting = tokio::spawn(server.anonymous("GET", &path).bearer_auth(&ana).send());
     until_waiting(&server, 1).await;
     assert_eq!(server.put("/v1/users/ana", &json!({"disabled": true})).await.status, 200);
     let answer = tokio::time::timeout(DEADLINE / 3, waiting).await;
     busy.abort();
-    Answer::of(answer.expect("she still waits").unwrap().unwrap()).await.problem(401, "OPT-1102");
+    TestResponse::read(answer.expect("she still waits").unwrap().unwrap()).await.assert_problem(401, "OPT-1102");
     server.stop().await;
 }
 
@@ -89,7 +89,7 @@ async fn a_long_poll_wakes_on_a_change_and_not_before() {
     // Only another workload changes, so the poll returns at its timeout.
     let began = Instant::now();
     let path = format!("/v1/deployments/{id}?index={index}&wait=700ms");
-    let (quiet, _) = tokio::join!(server.get(&path), server.place("api", 0));
+    let (quiet, _) = tokio::join!(server.get(&path), server.place_replica("api", 0));
     assert_eq!(quiet.status, 200);
     assert!(began.elapsed() >= Duration::from_millis(700), "woke for another workload's copy");
 
@@ -99,8 +99,8 @@ async fn a_long_poll_wakes_on_a_change_and_not_before() {
     let waiting_list = tokio::spawn(server.request("GET", &format!("/v1/workloads?index={index}&wait=30s")).send());
     until_waiting(&server, 2).await;
     let began = Instant::now();
-    server.place("web", 0).await;
-    let woken = Answer::of(waiting.await.unwrap().unwrap()).await;
+    server.place_replica("web", 0).await;
+    let woken = TestResponse::read(waiting.await.unwrap().unwrap()).await;
     assert_eq!(woken.status, 200);
     assert!(began.elapsed() < Duration::from_secs(5), "took {:?}", began.elapsed());
     assert!(woken.header("optimus-index").parse::<u64>().unwrap() > index);
@@ -117,7 +117,7 @@ async fn a_long_poll_wakes_on_a_change_and_not_before() {
     let waiting = tokio::spawn(server.request("GET", &format!("{WEB}?wait=30s")).header("if-none-match", &tag).send());
     until_waiting(&server, 1).await;
     server.post(&format!("{WEB}:scale"), &json!({"copies": 3})).await;
-    assert_eq!(Answer::of(waiting.await.unwrap().unwrap()).await.json()["copies_wanted"], 3);
+    assert_eq!(TestResponse::read(waiting.await.unwrap().unwrap()).await.json()["copies_wanted"], 3);
     const { assert!(WAIT_MAX.as_secs() >= 60) };
     server.stop().await;
 }
@@ -139,7 +139,7 @@ async fn events_come_as_pages_and_as_a_stream() {
     let last_of_web = events.iter().rfind(|event| event["subject"].as_str().unwrap().contains("web")).unwrap();
     assert_eq!(found["items"][0]["index"], last_of_web["index"], "{found}");
     let streamed = server.request("GET", "/v1/events?since=0&filter=subject%20%3A%20%22web%22").header("accept", "application/x-ndjson");
-    let streamed = Answer::of(streamed.send().await.unwrap()).await;
+    let streamed = TestResponse::read(streamed.send().await.unwrap()).await;
     let lines: Vec<Value> = streamed.bytes.split(|b| *b == b'\n').filter_map(|line| serde_json::from_slice(line).ok()).collect();
     let of_web: Vec<Value> = events.iter().filter(|event| event["subject"].as_str().unwrap().contains("web")).cloned().collect();
     assert_eq!(lines, of_web);
@@ -182,7 +182,7 @@ async fn events_come_as_pages_and_as_a_stream() {
         }
         state.index = 1000 + EVENTS_KEPT as u64;
     });
-    server.get("/v1/events?since=5").await.problem(410, "OPT-1114");
+    server.get("/v1/events?since=5").await.assert_problem(410, "OPT-1114");
     assert_eq!(server.get("/v1/events?since=999").await.status, 200, "the first event kept is the next one");
     server.stop().await;
 }
@@ -203,16 +203,16 @@ async fn next_line(stream: &mut reqwest::Response, rest: &mut Vec<u8>) -> Value 
 }
 
 #[tokio::test]
-async fn logs_of_all_copies_merge_in_time_order() {
+async fn logs_of_all_replicas_merge_in_time_order() {
     let server = start().await;
     server.deploy(&["web"]).await;
-    let (a, b, gone) = (server.place("web", 0).await, server.place("web", 1).await, server.place("web", 2).await);
+    let (a, b, gone) = (server.place_replica("web", 0).await, server.place_replica("web", 1).await, server.place_replica("web", 2).await);
     {
         let mut outputs = server.agents.outputs.lock().unwrap();
-        outputs.insert(a, Output::Lines(vec![(1000, "a1"), (3000, "a2")]));
-        outputs.insert(b, Output::Lines(vec![(2000, "b1"), (4000, "b2")]));
+        outputs.insert(a, FakeLogs::Lines(vec![(1000, "a1"), (3000, "a2")]));
+        outputs.insert(b, FakeLogs::Lines(vec![(2000, "b1"), (4000, "b2")]));
     }
-    let lines = |answer: &Answer| -> Vec<Value> {
+    let lines = |answer: &TestResponse| -> Vec<Value> {
         String::from_utf8_lossy(&answer.bytes).lines().map(|l| serde_json::from_str(l).unwrap()).collect()
     };
     let answer = server.get(&format!("{WEB}/logs?tail=10&since=1970-01-01T00:00:00Z")).await;
@@ -222,30 +222,32 @@ async fn logs_of_all_copies_merge_in_time_order() {
     assert_eq!(all[0]["copy"], "web-2");
     assert_eq!(all[1..].iter().map(|line| line["text"].as_str().unwrap()).collect::<Vec<_>>(), ["a1", "b1", "a2", "b2"]);
     assert_eq!(all[1]["copy"], "web-0");
-    assert!(server.agents.asked.lock().unwrap().iter().all(|asked| asked.tail == Some(10) && asked.since.is_some() && !asked.follow));
+    assert!(
+        server.agents.log_requests.lock().unwrap().iter().all(|asked| asked.tail == Some(10) && asked.since.is_some() && !asked.follow)
+    );
     let one = server.get(&format!("{WEB}/logs?copy=web-1")).await;
     assert_eq!(lines(&one).len(), 2);
 
-    server.get(&format!("{WEB}/logs?copy=web-2")).await.problem(503, "OPT-2004");
-    server.agents.outputs.lock().unwrap().insert(gone, Output::Refuse(AgentCallError::TimedOut));
-    server.get(&format!("{WEB}/logs?copy=2")).await.problem(504, "OPT-1108");
-    server.get(&format!("{WEB}/logs?copy=web-9")).await.problem(404, "OPT-1104");
-    server.get(&format!("{WEB}/logs?since=yesterday")).await.problem(400, "OPT-1101");
+    server.get(&format!("{WEB}/logs?copy=web-2")).await.assert_problem(503, "OPT-2004");
+    server.agents.outputs.lock().unwrap().insert(gone, FakeLogs::Refuse(AgentCallError::TimedOut));
+    server.get(&format!("{WEB}/logs?copy=2")).await.assert_problem(504, "OPT-1108");
+    server.get(&format!("{WEB}/logs?copy=web-9")).await.assert_problem(404, "OPT-1104");
+    server.get(&format!("{WEB}/logs?since=yesterday")).await.assert_problem(400, "OPT-1101");
     server.stop().await;
 }
 
 #[tokio::test]
-async fn followed_logs_take_in_new_copies_and_mend_broken_streams() {
+async fn followed_logs_add_new_replicas_and_reopen_broken_streams() {
     let server = start().await;
     server.deploy(&["web"]).await;
-    let first = server.place("web", 0).await;
-    server.agents.outputs.lock().unwrap().insert(first, Output::Lines(vec![(1000, "one")]));
+    let first = server.place_replica("web", 0).await;
+    server.agents.outputs.lock().unwrap().insert(first, FakeLogs::Lines(vec![(1000, "one")]));
     let mut stream = server.request("GET", &format!("{WEB}/logs?follow=true")).send().await.unwrap();
     let mut rest = Vec::new();
     assert_eq!(next_line(&mut stream, &mut rest).await["text"], "one");
 
-    let second = server.place("web", 1).await;
-    server.agents.outputs.lock().unwrap().insert(second, Output::Lines(vec![(2000, "two")]));
+    let second = server.place_replica("web", 1).await;
+    server.agents.outputs.lock().unwrap().insert(second, FakeLogs::Lines(vec![(2000, "two")]));
     // The node may not have the new replica at the first request. The server then sends a notice.
     let line = loop {
         let line = next_line(&mut stream, &mut rest).await;
@@ -256,7 +258,7 @@ async fn followed_logs_take_in_new_copies_and_mend_broken_streams() {
     assert_eq!((&line["copy"], &line["text"]), (&json!("web-1"), &json!("two")));
 
     // The first replica's stream breaks. It is reopened and resumes where it stopped.
-    server.agents.outputs.lock().unwrap().insert(first, Output::Lines(vec![(1000, "one"), (3000, "three")]));
+    server.agents.outputs.lock().unwrap().insert(first, FakeLogs::Lines(vec![(1000, "one"), (3000, "three")]));
     server.agents.open.lock().unwrap().retain(|(alloc, _)| *alloc != first);
     assert_eq!(next_line(&mut stream, &mut rest).await["text"], "three");
 
@@ -269,7 +271,7 @@ async fn followed_logs_take_in_new_copies_and_mend_broken_streams() {
 }
 
 #[tokio::test]
-async fn a_silent_stream_shows_that_it_lives() {
+async fn idle_streams_send_heartbeats() {
     let server = start().await;
     server.deploy(&["web"]).await;
     let since = server.store.state().index;

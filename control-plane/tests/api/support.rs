@@ -8,28 +8,28 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use optimus_common::api::v1::JoinTokenAnswer;
-use optimus_common::backup::{Line, Order};
+use optimus_common::api::v1::JoinTokenResponse;
+use optimus_common::backup::{BackupEvent, BackupRequest};
 use optimus_common::env::{Clock, Entropy, Env, Spawn};
 use optimus_common::join_token::Role;
-use optimus_common::protocol::{LogChunk, LogLine, LogRequest, NodeFacts};
+use optimus_common::protocol::{LogChunk, LogLine, LogRequest, NodeFingerprint};
 use optimus_common::secret::SecretValue;
 use optimus_common::{AllocId, Bytes, ClusterId, Millicores, Name, NodeId, Span, Timestamp, TokenId, WorkloadKey};
-use optimus_control_plane::agent_calls::{AgentCallError, AgentCalls, BackupCall, LogAnswer};
+use optimus_control_plane::agent_calls::{AgentCallError, AgentCalls, BackupCall, LogCall};
 use optimus_control_plane::api::{ApiConfig, ApiDeps, Limits, RootSocket, SOCKET_FILE, serve};
-use optimus_control_plane::artifacts::{Artifacts, Files};
+use optimus_control_plane::artifacts::{ArtifactFiles, Artifacts};
 use optimus_control_plane::auth::{AdminToken, Auth};
 use optimus_control_plane::breakers::Breakers;
-use optimus_control_plane::cluster_admin::{self, AdminError, ClusterAdmin, MemberReport, Report};
+use optimus_control_plane::cluster_admin::{self, AdminError, ClusterAdmin, ClusterReport, MemberReport};
 use optimus_control_plane::identity::root_key::RootKeyError;
 use optimus_control_plane::identity::{SecretBox, TokenBox};
 use optimus_control_plane::join_tokens::{JoinTokenError, JoinTokens};
 use optimus_control_plane::metrics::Metrics;
 use optimus_control_plane::store::{Consensus, ConsensusStatus, ProposeError, Store};
-use optimus_control_plane::webhooks::Sender;
+use optimus_control_plane::webhooks::WebhookSender;
 use optimus_core::state::access::SigningKey;
 use optimus_core::state::command::{Placement, Plan};
-use optimus_core::state::{Applied, Command, LEVEL, Proposal, Rewrap, SecretKey, SecretVersion, ServerFacts, State, Vault};
+use optimus_core::state::{ApplyResult, Command, LEVEL, Proposal, Rewrap, SecretKey, SecretVersion, ServerFacts, State, WrappedDataKey};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
@@ -54,8 +54,8 @@ impl Clock for RealClock {
 }
 
 /// Returns different bytes on each call, which is enough randomness for tests.
-struct Counting(AtomicU64);
-impl Entropy for Counting {
+struct CountingEntropy(AtomicU64);
+impl Entropy for CountingEntropy {
     fn fill(&self, bytes: &mut [u8]) {
         for chunk in bytes.chunks_mut(8) {
             let n = self.0.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(17);
@@ -74,13 +74,13 @@ impl Spawn for TokioSpawn {
 pub fn env() -> Env {
     Env {
         clock: Arc::new(RealClock(std::time::Instant::now())),
-        entropy: Arc::new(Counting(AtomicU64::new(1))),
+        entropy: Arc::new(CountingEntropy(AtomicU64::new(1))),
         spawn: Arc::new(TokioSpawn),
     }
 }
 
 /// A state machine without Raft that supports fault injection.
-pub struct Memory {
+pub struct MemoryConsensus {
     state: Mutex<State>,
     /// The state after each command.
     steps: Mutex<Vec<State>>,
@@ -91,8 +91,8 @@ pub struct Memory {
     pub hangs: AtomicBool,
 }
 
-impl Memory {
-    fn apply(&self, proposal: Proposal) -> Applied {
+impl MemoryConsensus {
+    fn apply(&self, proposal: Proposal) -> ApplyResult {
         let mut state = self.state.lock().unwrap();
         let index = state.index + 1;
         let answer = state.apply(index, proposal);
@@ -116,8 +116,8 @@ impl Memory {
     }
 }
 
-impl Consensus for Memory {
-    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<Applied, ProposeError>> + Send + '_>> {
+impl Consensus for MemoryConsensus {
+    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
         Box::pin(async move {
             let fault = self.fault.lock().unwrap().clone();
             fault.map_or_else(|| Ok(self.apply(proposal)), Err)
@@ -126,7 +126,7 @@ impl Consensus for Memory {
     fn state(&self) -> Arc<State> {
         Arc::new(self.state.lock().unwrap().clone())
     }
-    fn steps(&self, after: u64) -> Vec<Arc<State>> {
+    fn states_after(&self, after: u64) -> Vec<Arc<State>> {
         self.steps.lock().unwrap().iter().filter(|state| state.index > after).cloned().map(Arc::new).collect()
     }
     fn applied(&self) -> watch::Receiver<u64> {
@@ -159,7 +159,7 @@ impl Consensus for Memory {
 
 /// A fake node's response to a log request for one allocation.
 #[derive(Clone)]
-pub enum Output {
+pub enum FakeLogs {
     Lines(Vec<(u64, &'static str)>),
     Refuse(AgentCallError),
     Panic,
@@ -168,11 +168,11 @@ pub enum Output {
 /// Agents that respond from a table. Followed log streams stay open until the test ends.
 #[derive(Default)]
 pub struct FakeAgents {
-    pub outputs: Mutex<BTreeMap<AllocId, Output>>,
+    pub outputs: Mutex<BTreeMap<AllocId, FakeLogs>>,
     pub open: Mutex<Vec<(AllocId, mpsc::Sender<LogChunk>)>>,
-    pub asked: Mutex<Vec<LogRequest>>,
+    pub log_requests: Mutex<Vec<LogRequest>>,
     /// Backup downloads in progress. None finishes before the test does.
-    pub archives: Mutex<Vec<mpsc::Sender<Line>>>,
+    pub archives: Mutex<Vec<mpsc::Sender<BackupEvent>>>,
 }
 
 pub fn chunk(lines: &[(u64, &str)]) -> LogChunk {
@@ -180,21 +180,21 @@ pub fn chunk(lines: &[(u64, &str)]) -> LogChunk {
 }
 
 impl AgentCalls for FakeAgents {
-    fn backup(&self, _node: NodeId, _order: Order) -> BackupCall<'_> {
+    fn backup(&self, _node: NodeId, _order: BackupRequest) -> BackupCall<'_> {
         let (sender, receiver) = mpsc::channel(16);
-        sender.try_send(Line::Piece(b"the beginning".to_vec())).unwrap();
+        sender.try_send(BackupEvent::Piece(b"the beginning".to_vec())).unwrap();
         self.archives.lock().unwrap().push(sender);
         Box::pin(async move { Ok(receiver) })
     }
-    fn logs(&self, _node: NodeId, request: LogRequest) -> LogAnswer<'_> {
+    fn logs(&self, _node: NodeId, request: LogRequest) -> LogCall<'_> {
         Box::pin(async move {
-            self.asked.lock().unwrap().push(request.clone());
+            self.log_requests.lock().unwrap().push(request.clone());
             let output = self.outputs.lock().unwrap().get(&request.alloc).cloned();
             let lines = match output {
                 None => return Err(AgentCallError::NotConnected),
-                Some(Output::Refuse(error)) => return Err(error),
-                Some(Output::Panic) => panic!("an agent call that panics"),
-                Some(Output::Lines(lines)) => lines,
+                Some(FakeLogs::Refuse(error)) => return Err(error),
+                Some(FakeLogs::Panic) => panic!("an agent call that panics"),
+                Some(FakeLogs::Lines(lines)) => lines,
             };
             let (sender, receiver) = mpsc::channel(16);
             sender.try_send(chunk(&lines)).unwrap();
@@ -208,14 +208,19 @@ impl AgentCalls for FakeAgents {
 
 pub struct FakeJoins;
 impl JoinTokens for FakeJoins {
-    fn create(&self, _: Role, ttl: Span, uses: u32) -> Pin<Box<dyn Future<Output = Result<JoinTokenAnswer, JoinTokenError>> + Send + '_>> {
-        Box::pin(async move { Ok(JoinTokenAnswer { token: "join".into(), id: "id".into(), expires_at: Timestamp(0) + ttl, uses }) })
+    fn create(
+        &self,
+        _: Role,
+        ttl: Span,
+        uses: u32,
+    ) -> Pin<Box<dyn Future<Output = Result<JoinTokenResponse, JoinTokenError>> + Send + '_>> {
+        Box::pin(async move { Ok(JoinTokenResponse { token: "join".into(), id: "id".into(), expires_at: Timestamp(0) + ttl, uses }) })
     }
 }
 
-pub struct Server {
+pub struct TestServer {
     pub address: SocketAddr,
-    pub memory: Arc<Memory>,
+    pub memory: Arc<MemoryConsensus>,
     pub agents: Arc<FakeAgents>,
     pub store: Store,
     pub breakers: Arc<Breakers>,
@@ -249,15 +254,15 @@ pub fn tls() -> (rustls::ServerConfig, rustls::ClientConfig) {
     (server, client)
 }
 
-pub async fn start() -> Server {
+pub async fn start() -> TestServer {
     start_with(Limits::default()).await
 }
 
-pub async fn start_with(limits: Limits) -> Server {
+pub async fn start_with(limits: Limits) -> TestServer {
     let (server_tls, client_tls) = tls();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let memory = Arc::new(Memory {
+    let memory = Arc::new(MemoryConsensus {
         state: Mutex::default(),
         steps: Mutex::default(),
         applied: watch::Sender::new(0),
@@ -276,14 +281,14 @@ pub async fn start_with(limits: Limits) -> Server {
     let deps = ApiDeps {
         store: store.clone(),
         agents: agents.clone(),
-        auth: Arc::new(Auth::new(&token, Arc::new(Reversed))),
-        cluster: Arc::new(Alone::default()),
+        auth: Arc::new(Auth::new(&token, Arc::new(ReversingCipher))),
+        cluster: Arc::new(SingleServerAdmin::default()),
         joins: Arc::new(FakeJoins),
-        secrets: Arc::new(Reversed),
+        secrets: Arc::new(ReversingCipher),
         artifacts,
         metrics: Arc::new(Metrics::new()),
         breakers: breakers.clone(),
-        webhooks: Sender::new(Arc::new(Reversed), true),
+        webhooks: WebhookSender::new(Arc::new(ReversingCipher), true),
         sources: None,
     };
     let shutdown = CancellationToken::new();
@@ -295,7 +300,7 @@ pub async fn start_with(limits: Limits) -> Server {
     let builder = || reqwest::Client::builder().tls_backend_preconfigured(client_tls.clone()).read_timeout(DEADLINE);
     let client = builder().build().unwrap();
     let root = builder().unix_socket(data_dir.path().join(SOCKET_FILE)).build().unwrap();
-    Server {
+    TestServer {
         address,
         memory,
         agents,
@@ -313,16 +318,16 @@ pub async fn start_with(limits: Limits) -> Server {
 
 /// An HTTP response with its body fully read.
 #[derive(Debug)]
-pub struct Answer {
+pub struct TestResponse {
     pub status: u16,
     pub headers: reqwest::header::HeaderMap,
     pub bytes: Vec<u8>,
 }
 
-impl Answer {
-    pub async fn of(response: reqwest::Response) -> Self {
+impl TestResponse {
+    pub async fn read(response: reqwest::Response) -> Self {
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
-        Answer { status, headers, bytes: response.bytes().await.unwrap().to_vec() }
+        TestResponse { status, headers, bytes: response.bytes().await.unwrap().to_vec() }
     }
     pub fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", |value| value.to_str().unwrap())
@@ -336,7 +341,7 @@ impl Answer {
     }
     /// Asserts that the response is a complete problem document with this status and code, and returns it.
     #[track_caller]
-    pub fn problem(&self, status: u16, code: &str) -> Value {
+    pub fn assert_problem(&self, status: u16, code: &str) -> Value {
         let problem = self.json();
         assert_eq!((self.status, problem["code"].as_str().unwrap_or_default()), (status, code), "{problem}");
         assert_eq!(self.header("content-type"), "application/problem+json");
@@ -349,37 +354,37 @@ impl Answer {
     }
 }
 
-impl Server {
+impl TestServer {
     pub fn url(&self, path: &str) -> String {
         format!("https://localhost:{}{path}", self.address.port())
     }
     /// Builds a request authenticated with the admin token.
     pub fn request(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
-        self.bare(method, path).bearer_auth(self.token.expose())
+        self.anonymous(method, path).bearer_auth(self.token.expose())
     }
     /// Builds a request without a credential.
-    pub fn bare(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
+    pub fn anonymous(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
         self.client.request(method.parse().unwrap(), self.url(path))
     }
-    pub async fn get(&self, path: &str) -> Answer {
-        Answer::of(self.request("GET", path).send().await.unwrap()).await
+    pub async fn get(&self, path: &str) -> TestResponse {
+        TestResponse::read(self.request("GET", path).send().await.unwrap()).await
     }
-    pub async fn post(&self, path: &str, body: &Value) -> Answer {
-        Answer::of(self.request("POST", path).json(body).send().await.unwrap()).await
+    pub async fn post(&self, path: &str, body: &Value) -> TestResponse {
+        TestResponse::read(self.request("POST", path).json(body).send().await.unwrap()).await
     }
     /// Registers the only server and raises the cluster version, so that all commands are supported.
-    pub async fn understand_all(&self) {
+    pub async fn raise_cluster_version(&self) {
         let server = ServerFacts { name: "s".into(), address: String::new(), api: String::new(), version: String::new(), level: LEVEL };
         for command in [Command::AdmitServer { token: None, server, key_fingerprint: vec![9] }, Command::RaiseVersion { to: LEVEL }] {
             self.store.propose(command).await.unwrap();
         }
     }
     /// Deploys workloads with these names to shop/prod.
-    pub async fn deploy(&self, names: &[&str]) -> Answer {
+    pub async fn deploy(&self, names: &[&str]) -> TestResponse {
         self.post("/v1/deploy", &project(names)).await
     }
     /// Places a replica, as the reconciler would.
-    pub async fn place(&self, workload: &str, index: u32) -> AllocId {
+    pub async fn place_replica(&self, workload: &str, index: u32) -> AllocId {
         let alloc = AllocId(self.store.env.new_id());
         let port = 20_000 + self.store.state().allocs.len() as u16;
         let placement = Placement { alloc, key: key(workload), index, release: 1, node: NODE, ports: vec![("http".into(), port)] };
@@ -394,12 +399,12 @@ impl Server {
         for command in [Command::AdmitServer { token: None, server: facts, key_fingerprint: vec![9] }, Command::RaiseVersion { to: LEVEL }]
         {
             let applied = self.store.propose(command).await.unwrap();
-            assert!(!matches!(applied, Applied::Refused(_)), "{applied:?}");
+            assert!(!matches!(applied, ApplyResult::Refused(_)), "{applied:?}");
         }
         self
     }
     /// Opens a TLS connection for writing raw HTTP/1.1.
-    pub async fn raw(&self) -> tokio_rustls::client::TlsStream<TcpStream> {
+    pub async fn connect_raw(&self) -> tokio_rustls::client::TlsStream<TcpStream> {
         let stream = TcpStream::connect(self.address).await.unwrap();
         let name = rustls_pki_types::ServerName::try_from("localhost").unwrap();
         tokio_rustls::TlsConnector::from(self.tls.clone()).connect(name, stream).await.unwrap()
@@ -417,14 +422,14 @@ pub const NODE: NodeId = NodeId(uuid::Uuid::from_u128(1));
 pub async fn join_node(store: &Store) {
     let token = TokenId(store.env.new_id());
     let expires_at = store.env.clock.now() + Span::secs(60);
-    let facts = NodeFacts {
+    let facts = NodeFingerprint {
         name: "host-1".into(),
         cpu: Millicores(64_000),
         memory: Bytes::mib(64 << 10),
         drivers: vec!["process".into()],
         ports: (20_000, 29_999),
         address: "192.0.2.1".into(),
-        ..NodeFacts::default()
+        ..NodeFingerprint::default()
     };
     for command in [
         Command::CreateToken { id: token, secret_hash: vec![1], expires_at, uses: 1, role: Role::Agent },
@@ -432,7 +437,7 @@ pub async fn join_node(store: &Store) {
         Command::NodeUp { node: NODE, facts },
     ] {
         let applied = store.propose(command).await.unwrap();
-        assert!(!matches!(applied, Applied::Refused(_)), "{applied:?}");
+        assert!(!matches!(applied, ApplyResult::Refused(_)), "{applied:?}");
     }
 }
 
@@ -460,7 +465,7 @@ pub fn project(names: &[&str]) -> Value {
 }
 
 /// Waits until `count` long polls are waiting for changes.
-pub async fn until_waiting(server: &Server, count: usize) {
+pub async fn until_waiting(server: &TestServer, count: usize) {
     let began = std::time::Instant::now();
     while server.memory.listeners() < count {
         assert!(began.elapsed() < DEADLINE, "nobody waits");
@@ -471,25 +476,25 @@ pub async fn until_waiting(server: &Server, count: usize) {
 /// Creates an artifact store in a temporary directory, which is deleted when the returned guard is dropped.
 pub fn artifacts(store: &Store) -> (tempfile::TempDir, Arc<Artifacts>) {
     let dir = tempfile::tempdir().unwrap();
-    let files = Files::open(dir.path()).unwrap();
+    let files = ArtifactFiles::open(dir.path()).unwrap();
     (dir, Artifacts::new(files, store.clone()))
 }
 
 /// Admin interface of a single-server cluster. Only the first root key rotation succeeds.
 #[derive(Default)]
-pub struct Alone(AtomicBool);
+pub struct SingleServerAdmin(AtomicBool);
 
-impl ClusterAdmin for Alone {
-    fn report(&self) -> cluster_admin::Answer<'_, Report> {
+impl ClusterAdmin for SingleServerAdmin {
+    fn report(&self) -> cluster_admin::AdminFuture<'_, ClusterReport> {
         let me = MemberReport { id: 1, voter: true, silent_ms: Some(0), behind: Some(0) };
-        Box::pin(async { Ok(Report { leader: 1, term: 1, last_log: 1, members: vec![me] }) })
+        Box::pin(async { Ok(ClusterReport { leader: 1, term: 1, last_log: 1, members: vec![me] }) })
     }
-    fn transfer(&self, to: Option<u64>) -> cluster_admin::Answer<'_, u64> {
+    fn transfer(&self, to: Option<u64>) -> cluster_admin::AdminFuture<'_, u64> {
         Box::pin(async move {
             Err(AdminError::Refused(to.map_or_else(|| "no other server has a vote".into(), |id| format!("server {id} has no vote"))))
         })
     }
-    fn next_root_key(&self) -> cluster_admin::Answer<'_, Rewrap> {
+    fn next_root_key(&self) -> cluster_admin::AdminFuture<'_, Rewrap> {
         let is_first = !self.0.swap(true, Ordering::Relaxed);
         let rewrap = Rewrap { steps: 0, root_key: vec![7], ca_key_sealed: vec![8], holders: vec![1], vaults: vec![] };
         Box::pin(async move { is_first.then_some(rewrap).ok_or_else(|| AdminError::Refused("a server did not take it".into())) })
@@ -497,23 +502,23 @@ impl ClusterAdmin for Alone {
 }
 
 /// Seals a secret by reversing it, which is enough to distinguish sealed values from plaintext.
-pub struct Reversed;
+pub struct ReversingCipher;
 
-impl SecretBox for Reversed {
-    fn seal(&self, _: &State, _: &SecretKey, value: &SecretValue) -> Result<(Vec<u8>, Vault), RootKeyError> {
-        let vault = Vault { id: vec![1], key_sealed: vec![1], root_key: vec![] };
+impl SecretBox for ReversingCipher {
+    fn seal(&self, _: &State, _: &SecretKey, value: &SecretValue) -> Result<(Vec<u8>, WrappedDataKey), RootKeyError> {
+        let vault = WrappedDataKey { id: vec![1], key_sealed: vec![1], root_key: vec![] };
         Ok((value.reveal().chars().rev().collect::<String>().into_bytes(), vault))
     }
     fn open(&self, _: &State, _: &SecretKey, version: &SecretVersion) -> Result<SecretValue, RootKeyError> {
         let text: String = std::str::from_utf8(&version.sealed).unwrap().chars().rev().collect();
         Ok(SecretValue::new(text).unwrap())
     }
-    fn blind(&self, body: &[u8]) -> Vec<u8> {
+    fn keyed_digest(&self, body: &[u8]) -> Vec<u8> {
         body.iter().rev().copied().collect()
     }
 }
 
-impl TokenBox for Reversed {
+impl TokenBox for ReversingCipher {
     fn seal_seed(&self, _: &str, seed: &[u8]) -> Vec<u8> {
         seed.iter().rev().copied().collect()
     }

@@ -15,16 +15,16 @@ use optimus_agent::alloc::machine::{Action, Event as Happened, Machine, Now, Pol
 use optimus_agent::alloc::status::describe;
 use optimus_agent::manager::reconcile::{HeldState, Step, diff};
 use optimus_common::env::Clock;
-use optimus_common::protocol::{AllocStatus, Blob, DesiredAlloc, NodeFacts, Phase};
+use optimus_common::protocol::{AllocStatus, Blob, DesiredAlloc, NodeFingerprint, Phase};
 use optimus_common::reason::Exit;
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::{Resources, WorkloadSpec};
 use optimus_common::{AllocId, Bytes, Millicores, NodeId, Reason, Span};
-use optimus_control_plane::gateway::sessions::{Line, Session};
+use optimus_control_plane::gateway::sessions::{AgentConnection, Session};
 use optimus_control_plane::gateway::{HEARTBEAT, LEASE};
 use optimus_control_plane::raft::runtime::spawn_in;
-use optimus_core::reconciler::{desired_allocs, desired_for};
-use optimus_core::state::{Applied, Command, SecretKey, SecretVersion};
+use optimus_core::reconciler::{desired_allocs, encode_desired};
+use optimus_core::state::{ApplyResult, Command, SecretKey, SecretVersion};
 use tokio::time::{sleep, timeout};
 
 use crate::clock::SimClock;
@@ -34,21 +34,26 @@ use crate::server::{Process, Server};
 use crate::world::World;
 
 /// Response timeout for the first call to a server.
-const PATIENCE: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Response timeout on an established connection. QUIC retransmits lost packets, so the connection is dropped only
 /// after several timeouts in a row.
-const ANSWER_WITHIN: Duration = Duration::from_millis(500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 const UNANSWERED_MAX: u32 = 2;
 
 /// Runs a request on a server's process over the simulated network. `None` means that no response arrived; the request
 /// may still have taken effect.
-pub async fn ask<T, F>(world: &Arc<World>, server: &Arc<Server>, patience: Duration, question: impl FnOnce(Process) -> F) -> Option<T>
+pub async fn call_server<T, F>(
+    world: &Arc<World>,
+    server: &Arc<Server>,
+    time_limit: Duration,
+    request: impl FnOnce(Process) -> F,
+) -> Option<T>
 where
     T: Send + 'static,
     F: Future<Output = T> + Send + 'static,
 {
     let work = async {
-        let (lost, delay) = world.net.roll();
+        let (lost, delay) = world.net.sample_delivery();
         sleep(delay).await;
         if lost {
             std::future::pending::<()>().await;
@@ -56,24 +61,24 @@ where
         let process = server.process()?;
         let hooks = process.hooks.clone();
         let (done, answer) = tokio::sync::oneshot::channel();
-        let asked = question(process);
+        let asked = request(process);
         spawn_in(hooks, async move {
             let _ = done.send(asked.await);
         });
         let answer = answer.await.ok()?;
-        let (lost, delay) = world.net.roll();
+        let (lost, delay) = world.net.sample_delivery();
         sleep(delay).await;
         if lost { std::future::pending().await } else { Some(answer) }
     };
-    timeout(patience, work).await.ok().flatten()
+    timeout(time_limit, work).await.ok().flatten()
 }
 
 /// The connection between an agent and a server, open until either side closes it.
 #[derive(Clone, Default)]
 pub struct Link(Arc<AtomicBool>);
 
-impl Line for Link {
-    fn hang_up(&self, _: u32, _: &str) {
+impl AgentConnection for Link {
+    fn disconnect(&self, _: u32, _: &str) {
         self.0.store(true, Ordering::Relaxed);
     }
     fn is_closed(&self) -> bool {
@@ -86,7 +91,7 @@ impl Line for Link {
 
 /// Mirrors how `gateway/session.rs` handles a message from an agent. On first contact, the node is marked up and gets a
 /// session. `None` means that the agent is rejected.
-async fn hear(process: &Process, host: &Arc<Host>, link: &Link) -> Option<()> {
+async fn accept_agent(process: &Process, host: &Arc<Host>, link: &Link) -> Option<()> {
     let Process { store, leases, hooks, .. } = process;
     let clock = &store.env.clock;
     leases.serving_since(clock.monotonic(), &store.status())?;
@@ -99,20 +104,20 @@ async fn hear(process: &Process, host: &Arc<Host>, link: &Link) -> Option<()> {
     }
     let is_up = store.state().nodes.get(&host.node)?.up;
     if !is_up {
-        store.propose(host.comes_up()).await.ok()?;
+        store.propose(host.node_up_command()).await.ok()?;
         if link.is_closed() {
             return None; // the agent gave up waiting
         }
     }
     let now = clock.monotonic();
-    let session = leases.sessions.enter(host.node, link.clone(), now);
-    leases.entered(host.node, now);
-    spawn_in(hooks.clone(), attend(process.clone(), host.clone(), session));
+    let session = leases.sessions.register(host.node, link.clone(), now);
+    leases.session_opened(host.node, now);
+    spawn_in(hooks.clone(), run_session(process.clone(), host.clone(), session));
     Some(())
 }
 
 /// Mirrors the heartbeat loop of `gateway/session.rs`, until the session ends.
-async fn attend(process: Process, host: Arc<Host>, session: Session<Link>) {
+async fn run_session(process: Process, host: Arc<Host>, session: Session<Link>) {
     let Process { store, leases, .. } = &process;
     let clock = &store.env.clock;
     loop {
@@ -125,12 +130,12 @@ async fn attend(process: Process, host: Arc<Host>, session: Session<Link>) {
         let is_up = store.state().nodes.get(&host.node).is_some_and(|node| node.up);
         if !is_up {
             // The node was declared down just as it reconnected.
-            let _ = timeout(HEARTBEAT, store.propose(host.comes_up())).await;
+            let _ = timeout(HEARTBEAT, store.propose(host.node_up_command())).await;
         }
     }
-    session.connection.hang_up(0, "");
-    leases.sessions.leave(host.node, &session);
-    leases.left();
+    session.connection.disconnect(0, "");
+    leases.sessions.unregister(host.node, &session);
+    leases.session_closed();
 }
 
 /// One simulated machine with an agent.
@@ -143,20 +148,20 @@ pub struct Host {
 
 struct Inner {
     rng: Rng,
-    copies: BTreeMap<AllocId, Copy>,
+    allocs: BTreeMap<AllocId, SimAlloc>,
     /// Generation of the current desired set.
     generation: u64,
-    specs: Specs,
+    specs: SpecCache,
     gone: Vec<AllocId>,
     cut_off: bool,
-    connected: Option<Connected>,
+    connected: Option<ServerConnection>,
 }
 
 /// Cache of the specs in the desired set, both encoded and decoded.
 #[derive(Default)]
-struct Specs(BTreeMap<AllocId, (Blob, WorkloadSpec)>);
+struct SpecCache(BTreeMap<AllocId, (Blob, WorkloadSpec)>);
 
-impl Specs {
+impl SpecCache {
     /// Returns the spec of an allocation. Specs are resent constantly, so one is decoded only when it changes.
     fn read(&mut self, alloc: &DesiredAlloc) -> Option<&WorkloadSpec> {
         if self.0.get(&alloc.id).is_none_or(|(sent, _)| *sent != alloc.spec) {
@@ -169,7 +174,7 @@ impl Specs {
 
 /// An agent's current server connection.
 #[derive(Clone)]
-struct Connected {
+struct ServerConnection {
     server: u64,
     link: Link,
     /// Consecutive requests without a response.
@@ -177,7 +182,7 @@ struct Connected {
 }
 
 /// An allocation on a simulated host.
-struct Copy {
+struct SimAlloc {
     machine: Machine,
     policy: Policy,
     ports: Vec<u16>,
@@ -190,31 +195,31 @@ struct Copy {
     limits: (Resources, Resources),
     status: AllocStatus,
     /// Newest status sequence number that the control plane has acknowledged.
-    told: u64,
+    acked_seq: u64,
 }
 
 impl Host {
     pub fn new(world: &World, number: u64, rng: Rng) -> Arc<Self> {
         let clock = SimClock::new(world.start, number as i64 * 130 - 300, number as i64 * 2000 - 5000);
-        let (copies, specs) = (BTreeMap::new(), Specs::default());
-        let inner = Inner { rng, copies, generation: 0, specs, gone: Vec::new(), cut_off: false, connected: None };
+        let (copies, specs) = (BTreeMap::new(), SpecCache::default());
+        let inner = Inner { rng, allocs: copies, generation: 0, specs, gone: Vec::new(), cut_off: false, connected: None };
         let node = NodeId(uuid::Uuid::from_u128(0x100 + u128::from(number)));
         Arc::new(Self { node, name: format!("host-{number}"), clock, inner: Mutex::new(inner) })
     }
 
-    pub fn facts(&self) -> NodeFacts {
-        NodeFacts {
+    pub fn facts(&self) -> NodeFingerprint {
+        NodeFingerprint {
             name: self.name.clone(),
             cpu: Millicores(4000),
             memory: Bytes(2 << 30),
             drivers: vec!["process".into()],
             ports: (20_000, 20_011), // a small range, so that ports are reused quickly
             address: "127.0.0.1".into(),
-            ..NodeFacts::default()
+            ..NodeFingerprint::default()
         }
     }
 
-    fn comes_up(&self) -> Command {
+    fn node_up_command(&self) -> Command {
         Command::NodeUp { node: self.node, facts: self.facts() }
     }
 
@@ -229,7 +234,7 @@ impl Host {
 
     /// Returns the allocations whose process is running.
     pub fn running(&self) -> Vec<AllocId> {
-        self.lock().copies.iter().filter(|(_, c)| c.runs.is_some()).map(|(id, _)| *id).collect()
+        self.lock().allocs.iter().filter(|(_, c)| c.runs.is_some()).map(|(id, _)| *id).collect()
     }
 
     fn time(&self) -> Now {
@@ -241,29 +246,29 @@ impl Host {
         let now = self.time();
         let mut inner = self.lock();
         if let Some(connected) = inner.connected.take() {
-            connected.link.hang_up(0, "");
+            connected.link.disconnect(0, "");
         }
-        let Inner { copies, rng, .. } = &mut *inner;
+        let Inner { allocs: copies, rng, .. } = &mut *inner;
         for (id, copy) in copies.iter_mut() {
             if copy.runs.take().is_some() {
-                world.see(&Event::Process { node: self.node, alloc: *id, ports: &copy.ports, runs: false });
+                world.observe(&Event::Process { node: self.node, alloc: *id, ports: &copy.ports, runs: false });
             }
             copy.due.clear();
             if copy.machine.is_final() {
                 continue;
             }
-            copy.machine = Machine::new(copy.policy.clone(), copy.machine.row());
+            copy.machine = Machine::new(copy.policy.clone(), copy.machine.restart_streak());
             let event = if copy.stopping { Happened::StopRequested } else { Happened::Launch { attempt: copy.attempt + 1 } };
-            copy.happen(event, now, rng, world.is_calm());
+            copy.handle_event(event, now, rng, world.is_healed());
         }
     }
 
     /// Delivers the events that are due to every allocation.
-    fn turn(&self, world: &World) {
+    fn tick(&self, world: &World) {
         let now = self.time();
         let mut inner = self.lock();
-        let Inner { copies, rng, .. } = &mut *inner;
-        let calm = world.is_calm();
+        let Inner { allocs: copies, rng, .. } = &mut *inner;
+        let calm = world.is_healed();
         // Deliver exits first, so that a process has released its port when another starts at the same instant.
         for ends in [true, false] {
             for (id, copy) in copies.iter_mut() {
@@ -276,9 +281,9 @@ impl Host {
                         Happened::Ended { attempt, .. } if copy.runs != Some(*attempt) => continue,
                         Happened::Ended { .. } => {
                             copy.runs = None;
-                            world.see(&Event::Process { node: self.node, alloc: *id, ports: &copy.ports, runs: false });
+                            world.observe(&Event::Process { node: self.node, alloc: *id, ports: &copy.ports, runs: false });
                         }
-                        Happened::Started { attempt } if copy.machine.live() == Some(*attempt) && copy.runs.is_none() => {
+                        Happened::Started { attempt } if copy.machine.live_attempt() == Some(*attempt) && copy.runs.is_none() => {
                             copy.runs = Some(*attempt);
                             if copy.policy.run_once {
                                 let code = i32::from(!calm && rng.chance(15.0));
@@ -286,43 +291,43 @@ impl Host {
                                 let ended = Happened::Ended { attempt: *attempt, reason: Reason::Exited { exit }, jitter: 0.5 };
                                 copy.due.push((now.mono + Duration::from_millis(rng.range(10..1500)), ended));
                             }
-                            world.see(&Event::Process { node: self.node, alloc: *id, ports: &copy.ports, runs: true });
+                            world.observe(&Event::Process { node: self.node, alloc: *id, ports: &copy.ports, runs: true });
                         }
                         Happened::Started { .. } => continue,
                         _ => {}
                     }
-                    copy.happen(event, now, rng, calm);
+                    copy.handle_event(event, now, rng, calm);
                 }
                 // The kernel may reject new limits now and accept them later.
                 if !ends && copy.limits.0 != copy.limits.1 && (calm || rng.chance(20.0)) {
                     copy.limits.0 = copy.limits.1;
-                    copy.say_state(now);
+                    copy.update_status(now);
                 }
                 if !ends && copy.machine.deadline().is_some_and(|at| at <= now.mono) {
-                    copy.happen(Happened::Tick, now, rng, calm);
+                    copy.handle_event(Happened::Tick, now, rng, calm);
                 }
             }
         }
     }
 
     /// Applies a desired set, unless it is older than the current one.
-    fn desire(&self, world: &World, generation: u64, allocs: &[DesiredAlloc]) {
+    fn apply_desired_set(&self, world: &World, generation: u64, allocs: &[DesiredAlloc]) {
         let now = self.time();
         let mut inner = self.lock();
-        let Inner { copies, rng, generation: held, specs, gone, .. } = &mut *inner;
+        let Inner { allocs: copies, rng, generation: held, specs, gone, .. } = &mut *inner;
         if generation < *held {
-            world.reach("older desired set refused");
+            world.mark_reached("older desired set refused");
             return;
         }
         *held = generation;
-        let calm = world.is_calm();
+        let calm = world.is_healed();
         let wanted: BTreeMap<AllocId, bool> = allocs.iter().map(|a| (a.id, a.run)).collect();
         let states = copies.iter().map(|(id, c)| (*id, HeldState { stopping: c.stopping, ended: c.machine.is_final() })).collect();
         specs.0.retain(|id, _| wanted.contains_key(id));
         for alloc in allocs {
             let Some(spec) = specs.read(alloc) else { continue };
             for (name, value) in &spec.secret_values {
-                world.see(&Event::Secret { node: self.node, generation, name, value: value.reveal() });
+                world.observe(&Event::Secret { node: self.node, generation, name, value: value.reveal() });
             }
             if let Some(copy) = copies.get_mut(&alloc.id) {
                 copy.limits.1 = spec.resources;
@@ -330,11 +335,11 @@ impl Host {
         }
         for step in diff(&wanted, &states) {
             match step {
-                Step::Take { alloc, run } => {
+                Step::Adopt { alloc, run } => {
                     let Some(desired) = allocs.iter().find(|a| a.id == alloc) else { continue };
                     let Some(spec) = specs.read(desired) else { continue };
-                    let policy = Policy::of(spec);
-                    let mut copy = Copy {
+                    let policy = Policy::from_spec(spec);
+                    let mut copy = SimAlloc {
                         machine: Machine::new(policy.clone(), 0),
                         policy,
                         ports: desired.ports.iter().map(|(_, port)| *port).collect(),
@@ -344,16 +349,16 @@ impl Host {
                         due: Vec::new(),
                         limits: (spec.resources, spec.resources),
                         status: AllocStatus::unknown(alloc),
-                        told: 0,
+                        acked_seq: 0,
                     };
-                    copy.happen(if run { Happened::Launch { attempt: 1 } } else { Happened::StopRequested }, now, rng, calm);
+                    copy.handle_event(if run { Happened::Launch { attempt: 1 } } else { Happened::StopRequested }, now, rng, calm);
                     copies.insert(alloc, copy);
                 }
                 Step::Stop(alloc) => {
-                    world.see(&Event::Stopped { node: self.node, alloc, generation });
+                    world.observe(&Event::Stopped { node: self.node, alloc, generation });
                     if let Some(copy) = copies.get_mut(&alloc) {
                         copy.stopping = true;
-                        copy.happen(Happened::StopRequested, now, rng, calm);
+                        copy.handle_event(Happened::StopRequested, now, rng, calm);
                     }
                 }
                 Step::Forget(alloc) => {
@@ -364,81 +369,81 @@ impl Host {
         }
     }
 
-    fn news(&self) -> (Vec<AllocStatus>, Vec<AllocId>) {
+    fn pending_reports(&self) -> (Vec<AllocStatus>, Vec<AllocId>) {
         let inner = self.lock();
-        (inner.copies.values().filter(|c| c.status.seq > c.told).map(|c| c.status.clone()).collect(), inner.gone.clone())
+        (inner.allocs.values().filter(|c| c.status.seq > c.acked_seq).map(|c| c.status.clone()).collect(), inner.gone.clone())
     }
 
-    fn told(&self, statuses: &[AllocStatus], gone: &[AllocId]) {
+    fn acknowledge(&self, statuses: &[AllocStatus], gone: &[AllocId]) {
         let mut inner = self.lock();
         for status in statuses {
-            if let Some(copy) = inner.copies.get_mut(&status.id) {
-                copy.told = copy.told.max(status.seq);
+            if let Some(copy) = inner.allocs.get_mut(&status.id) {
+                copy.acked_seq = copy.acked_seq.max(status.seq);
             }
         }
         inner.gone.retain(|id| !gone.contains(id));
     }
 
     /// The agent's main loop.
-    pub async fn live(self: Arc<Self>, world: Arc<World>) {
+    pub async fn run(self: Arc<Self>, world: Arc<World>) {
         while !world.is_done() {
             let (pause, cut_off) = {
                 let mut inner = self.lock();
                 (Duration::from_millis(inner.rng.range(80..250)), inner.cut_off)
             };
             sleep(pause).await;
-            self.turn(&world);
+            self.tick(&world);
             if !cut_off {
-                self.talk(&world).await;
+                self.sync_with_server(&world).await;
             }
         }
     }
 
     /// Fetches the desired set from the connected server and reports status changes to it.
-    async fn talk(self: &Arc<Self>, world: &Arc<World>) {
+    async fn sync_with_server(self: &Arc<Self>, world: &Arc<World>) {
         let servers = world.servers();
         let held = self.lock().connected.clone();
-        let patience = if held.is_some() { ANSWER_WITHIN } else { PATIENCE };
+        let time_limit = if held.is_some() { RESPONSE_TIMEOUT } else { CONNECT_TIMEOUT };
         let another = || {
             let server = self.lock().rng.pick(&servers)?.id;
-            Some(Connected { server, link: Link::default(), unanswered: UNANSWERED_MAX })
+            Some(ServerConnection { server, link: Link::default(), unanswered: UNANSWERED_MAX })
         };
-        let Some(Connected { server: id, link, unanswered }) = held.or_else(another) else { return };
+        let Some(ServerConnection { server: id, link, unanswered }) = held.or_else(another) else { return };
         let Some(server) = world.server(id) else { return };
         let (host, line, seen) = (self.clone(), link.clone(), world.clone());
-        let answer = ask(world, &server, patience, move |process| async move {
-            hear(&process, &host, &line).await?;
-            seen.heard(id, host.node);
+        let answer = call_server(world, &server, time_limit, move |process| async move {
+            accept_agent(&process, &host, &line).await?;
+            seen.record_heartbeat(id, host.node);
             let state = process.store.state();
             // Simulated servers have no root key, so "sealed" values are plain text.
             let open =
                 |_: &SecretKey, version: &SecretVersion| SecretValue::new(String::from_utf8_lossy(&version.sealed).into_owned()).ok();
-            Some((state.index, desired_for(&state, desired_allocs(&state, host.node), &open)?))
+            Some((state.index, encode_desired(&state, desired_allocs(&state, host.node), &open)?))
         });
         let (connected, news) = match answer.await {
-            Some(Some(news)) => (Some(Connected { server: id, link, unanswered: 0 }), Some(news)),
-            None if unanswered < UNANSWERED_MAX => (Some(Connected { server: id, link, unanswered: unanswered + 1 }), None),
+            Some(Some(news)) => (Some(ServerConnection { server: id, link, unanswered: 0 }), Some(news)),
+            None if unanswered < UNANSWERED_MAX => (Some(ServerConnection { server: id, link, unanswered: unanswered + 1 }), None),
             _ => {
-                link.hang_up(0, "");
+                link.disconnect(0, "");
                 (None, None)
             }
         };
         self.lock().connected = connected;
         let Some((generation, allocs)) = news else { return };
-        self.desire(world, generation, &allocs);
+        self.apply_desired_set(world, generation, &allocs);
         self.report(world, &server).await;
     }
 
     /// Reports status changes. The timeout is short, because heartbeats must continue; an unacknowledged report is sent
     /// again.
     async fn report(self: &Arc<Self>, world: &Arc<World>, server: &Arc<Server>) {
-        let confused = !world.is_calm() && self.lock().rng.chance(0.5);
-        let (statuses, gone) = self.news();
+        let confused = !world.is_healed() && self.lock().rng.chance(0.5);
+        let (statuses, gone) = self.pending_reports();
         if statuses.is_empty() && gone.is_empty() && !confused {
             return;
         }
         let (node, report, ended) = (self.node, statuses.clone(), gone.clone());
-        let told = ask(world, server, HEARTBEAT, move |process| async move {
+        let accepted = call_server(world, server, HEARTBEAT, move |process| async move {
             let (store, state) = (&process.store, process.store.state());
             // A cloned or confused machine reports on allocations that are not its own.
             if let Some(other) = state.allocs.values().find(|a| a.node != node && !a.has_ended()).filter(|_| confused) {
@@ -447,19 +452,19 @@ impl Host {
                 let _ = store.propose(Command::Report { node, statuses: vec![foreign], gone: vec![other.id] }).await;
             }
             let done = store.propose(Command::Report { node, statuses: report, gone: ended }).await;
-            matches!(done, Ok(applied) if !matches!(applied, Applied::Refused(_)))
+            matches!(done, Ok(applied) if !matches!(applied, ApplyResult::Refused(_)))
         });
-        if told.await == Some(true) {
-            self.told(&statuses, &gone);
+        if accepted.await == Some(true) {
+            self.acknowledge(&statuses, &gone);
         }
     }
 }
 
-impl Copy {
+impl SimAlloc {
     /// Feeds an event to the real state machine and simulates the actions it returns.
-    fn happen(&mut self, event: Happened, now: Now, rng: &mut Rng, calm: bool) {
+    fn handle_event(&mut self, event: Happened, now: Now, rng: &mut Rng, calm: bool) {
         // The state machine rejects events from a run it has abandoned. The agent's worker drops them too.
-        let Ok(actions) = self.machine.on(event, now) else { return };
+        let Ok(actions) = self.machine.handle(event, now) else { return };
         for action in actions {
             let jitter = 0.5;
             let exit = |code| Exit { code: Some(code), signal: None, oom: None, at: now.wall, ran_for: Span(10) };
@@ -488,17 +493,17 @@ impl Copy {
                 }
             }
         }
-        self.say_state(now);
+        self.update_status(now);
     }
 
     /// Updates the status that is reported to the control plane, if it has changed.
-    fn say_state(&mut self, now: Now) {
+    fn update_status(&mut self, now: Now) {
         let (phase, reason) = describe(self.machine.state(), None);
         let ready = matches!(self.machine.state(), CopyState::Running { .. });
         let restarts = self.attempt.saturating_sub(1);
         let limits = Some(self.limits.0);
-        let said = (self.status.phase, self.status.ready, self.status.restarts, self.status.limits);
-        if said != (phase, ready, restarts, limits) || self.status.seq == 0 {
+        let previous = (self.status.phase, self.status.ready, self.status.restarts, self.status.limits);
+        if previous != (phase, ready, restarts, limits) || self.status.seq == 0 {
             self.status.seq += 1;
             self.status.limits = limits;
             self.status.started_at = if phase == Phase::Running { self.status.started_at.or(Some(now.wall)) } else { None };

@@ -7,12 +7,12 @@ use std::time::Duration;
 use optimus_common::ids::RequestId;
 use optimus_common::spec::*;
 use optimus_common::{Bytes, DeploymentId, Millicores, Name, Span, TokenId, WorkloadKey};
-use optimus_control_plane::store::Acting;
-use optimus_core::state::command::ACTED_SINCE;
-use optimus_core::state::{Actor, Applied, Command, DeployItem, SecretKey, State, Vault};
+use optimus_control_plane::store::AuditContext;
+use optimus_core::state::command::AUDIT_SINCE_VERSION;
+use optimus_core::state::{Actor, ApplyResult, Command, DeployItem, SecretKey, State, WrappedDataKey};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::agents::ask;
+use crate::agents::call_server;
 use crate::entropy::Rng;
 use crate::history::Op;
 use crate::invariants::Event;
@@ -24,15 +24,15 @@ pub const WORKLOADS: [&str; 3] = ["api", "db", "web"];
 /// Workloads without replicas, used as registers. The value is an environment variable of the newest release.
 pub const REGISTERS: [&str; 3] = ["reg-a", "reg-b", "reg-c"];
 /// Initial number of replicas per workload.
-pub const COPIES: u32 = 2;
+pub const INITIAL_REPLICAS: u32 = 2;
 /// Join token for servers.
 pub const SERVER_TOKEN: TokenId = TokenId(uuid::Uuid::from_u128(3));
 /// Environment variable in which a release stores its register value.
 const VALUE: &str = "VALUE";
 /// Total time a client retries one request.
-pub const PATIENCE: Duration = Duration::from_secs(8);
+pub const RETRY_BUDGET: Duration = Duration::from_secs(8);
 /// Timeout of a single attempt.
-const ONE_TRY: Duration = Duration::from_millis(2500);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// Returns the key of a simulated workload.
 pub fn key(workload: &str) -> WorkloadKey {
@@ -41,13 +41,13 @@ pub fn key(workload: &str) -> WorkloadKey {
 }
 
 /// Returns the name of a workload's secret.
-fn secret_of(workload: &str) -> String {
+fn secret_name(workload: &str) -> String {
     format!("KEY_OF_{workload}")
 }
 
 /// Returns whether the cluster version in `state` supports the audit log.
-pub fn tells(state: &State) -> bool {
-    state.cluster.as_ref().is_some_and(|c| c.version >= ACTED_SINCE)
+pub fn has_audit_log(state: &State) -> bool {
+    state.cluster.as_ref().is_some_and(|c| c.version >= AUDIT_SINCE_VERSION)
 }
 
 /// Builds a spec that carries `value`. Registers have no replicas. `db` has a fixed port, so its old replica must stop
@@ -63,7 +63,7 @@ pub fn spec(workload: &str, value: u64, copies: Option<u32>) -> WorkloadSpec {
     WorkloadSpec {
         kind: Kind::Service,
         driver: Driver::Process,
-        run: Run::Argv(vec!["app".into()]),
+        run: CommandLine::Argv(vec!["app".into()]),
         artifact: None,
         dir: None,
         env: BTreeMap::from([(VALUE.to_owned(), value.to_string())]),
@@ -80,9 +80,13 @@ pub fn spec(workload: &str, value: u64, copies: Option<u32>) -> WorkloadSpec {
         health: Health { readiness: None, liveness: None },
         restart: Restart { delay: Span::millis(200), delay_max: Span::secs(2), reset_after: Span::secs(5) },
         stop: Stop { signal: "TERM".into(), grace: Span::secs(2) },
-        update: Update { deadline: Span::secs(10), max_unavailable: (workload == "web").then_some(Amount::Count(0)), ..Update::default() },
+        update: UpdatePolicy {
+            deadline: Span::secs(10),
+            max_unavailable: (workload == "web").then_some(CountOrPercent::Count(0)),
+            ..UpdatePolicy::default()
+        },
         logs: Logs { size: Bytes::mib(1), age: None },
-        secrets: if WORKLOADS.contains(&workload) { vec![secret_of(workload)] } else { vec![] },
+        secrets: if WORKLOADS.contains(&workload) { vec![secret_name(workload)] } else { vec![] },
         secret_values: Default::default(),
         inside: Default::default(),
         labels: BTreeMap::new(),
@@ -97,7 +101,7 @@ pub fn spec(workload: &str, value: u64, copies: Option<u32>) -> WorkloadSpec {
 }
 
 /// Returns the value of a register, or 0 before its first write.
-fn value_of(state: &State, key: &WorkloadKey) -> u64 {
+fn register_value(state: &State, key: &WorkloadKey) -> u64 {
     let release = state.workload(key).and_then(|w| state.release(key, w.newest));
     let value = release.and_then(|r| r.spec.env.get(VALUE).map(|v| v.to_string()));
     value.and_then(|v| v.parse().ok()).unwrap_or(0)
@@ -132,9 +136,9 @@ impl Client {
 
     /// Builds a command that sets a new version of the secret of `who`.
     fn set_secret(&mut self, who: &str) -> Command {
-        let (name, value) = (secret_of(who), format!("{who} {:x}", self.rng.u64()));
-        let vault = Vault { id: vec![1], key_sealed: vec![], root_key: vec![] };
-        Command::SetSecret { key: SecretKey::of(&key(who), &name), sealed: value.into_bytes(), vault }
+        let (name, value) = (secret_name(who), format!("{who} {:x}", self.rng.u64()));
+        let vault = WrappedDataKey { id: vec![1], key_sealed: vec![], root_key: vec![] };
+        Command::SetSecret { key: SecretKey::for_workload(&key(who), &name), sealed: value.into_bytes(), vault }
     }
 
     /// Builds the command that admits a new server.
@@ -143,10 +147,10 @@ impl Client {
     }
 
     /// Retries a command until it gets a response or runs out of time. `None` means that the outcome is unknown.
-    pub async fn send(&mut self, command: Command, patience: Duration) -> Option<Applied> {
+    pub async fn send(&mut self, command: Command, time_limit: Duration) -> Option<ApplyResult> {
         let request = RequestId(self.uuid());
         let digest = request.0.as_bytes().to_vec();
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + time_limit;
         let mut answer = None;
         let mut at = self.rng.u64() as usize;
         while answer.is_none() && Instant::now() < deadline {
@@ -157,23 +161,23 @@ impl Client {
             }
         }
         let answer = answer?;
-        self.world.see(&Event::Acked { request, answer: &answer });
+        self.world.observe(&Event::Acked { request, answer: &answer });
         // A client that missed the response retries, possibly much later.
         if self.rng.chance(15.0) {
             let at = self.rng.u64() as usize;
             if let Some(again) = self.try_once(at, request, digest, command).await {
-                self.world.reach("request repeated");
-                self.world.see(&Event::Acked { request, answer: &again });
+                self.world.mark_reached("request repeated");
+                self.world.observe(&Event::Acked { request, answer: &again });
             }
         }
         Some(answer)
     }
 
-    async fn try_once(&mut self, at: usize, request: RequestId, digest: Vec<u8>, command: Command) -> Option<Applied> {
+    async fn try_once(&mut self, at: usize, request: RequestId, digest: Vec<u8>, command: Command) -> Option<ApplyResult> {
         let servers = self.world.servers();
         let server = servers.get(at % servers.len().max(1))?.clone();
         let text = str::to_owned;
-        let acting = Arc::new(Acting::new(Actor {
+        let acting = Arc::new(AuditContext::new(Actor {
             who: format!("user client-{}", self.number),
             by: None,
             address: text("192.0.2.1"),
@@ -184,21 +188,21 @@ impl Client {
         }));
         // The real API proposes nothing until a quorum has confirmed its state. Here it is enough to reject servers
         // whose state predates the cluster's setup.
-        let founded = self.world.newest(tells) == Some(true);
-        let asked = ask(&self.world, &server, ONE_TRY, move |process| async move {
-            if founded && !tells(&process.store.state()) {
+        let initialized = self.world.newest(has_audit_log) == Some(true);
+        let call = call_server(&self.world, &server, ATTEMPT_TIMEOUT, move |process| async move {
+            if initialized && !has_audit_log(&process.store.state()) {
                 return None;
             }
-            acting.answers_for(process.store.propose_for(request, digest, command)).await.ok()
+            acting.scope(process.store.propose_idempotent(request, digest, command)).await.ok()
         });
-        asked.await.flatten()
+        call.await.flatten()
     }
 
     /// Writes a register and records the operation in the history.
     async fn write(&mut self, register: String, value: u64, command: Command) {
         let called = self.world.now();
-        let answer = self.send(command, PATIENCE).await;
-        if matches!(answer, Some(Applied::Refused(_))) {
+        let answer = self.send(command, RETRY_BUDGET).await;
+        if matches!(answer, Some(ApplyResult::Refused(_))) {
             return; // no effect
         }
         let returned = answer.map(|_| self.world.now());
@@ -210,16 +214,16 @@ impl Client {
         let servers = self.world.servers();
         let Some(server) = self.rng.pick(&servers).cloned() else { return };
         let called = self.world.now();
-        let asked = ask(&self.world, &server, ONE_TRY, |process| async move {
+        let call = call_server(&self.world, &server, ATTEMPT_TIMEOUT, |process| async move {
             let reached = process.store.read().await.ok();
             reached.map(|state| {
-                let mut found: Vec<(String, u64)> = REGISTERS.iter().map(|r| ((*r).to_owned(), value_of(&state, &key(r)))).collect();
+                let mut found: Vec<(String, u64)> = REGISTERS.iter().map(|r| ((*r).to_owned(), register_value(&state, &key(r)))).collect();
                 let copies = |w: &str| state.workload(&key(w)).map_or(0, |w| u64::from(w.copies));
                 found.extend(WORKLOADS.iter().map(|w| (format!("{w} copies"), copies(w))));
                 found
             })
         });
-        let Some(Some(found)) = asked.await else { return };
+        let Some(Some(found)) = call.await else { return };
         let returned = self.world.now();
         for (key, value) in found {
             self.world.record(Op { key, write: false, value, called, returned: Some(returned) });
@@ -227,8 +231,8 @@ impl Client {
     }
 
     /// Issues random operations until fault injection ends.
-    pub async fn live(mut self) {
-        while !self.world.is_calm() {
+    pub async fn run(mut self) {
+        while !self.world.is_healed() {
             sleep(Duration::from_millis(self.rng.range(1..200))).await;
             let workload = *self.rng.pick(&WORKLOADS).unwrap_or(&"web");
             match self.rng.range(0..100) {
@@ -242,7 +246,7 @@ impl Client {
                 30..38 => {
                     let value = self.rng.u64() % 1_000_000;
                     let command = self.deploy(workload, value, None);
-                    self.send(command, PATIENCE).await;
+                    self.send(command, RETRY_BUDGET).await;
                 }
                 38..46 => {
                     // A fixed port needs one host per replica, and there are at least two hosts.
@@ -253,14 +257,14 @@ impl Client {
                 }
                 46..49 => {
                     let command = Command::Restart { key: key(workload), deployment: DeploymentId(self.uuid()) };
-                    self.send(command, PATIENCE).await;
+                    self.send(command, RETRY_BUDGET).await;
                 }
                 49..51 => {
-                    self.send(Command::StopWorkload { key: key(workload) }, PATIENCE).await;
+                    self.send(Command::StopWorkload { key: key(workload) }, RETRY_BUDGET).await;
                 }
                 51..53 => {
                     let command = self.set_secret(workload);
-                    self.send(command, PATIENCE).await;
+                    self.send(command, RETRY_BUDGET).await;
                 }
                 53..66 => self.operate().await,
                 _ => self.read().await,
@@ -269,40 +273,40 @@ impl Client {
     }
 
     /// Deploys every workload once and records the initial values.
-    pub async fn found(&mut self, patience: Duration) -> Result<(), String> {
+    pub async fn deploy_initial(&mut self, time_limit: Duration) -> Result<(), String> {
         // Also set a secret that no node may receive.
         for who in WORKLOADS.into_iter().chain(["nobody"]) {
             let command = self.set_secret(who);
-            self.send(command, patience).await.ok_or_else(|| format!("the secret of {who} could not be set"))?;
+            self.send(command, time_limit).await.ok_or_else(|| format!("the secret of {who} could not be set"))?;
         }
         for workload in WORKLOADS {
             let called = self.world.now();
-            let command = self.deploy(workload, 1, Some(COPIES));
-            self.send(command, patience).await.ok_or_else(|| format!("{workload} could not be deployed"))?;
+            let command = self.deploy(workload, 1, Some(INITIAL_REPLICAS));
+            self.send(command, time_limit).await.ok_or_else(|| format!("{workload} could not be deployed"))?;
             let returned = Some(self.world.now());
-            self.world.record(Op { key: format!("{workload} copies"), write: true, value: u64::from(COPIES), called, returned });
+            self.world.record(Op { key: format!("{workload} copies"), write: true, value: u64::from(INITIAL_REPLICAS), called, returned });
         }
         Ok(())
     }
 }
 
 /// Follows the event stream across servers, like a client that resumes on another server after a disconnect.
-pub async fn follow(world: Arc<World>, reader: u64, mut rng: Rng) {
+pub async fn follow_events(world: Arc<World>, reader: u64, mut rng: Rng) {
     let mut after = (0, 0);
     while !world.is_done() {
         sleep(Duration::from_millis(rng.range(50..600))).await;
         let servers = world.servers();
         let Some(server) = rng.pick(&servers).cloned() else { continue };
         let from = after;
-        let asked = ask(&world, &server, ONE_TRY, move |process| async move {
+        let call = call_server(&world, &server, ATTEMPT_TIMEOUT, move |process| async move {
             let state = process.store.state();
             let window = (std::ops::Bound::Excluded(from), std::ops::Bound::Unbounded);
-            let places: Vec<(u64, u32)> = state.events.range(window).map(|(place, _)| *place).collect();
-            (places, state.index)
+            let positions: Vec<(u64, u32)> = state.events.range(window).map(|(place, _)| *place).collect();
+            (positions, state.index)
         });
-        if let Ok(Some((places, upto))) = timeout(ONE_TRY, asked).await {
-            world.see(&Event::Streamed { reader, after, places: &places, upto });
-            after = places.last().copied().unwrap_or(after);
+        if let Ok(Some((positions, upto))) = timeout(ATTEMPT_TIMEOUT, call).await {
+            world.observe(&Event::Streamed { reader, after, places: &positions, upto });
+            after = positions.last().copied().unwrap_or(after);
         }
     }
 }

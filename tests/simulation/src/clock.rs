@@ -22,11 +22,11 @@ pub fn wall(world: &crate::world::World) -> Timestamp {
 #[derive(Clone, Debug)]
 pub struct SimClock {
     start: Instant,
-    wrong: Arc<Mutex<Wrong>>,
+    skew: Arc<Mutex<Skew>>,
 }
 
 #[derive(Debug, Default)]
-struct Wrong {
+struct Skew {
     /// Offset of the wall clock from true time, in milliseconds.
     offset_ms: i64,
     /// Parts per million by which both clocks run fast.
@@ -36,25 +36,25 @@ struct Wrong {
 impl SimClock {
     /// A clock of a run that began at `start`.
     pub fn new(start: Instant, offset_ms: i64, drift_ppm: i64) -> Self {
-        Self { start, wrong: Arc::new(Mutex::new(Wrong { offset_ms, drift_ppm })) }
+        Self { start, skew: Arc::new(Mutex::new(Skew { offset_ms, drift_ppm })) }
     }
 
-    fn wrong(&self) -> MutexGuard<'_, Wrong> {
-        self.wrong.lock().unwrap_or_else(PoisonError::into_inner)
+    fn skew(&self) -> MutexGuard<'_, Skew> {
+        self.skew.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Steps the wall clock by `by_ms`.
     pub fn jump(&self, by_ms: i64) {
-        self.wrong().offset_ms += by_ms;
+        self.skew().offset_ms += by_ms;
     }
 
     /// Resets the wall clock to `off_ms` from true time.
-    pub fn set_right(&self, off_ms: i64) {
-        self.wrong().offset_ms = off_ms;
+    pub fn set_offset(&self, off_ms: i64) {
+        self.skew().offset_ms = off_ms;
     }
 
-    fn stretched(&self, d: Duration, inverse: bool) -> Duration {
-        let ppm = self.wrong().drift_ppm * if inverse { -1 } else { 1 };
+    fn apply_drift(&self, d: Duration, inverse: bool) -> Duration {
+        let ppm = self.skew().drift_ppm * if inverse { -1 } else { 1 };
         // Saturate, because an endless wait passes the maximum duration.
         Duration::try_from_secs_f64(d.as_secs_f64() * (1.0 + ppm as f64 / 1e6)).unwrap_or(Duration::MAX)
     }
@@ -63,15 +63,15 @@ impl SimClock {
 impl Clock for SimClock {
     fn now(&self) -> Timestamp {
         let elapsed = self.monotonic().as_millis() as i64;
-        Timestamp((EPOCH_MS + elapsed + self.wrong().offset_ms).max(0) as u64)
+        Timestamp((EPOCH_MS + elapsed + self.skew().offset_ms).max(0) as u64)
     }
 
     fn monotonic(&self) -> Duration {
-        self.stretched(self.start.elapsed(), false)
+        self.apply_drift(self.start.elapsed(), false)
     }
 
     fn sleep(&self, duration: Duration) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        Box::pin(tokio::time::sleep(self.stretched(duration, true)))
+        Box::pin(tokio::time::sleep(self.apply_drift(duration, true)))
     }
 }
 

@@ -27,13 +27,13 @@ impl SimDisk {
 
     /// Fails once the process has ended. A dying task may still be mid-call, and must not touch the disk of the
     /// restarted process.
-    fn alive(&self) -> io::Result<()> {
+    fn check_alive(&self) -> io::Result<()> {
         if self.dead.load(Ordering::Relaxed) { Err(io::Error::other("the server is down")) } else { Ok(()) }
     }
 
     /// Reports a power failure to the world, which then kills the server's tasks, so the result of this call reaches
     /// nobody.
-    fn notice<T>(&self, result: io::Result<T>) -> io::Result<T> {
+    fn detect_power_loss<T>(&self, result: io::Result<T>) -> io::Result<T> {
         if let Err(e) = &result
             && e.to_string() == "simulated power loss"
         {
@@ -51,29 +51,29 @@ impl fmt::Debug for SimDisk {
 
 impl Disk for SimDisk {
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        self.alive()?;
-        let file = self.notice(self.disk.open(name))?;
+        self.check_alive()?;
+        let file = self.detect_power_loss(self.disk.open(name))?;
         Ok(Box::new(SimFile { file, disk: self.clone() }))
     }
     fn exists(&self, name: &str) -> io::Result<bool> {
-        self.alive()?;
+        self.check_alive()?;
         self.disk.exists(name)
     }
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.alive()?;
-        self.notice(self.disk.remove(name))
+        self.check_alive()?;
+        self.detect_power_loss(self.disk.remove(name))
     }
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.alive()?;
-        self.notice(self.disk.rename(from, to))
+        self.check_alive()?;
+        self.detect_power_loss(self.disk.rename(from, to))
     }
     fn list(&self) -> io::Result<Vec<String>> {
-        self.alive()?;
+        self.check_alive()?;
         self.disk.list()
     }
     fn sync_dir(&self) -> io::Result<()> {
-        self.alive()?;
-        self.notice(self.disk.sync_dir())
+        self.check_alive()?;
+        self.detect_power_loss(self.disk.sync_dir())
     }
 }
 
@@ -91,12 +91,12 @@ impl DiskFile for SimFile {
         self.file.read_at(offset, into)
     }
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.disk.notice(self.file.write_at(offset, data))
+        self.disk.detect_power_loss(self.file.write_at(offset, data))
     }
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.disk.notice(self.file.set_len(len))
+        self.disk.detect_power_loss(self.file.set_len(len))
     }
     fn sync_data(&self) -> io::Result<()> {
-        self.disk.notice(self.file.sync_data())
+        self.disk.detect_power_loss(self.file.sync_data())
     }
 }

@@ -11,7 +11,7 @@ use optimus_control_plane::raft::Role;
 use optimus_core::state::Command;
 use tokio::time::{Instant, sleep};
 
-use crate::agents::ask;
+use crate::agents::call_server;
 use crate::client::Client;
 use crate::entropy::Rng;
 use crate::invariants::Event;
@@ -19,7 +19,7 @@ use crate::server::Server;
 use crate::world::World;
 
 /// Time the administrator waits for a response.
-const ADMIN_PATIENCE: Duration = Duration::from_secs(3);
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Injects faults until `end`.
 pub struct Nemesis {
@@ -43,7 +43,7 @@ impl Nemesis {
         }
     }
 
-    fn how(&mut self, pending: usize) -> Crash {
+    fn crash_mode(&mut self, pending: usize) -> Crash {
         match self.rng.range(0..4) {
             0 => Crash::LoseAll,
             1 => Crash::KeepAll,
@@ -75,21 +75,21 @@ impl Nemesis {
             22..30 => self.restart(),
             30..32 => self.blackout(),
             32..41 => self.partition(),
-            41..46 => self.odd_wires(),
-            46..51 => self.cut_leader_off(),
+            41..46 => self.cut_random_links(),
+            46..51 => self.isolate_leader(),
             51..58 => {
-                self.world.net.mend();
-                self.world.say("network mended");
+                self.world.net.restore_links();
+                self.world.log("network mended");
             }
             58..66 => self.pause(),
             66..71 => self.disk_fault(),
-            71..73 => self.damage(),
-            73..80 => self.clock(),
-            80..88 => self.membership().await,
-            88..92 => self.host(),
-            92..96 => self.cut_host(),
+            71..73 => self.corrupt_disk(),
+            73..80 => self.jump_clock(),
+            80..88 => self.change_membership().await,
+            88..92 => self.power_cycle_host(),
+            92..96 => self.isolate_host(),
             96..97 => self.snapshot().await,
-            _ => self.transfer().await,
+            _ => self.transfer_leadership().await,
         }
     }
 
@@ -102,11 +102,11 @@ impl Nemesis {
         }
         let Some(server) = self.leader_or_any() else { return };
         let Some(hooks) = server.hooks() else { return };
-        let how = self.how(server.disk.pending());
+        let how = self.crash_mode(server.disk.pending());
         match self.rng.range(0..3) {
             0 => {
                 self.world.fault("crash", format!("s{}", server.id));
-                hooks.end(&self.world, how, "crashes");
+                hooks.kill(&self.world, how, "crashes");
             }
             1 => {
                 let steps = self.rng.range(1..400);
@@ -116,7 +116,7 @@ impl Nemesis {
             _ => {
                 let writes = self.rng.range(0..40);
                 self.world.fault("crash at a write", format!("s{} in {writes}", server.id));
-                server.excuse();
+                server.expect_failure();
                 hooks.on_power_loss(how);
                 server.disk.power_off_after(writes);
             }
@@ -124,7 +124,7 @@ impl Nemesis {
     }
 
     fn restart(&mut self) {
-        if let Some(server) = self.pick(|s| !s.is_up() && !s.is_refused()) {
+        if let Some(server) = self.pick(|s| !s.is_up() && !s.has_refused_to_start()) {
             server.start(&self.world);
         }
     }
@@ -134,16 +134,16 @@ impl Nemesis {
         self.world.fault("blackout", "");
         for server in self.world.servers() {
             if let Some(hooks) = server.hooks() {
-                let how = self.how(server.disk.pending());
-                hooks.end(&self.world, how, "loses power with all others");
+                let how = self.crash_mode(server.disk.pending());
+                hooks.kill(&self.world, how, "loses power with all others");
             }
         }
-        self.world.servers().iter().filter(|s| !s.is_refused()).for_each(|s| s.start(&self.world));
+        self.world.servers().iter().filter(|s| !s.has_refused_to_start()).for_each(|s| s.start(&self.world));
     }
 
     fn partition(&mut self) {
         let servers: Vec<u64> = self.world.servers().iter().map(|s| s.id).collect();
-        self.world.net.mend();
+        self.world.net.restore_links();
         let one_way = self.rng.chance(30.0);
         let side: BTreeSet<u64> = servers.iter().copied().filter(|_| self.rng.chance(50.0)).collect();
         for a in servers.iter().filter(|id| side.contains(id)) {
@@ -160,9 +160,9 @@ impl Nemesis {
     }
 
     /// Cuts individual links in one direction each, so that reachability is not a simple partition.
-    fn odd_wires(&mut self) {
+    fn cut_random_links(&mut self) {
         let servers: Vec<u64> = self.world.servers().iter().map(|s| s.id).collect();
-        self.world.net.mend();
+        self.world.net.restore_links();
         let percent = self.rng.range(10..50) as f64;
         let mut cut = Vec::new();
         for a in &servers {
@@ -179,7 +179,7 @@ impl Nemesis {
     }
 
     /// Isolates the leader briefly. It keeps receiving client requests, and then meets its successor.
-    fn cut_leader_off(&mut self) {
+    fn isolate_leader(&mut self) {
         let Some(leader) = leader(&self.world) else { return };
         let others: Vec<u64> = self.world.servers().iter().map(|s| s.id).filter(|id| *id != leader.id).collect();
         if others.is_empty() {
@@ -194,7 +194,7 @@ impl Nemesis {
         let world = self.world.clone();
         tokio::spawn(async move {
             sleep(Duration::from_millis(ms)).await;
-            world.net.mend();
+            world.net.restore_links();
         });
     }
 
@@ -209,13 +209,13 @@ impl Nemesis {
         tokio::spawn(async move {
             sleep(Duration::from_millis(ms)).await;
             hooks.pause(false);
-            world.say(format!("s{} runs on", server.id));
+            world.log(format!("s{} runs on", server.id));
         });
     }
 
     fn disk_fault(&mut self) {
         let Some(server) = self.pick(Server::is_up) else { return };
-        server.excuse();
+        server.expect_failure();
         if self.rng.chance(50.0) {
             let nth = self.rng.range(1..10);
             self.world.fault("failed flush", format!("s{} at its {nth}. flush", server.id));
@@ -228,15 +228,15 @@ impl Nemesis {
             tokio::spawn(async move {
                 sleep(Duration::from_millis(ms)).await;
                 server.disk.set_capacity(None);
-                world.say(format!("s{} has room again", server.id));
+                world.log(format!("s{} has room again", server.id));
             });
         }
     }
 
     /// Flips one bit on a stopped server's disk. The server must refuse to start, and is then replaced.
-    fn damage(&mut self) {
+    fn corrupt_disk(&mut self) {
         let voters = voters(&self.world).unwrap_or_default();
-        if self.damaged || self.is_anybody_leaving() || voters.len() < 3 || self.world.servers().iter().any(|s| !s.is_up()) {
+        if self.damaged || self.is_any_server_leaving() || voters.len() < 3 || self.world.servers().iter().any(|s| !s.is_up()) {
             return;
         }
         let Some(server) = self.pick(|s| voters.contains(&s.id)) else { return };
@@ -247,18 +247,18 @@ impl Nemesis {
             return;
         }
         if let Some(hooks) = server.hooks() {
-            hooks.end(&self.world, Crash::KeepAll, "is stopped");
+            hooks.kill(&self.world, Crash::KeepAll, "is stopped");
         }
         let (at, bit) = (self.rng.range(0..length), self.rng.range(0..8));
         if server.disk.corrupt(&name, at, 1 << bit).is_ok() {
             self.damaged = true;
             self.world.fault("damaged record", format!("s{} {name} byte {at} of {length}, bit {bit}", server.id));
-            self.world.see(&Event::Damaged { server: server.id });
+            self.world.observe(&Event::Damaged { server: server.id });
             server.start(&self.world);
         }
     }
 
-    fn clock(&mut self) {
+    fn jump_clock(&mut self) {
         let Some(server) = self.pick(|_| true) else { return };
         let by = match self.rng.range(0..3) {
             0 => self.rng.range(0..2_000) as i64 - 1_000,
@@ -269,7 +269,7 @@ impl Nemesis {
         server.clock.jump(by);
     }
 
-    fn host(&mut self) {
+    fn power_cycle_host(&mut self) {
         let hosts = self.world.hosts();
         if let Some(host) = self.rng.pick(&hosts) {
             self.world.fault("host power cycle", &host.name);
@@ -277,7 +277,7 @@ impl Nemesis {
         }
     }
 
-    fn cut_host(&mut self) {
+    fn isolate_host(&mut self) {
         let hosts = self.world.hosts();
         let Some(host) = self.rng.pick(&hosts).cloned() else { return };
         let ms = self.rng.range(500..9000);
@@ -291,48 +291,48 @@ impl Nemesis {
 
     async fn snapshot(&mut self) {
         if let Some(process) = self.pick(Server::is_up).and_then(|s| s.process()) {
-            self.world.say(format!("s{} is asked for a snapshot", process.node.id()));
+            self.world.log(format!("s{} is asked for a snapshot", process.node.id()));
             let _ = tokio::time::timeout(Duration::from_millis(1), process.node.trigger_snapshot()).await;
         }
     }
 
     /// Asks the leader to transfer leadership, to a specific server or to any.
-    async fn transfer(&mut self) {
+    async fn transfer_leadership(&mut self) {
         let Some(leader) = leader(&self.world) else { return };
         let ids: Vec<u64> = voters(&self.world).unwrap_or_default().into_iter().filter(|id| *id != leader.id).collect();
         let to = if self.rng.chance(50.0) { None } else { self.rng.pick(&ids).copied() };
         self.world.fault("leader transfer", format!("from s{} to {to:?}", leader.id));
-        let done = ask(&self.world, &leader, ADMIN_PATIENCE, move |p| async move { p.node.transfer_leader(to).await.is_ok() }).await;
-        self.world.say(format!("transfer: {}", if done == Some(true) { "done" } else { "not done" }));
+        let done = call_server(&self.world, &leader, ADMIN_TIMEOUT, move |p| async move { p.node.transfer_leader(to).await.is_ok() }).await;
+        self.world.log(format!("transfer: {}", if done == Some(true) { "done" } else { "not done" }));
     }
 
     /// Returns whether a server is leaving. Losing another one then could cost the quorum permanently.
-    fn is_anybody_leaving(&self) -> bool {
+    fn is_any_server_leaving(&self) -> bool {
         self.world.newest(|state| state.servers.values().any(|row| row.leaving || self.leaving == Some(row.id))) != Some(false)
     }
 
     /// Adds or removes a server, as an administrator would. The leader does the rest.
-    async fn membership(&mut self) {
+    async fn change_membership(&mut self) {
         let servers = self.world.start_admitted();
         // Repeat the removal, which may not have reached any server yet.
         if let Some(id) = self.leaving.filter(|id| servers.contains(id)) {
-            self.admin.send(Command::RemoveServer { id }, ADMIN_PATIENCE).await;
+            self.admin.send(Command::RemoveServer { id }, ADMIN_TIMEOUT).await;
             return;
         }
         let Some(voters) = voters(&self.world) else { return };
         if servers.len() <= VOTERS_MAX && (voters.len() < 3 || self.rng.chance(50.0)) {
             self.world.fault("server added", format!("voters {voters:?}"));
             let join = self.admin.join();
-            self.admin.send(join, ADMIN_PATIENCE).await;
+            self.admin.send(join, ADMIN_TIMEOUT).await;
             self.world.start_admitted();
-        } else if voters.len() >= 3 && !self.is_anybody_leaving() {
+        } else if voters.len() >= 3 && !self.is_any_server_leaving() {
             // If a server is permanently broken, no other server may leave.
             let broken = self.world.checks(|c| servers.iter().copied().find(|id| c.model.server(*id).damaged));
             let ids: Vec<u64> = voters.into_iter().collect();
             let Some(id) = broken.or_else(|| self.rng.pick(&ids).copied()) else { return };
             self.world.fault("server removed", format!("s{id}, voters {ids:?}"));
             self.leaving = Some(id);
-            self.admin.send(Command::RemoveServer { id }, ADMIN_PATIENCE).await;
+            self.admin.send(Command::RemoveServer { id }, ADMIN_TIMEOUT).await;
         }
     }
 }

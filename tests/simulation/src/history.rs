@@ -73,7 +73,7 @@ impl<'a> Search<'a> {
         self.done[at / 64] >> (at % 64) & 1 == 1
     }
 
-    fn put(&mut self, at: usize) {
+    fn linearize(&mut self, at: usize) {
         self.order.push((at, self.value));
         self.done[at / 64] |= 1 << (at % 64);
         if self.ops[at].write {
@@ -81,7 +81,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn take_back(&mut self) -> Option<usize> {
+    fn backtrack(&mut self) -> Option<usize> {
         let (at, value) = self.order.pop()?;
         self.done[at / 64] &= !(1 << (at % 64));
         self.value = value;
@@ -89,7 +89,7 @@ impl<'a> Search<'a> {
     }
 
     /// Returns the remaining operations in invocation order.
-    fn left(&self) -> impl Iterator<Item = usize> {
+    fn remaining(&self) -> impl Iterator<Item = usize> {
         let all_done = self.done.iter().take_while(|word| **word == u64::MAX).count() * 64;
         (all_done..self.ops.len()).filter(move |at| !self.is_done(*at))
     }
@@ -97,7 +97,7 @@ impl<'a> Search<'a> {
     /// Returns the operations that may come next: those invoked before any other remaining operation returned.
     fn candidates(&self) -> Vec<usize> {
         let (mut candidates, mut first_return) = (Vec::new(), u64::MAX);
-        for at in self.left() {
+        for at in self.remaining() {
             // All further operations were invoked, and so returned, later still.
             if self.ops[at].called > first_return {
                 break;
@@ -109,7 +109,7 @@ impl<'a> Search<'a> {
     }
 
     fn complete(&self) -> bool {
-        self.left().all(|at| self.ops[at].returned.is_none())
+        self.remaining().all(|at| self.ops[at].returned.is_none())
     }
 
     /// Runs the search. `Err` holds the length of the longest order found.
@@ -136,18 +136,18 @@ impl<'a> Search<'a> {
             };
             match next {
                 Some(at) => {
-                    self.put(at);
+                    self.linearize(at);
                     if self.seen.insert((self.done.clone(), self.value)) {
                         let candidates = self.candidates();
                         levels.push((candidates, self.order.len()));
                     } else {
-                        self.take_back();
+                        self.backtrack();
                     }
                 }
                 None => {
                     levels.pop();
                     while self.order.len() >= base && self.order.len() > levels.last().map_or(0, |l| l.1) {
-                        self.take_back();
+                        self.backtrack();
                     }
                 }
             }
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_apart() {
+    fn keys_are_independent() {
         let mut other = op(false, 0, 5, 6);
         other.key = "other".into();
         assert_eq!(check(&[op(true, 1, 1, 2), other]), Ok(()));
@@ -206,7 +206,7 @@ mod tests {
 
     /// Compares the checker with a brute-force search on small random histories.
     #[test]
-    fn agrees_with_trying_every_order() {
+    fn agrees_with_brute_force() {
         let mut rng = crate::entropy::Rng::new(7, 7);
         let (mut good, mut bad) = (0, 0);
         for _ in 0..3000 {
@@ -218,14 +218,14 @@ mod tests {
                     op(write, rng.range(if write { 1 } else { 0 }..3), called, if write && rng.chance(20.0) { 0 } else { returned })
                 })
                 .collect();
-            let brute = explains(&ops, &mut vec![false; ops.len()], 0);
+            let brute = brute_force_check(&ops, &mut vec![false; ops.len()], 0);
             assert_eq!(check(&ops).is_ok(), brute, "{ops:?}");
             if brute { good += 1 } else { bad += 1 }
         }
         assert!(good > 200 && bad > 200, "{good} good, {bad} bad");
     }
 
-    fn explains(ops: &[Op], done: &mut Vec<bool>, value: u64) -> bool {
+    fn brute_force_check(ops: &[Op], done: &mut Vec<bool>, value: u64) -> bool {
         if ops.iter().zip(done.iter()).all(|(o, d)| *d || o.returned.is_none()) {
             return true;
         }
@@ -236,7 +236,7 @@ mod tests {
                 continue;
             }
             done[at] = true;
-            if explains(ops, done, if o.write { o.value } else { value }) {
+            if brute_force_check(ops, done, if o.write { o.value } else { value }) {
                 done[at] = false;
                 return true;
             }

@@ -8,22 +8,22 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::{Parser, Subcommand};
-use optimus_simulation::planted::{BUGS, recorded, regressions};
+use optimus_simulation::injected_bugs::{BUGS, recorded, regressions};
 use optimus_simulation::run::{self, Outcome};
-use optimus_simulation::runner::{Runner, Sum};
+use optimus_simulation::runner::{Runner, Summary};
 
 /// Maximum number of seeds to try when searching for an injected bug.
-const PLANTED_SEEDS: u64 = 500;
+const BUG_SEARCH_SEEDS: u64 = 500;
 
 #[derive(Parser)]
 #[command(about = "A deterministic simulator of the Optimus control plane")]
 struct Cli {
     #[command(subcommand)]
-    command: Verb,
+    command: Command,
 }
 
 #[derive(Subcommand)]
-enum Verb {
+enum Command {
     /// Run many seeds, one process each.
     Run {
         /// Inclusive range of seeds, such as `1..300`.
@@ -71,25 +71,25 @@ enum Verb {
 }
 
 fn main() -> anyhow::Result<ExitCode> {
-    let own = std::env::current_exe().context("failed to find this program")?;
-    let good = match Cli::parse().command {
-        Verb::Run { seeds, jobs, time_limit, planted, until_found } => {
+    let binary = std::env::current_exe().context("failed to find this program")?;
+    let passed = match Cli::parse().command {
+        Command::Run { seeds, jobs, time_limit, planted, until_found } => {
             let (first, last) = seeds
                 .split_once("..")
                 .and_then(|(a, b)| Some((a.parse().ok()?, b.parse::<u64>().ok()?)))
                 .context("--seeds is not of the form A..B")?;
-            let runner = Runner { time_limit: time_limit.map(Duration::from_secs), planted, until_found, ..Runner::new(own, jobs) };
-            let sum = runner.many(first..last + 1, |o| show_bad(o, runner.planted.as_deref()))?;
-            show_sum(&sum);
-            sum.bad.is_empty()
+            let runner = Runner { time_limit: time_limit.map(Duration::from_secs), planted, until_found, ..Runner::new(binary, jobs) };
+            let sum = runner.run_many(first..last + 1, |o| print_violations(o, runner.planted.as_deref()))?;
+            print_summary(&sum);
+            sum.failed.is_empty()
         }
-        Verb::Seed { seed, trace, json, planted } => {
-            plant(planted.as_deref())?;
+        Command::Seed { seed, trace, json, planted } => {
+            inject_bug(planted.as_deref())?;
             let outcome = run::run(seed, trace)?;
             if json {
                 println!("{}", serde_json::to_string(&outcome)?);
             } else {
-                show_bad(&outcome, planted.as_deref());
+                print_violations(&outcome, planted.as_deref());
                 println!(
                     "seed {seed}: trace {} of {} events, {} virtual ms, {} operations, faults {:?}, reached {:?}",
                     outcome.hash, outcome.events, outcome.virtual_ms, outcome.operations, outcome.faults, outcome.reached
@@ -97,98 +97,98 @@ fn main() -> anyhow::Result<ExitCode> {
             }
             outcome.violations.is_empty()
         }
-        Verb::Planted { name, jobs, recorded: true } => replay_planted(own, name, jobs)?,
-        Verb::Planted { name, jobs, recorded: false } => find_planted(own, name, jobs)?,
-        Verb::ReplayRegressions { jobs } => {
+        Command::Planted { name, jobs, recorded: true } => replay_injected_bugs(binary, name, jobs)?,
+        Command::Planted { name, jobs, recorded: false } => search_injected_bugs(binary, name, jobs)?,
+        Command::ReplayRegressions { jobs } => {
             let known = regressions();
-            let sum = Runner::new(own, jobs).many(known.iter().map(|(seed, _)| *seed), |outcome| {
+            let sum = Runner::new(binary, jobs).run_many(known.iter().map(|(seed, _)| *seed), |outcome| {
                 let why = known.iter().find(|(seed, _)| *seed == outcome.seed).map_or("", |(_, why)| *why);
                 println!("seed {} ({why}): {}", outcome.seed, if outcome.violations.is_empty() { "holds" } else { "FAILS" });
-                show_bad(outcome, None);
+                print_violations(outcome, None);
             })?;
-            sum.bad.is_empty()
+            sum.failed.is_empty()
         }
     };
-    Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn plant(name: Option<&str>) -> anyhow::Result<()> {
+fn inject_bug(name: Option<&str>) -> anyhow::Result<()> {
     let Some(name) = name else { return Ok(()) };
     if !BUGS.iter().any(|(known, _)| *known == name) {
         bail!("no planted bug is called `{name}`; there are: {}", BUGS.iter().map(|(n, _)| *n).collect::<Vec<_>>().join(", "));
     }
-    if !optimus_common::planted::choose(name) {
+    if !optimus_common::injected_bugs::inject_bug(name) {
         bail!("this build has no planted bugs: they need debug assertions");
     }
     Ok(())
 }
 
 /// Returns the first violation by which `seed` exposes the injected bug, provided that the seed passes without the bug.
-fn finds(runner: &Runner, seed: u64) -> anyhow::Result<Option<String>> {
-    let Some(violation) = runner.one(seed)?.violations.into_iter().next() else { return Ok(None) };
-    let clean = Runner { planted: None, ..runner.clone() }.one(seed)?;
+fn violation_caused_by_bug(runner: &Runner, seed: u64) -> anyhow::Result<Option<String>> {
+    let Some(violation) = runner.run_one(seed)?.violations.into_iter().next() else { return Ok(None) };
+    let clean = Runner { planted: None, ..runner.clone() }.run_one(seed)?;
     Ok(clean.violations.is_empty().then_some(violation))
 }
 
-fn find_planted(own: PathBuf, name: Option<String>, jobs: usize) -> anyhow::Result<bool> {
-    let mut good = true;
+fn search_injected_bugs(binary: PathBuf, name: Option<String>, jobs: usize) -> anyhow::Result<bool> {
+    let mut passed = true;
     for (bug, what) in BUGS.iter().filter(|(bug, _)| name.as_deref().is_none_or(|n| n == *bug)) {
-        let runner = Runner { planted: Some((*bug).to_owned()), until_found: true, ..Runner::new(own.clone(), jobs) };
+        let runner = Runner { planted: Some((*bug).to_owned()), until_found: true, ..Runner::new(binary.clone(), jobs) };
         let (mut next, mut found) = (1, None);
-        while found.is_none() && next <= PLANTED_SEEDS {
-            let sum = runner.many(next..PLANTED_SEEDS + 1, |_| ())?;
-            let Some(bad) = sum.bad.first() else { break };
+        while found.is_none() && next <= BUG_SEARCH_SEEDS {
+            let sum = runner.run_many(next..BUG_SEARCH_SEEDS + 1, |_| ())?;
+            let Some(bad) = sum.failed.first() else { break };
             next = bad.seed + 1;
-            found = finds(&runner, bad.seed)?.map(|violation| (bad.seed, violation));
+            found = violation_caused_by_bug(&runner, bad.seed)?.map(|violation| (bad.seed, violation));
         }
         match found {
             Some((seed, violation)) => println!("{bug} {seed}\n#   {what}: {}", violation.chars().take(160).collect::<String>()),
             None => {
-                println!("# {bug}: NOT FOUND in {PLANTED_SEEDS} seeds ({what})");
-                good = false;
+                println!("# {bug}: NOT FOUND in {BUG_SEARCH_SEEDS} seeds ({what})");
+                passed = false;
             }
         }
     }
-    Ok(good)
+    Ok(passed)
 }
 
-fn replay_planted(own: PathBuf, name: Option<String>, jobs: usize) -> anyhow::Result<bool> {
+fn replay_injected_bugs(binary: PathBuf, name: Option<String>, jobs: usize) -> anyhow::Result<bool> {
     let recorded = recorded();
     let bugs = BUGS.iter().map(|(bug, _)| *bug).filter(|bug| name.as_deref().is_none_or(|n| n == *bug));
     let bugs: Vec<_> = bugs.map(|bug| (bug, recorded.iter().find(|(known, _)| *known == bug).map(|(_, seed)| *seed))).collect();
     // A seed exposes a bug only if it passes without it. Many bugs share a seed, so run each seed once.
     let seeds: BTreeSet<u64> = bugs.iter().filter_map(|(_, seed)| *seed).collect();
-    let without = Runner::new(own.clone(), jobs).many(seeds, |outcome| show_bad(outcome, None))?;
-    let is_clean = |seed: u64| without.bad.iter().all(|outcome| outcome.seed != seed);
+    let without = Runner::new(binary.clone(), jobs).run_many(seeds, |outcome| print_violations(outcome, None))?;
+    let is_clean = |seed: u64| without.failed.iter().all(|outcome| outcome.seed != seed);
 
     let left = Mutex::new(bugs.into_iter());
     let next = || left.lock().unwrap_or_else(PoisonError::into_inner).next();
     let replay = || -> anyhow::Result<bool> {
-        let mut good = true;
+        let mut passed = true;
         while let Some((bug, seed)) = next() {
             let Some(seed) = seed else {
                 println!("{bug}: no seed is recorded");
-                good = false;
+                passed = false;
                 continue;
             };
-            let runner = Runner { planted: Some(bug.to_owned()), ..Runner::new(&own, 1) };
-            let found = runner.one(seed)?.violations.into_iter().next().filter(|_| is_clean(seed));
+            let runner = Runner { planted: Some(bug.to_owned()), ..Runner::new(&binary, 1) };
+            let found = runner.run_one(seed)?.violations.into_iter().next().filter(|_| is_clean(seed));
             println!("{bug} by seed {seed}: {}", found.as_deref().unwrap_or("NOT FOUND"));
-            good &= found.is_some();
+            passed &= found.is_some();
         }
-        Ok(good)
+        Ok(passed)
     };
     std::thread::scope(|scope| -> anyhow::Result<bool> {
         let workers: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(replay)).collect();
-        let mut good = true;
+        let mut passed = true;
         for worker in workers {
-            good &= worker.join().expect("it only waits for processes")?;
+            passed &= worker.join().expect("it only waits for processes")?;
         }
-        Ok(good)
+        Ok(passed)
     })
 }
 
-fn show_bad(outcome: &Outcome, planted: Option<&str>) {
+fn print_violations(outcome: &Outcome, planted: Option<&str>) {
     if outcome.violations.is_empty() {
         return;
     }
@@ -199,15 +199,15 @@ fn show_bad(outcome: &Outcome, planted: Option<&str>) {
     for line in outcome.tail.iter().rev().take(12).rev() {
         println!("    {line}");
     }
-    println!("  replay: {}", outcome.replay(&std::env::args().next().unwrap_or_default(), planted));
+    println!("  replay: {}", outcome.replay_command(&std::env::args().next().unwrap_or_default(), planted));
 }
 
-fn show_sum(sum: &Sum) {
-    let secs = sum.took.as_secs_f64();
+fn print_summary(sum: &Summary) {
+    let secs = sum.elapsed.as_secs_f64();
     println!(
         "{} seeds, {} with violations; {} events, {} operations, {} virtual s in {secs:.1} s ({:.3} s a seed)",
         sum.seeds,
-        sum.bad.len(),
+        sum.failed.len(),
         sum.events,
         sum.operations,
         sum.virtual_ms / 1000,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use optimus_control_plane::membership::VOTERS_MAX;
-use optimus_control_plane::raft::runtime::{Mark, Stored};
+use optimus_control_plane::raft::runtime::{EntrySummary, StoreEvent};
 use optimus_core::state::{Proposal, State};
 
 /// Term and server of a leader.
@@ -15,7 +15,7 @@ pub type Voters = Vec<BTreeSet<u64>>;
 #[derive(Clone, Debug, Default)]
 pub struct ServerModel {
     /// Number of times the server has started.
-    pub life: u64,
+    pub incarnation: u64,
     pub up: bool,
     /// The disk was corrupted deliberately, so the server need not keep its data and only has to refuse to start.
     pub damaged: bool,
@@ -44,7 +44,7 @@ impl ServerModel {
         self.log.get(&index) == Some(&leader) || self.snapshot.is_some_and(|s| s >= index) || self.purged.is_some_and(|p| p.0 >= index)
     }
 
-    fn keep(&mut self, mark: &Mark) {
+    fn append(&mut self, mark: &EntrySummary) {
         self.log.insert(mark.index, mark.leader);
         if let Some(voters) = &mark.voters {
             self.memberships.insert(mark.index, voters.clone());
@@ -52,33 +52,33 @@ impl ServerModel {
     }
 
     /// Applies an operation that the store reported.
-    pub fn take(&mut self, what: &Stored) {
+    pub fn apply(&mut self, what: &StoreEvent) {
         match what {
-            Stored::Opened { vote, purged, entries, committed, snapshot } => {
+            StoreEvent::Opened { vote, purged, entries, committed, snapshot } => {
                 self.vote = *vote;
                 self.purged = purged.as_ref().map(|p| (p.index, p.leader));
                 self.log.clear();
-                entries.iter().for_each(|e| self.keep(e));
+                entries.iter().for_each(|e| self.append(e));
                 self.snapshot = snapshot.as_ref().map(|s| s.index);
                 let last = self.last();
                 self.memberships.retain(|index, _| *index <= last);
-                if let Some(Mark { index, voters: Some(voters), .. }) = snapshot {
+                if let Some(EntrySummary { index, voters: Some(voters), .. }) = snapshot {
                     self.memberships.insert(*index, voters.clone());
                 }
                 (self.committed, self.applied) = (committed.as_ref().map_or(0, |c| c.index), 0);
             }
-            Stored::Vote(term, server, committed) => self.vote = Some((*term, *server, *committed)),
-            Stored::Appended(entries) => entries.iter().for_each(|e| self.keep(e)),
-            Stored::Truncating(from) => {
+            StoreEvent::Vote(term, server, committed) => self.vote = Some((*term, *server, *committed)),
+            StoreEvent::Appended(entries) => entries.iter().for_each(|e| self.append(e)),
+            StoreEvent::Truncating(from) => {
                 self.log.split_off(from);
                 self.memberships.split_off(from);
             }
-            Stored::Purging(upto) => {
+            StoreEvent::Purging(upto) => {
                 self.purged = Some((upto.index, upto.leader));
                 self.log = self.log.split_off(&(upto.index + 1));
             }
-            Stored::Committed(upto) => self.committed = upto.index,
-            Stored::Snapshot { last, .. } => {
+            StoreEvent::Committed(upto) => self.committed = upto.index,
+            StoreEvent::Snapshot { last, .. } => {
                 self.snapshot = self.snapshot.max(Some(last.index));
                 if let Some(voters) = &last.voters {
                     self.memberships.insert(last.index, voters.clone());
@@ -90,7 +90,7 @@ impl ServerModel {
 
 /// A committed log entry, as applied by the first server.
 #[derive(Clone, Debug)]
-pub struct Canon {
+pub struct CanonicalEntry {
     /// The commands of the entry, in order.
     pub proposals: Vec<Proposal>,
     /// The state after each command.
@@ -104,7 +104,7 @@ pub struct Model {
     /// Leader of each committed entry, as first reported by any server.
     pub committed: BTreeMap<u64, Leader>,
     /// The entry applied at each index, as first reported by any server.
-    pub canon: BTreeMap<u64, Canon>,
+    pub canon: BTreeMap<u64, CanonicalEntry>,
     /// For each entry, the leader of the preceding entry.
     pub before: BTreeMap<(u64, Leader), Leader>,
     /// Default model for a server that has reported nothing yet.
@@ -125,7 +125,7 @@ impl Model {
 
     /// Describes any incomplete membership change that `server` knows of. Every server in the state should be a voter,
     /// up to `VOTERS_MAX`.
-    pub fn unfinished(&self, server: u64, state: &State) -> Option<String> {
+    pub fn pending_membership_change(&self, server: u64, state: &State) -> Option<String> {
         let servers: BTreeSet<u64> = state.servers.keys().copied().collect();
         let voters = self.voters(server);
         let is_done = voters.is_some_and(|voters| voters.is_subset(&servers) && voters.len() == servers.len().min(VOTERS_MAX));

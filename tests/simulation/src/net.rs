@@ -18,7 +18,7 @@ use crate::server::NodeHooks;
 use crate::world::World;
 
 /// Idle time after which a peer connection and all its calls fail. Mirrors the real `PEER_IDLE_TIMEOUT`.
-const GIVEN_UP: Duration = Duration::from_secs(3);
+const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of in-flight messages.
 const IN_FLIGHT_MAX: usize = 4096;
 
@@ -55,7 +55,7 @@ impl Net {
 
     /// Returns the peer transport of a server.
     pub fn transport(&self, from: u64) -> Arc<dyn PeerTransport> {
-        Arc::new(Wire { from, world: self.world.clone() })
+        Arc::new(SimTransport { from, world: self.world.clone() })
     }
 
     pub fn connect(&self, node: RaftNode<CoreMachine>, hooks: Arc<NodeHooks>) {
@@ -71,7 +71,7 @@ impl Net {
         self.disturb([(from, to)]);
     }
 
-    pub fn mend(&self) {
+    pub fn restore_links(&self) {
         let cut = std::mem::take(&mut self.lock().cut);
         self.disturb(cut);
     }
@@ -90,14 +90,14 @@ impl Net {
     }
 
     /// Restores all links and stops dropping, duplicating and delaying messages.
-    pub fn calm(&self) {
-        self.mend();
+    pub fn heal(&self) {
+        self.restore_links();
         let mut inner = self.lock();
         (inner.drop, inner.duplicate, inner.slow) = (0.0, 0.0, 0.0);
     }
 
     /// Draws whether the next message is lost, and its latency.
-    pub fn roll(&self) -> (bool, Duration) {
+    pub fn sample_delivery(&self) -> (bool, Duration) {
         let mut inner = self.lock();
         let (drop, slow) = (inner.drop, inner.slow);
         let lost = inner.rng.chance(drop);
@@ -105,35 +105,35 @@ impl Net {
         (lost, Duration::from_micros(micros))
     }
 
-    fn doubled(&self) -> bool {
+    fn should_duplicate(&self) -> bool {
         let mut inner = self.lock();
         let percent = inner.duplicate;
         inner.rng.chance(percent)
     }
 
     /// Delivers one request and its response. Dropping `answer` simulates a lost message.
-    async fn carry(&self, from: u64, to: u64, kind: PeerRpc, body: Bytes, answer: oneshot::Sender<Result<Bytes, PeerError>>) {
+    async fn deliver(&self, from: u64, to: u64, kind: PeerRpc, body: Bytes, answer: oneshot::Sender<Result<Bytes, PeerError>>) {
         let Some(world) = self.world.upgrade() else { return };
-        let (lost, delay) = self.roll();
-        let again = self.doubled();
+        let (lost, delay) = self.sample_delivery();
+        let again = self.should_duplicate();
         sleep(delay).await;
         if lost || self.is_cut(from, to) {
-            world.count(if lost { "message lost" } else { "message cut" });
+            world.count_fault(if lost { "message lost" } else { "message cut" });
             return;
         }
         let Some((node, hooks)) = self.lock().reachable.get(&to).cloned() else {
             let _ = answer.send(Err(PeerError::Unreachable(format!("server {to} is down"))));
             return;
         };
-        world.say(format!("net {from}>{to} {kind:?} {}", body.len()));
+        world.log(format!("net {from}>{to} {kind:?} {}", body.len()));
         let (done, result) = oneshot::channel();
         let (handler, request) = (node.clone(), body.clone());
         spawn_in(hooks.clone(), async move {
             let _ = done.send(handler.handle_peer_rpc(from, kind, request).await);
         });
         if again {
-            world.count("message doubled");
-            let late = self.roll().1;
+            world.count_fault("message doubled");
+            let late = self.sample_delivery().1;
             tokio::spawn(async move {
                 sleep(late).await;
                 spawn_in(hooks, async move {
@@ -142,28 +142,28 @@ impl Net {
             });
         }
         let Ok(result) = result.await else { return };
-        let (lost, delay) = self.roll();
+        let (lost, delay) = self.sample_delivery();
         sleep(delay).await;
         if lost || self.is_cut(to, from) {
-            world.count("answer lost");
+            world.count_fault("answer lost");
             return;
         }
         let _ = answer.send(result);
     }
 }
 
-struct Wire {
+struct SimTransport {
     from: u64,
     world: Weak<World>,
 }
 
-impl fmt::Debug for Wire {
+impl fmt::Debug for SimTransport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Wire({})", self.from)
     }
 }
 
-impl PeerTransport for Wire {
+impl PeerTransport for SimTransport {
     fn call(&self, to: Peer, kind: PeerRpc, body: Bytes, ttl: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let (from, world) = (self.from, self.world.clone());
         Box::pin(async move {
@@ -181,14 +181,14 @@ impl PeerTransport for Wire {
             let carrier = world.clone();
             // A sent message is delivered even if its sender has died since.
             tokio::spawn(async move {
-                carrier.net.carry(from, to.id, kind, body, answer).await;
+                carrier.net.deliver(from, to.id, kind, body, answer).await;
                 carrier.net.lock().in_flight -= 1;
             });
             match tokio::time::timeout(ttl, answered).await {
                 Ok(Ok(result)) => result,
                 // The message was lost or its receiver died. QUIC retransmits, and eventually times out a silent peer.
                 Ok(Err(_)) => {
-                    sleep(ttl.min(GIVEN_UP)).await;
+                    sleep(ttl.min(PEER_IDLE_TIMEOUT)).await;
                     Err(PeerError::Timeout)
                 }
                 Err(_) => Err(PeerError::Timeout),

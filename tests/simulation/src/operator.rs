@@ -7,54 +7,54 @@ use std::time::Duration;
 
 use optimus_common::spec::*;
 use optimus_common::{Bytes, DeploymentId, Millicores, RunId, Span};
-use optimus_core::state::{Command, NewLimits, NodeChange, RunOrder, State, Steering};
+use optimus_core::state::{Command, DeploymentAction, JobRunRequest, NewLimits, NodeChange, State};
 use tokio::time::sleep;
 
-use crate::agents::ask;
-use crate::client::{Client, PATIENCE, key, spec};
+use crate::agents::call_server;
+use crate::client::{Client, RETRY_BUDGET, key, spec};
 use crate::entropy::Rng;
 use crate::world::World;
 
 /// Services that operators manage. Their replica counts and releases are not recorded in the history.
-pub const STEERED: [&str; 2] = ["cart", "shop"];
+pub const OPERATED_SERVICES: [&str; 2] = ["cart", "shop"];
 /// A daemon, with one replica on every node.
 pub const DAEMON: &str = "probe";
 /// A job that runs on request.
 pub const JOB: &str = "task";
 /// Response timeout of the router and of the cleanup operator.
-const ONE_TRY: Duration = Duration::from_millis(2500);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Runs are numbered from 1; operators cancel a run with a number below this.
 const RUNS_CANCELLED: u64 = 12;
 /// Maximum replicas of an operated service. Two sets of both services, with the largest limits, fit on two hosts
 /// alongside everything else.
-const COPIES_MAX: u64 = 2;
+const REPLICAS_MAX: u64 = 2;
 
 /// Builds a service spec with a random rollout strategy.
-fn released(workload: &str, value: u64, rng: &mut Rng) -> WorkloadSpec {
+fn random_rollout_spec(workload: &str, value: u64, rng: &mut Rng) -> WorkloadSpec {
     let mut spec = spec(workload, value, None);
     let update = &mut spec.update;
     update.strategy = *rng.pick(&[Strategy::Rolling, Strategy::BlueGreen, Strategy::Canary]).unwrap_or(&Strategy::Rolling);
     update.parallel = rng.range(1..3) as u32;
-    update.canary = if rng.chance(50.0) { Amount::Count(1) } else { Amount::Percent(50) };
+    update.canary = if rng.chance(50.0) { CountOrPercent::Count(1) } else { CountOrPercent::Percent(50) };
     update.steps =
         vec![CanaryStep { weight: 10, bake: Span::millis(rng.range(100..2000)) }, CanaryStep { weight: 50, bake: Span::secs(1) }];
     update.hold = Span::millis(rng.range(100..3000));
     update.min_ready = Span::millis(rng.range(0..500));
-    update.max_unavailable = rng.chance(50.0).then_some(Amount::Count(1));
+    update.max_unavailable = rng.chance(50.0).then_some(CountOrPercent::Count(1));
     update.auto_promote = rng.chance(85.0);
     update.auto_rollback = rng.chance(85.0);
     if rng.chance(25.0) {
-        update.release = Some(ReleaseStep { run: Run::Argv(vec!["migrate".into()]), timeout: Span::secs(4) });
+        update.release = Some(ReleaseStep { run: CommandLine::Argv(vec!["migrate".into()]), timeout: Span::secs(4) });
     }
     if rng.chance(30.0) {
-        let keep = if rng.chance(50.0) { Keep::Original } else { Keep::Newest };
-        spec.disconnect = Some(Disconnect { lost_after: Span::secs(rng.range(3..12)), keep });
+        let keep = if rng.chance(50.0) { ReconnectKeep::Original } else { ReconnectKeep::Newest };
+        spec.disconnect = Some(DisconnectPolicy { lost_after: Span::secs(rng.range(3..12)), keep });
     }
     spec
 }
 
 /// Builds the spec of the daemon, or of the job, which runs once per release and on request.
-fn other(kind: Kind, value: u64) -> WorkloadSpec {
+fn job_or_daemon_spec(kind: Kind, value: u64) -> WorkloadSpec {
     let name = if kind == Kind::Job { JOB } else { DAEMON };
     let mut spec = spec(name, value, if kind == Kind::Job { Some(1) } else { None });
     (spec.kind, spec.ports) = (kind, vec![]);
@@ -63,19 +63,19 @@ fn other(kind: Kind, value: u64) -> WorkloadSpec {
     spec
 }
 
-fn steering(rng: &mut Rng) -> Steering {
+fn random_deployment_action(rng: &mut Rng) -> DeploymentAction {
     match rng.range(0..9) {
-        0..2 => Steering::Promote,
-        2 => Steering::Pause,
-        3..5 => Steering::Resume,
-        5 => Steering::Abort,
-        6 => Steering::Retry,
-        7 => Steering::RollBack { to: None },
-        _ => Steering::RollBack { to: Some(rng.range(1..6)) },
+        0..2 => DeploymentAction::Promote,
+        2 => DeploymentAction::Pause,
+        3..5 => DeploymentAction::Resume,
+        5 => DeploymentAction::Abort,
+        6 => DeploymentAction::Retry,
+        7 => DeploymentAction::RollBack { to: None },
+        _ => DeploymentAction::RollBack { to: Some(rng.range(1..6)) },
     }
 }
 
-fn node_change(rng: &mut Rng, now: optimus_common::Timestamp) -> NodeChange {
+fn random_node_change(rng: &mut Rng, now: optimus_common::Timestamp) -> NodeChange {
     match rng.range(0..10) {
         0..2 => NodeChange::Cordon,
         2..6 => NodeChange::Uncordon,
@@ -93,12 +93,13 @@ impl Client {
     ///
     /// # Errors
     /// Fails if an initial deploy gets no response.
-    pub async fn found_steered(&mut self, patience: Duration) -> Result<(), String> {
-        let mut first: Vec<(&str, WorkloadSpec)> = STEERED.iter().map(|name| (*name, spec(name, 1, Some(COPIES_MAX as u32)))).collect();
-        first.extend([(DAEMON, other(Kind::Daemon, 1)), (JOB, other(Kind::Job, 1))]);
+    pub async fn deploy_operated(&mut self, time_limit: Duration) -> Result<(), String> {
+        let mut first: Vec<(&str, WorkloadSpec)> =
+            OPERATED_SERVICES.iter().map(|name| (*name, spec(name, 1, Some(REPLICAS_MAX as u32)))).collect();
+        first.extend([(DAEMON, job_or_daemon_spec(Kind::Daemon, 1)), (JOB, job_or_daemon_spec(Kind::Job, 1))]);
         for (name, spec) in first {
             let command = Self::deploy_spec(name, spec, DeploymentId(self.uuid()));
-            self.send(command, patience).await.ok_or_else(|| format!("{name} could not be deployed"))?;
+            self.send(command, time_limit).await.ok_or_else(|| format!("{name} could not be deployed"))?;
         }
         Ok(())
     }
@@ -107,62 +108,62 @@ impl Client {
     pub async fn operate(&mut self) {
         let deployment = DeploymentId(self.uuid());
         let value = self.rng.u64() % 1_000_000;
-        let free = *self.rng.pick(&STEERED).unwrap_or(&"shop");
+        let service = *self.rng.pick(&OPERATED_SERVICES).unwrap_or(&"shop");
         let now = crate::clock::wall(&self.world);
         let command = match self.rng.range(0..100) {
             0..22 => {
-                let spec = released(free, value, &mut self.rng);
-                Self::deploy_spec(free, spec, deployment)
+                let spec = random_rollout_spec(service, value, &mut self.rng);
+                Self::deploy_spec(service, spec, deployment)
             }
-            22..55 => Command::Steer { key: key(free), act: steering(&mut self.rng), why: None, deployment },
-            55..58 => Command::Scale { key: key(free), copies: self.rng.range(1..COPIES_MAX + 1) as u32, deployment },
+            22..55 => Command::Steer { key: key(service), act: random_deployment_action(&mut self.rng), why: None, deployment },
+            55..58 => Command::Scale { key: key(service), copies: self.rng.range(1..REPLICAS_MAX + 1) as u32, deployment },
             58..70 => {
                 let hosts = self.world.hosts();
                 let Some(host) = self.rng.pick(&hosts).cloned() else { return };
-                Command::ChangeNode { node: host.node, change: node_change(&mut self.rng, now) }
+                Command::ChangeNode { node: host.node, change: random_node_change(&mut self.rng, now) }
             }
             70..78 => {
                 let memory = Some(Bytes::mib(self.rng.range(100..200)));
                 let limits =
                     NewLimits { cpu: Some(Millicores(self.rng.range(100..500) as u32)), memory_request: memory, memory_limit: None };
-                Command::Resize { key: key(free), limits, copies: None, deployment }
+                Command::Resize { key: key(service), limits, copies: None, deployment }
             }
             78..88 => {
                 let id = RunId(self.uuid());
-                Command::StartRun(RunOrder { key: key(JOB), id, params: BTreeMap::new(), payload: None })
+                Command::StartRun(JobRunRequest { key: key(JOB), id, params: BTreeMap::new(), payload: None })
             }
             88..90 => Command::CancelRun { key: key(JOB), number: self.rng.range(1..RUNS_CANCELLED) },
-            90..94 => Self::deploy_spec(JOB, other(Kind::Job, value), deployment),
-            94..98 => Self::deploy_spec(DAEMON, other(Kind::Daemon, value), deployment),
+            90..94 => Self::deploy_spec(JOB, job_or_daemon_spec(Kind::Job, value), deployment),
+            94..98 => Self::deploy_spec(DAEMON, job_or_daemon_spec(Kind::Daemon, value), deployment),
             _ => Command::SetRebalance { automatic: self.rng.chance(50.0), moves: 1, every: Span::secs(2) },
         };
-        self.send(command, PATIENCE).await;
+        self.send(command, RETRY_BUDGET).await;
     }
 
     /// Periodically resolves everything that is waiting for an operator, until the run ends.
-    pub async fn tidy_up(mut self) {
+    pub async fn run_cleanup(mut self) {
         while !self.world.is_done() {
             let leads = |s: &Arc<crate::server::Server>| s.process().is_some_and(|p| p.store.status().is_leader);
             let leader = self.world.servers().into_iter().find(leads).and_then(|s| s.process());
-            let commands = leader.map(|process| self.waiting(&process.store.state())).unwrap_or_default();
+            let commands = leader.map(|process| self.cleanup_commands(&process.store.state())).unwrap_or_default();
             for command in commands {
-                self.send(command, ONE_TRY).await;
+                self.send(command, ATTEMPT_TIMEOUT).await;
             }
             sleep(Duration::from_millis(500)).await;
         }
     }
 
-    fn waiting(&mut self, state: &State) -> Vec<Command> {
+    fn cleanup_commands(&mut self, state: &State) -> Vec<Command> {
         let mut commands = Vec::new();
         for node in state.nodes.values().filter(|n| n.cordoned || n.drain.is_some()) {
             commands.push(Command::ChangeNode { node: node.id, change: NodeChange::Uncordon });
         }
         // A server with a corrupt disk never comes back.
-        let broken = |id: &u64| self.world.server(*id).is_some_and(|server| server.is_refused());
+        let broken = |id: &u64| self.world.server(*id).is_some_and(|server| server.has_refused_to_start());
         let leave = state.servers.values().filter(|row| !row.leaving && broken(&row.id)).map(|row| Command::RemoveServer { id: row.id });
         commands.extend(leave);
         for row in state.deployments.values().filter(|d| !d.phase.is_final()) {
-            let act = if row.paused.is_some() { Steering::Resume } else { Steering::Promote };
+            let act = if row.paused.is_some() { DeploymentAction::Resume } else { DeploymentAction::Promote };
             commands.push(Command::Steer { key: row.key.clone(), act, why: None, deployment: DeploymentId(self.uuid()) });
         }
         commands
@@ -170,15 +171,15 @@ impl Client {
 }
 
 /// Simulates a router: reads the endpoint generation from one server and acknowledges it to the same or another one.
-pub async fn route(world: Arc<World>, mut rng: Rng) {
+pub async fn run_router(world: Arc<World>, mut rng: Rng) {
     while !world.is_done() {
         sleep(Duration::from_millis(rng.range(50..900))).await;
         let servers = world.servers();
         let Some(server) = rng.pick(&servers).cloned() else { continue };
-        let known = ask(&world, &server, ONE_TRY, |process| async move { process.store.state().index });
+        let known = call_server(&world, &server, ATTEMPT_TIMEOUT, |process| async move { process.store.state().index });
         let Some(generation) = known.await else { continue };
         let Some(server) = rng.pick(&servers).cloned() else { continue };
-        ask(&world, &server, ONE_TRY, move |process| async move {
+        call_server(&world, &server, ATTEMPT_TIMEOUT, move |process| async move {
             let _ = process.store.propose(Command::AckEndpoints { router: "edge".into(), generation }).await;
         })
         .await;

@@ -6,24 +6,24 @@ use std::time::Duration;
 
 use optimus_common::join_token::Role;
 use optimus_common::{ClusterId, NodeId, Timestamp, TokenId, WorkloadKey};
-use optimus_core::state::{Alloc, Applied, Command, Plan, State, Workload};
-use optimus_core::twins::Twins;
+use optimus_core::state::{Alloc, ApplyResult, Command, Plan, State, Workload};
+use optimus_core::state_compare::StateComparator;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::agents::{Host, ask};
-use crate::client::{Client, SERVER_TOKEN, follow, tells};
+use crate::agents::{Host, call_server};
+use crate::client::{Client, SERVER_TOKEN, follow_events, has_audit_log};
 use crate::entropy::{Rng, seed_process};
 use crate::faults::{Nemesis, leader, voters};
-use crate::invariants::{End, Event};
-use crate::operator::route;
-use crate::server::FOUNDER;
+use crate::invariants::{Event, FinalState};
+use crate::operator::run_router;
+use crate::server::BOOTSTRAP_SERVER;
 use crate::world::{World, part};
 
 /// Timeout of each bootstrap step.
-const FOUNDED_WITHIN: Duration = Duration::from_secs(30);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Duration of fault injection, in virtual time.
-const FAULTS_FOR: Duration = Duration::from_secs(25);
+const FAULT_DURATION: Duration = Duration::from_secs(25);
 /// Time within which the healed cluster must accept a write.
 const WRITABLE_WITHIN: Duration = Duration::from_secs(20);
 /// Time within which the cluster must converge. A disrupted rollout first has to fail at its deadline.
@@ -52,7 +52,7 @@ pub struct Outcome {
 
 impl Outcome {
     /// Returns the command that replays this run. `program` is the path of `simulate`.
-    pub fn replay(&self, program: &str, planted: Option<&str>) -> String {
+    pub fn replay_command(&self, program: &str, planted: Option<&str>) -> String {
         let planted = planted.map(|name| format!(" --planted {name}")).unwrap_or_default();
         format!("{program} seed {}{planted} --trace", self.seed)
     }
@@ -64,8 +64,8 @@ static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 /// an error.
 fn watch_panics() {
     std::panic::set_hook(Box::new(|info| {
-        let place = info.location().map(|l| format!("{}:{}", l.file(), l.line())).unwrap_or_default();
-        if !place.contains("/redb-") {
+        let location = info.location().map(|l| format!("{}:{}", l.file(), l.line())).unwrap_or_default();
+        if !location.contains("/redb-") {
             let text = info.to_string().replace('\n', " ");
             PANICS.lock().unwrap_or_else(PoisonError::into_inner).push(format!("panic: {text}"));
         }
@@ -80,17 +80,17 @@ pub fn run(seed: u64, print: bool) -> std::io::Result<Outcome> {
     seed_process(seed);
     watch_panics();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
-    let outcome = runtime.block_on(whole(seed, print));
+    let outcome = runtime.block_on(simulate(seed, print));
     // The process is about to exit, so skip dropping every server, disk and state.
     std::mem::forget(runtime);
     Ok(outcome)
 }
 
-async fn whole(seed: u64, print: bool) -> Outcome {
+async fn simulate(seed: u64, print: bool) -> Outcome {
     let world = World::new(seed, print);
     let mut rng = Rng::new(seed, part::WORLD);
-    if let Err(what) = story(&world, &mut rng).await {
-        world.say(format!("VIOLATION {what}"));
+    if let Err(what) = run_scenario(&world, &mut rng).await {
+        world.log(format!("VIOLATION {what}"));
         world.checks(|c| c.add(what));
     }
     world.set_done();
@@ -110,37 +110,37 @@ async fn whole(seed: u64, print: bool) -> Outcome {
     Outcome { seed, hash: format!("{hash:016x}"), events, virtual_ms, operations, faults, reached, violations, tail: world.trace.tail() }
 }
 
-async fn story(world: &Arc<World>, rng: &mut Rng) -> Result<(), String> {
-    found(world, rng).await?;
+async fn run_scenario(world: &Arc<World>, rng: &mut Rng) -> Result<(), String> {
+    bootstrap(world, rng).await?;
     let mut tasks = Vec::new();
     for number in 1..=CLIENTS {
-        tasks.push(tokio::spawn(Client::new(world, number).live()));
+        tasks.push(tokio::spawn(Client::new(world, number).run()));
     }
     for number in 1..=READERS {
-        tokio::spawn(follow(world.clone(), number, Rng::new(world.seed, part::READERS + number)));
+        tokio::spawn(follow_events(world.clone(), number, Rng::new(world.seed, part::READERS + number)));
     }
-    tokio::spawn(route(world.clone(), Rng::new(world.seed, part::ROUTER)));
+    tokio::spawn(run_router(world.clone(), Rng::new(world.seed, part::ROUTER)));
     let (rng, admin) = (Rng::new(world.seed, part::FAULTS), Client::new(world, CLIENTS + 2));
     let nemesis = Nemesis { world: world.clone(), rng, admin, damaged: false, leaving: None };
-    nemesis.run(Instant::now() + FAULTS_FOR).await;
+    nemesis.run(Instant::now() + FAULT_DURATION).await;
     heal(world);
-    tokio::spawn(Client::new(world, CLIENTS + 1).tidy_up());
+    tokio::spawn(Client::new(world, CLIENTS + 1).run_cleanup());
     for task in tasks {
         let _ = task.await; // the panic hook reports a client's panic
     }
     let end = settle(world).await;
-    world.see(&Event::End(&end));
+    world.observe(&Event::End(&end));
     Ok(())
 }
 
 /// Creates a cluster with its hosts and initial workloads. One server initialises it, and the others join.
-async fn found(world: &Arc<World>, rng: &mut Rng) -> Result<(), String> {
+async fn bootstrap(world: &Arc<World>, rng: &mut Rng) -> Result<(), String> {
     let id = |n: u128| uuid::Uuid::from_u128(n);
-    world.start_server(FOUNDER);
-    patiently(FOUNDED_WITHIN, async || leader(world)).await.ok_or("no cluster was founded")?;
+    world.start_server(BOOTSTRAP_SERVER);
+    poll_until(BOOTSTRAP_TIMEOUT, async || leader(world)).await.ok_or("no cluster was founded")?;
     let mut client = Client::new(world, 0);
     set_up(&mut client, vec![Command::CreateCluster { id: ClusterId(id(1)), ca_certificate: vec![], ca_key_sealed: vec![] }]).await?;
-    let upgraded = patiently(FOUNDED_WITHIN, async || world.newest(tells).filter(|tells| *tells));
+    let upgraded = poll_until(BOOTSTRAP_TIMEOUT, async || world.newest(has_audit_log).filter(|tells| *tells));
     upgraded.await.ok_or("the founder did not announce itself, or the version was not raised")?;
 
     let forever = Timestamp(u64::MAX / 2);
@@ -150,7 +150,7 @@ async fn found(world: &Arc<World>, rng: &mut Rng) -> Result<(), String> {
     commands.extend((1..count).map(|_| client.join()));
     set_up(&mut client, commands).await?;
     world.start_admitted();
-    let joined = patiently(FOUNDED_WITHIN, async || voters(world).filter(|voters| voters.len() == count));
+    let joined = poll_until(BOOTSTRAP_TIMEOUT, async || voters(world).filter(|voters| voters.len() == count));
     joined.await.ok_or("not every server was given a vote")?;
 
     let mut commands = Vec::new();
@@ -167,16 +167,16 @@ async fn found(world: &Arc<World>, rng: &mut Rng) -> Result<(), String> {
     }
     set_up(&mut client, commands).await?;
     for host in world.hosts() {
-        tokio::spawn(host.live(world.clone()));
+        tokio::spawn(host.run(world.clone()));
     }
-    client.found(FOUNDED_WITHIN).await?;
-    client.found_steered(FOUNDED_WITHIN).await
+    client.deploy_initial(BOOTSTRAP_TIMEOUT).await?;
+    client.deploy_operated(BOOTSTRAP_TIMEOUT).await
 }
 
 async fn set_up(client: &mut Client, commands: Vec<Command>) -> Result<(), String> {
     for command in commands {
-        let answer = client.send(command, FOUNDED_WITHIN).await.ok_or("the cluster could not be set up")?;
-        if let Applied::Refused(refusal) = answer {
+        let answer = client.send(command, BOOTSTRAP_TIMEOUT).await.ok_or("the cluster could not be set up")?;
+        if let ApplyResult::Refused(refusal) = answer {
             return Err(format!("the set-up was refused: {refusal}"));
         }
     }
@@ -185,16 +185,16 @@ async fn set_up(client: &mut Client, commands: Vec<Command>) -> Result<(), Strin
 
 /// Ends all faults and starts the servers that are down.
 fn heal(world: &Arc<World>) {
-    world.set_calm();
-    world.net.calm();
-    world.say("healed");
+    world.set_healed();
+    world.net.heal();
+    world.log("healed");
     for server in world.servers() {
         server.disk.set_capacity(None);
-        server.clock.set_right(0);
+        server.clock.set_offset(0);
         if let Some(hooks) = server.hooks() {
             hooks.pause(false);
         }
-        if !server.is_refused() {
+        if !server.has_refused_to_start() {
             server.start(world);
         }
     }
@@ -204,21 +204,22 @@ fn heal(world: &Arc<World>) {
 }
 
 /// Waits for the cluster to converge, and returns its final state with anything that did not.
-async fn settle(world: &Arc<World>) -> End {
-    let mut end = End::default();
-    let written = patiently(WRITABLE_WITHIN, async || {
-        tend(world);
+async fn settle(world: &Arc<World>) -> FinalState {
+    let mut end = FinalState::default();
+    let written = poll_until(WRITABLE_WITHIN, async || {
+        sync_servers(world);
         // Commit an empty plan to test that the log accepts writes.
         let nothing = Command::Plan(Plan::default());
         let leader = leader(world)?;
-        let asked = ask(world, &leader, Duration::from_secs(3), |p| async move { p.store.propose_leading(nothing).await.is_ok() });
+        let asked =
+            call_server(world, &leader, Duration::from_secs(3), |p| async move { p.store.propose_as_leader(nothing).await.is_ok() });
         asked.await.filter(|ok| *ok)
     });
     end.writable = written.await.is_some();
-    let (mut twins, mut why) = (BTreeMap::new(), None);
-    let settled = patiently(SETTLED_WITHIN, async || {
-        tend(world);
-        why = unsettled(world, &mut twins);
+    let (mut comparers, mut why) = (BTreeMap::new(), None);
+    let settled = poll_until(SETTLED_WITHIN, async || {
+        sync_servers(world);
+        why = unsettled(world, &mut comparers);
         why.is_none().then_some(())
     });
     settled.await;
@@ -228,9 +229,9 @@ async fn settle(world: &Arc<World>) -> End {
             end.states.insert(server.id, State::clone(&process.store.state()));
         }
         let files = optimus_common::disk::Disk::list(&server.disk).map_or(0, |names| names.len() as u64);
-        world.see(&Event::Size { what: "files", server: server.id, size: files, bound: 6 });
+        world.observe(&Event::Size { what: "files", server: server.id, size: files, bound: 6 });
         let known = world.checks(|c| c.model.server(server.id).log.len() as u64);
-        world.see(&Event::Size { what: "log entries", server: server.id, size: known, bound: 200 });
+        world.observe(&Event::Size { what: "log entries", server: server.id, size: known, bound: 200 });
     }
     end.processes = world.hosts().iter().flat_map(|h| h.running().into_iter().map(|id| (h.node, id)).collect::<Vec<_>>()).collect();
     end.history = world.history();
@@ -238,38 +239,38 @@ async fn settle(world: &Arc<World>) -> End {
 }
 
 /// Restarts servers that are down, since delayed faults may still strike, and shuts down those that are not members.
-fn tend(world: &Arc<World>) {
+fn sync_servers(world: &Arc<World>) {
     let servers = world.start_admitted();
     for server in world.servers() {
         if !servers.contains(&server.id) {
             server.retire(world, "is switched off");
-        } else if !server.is_refused() {
+        } else if !server.has_refused_to_start() {
             server.start(world);
         }
     }
 }
 
 /// A lazily built explanation. Most are never needed, because the condition resolves a moment later.
-type Why = Box<dyn FnOnce() -> String>;
+type LazyReason = Box<dyn FnOnce() -> String>;
 
 /// Returns the first thing that has not converged. `comparers` keeps each server's comparison with the first server
 /// between calls.
-fn unsettled(world: &Arc<World>, twins: &mut BTreeMap<u64, Twins>) -> Option<Why> {
-    let said = |what: String| -> Option<Why> { Some(Box::new(move || what)) };
+fn unsettled(world: &Arc<World>, comparers: &mut BTreeMap<u64, StateComparator>) -> Option<LazyReason> {
+    let reason = |what: String| -> Option<LazyReason> { Some(Box::new(move || what)) };
     let mut states: Vec<(u64, Arc<State>)> = Vec::new();
     for server in world.servers() {
         match server.process() {
             Some(process) => states.push((server.id, process.store.state())),
-            None => return said(format!("server {} is down", server.id)),
+            None => return reason(format!("server {} is down", server.id)),
         }
     }
     let (first, state) = states.first()?.clone();
-    let differs = |(id, its): &&(u64, Arc<State>)| !twins.entry(*id).or_default().are_equal(its, &state);
+    let differs = |(id, its): &&(u64, Arc<State>)| !comparers.entry(*id).or_default().are_equal(its, &state);
     if let Some((other, its)) = states[1..].iter().find(differs) {
-        return said(format!("server {first} is at {}, server {other} at {}", state.index, its.index));
+        return reason(format!("server {first} is at {}, server {other} at {}", state.index, its.index));
     }
-    if let Some(what) = states.iter().find_map(|(id, state)| world.checks(|c| c.model.unfinished(*id, state))) {
-        return said(what);
+    if let Some(what) = states.iter().find_map(|(id, state)| world.checks(|c| c.model.pending_membership_change(*id, state))) {
+        return reason(what);
     }
     let now = crate::clock::wall(world);
     let deployment = state.deployments.values().find(|d| !d.phase.is_final()).cloned();
@@ -281,16 +282,16 @@ fn unsettled(world: &Arc<World>, twins: &mut BTreeMap<u64, Twins>) -> Option<Why
         }));
     }
     if let Some(run) = state.runs.values().find(|run| !run.phase.is_final()) {
-        return said(format!("run {} of {} is {:?}: {:?}", run.number, run.job, run.phase, copies_of(&state, &run.job)));
+        return reason(format!("run {} of {} is {:?}: {:?}", run.number, run.job, run.phase, describe_allocs(&state, &run.job)));
     }
-    for workload in state.workloads.values().filter(|w| !is_shut(&state, w)) {
+    for workload in state.workloads.values().filter(|w| !is_blocked_by_release_command(&state, w)) {
         let seen = optimus_core::view::workload(&state, workload, now);
         // There must be no replicas beyond the desired number either.
         let (wanted, ready) = (seen.copies_wanted, state.allocs_of(&workload.key).filter(|a| a.run && a.is_ready()).count() as u32);
         if (seen.copies_ready, ready) != (wanted, wanted) {
             let (state, workload) = (state.clone(), workload.clone());
             return Some(Box::new(move || {
-                let copies = copies_of(&state, &workload.key);
+                let copies = describe_allocs(&state, &workload.key);
                 let explained = optimus_core::view::explain_workload(&state, &workload, now).summary;
                 format!("{} has {ready} of {wanted} copies ready: {explained}; {copies:?}", workload.key)
             }));
@@ -304,28 +305,28 @@ fn unsettled(world: &Arc<World>, twins: &mut BTreeMap<u64, Twins>) -> Option<Why
     let what = row.map_or_else(|| "no copy of the state".to_owned(), |a| format!("{} of release {}", a.name(), a.release));
     let status = row.and_then(|a| a.status.as_ref()).map(|s| (s.phase, &s.reason));
     let runs = running.contains(&(*node, *id));
-    said(format!("{what} ({id}) on {node}: {status:?}, {}", if runs { "runs and should not" } else { "does not run and should" }))
+    reason(format!("{what} ({id}) on {node}: {status:?}, {}", if runs { "runs and should not" } else { "does not run and should" }))
 }
 
 /// Returns whether the workload has nothing to run: its release command failed or was cancelled, and no release has
 /// ever run.
-fn is_shut(state: &State, workload: &Workload) -> bool {
+fn is_blocked_by_release_command(state: &State, workload: &Workload) -> bool {
     let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
     let has_step = state.release(&workload.key, workload.release).is_some_and(|r| r.spec.update.release.is_some());
     workload.stable.is_none() && has_step && newest.is_some_and(|d| d.phase.is_final() && !d.prepared)
 }
 
-fn copies_of(state: &State, key: &WorkloadKey) -> Vec<String> {
-    let told = |a: &Alloc| {
+fn describe_allocs(state: &State, key: &WorkloadKey) -> Vec<String> {
+    let describe = |a: &Alloc| {
         let up = state.nodes.get(&a.node).is_some_and(|n| n.up);
         let Alloc { release, node, run, .. } = a;
         format!("{} of release {release} on {node} (up {up}) run {run} {:?} ready {}", a.name(), a.phase(), a.is_ready())
     };
-    state.allocs_of(key).map(|a| told(a)).collect()
+    state.allocs_of(key).map(|a| describe(a)).collect()
 }
 
 /// Retries `work` until it returns a value or `limit` of virtual time has passed.
-async fn patiently<T>(limit: Duration, mut work: impl AsyncFnMut() -> Option<T>) -> Option<T> {
+async fn poll_until<T>(limit: Duration, mut work: impl AsyncFnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + limit;
     loop {
         if let Some(found) = work().await {

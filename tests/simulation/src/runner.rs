@@ -11,7 +11,7 @@ use crate::run::Outcome;
 /// Real-time limit per seed. A run that does not finish is also a violation.
 const SEED_LIMIT: Duration = Duration::from_secs(120);
 /// Interval between polls of the running processes.
-const LOOK: Duration = Duration::from_millis(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
 /// Runs seeds in child processes.
 #[derive(Clone, Debug)]
@@ -28,18 +28,18 @@ pub struct Runner {
 
 /// Aggregated results of many runs.
 #[derive(Debug, Default)]
-pub struct Sum {
+pub struct Summary {
     pub seeds: u64,
     pub events: u64,
     pub operations: u64,
     pub virtual_ms: u64,
     pub faults: BTreeMap<String, u64>,
     pub reached: BTreeMap<String, u64>,
-    pub bad: Vec<Outcome>,
-    pub took: Duration,
+    pub failed: Vec<Outcome>,
+    pub elapsed: Duration,
 }
 
-impl Sum {
+impl Summary {
     fn add(&mut self, outcome: Outcome) {
         self.seeds += 1;
         self.events += outcome.events;
@@ -51,12 +51,12 @@ impl Sum {
             }
         }
         if !outcome.violations.is_empty() {
-            self.bad.push(outcome);
+            self.failed.push(outcome);
         }
     }
 }
 
-struct Running {
+struct SeedProcess {
     seed: u64,
     child: Child,
     output: std::thread::JoinHandle<io::Result<String>>,
@@ -73,12 +73,12 @@ impl Runner {
     ///
     /// # Errors
     /// Fails if the process cannot be started.
-    pub fn one(&self, seed: u64) -> io::Result<Outcome> {
+    pub fn run_one(&self, seed: u64) -> io::Result<Outcome> {
         let running = self.spawn(seed)?;
         Ok(wait(running))
     }
 
-    fn spawn(&self, seed: u64) -> io::Result<Running> {
+    fn spawn(&self, seed: u64) -> io::Result<SeedProcess> {
         let mut command = Command::new(&self.binary);
         command.args(["seed", &seed.to_string(), "--json"]).stdin(Stdio::null()).stdout(Stdio::piped());
         if let Some(planted) = &self.planted {
@@ -87,21 +87,21 @@ impl Runner {
         let mut child = command.spawn()?;
         let mut stdout = child.stdout.take().ok_or_else(|| io::Error::other("no output of the seed's process"))?;
         let output = std::thread::spawn(move || io::read_to_string(&mut stdout));
-        Ok(Running { seed, child, output, since: Instant::now() })
+        Ok(SeedProcess { seed, child, output, since: Instant::now() })
     }
 
     /// Runs `seeds` and calls `each` with every outcome as it arrives.
     ///
     /// # Errors
     /// Fails if a process cannot be started.
-    pub fn many(&self, seeds: impl IntoIterator<Item = u64>, mut each: impl FnMut(&Outcome)) -> io::Result<Sum> {
+    pub fn run_many(&self, seeds: impl IntoIterator<Item = u64>, mut each: impl FnMut(&Outcome)) -> io::Result<Summary> {
         let began = Instant::now();
-        let mut sum = Sum::default();
+        let mut sum = Summary::default();
         let mut seeds = seeds.into_iter();
-        let mut running: Vec<Running> = Vec::new();
+        let mut running: Vec<SeedProcess> = Vec::new();
         loop {
             let late = self.time_limit.is_some_and(|limit| began.elapsed() >= limit);
-            let found = self.until_found && !sum.bad.is_empty();
+            let found = self.until_found && !sum.failed.is_empty();
             while running.len() < self.jobs
                 && !late
                 && !found
@@ -112,7 +112,7 @@ impl Runner {
             if running.is_empty() {
                 break;
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
             let mut at = 0;
             while at < running.len() {
                 let over = running[at].since.elapsed() > SEED_LIMIT;
@@ -125,14 +125,14 @@ impl Runner {
                 }
             }
         }
-        sum.took = began.elapsed();
-        sum.bad.sort_by_key(|o| o.seed);
+        sum.elapsed = began.elapsed();
+        sum.failed.sort_by_key(|o| o.seed);
         Ok(sum)
     }
 }
 
 /// Waits for a process and parses its outcome. A timeout or unparsable output counts as a violation.
-fn wait(mut running: Running) -> Outcome {
+fn wait(mut running: SeedProcess) -> Outcome {
     let seed = running.seed;
     let failed = |what: String| Outcome { seed, violations: vec![what], ..Outcome::default() };
     while matches!(running.child.try_wait(), Ok(None)) {
@@ -141,7 +141,7 @@ fn wait(mut running: Running) -> Outcome {
             let _ = running.child.wait();
             return failed(format!("the run did not end within {SEED_LIMIT:?}"));
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     let status = running.child.wait();
     let text = match running.output.join() {

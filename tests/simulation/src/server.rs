@@ -10,14 +10,14 @@ use std::time::Duration;
 use optimus_common::disk::Disk;
 use optimus_common::disk::sim::{Crash, MemDisk};
 use optimus_common::env::{Clock, Env, Spawn};
-use optimus_control_plane::announce::{self, Announcement};
 use optimus_control_plane::consensus::{CoreMachine, Observer, RaftConsensus};
 use optimus_control_plane::gateway::leases::{self, Leases};
-use optimus_control_plane::raft::runtime::{Hooks, Stored, spawn_in};
+use optimus_control_plane::raft::runtime::{Hooks, StoreEvent, spawn_in};
 use optimus_control_plane::raft::{IoMode, RaftConfig, RaftNode, Tuning};
+use optimus_control_plane::self_registration::{self, ServerRegistration};
 use optimus_control_plane::store::Store;
 use optimus_control_plane::{leader, membership};
-use optimus_core::state::{Applied, Command, LEVEL, Proposal, ServerFacts, State};
+use optimus_core::state::{ApplyResult, Command, LEVEL, Proposal, ServerFacts, State};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
@@ -30,7 +30,7 @@ use crate::invariants::Event;
 use crate::world::{World, part};
 
 /// ID of the server that initialises the cluster. The others get their IDs when they join.
-pub const FOUNDER: u64 = 1;
+pub const BOOTSTRAP_SERVER: u64 = 1;
 /// Maximum number of live tasks per server.
 const TASKS_MAX: u64 = 2000;
 
@@ -42,7 +42,7 @@ pub fn tuning() -> Tuning {
         election_max: Duration::from_millis(800),
         snapshot_every: 40,
         keep_logs: 5,
-        patience: Duration::from_secs(2),
+        request_timeout: Duration::from_secs(2),
         io: IoMode::Inline,
         ..Tuning::default()
     }
@@ -64,11 +64,11 @@ pub struct Server {
 
 #[derive(Default)]
 struct Inner {
-    life: u64,
+    incarnation: u64,
     hooks: Option<Arc<NodeHooks>>,
     process: Option<Process>,
     /// A fault is armed that may kill this process or prevent the next from starting.
-    excused: bool,
+    failure_expected: bool,
     refused: bool,
     retired: bool,
 }
@@ -115,7 +115,7 @@ impl Server {
             inner.hooks.clone()
         };
         if let Some(hooks) = hooks {
-            hooks.end(world, Crash::KeepAll, why);
+            hooks.kill(world, Crash::KeepAll, why);
         }
     }
 
@@ -124,13 +124,13 @@ impl Server {
     }
 
     /// Returns whether the server refused to start because its disk is corrupt.
-    pub fn is_refused(&self) -> bool {
+    pub fn has_refused_to_start(&self) -> bool {
         self.lock().refused
     }
 
     /// Allows the server to exit or fail to start, until its next crash.
-    pub fn excuse(&self) {
-        self.lock().excused = true;
+    pub fn expect_failure(&self) {
+        self.lock().failure_expected = true;
     }
 
     /// Starts a process and returns immediately.
@@ -140,20 +140,20 @@ impl Server {
             if inner.hooks.is_some() || inner.retired {
                 return;
             }
-            inner.life += 1;
-            let rng = Rng::new(world.seed, part::SERVERS + self.id * 10_000 + inner.life);
-            let hooks = NodeHooks::new(world, self, inner.life, rng);
+            inner.incarnation += 1;
+            let rng = Rng::new(world.seed, part::SERVERS + self.id * 10_000 + inner.incarnation);
+            let hooks = NodeHooks::new(world, self, inner.incarnation, rng);
             inner.hooks = Some(hooks.clone());
             hooks
         };
-        world.say(format!("s{} starts", self.id));
-        world.see(&Event::Starts { server: self.id });
+        world.log(format!("s{} starts", self.id));
+        world.observe(&Event::Started { server: self.id });
         let (server, world) = (self.clone(), world.clone());
-        let (told, started) = oneshot::channel();
+        let (result_tx, started) = oneshot::channel();
         let inside = (self.clone(), world.clone(), hooks.clone());
         spawn_in(hooks.clone(), async move {
             let (server, world, hooks) = inside;
-            let _ = told.send(server.boot(&world, hooks).await);
+            let _ = result_tx.send(server.boot(&world, hooks).await);
         });
         tokio::spawn(async move {
             // An error means that the process crashed during startup. It may also have sent a result just before it
@@ -163,12 +163,12 @@ impl Server {
                 return;
             }
             if let Err(reason) = result {
-                let expected = server.lock().excused;
-                world.say(format!("s{} refuses to start: {reason}", server.id));
-                world.see(&Event::Refused { server: server.id, reason: &reason, expected });
+                let expected = server.lock().failure_expected;
+                world.log(format!("s{} refuses to start: {reason}", server.id));
+                world.observe(&Event::Refused { server: server.id, reason: &reason, expected });
                 let damaged = world.checks(|c| c.model.server(server.id).damaged);
                 server.lock().refused = damaged;
-                hooks.end(&world, Crash::KeepAll, "refused to start");
+                hooks.kill(&world, Crash::KeepAll, "refused to start");
             }
         });
     }
@@ -178,45 +178,45 @@ impl Server {
         let env = Env {
             clock: Arc::new(self.clock.clone()),
             entropy: Arc::new(SimEntropy::new(hooks.rng_for_env())),
-            spawn: Arc::new(InScope(hooks.clone())),
+            spawn: Arc::new(ServerSpawner(hooks.clone())),
         };
-        let seen: Arc<dyn Observer> = Arc::new(Seen { world: Arc::downgrade(world), server: self.id, state: Mutex::default() });
-        let (machine, finish) = RaftConsensus::machine_seen_by(Some(seen));
+        let seen: Arc<dyn Observer> = Arc::new(ApplyObserver { world: Arc::downgrade(world), server: self.id, state: Mutex::default() });
+        let (machine, finish) = RaftConsensus::machine_with_observer(Some(seen));
         let config =
             RaftConfig { node_id: self.id, disk: hooks.disk(self), machine, tuning: tuning(), network: world.net.transport(self.id) };
         let node = RaftNode::start(config).await.map_err(|e| format!("{:#}", anyhow::Error::new(e)))?;
-        if self.id == FOUNDER && hooks.life == 1 {
+        if self.id == BOOTSTRAP_SERVER && hooks.incarnation == 1 {
             node.initialize_single(&facts().address).await.map_err(|e| e.to_string())?;
         }
-        let own = Announcement { server: self.id, facts: facts(), key_fingerprint: [0; 32], alone: node.is_alone().await };
+        let own = ServerRegistration { server: self.id, facts: facts(), key_fingerprint: [0; 32], sole_voter: node.is_sole_voter().await };
         let store = Store::new(Arc::new(finish(node.clone())), env);
         world.net.connect(node.clone(), hooks.clone());
         let leases: Arc<Leases<Link>> = Leases::new(store.clone(), Arc::default(), CancellationToken::new());
         leases.set_peers(Arc::new(node.clone()));
         node.set_handler(leases.handler());
         self.lock().process = Some(Process { node: node.clone(), store: store.clone(), leases: leases.clone(), hooks: hooks.clone() });
-        world.say(format!("s{} is up", self.id));
+        world.log(format!("s{} is up", self.id));
         // These tokens are never cancelled: a simulated server stops only by dying.
         spawn_in(hooks.clone(), leader::run(store.clone(), None, CancellationToken::new()));
         spawn_in(hooks.clone(), membership::run(store.clone(), node.clone(), CancellationToken::new()));
         let (server, seen) = (self.clone(), world.clone());
         spawn_in(hooks.clone(), async move {
-            if announce::run(store, own, CancellationToken::new()).await.is_some() {
+            if self_registration::run(store, own, CancellationToken::new()).await.is_some() {
                 server.retire(&seen, "has left");
             }
         });
-        spawn_in(hooks.clone(), leases::watch(leases.clone()));
-        spawn_in(hooks.clone(), leases::report(leases));
+        spawn_in(hooks.clone(), leases::expiry_loop(leases.clone()));
+        spawn_in(hooks.clone(), leases::report_loop(leases));
         spawn_in(hooks.clone(), watch_leadership(world.clone(), node.clone()));
         let (world, hooks) = (world.clone(), hooks.clone());
         let fatal = node.clone();
         spawn_in(hooks.clone(), async move {
             let reason = fatal.fatal().await;
-            world.say(format!("s{} must stop: {reason}", fatal.id()));
+            world.log(format!("s{} must stop: {reason}", fatal.id()));
             world.fatal(fatal.id(), &reason);
             // After a failed flush, the kernel may have dropped any of the dirty pages.
             let seed = world.now();
-            hooks.end(&world, Crash::Scattered { seed }, "exits");
+            hooks.kill(&world, Crash::Scattered { seed }, "exits");
         });
         Ok(())
     }
@@ -225,10 +225,10 @@ impl Server {
 impl World {
     /// Handles a fatal error of a server. This is a violation unless a disk fault was injected.
     fn fatal(&self, server: u64, reason: &str) {
-        let excused = self.server(server).is_some_and(|s| s.lock().excused);
+        let excused = self.server(server).is_some_and(|s| s.lock().failure_expected);
         let damaged = self.checks(|c| c.model.server(server).damaged);
         if !excused && !damaged {
-            self.say(format!("VIOLATION s{server} failed: {reason}"));
+            self.log(format!("VIOLATION s{server} failed: {reason}"));
             self.checks(|c| c.add(format!("fatal: server {server} failed without a fault of its disk: {reason}")));
         }
     }
@@ -241,10 +241,10 @@ async fn watch_leadership(world: Arc<World>, node: RaftNode<CoreMachine>) {
         world.disturb(node.id());
         if now {
             let term = node.status().term;
-            world.say(format!("s{} leads term {term}", node.id()));
-            world.see(&Event::Leads { server: node.id(), term });
+            world.log(format!("s{} leads term {term}", node.id()));
+            world.observe(&Event::BecameLeader { server: node.id(), term });
         } else {
-            world.see(&Event::Follows { server: node.id() });
+            world.observe(&Event::SteppedDown { server: node.id() });
         }
         if leads.changed().await.is_err() {
             return;
@@ -253,16 +253,16 @@ async fn watch_leadership(world: Arc<World>, node: RaftNode<CoreMachine>) {
 }
 
 /// Spawns a server's tasks so that they die with it.
-struct InScope(Arc<NodeHooks>);
+struct ServerSpawner(Arc<NodeHooks>);
 
-impl Spawn for InScope {
+impl Spawn for ServerSpawner {
     fn spawn(&self, _name: &'static str, task: std::pin::Pin<Box<dyn Future<Output = ()> + Send>>) {
         spawn_in(self.0.clone(), task);
     }
 }
 
 /// Returns the name of an enum variant without formatting its contents, which may be long.
-fn variant(value: &impl fmt::Debug) -> String {
+fn variant_name(value: &impl fmt::Debug) -> String {
     struct Name(String);
     impl fmt::Write for Name {
         fn write_str(&mut self, text: &str) -> fmt::Result {
@@ -277,15 +277,15 @@ fn variant(value: &impl fmt::Debug) -> String {
 }
 
 /// Passes everything that a server applies to the invariants.
-struct Seen {
+struct ApplyObserver {
     world: Weak<World>,
     server: u64,
     /// The state before the next proposal, with its log index and the number of proposals applied at that index.
     state: Mutex<(State, u64, usize)>,
 }
 
-impl Observer for Seen {
-    fn applied(&self, index: u64, proposal: &Proposal, answer: &Applied, after: &State) {
+impl Observer for ApplyObserver {
+    fn applied(&self, index: u64, proposal: &Proposal, answer: &ApplyResult, after: &State) {
         let Some(world) = self.world.upgrade() else { return };
         let mut held = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let n = if held.1 == index { held.2 } else { 0 };
@@ -293,21 +293,21 @@ impl Observer for Seen {
             Command::Acted { command, .. } => &**command,
             command => command,
         };
-        world.say(format!("s{} applies {index}.{n} {}: {}", self.server, variant(command), variant(answer)));
-        world.see(&Event::Applied { server: self.server, index, n, proposal, before: &held.0, after });
+        world.log(format!("s{} applies {index}.{n} {}: {}", self.server, variant_name(command), variant_name(answer)));
+        world.observe(&Event::Applied { server: self.server, index, n, proposal, before: &held.0, after });
         if let Command::NodeDown { node } = command
             && held.0.nodes.get(node).is_some_and(|node| node.up)
             && world.checks(|c| c.model.server(self.server).leads)
         {
-            world.see(&Event::Lost { node: *node, heard_by: world.hearer(self.server, *node) });
+            world.observe(&Event::NodeDown { node: *node, heard_by: world.heartbeat_witness(self.server, *node) });
         }
         *held = (after.clone(), index, n + 1);
     }
 
     fn restored(&self, state: &State) {
         let Some(world) = self.world.upgrade() else { return };
-        world.say(format!("s{} restores {}", self.server, state.index));
-        world.see(&Event::Restored { server: self.server, state });
+        world.log(format!("s{} restores {}", self.server, state.index));
+        world.observe(&Event::Restored { server: self.server, state });
         *self.state.lock().unwrap_or_else(PoisonError::into_inner) = (state.clone(), 0, 0);
     }
 }
@@ -317,7 +317,7 @@ pub struct NodeHooks {
     world: Weak<World>,
     server: Weak<Server>,
     id: u64,
-    pub life: u64,
+    pub incarnation: u64,
     dead: Arc<AtomicBool>,
     state: Mutex<HookState>,
 }
@@ -335,7 +335,7 @@ struct HookState {
 
 impl fmt::Debug for NodeHooks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "NodeHooks({}, life {})", self.id, self.life)
+        write!(f, "NodeHooks({}, life {})", self.id, self.incarnation)
     }
 }
 
@@ -347,7 +347,7 @@ impl NodeHooks {
             world: Arc::downgrade(world),
             server: Arc::downgrade(server),
             id: server.id,
-            life,
+            incarnation: life,
             dead: Arc::new(AtomicBool::new(false)),
             state: Mutex::new(state),
         })
@@ -366,21 +366,21 @@ impl NodeHooks {
         let hooks = self.clone();
         let on_power_loss = Arc::new(move || {
             if let Some(world) = hooks.world.upgrade() {
-                let how = hooks.lock().on_power_loss;
-                hooks.end(&world, how, "loses power in the middle of a write");
+                let crash = hooks.lock().on_power_loss;
+                hooks.kill(&world, crash, "loses power in the middle of a write");
             }
         });
         Arc::new(SimDisk::new(server.disk.clone(), self.dead.clone(), on_power_loss))
     }
 
     /// Kills this incarnation. None of its tasks takes another step, and `how` decides which unsynced writes survive.
-    pub fn end(self: &Arc<Self>, world: &Arc<World>, how: Crash, why: &str) {
+    pub fn kill(self: &Arc<Self>, world: &Arc<World>, crash: Crash, why: &str) {
         if self.dead.swap(true, Ordering::Relaxed) {
             return;
         }
         let Some(server) = self.server.upgrade() else { return };
         let pending = server.disk.pending();
-        server.disk.crash(how);
+        server.disk.crash(crash);
         let (tasks, waiting) = {
             let mut state = self.lock();
             (std::mem::take(&mut state.tasks), std::mem::take(&mut state.waiting))
@@ -390,23 +390,23 @@ impl NodeHooks {
         }
         waiting.into_iter().for_each(Waker::wake);
         world.net.disconnect(self.id);
-        world.forget_heard(self.id);
+        world.forget_heartbeats(self.id);
         {
             let mut inner = server.lock();
-            (inner.hooks, inner.process, inner.excused) = (None, None, false);
+            (inner.hooks, inner.process, inner.failure_expected) = (None, None, false);
         }
-        world.say(format!("s{} {why} ({pending} writes unsynced, {how:?})", self.id));
-        world.see(&Event::Ended { server: self.id });
+        world.log(format!("s{} {why} ({pending} writes unsynced, {crash:?})", self.id));
+        world.observe(&Event::Ended { server: self.id });
     }
 
     /// Arms a power failure after `steps` more task steps.
-    pub fn crash_after(&self, steps: u64, how: Crash) {
-        self.lock().crash_after = Some((steps, how));
+    pub fn crash_after(&self, steps: u64, crash: Crash) {
+        self.lock().crash_after = Some((steps, crash));
     }
 
     /// Sets which writes survive when [`MemDisk::power_off_after`] strikes.
-    pub fn on_power_loss(&self, how: Crash) {
-        self.lock().on_power_loss = how;
+    pub fn on_power_loss(&self, crash: Crash) {
+        self.lock().on_power_loss = crash;
     }
 
     /// Pauses or resumes all tasks.
@@ -443,7 +443,7 @@ impl Hooks for NodeHooks {
             state.tasks.len() as u64
         };
         if let Some(world) = self.world.upgrade() {
-            world.see(&Event::Size { what: "tasks", server: self.id, size, bound: TASKS_MAX });
+            world.observe(&Event::Size { what: "tasks", server: self.id, size, bound: TASKS_MAX });
         }
     }
 
@@ -458,7 +458,7 @@ impl Hooks for NodeHooks {
                 return Poll::Pending;
             }
             match &mut state.crash_after {
-                Some((0, how)) => Some(*how),
+                Some((0, crash)) => Some(*crash),
                 Some((left, _)) => {
                     *left -= 1;
                     None
@@ -466,11 +466,11 @@ impl Hooks for NodeHooks {
                 None => None,
             }
         };
-        let Some(how) = struck else { return Poll::Ready(()) };
+        let Some(crash) = struck else { return Poll::Ready(()) };
         if let (Some(world), Some(server)) = (self.world.upgrade(), self.server.upgrade())
-            && let Some(hooks) = server.hooks().filter(|h| h.life == self.life)
+            && let Some(hooks) = server.hooks().filter(|h| h.incarnation == self.incarnation)
         {
-            hooks.end(&world, how, "loses power between two steps");
+            hooks.kill(&world, crash, "loses power between two steps");
         }
         Poll::Pending
     }
@@ -478,23 +478,23 @@ impl Hooks for NodeHooks {
     fn disk_delay(&self) -> Duration {
         let Some(world) = self.world.upgrade() else { return Duration::ZERO };
         let mut state = self.lock();
-        let slow = !world.is_calm() && state.rng.chance(2.0);
+        let slow = !world.is_healed() && state.rng.chance(2.0);
         Duration::from_micros(if slow { state.rng.range(20_000..200_000) } else { state.rng.range(200..3_000) })
     }
 
-    fn stored(&self, what: Stored) {
+    fn on_store_event(&self, what: StoreEvent) {
         let Some(world) = self.world.upgrade() else { return };
         if self.dead.load(Ordering::Relaxed) {
             return;
         }
-        world.say(format!("s{} {}", self.id, brief(&what)));
-        world.see(&Event::Stored { server: self.id, what: &what });
+        world.log(format!("s{} {}", self.id, describe_store_event(&what)));
+        world.observe(&Event::Stored { server: self.id, what: &what });
     }
 }
 
-fn brief(what: &Stored) -> String {
+fn describe_store_event(what: &StoreEvent) -> String {
     match what {
-        Stored::Opened { vote, purged, entries, committed, snapshot } => format!(
+        StoreEvent::Opened { vote, purged, entries, committed, snapshot } => format!(
             "opened: vote {vote:?}, purged {:?}, entries {:?}..{:?}, committed {:?}, snapshot {:?}",
             purged.as_ref().map(|p| p.index),
             entries.first().map(|e| e.index),
@@ -502,12 +502,12 @@ fn brief(what: &Stored) -> String {
             committed.as_ref().map(|c| c.index),
             snapshot.as_ref().map(|s| s.index)
         ),
-        Stored::Vote(term, of, granted) => format!("vote T{term}-N{of} {granted}"),
-        Stored::Appended(entries) => format!("appended {:?}", entries.iter().map(|e| (e.index, e.leader)).collect::<Vec<_>>()),
-        Stored::Truncating(from) => format!("truncates from {from}"),
-        Stored::Purging(upto) => format!("purges to {}", upto.index),
-        Stored::Committed(upto) => format!("committed {}", upto.index),
-        Stored::Snapshot { last, installed } => format!("snapshot {} {}", last.index, if *installed { "installed" } else { "built" }),
+        StoreEvent::Vote(term, of, granted) => format!("vote T{term}-N{of} {granted}"),
+        StoreEvent::Appended(entries) => format!("appended {:?}", entries.iter().map(|e| (e.index, e.leader)).collect::<Vec<_>>()),
+        StoreEvent::Truncating(from) => format!("truncates from {from}"),
+        StoreEvent::Purging(upto) => format!("purges to {}", upto.index),
+        StoreEvent::Committed(upto) => format!("committed {}", upto.index),
+        StoreEvent::Snapshot { last, installed } => format!("snapshot {} {}", last.index, if *installed { "installed" } else { "built" }),
     }
 }
 

@@ -19,11 +19,11 @@ use crate::server::Server;
 use crate::trace::Trace;
 
 /// Longest gap between heartbeats that still counts as continuous. A server reports longer gaps to the leader.
-const GAP: Duration = Duration::from_millis(1500);
+const HEARTBEAT_GAP_MAX: Duration = Duration::from_millis(1500);
 /// The leader must know of a node whose heartbeats some server has received for this long.
-const HEARD_FOR: Duration = Duration::from_secs(8);
+const HEARTBEAT_STREAK_MIN: Duration = Duration::from_secs(8);
 /// Time the server and the leader must also have been undisturbed for that rule to apply.
-const IN_TOUCH: Duration = Duration::from_secs(5);
+const UNDISTURBED_MIN: Duration = Duration::from_secs(5);
 
 /// Stream numbers of the random generators, one range per component of a run.
 pub mod part {
@@ -50,7 +50,7 @@ pub struct World {
     reached: Mutex<BTreeMap<&'static str, u64>>,
     history: Mutex<Vec<Op>>,
     /// For each server and node, the start of the unbroken run of heartbeats and the time of the latest one.
-    heard: Mutex<BTreeMap<(u64, NodeId), (Duration, Duration)>>,
+    heartbeats: Mutex<BTreeMap<(u64, NodeId), (Duration, Duration)>>,
     /// The last time each server was paused, partitioned or reconnected, or gained or lost leadership.
     disturbed: Mutex<BTreeMap<u64, Duration>>,
     calm: AtomicBool,
@@ -74,7 +74,7 @@ impl World {
             faults: Mutex::default(),
             reached: Mutex::default(),
             history: Mutex::default(),
-            heard: Mutex::default(),
+            heartbeats: Mutex::default(),
             disturbed: Mutex::default(),
             calm: AtomicBool::new(false),
             done: AtomicBool::new(false),
@@ -87,36 +87,36 @@ impl World {
     }
 
     /// Adds a line to the trace.
-    pub fn say(&self, line: impl AsRef<str>) {
+    pub fn log(&self, line: impl AsRef<str>) {
         self.trace.line(format!("{:>9} {}", self.now(), line.as_ref()));
     }
 
     /// Checks an event against all invariants.
-    pub fn see(&self, event: &Event<'_>) {
-        let found = lock(&self.checks).see(event);
+    pub fn observe(&self, event: &Event<'_>) {
+        let found = lock(&self.checks).observe(event);
         for violation in found {
-            self.say(format!("VIOLATION {violation}"));
+            self.log(format!("VIOLATION {violation}"));
         }
     }
 
     /// Runs a closure with access to the invariants and their model.
-    pub fn checks<T>(&self, look: impl FnOnce(&mut Checks) -> T) -> T {
-        look(&mut lock(&self.checks))
+    pub fn checks<T>(&self, inspect: impl FnOnce(&mut Checks) -> T) -> T {
+        inspect(&mut lock(&self.checks))
     }
 
     /// Runs a closure on the newest state that any server has applied, if there is one.
-    pub fn newest<T>(&self, look: impl FnOnce(&State) -> T) -> Option<T> {
-        self.checks(|c| c.model.newest().map(look))
+    pub fn newest<T>(&self, inspect: impl FnOnce(&State) -> T) -> Option<T> {
+        self.checks(|c| c.model.newest().map(inspect))
     }
 
     /// Counts an injected fault and adds it to the trace.
     pub fn fault(&self, kind: &'static str, what: impl AsRef<str>) {
         *lock(&self.faults).entry(kind).or_default() += 1;
-        self.say(format!("FAULT {kind} {}", what.as_ref()));
+        self.log(format!("FAULT {kind} {}", what.as_ref()));
     }
 
     /// Counts an injected fault that is too frequent to trace.
-    pub fn count(&self, kind: &'static str) {
+    pub fn count_fault(&self, kind: &'static str) {
         *lock(&self.faults).entry(kind).or_default() += 1;
     }
 
@@ -125,23 +125,23 @@ impl World {
     }
 
     /// Counts a notable condition that arose without being injected.
-    pub fn reach(&self, kind: &'static str) {
+    pub fn mark_reached(&self, kind: &'static str) {
         *lock(&self.reached).entry(kind).or_default() += 1;
     }
 
     /// Returns the counts of those conditions, and how often each chance-dependent invariant was exercised.
     pub fn reached(&self) -> BTreeMap<&'static str, u64> {
         let mut reached = lock(&self.reached).clone();
-        reached.extend(lock(&self.checks).judged());
+        reached.extend(lock(&self.checks).exercise_counts());
         reached
     }
 
     /// Returns whether the faults have been healed. No more are injected after that.
-    pub fn is_calm(&self) -> bool {
+    pub fn is_healed(&self) -> bool {
         self.calm.load(Ordering::Relaxed)
     }
 
-    pub fn set_calm(&self) {
+    pub fn set_healed(&self) {
         self.calm.store(true, Ordering::Relaxed);
     }
 
@@ -189,11 +189,11 @@ impl World {
     }
 
     /// Records that a server received a heartbeat from a node.
-    pub fn heard(&self, server: u64, node: NodeId) {
+    pub fn record_heartbeat(&self, server: u64, node: NodeId) {
         let now = self.start.elapsed();
-        let mut heard = lock(&self.heard);
+        let mut heard = lock(&self.heartbeats);
         let (since, last) = heard.entry((server, node)).or_insert((now, now));
-        if now.saturating_sub(*last) > GAP {
+        if now.saturating_sub(*last) > HEARTBEAT_GAP_MAX {
             *since = now;
         }
         *last = now;
@@ -205,21 +205,21 @@ impl World {
     }
 
     /// Returns a server whose view of the node's heartbeats must have reached the leader, if there is one.
-    pub fn hearer(&self, leader: u64, node: NodeId) -> Option<u64> {
+    pub fn heartbeat_witness(&self, leader: u64, node: NodeId) -> Option<u64> {
         let now = self.start.elapsed();
         let disturbed = lock(&self.disturbed).clone();
-        let is_calm = |server: u64| disturbed.get(&server).is_none_or(|at| now.saturating_sub(*at) > IN_TOUCH);
+        let is_calm = |server: u64| disturbed.get(&server).is_none_or(|at| now.saturating_sub(*at) > UNDISTURBED_MIN);
         let is_in_touch = |server: u64| is_calm(server) && !self.net.is_cut(server, leader) && !self.net.is_cut(leader, server);
-        let heard = lock(&self.heard);
-        let hears = heard
-            .iter()
-            .filter(|((_, of), (since, last))| *of == node && now.saturating_sub(*last) <= GAP && now.saturating_sub(*since) > HEARD_FOR);
+        let heard = lock(&self.heartbeats);
+        let hears = heard.iter().filter(|((_, of), (since, last))| {
+            *of == node && now.saturating_sub(*last) <= HEARTBEAT_GAP_MAX && now.saturating_sub(*since) > HEARTBEAT_STREAK_MIN
+        });
         hears.map(|((server, _), _)| *server).find(|server| is_calm(leader) && is_in_touch(*server))
     }
 
     /// Drops a server's heartbeat records, which are lost with its process.
-    pub fn forget_heard(&self, server: u64) {
-        lock(&self.heard).retain(|(by, _), _| *by != server);
+    pub fn forget_heartbeats(&self, server: u64) {
+        lock(&self.heartbeats).retain(|(by, _), _| *by != server);
     }
 
     pub fn record(&self, op: Op) {

@@ -6,8 +6,8 @@
 use std::process::Command;
 use std::time::Duration;
 
+use optimus_simulation::injected_bugs::{BUGS, recorded, regressions};
 use optimus_simulation::invariants::Checks;
-use optimus_simulation::planted::{BUGS, recorded, regressions};
 use optimus_simulation::runner::Runner;
 
 /// Number of seeds to run; `SIMULATE_SEEDS` overrides it.
@@ -25,13 +25,13 @@ fn runner() -> Runner {
 fn no_seed_violates_an_invariant() {
     let seeds = std::env::var("SIMULATE_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(SEEDS);
     let runner = Runner { time_limit: Some(TIME_LIMIT), ..runner() };
-    let sum = runner.many(1..seeds + 1, |_| ()).unwrap();
-    println!("{} of {seeds} seeds in {:?}, faults {:?}, reached {:?}", sum.seeds, sum.took, sum.faults, sum.reached);
-    for bad in &sum.bad {
-        println!("seed {}: {:?}\n  replay: {}", bad.seed, bad.violations, bad.replay(SIMULATE, None));
+    let sum = runner.run_many(1..seeds + 1, |_| ()).unwrap();
+    println!("{} of {seeds} seeds in {:?}, faults {:?}, reached {:?}", sum.seeds, sum.elapsed, sum.faults, sum.reached);
+    for bad in &sum.failed {
+        println!("seed {}: {:?}\n  replay: {}", bad.seed, bad.violations, bad.replay_command(SIMULATE, None));
         bad.tail.iter().for_each(|line| println!("    {line}"));
     }
-    assert!(sum.bad.is_empty(), "seeds {:?} violate an invariant", sum.bad.iter().map(|o| o.seed).collect::<Vec<_>>());
+    assert!(sum.failed.is_empty(), "seeds {:?} violate an invariant", sum.failed.iter().map(|o| o.seed).collect::<Vec<_>>());
     assert!(sum.seeds > 0, "no seed was run");
     // Every kind of fault must have occurred, or the suite covers less than it claims.
     let kinds = [
@@ -60,35 +60,35 @@ fn no_seed_violates_an_invariant() {
         for kind in kinds {
             assert!(sum.faults.contains_key(kind), "no `{kind}` in {} seeds", sum.seeds);
         }
-        for (invariant, _) in Checks::default().judged() {
+        for (invariant, _) in Checks::default().exercise_counts() {
             assert!(sum.reached.get(invariant).is_some_and(|n| *n > 0), "`{invariant}` had nothing to judge in {} seeds", sum.seeds);
         }
     }
 }
 
 #[test]
-fn the_same_seed_gives_the_same_trace_and_so_does_the_command_that_is_told() {
+fn replay_command_reproduces_the_trace() {
     for seed in [1, 2, 3, 5, 8, 13] {
-        let one = runner().one(seed).unwrap();
+        let one = runner().run_one(seed).unwrap();
         assert!(one.events > 100, "seed {seed} did next to nothing: {one:?}");
-        let two = Command::new("sh").args(["-c", &one.replay(SIMULATE, None)]).output().unwrap();
+        let two = Command::new("sh").args(["-c", &one.replay_command(SIMULATE, None)]).output().unwrap();
         let text = String::from_utf8_lossy(&two.stdout);
-        let told = text.lines().next_back().unwrap_or_default();
+        let last_line = text.lines().next_back().unwrap_or_default();
         let same = format!("seed {seed}: trace {} of {} events,", one.hash, one.events);
-        assert!(told.starts_with(&same), "expected `{same}`, was told `{told}`");
+        assert!(last_line.starts_with(&same), "expected `{same}`, was told `{last_line}`");
     }
 }
 
 #[test]
-fn seeds_that_once_found_a_bug_hold() {
+fn regression_seeds_pass() {
     for (seed, why) in regressions() {
-        let outcome = runner().one(seed).unwrap();
+        let outcome = runner().run_one(seed).unwrap();
         assert_eq!(outcome.violations, Vec::<String>::new(), "seed {seed} ({why})");
     }
 }
 
 #[test]
-fn every_planted_bug_has_a_recorded_seed() {
+fn every_injected_bug_has_a_recorded_seed() {
     assert!(BUGS.len() >= 15);
     for (name, _) in BUGS {
         let seed = recorded().into_iter().find(|(known, _)| known == name);
@@ -97,7 +97,7 @@ fn every_planted_bug_has_a_recorded_seed() {
 }
 
 #[test]
-fn invariants_have_names_of_their_own() {
+fn invariant_names_are_unique() {
     let names = Checks::default().names();
     let mut distinct = names.clone();
     distinct.sort_unstable();

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use optimus_common::{Bytes, Millicores, Span};
 use optimus_host::env::HostEnv;
-use optimus_tests::sim_agents::{Fleet, FleetConfig, Replaced, Totals, raise_file_limit};
+use optimus_tests::sim_agents::{Fleet, FleetConfig, ReplacementTimes, Totals, raise_file_limit};
 use serde_json::json;
 use tokio::sync::mpsc;
 
@@ -37,7 +37,7 @@ Commands, on standard input; HOST is a name or a number:
 Every answer is one line of JSON.";
 
 /// Timeout of the `wait` and `lose` commands.
-const PATIENCE: Duration = Duration::from_secs(900);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(900);
 
 struct Options {
     fleet: FleetConfig,
@@ -46,7 +46,7 @@ struct Options {
     _temporary: Option<tempfile::TempDir>,
 }
 
-fn options(args: &[String]) -> anyhow::Result<Options> {
+fn parse_options(args: &[String]) -> anyhow::Result<Options> {
     let mut dir = None;
     let mut play = None;
     let mut fleet = FleetConfig {
@@ -54,7 +54,7 @@ fn options(args: &[String]) -> anyhow::Result<Options> {
         agents: 100,
         prefix: "sim".into(),
         dir: PathBuf::new(),
-        at_once: 32,
+        join_concurrency: 32,
         cpu: Millicores(8000),
         memory: Bytes(32 << 30),
         zones: 0,
@@ -70,7 +70,7 @@ fn options(args: &[String]) -> anyhow::Result<Options> {
             "--cpu" => fleet.cpu = value.parse()?,
             "--memory" => fleet.memory = value.parse()?,
             "--zones" => fleet.zones = value.parse()?,
-            "--at-once" => fleet.at_once = value.parse()?,
+            "--at-once" => fleet.join_concurrency = value.parse()?,
             "--play" => play = Some(PathBuf::from(value)),
             other => bail!("there is no `{other}`"),
         }
@@ -89,7 +89,7 @@ fn main() -> anyhow::Result<()> {
         println!("{USAGE}");
         return Ok(());
     }
-    let options = match options(&args) {
+    let options = match parse_options(&args) {
         Ok(options) => options,
         Err(error) => {
             eprintln!("agents-sim: {error:#}\n\n{USAGE}");
@@ -104,26 +104,26 @@ fn main() -> anyhow::Result<()> {
 async fn run(options: Options) -> anyhow::Result<()> {
     let began = Instant::now();
     let mut fleet = Fleet::start(&options.fleet, &HostEnv::new()).await?;
-    say(&json!({ "joined": fleet.agents.len(), "ms": millis(began.elapsed()) }));
+    print_json(&json!({ "joined": fleet.agents.len(), "ms": millis(began.elapsed()) }));
     if let Some(file) = &options.play {
         let text = std::fs::read_to_string(file).with_context(|| format!("failed to read {}", file.display()))?;
         for line in text.lines() {
-            obey(&mut fleet, line).await;
+            handle_line(&mut fleet, line).await;
         }
     }
-    let mut lines = input();
+    let mut lines = stdin_lines();
     while let Some(line) = lines.recv().await {
         if line.trim() == "quit" {
             break;
         }
-        obey(&mut fleet, &line).await;
+        handle_line(&mut fleet, &line).await;
     }
     fleet.stop().await;
     Ok(())
 }
 
 /// Reads standard input line by line on a dedicated thread.
-fn input() -> mpsc::Receiver<String> {
+fn stdin_lines() -> mpsc::Receiver<String> {
     let (lines, received) = mpsc::channel(1);
     std::thread::spawn(move || {
         for line in std::io::stdin().lines().map_while(Result::ok) {
@@ -135,18 +135,18 @@ fn input() -> mpsc::Receiver<String> {
     received
 }
 
-async fn obey(fleet: &mut Fleet, line: &str) {
+async fn handle_line(fleet: &mut Fleet, line: &str) {
     let line = line.split('#').next().unwrap_or_default().trim();
     if line.is_empty() {
         return;
     }
-    match command(fleet, line).await {
-        Ok(answer) => say(&answer),
-        Err(error) => say(&json!({ "error": format!("{line}: {error:#}") })),
+    match run_command(fleet, line).await {
+        Ok(answer) => print_json(&answer),
+        Err(error) => print_json(&json!({ "error": format!("{line}: {error:#}") })),
     }
 }
 
-async fn command(fleet: &mut Fleet, line: &str) -> anyhow::Result<serde_json::Value> {
+async fn run_command(fleet: &mut Fleet, line: &str) -> anyhow::Result<serde_json::Value> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let began = Instant::now();
     match words[..] {
@@ -155,18 +155,18 @@ async fn command(fleet: &mut Fleet, line: &str) -> anyhow::Result<serde_json::Va
         ["wait", count, what] => {
             let count: usize = count.parse()?;
             match what {
-                "running" => fleet.wait(PATIENCE, |t| t.running == count).await?,
-                "connected" => fleet.wait(PATIENCE, |t| t.connected == count).await?,
+                "running" => fleet.wait(WAIT_TIMEOUT, |t| t.running == count).await?,
+                "connected" => fleet.wait(WAIT_TIMEOUT, |t| t.connected == count).await?,
                 other => bail!("nobody waits for `{other}`"),
             }
         }
         ["lose", host] => {
             let host = fleet.find(host)?;
             let name = fleet.agents[host].name.clone();
-            let missing = fleet.kill_noting(host);
+            let missing = fleet.kill_and_list_slots(host);
             let since = Instant::now();
-            say(&json!({ "killed": name, "copies": missing.len() }));
-            let Replaced { copies, first, last } = fleet.replaced(host, missing, since, PATIENCE).await?;
+            print_json(&json!({ "killed": name, "copies": missing.len() }));
+            let ReplacementTimes { copies, first, last } = fleet.wait_replaced(host, missing, since, WAIT_TIMEOUT).await?;
             return Ok(json!({ "lost": name, "copies": copies, "first_ms": millis(first), "last_ms": millis(last) }));
         }
         [verb, host] => {
@@ -198,7 +198,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn say(value: &serde_json::Value) {
+fn print_json(value: &serde_json::Value) {
     println!("{value}");
     let _ = std::io::stdout().flush(); // the reader may have closed the pipe
 }

@@ -20,9 +20,9 @@ use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 
 /// Maximum number of streams that open concurrently. A larger burst would not reflect a real fleet.
-const OPENING: usize = 64;
+const MAX_CONCURRENT_OPENS: usize = 64;
 /// Timeout for a change to reach all clients.
-const PATIENCE: Duration = Duration::from_secs(60);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(serde::Deserialize)]
 struct Context {
@@ -66,20 +66,20 @@ async fn stream(context: &Context, channel: &str, clients: usize, rounds: usize,
     let address: SocketAddr = context.url.trim_start_matches("https://").parse()?;
     let access = StreamAccess::new(&context.ca_pem, &context.token)?;
     let round: Arc<Mutex<Option<Arc<Round>>>> = Arc::default();
-    let (opening, ready) = (Arc::new(Semaphore::new(OPENING)), Arc::new(AtomicUsize::new(0)));
+    let (opening, ready) = (Arc::new(Semaphore::new(MAX_CONCURRENT_OPENS)), Arc::new(AtomicUsize::new(0)));
     let began = Instant::now();
     let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..clients {
         let (access, opening, ready, round) = (access.clone(), opening.clone(), ready.clone(), round.clone());
         let subscribe = json!({"type": "sub", "channel": channel, "since": "now"});
         tasks.spawn(async move {
-            let place = opening.acquire_owned().await?;
+            let permit = opening.acquire_owned().await?;
             let mut stream = access.open(address).await?;
-            stream.say(&subscribe).await?;
+            stream.send_json(&subscribe).await?;
             let said = stream.text().await?;
             ensure!(said.contains(r#""subscribed""#), "{said}");
             ready.fetch_add(1, Ordering::Relaxed);
-            drop(place);
+            drop(permit);
             loop {
                 let text = stream.text().await?;
                 if text.starts_with(r#"{"type":"ev""#)
@@ -113,7 +113,7 @@ async fn stream(context: &Context, channel: &str, clients: usize, rounds: usize,
         let answered = next.began.elapsed();
         ensure!(answer.status().is_success(), "{}", answer.text().await?);
         while next.count.load(Ordering::Relaxed) < clients {
-            ensure!(next.began.elapsed() < PATIENCE, "only {} of {clients} heard of it", next.count.load(Ordering::Relaxed));
+            ensure!(next.began.elapsed() < DELIVERY_TIMEOUT, "only {} of {clients} heard of it", next.count.load(Ordering::Relaxed));
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let mut times: Vec<u64> = next.arrived.iter().map(|at| at.load(Ordering::Relaxed)).collect();
@@ -131,7 +131,7 @@ async fn stream(context: &Context, channel: &str, clients: usize, rounds: usize,
 
 /// One kind of request, read from a line of standard input.
 #[derive(serde::Deserialize)]
-struct Kind {
+struct RequestKind {
     what: String,
     method: String,
     /// Request paths, used round-robin.
@@ -146,10 +146,11 @@ struct Kind {
 /// Generates open-loop load: requests start on a fixed schedule even if earlier ones are pending, so slow responses
 /// count in full.
 async fn load(context: &Context, rate: f64, seconds: f64) -> anyhow::Result<()> {
-    let kinds: Vec<Kind> = std::io::stdin().lines().map(|line| anyhow::Ok(serde_json::from_str(&line?)?)).collect::<Result<_, _>>()?;
+    let kinds: Vec<RequestKind> =
+        std::io::stdin().lines().map(|line| anyhow::Ok(serde_json::from_str(&line?)?)).collect::<Result<_, _>>()?;
     // Spread each kind evenly over the cycle: request n of `share` is due in the middle of the n-th interval.
     let mut turns: Vec<(f64, usize)> = Vec::new();
-    for (kind, Kind { share, .. }) in kinds.iter().enumerate() {
+    for (kind, RequestKind { share, .. }) in kinds.iter().enumerate() {
         turns.extend((0..*share).map(|n| ((n as f64 + 0.5) / *share as f64, kind)));
     }
     turns.sort_by(|a, b| a.0.total_cmp(&b.0));
@@ -159,14 +160,14 @@ async fn load(context: &Context, rate: f64, seconds: f64) -> anyhow::Result<()> 
     // The first second opens the connections and is not measured.
     let (uncounted, total) = (rate as usize, (rate * (seconds + 1.0)) as usize);
     let mut tasks = tokio::task::JoinSet::new();
-    let mut asked = vec![0; kinds.len()];
+    let mut sent_per_kind = vec![0; kinds.len()];
     for n in 0..total {
         let due = began + Duration::from_secs_f64(n as f64 / rate);
         tokio::time::sleep_until(due).await;
         let kind = turns[n % turns.len()].1;
-        let Kind { method, paths, bodies, .. } = &kinds[kind];
-        let turn = asked[kind];
-        asked[kind] += 1;
+        let RequestKind { method, paths, bodies, .. } = &kinds[kind];
+        let turn = sent_per_kind[kind];
+        sent_per_kind[kind] += 1;
         let url = format!("{}{}", context.url, paths[turn % paths.len()]);
         let mut request = http.request(method.parse()?, url).bearer_auth(&context.token);
         if !bodies.is_empty() {

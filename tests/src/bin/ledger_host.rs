@@ -16,7 +16,7 @@ use anyhow::{Context, bail};
 use optimus_common::disk::{Disk, DiskFile};
 use optimus_control_plane::raft::{NoPeers, RaftConfig, RaftNode, Tuning};
 use optimus_host::disk::HostDisk;
-use optimus_tests::ledger::{Done, LARGE_FROM, LedgerMachine, Write};
+use optimus_tests::ledger::{AppliedWrite, LARGE_FROM, LedgerMachine, Write};
 use tokio::task::JoinSet;
 
 type Node = RaftNode<LedgerMachine>;
@@ -25,7 +25,7 @@ type Node = RaftNode<LedgerMachine>;
 const CLIENTS: u64 = 8;
 /// Timeout for becoming leader and for one write. It is generous because other programs may keep the disk busy for
 /// seconds.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> anyhow::Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -42,7 +42,7 @@ fn main() -> anyhow::Result<()> {
 
 /// Snapshots and purges every few dozen entries, so that crashes often interrupt them.
 fn tuning() -> Tuning {
-    Tuning { snapshot_every: 60, keep_logs: 10, patience: PATIENCE, ..Tuning::fast() }
+    Tuning { snapshot_every: 60, keep_logs: 10, request_timeout: TIMEOUT, ..Tuning::fast() }
 }
 
 async fn open(disk: impl Disk) -> anyhow::Result<(Node, LedgerMachine)> {
@@ -52,7 +52,7 @@ async fn open(disk: impl Disk) -> anyhow::Result<(Node, LedgerMachine)> {
     let node = node.await.context("the store does not open")?;
     node.initialize_single("here:1").await?;
     let mut leads = node.is_leader();
-    tokio::time::timeout(PATIENCE, leads.wait_for(|leads| *leads)).await.context("never leads")??;
+    tokio::time::timeout(TIMEOUT, leads.wait_for(|leads| *leads)).await.context("never leads")??;
     node.linearizable().await?;
     Ok((node, seen))
 }
@@ -89,7 +89,7 @@ async fn write(dir: &str, seed: u64, syncs: i64, first: u64) -> anyhow::Result<(
 
 /// Opens the directory, retrying while a snapshot that was in progress at shutdown still holds its lock.
 async fn open_dir(dir: &str) -> anyhow::Result<HostDisk> {
-    let end = tokio::time::Instant::now() + PATIENCE;
+    let end = tokio::time::Instant::now() + TIMEOUT;
     loop {
         match HostDisk::open(dir) {
             Err(e) if e.kind() == std::io::ErrorKind::WouldBlock && tokio::time::Instant::now() < end => {
@@ -108,7 +108,7 @@ async fn read(dir: &str) -> anyhow::Result<()> {
         let client = 1_000_000;
         let sequence = found.last.get(&client).copied().unwrap_or(0) + sequence;
         let (index, ()) = node.propose(Write::new(client, sequence)).await?;
-        expected.history.push(Done { index, client, sequence });
+        expected.history.push(AppliedWrite { index, client, sequence });
         expected.last.insert(client, sequence);
     }
     node.shutdown().await;
@@ -135,7 +135,7 @@ struct LyingFile {
     syncs: Arc<AtomicI64>,
 }
 
-fn honest(syncs: &AtomicI64) -> bool {
+fn should_sync(syncs: &AtomicI64) -> bool {
     syncs.fetch_sub(1, Ordering::Relaxed) > 0
 }
 
@@ -156,7 +156,7 @@ impl Disk for LyingDisk {
         self.inner.list()
     }
     fn sync_dir(&self) -> std::io::Result<()> {
-        if honest(&self.syncs) { self.inner.sync_dir() } else { Ok(()) }
+        if should_sync(&self.syncs) { self.inner.sync_dir() } else { Ok(()) }
     }
 }
 
@@ -174,6 +174,6 @@ impl DiskFile for LyingFile {
         self.inner.set_len(len)
     }
     fn sync_data(&self) -> std::io::Result<()> {
-        if honest(&self.syncs) { self.inner.sync_data() } else { Ok(()) }
+        if should_sync(&self.syncs) { self.inner.sync_data() } else { Ok(()) }
     }
 }

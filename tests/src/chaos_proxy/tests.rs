@@ -4,15 +4,15 @@
 use super::*;
 
 /// Timeout for a datagram that must arrive.
-const SOON: Duration = Duration::from_secs(20);
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
-fn fates(seed: u64, faults: &Faults, n: usize) -> Vec<Fate> {
-    let mut dice = Dice(seed);
-    (0..n).map(|_| Fate::draw(&mut dice, faults)).collect()
+fn draw_plans(seed: u64, faults: &Faults, n: usize) -> Vec<DeliveryPlan> {
+    let mut rng = TestRng(seed);
+    (0..n).map(|_| DeliveryPlan::draw(&mut rng, faults)).collect()
 }
 
 #[test]
-fn a_seed_repeats_its_weather_and_another_has_its_own() {
+fn same_seed_gives_the_same_faults() {
     let faults = Faults {
         delay: Duration::from_millis(5),
         jitter: Duration::from_millis(20),
@@ -22,10 +22,10 @@ fn a_seed_repeats_its_weather_and_another_has_its_own() {
         hold: Duration::from_millis(50),
         ..Faults::default()
     };
-    assert_eq!(fates(7, &faults, 1000), fates(7, &faults, 1000));
-    assert_ne!(fates(7, &faults, 1000), fates(8, &faults, 1000));
-    let fates = fates(7, &faults, 10_000);
-    let share = |is: fn(&Fate) -> bool| fates.iter().filter(|f| is(f)).count();
+    assert_eq!(draw_plans(7, &faults, 1000), draw_plans(7, &faults, 1000));
+    assert_ne!(draw_plans(7, &faults, 1000), draw_plans(8, &faults, 1000));
+    let fates = draw_plans(7, &faults, 10_000);
+    let share = |is: fn(&DeliveryPlan) -> bool| fates.iter().filter(|f| is(f)).count();
     for (what, n) in
         [("lost", share(|f| f.after.is_empty())), ("twice", share(|f| f.after.len() == 2)), ("reordered", share(|f| f.reordered))]
     {
@@ -36,10 +36,10 @@ fn a_seed_repeats_its_weather_and_another_has_its_own() {
 }
 
 #[test]
-fn a_change_of_one_fault_does_not_shift_the_others() {
+fn changing_one_fault_does_not_shift_the_others() {
     let lossy = Faults { loss: 0.2, ..Faults::default() };
     let both = Faults { duplicate: 0.5, ..lossy };
-    let lost = |faults| fates(3, &faults, 500).iter().map(|f| f.after.is_empty()).collect::<Vec<_>>();
+    let lost = |faults| draw_plans(3, &faults, 500).iter().map(|f| f.after.is_empty()).collect::<Vec<_>>();
     assert_eq!(lost(lossy), lost(both));
 }
 
@@ -58,7 +58,7 @@ async fn echo() -> (SocketAddr, UdpSocket) {
 
 async fn receive(client: &UdpSocket) -> u32 {
     let mut buffer = [0; 2048];
-    let len = tokio::time::timeout(SOON, client.recv(&mut buffer)).await.expect("an answer").unwrap();
+    let len = tokio::time::timeout(RECEIVE_TIMEOUT, client.recv(&mut buffer)).await.expect("an answer").unwrap();
     u32::from_le_bytes(buffer[..len].try_into().unwrap())
 }
 
@@ -67,7 +67,7 @@ async fn send(client: &UdpSocket, n: u32) {
 }
 
 async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + SOON;
+    let end = Instant::now() + RECEIVE_TIMEOUT;
     while !condition() {
         assert!(Instant::now() < end, "gave up waiting for {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
@@ -75,7 +75,7 @@ async fn until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 #[tokio::test]
-async fn without_faults_all_pass_in_order_for_every_client() {
+async fn datagrams_pass_in_order_without_faults() {
     let (server, first) = echo().await;
     let second = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let proxy = ChaosProxy::start(1, server).await.unwrap();
@@ -91,7 +91,7 @@ async fn without_faults_all_pass_in_order_for_every_client() {
 }
 
 #[tokio::test]
-async fn a_one_way_blackhole_takes_one_way_only_and_heals() {
+async fn blackhole_affects_one_direction_and_heals() {
     let (server, client) = echo().await;
     let proxy = ChaosProxy::start(1, server).await.unwrap();
     client.connect(proxy.addr()).await.unwrap();
@@ -108,7 +108,7 @@ async fn a_one_way_blackhole_takes_one_way_only_and_heals() {
 }
 
 #[tokio::test]
-async fn loss_duplication_and_reordering_do_what_they_say() {
+async fn loss_duplication_and_reordering_are_applied() {
     let (server, client) = echo().await;
     let proxy = ChaosProxy::start(42, server).await.unwrap();
     client.connect(proxy.addr()).await.unwrap();
@@ -136,7 +136,7 @@ async fn loss_duplication_and_reordering_do_what_they_say() {
 }
 
 #[tokio::test]
-async fn delay_holds_back_and_a_flood_is_bounded() {
+async fn delay_queue_is_bounded_under_a_flood() {
     let (server, client) = echo().await;
     let proxy = ChaosProxy::start(1, server).await.unwrap();
     client.connect(proxy.addr()).await.unwrap();
@@ -155,7 +155,7 @@ async fn delay_holds_back_and_a_flood_is_bounded() {
 }
 
 #[tokio::test]
-async fn a_server_that_was_down_is_reached_again() {
+async fn redirect_reaches_a_moved_server() {
     let (server, client) = echo().await;
     let down = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let gone = down.local_addr().unwrap();

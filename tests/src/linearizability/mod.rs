@@ -22,7 +22,7 @@ pub type Value = Option<u64>;
 
 /// A request and its response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum OpKind {
     /// Sets the register.
     Write(u64),
     /// A read and the value it returned. Ignored if the operation has no end.
@@ -44,28 +44,28 @@ pub struct Op {
     /// When the response arrived. `None` if the outcome is unknown.
     pub end: Option<u64>,
     /// The request and its response.
-    pub kind: Kind,
+    pub kind: OpKind,
 }
 
 impl Op {
     /// The value that this operation writes if it takes effect.
-    fn sets(&self) -> Option<u64> {
+    fn written_value(&self) -> Option<u64> {
         match self.kind {
-            Kind::Write(value) | Kind::CompareAndSet { new: value, .. } => Some(value),
-            Kind::Read(_) => None,
+            OpKind::Write(value) | OpKind::CompareAndSet { new: value, .. } => Some(value),
+            OpKind::Read(_) => None,
         }
     }
 
     fn failed_cas(&self) -> bool {
-        self.end.is_some() && matches!(self.kind, Kind::CompareAndSet { done: false, .. })
+        self.end.is_some() && matches!(self.kind, OpKind::CompareAndSet { done: false, .. })
     }
 
     /// Applies this operation to `state`. Returns `None` if its response is inconsistent with that state.
     fn step(&self, state: Value) -> Option<Value> {
         match self.kind {
-            Kind::Write(value) => Some(Some(value)),
-            Kind::Read(seen) => (seen == state).then_some(state),
-            Kind::CompareAndSet { expected, new, done } => match (expected == state, self.end.is_none() || done) {
+            OpKind::Write(value) => Some(Some(value)),
+            OpKind::Read(seen) => (seen == state).then_some(state),
+            OpKind::CompareAndSet { expected, new, done } => match (expected == state, self.end.is_none() || done) {
                 (true, true) => Some(Some(new)),
                 (false, false) => Some(state),
                 // An operation of unknown outcome that does not fit is treated as if it never arrived.
@@ -83,9 +83,9 @@ impl fmt::Display for Op {
             None => write!(f, "[{:>10} .. {:>10}] client {} {}: ", self.call, "?", self.client, self.key)?,
         }
         match self.kind {
-            Kind::Write(value) => write!(f, "write {value}"),
-            Kind::Read(seen) => write!(f, "read {}", show(seen)),
-            Kind::CompareAndSet { expected, new, done } => {
+            OpKind::Write(value) => write!(f, "write {value}"),
+            OpKind::Read(seen) => write!(f, "read {}", show(seen)),
+            OpKind::CompareAndSet { expected, new, done } => {
                 write!(f, "{} -> {new} {}", show(expected), if done { "done" } else { "refused" })
             }
         }
@@ -133,13 +133,13 @@ pub fn check(history: &[Op]) -> Result<(), Violation> {
         keys.entry(&op.key).or_default().push(op.clone());
     }
     for (key, ops) in keys {
-        let ops = relevant(ops);
+        let ops = drop_irrelevant(ops);
         match search::search(&ops, MAX_STEPS) {
             search::Outcome::Linearizable => {}
             search::Outcome::Undecided => {
                 return Err(Violation::Undecided { key: key.to_owned(), operations: ops.len(), steps: MAX_STEPS });
             }
-            search::Outcome::Refused => {
+            search::Outcome::NotLinearizable => {
                 return Err(Violation::NotLinearizable { key: key.to_owned(), operations: shrink::shrink(ops) });
             }
         }
@@ -149,10 +149,10 @@ pub fn check(history: &[Op]) -> Result<(), Violation> {
 
 /// Drops operations that constrain nothing: unanswered reads, and writes of unknown outcome that no client can have
 /// observed. Keeping the latter would double the search space with every timeout.
-fn relevant(mut ops: Vec<Op>) -> Vec<Op> {
-    ops.retain(|op| op.end.is_some() || op.sets().is_some());
+fn drop_irrelevant(mut ops: Vec<Op>) -> Vec<Op> {
+    ops.retain(|op| op.end.is_some() || op.written_value().is_some());
     loop {
-        let seen = Seen::of(&ops);
+        let seen = ObservedValues::from_ops(&ops);
         let before = ops.len();
         ops.retain(|op| op.end.is_some() || !seen.unobserved(op));
         if ops.len() == before {
@@ -162,28 +162,28 @@ fn relevant(mut ops: Vec<Op>) -> Vec<Op> {
 }
 
 /// The values that some response depends on.
-struct Seen {
+struct ObservedValues {
     values: BTreeSet<u64>,
     /// Whether a compare-and-set failed. Any write may then have been the cause.
-    refusals: bool,
+    any_failed_cas: bool,
 }
 
-impl Seen {
-    fn of(ops: &[Op]) -> Self {
+impl ObservedValues {
+    fn from_ops(ops: &[Op]) -> Self {
         let values = ops.iter().filter_map(|op| match op.kind {
-            Kind::Read(seen) => seen,
-            Kind::CompareAndSet { expected, .. } => expected,
-            Kind::Write(_) => None,
+            OpKind::Read(seen) => seen,
+            OpKind::CompareAndSet { expected, .. } => expected,
+            OpKind::Write(_) => None,
         });
-        Self { values: values.collect(), refusals: ops.iter().any(Op::failed_cas) }
+        Self { values: values.collect(), any_failed_cas: ops.iter().any(Op::failed_cas) }
     }
 
     /// Whether no response depends on `op` taking effect, so that removing it cannot make a valid history invalid.
     fn unobserved(&self, op: &Op) -> bool {
-        match op.sets() {
+        match op.written_value() {
             None => true,
             Some(_) if op.failed_cas() => true,
-            Some(value) => !self.refusals && !self.values.contains(&value),
+            Some(value) => !self.any_failed_cas && !self.values.contains(&value),
         }
     }
 }

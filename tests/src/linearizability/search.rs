@@ -12,15 +12,15 @@ use super::{Op, Value};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Linearizable,
-    Refused,
+    NotLinearizable,
     Undecided,
 }
 
 /// A bit set of the operations linearized so far.
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct Done(Vec<u64>);
+struct OpSet(Vec<u64>);
 
-impl Done {
+impl OpSet {
     fn flip(&mut self, op: usize) {
         self.0[op / 64] ^= 1 << (op % 64);
     }
@@ -102,9 +102,9 @@ impl Events {
 pub(super) fn search(ops: &[Op], max_steps: u64) -> Outcome {
     let mut events = Events::new(ops);
     let mut missing = ops.iter().filter(|op| op.end.is_some()).count();
-    let mut done = Done(vec![0; ops.len().div_ceil(64)]);
+    let mut done = OpSet(vec![0; ops.len().div_ceil(64)]);
     let mut state: Value = None;
-    let mut visited: HashSet<(Done, Value)> = HashSet::new();
+    let mut visited: HashSet<(OpSet, Value)> = HashSet::new();
     let mut chosen: Vec<(usize, Value)> = Vec::new();
     let mut at = events.next[HEAD];
     let mut steps = 0;
@@ -130,7 +130,7 @@ pub(super) fn search(ops: &[Op], max_steps: u64) -> Outcome {
             }
             at = events.next[at];
         } else {
-            let Some((last, before)) = chosen.pop() else { return Outcome::Refused };
+            let Some((last, before)) = chosen.pop() else { return Outcome::NotLinearizable };
             events.put_back(last);
             done.flip(last);
             state = before;

@@ -2,15 +2,15 @@
 //! it does not need.
 
 use super::search::{Outcome, search};
-use super::{Op, Seen, relevant};
+use super::{ObservedValues, Op, drop_irrelevant};
 
 /// Step limit of one attempt. An undecided attempt keeps its operations.
 const STEPS: u64 = 200_000;
 /// Maximum total number of attempts.
 const ATTEMPTS: usize = 4_000;
 
-fn refused(ops: &[Op]) -> bool {
-    search(ops, STEPS) == Outcome::Refused
+fn is_violation(ops: &[Op]) -> bool {
+    search(ops, STEPS) == Outcome::NotLinearizable
 }
 
 /// Shrinks `ops`, which must not be linearizable. The result is not linearizable either, and is sorted by call time.
@@ -49,11 +49,11 @@ pub(super) fn shrink(mut ops: Vec<Op>) -> Vec<Op> {
 fn shortest_prefix(ops: Vec<Op>) -> Vec<Op> {
     let cut = |at: u64| -> Vec<Op> {
         let called = ops.iter().filter(|op| op.call <= at).cloned();
-        relevant(called.map(|op| Op { end: op.end.filter(|end| *end <= at), ..op }).collect())
+        drop_irrelevant(called.map(|op| Op { end: op.end.filter(|end| *end <= at), ..op }).collect())
     };
     let mut ends: Vec<u64> = ops.iter().filter_map(|op| op.end).collect();
     ends.sort_unstable();
-    let first = ends.partition_point(|at| !refused(&cut(*at)));
+    let first = ends.partition_point(|at| !is_violation(&cut(*at)));
     match ends.get(first) {
         Some(at) => cut(*at),
         None => ops,
@@ -64,7 +64,7 @@ fn shortest_prefix(ops: Vec<Op>) -> Vec<Op> {
 /// write that was read would make any history fail, which proves nothing.
 fn without(ops: &[Op], from: usize, upto: usize) -> Option<Vec<Op>> {
     let fewer: Vec<Op> = ops[..from].iter().chain(&ops[upto..]).cloned().collect();
-    let seen = Seen::of(&fewer);
+    let seen = ObservedValues::from_ops(&fewer);
     let harmless = ops[from..upto].iter().all(|op| seen.unobserved(op));
-    (harmless && refused(&fewer)).then_some(fewer)
+    (harmless && is_violation(&fewer)).then_some(fewer)
 }

@@ -17,7 +17,7 @@ pub enum Behaviour {
     /// The node is still downloading the image or artifact.
     Fetching,
     /// Exits with this status one second after each start.
-    Ends(i32),
+    Exits(i32),
     /// An unrelated process holds the replica's port.
     PortTaken,
     /// Cannot be started on its node.
@@ -33,8 +33,8 @@ pub const BEHAVIOURS: &[(&str, &str, Behaviour, &str)] = &[
     ("are-ready", "is-ready", Behaviour::Ready, "runs and is ready at once; so is every copy unless told otherwise"),
     ("are-not-ready", "is-not-ready", Behaviour::NotReady, "runs, but its readiness check fails (status 500)"),
     ("fetch", "fetches", Behaviour::Fetching, "has not begun: its node still gets the image or the artifact"),
-    ("crash", "crashes", Behaviour::Ends(1), "ends with status 1 a second after each start; its agent starts it again"),
-    ("end-well", "ends-well", Behaviour::Ends(0), "the same with status 0"),
+    ("crash", "crashes", Behaviour::Exits(1), "ends with status 1 a second after each start; its agent starts it again"),
+    ("end-well", "ends-well", Behaviour::Exits(0), "the same with status 0"),
     ("find-the-port-taken", "finds-the-port-taken", Behaviour::PortTaken, "fails because a stranger on the host holds its port"),
     ("are-broken", "is-broken", Behaviour::Broken, "cannot be started on its node: its agent gives up at once"),
     ("are-silent", "is-silent", Behaviour::Silent, "nothing is ever heard of it"),
@@ -54,13 +54,13 @@ impl Behaviour {
 #[derive(Debug, Default)]
 pub struct Agents {
     seq: u64,
-    pub of_copy: BTreeMap<AllocId, Behaviour>,
+    pub by_alloc: BTreeMap<AllocId, Behaviour>,
     /// By workload, release and node.
-    pub of_release_on: BTreeMap<(String, u64, NodeId), Behaviour>,
+    pub by_release_and_node: BTreeMap<(String, u64, NodeId), Behaviour>,
     /// By workload and release.
-    pub of_release: BTreeMap<(String, u64), Behaviour>,
+    pub by_release: BTreeMap<(String, u64), Behaviour>,
     /// By node, for every replica placed there.
-    pub of_node: BTreeMap<NodeId, Behaviour>,
+    pub by_node: BTreeMap<NodeId, Behaviour>,
     /// Nodes that are connected but report no statuses.
     pub mute: BTreeSet<NodeId>,
     /// The run time and exit status of replicas, by job name.
@@ -71,17 +71,17 @@ pub struct Agents {
 impl Agents {
     fn behaviour(&self, alloc: &Alloc) -> Behaviour {
         let name = alloc.key.workload.to_string();
-        let said = self
-            .of_copy
+        let scripted = self
+            .by_alloc
             .get(&alloc.id)
-            .or_else(|| self.of_release_on.get(&(name.clone(), alloc.release, alloc.node)))
-            .or_else(|| self.of_release.get(&(name, alloc.release)))
-            .or_else(|| self.of_node.get(&alloc.node));
-        said.copied().unwrap_or(Behaviour::Ready)
+            .or_else(|| self.by_release_and_node.get(&(name.clone(), alloc.release, alloc.node)))
+            .or_else(|| self.by_release.get(&(name, alloc.release)))
+            .or_else(|| self.by_node.get(&alloc.node));
+        scripted.copied().unwrap_or(Behaviour::Ready)
     }
 
     /// Returns the final status of a job's replica once its run time has elapsed.
-    fn work_is_done(&mut self, alloc: &Alloc, now: Timestamp) -> Option<AllocStatus> {
+    fn job_exit_status(&mut self, alloc: &Alloc, now: Timestamp) -> Option<AllocStatus> {
         if !alloc.run {
             return None;
         }
@@ -107,7 +107,7 @@ impl Agents {
 
     /// Returns the allocation's next status, or `None` if nothing changed. `job` is true if the allocation runs to
     /// completion.
-    pub fn obey(&mut self, alloc: &Alloc, job: bool, now: Timestamp) -> Option<AllocStatus> {
+    pub fn next_status(&mut self, alloc: &Alloc, job: bool, now: Timestamp) -> Option<AllocStatus> {
         use Behaviour::*;
         if self.mute.contains(&alloc.node) {
             return None;
@@ -115,12 +115,12 @@ impl Agents {
         if job && alloc.phase().is_terminal() {
             return None; // a job runs only once
         }
-        if job && let Some(end) = self.work_is_done(alloc, now) {
+        if job && let Some(end) = self.job_exit_status(alloc, now) {
             return Some(end);
         }
         let behaviour = self.behaviour(alloc);
         let old = alloc.status.as_deref();
-        let ends = if let Ends(code) = behaviour { Some(code) } else { None };
+        let ends = if let Exits(code) = behaviour { Some(code) } else { None };
         let exit = Exit { code: ends, signal: None, oom: None, at: now, ran_for: Span::secs(1) };
         let failed = |step: &str| Reason::StartFailed { step: step.into(), error: "no such device".into() };
         let restarts = old.map_or(0, |s| s.restarts);
@@ -134,7 +134,7 @@ impl Agents {
                 (Phase::Running, false, restarts, Some(reason))
             }
             (true, Fetching) => (Phase::Starting, false, restarts, Some(Reason::Fetching { done: Bytes(0), total: Bytes(0) })),
-            (true, Ends(_)) => (Phase::Backoff, false, old.map_or(0, |s| s.restarts + 1), Some(Reason::Exited { exit: exit.clone() })),
+            (true, Exits(_)) => (Phase::Backoff, false, old.map_or(0, |s| s.restarts + 1), Some(Reason::Exited { exit: exit.clone() })),
             (true, PortTaken) => {
                 let port = alloc.ports.first().map_or(0, |(_, port)| *port);
                 (Phase::Failed, false, restarts, Some(Reason::PortTaken { port, holder: Some("nginx (pid 7)".into()) }))

@@ -17,7 +17,7 @@
 mod agents;
 mod parse;
 mod print;
-mod words;
+mod steps;
 mod world;
 
 use std::fs;
@@ -27,11 +27,11 @@ use anyhow::{Context, bail, ensure};
 
 pub use parse::{Args, Mismatch, Section};
 pub use print::print;
-pub use words::{Setting, Vocabulary, Word, list as list_words};
+pub use steps::{Setting, StepDef, Vocabulary, list as list_words};
 pub use world::World;
 
 /// The result of one scenario line.
-pub struct Step {
+pub struct StepResult {
     pub line: usize,
     pub section: Option<Section>,
     pub text: String,
@@ -42,8 +42,8 @@ pub struct Step {
 }
 
 /// The result of running a scenario to its end or to its first failure.
-pub struct Played {
-    pub steps: Vec<Step>,
+pub struct ScenarioRun {
+    pub steps: Vec<StepResult>,
     pub failure: Option<Failure>,
     /// The world when the run ended.
     pub world: World,
@@ -65,18 +65,18 @@ pub fn run(text: &str) -> anyhow::Result<()> {
 }
 
 /// Runs a scenario and records the result of each line.
-pub fn play(text: &str, trace: bool) -> Played {
-    let mut played = Played { steps: vec![], failure: None, world: World::new(trace) };
+pub fn play(text: &str, trace: bool) -> ScenarioRun {
+    let mut played = ScenarioRun { steps: vec![], failure: None, world: World::new(trace) };
     if let Err(failure) = play_lines(&mut played, text) {
         played.failure = Some(failure);
     }
     played
 }
 
-fn play_lines(played: &mut Played, text: &str) -> Result<(), Failure> {
+fn play_lines(played: &mut ScenarioRun, text: &str) -> Result<(), Failure> {
     let mut section = None;
     for (number, line) in parse::lines(text) {
-        if let Some(heading) = Section::of(line) {
+        if let Some(heading) = Section::from_heading(line) {
             if heading == Section::When {
                 played.world.mark();
             }
@@ -84,8 +84,8 @@ fn play_lines(played: &mut Played, text: &str) -> Result<(), Failure> {
             continue;
         }
         let before = played.world.state.clone();
-        let done = words::run(&mut played.world, section, line).and_then(|()| played.world.check_always());
-        played.steps.push(Step {
+        let done = steps::run(&mut played.world, section, line).and_then(|()| played.world.check_invariants());
+        played.steps.push(StepResult {
             line: number,
             section,
             text: line.to_owned(),

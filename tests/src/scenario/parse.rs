@@ -14,7 +14,7 @@ pub enum Section {
 }
 
 impl Section {
-    pub fn of(line: &str) -> Option<Self> {
+    pub fn from_heading(line: &str) -> Option<Self> {
         match line {
             "given" => Some(Section::Given),
             "when" => Some(Section::When),
@@ -157,14 +157,14 @@ pub struct Mismatch {
     pub contained: bool,
 }
 
-pub fn same(found: &str, expected: &str) -> anyhow::Result<()> {
+pub fn expect_eq(found: &str, expected: &str) -> anyhow::Result<()> {
     if found == expected {
         return Ok(());
     }
     Err(Mismatch { found: found.into(), expected: expected.into(), contained: false }.into())
 }
 
-pub fn says(found: &str, expected: &str) -> anyhow::Result<()> {
+pub fn expect_contains(found: &str, expected: &str) -> anyhow::Result<()> {
     if found.contains(expected) {
         return Ok(());
     }

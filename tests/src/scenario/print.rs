@@ -9,15 +9,15 @@ use optimus_core::state::{Alloc, Command, Plan, State};
 use optimus_core::view;
 
 use super::parse::{self, Mismatch, Section};
-use super::world::{BEGAN, World};
-use super::{Played, words};
+use super::world::{START_TIME, World};
+use super::{ScenarioRun, steps};
 
 /// Maximum number of changes shown per line. The rest are only counted.
 const CHANGES_SHOWN: usize = 40;
 
 /// Formats the time since the scenario began, such as `+12s`.
 pub fn clock(now: Timestamp) -> String {
-    format!("+{}", now.since(BEGAN))
+    format!("+{}", now.since(START_TIME))
 }
 
 /// Lists the differences between two states, one per line: nodes, workloads, deployments, then allocations.
@@ -55,27 +55,28 @@ pub fn changes(before: &State, after: &State) -> Vec<String> {
     }
     for (id, deployment) in &after.deployments {
         if before.deployments.get(id).is_none_or(|old| old.phase != deployment.phase) {
-            let why = deployment.reason.as_ref().map_or_else(String::new, |r| format!(": {r}"));
-            let phase = words::phase_name(deployment.phase);
-            lines.push(format!("deployment of {} to release {}: {phase}{why}", deployment.key.workload, deployment.release));
+            let reason_text = deployment.reason.as_ref().map_or_else(String::new, |r| format!(": {r}"));
+            let phase = steps::phase_name(deployment.phase);
+            lines.push(format!("deployment of {} to release {}: {phase}{reason_text}", deployment.key.workload, deployment.release));
         }
     }
-    copies(before, after, &mut lines);
+    alloc_changes(before, after, &mut lines);
     lines
 }
 
-fn copies(before: &State, after: &State, lines: &mut Vec<String>) {
+fn alloc_changes(before: &State, after: &State, lines: &mut Vec<String>) {
     for (id, alloc) in &after.allocs {
         let what = describe(after, alloc);
         match before.allocs.get(id) {
-            None => lines.push(format!("  + {what}{}", if alloc.status.is_some() { format!(": {}", fate(alloc)) } else { String::new() })),
+            None => lines
+                .push(format!("  + {what}{}", if alloc.status.is_some() { format!(": {}", status_text(alloc)) } else { String::new() })),
             Some(old) => {
                 if old.run && !alloc.run {
-                    let why = alloc.stop_reason.as_ref().map_or_else(String::new, |r| format!(": {r}"));
-                    lines.push(format!("  - {what}: told to stop{why}"));
+                    let reason_text = alloc.stop_reason.as_ref().map_or_else(String::new, |r| format!(": {r}"));
+                    lines.push(format!("  - {what}: told to stop{reason_text}"));
                 }
                 if (old.phase(), old.is_ready()) != (alloc.phase(), alloc.is_ready()) {
-                    lines.push(format!("    {what}: {}", fate(alloc)));
+                    lines.push(format!("    {what}: {}", status_text(alloc)));
                 }
             }
         }
@@ -90,11 +91,11 @@ fn describe(state: &State, alloc: &Alloc) -> String {
     format!("{} r{} on {node}", alloc.name(), alloc.release)
 }
 
-fn fate(alloc: &Alloc) -> String {
+fn status_text(alloc: &Alloc) -> String {
     let phase = format!("{:?}", alloc.phase()).to_lowercase();
     let ready = if alloc.is_ready() { ", ready" } else { "" };
-    let why = alloc.status.as_ref().and_then(|s| s.reason.as_ref()).map_or_else(String::new, |r| format!(": {r}"));
-    format!("{phase}{ready}{why}")
+    let reason_text = alloc.status.as_ref().and_then(|s| s.reason.as_ref()).map_or_else(String::new, |r| format!(": {r}"));
+    format!("{phase}{ready}{reason_text}")
 }
 
 /// Summarizes a command in a few words.
@@ -131,22 +132,23 @@ pub fn table(world: &World) -> String {
     }
     for workload in state.workloads.values() {
         let shown = view::workload(state, workload, world.now);
-        let why = shown.reason.map_or_else(String::new, |r| format!(": {}", r.message));
+        let reason_text = shown.reason.map_or_else(String::new, |r| format!(": {}", r.message));
         let phase = format!("{:?}", shown.phase).to_lowercase();
         let _ = writeln!(
             text,
-            "    workload {}: release {}, {} of {} ready, {phase}{why}",
+            "    workload {}: release {}, {} of {} ready, {phase}{reason_text}",
             workload.key.workload, workload.release, shown.copies_ready, shown.copies_wanted
         );
         let deployment = state.newest_deployment(workload);
         if let Some(deployment) = deployment.filter(|d| d.phase != DeploymentPhase::Succeeded) {
-            let why = view::deployment(state, deployment).reason.map_or_else(String::new, |r| format!(": {}", r.message));
-            let _ = writeln!(text, "      deployment to release {}: {}{why}", deployment.release, words::phase_name(deployment.phase));
+            let reason_text = view::deployment(state, deployment).reason.map_or_else(String::new, |r| format!(": {}", r.message));
+            let _ =
+                writeln!(text, "      deployment to release {}: {}{reason_text}", deployment.release, steps::phase_name(deployment.phase));
         }
         let mut slots: BTreeMap<u32, Vec<String>> = BTreeMap::new();
         for alloc in state.allocs_of(&workload.key) {
             let wish = if alloc.run { "should run" } else { "should not run" };
-            slots.entry(alloc.index).or_default().push(format!("{}: {wish}, {}", describe(state, alloc), fate(alloc)));
+            slots.entry(alloc.index).or_default().push(format!("{}: {wish}, {}", describe(state, alloc), status_text(alloc)));
         }
         for copy in slots.into_values().flatten() {
             let _ = writeln!(text, "      {copy}");
@@ -156,7 +158,7 @@ pub fn table(world: &World) -> String {
 }
 
 /// Formats a whole run: each line with its changes and, on failure, the expected value, the actual value and the state.
-pub fn print(name: &str, text: &str, played: &Played) -> String {
+pub fn print(name: &str, text: &str, played: &ScenarioRun) -> String {
     let mut out = String::new();
     let title = parse::title(text).map_or_else(String::new, |t| format!(": {t}"));
     let _ = writeln!(out, "{name}{title}");

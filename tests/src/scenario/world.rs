@@ -7,10 +7,10 @@ use anyhow::{Context, bail, ensure};
 use optimus_common::lease::FENCED_AFTER;
 use optimus_common::spec::{Kind, WorkloadSpec};
 use optimus_common::{AllocId, ClusterId, DeploymentId, Name, NodeId, Span, Timestamp, WorkloadKey};
-use optimus_core::deployments::Findings;
-use optimus_core::reconciler::{Outcome, Restless};
+use optimus_core::deployments::LeaderObservations;
+use optimus_core::reconciler::{ReconcileOutcome, WorkloadTracker};
 use optimus_core::state::{
-    Alloc, Applied, BackupOutcome, BackupRun, BackupStep, BackupTask, Command, LEVEL, Node, Plan, Proposal, RecoveryPoint, ServerFacts,
+    Alloc, ApplyResult, BackupOutcome, BackupRun, BackupStep, BackupTask, Command, LEVEL, Node, Plan, Proposal, RecoveryPoint, ServerFacts,
     State,
 };
 use optimus_core::{backups, reconciler, scheduler};
@@ -22,7 +22,7 @@ use super::print;
 /// Maximum rounds of leader and agent activity in one `settle`. A scenario that needs more does not converge.
 const ROUNDS_MAX: usize = 200;
 /// The start time of every scenario.
-pub const BEGAN: Timestamp = Timestamp(1_800_000_000_000);
+pub const START_TIME: Timestamp = Timestamp(1_800_000_000_000);
 
 /// An invariant that is checked after every command, from the line that declares it onward.
 #[derive(Debug, Clone)]
@@ -41,7 +41,7 @@ pub struct World {
     pub specs: BTreeMap<String, WorkloadSpec>,
     pub agents: Agents,
     /// The result of the latest user command.
-    pub answer: Option<Applied>,
+    pub answer: Option<ApplyResult>,
     /// The number of non-empty plans that the leader has made.
     pub decisions: usize,
     /// The wake-up time requested by the leader's last reconcile pass.
@@ -58,7 +58,7 @@ pub struct World {
     /// The commands applied by the current line. Empty unless tracing is on.
     pub trace: Vec<String>,
     tracing: bool,
-    restless: Restless,
+    restless: WorkloadTracker,
     broken: Option<String>,
     ids: u128,
     log: Vec<(u64, Proposal)>,
@@ -69,7 +69,7 @@ impl World {
     pub(super) fn new(tracing: bool) -> Self {
         let mut world = World {
             state: State::default(),
-            now: BEGAN,
+            now: START_TIME,
             nodes: BTreeMap::new(),
             specs: BTreeMap::new(),
             agents: Agents::default(),
@@ -84,7 +84,7 @@ impl World {
             stopped: BTreeMap::new(),
             trace: vec![],
             tracing,
-            restless: Restless::default(),
+            restless: WorkloadTracker::default(),
             broken: None,
             ids: 0,
             log: vec![],
@@ -107,7 +107,7 @@ impl World {
 
     // ---- actions ----
 
-    pub fn propose(&mut self, proposal: Proposal) -> Applied {
+    pub fn propose(&mut self, proposal: Proposal) -> ApplyResult {
         let index = self.state.index + 1;
         let before = self.state.clone();
         self.log.push((index, proposal.clone()));
@@ -122,16 +122,16 @@ impl World {
             self.trace.push(format!("{} {what}", print::clock(self.now)));
             self.trace.extend(changes.into_iter().map(|c| format!("  {c}")));
         }
-        self.watch_rules();
+        self.check_rules();
         applied
     }
 
-    pub fn apply(&mut self, command: Command) -> Applied {
+    pub fn apply(&mut self, command: Command) -> ApplyResult {
         self.propose(Proposal { at: self.now, request: None, command })
     }
 
     /// Applies a user command and keeps its result for later checks.
-    pub fn ask(&mut self, command: Command) {
+    pub fn submit(&mut self, command: Command) {
         self.answer = Some(self.apply(command));
     }
 
@@ -142,14 +142,14 @@ impl World {
     }
 
     /// Runs a reconcile pass and returns the leader's proposal without applying it.
-    pub fn think(&mut self) -> Outcome {
+    pub fn reconcile(&mut self) -> ReconcileOutcome {
         let mut ids = self.ids;
         // The simulation has a single clock, so the state's timestamps match what the leader would measure.
         let is_fenced = |node: &Node| !node.up && self.now.since(node.changed_at).as_duration() >= FENCED_AFTER;
         let fenced = self.state.nodes.values().filter(|node| is_fenced(node)).map(|node| node.id).collect();
-        let findings = Findings { fenced, ..Findings::default() };
+        let findings = LeaderObservations { fenced, ..LeaderObservations::default() };
         let state = Arc::new(self.state.clone());
-        let outcome = reconciler::reconcile_next(&mut self.restless, &state, &findings, self.now, &mut || {
+        let outcome = reconciler::reconcile_incremental(&mut self.restless, &state, &findings, self.now, &mut || {
             ids += 1;
             AllocId(Uuid::from_u128(1_000_000 + ids))
         });
@@ -159,12 +159,12 @@ impl World {
     }
 
     /// Applies the commands that the leader proposes besides its plan. Returns whether any took effect.
-    fn propose_own(&mut self, commands: Vec<Command>) -> anyhow::Result<bool> {
+    fn apply_leader_commands(&mut self, commands: Vec<Command>) -> anyhow::Result<bool> {
         let mut acted = false;
         for command in commands {
             let answer = self.apply(command.clone());
-            ensure!(!matches!(answer, Applied::Refused(_)), "the leader's own command was refused: {command:?} {answer:?}");
-            acted |= matches!(answer, Applied::Done { .. });
+            ensure!(!matches!(answer, ApplyResult::Refused(_)), "the leader's own command was refused: {command:?} {answer:?}");
+            acted |= matches!(answer, ApplyResult::Done { .. });
             let mut again = self.state.clone();
             let index = again.index;
             again.apply(index, Proposal { at: self.now, request: None, command: command.clone() });
@@ -178,15 +178,15 @@ impl World {
         if self.leader_away {
             return Ok(false);
         }
-        let Outcome { plan, commands, wake_at, fetch: _ } = self.think();
+        let ReconcileOutcome { plan, commands, wake_at, fetch: _ } = self.reconcile();
         self.wake_at = wake_at;
-        let acted = self.propose_own(commands)?;
+        let acted = self.apply_leader_commands(commands)?;
         if plan.is_empty() {
             return Ok(acted);
         }
         self.decisions += 1;
         let answer = self.apply(Command::Plan(plan.clone()));
-        ensure!(acted || !matches!(answer, Applied::Unchanged { .. }), "a plan had no effect: {plan:?}");
+        ensure!(acted || !matches!(answer, ApplyResult::Unchanged { .. }), "a plan had no effect: {plan:?}");
         let lost = plan.place.iter().find(|p| !self.state.allocs.contains_key(&p.alloc));
         ensure!(lost.is_none(), "planned but refused when applied: {lost:?}");
         // Applying the plan again, as after a lost response, must change nothing.
@@ -213,7 +213,7 @@ impl World {
         let mut steps = decision.steps;
         for (key, run) in decision.work {
             if let Some(node) = run.node.filter(|node| self.state.nodes.get(node).is_some_and(|node| node.up)) {
-                let outcome = Ok(self.backed_up(&run, node));
+                let outcome = Ok(self.backup_outcome(&run, node));
                 steps.push((key, BackupStep::End { number: run.number, outcome, start: None }));
             }
         }
@@ -224,7 +224,7 @@ impl World {
         any
     }
 
-    fn backed_up(&self, run: &BackupRun, node: NodeId) -> BackupOutcome {
+    fn backup_outcome(&self, run: &BackupRun, node: NodeId) -> BackupOutcome {
         let point = RecoveryPoint {
             snapshot: format!("{:064x}", run.number),
             at: self.now,
@@ -253,7 +253,7 @@ impl World {
             let is_job = |alloc: &Alloc| {
                 alloc.is_release_step() || self.state.release(&alloc.key, alloc.release).is_some_and(|r| r.spec.kind == Kind::Job)
             };
-            let statuses: Vec<_> = held.iter().filter_map(|alloc| self.agents.obey(alloc, is_job(alloc), self.now)).collect();
+            let statuses: Vec<_> = held.iter().filter_map(|alloc| self.agents.next_status(alloc, is_job(alloc), self.now)).collect();
             if !statuses.is_empty() {
                 any = true;
                 self.apply(Command::Report { node, statuses, gone: vec![] });
@@ -266,7 +266,7 @@ impl World {
     pub fn settle(&mut self) -> anyhow::Result<()> {
         for _ in 0..ROUNDS_MAX {
             let decided = self.decide()?;
-            self.check_room()?;
+            self.check_capacity()?;
             let backed_up = self.back_up();
             if !(self.report() | decided | backed_up) {
                 return Ok(());
@@ -301,8 +301,8 @@ impl World {
         for placement in plan.place.iter().filter(|p| self.state.allocs.contains_key(&p.alloc)) {
             *self.placed.entry(placement.key.workload.to_string()).or_default() += 1;
         }
-        let told: BTreeSet<AllocId> = plan.stop.iter().map(|(id, _)| *id).collect();
-        for alloc in told.iter().filter_map(|id| before.allocs.get(id)).filter(|a| a.run) {
+        let stop_ids: BTreeSet<AllocId> = plan.stop.iter().map(|(id, _)| *id).collect();
+        for alloc in stop_ids.iter().filter_map(|id| before.allocs.get(id)).filter(|a| a.run) {
             *self.stopped.entry(alloc.key.workload.to_string()).or_default() += 1;
         }
     }
@@ -323,20 +323,20 @@ impl World {
     }
 
     /// The allocations of a slot such as `web-0`, newest last.
-    pub fn copies_in(&self, slot: &str) -> anyhow::Result<Vec<Arc<Alloc>>> {
-        let (key, index) = slot_of(slot)?;
-        let mut copies: Vec<_> = self.state.allocs_in(&key, index).cloned().collect();
+    pub fn slot_allocs(&self, slot: &str) -> anyhow::Result<Vec<Arc<Alloc>>> {
+        let (key, index) = parse_slot(slot)?;
+        let mut copies: Vec<_> = self.state.allocs_in_slot(&key, index).cloned().collect();
         copies.sort_by_key(|a| (a.created_at, a.id));
         Ok(copies)
     }
 
     /// The slot's allocation that should run, or the newest if there are two.
-    pub fn copy_in(&self, slot: &str) -> anyhow::Result<Arc<Alloc>> {
-        self.copies_in(slot)?.into_iter().rfind(|a| a.run).with_context(|| format!("slot {slot} has no copy that should run"))
+    pub fn desired_alloc(&self, slot: &str) -> anyhow::Result<Arc<Alloc>> {
+        self.slot_allocs(slot)?.into_iter().rfind(|a| a.run).with_context(|| format!("slot {slot} has no copy that should run"))
     }
 
     /// The allocations that should run on nodes that are up.
-    fn answering(&self, name: &str) -> Vec<Arc<Alloc>> {
+    fn reachable_allocs(&self, name: &str) -> Vec<Arc<Alloc>> {
         let Ok(key) = key(name) else { return vec![] };
         let answers = |a: &&Arc<Alloc>| a.run && !a.is_release_step() && self.state.nodes.get(&a.node).is_some_and(|n| n.up);
         self.state.allocs_of(&key).filter(answers).cloned().collect()
@@ -344,37 +344,37 @@ impl World {
 
     // ---- invariants ----
 
-    fn watch_rules(&mut self) {
+    fn check_rules(&mut self) {
         if self.broken.is_some() {
             return;
         }
         let broken = self.rules.iter().find_map(|rule| match rule {
             Rule::NeverMore { most, of } => {
-                let count = self.answering(of).len();
+                let count = self.reachable_allocs(of).len();
                 (count > *most).then(|| format!("{of} has {count} copies, never more than {most} are allowed"))
             }
             Rule::NeverFewer { least, of } => {
-                let count = self.answering(of).iter().filter(|a| a.is_ready()).count();
+                let count = self.reachable_allocs(of).iter().filter(|a| a.is_ready()).count();
                 (count < *least).then(|| format!("{of} has {count} ready copies, never fewer than {least} are allowed"))
             }
         });
         self.broken = broken.map(|what| format!("at {}: {what}", print::clock(self.now)));
     }
 
-    pub(super) fn check_always(&self) -> anyhow::Result<()> {
+    pub(super) fn check_invariants(&self) -> anyhow::Result<()> {
         if let Some(broken) = &self.broken {
             bail!("{broken}");
         }
-        self.check_room()
+        self.check_capacity()
     }
 
-    fn check_room(&self) -> anyhow::Result<()> {
+    fn check_capacity(&self) -> anyhow::Result<()> {
         for (id, node) in &self.state.nodes {
-            let taken = scheduler::taken(&self.state, *id);
+            let taken = scheduler::allocated_resources(&self.state, *id);
             let name = &node.facts.name;
             ensure!(taken.cpu <= u64::from(node.facts.cpu.0), "{name} holds more cpu than it has");
             ensure!(taken.memory <= node.facts.memory.0, "{name} holds more memory than it has");
-            let ports = reconciler::desired_allocs(&self.state, *id).filter(|a| a.holds_room()).map(|a| a.ports.len()).sum::<usize>();
+            let ports = reconciler::desired_allocs(&self.state, *id).filter(|a| a.holds_resources()).map(|a| a.ports.len()).sum::<usize>();
             ensure!(ports == taken.ports.len(), "a port of {name} is given twice");
         }
         Ok(())
@@ -400,7 +400,7 @@ pub fn key(name: &str) -> anyhow::Result<WorkloadKey> {
 }
 
 /// Parses a slot name such as `web-0`.
-pub fn slot_of(slot: &str) -> anyhow::Result<(WorkloadKey, u32)> {
+pub fn parse_slot(slot: &str) -> anyhow::Result<(WorkloadKey, u32)> {
     let (name, index) = slot.rsplit_once('-').context("a slot is written web-0")?;
     Ok((key(name)?, index.parse().context("a slot is written web-0")?))
 }

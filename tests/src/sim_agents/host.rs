@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use optimus_agent::driver::script::Script;
-use optimus_agent::workloads::{Boxed, LogError, OlderGeneration, Workloads};
+use optimus_agent::workloads::{BoxFuture, LogError, OlderGeneration, RequestHandler};
 use optimus_common::env::Env;
 use optimus_common::protocol::{
-    ALLOCS_PER_NODE_MAX, AllocStatus, Blob, Desired, DesiredAlloc, LogChunk, LogRequest, NodeFacts, Phase, Report,
+    ALLOCS_PER_NODE_MAX, AllocStatus, Blob, DesiredAlloc, DesiredSetFrame, LogChunk, LogRequest, NodeFingerprint, Phase, Report,
 };
 use optimus_common::reason::{Exit, Reason};
 use optimus_common::{AllocId, Span, Timestamp, WorkloadKey};
@@ -25,13 +25,13 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// Grace period after which a replica that does not exit is killed.
 const GRACE: Duration = Duration::from_secs(10);
 /// Maximum number of cached release scripts. The cache is cleared when it is full.
-const KNOWN_MAX: usize = 20_000;
+const RELEASE_CACHE_MAX: usize = 20_000;
 /// Maximum number of removed allocations that a full report repeats.
 const GONE_MAX: usize = ALLOCS_PER_NODE_MAX;
 
 /// A parsed release, shared by all its replicas on all hosts.
 #[derive(Debug)]
-struct Known {
+struct CachedRelease {
     key: WorkloadKey,
     script: Script,
 }
@@ -39,36 +39,36 @@ struct Known {
 /// The release cache and counters shared by all hosts in the process.
 #[derive(Default)]
 pub struct Shared {
-    known: Mutex<HashMap<(WorkloadKey, u64), Arc<Known>>>,
+    known: Mutex<HashMap<(WorkloadKey, u64), Arc<CachedRelease>>>,
     pub starts: AtomicU64,
     pub sets: AtomicU64,
     pub set_copies: AtomicU64,
 }
 
 impl Shared {
-    fn known(&self, alloc: &DesiredAlloc) -> Arc<Known> {
+    fn cached_release(&self, alloc: &DesiredAlloc) -> Arc<CachedRelease> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let id = (alloc.key.clone(), alloc.release);
         if let Some(found) = known.get(&id) {
             return Arc::clone(found);
         }
-        if known.len() >= KNOWN_MAX {
+        if known.len() >= RELEASE_CACHE_MAX {
             known.clear();
         }
-        let script = alloc.spec().map_err(|e| e.to_string()).and_then(|spec| Script::of(&spec).map_err(|e| e.to_string()));
+        let script = alloc.spec().map_err(|e| e.to_string()).and_then(|spec| Script::from_spec(&spec).map_err(|e| e.to_string()));
         let script = script.unwrap_or_else(|error| {
             tracing::warn!(workload = %alloc.key, error, "this script cannot be played: its copies fail");
             Script { fail: true, ..Script::default() }
         });
-        let fresh = Arc::new(Known { key: alloc.key.clone(), script });
+        let fresh = Arc::new(CachedRelease { key: alloc.key.clone(), script });
         known.insert(id, Arc::clone(&fresh));
         fresh
     }
 }
 
 /// One simulated allocation.
-struct Copy {
-    known: Arc<Known>,
+struct SimAlloc {
+    known: Arc<CachedRelease>,
     index: u32,
     run: bool,
     ready: bool,
@@ -83,26 +83,26 @@ struct Copy {
 /// A scheduled state change of an allocation. It applies only to the run that it was scheduled for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
-    Up,
+    Started,
     Ready,
     Crash,
-    Again,
+    Restart,
     Ended,
 }
 
 #[derive(Default)]
 struct Inner {
     generation: u64,
-    copies: BTreeMap<AllocId, Copy>,
+    copies: BTreeMap<AllocId, SimAlloc>,
     due: BinaryHeap<Reverse<(Duration, AllocId, u32, Event)>>,
     changed: BTreeSet<AllocId>,
     gone: Vec<AllocId>,
-    gone_untold: Vec<AllocId>,
+    gone_unreported: Vec<AllocId>,
 }
 
 /// A simulated host. The link and any observers share it through an `Arc`.
 pub struct Host {
-    facts: NodeFacts,
+    facts: NodeFingerprint,
     env: Env,
     shared: Arc<Shared>,
     /// The first status sequence number since this agent started.
@@ -115,7 +115,7 @@ pub struct Host {
 
 /// A snapshot of one replica's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seen {
+pub struct ReplicaSnapshot {
     pub id: AllocId,
     pub key: WorkloadKey,
     pub index: u32,
@@ -126,14 +126,14 @@ pub struct Seen {
 
 /// The replica counts of a host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Count {
+pub struct ReplicaCounts {
     pub held: usize,
     pub running: usize,
     pub ready: usize,
 }
 
 impl Host {
-    pub fn new(facts: NodeFacts, env: Env, shared: Arc<Shared>) -> Self {
+    pub fn new(facts: NodeFingerprint, env: Env, shared: Arc<Shared>) -> Self {
         let epoch = env.clock.now().0 << 12;
         Host { facts, env, shared, epoch, inner: Mutex::default(), wake: Notify::new(), frozen: AtomicBool::new(false) }
     }
@@ -147,14 +147,14 @@ impl Host {
         self.wake.notify_one();
     }
 
-    pub fn count(&self) -> Count {
+    pub fn count(&self) -> ReplicaCounts {
         let inner = self.lock();
         let running = inner.copies.values().filter(|c| c.run && c.phase == Phase::Running);
-        Count { held: inner.copies.len(), running: running.clone().count(), ready: running.filter(|c| c.ready).count() }
+        ReplicaCounts { held: inner.copies.len(), running: running.clone().count(), ready: running.filter(|c| c.ready).count() }
     }
 
-    pub fn copies(&self) -> Vec<Seen> {
-        let seen = |(id, c): (&AllocId, &Copy)| Seen {
+    pub fn replicas(&self) -> Vec<ReplicaSnapshot> {
+        let seen = |(id, c): (&AllocId, &SimAlloc)| ReplicaSnapshot {
             id: *id,
             key: c.known.key.clone(),
             index: c.index,
@@ -176,7 +176,7 @@ impl Host {
     }
 
     /// Processes all due events and returns the time of the next one.
-    fn play(&self, inner: &mut Inner) -> Option<Duration> {
+    fn run_due_events(&self, inner: &mut Inner) -> Option<Duration> {
         let now = self.env.clock.monotonic();
         while let Some(&Reverse((at, id, attempt, event))) = inner.due.peek() {
             if at > now {
@@ -184,53 +184,53 @@ impl Host {
             }
             inner.due.pop();
             if inner.copies.get(&id).is_some_and(|c| c.attempt == attempt) {
-                self.happen(inner, id, event, at);
+                self.handle_event(inner, id, event, at);
             }
         }
         None
     }
 
-    fn happen(&self, inner: &mut Inner, id: AllocId, event: Event, at: Duration) {
-        let Some(copy) = inner.copies.get_mut(&id) else { return };
-        let script = &copy.known.script;
+    fn handle_event(&self, inner: &mut Inner, id: AllocId, event: Event, at: Duration) {
+        let Some(replica) = inner.copies.get_mut(&id) else { return };
+        let script = &replica.known.script;
         let mut plan = |after: Duration, attempt: u32, event: Event| inner.due.push(Reverse((at + after, id, attempt, event)));
-        match (event, copy.phase, copy.run) {
-            (Event::Up, Phase::Starting, true) => {
-                copy.phase = Phase::Running;
-                copy.started_at = Some(self.env.clock.now());
+        match (event, replica.phase, replica.run) {
+            (Event::Started, Phase::Starting, true) => {
+                replica.phase = Phase::Running;
+                replica.started_at = Some(self.env.clock.now());
                 self.shared.starts.fetch_add(1, Ordering::Relaxed);
                 match script.ready {
-                    Some(Duration::ZERO) => copy.ready = true,
-                    Some(after) => plan(after, copy.attempt, Event::Ready),
+                    Some(Duration::ZERO) => replica.ready = true,
+                    Some(after) => plan(after, replica.attempt, Event::Ready),
                     None => {}
                 }
-                if let Some(after) = script.lasts(copy.attempt) {
-                    plan(after, copy.attempt, Event::Crash);
+                if let Some(after) = script.crash_after(replica.attempt) {
+                    plan(after, replica.attempt, Event::Crash);
                 }
             }
-            (Event::Ready, Phase::Running, true) => copy.ready = true,
+            (Event::Ready, Phase::Running, true) => replica.ready = true,
             (Event::Crash, Phase::Running, true) => {
-                let ran_for = script.lasts(copy.attempt).unwrap_or_default();
+                let ran_for = script.crash_after(replica.attempt).unwrap_or_default();
                 let exit =
                     Exit { code: Some(script.code), signal: None, oom: None, at: self.env.clock.now(), ran_for: Span::from(ran_for) };
-                (copy.phase, copy.ready, copy.exit) = (Phase::Backoff, false, Some(Box::new(exit)));
-                let pause = BACKOFF_FIRST.saturating_mul(1 << copy.attempt.min(10)).min(BACKOFF_MAX);
-                copy.attempt += 1;
-                plan(pause, copy.attempt, Event::Again);
+                (replica.phase, replica.ready, replica.exit) = (Phase::Backoff, false, Some(Box::new(exit)));
+                let pause = BACKOFF_FIRST.saturating_mul(1 << replica.attempt.min(10)).min(BACKOFF_MAX);
+                replica.attempt += 1;
+                plan(pause, replica.attempt, Event::Restart);
             }
-            (Event::Again, Phase::Backoff, true) => {
-                copy.phase = Phase::Starting;
-                plan(script.start, copy.attempt, Event::Up);
+            (Event::Restart, Phase::Backoff, true) => {
+                replica.phase = Phase::Starting;
+                plan(script.start, replica.attempt, Event::Started);
             }
-            (Event::Ended, Phase::Stopping, false) => copy.phase = Phase::Stopped,
+            (Event::Ended, Phase::Stopping, false) => replica.phase = Phase::Stopped,
             _ => return, // the event is obsolete
         }
-        copy.seq += 1;
+        replica.seq += 1;
         inner.changed.insert(id);
     }
 
     /// Reconciles the host's allocations with the desired set.
-    fn take(&self, inner: &mut Inner, wanted: Vec<DesiredAlloc>) {
+    fn apply_desired(&self, inner: &mut Inner, wanted: Vec<DesiredAlloc>) {
         let now = self.env.clock.monotonic();
         let ids: BTreeSet<AllocId> = wanted.iter().map(|a| a.id).collect();
         let dropped: Vec<AllocId> = inner.copies.keys().filter(|id| !ids.contains(id)).copied().collect();
@@ -238,93 +238,93 @@ impl Host {
             inner.copies.remove(&id);
             inner.changed.remove(&id);
             inner.gone.push(id);
-            inner.gone_untold.push(id);
+            inner.gone_unreported.push(id);
         }
-        for gone in [&mut inner.gone, &mut inner.gone_untold] {
+        for gone in [&mut inner.gone, &mut inner.gone_unreported] {
             let surplus = gone.len().saturating_sub(GONE_MAX);
             gone.drain(..surplus);
         }
         for alloc in wanted {
-            let copy = inner.copies.entry(alloc.id).or_insert_with(|| {
-                let known = self.shared.known(&alloc);
+            let replica = inner.copies.entry(alloc.id).or_insert_with(|| {
+                let known = self.shared.cached_release(&alloc);
                 let (phase, seq) = (Phase::Pending, self.epoch);
-                Copy { known, index: alloc.index, run: alloc.run, ready: false, phase, attempt: 0, seq, started_at: None, exit: None }
+                SimAlloc { known, index: alloc.index, run: alloc.run, ready: false, phase, attempt: 0, seq, started_at: None, exit: None }
             });
-            let is_new = copy.phase == Phase::Pending;
-            if !is_new && copy.run == alloc.run {
+            let is_new = replica.phase == Phase::Pending;
+            if !is_new && replica.run == alloc.run {
                 continue;
             }
-            copy.run = alloc.run;
-            copy.seq += 1;
+            replica.run = alloc.run;
+            replica.seq += 1;
             inner.changed.insert(alloc.id);
-            let script = &copy.known.script;
+            let script = &replica.known.script;
             match (is_new, alloc.run) {
-                (true, false) => copy.phase = Phase::Stopped, // never started on this host
-                (true, true) if script.fail => copy.phase = Phase::Failed,
+                (true, false) => replica.phase = Phase::Stopped, // never started on this host
+                (true, true) if script.fail => replica.phase = Phase::Failed,
                 (true, true) => {
-                    copy.phase = Phase::Starting;
-                    inner.due.push(Reverse((now + script.start, alloc.id, 0, Event::Up)));
+                    replica.phase = Phase::Starting;
+                    inner.due.push(Reverse((now + script.start, alloc.id, 0, Event::Started)));
                 }
-                (false, _) if copy.phase.is_terminal() => {}
+                (false, _) if replica.phase.is_terminal() => {}
                 (false, true) => {} // a stopped allocation is never asked to run again
                 (false, false) => {
-                    (copy.phase, copy.ready) = (Phase::Stopping, false);
-                    inner.due.push(Reverse((now + script.stop.unwrap_or(GRACE), alloc.id, copy.attempt, Event::Ended)));
+                    (replica.phase, replica.ready) = (Phase::Stopping, false);
+                    inner.due.push(Reverse((now + script.stop.unwrap_or(GRACE), alloc.id, replica.attempt, Event::Ended)));
                 }
             }
         }
-        self.play(inner);
+        self.run_due_events(inner);
     }
 
-    fn status(&self, id: AllocId, copy: &Copy) -> Blob {
-        let reason = match copy.phase {
+    fn status(&self, id: AllocId, replica: &SimAlloc) -> Blob {
+        let reason = match replica.phase {
             Phase::Failed => Some(Reason::StartFailed { step: "play the script".into(), error: "it says so".into() }),
-            Phase::Backoff => copy.exit.as_ref().map(|exit| Reason::Exited { exit: (**exit).clone() }),
-            Phase::Running if !copy.ready => {
+            Phase::Backoff => replica.exit.as_ref().map(|exit| Reason::Exited { exit: (**exit).clone() }),
+            Phase::Running if !replica.ready => {
                 let last = "the script says not yet".into();
                 Some(Reason::NotReady { probe: "script".into(), last, listening: vec![], port: None })
             }
             _ => None,
         };
         let mut status = AllocStatus::unknown(id);
-        status.seq = copy.seq;
-        status.phase = copy.phase;
-        status.ready = copy.ready;
-        status.ready_since = if copy.ready { copy.started_at } else { None };
+        status.seq = replica.seq;
+        status.phase = replica.phase;
+        status.ready = replica.ready;
+        status.ready_since = if replica.ready { replica.started_at } else { None };
         status.reason = reason;
-        status.restarts = copy.attempt;
-        status.started_at = copy.started_at;
-        status.last_exit = copy.exit.as_deref().cloned();
-        Blob::of(&status)
+        status.restarts = replica.attempt;
+        status.started_at = replica.started_at;
+        status.last_exit = replica.exit.as_deref().cloned();
+        Blob::encode(&status)
     }
 
     fn changes(&self, inner: &mut Inner) -> Option<Report> {
-        if inner.changed.is_empty() && inner.gone_untold.is_empty() {
+        if inner.changed.is_empty() && inner.gone_unreported.is_empty() {
             return None;
         }
         let changed = std::mem::take(&mut inner.changed);
-        let statuses = changed.into_iter().filter_map(|id| inner.copies.get(&id).map(|copy| self.status(id, copy))).collect();
-        Some(Report { generation: inner.generation, statuses, gone: std::mem::take(&mut inner.gone_untold) })
+        let statuses = changed.into_iter().filter_map(|id| inner.copies.get(&id).map(|replica| self.status(id, replica))).collect();
+        Some(Report { generation: inner.generation, statuses, gone: std::mem::take(&mut inner.gone_unreported) })
     }
 }
 
-impl Workloads for Host {
-    fn facts(&self) -> NodeFacts {
+impl RequestHandler for Host {
+    fn facts(&self) -> NodeFingerprint {
         self.facts.clone()
     }
     fn generation(&self) -> u64 {
         self.lock().generation
     }
-    fn accept(&self, desired: Desired) -> Boxed<'_, Result<(), OlderGeneration>> {
+    fn accept(&self, desired: DesiredSetFrame) -> BoxFuture<'_, Result<(), OlderGeneration>> {
         let mut inner = self.lock();
-        let Desired { generation, allocs } = desired;
+        let DesiredSetFrame { generation, allocs } = desired;
         let result = if generation < inner.generation {
             Err(OlderGeneration { offered: generation, held: inner.generation })
         } else {
             inner.generation = generation;
             self.shared.sets.fetch_add(1, Ordering::Relaxed);
             self.shared.set_copies.fetch_add(allocs.len() as u64, Ordering::Relaxed);
-            self.take(&mut inner, allocs);
+            self.apply_desired(&mut inner, allocs);
             Ok(())
         };
         drop(inner);
@@ -333,13 +333,13 @@ impl Workloads for Host {
     }
     fn full_report(&self) -> Report {
         let mut inner = self.lock();
-        self.play(&mut inner);
+        self.run_due_events(&mut inner);
         inner.changed.clear();
-        inner.gone_untold.clear();
-        let statuses = inner.copies.iter().map(|(id, copy)| self.status(*id, copy)).collect();
+        inner.gone_unreported.clear();
+        let statuses = inner.copies.iter().map(|(id, replica)| self.status(*id, replica)).collect();
         Report { generation: inner.generation, statuses, gone: inner.gone.clone() }
     }
-    fn next_report(&self) -> Boxed<'_, Report> {
+    fn next_report(&self) -> BoxFuture<'_, Report> {
         Box::pin(async move {
             loop {
                 let woken = self.wake.notified();
@@ -349,7 +349,7 @@ impl Workloads for Host {
                 }
                 let next = {
                     let mut inner = self.lock();
-                    let next = self.play(&mut inner);
+                    let next = self.run_due_events(&mut inner);
                     if let Some(report) = self.changes(&mut inner) {
                         return report;
                     }
@@ -368,7 +368,7 @@ impl Workloads for Host {
             }
         })
     }
-    fn logs(&self, request: LogRequest, _out: mpsc::Sender<LogChunk>) -> Boxed<'_, Result<(), LogError>> {
+    fn logs(&self, request: LogRequest, _out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {
         Box::pin(std::future::ready(Err(LogError::NoSuchAlloc(request.alloc))))
     }
 }

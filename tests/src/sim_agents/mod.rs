@@ -21,15 +21,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use optimus_agent::link::{self, AgentIdentity, Link, LinkStatus};
 use optimus_common::env::Env;
-use optimus_common::protocol::NodeFacts;
+use optimus_common::protocol::NodeFingerprint;
 use optimus_common::{Bytes, Millicores, WorkloadKey};
 use optimus_host::transport::SetupError;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use host::{Count, Host, Seen};
-use socket::Cut;
+use host::{Host, ReplicaCounts, ReplicaSnapshot};
+use socket::CutFlag;
 
 /// Maximum number of agents in one process.
 pub const AGENTS_MAX: usize = 20_000;
@@ -37,7 +37,7 @@ pub const AGENTS_MAX: usize = 20_000;
 const JOIN_TRIES: u32 = 50;
 const JOIN_PAUSE: Duration = Duration::from_millis(200);
 /// Interval for polling the fleet, for example for the replacements of a lost host's replicas.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The configuration of a fleet.
 #[derive(Debug, Clone)]
@@ -50,7 +50,7 @@ pub struct FleetConfig {
     /// The directory that holds the agents' identities.
     pub dir: PathBuf,
     /// Maximum number of concurrent joins.
-    pub at_once: usize,
+    pub join_concurrency: usize,
     pub cpu: Millicores,
     pub memory: Bytes,
     /// Number of zones. Hosts are labelled `zone=z0`, `zone=z1` and so on, round-robin. 0 means no label.
@@ -61,9 +61,9 @@ pub struct FleetConfig {
 pub struct SimAgent {
     pub name: String,
     pub identity: AgentIdentity,
-    facts: NodeFacts,
+    facts: NodeFingerprint,
     host: Arc<Host>,
-    cut: Cut,
+    cut: CutFlag,
     status: watch::Receiver<LinkStatus>,
     link: Option<(CancellationToken, JoinHandle<()>)>,
 }
@@ -86,7 +86,7 @@ pub struct Fleet {
 
 /// How long it took to replace the replicas of a lost host, measured from the loss.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Replaced {
+pub struct ReplacementTimes {
     pub copies: usize,
     /// Time until the first replacement was running. `last` is the time until all were.
     pub first: Duration,
@@ -110,16 +110,16 @@ pub struct Totals {
 impl Fleet {
     /// Joins and starts all agents. They connect in the background; see [`Fleet::wait_connected`].
     pub async fn start(config: &FleetConfig, env: &Env) -> anyhow::Result<Self> {
-        let FleetConfig { token, agents, prefix, dir, at_once, cpu, memory, zones } = config;
+        let FleetConfig { token, agents, prefix, dir, join_concurrency: at_once, cpu, memory, zones } = config;
         ensure!(*agents <= AGENTS_MAX, "{agents} agents are more than {AGENTS_MAX}");
-        let room = Arc::new(Semaphore::new((*at_once).max(1)));
+        let join_slots = Arc::new(Semaphore::new((*at_once).max(1)));
         let mut joining = JoinSet::new();
         for number in 0..*agents {
-            let (room, env, token) = (Arc::clone(&room), env.clone(), token.clone());
+            let (join_slots, env, token) = (Arc::clone(&join_slots), env.clone(), token.clone());
             let name = format!("{prefix}-{number}");
             let dir = dir.join(&name);
             joining.spawn(async move {
-                let _place = room.acquire().await;
+                let _permit = join_slots.acquire().await;
                 (number, name.clone(), join(&token, &name, &dir, &env).await)
             });
         }
@@ -138,32 +138,32 @@ impl Fleet {
         // SAFETY: takes no pointers, and releases only memory that the allocator holds unused.
         unsafe { libc::malloc_trim(0) };
         for agent in &mut fleet.agents {
-            agent.begin(&fleet.env);
+            agent.start_link(&fleet.env);
         }
         Ok(fleet)
     }
 
-    fn agent(&self, name: String, identity: AgentIdentity, facts: NodeFacts) -> SimAgent {
+    fn agent(&self, name: String, identity: AgentIdentity, facts: NodeFingerprint) -> SimAgent {
         let host = Arc::new(Host::new(facts.clone(), self.env.clone(), Arc::clone(&self.shared)));
         let (_, status) = watch::channel(LinkStatus::Connecting);
-        SimAgent { name, identity, facts, host, cut: Cut::default(), status, link: None }
+        SimAgent { name, identity, facts, host, cut: CutFlag::default(), status, link: None }
     }
 
     /// Waits until at least `count` agents are connected.
-    pub async fn wait_connected(&self, count: usize, patience: Duration) -> anyhow::Result<()> {
-        self.wait(patience, |totals| totals.connected >= count).await
+    pub async fn wait_connected(&self, count: usize, timeout: Duration) -> anyhow::Result<()> {
+        self.wait(timeout, |totals| totals.connected >= count).await
     }
 
     /// Waits until the fleet's totals satisfy `wanted`.
-    pub async fn wait(&self, patience: Duration, wanted: impl Fn(&Totals) -> bool) -> anyhow::Result<()> {
-        let end = Instant::now() + patience;
+    pub async fn wait(&self, timeout: Duration, wanted: impl Fn(&Totals) -> bool) -> anyhow::Result<()> {
+        let end = Instant::now() + timeout;
         loop {
             let totals = self.totals();
             if wanted(&totals) {
                 return Ok(());
             }
-            ensure!(Instant::now() < end, "not within {patience:?}: {totals:?}");
-            tokio::time::sleep(LOOK_EVERY).await;
+            ensure!(Instant::now() < end, "not within {timeout:?}: {totals:?}");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -176,7 +176,7 @@ impl Fleet {
             ..Totals::default()
         };
         for agent in &self.agents {
-            let Count { held, running, ready } = agent.host.count();
+            let ReplicaCounts { held, running, ready } = agent.host.count();
             totals.connected += usize::from(agent.connected());
             totals.held += held;
             totals.running += running;
@@ -227,33 +227,33 @@ impl Fleet {
     pub fn restart(&mut self, agent: usize) {
         self.kill(agent); // a no-op if it is already dead
         let agent = &mut self.agents[agent];
-        agent.cut = Cut::default();
+        agent.cut = CutFlag::default();
         agent.host = Arc::new(Host::new(agent.facts.clone(), self.env.clone(), Arc::clone(&self.shared)));
-        agent.begin(&self.env);
+        agent.start_link(&self.env);
     }
 
     /// Kills a host and waits until each of its running replicas runs on another host.
-    pub async fn lose(&mut self, agent: usize, patience: Duration) -> anyhow::Result<Replaced> {
-        let missing = self.kill_noting(agent);
+    pub async fn kill_and_wait_replaced(&mut self, agent: usize, timeout: Duration) -> anyhow::Result<ReplacementTimes> {
+        let missing = self.kill_and_list_slots(agent);
         let since = Instant::now();
-        self.replaced(agent, missing, since, patience).await
+        self.wait_replaced(agent, missing, since, timeout).await
     }
 
     /// Kills a host and returns the slots of its running replicas.
-    pub fn kill_noting(&mut self, agent: usize) -> BTreeSet<(WorkloadKey, u32)> {
-        let copies = self.agents[agent].host.copies();
+    pub fn kill_and_list_slots(&mut self, agent: usize) -> BTreeSet<(WorkloadKey, u32)> {
+        let copies = self.agents[agent].host.replicas();
         self.kill(agent);
         copies.into_iter().filter(|c| c.running).map(|c| (c.key, c.index)).collect()
     }
 
     /// Waits until each slot has a running replica on a host other than `lost`. Call this right after the kill.
-    pub async fn replaced(
+    pub async fn wait_replaced(
         &self,
         lost: usize,
         mut missing: BTreeSet<(WorkloadKey, u32)>,
         since: Instant,
-        patience: Duration,
-    ) -> anyhow::Result<Replaced> {
+        timeout: Duration,
+    ) -> anyhow::Result<ReplacementTimes> {
         let copies = missing.len();
         if copies == 0 {
             bail!("{} held no running copy", self.agents[lost].name);
@@ -261,17 +261,17 @@ impl Fleet {
         let mut first = None;
         loop {
             for (_, agent) in self.agents.iter().enumerate().filter(|(n, _)| *n != lost) {
-                for Seen { key, index, running, .. } in agent.host.copies() {
+                for ReplicaSnapshot { key, index, running, .. } in agent.host.replicas() {
                     if running && missing.remove(&(key, index)) {
                         first.get_or_insert_with(|| since.elapsed());
                     }
                 }
             }
             if missing.is_empty() {
-                return Ok(Replaced { copies, first: first.unwrap_or_default(), last: since.elapsed() });
+                return Ok(ReplacementTimes { copies, first: first.unwrap_or_default(), last: since.elapsed() });
             }
-            ensure!(since.elapsed() < patience, "{} of {copies} copies are not replaced within {patience:?}", missing.len());
-            tokio::time::sleep(LOOK_EVERY).await;
+            ensure!(since.elapsed() < timeout, "{} of {copies} copies are not replaced within {timeout:?}", missing.len());
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -289,7 +289,7 @@ impl Fleet {
 }
 
 impl SimAgent {
-    fn begin(&mut self, env: &Env) {
+    fn start_link(&mut self, env: &Env) {
         let cut = Arc::clone(&self.cut);
         let address = std::net::SocketAddr::from(([0, 0, 0, 0], 0));
         let endpoints = Box::new(move || socket::endpoint(&cut).map_err(|source| SetupError::Bind { address, source }));
@@ -320,14 +320,14 @@ async fn join(token: &str, name: &str, dir: &Path, env: &Env) -> anyhow::Result<
                 if tries >= JOIN_TRIES || !matches!(error, link::JoinError::Unreachable { .. }) {
                     return Err(error.into());
                 }
-                env.clock.sleep(JOIN_PAUSE.mul_f64(0.5 + env.fraction())).await;
+                env.clock.sleep(JOIN_PAUSE.mul_f64(0.5 + env.random_fraction())).await;
             }
         }
     }
 }
 
-fn facts(name: &str, cpu: Millicores, memory: Bytes) -> NodeFacts {
-    NodeFacts {
+fn facts(name: &str, cpu: Millicores, memory: Bytes) -> NodeFingerprint {
+    NodeFingerprint {
         name: name.to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         cpu,
@@ -339,7 +339,7 @@ fn facts(name: &str, cpu: Millicores, memory: Bytes) -> NodeFacts {
         ports: (20_000, 29_999),
         address: "127.0.0.1".into(),
         boot_id: format!("boot-of-{name}"),
-        ..NodeFacts::default()
+        ..NodeFingerprint::default()
     }
 }
 

@@ -12,10 +12,10 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, Runtime as _, TokioRuntime, UdpPoller};
 
 /// Whether a host's network is cut. All sockets of the host share this flag.
-pub type Cut = Arc<AtomicBool>;
+pub type CutFlag = Arc<AtomicBool>;
 
 /// Creates a QUIC client endpoint on a socket that `cut` controls.
-pub fn endpoint(cut: &Cut) -> io::Result<Endpoint> {
+pub fn endpoint(cut: &CutFlag) -> io::Result<Endpoint> {
     let inner = TokioRuntime.wrap_udp_socket(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?)?;
     let socket = Arc::new(Severable { inner, cut: Arc::clone(cut) });
     Endpoint::new_with_abstract_socket(EndpointConfig::default(), None, socket, Arc::new(TokioRuntime))
@@ -23,7 +23,7 @@ pub fn endpoint(cut: &Cut) -> io::Result<Endpoint> {
 
 struct Severable {
     inner: Arc<dyn AsyncUdpSocket>,
-    cut: Cut,
+    cut: CutFlag,
 }
 
 impl fmt::Debug for Severable {

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use optimus_tests::cluster::Cluster;
-use optimus_tests::harness::PATIENCE;
+use optimus_tests::harness::WAIT_TIMEOUT;
 
-use crate::{ONE, seed};
+use crate::{CLUSTER_LOCK, seed};
 
 const PROJECT: [(&str, &str); 3] = [
     (
@@ -21,7 +21,7 @@ const PROJECT: [(&str, &str); 3] = [
 
 /// Waits until `server` reports that `holders` servers hold the artifact.
 async fn wait_holders(cluster: &Cluster, server: usize, digest: &str, holders: usize) {
-    let (path, end) = (format!("/v1/artifacts/{digest}"), Instant::now() + PATIENCE);
+    let (path, end) = (format!("/v1/artifacts/{digest}"), Instant::now() + WAIT_TIMEOUT);
     loop {
         let answer = cluster.api.get(server, &path, Duration::from_secs(10)).await;
         let held = answer.as_ref().ok().and_then(|a| a.body["holders"].as_array()).map_or(0, Vec::len);
@@ -34,8 +34,8 @@ async fn wait_holders(cluster: &Cluster, server: usize, digest: &str, holders: u
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_acknowledged_upload_outlives_its_server_and_is_copied_to_a_new_one() {
-    let _one = ONE.lock().await;
+async fn acknowledged_upload_survives_its_server_and_is_replicated_to_a_new_one() {
+    let _guard = CLUSTER_LOCK.lock().await;
     let project = tempfile::tempdir().expect("a directory");
     for (name, text) in PROJECT {
         std::fs::write(project.path().join(name), text).expect("a file");
@@ -51,8 +51,8 @@ async fn an_acknowledged_upload_outlives_its_server_and_is_copied_to_a_new_one()
     cluster.servers[0].kill();
     let digest = plan["spec"]["workloads"]["web"]["artifact"].as_str().expect("an artifact").to_owned();
 
-    let said = cluster.cli(1, &["deploy", &dir]).expect(0);
-    assert!(!said.stderr.contains("uploaded"), "the others have it: {}", said.stderr);
+    let out = cluster.cli(1, &["deploy", &dir]).expect(0);
+    assert!(!out.stderr.contains("uploaded"), "the others have it: {}", out.stderr);
     let copies = cluster.cli(1, &["ps", "--json"]).expect(0).json();
     let nodes: std::collections::BTreeSet<&str> =
         copies["items"].as_array().expect("copies").iter().filter(|c| c["ready"] == true).filter_map(|c| c["node"].as_str()).collect();

@@ -7,13 +7,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use optimus_tests::api_client::ApiClient;
-use optimus_tests::harness::{PATIENCE, Sandbox, wait_for};
-use optimus_tests::loop_image::{LoopImage, sweep};
+use optimus_tests::harness::{Sandbox, WAIT_TIMEOUT, wait_for};
+use optimus_tests::loop_image::{LoopImage, remove_stale};
 use serde_json::{Value, json};
 
-use crate::ONE;
+use crate::CLUSTER_LOCK;
 
-const ANSWER: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes of padding per write, to fill the disk quickly.
 const BULK: usize = 200 << 10;
 /// The disk must be full within this many writes.
@@ -37,7 +37,7 @@ fn deploy(value: u64, source: &str) -> Value {
     let spec = optimus_common::spec::parse_toml(
         "disk",
         &format!("project = \"disk\"\n[service.register]\nrun = \"true\"\ncopies = 0\nenv = {{ VALUE = \"{value}\" }}\n"),
-        &optimus_common::spec::Context { default_project: None, base_dir: "/".into(), environment: None },
+        &optimus_common::spec::ParseContext { default_project: None, base_dir: "/".into(), environment: None },
     );
     let mut body = json!(spec.unwrap_or_else(|e| panic!("{e:?}")).spec);
     body["source"] = json!(source);
@@ -45,12 +45,12 @@ fn deploy(value: u64, source: &str) -> Value {
 }
 
 async fn write(api: &ApiClient, value: u64, source: &str) -> bool {
-    let answer = api.post(0, "/v1/deploy", &format!("write-{value}"), &deploy(value, source), ANSWER).await;
+    let answer = api.post(0, "/v1/deploy", &format!("write-{value}"), &deploy(value, source), REQUEST_TIMEOUT).await;
     answer.is_ok_and(|answer| answer.is_success())
 }
 
 async fn read(api: &ApiClient) -> u64 {
-    let answer = api.get(0, "/v1/projects/disk/envs/dev/workloads/register", ANSWER).await.expect("an answer");
+    let answer = api.get(0, "/v1/projects/disk/envs/dev/workloads/register", REQUEST_TIMEOUT).await.expect("an answer");
     answer.body["spec"]["env"]["VALUE"].as_str().and_then(|v| v.parse().ok()).unwrap_or_else(|| panic!("{}", answer.body))
 }
 
@@ -66,9 +66,9 @@ fn fill(dir: &Path, leave: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_ends_the_server_with_words_and_space_brings_everything_back() {
-    let _one = ONE.lock().await;
-    sweep();
+async fn full_disk_stops_the_server_with_a_clear_error_and_loses_nothing() {
+    let _guard = CLUSTER_LOCK.lock().await;
+    remove_stale();
     let disk = LoopImage::new().expect("a loop image");
     let data = disk.path().join("server");
     let mut sandbox = Sandbox::new();
@@ -84,7 +84,7 @@ async fn a_full_disk_ends_the_server_with_words_and_space_brings_everything_back
             (last, taken) = (last + 1, Instant::now());
         }
         assert!(last < WRITES_MAX, "the disk never fills");
-        assert!(taken.elapsed() < PATIENCE, "the server neither takes writes nor ends");
+        assert!(taken.elapsed() < WAIT_TIMEOUT, "the server neither takes writes nor ends");
     }
     let code = sandbox.process(server).wait();
     let said = sandbox.process(server).output();
@@ -103,8 +103,8 @@ async fn a_full_disk_ends_the_server_with_words_and_space_brings_everything_back
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_changed_byte_is_refused_with_file_place_and_advice() {
-    let _one = ONE.lock().await;
+async fn corrupted_log_is_rejected_with_its_file_location_and_advice() {
+    let _guard = CLUSTER_LOCK.lock().await;
     let mut sandbox = Sandbox::new();
     let data = sandbox.path("server");
     let server = start(&mut sandbox, &data);
@@ -117,9 +117,9 @@ async fn a_changed_byte_is_refused_with_file_place_and_advice() {
     let file = data.join("raft/raft.redb");
     let good = fs::read(&file).expect("the log");
     let mut bad = good.clone();
-    let places: Vec<usize> = good.windows(marker.len()).enumerate().filter(|(_, w)| *w == marker.as_bytes()).map(|(at, _)| at).collect();
-    assert!(!places.is_empty(), "the marker is in the log");
-    places.iter().for_each(|at| bad[*at] ^= 0x20);
+    let offsets: Vec<usize> = good.windows(marker.len()).enumerate().filter(|(_, w)| *w == marker.as_bytes()).map(|(at, _)| at).collect();
+    assert!(!offsets.is_empty(), "the marker is in the log");
+    offsets.iter().for_each(|at| bad[*at] ^= 0x20);
     fs::write(&file, &bad).expect("the log can be changed");
 
     let server = start(&mut sandbox, &data);

@@ -3,39 +3,39 @@
 use std::time::Instant;
 
 use optimus_tests::cluster::Cluster;
-use optimus_tests::harness::PATIENCE;
+use optimus_tests::harness::WAIT_TIMEOUT;
 use optimus_tests::load::{Load, expect_same_state};
 
-use crate::{CLIENTS, ONE, REGISTERS, seed};
+use crate::{CLIENTS, CLUSTER_LOCK, REGISTERS, seed};
 
 /// The peak number of servers. `FINAL_SERVERS` remain at the end.
-const MOST: usize = 5;
-const LEFT: usize = 3;
+const PEAK_SERVERS: usize = 5;
+const FINAL_SERVERS: usize = 3;
 /// Number of acknowledged writes between two membership changes.
 const WRITES: u64 = 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn from_one_server_to_five_and_back_to_three_no_acknowledged_write_is_lost() {
-    let _one = ONE.lock().await;
-    let mut cluster = Cluster::alone_in_namespaces(MOST).await;
+async fn scaling_from_one_to_five_to_three_servers_loses_no_acknowledged_write() {
+    let _guard = CLUSTER_LOCK.lock().await;
+    let mut cluster = Cluster::single_in_namespaces(PEAK_SERVERS).await;
     // Clients use only the servers that remain at the end, even before those have joined.
-    cluster.api = cluster.api.of_first(LEFT);
+    cluster.api = cluster.api.with_first_servers(FINAL_SERVERS);
     let load = Load::start(&cluster.api, CLIENTS, REGISTERS, seed("growth"));
     load.wait_more(WRITES).await;
-    for n in 1..MOST {
+    for n in 1..PEAK_SERVERS {
         cluster.join_server(n).await;
         cluster.wait_voters(n + 1).await;
         load.wait_more(WRITES).await;
     }
-    for gone in (LEFT..MOST).rev() {
+    for gone in (FINAL_SERVERS..PEAK_SERVERS).rev() {
         // Remove the leader, which is the hard case: it must transfer leadership before it loses its vote.
-        let (id, end) = (cluster.server_id(gone).await.to_string(), Instant::now() + PATIENCE);
+        let (id, end) = (cluster.server_id(gone).await.to_string(), Instant::now() + WAIT_TIMEOUT);
         while cluster.leader().await != gone {
-            let said = cluster.cli(0, &["cluster", "transfer-leader", "--to", &id]); // rejected during a membership change
-            assert!(Instant::now() < end, "server {gone} never leads: {}", said.all());
+            let out = cluster.cli(0, &["cluster", "transfer-leader", "--to", &id]); // rejected during a membership change
+            assert!(Instant::now() < end, "server {gone} never leads: {}", out.all());
         }
         cluster.cli(0, &["cluster", "leave", "--server", &id]).expect(0);
-        assert_eq!(cluster.servers[gone].wait_ended(), Some(0), "it ends by itself");
+        assert_eq!(cluster.servers[gone].wait_exit(), Some(0), "it ends by itself");
         cluster.wait_voters(gone).await;
         load.wait_more(WRITES).await;
     }

@@ -6,28 +6,28 @@ use std::time::{Duration, Instant};
 
 use optimus_control_plane::gateway::LEASE;
 use optimus_host::failpoint;
-use optimus_tests::api_client::{Answer, ApiClient};
+use optimus_tests::api_client::{ApiClient, ApiResponse};
 use optimus_tests::cluster::Cluster;
-use optimus_tests::dice::Dice;
 use optimus_tests::event_stream::Item;
-use optimus_tests::harness::{PATIENCE, wait_for};
+use optimus_tests::harness::{WAIT_TIMEOUT, wait_for};
 use optimus_tests::load;
+use optimus_tests::rng::TestRng;
 use serde_json::{Value, json};
 
-use crate::{ONE, Trial, rounds, seed};
+use crate::{CLUSTER_LOCK, LoadRun, rounds, seed};
 
 /// The failpoints that a server passes regularly. Snapshots and purges are left out, since they take ten thousand
 /// entries.
-const POINTS: [&str; 6] = ["log.before_sync", "log.after_sync", "vote.before_sync", "vote.after_sync", "apply.before", "apply.after"];
+const FAILPOINTS: [&str; 6] = ["log.before_sync", "log.after_sync", "vote.before_sync", "vote.after_sync", "apply.before", "apply.after"];
 
 /// Crashes a server just before or after a sync, vote or apply, and restarts it.
-async fn die_at_a_point(cluster: &mut Cluster, dice: &mut Dice) {
-    let (victim, point) = (dice.below(3) as usize, dice.pick(&POINTS));
+async fn crash_at_failpoint(cluster: &mut Cluster, rng: &mut TestRng) {
+    let (victim, point) = (rng.below(3) as usize, rng.pick(&FAILPOINTS));
     let votes = point.starts_with("vote.");
-    let armed = format!("{point}=kill@{}", if votes { 1 } else { 1 + dice.below(50) });
+    let armed = format!("{point}=kill@{}", if votes { 1 } else { 1 + rng.below(50) });
     println!("server {victim} dies at {armed}");
     cluster.servers[victim].kill();
-    cluster.servers[victim].env = vec![(failpoint::VARIABLE.to_owned(), armed)];
+    cluster.servers[victim].env = vec![(failpoint::FAILPOINTS_ENV.to_owned(), armed)];
     cluster.start_server(victim);
     let mut down = vec![victim];
     if votes {
@@ -36,50 +36,50 @@ async fn die_at_a_point(cluster: &mut Cluster, dice: &mut Dice) {
         cluster.servers[leader].kill();
         down.push(leader);
     }
-    assert_eq!(cluster.servers[victim].wait_ended(), None, "it was to be killed, and has ended by itself");
+    assert_eq!(cluster.servers[victim].wait_exit(), None, "it was to be killed, and has ended by itself");
     cluster.servers[victim].env.clear();
     down.iter().for_each(|n| cluster.start_server(*n));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kills_of_any_and_of_all_servers_lose_no_acknowledged_write() {
-    let _one = ONE.lock().await;
+    let _guard = CLUSTER_LOCK.lock().await;
     let seed = seed("kills");
-    let mut dice = Dice(seed);
+    let mut rng = TestRng(seed);
     let mut cluster = Cluster::in_namespaces(3, 2).await;
     cluster.add_agent().await;
     cluster.add_agent().await;
-    let trial = Trial::start(&cluster, seed).await;
+    let trial = LoadRun::start(&cluster, seed).await;
     for round in 0..rounds("OPTIMUS_CLUSTER_ROUNDS", 10) {
         if round % 5 == 4 {
-            die_at_a_point(&mut cluster, &mut dice).await;
+            crash_at_failpoint(&mut cluster, &mut rng).await;
             trial.load.wait_more(10).await;
             continue;
         }
-        let victims = match dice.below(4) {
+        let victims = match rng.below(4) {
             0 => vec![0, 1, 2],
             1 => vec![cluster.leader().await],
-            _ => vec![dice.below(3) as usize],
+            _ => vec![rng.below(3) as usize],
         };
         println!("round {round}: kill -9 of {victims:?}");
         victims.iter().for_each(|n| cluster.servers[*n].kill());
         // Vary the outage: sometimes the others carry on, and sometimes the victim returns before they notice.
-        tokio::time::sleep(Duration::from_millis(dice.below(1500))).await;
+        tokio::time::sleep(Duration::from_millis(rng.below(1500))).await;
         victims.iter().for_each(|n| cluster.start_server(*n));
         trial.load.wait_more(10).await;
     }
-    let (history, _) = trial.judge(&cluster).await;
+    let (history, _) = trial.verify(&cluster).await;
     assert!(history.acknowledged() > 100, "only {} writes", history.acknowledged());
     cluster.wait_nodes_up(2).await; // agents reconnect automatically
 }
 
-fn deployment(answer: &Answer) -> String {
+fn deployment(answer: &ApiResponse) -> String {
     answer.body["deployments"][0]["id"].as_str().unwrap_or_else(|| panic!("no deployment in {}", answer.body)).to_owned()
 }
 
 /// Retries a deploy on one server until it succeeds, and returns the deployment id.
-async fn deployed(api: &ApiClient, server: usize, key: &str, body: &Value) -> String {
-    let end = Instant::now() + PATIENCE;
+async fn deploy_with_retries(api: &ApiClient, server: usize, key: &str, body: &Value) -> String {
+    let end = Instant::now() + WAIT_TIMEOUT;
     loop {
         let last = match api.post(server, "/v1/deploy", key, body, Duration::from_secs(10)).await {
             Ok(answer) if answer.is_success() => return deployment(&answer),
@@ -92,9 +92,9 @@ async fn deployed(api: &ApiClient, server: usize, key: &str, body: &Value) -> St
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_post_repeated_across_a_kill_has_one_effect_and_the_same_answer() {
-    let _one = ONE.lock().await;
-    let mut dice = Dice(seed("repeats"));
+async fn post_retried_across_a_kill_takes_effect_once_with_the_same_response() {
+    let _guard = CLUSTER_LOCK.lock().await;
+    let mut rng = TestRng(seed("repeats"));
     let mut cluster = Cluster::in_namespaces(3, 0).await;
     let mut all = BTreeSet::new();
     let rounds = rounds("OPTIMUS_CLUSTER_ROUNDS", 3);
@@ -106,57 +106,57 @@ async fn a_post_repeated_across_a_kill_has_one_effect_and_the_same_answer() {
             async move { api.post(victim, "/v1/deploy", &key, &body, Duration::from_secs(10)).await }
         });
         // The kill lands before, during or after the handling of the request.
-        tokio::time::sleep(Duration::from_millis(dice.below(20))).await;
+        tokio::time::sleep(Duration::from_millis(rng.below(20))).await;
         cluster.servers[victim].kill();
-        let first = first.await.expect("a request does not panic").ok().filter(Answer::is_success);
+        let first = first.await.expect("a request does not panic").ok().filter(ApiResponse::is_success);
         let mut answers: BTreeSet<String> = first.iter().map(deployment).collect();
         for other in (0..3).filter(|other| *other != victim) {
-            answers.insert(deployed(&api, other, &key, &body).await);
+            answers.insert(deploy_with_retries(&api, other, &key, &body).await);
         }
         cluster.start_server(victim);
-        answers.insert(deployed(&api, victim, &key, &body).await);
+        answers.insert(deploy_with_retries(&api, victim, &key, &body).await);
         assert_eq!(answers.len(), 1, "one request, several deployments");
         all.extend(answers);
     }
-    let kept = cluster.api.get(0, "/v1/deployments?page_size=1000", PATIENCE).await.expect("an answer");
+    let kept = cluster.api.get(0, "/v1/deployments?page_size=1000", WAIT_TIMEOUT).await.expect("an answer");
     assert_eq!((kept.body["items"].as_array().map(Vec::len), all.len() as u64), (Some(rounds as usize), rounds), "{}", kept.body);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_freezes_and_goes_on_answers_nothing_old() {
-    let _one = ONE.lock().await;
+async fn resumed_leader_serves_no_stale_reads() {
+    let _guard = CLUSTER_LOCK.lock().await;
     let seed = seed("freezes");
-    let mut dice = Dice(seed);
+    let mut rng = TestRng(seed);
     let cluster = Cluster::in_namespaces(3, 0).await;
-    let trial = Trial::start(&cluster, seed).await;
+    let trial = LoadRun::start(&cluster, seed).await;
     for round in 0..rounds("OPTIMUS_CLUSTER_ROUNDS", 2) {
         let leader = cluster.leader().await;
         println!("round {round}: server {leader} freezes");
         cluster.servers[leader].pause();
         // The others elect a new leader and keep writing. The old one then resumes, still believing that it leads.
-        trial.load.wait_more(20 + dice.below(40)).await;
+        trial.load.wait_more(20 + rng.below(40)).await;
         cluster.servers[leader].resume();
         trial.load.wait_more(20).await;
     }
-    trial.judge(&cluster).await;
+    trial.verify(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_server_is_told_of_once_and_so_is_its_return() {
-    let _one = ONE.lock().await;
+async fn peer_failure_and_recovery_are_each_logged_once() {
+    let _guard = CLUSTER_LOCK.lock().await;
     let mut cluster = Cluster::in_namespaces(3, 0).await;
     let victim = (cluster.leader().await + 1) % 3;
     let peer = format!("peer={} ", cluster.server_id(victim).await);
     let others = [(victim + 1) % 3, (victim + 2) % 3];
-    let told = |log: &str, what: &str| log.lines().filter(|line| line.contains(what) && line.contains(&peer)).count();
-    let open = |log: &str| told(log, "a server does not answer") - told(log, "a server answers again");
+    let count_lines = |log: &str, what: &str| log.lines().filter(|line| line.contains(what) && line.contains(&peer)).count();
+    let open = |log: &str| count_lines(log, "a server does not answer") - count_lines(log, "a server answers again");
     cluster.servers[victim].kill();
     wait_for("its death to be told", || others.into_iter().find(|n| open(&cluster.servers[*n].output()) > 0));
     cluster.start_server(victim);
     cluster.wait_voters(3).await;
     let logs = wait_for("its return to be told", || {
         let logs = others.map(|n| cluster.servers[n].output());
-        logs.iter().any(|log| told(log, "a server answers again") > 0).then_some(logs)
+        logs.iter().any(|log| count_lines(log, "a server answers again") > 0).then_some(logs)
     });
     for log in logs {
         assert!(open(&log) <= 1 && !log.contains("openraft::replication"), "{log}");
@@ -165,7 +165,7 @@ async fn a_dead_server_is_told_of_once_and_so_is_its_return() {
 
 /// Writes after which the measurement moves to a fresh cluster. A cluster keeps 25,000 idempotency records per user,
 /// and then rejects further writes.
-const WRITES_OF_CLUSTER: u64 = 15_000;
+const WRITES_PER_CLUSTER: u64 = 15_000;
 /// Number of agents connected during the measurement.
 const AGENTS: usize = 2;
 /// The environment variable that sets the number of leader kills.
@@ -173,7 +173,7 @@ const TRIALS: &str = "OPTIMUS_GAP_TRIALS";
 
 /// Failover measurements: gaps between acknowledged writes, and the recovery time of killed servers.
 #[derive(Default)]
-struct Costs {
+struct FailoverTimes {
     /// Gaps without any fault. This is the noise floor.
     quiet: Vec<Duration>,
     deaths: Vec<Duration>,
@@ -182,7 +182,7 @@ struct Costs {
     returns: Vec<Duration>,
 }
 
-impl Costs {
+impl FailoverTimes {
     fn print(&self) {
         let Self { quiet, deaths, hand_overs, returns } = self;
         for (what, times) in [
@@ -204,12 +204,12 @@ impl Costs {
 ///
 /// No agent may lose its lease. This is asserted only in explicit measurement runs, because an agent can stall that
 /// long anyway when other tests share the machine. `link/failover.rs` tests agent failover itself.
-async fn end_leaders(cluster: &mut Cluster, seed: u64, most: usize, costs: &mut Costs) {
-    let trial = Trial::start(cluster, seed).await;
+async fn measure_failovers(cluster: &mut Cluster, seed: u64, most: usize, costs: &mut FailoverTimes) {
+    let trial = LoadRun::start(cluster, seed).await;
     let load = &trial.load;
     let (mut quiet, mut deaths, mut hand_overs) = (Vec::new(), Vec::new(), Vec::new());
     let mut died = Instant::now();
-    while deaths.len() < most && load.acknowledged() < WRITES_OF_CLUSTER {
+    while deaths.len() < most && load.acknowledged() < WRITES_PER_CLUSTER {
         let before = load.now();
         load.wait_more(20).await;
         // Query the leader last, so that the result is still current.
@@ -234,14 +234,14 @@ async fn end_leaders(cluster: &mut Cluster, seed: u64, most: usize, costs: &mut 
     }
     for _ in 0..deaths.len() {
         let at = load.now();
-        let answer = cluster.api.post(0, "/v1/cluster:transfer-leader", "hand-over", &json!({}), PATIENCE).await;
+        let answer = cluster.api.post(0, "/v1/cluster:transfer-leader", "hand-over", &json!({}), WAIT_TIMEOUT).await;
         load.wait_more(20).await;
         match answer {
             Ok(answer) if answer.is_success() => hand_overs.push(at..load.now()),
             refused => println!("leadership was not handed over: {refused:?}"),
         }
     }
-    let (history, events) = trial.judge(cluster).await;
+    let (history, events) = trial.verify(cluster).await;
     let gaps = |windows: Vec<Range<u64>>| windows.into_iter().map(|window| history.longest_gap(window)).collect::<Vec<_>>();
     costs.quiet.extend(gaps(quiet));
     costs.deaths.extend(gaps(deaths));
@@ -261,17 +261,17 @@ async fn end_leaders(cluster: &mut Cluster, seed: u64, most: usize, costs: &mut 
 /// use the faster release binaries through `OPTIMUS_BIN`. `OPTIMUS_GAP_SERVERS=5` measures a cluster of five.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_gap_after_a_leaders_death_is_measured() {
-    let _one = ONE.lock().await;
+    let _guard = CLUSTER_LOCK.lock().await;
     let seed = seed("gaps");
     let trials = rounds(TRIALS, 3) as usize;
-    let mut costs = Costs::default();
+    let mut costs = FailoverTimes::default();
     let mut cluster = loop {
         let mut cluster = Cluster::in_namespaces(rounds("OPTIMUS_GAP_SERVERS", 3) as usize, AGENTS).await;
         for _ in 0..AGENTS {
             cluster.add_agent().await;
         }
         let left = trials - costs.deaths.len();
-        end_leaders(&mut cluster, seed.wrapping_add(left as u64), left, &mut costs).await;
+        measure_failovers(&mut cluster, seed.wrapping_add(left as u64), left, &mut costs).await;
         if costs.deaths.len() >= trials {
             break cluster;
         }

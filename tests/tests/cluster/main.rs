@@ -9,28 +9,28 @@ mod disk;
 mod growth;
 mod kills;
 mod network;
+mod network_faults;
 mod partitions;
 mod quorum_lost;
 mod relay;
 mod root_key;
 mod streams;
-mod weather;
 
 use optimus_tests::cluster::Cluster;
-use optimus_tests::dice::{number_from_env, seed_from_env};
 use optimus_tests::event_stream::{self, Stream};
 use optimus_tests::load::{History, Listeners, Load, expect_same_state};
+use optimus_tests::rng::{number_from_env, seed_from_env};
 
 /// Numbers of clients and registers, chosen so that every register is always contended.
 const CLIENTS: u32 = 10;
 const REGISTERS: u64 = 3;
 
 /// Allows only one cluster at a time, because CI has two cores.
-static ONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+static CLUSTER_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// The number of rounds to run. The environment variable `name` overrides the default.
-fn rounds(name: &str, otherwise: u64) -> u64 {
-    number_from_env(name, otherwise)
+fn rounds(name: &str, default: u64) -> u64 {
+    number_from_env(name, default)
 }
 
 /// Picks and prints the seed of a test.
@@ -41,13 +41,13 @@ fn seed(test: &str) -> u64 {
 }
 
 /// Client load and event listeners running against a cluster.
-struct Trial {
+struct LoadRun {
     began: std::time::Instant,
     load: Load,
     listeners: Listeners,
 }
 
-impl Trial {
+impl LoadRun {
     async fn start(cluster: &Cluster, seed: u64) -> Self {
         let trial = Self {
             began: std::time::Instant::now(),
@@ -60,7 +60,7 @@ impl Trial {
 
     /// Stops the load, checks the history, states and event streams, and returns the history and streams for further
     /// checks.
-    async fn judge(self, cluster: &Cluster) -> (History, Vec<Stream>) {
+    async fn verify(self, cluster: &Cluster) -> (History, Vec<Stream>) {
         cluster.wait_voters(cluster.servers.len()).await;
         let history = self.load.stop().await;
         history.expect_linearizable();

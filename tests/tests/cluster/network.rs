@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use optimus_tests::netns::{Network, sweep};
+use optimus_tests::netns::{Network, remove_stale};
 
 /// Whether `from` gets a reply from `to` within a few tries.
 fn reaches(network: &Network, from: usize, to: usize) -> bool {
@@ -46,7 +46,7 @@ impl Drop for Echo {
 
 #[test]
 fn hosts_reach_each_other_and_cuts_are_one_way_or_both() {
-    sweep();
+    remove_stale();
     let network = Network::new(3).expect("network namespaces");
     let _echoes: Vec<Echo> = (0..3).map(|host| Echo::start(&network, host)).collect();
     assert!(reaches(&network, 0, 1) && reaches(&network, 1, 0) && reaches(&network, 2, 0));
@@ -63,7 +63,7 @@ fn hosts_reach_each_other_and_cuts_are_one_way_or_both() {
     own.send_to(b"x", SocketAddr::new(network.address(2).into(), 7)).expect("sent");
     own.recv(&mut [0; 9]).expect("an isolated host answers this process");
     network.heal().expect("rules");
-    network.lose(1.0).expect("rules");
+    network.set_packet_loss(1.0).expect("rules");
     assert!(!reaches(&network, 0, 1));
     network.heal().expect("rules");
     assert!(reaches(&network, 0, 1));
@@ -95,13 +95,13 @@ for _ in range(5): s.sendto(b'x',(sys.argv[1],9))";
 }
 
 #[test]
-fn what_a_dead_process_left_is_swept() {
+fn namespaces_of_dead_processes_are_removed() {
     // Get the pid of a process that has exited.
     let mut child = std::process::Command::new("true").spawn().expect("a process");
     let pid = child.id();
     child.wait().expect("its end");
     let name = format!("opx{pid:x}zn0");
     optimus_tests::loop_image::run("ip", &["netns", "add", &name]).expect("a namespace");
-    sweep();
+    remove_stale();
     assert!(!Path::new("/run/netns").join(&name).exists());
 }

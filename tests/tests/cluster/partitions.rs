@@ -1,48 +1,48 @@
 //! Tests of full and one-way partitions between servers, while clients can reach all of them.
 
 use optimus_tests::cluster::Cluster;
-use optimus_tests::dice::Dice;
 use optimus_tests::linearizability::Violation;
 use optimus_tests::load::Load;
+use optimus_tests::rng::TestRng;
 
-use crate::{CLIENTS, ONE, REGISTERS, Trial, rounds, seed};
+use crate::{CLIENTS, CLUSTER_LOCK, LoadRun, REGISTERS, rounds, seed};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_cut_off_either_way_never_answers_alone() {
-    let _one = ONE.lock().await;
+async fn partitioned_leader_never_serves_requests_alone() {
+    let _guard = CLUSTER_LOCK.lock().await;
     let seed = seed("partitions");
-    let mut dice = Dice(seed);
+    let mut rng = TestRng(seed);
     let cluster = Cluster::in_namespaces(3, 0).await;
-    let trial = Trial::start(&cluster, seed).await;
+    let trial = LoadRun::start(&cluster, seed).await;
     for round in 0..rounds("OPTIMUS_CLUSTER_ROUNDS", 3) {
         let leader = cluster.leader().await;
-        let victim = if dice.below(3) > 0 { leader } else { dice.below(3) as usize };
+        let victim = if rng.below(3) > 0 { leader } else { rng.below(3) as usize };
         let network = cluster.network();
         let how = match round % 3 {
             0 => network.isolate(victim).map(|()| "is cut off"),
-            1 => network.mute(victim).map(|()| "is not heard"),
-            _ => network.deafen(victim).map(|()| "hears nobody"),
+            1 => network.drop_outgoing(victim).map(|()| "is not heard"),
+            _ => network.drop_incoming(victim).map(|()| "hears nobody"),
         };
         println!("round {round}: server {victim} (leader {leader}) {}", how.expect("rules"));
         // The majority continues. The partitioned server rejects clients, which then try the others.
-        trial.load.wait_more(20 + dice.below(40)).await;
+        trial.load.wait_more(20 + rng.below(40)).await;
         network.heal().expect("rules");
         trial.load.wait_more(10).await;
     }
-    trial.judge(&cluster).await;
+    trial.verify(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_datagram_in_twenty_lost_costs_time_only() {
-    let _one = ONE.lock().await;
+async fn five_percent_packet_loss_only_adds_latency() {
+    let _guard = CLUSTER_LOCK.lock().await;
     let seed = seed("loss");
     let mut cluster = Cluster::in_namespaces(3, 1).await;
     cluster.add_agent().await;
-    let trial = Trial::start(&cluster, seed).await;
-    cluster.network().lose(0.05).expect("rules");
+    let trial = LoadRun::start(&cluster, seed).await;
+    cluster.network().set_packet_loss(0.05).expect("rules");
     trial.load.wait_more(rounds("OPTIMUS_CLUSTER_ROUNDS", 10) * 20).await;
     cluster.network().heal().expect("rules");
-    trial.judge(&cluster).await;
+    trial.verify(&cluster).await;
     assert_eq!(cluster.nodes_up().await, Some(1), "the agent kept its lease");
 }
 
@@ -51,8 +51,8 @@ const ROUNDS: usize = 5;
 
 /// Proves that the tests above can fail: the checker detects stale reads from a partitioned server.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stale_reads_of_a_server_cut_off_are_found_out() {
-    let _one = ONE.lock().await;
+async fn stale_reads_from_a_partitioned_server_are_detected() {
+    let _guard = CLUSTER_LOCK.lock().await;
     let seed = seed("stale");
     let cluster = Cluster::in_namespaces(3, 0).await;
     let load = Load::start_stale(&cluster.api, CLIENTS, REGISTERS, seed);

@@ -6,13 +6,13 @@ use std::time::Duration;
 use optimus_tests::cluster::Cluster;
 use serde_json::json;
 
-use crate::ONE;
+use crate::CLUSTER_LOCK;
 
-const ANSWER: Duration = Duration::from_secs(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_quorum_a_person_sees_what_is_known_and_one_server_brings_all_back() {
-    let _one = ONE.lock().await;
+async fn cluster_without_quorum_shows_its_last_state_and_recovers_from_one_server() {
+    let _guard = CLUSTER_LOCK.lock().await;
     let mut cluster = Cluster::in_namespaces(3, 1).await;
     cluster.add_agent().await;
     let project = tempfile::tempdir().expect("a directory");
@@ -32,29 +32,29 @@ async fn without_a_quorum_a_person_sees_what_is_known_and_one_server_brings_all_
     for gone in [1, 2] {
         cluster.servers[gone].kill();
     }
-    for verb in [["status"].as_slice(), &["ps"], &["nodes"]] {
-        let said = cluster.cli(0, verb).expect(0);
-        let shown = if verb == ["nodes"] { "host-0" } else { "sleeper" };
-        assert!(said.stdout.contains(shown) && said.stderr.contains("no server leads"), "{}", said.all());
+    for args in [["status"].as_slice(), &["ps"], &["nodes"]] {
+        let out = cluster.cli(0, args).expect(0);
+        let shown = if args == ["nodes"] { "host-0" } else { "sleeper" };
+        assert!(out.stdout.contains(shown) && out.stderr.contains("no server leads"), "{}", out.all());
     }
-    let said = cluster.cli(0, &["cluster"]).expect(0);
-    assert!(said.stdout.contains("no server leads") && said.stdout.matches("silent").count() == 2, "{}", said.all());
-    assert!(said.stderr.contains("no quorum: 1 of 3") && said.stderr.contains("optimus cluster recover"), "{}", said.all());
+    let out = cluster.cli(0, &["cluster"]).expect(0);
+    assert!(out.stdout.contains("no server leads") && out.stdout.matches("silent").count() == 2, "{}", out.all());
+    assert!(out.stderr.contains("no quorum: 1 of 3") && out.stderr.contains("optimus cluster recover"), "{}", out.all());
     let seen = cluster.cli(0, &["cluster", "--json"]).expect(0).json();
     assert_eq!(seen["leader"], json!(null), "{seen}");
     // Those commands ran as root on the server's host. Remote clients never get possibly stale state, whatever their
     // credentials.
     let started = std::time::Instant::now();
-    while cluster.api.get(0, "/v1/cluster", ANSWER).await.expect("an answer").status != 503 {
-        assert!(started.elapsed() < ANSWER, "still served from an old state");
+    while cluster.api.get(0, "/v1/cluster", REQUEST_TIMEOUT).await.expect("an answer").status != 503 {
+        assert!(started.elapsed() < REQUEST_TIMEOUT, "still served from an old state");
     }
 
     cluster.servers[0].stop();
     cluster.cli(0, &["cluster", "recover", "--data-dir", &data, "--yes"]).expect(0);
     cluster.start_server(0);
     cluster.wait_ready(0).await;
-    let said = cluster.cli(0, &["ps"]).expect(0);
-    assert!(said.stdout.contains("sleeper") && !said.stderr.contains("no server leads"), "{}", said.all());
+    let out = cluster.cli(0, &["ps"]).expect(0);
+    assert!(out.stdout.contains("sleeper") && !out.stderr.contains("no server leads"), "{}", out.all());
     for again in [1, 2] {
         cluster.wipe_server(again);
         cluster.join_server(again).await;

@@ -4,17 +4,17 @@ use std::time::{Duration, Instant};
 
 use optimus_agent::link::AgentIdentity;
 use optimus_tests::cluster::Cluster;
-use optimus_tests::harness::{PATIENCE, wait_for};
+use optimus_tests::harness::{WAIT_TIMEOUT, wait_for};
 
-use crate::{ONE, seed};
+use crate::{CLUSTER_LOCK, seed};
 
-const ANSWER: Duration = Duration::from_secs(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum number of times the cloned host is started in order to reach the intended server.
 const STARTS_MAX: usize = 5;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn logs_and_figures_are_had_from_every_server() {
-    let _one = ONE.lock().await;
+async fn logs_and_metrics_are_available_from_every_server() {
+    let _guard = CLUSTER_LOCK.lock().await;
     let mut cluster = Cluster::behind_proxies(3, seed("relay")).await;
     cluster.add_agent().await;
     let project = tempfile::tempdir().expect("a directory");
@@ -37,31 +37,31 @@ async fn logs_and_figures_are_had_from_every_server() {
             if top["items"].as_array().is_some_and(|items| items.len() == 1) && top.get("missing").is_none() {
                 break;
             }
-            assert!(began.elapsed() < PATIENCE, "server {server} does not know what the copy uses: {top}");
+            assert!(began.elapsed() < WAIT_TIMEOUT, "server {server} does not know what the copy uses: {top}");
         }
     }
     // Every server also aggregates the usage metrics.
     for server in 0..3 {
         let began = Instant::now();
         loop {
-            let seen = cluster.api.get(server, "/v1/fleet/metrics", ANSWER).await.expect("an answer");
+            let seen = cluster.api.get(server, "/v1/fleet/metrics", REQUEST_TIMEOUT).await.expect("an answer");
             let memory = seen.body["series"][1]["mean"].as_array().into_iter().flatten();
             if memory.filter_map(serde_json::Value::as_u64).any(|bytes| bytes > 0) {
                 break;
             }
-            assert!(began.elapsed() < PATIENCE, "server {server} does not know what the nodes use together: {}", seen.body);
+            assert!(began.elapsed() < WAIT_TIMEOUT, "server {server} does not know what the nodes use together: {}", seen.body);
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
     for server in 0..3 {
         let began = Instant::now();
         loop {
-            let seen = cluster.api.get(server, "/v1/workloads?fields=workload,usage", ANSWER).await.expect("an answer");
+            let seen = cluster.api.get(server, "/v1/workloads?fields=workload,usage", REQUEST_TIMEOUT).await.expect("an answer");
             let memory = seen.body["items"][0]["usage"]["memory"].as_array().into_iter().flatten();
             if memory.filter_map(serde_json::Value::as_u64).any(|bytes| bytes > 0) {
                 break;
             }
-            assert!(began.elapsed() < PATIENCE, "server {server} does not know what the workload uses: {}", seen.body);
+            assert!(began.elapsed() < WAIT_TIMEOUT, "server {server} does not know what the workload uses: {}", seen.body);
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
@@ -70,9 +70,9 @@ async fn logs_and_figures_are_had_from_every_server() {
     cluster.servers[0].kill();
     for server in 1..3 {
         while !cluster.cli(server, &["logs", "talker"]).stdout.contains("said once") {
-            assert!(began.elapsed() < PATIENCE, "server {server} does not find the agent");
+            assert!(began.elapsed() < WAIT_TIMEOUT, "server {server} does not find the agent");
         }
-        let seen = cluster.api.get(server, "/v1/nodes/host-0/metrics?metrics=cpu", ANSWER).await.expect("an answer");
+        let seen = cluster.api.get(server, "/v1/nodes/host-0/metrics?metrics=cpu", REQUEST_TIMEOUT).await.expect("an answer");
         assert_eq!(seen.status, 200, "{}", seen.body);
     }
     cluster.cli(1, &["rm", "talker", "--yes"]).expect(0);
@@ -80,27 +80,27 @@ async fn logs_and_figures_are_had_from_every_server() {
 
 /// The server that an agent is connected to, according to its log.
 fn server_of(cluster: &Cluster, agent: usize) -> Option<usize> {
-    let said = cluster.agents[agent].output();
-    let last = said.lines().rev().find(|line| line.contains("connected to the control plane"))?;
+    let log = cluster.agents[agent].output();
+    let last = log.lines().rev().find(|line| line.contains("connected to the control plane"))?;
     cluster.proxies().iter().position(|proxy| last.contains(&format!("\"{}\"", proxy.addr())))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copied_host_is_refused_by_a_server_that_has_to_ask_the_others_for_the_first() {
-    let _one = ONE.lock().await;
+async fn cloned_host_is_rejected_by_a_server_that_does_not_hold_the_original_session() {
+    let _guard = CLUSTER_LOCK.lock().await;
     let mut cluster = Cluster::behind_proxies(3, seed("copied host")).await;
     cluster.add_agent().await;
     let until = async |what: &str, condition: &dyn Fn() -> bool| {
         let began = Instant::now();
         while !condition() {
-            assert!(began.elapsed() < PATIENCE, "gave up waiting until {what}");
+            assert!(began.elapsed() < WAIT_TIMEOUT, "gave up waiting until {what}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
     // Both hosts try the servers in the same order, so move the original away from the first server.
     let identity = || AgentIdentity::open(&cluster.agents[0].data()).expect("an identity").expect("it has joined");
     until("the agent knows all servers", &|| identity().learned.len() == 3).await;
-    let order = identity().order();
+    let order = identity().server_order();
     let preferred = cluster.proxies().iter().position(|proxy| proxy.addr().to_string() == order[0]).expect("one of ours");
     cluster.servers[preferred].kill();
     until("the agent is with another one", &|| server_of(&cluster, 0) != Some(preferred)).await;
@@ -108,7 +108,7 @@ async fn a_copied_host_is_refused_by_a_server_that_has_to_ask_the_others_for_the
     cluster.wait_voters(3).await;
     cluster.wait_ready(preferred).await;
 
-    cluster.copy_agent(0);
+    cluster.clone_agent(0);
     // The clone skips a slow server and may reach the one that holds the original's session. In that case, restart the
     // clone.
     let refusals = |cluster: &Cluster| cluster.agents[1].output().matches("OPT-1205").count();

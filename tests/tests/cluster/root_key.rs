@@ -2,17 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-use optimus_tests::api_client::Answer;
+use optimus_tests::api_client::ApiResponse;
 use optimus_tests::cluster::Cluster;
-use optimus_tests::harness::PATIENCE;
+use optimus_tests::harness::WAIT_TIMEOUT;
 use serde_json::json;
 
-use crate::ONE;
+use crate::CLUSTER_LOCK;
 
-const ANSWER: Duration = Duration::from_secs(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-async fn rotate(cluster: &Cluster, server: usize, key: &str) -> Answer {
-    cluster.api.post(server, "/v1/cluster:rotate-root-key", key, &json!({}), ANSWER).await.expect("an answer")
+async fn rotate(cluster: &Cluster, server: usize, key: &str) -> ApiResponse {
+    cluster.api.post(server, "/v1/cluster:rotate-root-key", key, &json!({}), REQUEST_TIMEOUT).await.expect("an answer")
 }
 
 /// Reads the given key file on every server.
@@ -21,8 +21,8 @@ fn keys(cluster: &Cluster, file: &str) -> Vec<Option<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_root_key_is_replaced_on_all_servers_or_on_none() {
-    let _one = ONE.lock().await;
+async fn root_key_is_rotated_on_all_servers_or_none() {
+    let _guard = CLUSTER_LOCK.lock().await;
     let mut cluster = Cluster::in_namespaces(3, 2).await;
     cluster.add_agent().await;
     let old = keys(&cluster, "root.key");
@@ -40,7 +40,7 @@ async fn the_root_key_is_replaced_on_all_servers_or_on_none() {
 
     let done = rotate(&cluster, 1, "with-all").await;
     assert_eq!(done.status, 200, "{}", done.body);
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + WAIT_TIMEOUT;
     let new = loop {
         let new = keys(&cluster, "root.key");
         if new[0] != old[0] && new.iter().all(|key| *key == new[0]) {
@@ -70,7 +70,7 @@ async fn the_root_key_is_replaced_on_all_servers_or_on_none() {
     cluster.join_server(2).await;
     let joined = cluster.servers[2].data().join("root.key");
     while std::fs::read_to_string(&joined).ok() != new[0] {
-        assert!(cluster.servers[2].is_running() && Instant::now() < end + PATIENCE, "it joins with the new key");
+        assert!(cluster.servers[2].is_running() && Instant::now() < end + WAIT_TIMEOUT, "it joins with the new key");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use optimus_common::api::stream::{FromServer, epoch_of};
+use optimus_common::api::stream::{StreamServerMessage, epoch_of};
 use optimus_tests::cluster::Cluster;
-use optimus_tests::harness::PATIENCE;
+use optimus_tests::harness::WAIT_TIMEOUT;
 use optimus_tests::stream_client::StreamAccess;
 use serde_json::{Value, json};
 
-use crate::{ONE, seed};
+use crate::{CLUSTER_LOCK, seed};
 
-const ANSWER: Duration = Duration::from_secs(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of times the client's server is killed.
 const DEATHS: usize = 3;
 
@@ -18,17 +18,17 @@ const DEATHS: usize = 3;
 async fn follow(access: &StreamAccess, server: std::net::SocketAddr, since: &mut u64, upto: u64, seen: &mut Vec<String>) {
     let Ok(mut stream) = access.open(server).await else { return };
     let since_now = json!({"epoch": epoch_of(*since), "seq": *since});
-    if stream.say(&json!({"type": "sub", "channel": "events", "since": since_now})).await.is_err() {
+    if stream.send_json(&json!({"type": "sub", "channel": "events", "since": since_now})).await.is_err() {
         return;
     }
     while *since < upto {
         match stream.next().await {
-            Ok(FromServer::Ev { seq, items, .. }) => {
+            Ok(StreamServerMessage::Ev { seq, items, .. }) => {
                 seen.extend(items.into_iter().map(|item| item.key));
                 *since = seq;
             }
-            Ok(FromServer::Bookmark { seq }) => *since = (*since).max(seq),
-            Ok(FromServer::Gap { .. }) => panic!("a gap, though everything is kept"),
+            Ok(StreamServerMessage::Bookmark { seq }) => *since = (*since).max(seq),
+            Ok(StreamServerMessage::Gap { .. }) => panic!("a gap, though everything is kept"),
             Ok(_) => {}
             Err(_) => return,
         }
@@ -36,11 +36,11 @@ async fn follow(access: &StreamAccess, server: std::net::SocketAddr, since: &mut
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_goes_on_at_another_server_without_loss_or_repeat() {
-    let _one = ONE.lock().await;
+async fn stream_resumes_on_another_server_without_gaps_or_duplicates() {
+    let _guard = CLUSTER_LOCK.lock().await;
     let mut cluster = Cluster::behind_proxies(3, seed("streams")).await;
     let access = cluster.api.stream_access().expect("credentials");
-    let began = cluster.api.get(0, "/v1/status", ANSWER).await.expect("an answer").index.expect("an index");
+    let began = cluster.api.get(0, "/v1/status", REQUEST_TIMEOUT).await.expect("an answer").index.expect("an index");
     let (mut since, mut seen) = (began, Vec::new());
     for death in 0..DEATHS {
         let server = death % 3;
@@ -52,7 +52,8 @@ async fn a_stream_goes_on_at_another_server_without_loss_or_repeat() {
             for n in 0..30 {
                 let body = json!({"ttl": "1h", "uses": 1});
                 let key = format!("streams-{death}-{n}");
-                while !matches!(writer.post(from, "/v1/join-tokens", &key, &body, ANSWER).await, Ok(answer) if answer.is_success()) {
+                while !matches!(writer.post(from, "/v1/join-tokens", &key, &body, REQUEST_TIMEOUT).await, Ok(answer) if answer.is_success())
+                {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
                 if n == 10 {
@@ -61,9 +62,9 @@ async fn a_stream_goes_on_at_another_server_without_loss_or_repeat() {
             }
         };
         tokio::join!(write, follow(&access, address, &mut since, u64::MAX, &mut seen));
-        let upto = cluster.api.get(next, "/v1/status", ANSWER).await.expect("an answer").index.expect("an index");
+        let upto = cluster.api.get(next, "/v1/status", REQUEST_TIMEOUT).await.expect("an answer").index.expect("an index");
         let rest = follow(&access, cluster.api.address(next), &mut since, upto, &mut seen);
-        tokio::time::timeout(PATIENCE, rest).await.expect("the stream did not come up to now");
+        tokio::time::timeout(WAIT_TIMEOUT, rest).await.expect("the stream did not come up to now");
         cluster.start_server(server);
         cluster.wait_ready(server).await;
         cluster.wait_voters(3).await;
@@ -72,7 +73,8 @@ async fn a_stream_goes_on_at_another_server_without_loss_or_repeat() {
     let mut kept = Vec::new();
     let mut page = String::new();
     loop {
-        let answer = cluster.api.get(0, &format!("/v1/events?since={began}&page_size=1000{page}"), ANSWER).await.expect("an answer");
+        let answer =
+            cluster.api.get(0, &format!("/v1/events?since={began}&page_size=1000{page}"), REQUEST_TIMEOUT).await.expect("an answer");
         assert!(answer.is_success(), "{}", answer.body);
         let items = answer.body["items"].as_array().expect("items").clone();
         kept.extend(

@@ -8,9 +8,9 @@ use optimus_agent::link::{LinkStatus, join};
 use optimus_common::NodeId;
 use optimus_common::codec;
 use optimus_common::protocol::{
-    ALPN_AGENT, ALPN_JOIN, Blob, Hello, JoinRequest, Message, NodeFacts, PROTOCOL, Refused, RenewRequest, Report,
+    ALPN_AGENT, ALPN_JOIN, Blob, Hello, JoinRequest, Message, NodeFingerprint, PROTOCOL, PeerRejection, RenewRequest, Report,
 };
-use optimus_control_plane::identity::{Ca, CheckedRequest, Identity};
+use optimus_control_plane::identity::{Ca, Identity, VerifiedCsr};
 use optimus_core::state::Node;
 use optimus_host::tls::{self, Key, SERVER_NAME};
 use optimus_host::transport::{self, FrameReader, FrameWriter};
@@ -20,22 +20,22 @@ use rustls_pki_types::CertificateDer;
 use crate::support::*;
 
 /// A client that impersonates an agent and misbehaves.
-struct Rogue {
+struct RogueClient {
     endpoint: Endpoint,
     address: SocketAddr,
     test: TestEnv,
 }
 
 /// A certificate, its key, and the CA that its holder trusts.
-struct Papers {
+struct ClientCredentials {
     ca: Vec<u8>,
     certificate: Vec<u8>,
     key: Key,
 }
 
-impl Rogue {
+impl RogueClient {
     fn new(server: &Server, test: &TestEnv) -> Self {
-        Rogue { endpoint: transport::client_endpoint().unwrap(), address: server.address, test: test.clone() }
+        RogueClient { endpoint: transport::client_endpoint().unwrap(), address: server.address, test: test.clone() }
     }
 
     async fn dial(&self, config: rustls::ClientConfig) -> Result<Connection, ConnectionError> {
@@ -43,51 +43,51 @@ impl Rogue {
         self.endpoint.connect_with(config, self.address, SERVER_NAME).unwrap().await
     }
 
-    async fn with(&self, papers: &Papers) -> Result<Connection, ConnectionError> {
+    async fn dial_with(&self, papers: &ClientCredentials) -> Result<Connection, ConnectionError> {
         let config = tls::member_client(&[&papers.ca], &papers.certificate, &papers.key, ALPN_AGENT, &self.test.env.clock).unwrap();
         self.dial(config).await
     }
 
     /// Connects without a client certificate.
-    async fn bare(&self, server: &Server, alpn: &[u8]) -> Result<Connection, ConnectionError> {
+    async fn dial_anonymous(&self, server: &Server, alpn: &[u8]) -> Result<Connection, ConnectionError> {
         self.dial(tls::pinned_client(server.identity.ca_fingerprint(), alpn, &self.test.env.clock).unwrap()).await
     }
 }
 
 /// Sends a first message and returns the server's reply, rejection or close reason as text.
-async fn first_words(connection: Result<Connection, ConnectionError>, first: impl Into<Message>) -> String {
+async fn first_reply(connection: Result<Connection, ConnectionError>, first: impl Into<Message>) -> String {
     let connection = match connection {
         Ok(connection) => connection,
-        Err(error) => return transport::explain(&error),
+        Err(error) => return transport::describe_connection_error(&error),
     };
     let answer = async {
-        let (send, receive) = connection.open_bi().await.map_err(|e| transport::explain(&e))?;
+        let (send, receive) = connection.open_bi().await.map_err(|e| transport::describe_connection_error(&e))?;
         let mut writer = FrameWriter::new(send);
         let _ = writer.send(first).await; // the connection may already be closed; the read below gives the reason
         match FrameReader::new(receive, 1 << 20).next().await {
-            Ok(Some(Message::Refused(Refused { code, message }))) => Ok(format!("{code} {message}")),
+            Ok(Some(Message::PeerRejection(PeerRejection { code, message }))) => Ok(format!("{code} {message}")),
             Ok(other) => Ok(format!("{other:?}")),
-            Err(error) => Err(error.connection().map_or_else(|| error.to_string(), transport::explain)),
+            Err(error) => Err(error.connection().map_or_else(|| error.to_string(), transport::describe_connection_error)),
         }
     };
-    match tokio::time::timeout(PATIENCE, answer).await.expect("the server answers") {
+    match tokio::time::timeout(WAIT_TIMEOUT, answer).await.expect("the server answers") {
         Ok(text) | Err(text) => text,
     }
 }
 
 fn hello(node: NodeId) -> Hello {
-    Hello { versions: PROTOCOL, node, generation: 0, facts: Blob::of(&NodeFacts { ports: (1, 2), ..NodeFacts::default() }) }
+    Hello { versions: PROTOCOL, node, generation: 0, facts: Blob::encode(&NodeFingerprint { ports: (1, 2), ..NodeFingerprint::default() }) }
 }
 
 /// Registers a node in the state and returns its credentials.
-fn admit(server: &Server, test: &TestEnv) -> (NodeId, Papers) {
+fn admit(server: &Server, test: &TestEnv) -> (NodeId, ClientCredentials) {
     let (node, key) = (NodeId(test.env.new_id()), Key::generate().unwrap());
-    let papers = papers(&server.identity, node, key);
+    let papers = issue_credentials(&server.identity, node, key);
     let now = test.env.clock.now();
     server.store.edit(|state| {
         let row = Node {
             id: node,
-            facts: NodeFacts::default(),
+            facts: NodeFingerprint::default(),
             joined_at: now,
             up: false,
             changed_at: now,
@@ -107,10 +107,10 @@ fn admit(server: &Server, test: &TestEnv) -> (NodeId, Papers) {
     (node, papers)
 }
 
-fn papers(identity: &Identity, node: NodeId, key: Key) -> Papers {
-    let request = CheckedRequest::parse(&key.request().unwrap()).unwrap();
+fn issue_credentials(identity: &Identity, node: NodeId, key: Key) -> ClientCredentials {
+    let request = VerifiedCsr::parse(&key.signing_request().unwrap()).unwrap();
     let certificate = identity.issue_agent(&request, node).unwrap().certificate;
-    Papers { ca: identity.ca_der().to_vec(), certificate, key }
+    ClientCredentials { ca: identity.ca_der().to_vec(), certificate, key }
 }
 
 #[tokio::test]
@@ -119,21 +119,22 @@ async fn a_certificate_of_another_cluster_is_refused_on_both_sides() {
     let (a_dir, b_dir, node_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (a, b) = (Server::start(&test, a_dir.path()).await, Server::start(&test, b_dir.path()).await);
     let (node, good) = admit(&a, &test);
-    let rogue = Rogue::new(&a, &test);
+    let rogue = RogueClient::new(&a, &test);
     // The certificate is issued by B for the same node id, and the client trusts A.
-    let mut forged = papers(&b.identity, node, Key::generate().unwrap());
+    let mut forged = issue_credentials(&b.identity, node, Key::generate().unwrap());
     forged.ca = a.identity.ca_der().to_vec();
-    let words = first_words(rogue.with(&forged).await, hello(node)).await;
+    let words = first_reply(rogue.dial_with(&forged).await, hello(node)).await;
     assert!(words.contains("refused the handshake"), "{words}");
     // A CA that claims A's cluster id but has a different key.
     let (fake, _) = Ca::create(a.identity.cluster(), &test.env).unwrap();
     let key = Key::generate().unwrap();
-    let request = CheckedRequest::parse(&key.request().unwrap()).unwrap();
+    let request = VerifiedCsr::parse(&key.signing_request().unwrap()).unwrap();
     let certificate = fake.issue_agent(&request, node, &test.env).unwrap().certificate;
-    let words = first_words(rogue.with(&Papers { ca: a.identity.ca_der().to_vec(), certificate, key }).await, hello(node)).await;
+    let words =
+        first_reply(rogue.dial_with(&ClientCredentials { ca: a.identity.ca_der().to_vec(), certificate, key }).await, hello(node)).await;
     assert!(words.contains("refused the handshake"), "{words}");
     assert!(!a.store.is_up(node));
-    let words = first_words(rogue.with(&good).await, hello(node)).await;
+    let words = first_reply(rogue.dial_with(&good).await, hello(node)).await;
     assert!(words.contains("Welcome"), "{words}");
 
     // An honest agent of B does not trust A when A takes over its server's address.
@@ -154,12 +155,12 @@ async fn a_certificate_of_another_cluster_is_refused_on_both_sides() {
 /// An agent obeys whichever peer it accepts as a server, including requests to delete backups. A compromised node must
 /// never pass as one.
 #[tokio::test]
-async fn a_node_is_never_taken_for_a_server() {
+async fn node_certificate_is_never_accepted_as_a_server() {
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let ((node, honest), (_, thief)) = (admit(&server, &test), admit(&server, &test));
     let chain = [thief.certificate, thief.ca].map(CertificateDer::from).to_vec();
-    let mut tls = rustls::ServerConfig::builder_with_details(tls::provider(), Arc::new(tls::EnvTime(test.env.clock.clone())))
+    let mut tls = rustls::ServerConfig::builder_with_details(tls::provider(), Arc::new(tls::ClockTimeProvider(test.env.clock.clone())))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .with_no_client_auth()
@@ -172,42 +173,42 @@ async fn a_node_is_never_taken_for_a_server() {
         let incoming = trap.accept().await.unwrap();
         incoming.await.is_ok()
     });
-    let mut agent = Rogue::new(&server, &test);
-    let words = first_words(agent.with(&honest).await, hello(node)).await;
+    let mut agent = RogueClient::new(&server, &test);
+    let words = first_reply(agent.dial_with(&honest).await, hello(node)).await;
     assert!(words.contains("Welcome"), "{words}");
     agent.address = address;
-    let refused = transport::explain(&agent.with(&honest).await.unwrap_err());
+    let refused = transport::describe_connection_error(&agent.dial_with(&honest).await.unwrap_err());
     assert!(refused.contains("invalid peer certificate"), "{refused}");
     assert!(!accepting.await.unwrap());
     server.stop().await;
 }
 
 #[tokio::test]
-async fn an_expired_certificate_renews_and_does_nothing_else() {
+async fn expired_certificate_can_only_be_renewed() {
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let (node, papers) = admit(&server, &test);
-    let rogue = Rogue::new(&server, &test);
+    let rogue = RogueClient::new(&server, &test);
     test.advance(optimus_common::Span(25 * HOUR.0));
-    let words = first_words(rogue.with(&papers).await, hello(node)).await;
+    let words = first_reply(rogue.dial_with(&papers).await, hello(node)).await;
     assert!(words.starts_with("OPT-1203"), "{words}");
     assert!(!server.store.is_up(node));
     // Renewal with a different key is rejected too.
-    let other = RenewRequest { csr: Key::generate().unwrap().request().unwrap() };
-    let words = first_words(rogue.with(&papers).await, other).await;
+    let other = RenewRequest { csr: Key::generate().unwrap().signing_request().unwrap() };
+    let words = first_reply(rogue.dial_with(&papers).await, other).await;
     assert!(words.starts_with("OPT-1202"), "{words}");
-    let same = RenewRequest { csr: papers.key.request().unwrap() };
-    let words = first_words(rogue.with(&papers).await, same.clone()).await;
+    let same = RenewRequest { csr: papers.key.signing_request().unwrap() };
+    let words = first_reply(rogue.dial_with(&papers).await, same.clone()).await;
     assert!(words.contains("RenewAnswer"), "{words}");
     // A removed node cannot renew.
     server.store.edit(|state| {
         state.nodes.remove(&node);
     });
-    let words = first_words(rogue.with(&papers).await, same).await;
+    let words = first_reply(rogue.dial_with(&papers).await, same).await;
     assert!(words.starts_with("OPT-1202"), "{words}");
     test.advance(optimus_common::Span(402 * 24 * HOUR.0));
     // A certificate that expired this long ago already fails the handshake.
-    let words = first_words(rogue.with(&papers).await, hello(node)).await;
+    let words = first_reply(rogue.dial_with(&papers).await, hello(node)).await;
     assert!(words.contains("expired"), "{words}");
     server.stop().await;
 }
@@ -217,28 +218,29 @@ async fn only_the_holder_of_a_nodes_certificate_is_that_node() {
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let ((a, papers_a), (b, _)) = (admit(&server, &test), admit(&server, &test));
-    let rogue = Rogue::new(&server, &test);
+    let rogue = RogueClient::new(&server, &test);
     // A's certificate with B's node id.
-    let words = first_words(rogue.with(&papers_a).await, hello(b)).await;
+    let words = first_reply(rogue.dial_with(&papers_a).await, hello(b)).await;
     assert!(words.starts_with("OPT-1202"), "{words}");
     // A valid certificate for an unregistered node, then one for a node that is registered with a different key.
     let ghost = NodeId(test.env.new_id());
-    let words = first_words(rogue.with(&papers(&server.identity, ghost, Key::generate().unwrap())).await, hello(ghost)).await;
+    let words =
+        first_reply(rogue.dial_with(&issue_credentials(&server.identity, ghost, Key::generate().unwrap())).await, hello(ghost)).await;
     assert!(words.starts_with("OPT-1202"), "{words}");
-    let words = first_words(rogue.with(&papers(&server.identity, b, Key::generate().unwrap())).await, hello(b)).await;
+    let words = first_reply(rogue.dial_with(&issue_credentials(&server.identity, b, Key::generate().unwrap())).await, hello(b)).await;
     assert!(words.starts_with("OPT-1202") && words.contains("key"), "{words}");
     // No certificate at all.
-    let words = first_words(rogue.bare(&server, ALPN_AGENT).await, hello(a)).await;
+    let words = first_reply(rogue.dial_anonymous(&server, ALPN_AGENT).await, hello(a)).await;
     assert!(words.contains("certificate is required"), "{words}");
     // An agent's hello sent on the join protocol.
-    let words = first_words(rogue.bare(&server, ALPN_JOIN).await, hello(a)).await;
+    let words = first_reply(rogue.dial_anonymous(&server, ALPN_JOIN).await, hello(a)).await;
     assert!(words.contains("join request was expected"), "{words}");
     // The server-to-server protocol, and an unsupported one.
     for alpn in [b"optimus-raft/1".as_slice(), b"h3"] {
-        assert!(rogue.bare(&server, alpn).await.is_err());
+        assert!(rogue.dial_anonymous(&server, alpn).await.is_err());
     }
     // An unsupported protocol version.
-    let words = first_words(rogue.with(&papers_a).await, Hello { versions: (7, 9), ..hello(a) }).await;
+    let words = first_reply(rogue.dial_with(&papers_a).await, Hello { versions: (7, 9), ..hello(a) }).await;
     assert!(words.starts_with("OPT-1204"), "{words}");
     assert!(!server.store.is_up(a) && !server.store.is_up(b));
     server.stop().await;
@@ -263,7 +265,7 @@ impl Random {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_changes_nothing_and_the_server_goes_on() {
+async fn garbage_does_not_disturb_the_server() {
     const SEED: u64 = 0x0971_3005;
     const DATAGRAMS: usize = 2000;
     const STREAMS: usize = 150;
@@ -289,12 +291,12 @@ async fn garbage_changes_nothing_and_the_server_goes_on() {
 
     // Random, mutated, truncated, oversized and out-of-order frames, on both protocols.
     let (node, papers) = admit(&server, &test);
-    let rogue = Rogue::new(&server, &test);
+    let rogue = RogueClient::new(&server, &test);
     let request = JoinRequest {
         versions: PROTOCOL,
         token_id: "x".into(),
         secret: "y".into(),
-        csr: Key::generate().unwrap().request().unwrap(),
+        csr: Key::generate().unwrap().signing_request().unwrap(),
         name: "h".into(),
     };
     let greeting = Message::from(hello(node)).encode();
@@ -321,8 +323,8 @@ async fn garbage_changes_nothing_and_the_server_goes_on() {
         }
         bytes.truncate(bytes.len().saturating_sub(random.below(2) * random.below(20)));
         let connection = match n % 3 {
-            0 => rogue.bare(&server, ALPN_JOIN).await,
-            _ => rogue.with(&papers).await,
+            0 => rogue.dial_anonymous(&server, ALPN_JOIN).await,
+            _ => rogue.dial_with(&papers).await,
         };
         let connection = connection.unwrap_or_else(|e| panic!("stream {n}, seed {SEED:#x}: {e}"));
         let (mut send, mut receive) = connection.open_bi().await.unwrap();
@@ -349,16 +351,16 @@ async fn garbage_changes_nothing_and_the_server_goes_on() {
 }
 
 #[tokio::test]
-async fn a_peer_that_says_nothing_loses_its_place() {
+async fn silent_peers_are_limited_and_dropped() {
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let (node, papers) = admit(&server, &test);
-    let rogue = Rogue::new(&server, &test);
+    let rogue = RogueClient::new(&server, &test);
     // Exceed the per-address limit all at once, since no silent peer keeps its slot for long. The excess is rejected,
     // not queued.
     let mut mute = Vec::new();
     let mut refused = 0;
-    for answer in futures_util::future::join_all((0..80).map(|_| rogue.bare(&server, ALPN_JOIN))).await {
+    for answer in futures_util::future::join_all((0..80).map(|_| rogue.dial_anonymous(&server, ALPN_JOIN))).await {
         match answer {
             Ok(connection) => mute.push(connection),
             Err(ConnectionError::ConnectionClosed(_)) => refused += 1,
@@ -368,9 +370,9 @@ async fn a_peer_that_says_nothing_loses_its_place() {
     assert!(refused > 0 && mute.len() <= 64, "{refused} refused, {} let in", mute.len());
     // Silent peers are dropped after a while, which frees their slots.
     for connection in &mute {
-        tokio::time::timeout(PATIENCE, connection.closed()).await.expect("a mute peer is dropped");
+        tokio::time::timeout(WAIT_TIMEOUT, connection.closed()).await.expect("a mute peer is dropped");
     }
-    let words = first_words(rogue.with(&papers).await, hello(node)).await;
+    let words = first_reply(rogue.dial_with(&papers).await, hello(node)).await;
     assert!(words.contains("Welcome"), "{words}");
     server.stop().await;
 }

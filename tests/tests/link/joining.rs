@@ -20,14 +20,14 @@ fn refusal(result: Result<AgentIdentity, JoinError>) -> (String, String) {
 }
 
 /// Modifies a token and re-encodes it with a valid checksum.
-fn changed(text: &str, change: impl FnOnce(&mut JoinToken)) -> String {
+fn modify_token(text: &str, change: impl FnOnce(&mut JoinToken)) -> String {
     let mut token = JoinToken::decode(text).unwrap();
     change(&mut token);
     token.encode()
 }
 
 #[tokio::test]
-async fn a_good_token_admits_a_node_once_and_what_it_got_is_private() {
+async fn valid_token_admits_one_node_and_its_identity_is_private() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let token = server.token(1).await;
@@ -53,7 +53,7 @@ async fn a_good_token_admits_a_node_once_and_what_it_got_is_private() {
 }
 
 #[tokio::test]
-async fn a_lost_answer_costs_no_second_use_and_no_second_node() {
+async fn lost_join_response_consumes_no_second_use_and_creates_no_second_node() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let token = server.token(1).await;
@@ -61,7 +61,7 @@ async fn a_lost_answer_costs_no_second_use_and_no_second_node() {
     // Simulate a response lost after the server's commit: the key exists, but the identity does not.
     let probe = join("opt_join_x", "host-1", node_dir.path(), &test.env).await;
     assert!(matches!(probe, Err(JoinError::Token(_))));
-    let wrong = changed(&token, |t| t.secret = "wrong".into());
+    let wrong = modify_token(&token, |t| t.secret = "wrong".into());
     refusal(join(&wrong, "host-1", node_dir.path(), &test.env).await);
     let key = std::fs::read(&pending).unwrap();
     let first = join(&token, "host-1", node_dir.path(), &test.env).await.unwrap();
@@ -74,7 +74,7 @@ async fn a_lost_answer_costs_no_second_use_and_no_second_node() {
 }
 
 #[tokio::test]
-async fn a_node_that_comes_while_no_server_leads_is_let_in_when_one_does() {
+async fn join_without_a_leader_succeeds_once_one_is_elected() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let token = server.token(1).await;
@@ -96,8 +96,8 @@ async fn a_wrong_secret_and_an_unknown_token_get_the_same_answer() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let token = server.token(1).await;
-    let secret = changed(&token, |t| t.secret = "d3Jvbmc".into());
-    let unknown = changed(&token, |t| t.id = TokenId(uuid::Uuid::from_u128(9)));
+    let secret = modify_token(&token, |t| t.secret = "d3Jvbmc".into());
+    let unknown = modify_token(&token, |t| t.id = TokenId(uuid::Uuid::from_u128(9)));
     let a = refusal(join(&secret, "h", node_dir.path(), &test.env).await);
     let b = refusal(join(&unknown, "h", node_dir.path(), &test.env).await);
     assert_eq!(a, b);
@@ -109,7 +109,7 @@ async fn a_wrong_secret_and_an_unknown_token_get_the_same_answer() {
 }
 
 #[tokio::test]
-async fn an_expired_token_is_refused_by_both_clocks() {
+async fn expired_token_is_rejected_by_agent_and_server() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let token = server.gateway.create(Role::Agent, Span::secs(60), 5).await.unwrap().token;
@@ -123,14 +123,14 @@ async fn an_expired_token_is_refused_by_both_clocks() {
     assert_eq!(code, "OPT-1201");
     assert!(message.contains("expired"), "{message}");
     // A token with a forged expiry is checked against the stored one.
-    let forged = changed(&token, |t| t.expires_at = t.expires_at + HOUR);
+    let forged = modify_token(&token, |t| t.expires_at = t.expires_at + HOUR);
     let (code, _) = refusal(join(&forged, "h", node_dir.path(), &test.env).await);
     assert_eq!(code, "OPT-1201");
     server.stop().await;
 }
 
 #[tokio::test]
-async fn a_tampered_text_is_refused_before_any_packet() {
+async fn tampered_token_is_rejected_before_any_packet_is_sent() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let token = server.token(1).await;
@@ -149,11 +149,11 @@ async fn a_server_of_another_cluster_is_not_given_the_secret() {
     let test = TestEnv::new();
     let (a_dir, b_dir, node_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (a, b) = (Server::start(&test, a_dir.path()).await, Server::start(&test, b_dir.path()).await);
-    let token = changed(&a.token(1).await, |t| t.servers = vec![b.address.to_string()]);
+    let token = modify_token(&a.token(1).await, |t| t.servers = vec![b.address.to_string()]);
     let error = join(&token, "h", node_dir.path(), &test.env).await.unwrap_err();
     assert!(matches!(&error, JoinError::WrongCluster { server } if *server == b.address.to_string()), "{error}");
     // The agent finds the right server in a list that includes a wrong one.
-    let token = changed(&token, |t| t.servers = vec![b.address.to_string(), a.address.to_string()]);
+    let token = modify_token(&token, |t| t.servers = vec![b.address.to_string(), a.address.to_string()]);
     let identity = join(&token, "h", node_dir.path(), &test.env).await.unwrap();
     assert_eq!(identity.cluster, a.identity.cluster());
     let other = join_or_open(Some(&b.token(1).await), "h", node_dir.path(), &test.env).await.unwrap_err();
@@ -163,11 +163,11 @@ async fn a_server_of_another_cluster_is_not_given_the_secret() {
 }
 
 #[tokio::test]
-async fn guessing_is_slowed_down() {
+async fn token_guessing_is_rate_limited() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let token = server.token(1).await;
-    let wrong = changed(&token, |t| t.secret = "guess".into());
+    let wrong = modify_token(&token, |t| t.secret = "guess".into());
     for _ in 0..10 {
         assert_eq!(refusal(join(&wrong, "h", node_dir.path(), &test.env).await).0, "OPT-1201");
     }
@@ -179,7 +179,7 @@ async fn guessing_is_slowed_down() {
 }
 
 #[tokio::test]
-async fn tokens_have_bounds() {
+async fn token_ttl_and_uses_are_bounded() {
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     for (ttl, uses) in [(Span(0), 1), (Span(31 * 24 * HOUR.0), 1), (HOUR, 0), (HOUR, 10_001)] {
@@ -198,8 +198,8 @@ async fn a_restarted_server_is_the_same_cluster_and_needs_its_root_key() {
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
     let store = Store::new(TestStore::new(), test.env.clone());
     let names = ServerNames { server: 1, names: vec!["optimus.example.org".into()] };
-    let first = Identity::found(dir.path(), &store, &names).await.unwrap();
-    let second = Identity::found(dir.path(), &store, &names).await.unwrap();
+    let first = Identity::bootstrap(dir.path(), &store, &names).await.unwrap();
+    let second = Identity::bootstrap(dir.path(), &store, &names).await.unwrap();
     assert_eq!((first.cluster(), first.ca_der()), (second.cluster(), second.ca_der()));
     assert!(first.ca_pem().starts_with("-----BEGIN CERTIFICATE-----\n"));
     assert!(!second.renew_if_due().unwrap());
@@ -211,22 +211,22 @@ async fn a_restarted_server_is_the_same_cluster_and_needs_its_root_key() {
     let text = std::fs::read_to_string(&key).unwrap();
     assert!(!format!("{:?}", store.state()).contains(text.trim().rsplit(':').next().unwrap()), "the root key is not in the state");
     std::fs::remove_file(&key).unwrap();
-    let error = Identity::found(dir.path(), &store, &names).await.err().unwrap();
+    let error = Identity::bootstrap(dir.path(), &store, &names).await.err().unwrap();
     assert!(error.to_string().contains("missing"), "{error}");
     assert!(!key.exists(), "no other key was made in its place");
     let elsewhere = tempfile::tempdir().unwrap();
-    Identity::found(elsewhere.path(), &Store::new(TestStore::new(), test.env.clone()), &names).await.unwrap();
+    Identity::bootstrap(elsewhere.path(), &Store::new(TestStore::new(), test.env.clone()), &names).await.unwrap();
     std::fs::copy(elsewhere.path().join("root.key"), &key).unwrap();
-    let error = Identity::found(dir.path(), &store, &names).await.err().unwrap();
+    let error = Identity::bootstrap(dir.path(), &store, &names).await.err().unwrap();
     assert!(matches!(error, IdentityError::RootKey(_)), "{error}");
 }
 
 #[tokio::test]
-async fn a_certificate_of_a_clock_that_was_ahead_is_replaced_when_it_is_set_right() {
+async fn certificate_issued_under_a_fast_clock_is_replaced_after_correction() {
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
     let store = Store::new(TestStore::new(), test.env.clone());
     test.advance(Span(10 * 24 * HOUR.0));
-    let identity = Identity::found(dir.path(), &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
+    let identity = Identity::bootstrap(dir.path(), &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
     let before = identity.certificate_expires_at();
     test.shift(-10 * 24 * HOUR.0 as i64);
     assert!(identity.renew_if_due().unwrap() && identity.certificate_expires_at() < before);
@@ -257,7 +257,7 @@ async fn the_api_is_reached_under_the_servers_names_with_the_cluster_ca() {
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
     let store = Store::new(TestStore::new(), test.env.clone());
     let names = ServerNames { server: 1, names: vec!["optimus.example.org".into(), "10.1.2.3".into()] };
-    let identity = Identity::found(dir.path(), &store, &names).await.unwrap();
+    let identity = Identity::bootstrap(dir.path(), &store, &names).await.unwrap();
     let client = || {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(rustls_pki_types::CertificateDer::from_pem_slice(identity.ca_pem().as_bytes()).unwrap()).unwrap();

@@ -2,9 +2,9 @@
 //! unknown or misbehaving peers.
 #![allow(clippy::unwrap_used)]
 
+mod failover;
 mod hostile;
 mod joining;
-mod moving;
 mod rotation;
 mod sessions;
 mod support;
@@ -17,7 +17,7 @@ pub fn spec() -> WorkloadSpec {
     WorkloadSpec {
         kind: Kind::Service,
         driver: Driver::Process,
-        run: Run::Argv(vec!["sleep".into(), "1".into()]),
+        run: CommandLine::Argv(vec!["sleep".into(), "1".into()]),
         artifact: None,
         dir: None,
         env: Default::default(),
@@ -34,7 +34,7 @@ pub fn spec() -> WorkloadSpec {
         health: Health { readiness: None, liveness: None },
         restart: Restart { delay: Span::secs(1), delay_max: Span::secs(60), reset_after: Span::secs(60) },
         stop: Stop { signal: "TERM".into(), grace: Span::secs(10) },
-        update: Update { deadline: Span::secs(60), ..Update::default() },
+        update: UpdatePolicy { deadline: Span::secs(60), ..UpdatePolicy::default() },
         logs: Logs { size: Bytes::mib(1), age: None },
         secrets: vec![],
         secret_values: Default::default(),

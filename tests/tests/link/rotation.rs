@@ -6,9 +6,9 @@ use std::sync::Arc;
 use optimus_agent::link::{AgentIdentity, JoinError, LinkStatus, join, join_or_open};
 use optimus_common::join_token::Role;
 use optimus_common::{Span, Timestamp, TokenId};
-use optimus_control_plane::rotation;
+use optimus_control_plane::ca_rotation;
 use optimus_control_plane::store::Store;
-use optimus_core::state::{Applied, Command, EventKind, LEVEL, RotationPhase, ServerFacts};
+use optimus_core::state::{ApplyResult, Command, EventKind, LEVEL, RotationPhase, ServerFacts};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -17,14 +17,14 @@ use crate::support::*;
 const DAY: Span = Span(24 * HOUR.0);
 
 /// A server that also runs the tasks which update its identity from the state and advance CA rotations.
-struct Rotating {
+struct RotatingServer {
     server: Server,
     store: Store,
     stop: CancellationToken,
     tasks: Vec<JoinHandle<()>>,
 }
 
-impl Rotating {
+impl RotatingServer {
     fn follow(server: Server, test: &TestEnv) -> Self {
         let (store, stop) = (Store::new(server.store.clone(), test.env.clone()), CancellationToken::new());
         let tasks = vec![
@@ -32,9 +32,9 @@ impl Rotating {
                 let (identity, store, stop) = (server.identity.clone(), store.clone(), stop.clone());
                 async move { identity.run(store, stop).await }
             }),
-            tokio::spawn(rotation::run(store.clone(), stop.clone())),
+            tokio::spawn(ca_rotation::run(store.clone(), stop.clone())),
         ];
-        Rotating { server, store, stop, tasks }
+        RotatingServer { server, store, stop, tasks }
     }
 
     async fn start(test: &TestEnv, dir: &Path) -> Self {
@@ -42,14 +42,14 @@ impl Rotating {
         let rotating = Self::follow(server, test);
         let facts = ServerFacts { name: "s1".into(), address: "h:1".into(), api: "h:2".into(), version: "1".into(), level: LEVEL };
         let key_fingerprint = rotating.server.identity.key_fingerprint().to_vec();
-        rotating.done(Command::AdmitServer { token: None, server: facts, key_fingerprint }).await;
-        rotating.done(Command::RaiseVersion { to: LEVEL }).await;
+        rotating.propose_ok(Command::AdmitServer { token: None, server: facts, key_fingerprint }).await;
+        rotating.propose_ok(Command::RaiseVersion { to: LEVEL }).await;
         rotating
     }
 
-    async fn done(&self, command: Command) {
+    async fn propose_ok(&self, command: Command) {
         let applied = self.store.propose(command).await.unwrap();
-        assert!(matches!(applied, Applied::Done { .. }), "{applied:?}");
+        assert!(matches!(applied, ApplyResult::Done { .. }), "{applied:?}");
     }
 
     async fn end(self) -> Server {
@@ -70,11 +70,11 @@ impl Rotating {
 }
 
 #[tokio::test]
-async fn the_ca_is_replaced_while_agents_stay_sleep_for_weeks_and_join() {
+async fn ca_rotation_works_for_connected_offline_and_joining_agents() {
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
     let (awake_dir, asleep_dir, new_dir, late_dir) =
         (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let cluster = Rotating::start(&test, dir.path()).await;
+    let cluster = RotatingServer::start(&test, dir.path()).await;
     let old_token = cluster.server.token(5).await;
     let awake = join(&old_token, "awake", awake_dir.path(), &test.env).await.unwrap();
     let asleep = join(&old_token, "asleep", asleep_dir.path(), &test.env).await.unwrap();
@@ -83,7 +83,7 @@ async fn the_ca_is_replaced_while_agents_stay_sleep_for_weeks_and_join() {
     awake.connected().await;
     let first_ca = cluster.server.identity.ca_der();
 
-    cluster.done(cluster.server.identity.next_ca(&cluster.server.store.now(), DAY).unwrap()).await;
+    cluster.propose_ok(cluster.server.identity.next_ca(&cluster.server.store.now(), DAY).unwrap()).await;
     until("the new CA signs", || cluster.signing() == 1).await;
     assert_ne!(cluster.server.identity.ca_der(), first_ca);
     until("the agent that is connected has a certificate of it", || {
@@ -107,7 +107,7 @@ async fn the_ca_is_replaced_while_agents_stay_sleep_for_weeks_and_join() {
 
     // Eighty days later, in the middle of the rotation, the server restarts and the offline agent returns.
     let server = cluster.end().await.restart_after(&test, dir.path(), Span(80 * DAY.0)).await;
-    let cluster = Rotating::follow(server, &test);
+    let cluster = RotatingServer::follow(server, &test);
     let asleep = Agent::start(asleep, Arc::new(FakeWorkloads::default()), &test.env);
     let awake = AgentIdentity::open(awake_dir.path()).unwrap().unwrap();
     let awake = Agent::start(awake, Arc::new(FakeWorkloads::default()), &test.env);
@@ -137,9 +137,9 @@ async fn the_ca_is_replaced_while_agents_stay_sleep_for_weeks_and_join() {
 }
 
 #[tokio::test]
-async fn a_node_that_was_away_all_the_time_renews_with_its_key_and_after_two_rotations_it_is_told_to_join() {
+async fn offline_node_renews_after_one_rotation_but_must_rejoin_after_two() {
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
-    let cluster = Rotating::start(&test, dir.path()).await;
+    let cluster = RotatingServer::start(&test, dir.path()).await;
     let token = cluster.server.token(3).await;
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let mut nodes = vec![];
@@ -147,13 +147,13 @@ async fn a_node_that_was_away_all_the_time_renews_with_its_key_and_after_two_rot
         nodes.push(join(&token, &format!("host-{n}"), dir.path(), &test.env).await.unwrap());
     }
     let [once, twice, removed] = <[AgentIdentity; 3]>::try_from(nodes).unwrap();
-    cluster.done(Command::RemoveNode { node: removed.node }).await;
+    cluster.propose_ok(Command::RemoveNode { node: removed.node }).await;
     let rotate = async |to: u32| {
-        cluster.done(cluster.server.identity.next_ca(&cluster.server.store.now(), DAY).unwrap()).await;
+        cluster.propose_ok(cluster.server.identity.next_ca(&cluster.server.store.now(), DAY).unwrap()).await;
         until("the new CA signs", || cluster.signing() == to).await;
         assert_eq!(cluster.phase(), Some(RotationPhase::Sign), "nodes are away");
         test.advance(DAY);
-        cluster.done(Command::RotationWaited { number: to, phase: RotationPhase::Sign, waited: DAY }).await;
+        cluster.propose_ok(Command::RotationWaited { number: to, phase: RotationPhase::Sign, waited: DAY }).await;
         until("the overlap is over", || cluster.phase().is_none()).await;
         until("the server trusts the new CA alone", || cluster.server.identity.trusted().len() == 1).await;
     };
@@ -184,31 +184,31 @@ async fn a_node_that_was_away_all_the_time_renews_with_its_key_and_after_two_rot
 }
 
 #[tokio::test]
-async fn a_rotation_that_is_taken_back_changes_nothing_for_an_agent() {
+async fn aborted_rotation_does_not_affect_agents() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let cluster = Rotating::start(&test, dir.path()).await;
+    let cluster = RotatingServer::start(&test, dir.path()).await;
     // An admitted server that never connects blocks the announce phase.
     let id = TokenId(test.env.new_id());
     let expires_at = Timestamp(u64::MAX);
-    cluster.done(Command::CreateToken { id, secret_hash: vec![1; 32], expires_at, uses: 1, role: Role::Server }).await;
+    cluster.propose_ok(Command::CreateToken { id, secret_hash: vec![1; 32], expires_at, uses: 1, role: Role::Server }).await;
     let facts = ServerFacts { name: "s2".into(), address: "h:3".into(), api: "h:4".into(), version: "1".into(), level: LEVEL };
-    cluster.done(Command::AdmitServer { token: Some(id), server: facts, key_fingerprint: vec![2; 32] }).await;
+    cluster.propose_ok(Command::AdmitServer { token: Some(id), server: facts, key_fingerprint: vec![2; 32] }).await;
     let identity = join(&cluster.server.token(1).await, "host-1", node_dir.path(), &test.env).await.unwrap();
     let node = identity.node;
     let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     agent.connected().await;
-    cluster.done(cluster.server.identity.next_ca(&cluster.server.store.now(), DAY).unwrap()).await;
+    cluster.propose_ok(cluster.server.identity.next_ca(&cluster.server.store.now(), DAY).unwrap()).await;
     until("the agent trusts the new CA", || cluster.server.store.now().nodes[&node].ca_trusted == 1).await;
     assert_eq!(cluster.phase(), Some(RotationPhase::Announce));
     let why = optimus_core::state::explain_rotation(&cluster.server.store.now()).unwrap();
     assert!(why.contains("; 1 server has not taken the new CA: ") && why.contains(" (s2); given up in 1h"), "{why}");
-    cluster.done(Command::AbortRotation { number: 1 }).await;
+    cluster.propose_ok(Command::AbortRotation { number: 1 }).await;
     until("the agent trusts the old CA alone", || cluster.server.store.now().nodes[&node].ca_trusted == 0).await;
     assert_eq!(cluster.server.identity.trusted().len(), 1);
     // A stuck announce phase is aborted automatically.
-    cluster.done(cluster.server.identity.next_ca(&cluster.server.store.now(), DAY).unwrap()).await;
+    cluster.propose_ok(cluster.server.identity.next_ca(&cluster.server.store.now(), DAY).unwrap()).await;
     test.advance(Span(50 * DAY.0)); // has no effect, since wall clocks can be changed
-    cluster.done(Command::RotationWaited { number: 2, phase: RotationPhase::Announce, waited: HOUR }).await;
+    cluster.propose_ok(Command::RotationWaited { number: 2, phase: RotationPhase::Announce, waited: HOUR }).await;
     until("it is given up", || cluster.phase().is_none()).await;
     assert!(matches!(&*agent.status.borrow(), LinkStatus::Connected { .. }));
     agent.stop().await;
@@ -219,7 +219,7 @@ async fn a_rotation_that_is_taken_back_changes_nothing_for_an_agent() {
 #[tokio::test]
 async fn a_node_whose_clock_is_hours_off_works_and_is_reported() {
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
-    let cluster = Rotating::start(&test, dir.path()).await;
+    let cluster = RotatingServer::start(&test, dir.path()).await;
     let mut agents = vec![];
     for (n, hours) in [-30i64, -3, 3, 30].into_iter().enumerate() {
         let node_dir = tempfile::tempdir().unwrap();
@@ -232,8 +232,8 @@ async fn a_node_whose_clock_is_hours_off_works_and_is_reported() {
     for (node, hours, skewed, agent, _) in &agents {
         agent.connected().await;
         until("the skew is on record", || cluster.server.store.now().nodes[node].clock_skew_ms.is_some()).await;
-        let told = cluster.server.store.now().nodes[node].clock_skew_ms.unwrap();
-        assert!((told - hours * 3_600_000).abs() < 2_000, "{hours} h: {told} ms");
+        let skew_ms = cluster.server.store.now().nodes[node].clock_skew_ms.unwrap();
+        assert!((skew_ms - hours * 3_600_000).abs() < 2_000, "{hours} h: {skew_ms} ms");
         assert!(matches!(&*agent.status.borrow(), LinkStatus::Connected { .. }));
         // Correcting the clock clears the warning.
         skewed.shift(-hours * 3_600_000);
@@ -242,7 +242,7 @@ async fn a_node_whose_clock_is_hours_off_works_and_is_reported() {
         until("the skew is taken back", || cluster.server.store.now().nodes[&node].clock_skew_ms.is_none()).await;
         agent.stop().await;
     }
-    let said = cluster.server.store.now().events.iter().filter(|(_, e)| e.kind == EventKind::ClockSkew).count();
-    assert_eq!(said, 8, "each is said once, and taken back once");
+    let skew_events = cluster.server.store.now().events.iter().filter(|(_, e)| e.kind == EventKind::ClockSkew).count();
+    assert_eq!(skew_events, 8, "each is said once, and taken back once");
     cluster.end().await.stop().await;
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use optimus_agent::link::{AgentIdentity, LinkStatus, join};
-use optimus_common::protocol::{ALPN_AGENT, ALPN_JOIN, Desired, Hello, LogRequest, Message, Ping, Welcome};
+use optimus_common::protocol::{ALPN_AGENT, ALPN_JOIN, DesiredSetFrame, Hello, LogRequest, Message, Ping, Welcome};
 use optimus_common::{AllocId, Span, TokenId};
 use optimus_control_plane::agent_calls::{AgentCallError, AgentCalls};
 use optimus_core::state::{LEVEL, Node};
@@ -35,7 +35,7 @@ async fn a_desired_set_reaches_the_node_and_its_report_comes_back() {
     until("the full report is there", || server.store.status_of(first).is_some_and(|s| s.seq == 1)).await;
 
     let second = server.store.place(node);
-    let placed = Watch::start();
+    let placed = Stopwatch::start();
     until("the change is pushed", || workloads.ids().len() == 2).await;
     assert!(placed.elapsed() < Duration::from_secs(1), "a push waits for no timer: {:?}", placed.elapsed());
     workloads.report(status(second, 4));
@@ -55,7 +55,7 @@ async fn a_desired_set_reaches_the_node_and_its_report_comes_back() {
 }
 
 #[tokio::test]
-async fn what_changes_of_a_node_is_told_within_its_session() {
+async fn changed_node_facts_are_reported_within_the_session() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
@@ -72,7 +72,7 @@ async fn what_changes_of_a_node_is_told_within_its_session() {
 }
 
 #[tokio::test]
-async fn a_node_speaks_for_its_own_allocations_only() {
+async fn node_can_report_only_its_own_allocations() {
     let (test, dir) = (TestEnv::new(), tempfile::tempdir().unwrap());
     let (a_dir, b_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
@@ -100,7 +100,7 @@ async fn an_agent_comes_back_when_its_server_restarts() {
     until("the agent has noticed", || !matches!(*agent.status.borrow(), LinkStatus::Connected { .. })).await;
     let alloc = store.place(node);
     let server = Server::start_on(&test, dir.path(), store, address).await;
-    let back = Watch::start();
+    let back = Stopwatch::start();
     agent.connected().await;
     until("the change made meanwhile is there", || agent.workloads.ids() == [alloc]).await;
     assert!(back.elapsed() < Duration::from_secs(5), "back after {:?}, longer than a lease", back.elapsed());
@@ -119,7 +119,7 @@ async fn a_silent_node_is_declared_down_and_comes_back_up() {
     agent.stop().await;
     // Measure from the last message, which can be well before the agent stopped if stopping waited for the disk.
     let silent = server.gateway.last_heard(node).unwrap().as_duration();
-    let (left, watch) = (Instant::now(), Watch::start());
+    let (left, watch) = (Instant::now(), Stopwatch::start());
     until("the node is down", || !server.store.is_up(node)).await;
     let (took, of_it) = (silent + left.elapsed(), watch.elapsed());
     assert!(took > Duration::from_secs(4) && of_it < Duration::from_secs(8), "declared down after {took:?}; the lease is 5 s");
@@ -130,7 +130,7 @@ async fn a_silent_node_is_declared_down_and_comes_back_up() {
 }
 
 #[tokio::test]
-async fn a_removed_node_is_cut_off_and_told_why() {
+async fn removed_node_is_disconnected_with_a_reason() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
@@ -141,7 +141,7 @@ async fn a_removed_node_is_cut_off_and_told_why() {
     server.store.edit(|state| {
         state.nodes.remove(&node);
     });
-    let removed = Watch::start();
+    let removed = Stopwatch::start();
     until("the agent is refused", || matches!(&*agent.status.borrow(), LinkStatus::Refused { code, .. } if code == "OPT-1202")).await;
     assert!(removed.elapsed() < Duration::from_secs(5), "cut off after {:?}", removed.elapsed());
     // A node registered with a different key is rejected too.
@@ -170,7 +170,7 @@ async fn the_newest_session_of_a_node_wins() {
     status.borrow_and_update();
     let second = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     // Check this first: the first agent reconnects within moments, and its session is then the newest.
-    tokio::time::timeout(PATIENCE, status.changed()).await.unwrap().unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, status.changed()).await.unwrap().unwrap();
     let seen = status.borrow_and_update().clone();
     assert!(matches!(&seen, LinkStatus::Disconnected { reason } if reason.contains("newer session")), "{seen:?}");
     second.connected().await;
@@ -182,47 +182,48 @@ async fn the_newest_session_of_a_node_wins() {
 
 /// Simulates a cloned disk: both hosts have the key, and nothing on either shows which is the real node.
 #[tokio::test]
-async fn another_host_with_the_identity_of_one_that_answers_is_refused() {
+async fn clone_of_a_connected_host_is_rejected() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     server.store.edit(|state| state.cluster.as_mut().unwrap().version = LEVEL);
     let first = Agent::start(identity.clone(), FakeWorkloads::exclusive("first"), &test.env);
     first.connected().await;
-    let copy = Agent::start(identity.clone(), FakeWorkloads::exclusive("second"), &test.env);
-    let why = copy.refused().await;
+    let clone = Agent::start(identity.clone(), FakeWorkloads::exclusive("second"), &test.env);
+    let why = clone.refused().await;
     assert!(why.contains("test-host") && why.contains("is this node already"), "{why}");
-    let told = || server.store.now().events.values().filter(|event| event.words().contains("another host with its identity")).count();
-    assert_eq!(told(), 1);
+    let clone_events =
+        || server.store.now().events.values().filter(|event| event.render_message().contains("another host with its identity")).count();
+    assert_eq!(clone_events(), 1);
     // The original keeps its session. When it leaves, the clone does not take over automatically, because it has
     // stopped retrying.
     assert_eq!(first.workloads.sessions.load(Ordering::Relaxed), 1);
     first.stop().await;
     until("the node is down", || !server.store.is_up(identity.node)).await;
-    assert_eq!((told(), copy.workloads.sessions.load(Ordering::Relaxed)), (1, 0));
-    copy.stop().await;
-    let copy = Agent::start(identity, FakeWorkloads::exclusive("second"), &test.env);
-    copy.connected().await;
-    copy.stop().await;
+    assert_eq!((clone_events(), clone.workloads.sessions.load(Ordering::Relaxed)), (1, 0));
+    clone.stop().await;
+    let clone = Agent::start(identity, FakeWorkloads::exclusive("second"), &test.env);
+    clone.connected().await;
+    clone.stop().await;
     server.stop().await;
 }
 
 /// Older agents keep retrying after this rejection.
 #[tokio::test]
-async fn of_a_copied_host_that_asks_again_and_again_events_tell_once_an_hour() {
+async fn retrying_cloned_host_causes_one_event_per_hour() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     server.store.edit(|state| state.cluster.as_mut().unwrap().version = LEVEL);
     let first = Agent::start(identity.clone(), FakeWorkloads::exclusive("first"), &test.env);
     first.connected().await;
-    for (later, told) in [(Span(0), 1), (Span(0), 1), (HOUR, 2)] {
+    for (later, clone_events) in [(Span(0), 1), (Span(0), 1), (HOUR, 2)] {
         test.advance(later);
-        let copy = Agent::start(identity.clone(), FakeWorkloads::exclusive("second"), &test.env);
-        copy.refused().await;
-        copy.stop().await;
+        let clone = Agent::start(identity.clone(), FakeWorkloads::exclusive("second"), &test.env);
+        clone.refused().await;
+        clone.stop().await;
         let events = server.store.now().events;
-        assert_eq!(events.values().filter(|event| event.words().contains("another host with its identity")).count(), told);
+        assert_eq!(events.values().filter(|event| event.render_message().contains("another host with its identity")).count(), clone_events);
     }
     first.stop().await;
     server.stop().await;
@@ -231,7 +232,7 @@ async fn of_a_copied_host_that_asks_again_and_again_events_tell_once_an_hour() {
 /// The node rebooted before it was marked down, or its previous agent was unreachable. Either way, a replica from the
 /// previous boot may still run briefly.
 #[tokio::test]
-async fn a_node_of_another_boot_has_no_lease_before_that_of_the_first_is_over() {
+async fn new_boot_gets_no_lease_until_the_previous_lease_expires() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
@@ -250,7 +251,7 @@ async fn a_node_of_another_boot_has_no_lease_before_that_of_the_first_is_over() 
 }
 
 #[tokio::test]
-async fn a_server_that_does_not_lead_sends_agents_on() {
+async fn server_without_a_leader_disconnects_its_agents() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
@@ -331,23 +332,23 @@ async fn a_node_that_is_removed_loses_its_session() {
 }
 
 #[tokio::test]
-async fn logs_stream_with_back_pressure_and_end_when_nobody_listens() {
+async fn logs_stream_with_backpressure_and_stop_when_the_reader_leaves() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
     let node = identity.node;
     let alloc = AllocId(test.env.new_id());
-    let ask = |alloc, follow| LogRequest { alloc, since: None, tail: None, follow, grep: None };
-    assert_eq!(server.gateway.logs(node, ask(alloc, false)).await.unwrap_err(), AgentCallError::NotConnected);
+    let request = |alloc, follow| LogRequest { alloc, since: None, tail: None, follow, grep: None };
+    assert_eq!(server.gateway.logs(node, request(alloc, false)).await.unwrap_err(), AgentCallError::NotConnected);
     let agent = Agent::start(identity, Arc::new(FakeWorkloads::default()), &test.env);
     agent.connected().await;
-    let error = server.gateway.logs(node, ask(alloc, false)).await.unwrap_err();
+    let error = server.gateway.logs(node, request(alloc, false)).await.unwrap_err();
     assert!(matches!(&error, AgentCallError::Refused(text) if text.contains(&alloc.to_string())), "{error}");
 
     // With 5 MB of logs and a stalled reader, the agent must not read ahead by more than the flow-control windows.
     const LINES: u32 = 5000;
     *agent.workloads.lines.lock().unwrap() = Some((alloc, LINES));
-    let mut lines = server.gateway.logs(node, ask(alloc, false)).await.unwrap();
+    let mut lines = server.gateway.logs(node, request(alloc, false)).await.unwrap();
     let sent = || agent.workloads.lines_sent.load(Ordering::Relaxed);
     let mut before = u64::MAX;
     let mut still = 0;
@@ -361,7 +362,7 @@ async fn logs_stream_with_back_pressure_and_end_when_nobody_listens() {
     let placed = server.store.place(node);
     until("a push arrives beside a stuck log", || agent.workloads.ids() == [placed]).await;
     let mut seen = 0u32;
-    while let Some(chunk) = tokio::time::timeout(PATIENCE, lines.recv()).await.unwrap() {
+    while let Some(chunk) = tokio::time::timeout(WAIT_TIMEOUT, lines.recv()).await.unwrap() {
         for line in chunk.lines {
             assert!(line.text.starts_with(&format!("line {seen} ")));
             seen += 1;
@@ -374,7 +375,7 @@ async fn logs_stream_with_back_pressure_and_end_when_nobody_listens() {
     let weak = Arc::downgrade(&agent.workloads);
     let strong = || weak.strong_count();
     let at_rest = strong();
-    let following = server.gateway.logs(node, ask(alloc, true)).await.unwrap();
+    let following = server.gateway.logs(node, request(alloc, true)).await.unwrap();
     assert!(strong() > at_rest, "the agent follows");
     drop(following);
     until("the agent has stopped following", || strong() == at_rest).await;
@@ -383,7 +384,7 @@ async fn logs_stream_with_back_pressure_and_end_when_nobody_listens() {
 }
 
 #[tokio::test]
-async fn an_older_generation_is_not_sent_and_not_taken() {
+async fn older_generation_is_neither_sent_nor_accepted() {
     let (test, dir, node_dir) = (TestEnv::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let server = Server::start(&test, dir.path()).await;
     let identity = joined(&server, &test, node_dir.path()).await;
@@ -426,14 +427,14 @@ async fn an_older_generation_is_not_sent_and_not_taken() {
     };
     assert_eq!(hello.generation, 0);
     writer.send(Welcome { version: 1, cluster, heartbeat: Span::secs(1) }).await.unwrap();
-    writer.send(Desired { generation: 50, allocs: vec![] }).await.unwrap();
+    writer.send(DesiredSetFrame { generation: 50, allocs: vec![] }).await.unwrap();
     until("the newer is taken", || workloads.sets() == 1).await;
-    writer.send(Desired { generation: 49, allocs: vec![] }).await.unwrap();
+    writer.send(DesiredSetFrame { generation: 49, allocs: vec![] }).await.unwrap();
     until("the older is refused", || workloads.refused.load(Ordering::Relaxed) == 1).await;
     assert_eq!(workloads.generation.load(Ordering::Relaxed), 50);
     writer.send(Ping { n: 77 }).await.unwrap();
     loop {
-        match tokio::time::timeout(PATIENCE, reader.next()).await.unwrap().unwrap() {
+        match tokio::time::timeout(WAIT_TIMEOUT, reader.next()).await.unwrap().unwrap() {
             Some(Message::Pong(pong)) if pong.n == 77 => break,
             Some(Message::Report(report)) => assert!(report.generation == 0 || report.generation == 50),
             other => panic!("{other:?}"),
@@ -443,6 +444,6 @@ async fn an_older_generation_is_not_sent_and_not_taken() {
 }
 
 #[test]
-fn the_protocols_have_names_of_their_own() {
+fn agent_and_join_protocols_have_distinct_alpn_ids() {
     assert_ne!(ALPN_AGENT, ALPN_JOIN);
 }

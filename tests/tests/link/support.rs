@@ -12,17 +12,17 @@ use std::time::{Duration, Instant};
 
 use optimus_agent::artifacts::ServerLink;
 use optimus_agent::link::{AgentIdentity, Link, LinkStatus};
-use optimus_agent::workloads::{Boxed, LogError, OlderGeneration, Workloads};
+use optimus_agent::workloads::{BoxFuture, LogError, OlderGeneration, RequestHandler};
 use optimus_common::env::{Clock, Env};
 use optimus_common::join_token::Role;
-use optimus_common::protocol::{AllocStatus, Blob, Desired, LogChunk, LogLine, LogRequest, NodeFacts, Phase, Report};
+use optimus_common::protocol::{AllocStatus, Blob, DesiredSetFrame, LogChunk, LogLine, LogRequest, NodeFingerprint, Phase, Report};
 use optimus_common::{AllocId, Millicores, Name, NodeId, Span, Timestamp, WorkloadKey};
 use optimus_control_plane::auth::AdminToken;
 use optimus_control_plane::gateway::{Gateway, GatewayConfig};
 use optimus_control_plane::identity::{Identity, ServerNames};
 use optimus_control_plane::join_tokens::JoinTokens;
 use optimus_control_plane::store::{Consensus, ConsensusStatus, ProposeError, Store};
-use optimus_core::state::{Alloc, Applied, Proposal, Release, State};
+use optimus_core::state::{Alloc, ApplyResult, Proposal, Release, State};
 use optimus_host::clock::HostClock;
 use optimus_host::env::HostEnv;
 use tokio::sync::{Notify, mpsc, watch};
@@ -30,11 +30,11 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 /// Timeout of every wait in these tests.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Polls until `condition` holds.
 pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "gave up waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -42,22 +42,22 @@ pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 /// Measures elapsed time minus the time this thread waited for a CPU, because other programs may be using all of them.
-pub struct Watch {
+pub struct Stopwatch {
     began: Instant,
     waited: Duration,
 }
 
-impl Watch {
-    pub fn start() -> Watch {
-        Watch { began: Instant::now(), waited: Watch::waited() }
+impl Stopwatch {
+    pub fn start() -> Stopwatch {
+        Stopwatch { began: Instant::now(), waited: Stopwatch::run_queue_time() }
     }
 
     pub fn elapsed(&self) -> Duration {
-        self.began.elapsed().saturating_sub(Watch::waited().saturating_sub(self.waited))
+        self.began.elapsed().saturating_sub(Stopwatch::run_queue_time().saturating_sub(self.waited))
     }
 
     /// The total time this thread has been runnable but not running.
-    fn waited() -> Duration {
+    fn run_queue_time() -> Duration {
         let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
         Duration::from_nanos(text.split(' ').nth(1).and_then(|nanos| nanos.parse().ok()).unwrap_or(0))
     }
@@ -183,7 +183,7 @@ impl TestStore {
 
 impl TestStore {
     /// Applies a proposal as a leader would.
-    pub fn commit(&self, proposal: Proposal) -> Applied {
+    pub fn commit(&self, proposal: Proposal) -> ApplyResult {
         let mut state = self.state.lock().unwrap();
         let index = state.index + 1;
         let answer = state.apply(index, proposal);
@@ -193,7 +193,7 @@ impl TestStore {
 }
 
 impl Consensus for TestStore {
-    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<Applied, ProposeError>> + Send + '_>> {
+    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
         self.proposals.fetch_add(1, Ordering::Relaxed);
         Box::pin(async move {
             tokio::task::yield_now().await;
@@ -236,8 +236,8 @@ impl Server {
     pub async fn start_on(test: &TestEnv, dir: &Path, store: Arc<TestStore>, listen: SocketAddr) -> Self {
         let handle = Store::new(store.clone(), test.env.clone());
         let names = ServerNames { server: 1, names: vec![] };
-        let identity = Identity::found(dir, &handle, &names).await.unwrap();
-        let deadline = Instant::now() + PATIENCE;
+        let identity = Identity::bootstrap(dir, &handle, &names).await.unwrap();
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let gateway = loop {
             let config = GatewayConfig { listen, advertise: vec![], admin: AdminToken::generate(&*test.env.entropy) };
             match Gateway::bind(handle.clone(), identity.clone(), config) {
@@ -279,7 +279,7 @@ impl Server {
 pub struct FakeWorkloads {
     /// The host's CPU in millicores. `cpu_reported` is the value last reported.
     pub cpu: watch::Sender<u32>,
-    cpu_told: AtomicU32,
+    cpu_reported: AtomicU32,
     /// The host's boot id. `exclusive` is whether the host runs exclusive replicas.
     boot_id: String,
     exclusive: bool,
@@ -287,7 +287,7 @@ pub struct FakeWorkloads {
     pub leases: Mutex<Vec<(Duration, Duration)>>,
     /// The number of sessions so far.
     pub sessions: AtomicU64,
-    pub accepted: Mutex<Vec<Desired>>,
+    pub accepted: Mutex<Vec<DesiredSetFrame>>,
     pub generation: AtomicU64,
     pub refused: AtomicU64,
     pub full: Mutex<Vec<AllocStatus>>,
@@ -314,7 +314,7 @@ impl FakeWorkloads {
         self.accepted.lock().unwrap().len()
     }
     fn batch(&self, statuses: Vec<AllocStatus>) -> Report {
-        let statuses = statuses.iter().map(Blob::of).collect();
+        let statuses = statuses.iter().map(Blob::encode).collect();
         Report { generation: self.generation.load(Ordering::Relaxed), statuses, gone: vec![] }
     }
 }
@@ -338,31 +338,31 @@ pub fn status(id: AllocId, seq: u64) -> AllocStatus {
     }
 }
 
-impl Workloads for FakeWorkloads {
-    fn connected(&self, link: Option<ServerLink>) {
+impl RequestHandler for FakeWorkloads {
+    fn set_connection(&self, link: Option<ServerLink>) {
         self.sessions.fetch_add(link.is_some().into(), Ordering::Relaxed);
     }
-    fn facts(&self) -> NodeFacts {
+    fn facts(&self) -> NodeFingerprint {
         let cpu = *self.cpu.borrow();
-        self.cpu_told.store(cpu, Ordering::Relaxed);
+        self.cpu_reported.store(cpu, Ordering::Relaxed);
         let boot_id = self.boot_id.clone();
-        NodeFacts { name: "test-host".into(), ports: (20_000, 20_100), cpu: Millicores(cpu), boot_id, ..NodeFacts::default() }
+        NodeFingerprint { name: "test-host".into(), ports: (20_000, 20_100), cpu: Millicores(cpu), boot_id, ..NodeFingerprint::default() }
     }
-    fn facts_changed(&self) -> Boxed<'_, ()> {
+    fn facts_changed(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            let _ = self.cpu.subscribe().wait_for(|cpu| *cpu != self.cpu_told.load(Ordering::Relaxed)).await;
+            let _ = self.cpu.subscribe().wait_for(|cpu| *cpu != self.cpu_reported.load(Ordering::Relaxed)).await;
         })
     }
-    fn wants_lease(&self) -> Boxed<'_, ()> {
+    fn wants_lease(&self) -> BoxFuture<'_, ()> {
         if self.exclusive { Box::pin(std::future::ready(())) } else { Box::pin(std::future::pending()) }
     }
-    fn leased(&self, until: Duration) {
+    fn on_lease_granted(&self, until: Duration) {
         self.leases.lock().unwrap().push((HostClock.monotonic(), until));
     }
     fn generation(&self) -> u64 {
         self.generation.load(Ordering::Relaxed)
     }
-    fn accept(&self, desired: Desired) -> Boxed<'_, Result<(), OlderGeneration>> {
+    fn accept(&self, desired: DesiredSetFrame) -> BoxFuture<'_, Result<(), OlderGeneration>> {
         Box::pin(async move {
             let held = self.generation();
             if desired.generation < held {
@@ -377,7 +377,7 @@ impl Workloads for FakeWorkloads {
     fn full_report(&self) -> Report {
         self.batch(self.full.lock().unwrap().clone())
     }
-    fn next_report(&self) -> Boxed<'_, Report> {
+    fn next_report(&self) -> BoxFuture<'_, Report> {
         Box::pin(async move {
             loop {
                 let waiting: Vec<_> = self.queue.lock().unwrap().drain(..).collect();
@@ -388,7 +388,7 @@ impl Workloads for FakeWorkloads {
             }
         })
     }
-    fn logs(&self, request: LogRequest, out: mpsc::Sender<LogChunk>) -> Boxed<'_, Result<(), LogError>> {
+    fn logs(&self, request: LogRequest, out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {
         Box::pin(async move {
             let held = *self.lines.lock().unwrap();
             let Some((_, count)) = held.filter(|(id, _)| *id == request.alloc) else { return Err(LogError::NoSuchAlloc(request.alloc)) };

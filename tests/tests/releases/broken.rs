@@ -20,8 +20,8 @@ const FAULTS: [(&str, &[&str]); 4] = [
 
 /// Runs all four faults with all three strategies concurrently.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broken_release_is_rolled_back_and_says_why() {
-    let world = World::new();
+async fn broken_release_is_rolled_back_with_a_reason() {
+    let world = TestCluster::new();
     let mut cases = Vec::new();
     for (strategy, update) in STRATEGIES {
         for (fault, words) in FAULTS {
@@ -30,32 +30,33 @@ async fn a_broken_release_is_rolled_back_and_says_why() {
             cases.push((format!("{fault}-{strategy}"), fault, good, bad, words));
         }
     }
-    let web = |name, mode, more| Web { mode, cpu: "0.03", ..Web::new(name, 2, "v1", more) };
-    let good: Vec<Web<'_>> = cases.iter().map(|(name, _, update, ..)| web(name, "ok", update)).collect();
+    let web = |name, mode, more| WebService { mode, cpu: "0.03", ..WebService::new(name, 2, "v1", more) };
+    let good: Vec<WebService<'_>> = cases.iter().map(|(name, _, update, ..)| web(name, "ok", update)).collect();
     world.deploy("all", &good);
     let names: Vec<&str> = cases.iter().map(|(name, ..)| name.as_str()).collect();
     let edge = world.edge("edge", &names).await;
     let mut before = Vec::new();
     for name in &names {
-        world.phase(name, &["done"]).await;
-        routed(&edge, name, 2).await;
+        world.wait_phase(name, &["done"]).await;
+        wait_routed(&edge, name, 2).await;
         before.push(world.pids(name));
     }
-    let bad: Vec<Web<'_>> = cases.iter().map(|(name, fault, _, update, _)| Web { version: "v2", ..web(name, fault, update) }).collect();
+    let bad: Vec<WebService<'_>> =
+        cases.iter().map(|(name, fault, _, update, _)| WebService { version: "v2", ..web(name, fault, update) }).collect();
     world.deploy("all", &bad);
     for ((name, .., words), pids) in cases.iter().zip(before) {
-        let ended = world.phase(name, &["rolled_back"]).await;
-        let why = said(&ended["reason"]);
-        assert!(words.iter().all(|word| why.contains(word)), "{name}: the reason names {words:?}: {why}");
+        let ended = world.wait_phase(name, &["rolled_back"]).await;
+        let message = reason_message(&ended["reason"]);
+        assert!(words.iter().all(|word| message.contains(word)), "{name}: the reason names {words:?}: {message}");
         assert_eq!(ended["from_release"], 1, "{ended:#}");
         // The old release kept running throughout, and receives all traffic again.
-        let seen = routed(&edge, name, 2).await;
-        world.expect_whole(name, &pids, 1, &seen);
+        let seen = wait_routed(&edge, name, 2).await;
+        world.expect_intact(name, &pids, 1, &seen);
         let listed = world.sandbox.run(&["deployments", "list", name]).expect(0).stdout;
         assert!(listed.contains("rolled") && listed.contains(words[0]), "{listed}");
     }
 }
 
-fn said(reason: &Value) -> String {
+fn reason_message(reason: &Value) -> String {
     reason["message"].as_str().unwrap_or_default().to_owned()
 }

@@ -4,7 +4,7 @@
 
 mod broken;
 mod command;
+mod previous_release;
 mod resize;
 mod support;
 mod traffic;
-mod whole;

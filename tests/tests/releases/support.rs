@@ -5,15 +5,15 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use optimus_tests::api_client::ApiClient;
-use optimus_tests::edge::{Edge, Seen};
-use optimus_tests::harness::{PATIENCE, Sandbox, bin_dir};
+use optimus_tests::edge_router::{EdgeRouter, EndpointView};
+use optimus_tests::harness::{Sandbox, WAIT_TIMEOUT, bin_dir};
 use serde_json::Value;
 
 /// Polling interval.
 const POLL: Duration = Duration::from_millis(10);
 
 /// A workload that runs the test web server in one of its modes.
-pub struct Web<'a> {
+pub struct WebService<'a> {
     pub name: &'a str,
     pub copies: u32,
     pub version: &'a str,
@@ -25,14 +25,14 @@ pub struct Web<'a> {
     pub more: &'a str,
 }
 
-impl<'a> Web<'a> {
+impl<'a> WebService<'a> {
     /// A healthy workload.
-    pub fn new(name: &'a str, copies: u32, version: &'a str, more: &'a str) -> Web<'a> {
-        Web { name, copies, version, mode: "ok", cpu: "0.05", memory: "8M..32M", more }
+    pub fn new(name: &'a str, copies: u32, version: &'a str, more: &'a str) -> WebService<'a> {
+        WebService { name, copies, version, mode: "ok", cpu: "0.05", memory: "8M..32M", more }
     }
 
     fn table(&self) -> String {
-        let Web { name, copies, version, mode, cpu, memory, more } = self;
+        let WebService { name, copies, version, mode, cpu, memory, more } = self;
         let program = bin_dir().join("optimus-test-web");
         format!(
             "[service.{name}]\nrun = [\"{}\"]\ncopies = {copies}\nport = \"auto\"\ncpu = {cpu}\nmemory = \"{memory}\"\nhealth = {{ http = \"/healthz\", interval = \"100ms\" }}\nrestart = {{ delay = \"100ms\", delay_max = \"100ms\" }}\nenv = {{ WEB_MODE = \"{mode}\", WEB_VERSION = \"{version}\", WEB_DELAY_MS = \"5\" }}\n{more}\n",
@@ -42,33 +42,33 @@ impl<'a> Web<'a> {
 }
 
 /// A real cluster of one server and one agent.
-pub struct World {
+pub struct TestCluster {
     pub sandbox: Sandbox,
     pub api: ApiClient,
     /// The index of the server's process in the sandbox.
     pub server: usize,
 }
 
-impl World {
-    pub fn new() -> World {
+impl TestCluster {
+    pub fn new() -> TestCluster {
         let mut sandbox = Sandbox::new();
         let server_process = sandbox.server();
         sandbox.agent();
         let server = format!("127.0.0.1:{}", sandbox.api_port).parse().unwrap();
         let api = ApiClient::new(&sandbox.path("config"), vec![server]).unwrap();
-        World { sandbox, api, server: server_process }
+        TestCluster { sandbox, api, server: server_process }
     }
 
     /// Starts a router in front of the given workloads and waits until the cluster knows of it.
-    pub async fn edge(&self, name: &str, workloads: &[&str]) -> Edge {
-        let edge = Edge::start(self.api.clone(), name, workloads).await.unwrap();
+    pub async fn edge(&self, name: &str, workloads: &[&str]) -> EdgeRouter {
+        let edge = EdgeRouter::start(self.api.clone(), name, workloads).await.unwrap();
         until("the router to be known", async || edge.acked().1).await;
         edge
     }
 
     /// Deploys without waiting.
-    pub fn deploy(&self, file: &str, webs: &[Web<'_>]) {
-        let text: String = std::iter::once("project = \"shop\"\n".to_owned()).chain(webs.iter().map(Web::table)).collect();
+    pub fn deploy(&self, file: &str, webs: &[WebService<'_>]) {
+        let text: String = std::iter::once("project = \"shop\"\n".to_owned()).chain(webs.iter().map(WebService::table)).collect();
         let dir = self.sandbox.project(file, &[]);
         fs::write(dir.join("optimus.toml"), text).unwrap();
         self.sandbox.run(&["deploy", dir.to_str().unwrap(), "--no-wait"]).expect(0);
@@ -76,7 +76,7 @@ impl World {
 
     async fn get(&self, path: &str) -> Value {
         // Retry, because a connection can time out on an overloaded machine.
-        let answered = async || self.api.get(0, path, PATIENCE).await.ok().filter(|answer| !answer.is_retryable());
+        let answered = async || self.api.get(0, path, WAIT_TIMEOUT).await.ok().filter(|answer| !answer.is_retryable());
         let answer = until(path, answered).await;
         assert!(answer.is_success(), "{path}: {} {}", answer.status, answer.body);
         answer.body
@@ -89,9 +89,9 @@ impl World {
 
     /// Waits until the newest deployment is in one of `phases`, and returns it. Fails immediately if it ends in another
     /// phase.
-    pub async fn phase(&self, workload: &str, phases: &[&str]) -> Value {
+    pub async fn wait_phase(&self, workload: &str, phases: &[&str]) -> Value {
         let ended = ["done", "failed", "rolled_back", "superseded", "cancelled"];
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + WAIT_TIMEOUT;
         loop {
             let deployment = self.deployment(workload).await;
             let phase = deployment["phase"].as_str().unwrap_or_default();
@@ -99,21 +99,21 @@ impl World {
                 return deployment;
             }
             let in_time = !ended.contains(&phase) && Instant::now() < end;
-            assert!(in_time, "{workload} is {phase}, not {phases:?}: {deployment:#}\n{:#?}", self.sandbox.copies(workload));
+            assert!(in_time, "{workload} is {phase}, not {phases:?}: {deployment:#}\n{:#?}", self.sandbox.replicas(workload));
             tokio::time::sleep(POLL).await;
         }
     }
 
     /// The pids of the desired replicas, in slot order.
     pub fn pids(&self, workload: &str) -> Vec<i32> {
-        self.sandbox.copies(workload).iter().filter(|c| c["desired_run"] == true).map(|c| c["pid"].as_i64().unwrap_or(0) as i32).collect()
+        self.sandbox.replicas(workload).iter().filter(|c| c["desired_run"] == true).map(|c| c["pid"].as_i64().unwrap_or(0) as i32).collect()
     }
 
     /// Asserts that exactly these processes run, that they are ready and on `release`, and that the router weights them
     /// equally.
     #[track_caller]
-    pub fn expect_whole(&self, workload: &str, pids: &[i32], release: u64, seen: &Seen) {
-        let copies = self.sandbox.copies(workload);
+    pub fn expect_intact(&self, workload: &str, pids: &[i32], release: u64, seen: &EndpointView) {
+        let copies = self.sandbox.replicas(workload);
         assert_eq!(self.pids(workload), pids, "{workload}: {copies:#?}");
         assert!(copies.iter().all(|c| c["ready"] == true && c["release"] == release), "{workload}: {copies:#?}");
         let weights: BTreeSet<u32> = seen.set.endpoints.iter().map(|e| e.weight).collect();
@@ -129,7 +129,7 @@ pub fn alive(pid: i32) -> bool {
 
 /// Polls until `condition` returns a value. On timeout, panics with a message that names `what`.
 pub async fn until<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Some(value) = condition().await {
             return value;
@@ -140,9 +140,9 @@ pub async fn until<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>)
 }
 
 /// Waits until the router has `n` endpoints for a workload, all with a positive weight.
-pub async fn routed(edge: &Edge, workload: &str, n: usize) -> Seen {
+pub async fn wait_routed(edge: &EdgeRouter, workload: &str, n: usize) -> EndpointView {
     until(&format!("{n} endpoints of {workload}"), async || {
-        let seen = edge.seen(workload);
+        let seen = edge.endpoints(workload);
         (seen.set.endpoints.len() == n && seen.set.endpoints.iter().all(|e| e.weight > 0)).then_some(seen)
     })
     .await

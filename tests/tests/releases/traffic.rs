@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use optimus_tests::edge::Edge;
+use optimus_tests::edge_router::EdgeRouter;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
@@ -76,20 +76,20 @@ pub async fn get(address: SocketAddr) -> std::io::Result<(u16, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_request_fails_while_six_copies_are_replaced() {
-    let world = World::new();
-    let web = |version| Web { cpu: "0.15", ..Web::new("web", 6, version, "update = { parallel = 2 }") };
+async fn no_request_fails_while_six_replicas_are_replaced() {
+    let world = TestCluster::new();
+    let web = |version| WebService { cpu: "0.15", ..WebService::new("web", 6, version, "update = { parallel = 2 }") };
     world.deploy("web", &[web("v1")]);
-    world.phase("web", &["done"]).await;
+    world.wait_phase("web", &["done"]).await;
     let edge = world.edge("edge", &["web"]).await;
-    let before = routed(&edge, "web", 6).await;
+    let before = wait_routed(&edge, "web", 6).await;
     let router = edge.router("web");
 
     let load = Load::start(router.address, 200);
     until("a hundred requests before", async || (load.sent() >= 100).then_some(())).await;
     world.deploy("web", &[web("v2")]);
-    world.phase("web", &["done"]).await;
-    let after = routed(&edge, "web", 6).await;
+    world.wait_phase("web", &["done"]).await;
+    let after = wait_routed(&edge, "web", 6).await;
     let then = load.sent();
     until("a hundred requests after", async || (load.sent() >= then + 100).then_some(())).await;
     let sent = load.sent();
@@ -105,16 +105,16 @@ async fn no_request_fails_while_six_copies_are_replaced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn canaries_get_their_share_of_ten_thousand_requests() {
     const REQUESTS: usize = 10_000;
-    let world = World::new();
+    let world = TestCluster::new();
     let canary = "update = { strategy = \"canary\", canary = 1, steps = [{ weight = 23, bake = \"100ms\" }], auto_promote = false }";
-    let web = |version| Web { cpu: "0.4", ..Web::new("web", 3, version, canary) };
+    let web = |version| WebService { cpu: "0.4", ..WebService::new("web", 3, version, canary) };
     world.deploy("web", &[web("v1")]);
-    world.phase("web", &["done"]).await;
+    world.wait_phase("web", &["done"]).await;
     let edge = world.edge("edge", &["web"]).await;
-    routed(&edge, "web", 3).await;
+    wait_routed(&edge, "web", 3).await;
     world.deploy("web", &[web("v2")]);
-    world.phase("web", &["promoting"]).await;
-    routed(&edge, "web", 4).await;
+    world.wait_phase("web", &["promoting"]).await;
+    wait_routed(&edge, "web", 4).await;
 
     let address = edge.router("web").address;
     let mut clients = JoinSet::new();
@@ -136,28 +136,28 @@ async fn canaries_get_their_share_of_ten_thousand_requests() {
     assert!((21.0..=25.0).contains(&share), "{share} % went to the canary, its weight is 23 %");
 
     world.sandbox.run(&["promote", "web"]).expect(0);
-    world.phase("web", &["done"]).await;
-    routed(&edge, "web", 3).await;
+    world.wait_phase("web", &["done"]).await;
+    wait_routed(&edge, "web", 3).await;
     assert_eq!(get(address).await.unwrap(), (200, "v2".into()));
 }
 
 /// The canary passes its health checks and never restarts, but returns errors. Only the routers can detect this.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn canaries_that_answer_with_errors_are_rolled_back_by_what_routers_count() {
-    let world = World::new();
+async fn canary_is_rolled_back_on_the_error_rate_reported_by_routers() {
+    let world = TestCluster::new();
     let canary = "update = { strategy = \"canary\", canary = 1, steps = [{ weight = 50, bake = \"10m\" }] }";
-    let web = |version, mode| Web { mode, ..Web::new("web", 2, version, canary) };
+    let web = |version, mode| WebService { mode, ..WebService::new("web", 2, version, canary) };
     world.deploy("web", &[web("v1", "ok")]);
-    world.phase("web", &["done"]).await;
+    world.wait_phase("web", &["done"]).await;
     let edge = world.edge("edge", &["web"]).await;
-    routed(&edge, "web", 2).await;
+    wait_routed(&edge, "web", 2).await;
     let pids = world.pids("web");
     let load = Load::start(edge.router("web").address, 200);
     world.deploy("web", &[web("v2", "errors")]);
-    let ended = world.phase("web", &["rolled_back"]).await;
+    let ended = world.wait_phase("web", &["rolled_back"]).await;
     let why = ended["reason"]["message"].as_str().unwrap();
     assert!(why.starts_with("100.0 % of ") && why.contains("requests to the new copies failed, 0.0 % of"), "{why}");
-    world.expect_whole("web", &pids, 1, &routed(&edge, "web", 2).await);
+    world.expect_intact("web", &pids, 1, &wait_routed(&edge, "web", 2).await);
     let sent = load.sent();
     let faults = load.end().await.len() as u64;
     assert!(faults > 0 && faults < sent, "{faults} of {sent}");
@@ -170,45 +170,45 @@ const TRIES: usize = 10;
 
 /// Scales from three replicas to two, and returns how long the removed one kept running. `acks` is whether the router
 /// acknowledges the change.
-async fn last_copy_goes_on(world: &World, edge: &Edge, tells: bool) -> Duration {
+async fn time_scale_down(world: &TestCluster, edge: &EdgeRouter, acks: bool) -> Duration {
     world.sandbox.run(&["scale", "web", "3"]).expect(0);
-    routed(edge, "web", 3).await;
+    wait_routed(edge, "web", 3).await;
     let last = world.pids("web")[2];
     // Withhold the acknowledgement that the replica's stop waits for.
-    edge.hold(true);
-    let asked = Instant::now();
+    edge.withhold_acks(true);
+    let scaled_at = Instant::now();
     world.sandbox.run(&["scale", "web", "2", "--no-wait"]).expect(0);
-    routed(edge, "web", 2).await;
-    assert!(alive(last) || asked.elapsed() >= ROUTERS_MAX_WAIT, "its end is not before routers were told");
-    edge.hold(!tells);
+    wait_routed(edge, "web", 2).await;
+    assert!(alive(last) || scaled_at.elapsed() >= ROUTERS_MAX_WAIT, "its end is not before routers were told");
+    edge.withhold_acks(!acks);
     until("the copy to end", async || (!alive(last)).then_some(())).await;
-    let went_on = asked.elapsed();
-    edge.hold(false);
-    went_on
+    let lifetime = scaled_at.elapsed();
+    edge.withhold_acks(false);
+    lifetime
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_stops_when_routers_said_that_they_know() {
-    let world = World::new();
-    world.deploy("web", &[Web::new("web", 3, "v1", "")]);
-    world.phase("web", &["done"]).await;
+async fn replica_stops_once_routers_acknowledge_its_removal() {
+    let world = TestCluster::new();
+    world.deploy("web", &[WebService::new("web", 3, "v1", "")]);
+    world.wait_phase("web", &["done"]).await;
     let edge = world.edge("edge", &["web"]).await;
     let before = world.pids("web");
 
     // A replica that stops before the maximum wait must have stopped because of the acknowledgement.
-    let mut told: Vec<Duration> = Vec::new();
-    while told.last().is_none_or(|went_on| *went_on >= ROUTERS_MAX_WAIT) {
-        assert!(told.len() < TRIES, "an acknowledgement is not heeded: copies went on for {told:?}");
-        told.push(last_copy_goes_on(&world, &edge, true).await);
+    let mut acked: Vec<Duration> = Vec::new();
+    while acked.last().is_none_or(|lifetime| *lifetime >= ROUTERS_MAX_WAIT) {
+        assert!(acked.len() < TRIES, "an acknowledgement is not heeded: copies went on for {acked:?}");
+        acked.push(time_scale_down(&world, &edge, true).await);
     }
 
     // A router that never acknowledges is waited for, but not forever.
-    let mut untold: Vec<Duration> = Vec::new();
-    while untold.last().is_none_or(|went_on| *went_on >= Duration::from_secs(5)) {
-        assert!(untold.len() < TRIES, "without an acknowledgement copies went on for {untold:?}");
-        let went_on = last_copy_goes_on(&world, &edge, false).await;
-        assert!(went_on >= ROUTERS_MAX_WAIT, "stopped after {went_on:?}, without an acknowledgement");
-        untold.push(went_on);
+    let mut unacked: Vec<Duration> = Vec::new();
+    while unacked.last().is_none_or(|lifetime| *lifetime >= Duration::from_secs(5)) {
+        assert!(unacked.len() < TRIES, "without an acknowledgement copies went on for {unacked:?}");
+        let lifetime = time_scale_down(&world, &edge, false).await;
+        assert!(lifetime >= ROUTERS_MAX_WAIT, "stopped after {lifetime:?}, without an acknowledgement");
+        unacked.push(lifetime);
     }
     assert_eq!(world.pids("web"), before[..2]);
 }

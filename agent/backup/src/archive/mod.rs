@@ -5,10 +5,10 @@
 //! if a workload is frozen for it, so it only stats all files and reads the changed ones. Other threads pack the data,
 //! and it is written once the workload is thawed.
 
-mod cut;
+mod buffer_pool;
+mod chunker;
 mod pack;
 mod seal;
-mod spare;
 mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,38 +23,38 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::vec::IntoIter;
 
-use optimus_common::backup::{Backup, Failure, FailureKind, Source};
+use optimus_common::backup::{BackupFailure, BackupParams, BackupSource, FailureKind};
 use rustic_core::jiff::Timestamp;
 use rustic_core::repofile::Node;
 use rustic_core::{DataId, Id, TreeId};
 use rustix::fs::{AtFlags, Dir, FileType, OFlags, Stat, statat};
 use rustix::io::Errno;
 
-use self::cut::Cutter;
-pub use self::pack::{Added, Packer};
-pub use self::seal::Opener;
-pub use self::store::Store;
-use crate::crypt::sum_of;
-use crate::source::{self, Counters, LeftOut, Top};
+use self::chunker::Chunker;
+pub use self::pack::{AddedBlobs, Packer};
+pub use self::seal::BlobOpener;
+pub use self::store::BlobStore;
+use crate::crypt::sha256;
+use crate::source::{self, Counters, SkippedFiles, SourceRoot};
 
 /// Maximum path length, including the trailing NUL. A file with a longer path cannot be restored.
 const PATH_MAX: usize = 4096;
 
 /// Result of one pass over the sources.
 #[derive(Debug, Default)]
-pub struct Pass {
+pub struct PassResult {
     pub tree: TreeId,
     pub files: u64,
     pub dirs: u64,
     pub bytes: u64,
-    pub left_out: LeftOut,
+    pub left_out: SkippedFiles,
 }
 
 /// Reads the sources of one backup into a repository, in one or more passes.
-pub struct Archive {
-    pub store: Store,
-    cutter: Cutter,
-    sources: Vec<Source>,
+pub struct Archiver {
+    pub store: BlobStore,
+    cutter: Chunker,
+    sources: Vec<BackupSource>,
     /// Snapshot paths below which missing files are tolerated.
     tolerated: Vec<PathBuf>,
     /// Snapshot paths of files to skip and of directories to store as empty.
@@ -65,13 +65,13 @@ pub struct Archive {
     /// read again.
     pub settled_before: Timestamp,
     /// State of each directory after the previous pass, by snapshot path.
-    seen: BTreeMap<PathBuf, Seen>,
+    dir_states: BTreeMap<PathBuf, DirState>,
 }
 
 #[derive(Clone, Copy)]
-struct Seen {
+struct DirState {
     /// Hash of the entries' metadata. `None` if the entries must be compared one by one.
-    mark: Option<u64>,
+    fingerprint: Option<u64>,
     tree: TreeId,
     /// Number of files directly in the directory.
     files: u64,
@@ -79,37 +79,37 @@ struct Seen {
 }
 
 /// State of a pass in progress.
-struct Work<'a> {
-    pass: Pass,
+struct PassContext<'a> {
+    pass: PassResult,
     packer: &'a mut Packer,
-    goes_on: &'a dyn Fn() -> bool,
+    should_continue: &'a dyn Fn() -> bool,
 }
 
 /// A directory entry: its name and `stat` result.
 type Entry = (OsString, io::Result<Stat>);
 
 /// A directory that is being read.
-struct Open {
+struct OpenDir {
     handle: File,
     /// Path relative to the source.
-    inside: PathBuf,
+    relative_path: PathBuf,
     /// Path in the snapshot.
-    shown: PathBuf,
+    snapshot_path: PathBuf,
     entries: IntoIter<Entry>,
-    seen: Seen,
+    state: DirState,
     /// The directory's node in its parent tree, and its previous node. `None` if the parent's entries are unchanged.
     node: Option<(Node, Option<Node>)>,
-    content: Content,
+    content: DirContent,
 }
 
-enum Content {
+enum DirContent {
     /// The entries are unchanged, except for the subtrees of these subdirectories.
-    AsBefore(BTreeMap<OsString, TreeId>),
-    Read(Vec<Node>, Option<Box<Before>>),
+    Unchanged(BTreeMap<OsString, TreeId>),
+    Read(Vec<Node>, Option<Box<PreviousTree>>),
 }
 
 /// The previous version of a directory, compared entry by entry with the current one.
-struct Before {
+struct PreviousTree {
     tree: TreeId,
     nodes: Peekable<IntoIter<Node>>,
     /// Whether all entries compared so far are identical, with none added or removed.
@@ -117,26 +117,26 @@ struct Before {
 }
 
 /// The reason an entry could not be archived.
-enum Trouble {
+enum ArchiveError {
     /// This entry cannot be read.
-    Here(io::Error),
+    Entry(io::Error),
     /// The whole backup fails.
-    Everywhere(Failure),
+    Fatal(BackupFailure),
 }
 
-impl From<io::Error> for Trouble {
+impl From<io::Error> for ArchiveError {
     fn from(error: io::Error) -> Self {
-        Trouble::Here(error)
+        ArchiveError::Entry(error)
     }
 }
 
-impl From<Failure> for Trouble {
-    fn from(failure: Failure) -> Self {
-        Trouble::Everywhere(failure)
+impl From<BackupFailure> for ArchiveError {
+    fn from(failure: BackupFailure) -> Self {
+        ArchiveError::Fatal(failure)
     }
 }
 
-impl Before {
+impl PreviousTree {
     /// Returns the previous node with this name. Names must be requested in sorted order.
     fn take(&mut self, name: &OsStr) -> Option<Node> {
         while let Some(next) = self.nodes.peek() {
@@ -155,62 +155,66 @@ impl Before {
     }
 }
 
-impl Open {
+impl OpenDir {
     /// Records that an entry changed or was skipped.
-    fn differs(&mut self) {
-        if let Content::Read(_, Some(before)) = &mut self.content {
+    fn mark_changed(&mut self) {
+        if let DirContent::Read(_, Some(before)) = &mut self.content {
             before.is_same = false;
         }
     }
 }
 
-impl Work<'_> {
-    fn check(&self, counters: &Counters) -> Result<(), Failure> {
+impl PassContext<'_> {
+    fn check(&self, counters: &Counters) -> Result<(), BackupFailure> {
         if counters.is_cancelled() {
-            return Err(Failure::new(FailureKind::Cancelled, "cancelled"));
+            return Err(BackupFailure::new(FailureKind::Cancelled, "cancelled"));
         }
-        if (self.goes_on)() { Ok(()) } else { Err(Failure::new(FailureKind::Incomplete, "the time was up before all was read")) }
+        if (self.should_continue)() {
+            Ok(())
+        } else {
+            Err(BackupFailure::new(FailureKind::Incomplete, "the time was up before all was read"))
+        }
     }
 }
 
-fn is_of(kind: FileType, found: &Stat) -> bool {
+fn has_type(kind: FileType, found: &Stat) -> bool {
     FileType::from_raw_mode(found.st_mode) == kind
 }
 
 /// Sorts entries by name bytes and removes duplicates, as the format requires. A file that is recreated while its
 /// directory is being listed may appear twice.
-fn in_order(mut entries: Vec<Entry>) -> Vec<Entry> {
+fn sort_and_dedup(mut entries: Vec<Entry>) -> Vec<Entry> {
     entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
     entries.dedup_by(|a, b| a.0 == b.0);
     entries
 }
 
-impl Archive {
+impl Archiver {
     /// Creates an archiver that trusts the timestamps of files last changed before `settled_before`.
-    pub fn new(store: Store, order: &Backup, counters: Arc<Counters>, settled_before: Timestamp) -> Self {
+    pub fn new(store: BlobStore, order: &BackupParams, counters: Arc<Counters>, settled_before: Timestamp) -> Self {
         let mut sources = order.sources.clone();
         sources.sort_by(|a, b| a.name.cmp(&b.name));
-        Archive {
-            cutter: Cutter::new(store.secret),
+        Archiver {
+            cutter: Chunker::new(store.secret),
             store,
             sources,
             tolerated: order.tolerate.iter().map(PathBuf::from).collect(),
             excluded: order.exclude.iter().map(PathBuf::from).collect(),
             counters,
             settled_before,
-            seen: BTreeMap::new(),
+            dir_states: BTreeMap::new(),
         }
     }
 
     /// Reads all sources, each into a top-level directory of the snapshot named after it. Files unchanged since the
     /// tree `before` are not read again. Stops early once `should_continue` returns false.
-    pub fn read(&mut self, before: Option<TreeId>, packer: &mut Packer, goes_on: &dyn Fn() -> bool) -> Result<Pass, Failure> {
-        let mut work = Work { pass: Pass::default(), packer, goes_on };
+    pub fn read(&mut self, before: Option<TreeId>, packer: &mut Packer, goes_on: &dyn Fn() -> bool) -> Result<PassResult, BackupFailure> {
+        let mut work = PassContext { pass: PassResult::default(), packer, should_continue: goes_on };
         let before = before.and_then(|tree| self.store.tree(&tree).ok()).unwrap_or_default();
         let mut tops = Vec::new();
         for source in self.sources.clone() {
             let before = before.iter().find(|node| *node.name() == *source.name).cloned();
-            let opened = Top::of(&source).and_then(|top| {
+            let opened = SourceRoot::for_source(&source).and_then(|top| {
                 let first = self.enter(&top, PathBuf::new(), Path::new("/").join(&source.name), Some(before))?;
                 Ok((top, first))
             });
@@ -224,7 +228,13 @@ impl Archive {
     }
 
     /// Walks one source depth-first.
-    fn walk(&mut self, source: &Source, top: &Top, first: Open, work: &mut Work<'_>) -> Result<Option<Node>, Failure> {
+    fn walk(
+        &mut self,
+        source: &BackupSource,
+        top: &SourceRoot,
+        first: OpenDir,
+        work: &mut PassContext<'_>,
+    ) -> Result<Option<Node>, BackupFailure> {
         let (mut above, mut open) = (Vec::new(), first);
         loop {
             work.check(&self.counters)?;
@@ -235,39 +245,39 @@ impl Archive {
                 continue;
             };
             let error = match found {
-                Ok(found) if is_of(FileType::Directory, &found) => {
+                Ok(found) if has_type(FileType::Directory, &found) => {
                     let wanted = match &mut open.content {
-                        Content::AsBefore(_) => None,
-                        Content::Read(_, before) => Some(before.as_mut().and_then(|before| before.take(&name))),
+                        DirContent::Unchanged(_) => None,
+                        DirContent::Read(_, before) => Some(before.as_mut().and_then(|before| before.take(&name))),
                     };
-                    match self.enter(top, open.inside.join(&name), open.shown.join(&name), wanted) {
+                    match self.enter(top, open.relative_path.join(&name), open.snapshot_path.join(&name), wanted) {
                         Ok(next) => {
                             above.push(std::mem::replace(&mut open, next));
                             continue;
                         }
                         // The directory was deleted after it was listed, even if its name has been reused.
-                        Err(error) if source::is_moved(&error) => io::ErrorKind::NotFound.into(),
+                        Err(error) if source::is_replaced(&error) => io::ErrorKind::NotFound.into(),
                         Err(error) => error,
                     }
                 }
-                Ok(found) => match self.file(&mut open, &name, &found, work) {
+                Ok(found) => match self.archive_file(&mut open, &name, &found, work) {
                     Ok(()) => continue,
-                    Err(Trouble::Here(error)) => error,
-                    Err(Trouble::Everywhere(failure)) => return Err(failure),
+                    Err(ArchiveError::Entry(error)) => error,
+                    Err(ArchiveError::Fatal(failure)) => return Err(failure),
                 },
                 Err(error) => error,
             };
-            open.seen.mark = None;
-            open.differs();
-            let shown = open.shown.join(&name);
-            let may_miss = self.tolerated.iter().any(|path| shown.starts_with(path));
-            work.pass.left_out.add(&source.path.join(&open.inside).join(&name), may_miss, &error);
+            open.state.fingerprint = None;
+            open.mark_changed();
+            let snapshot_path = open.snapshot_path.join(&name);
+            let may_miss = self.tolerated.iter().any(|path| snapshot_path.starts_with(path));
+            work.pass.left_out.add(&source.path.join(&open.relative_path).join(&name), may_miss, &error);
         }
     }
 
     /// Opens and lists a directory. `wanted` is `Some` if the parent needs a new node for it, and holds the previous
     /// node.
-    fn enter(&mut self, top: &Top, inside: PathBuf, shown: PathBuf, wanted: Option<Option<Node>>) -> io::Result<Open> {
+    fn enter(&mut self, top: &SourceRoot, inside: PathBuf, shown: PathBuf, wanted: Option<Option<Node>>) -> io::Result<OpenDir> {
         let path = if inside.as_os_str().is_empty() { Path::new(".") } else { &inside };
         let handle = top.open(path, OFlags::RDONLY | OFlags::DIRECTORY)?;
         let mut entries = self.list(&handle, &shown)?;
@@ -275,31 +285,32 @@ impl Archive {
             Some(before) => Some((source::describe(&handle, shown.file_name().unwrap_or_default(), true)?, before)),
             None => None,
         };
-        let (mark, was) = (self.mark(&entries), self.seen.get(&shown).copied());
+        let (mark, was) = (self.fingerprint(&entries), self.dir_states.get(&shown).copied());
         let (content, seen) = match was {
-            Some(was) if mark.is_some() && mark == was.mark => {
-                entries.retain(|(_, found)| found.as_ref().is_ok_and(|found| is_of(FileType::Directory, found)));
-                (Content::AsBefore(BTreeMap::new()), was)
+            Some(was) if mark.is_some() && mark == was.fingerprint => {
+                entries.retain(|(_, found)| found.as_ref().is_ok_and(|found| has_type(FileType::Directory, found)));
+                (DirContent::Unchanged(BTreeMap::new()), was)
             }
             was => {
                 let tree = was.map(|was| was.tree).or_else(|| node.as_ref()?.1.as_ref()?.subtree);
                 // If the previous tree is unreadable, the directory is read again from the source.
                 let before = tree.and_then(|tree| Some((tree, self.store.tree(&tree).ok()?)));
-                let before = before.map(|(tree, nodes)| Box::new(Before { tree, nodes: nodes.into_iter().peekable(), is_same: true }));
-                (Content::Read(vec![], before), Seen { mark, tree: TreeId::default(), files: 0, bytes: 0 })
+                let before =
+                    before.map(|(tree, nodes)| Box::new(PreviousTree { tree, nodes: nodes.into_iter().peekable(), is_same: true }));
+                (DirContent::Read(vec![], before), DirState { fingerprint: mark, tree: TreeId::default(), files: 0, bytes: 0 })
             }
         };
-        Ok(Open { handle, inside, shown, entries: entries.into_iter(), seen, node, content })
+        Ok(OpenDir { handle, relative_path: inside, snapshot_path: shown, entries: entries.into_iter(), state: seen, node, content })
     }
 
     /// Lists the entries of a directory that are not excluded.
-    fn list(&self, dir: &File, shown: &Path) -> io::Result<Vec<Entry>> {
+    fn list(&self, dir: &File, snapshot_path: &Path) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
-        if self.excluded.contains(shown) {
+        if self.excluded.contains(snapshot_path) {
             return Ok(entries);
         }
         let excluded: Vec<&OsStr> =
-            self.excluded.iter().filter(|path| path.parent() == Some(shown)).filter_map(|path| path.file_name()).collect();
+            self.excluded.iter().filter(|path| path.parent() == Some(snapshot_path)).filter_map(|path| path.file_name()).collect();
         for entry in Dir::read_from(dir)? {
             let entry = entry?;
             let name = entry.file_name();
@@ -308,11 +319,11 @@ impl Archive {
             }
             let found = statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).map_err(io::Error::from);
             let name = OsString::from_vec(name.to_bytes().to_vec());
-            if !excluded.contains(&&*name) || found.as_ref().is_ok_and(|found| is_of(FileType::Directory, found)) {
+            if !excluded.contains(&&*name) || found.as_ref().is_ok_and(|found| has_type(FileType::Directory, found)) {
                 entries.push((name, found));
             }
         }
-        Ok(in_order(entries))
+        Ok(sort_and_dedup(entries))
     }
 
     fn is_settled(&self, changed_at: Option<Timestamp>) -> bool {
@@ -320,11 +331,11 @@ impl Archive {
     }
 
     /// Hashes the metadata of a directory's entries. The hash does not cover the contents of subdirectories.
-    fn mark(&self, entries: &[Entry]) -> Option<u64> {
+    fn fingerprint(&self, entries: &[Entry]) -> Option<u64> {
         let mut hash = DefaultHasher::new();
         for (name, found) in entries {
             let found = found.as_ref().ok()?;
-            if !is_of(FileType::Directory, found) && !self.is_settled(source::changed_at(found)) {
+            if !has_type(FileType::Directory, found) && !self.is_settled(source::changed_at(found)) {
                 return None;
             }
             let Stat { st_ino, st_mode, st_size, st_mtime, st_mtime_nsec, st_ctime, st_ctime_nsec, .. } = found;
@@ -334,20 +345,20 @@ impl Archive {
     }
 
     /// Stores a finished directory and records it in its parent. Returns its node if there is no parent.
-    fn leave(&mut self, open: Open, above: Option<&mut Open>, work: &mut Work<'_>) -> Result<Option<Node>, Failure> {
-        let Open { shown, mut seen, node, content, .. } = open;
+    fn leave(&mut self, open: OpenDir, above: Option<&mut OpenDir>, work: &mut PassContext<'_>) -> Result<Option<Node>, BackupFailure> {
+        let OpenDir { snapshot_path: shown, state: mut seen, node, content, .. } = open;
         seen.tree = match content {
-            Content::AsBefore(others) if others.is_empty() => seen.tree,
-            Content::AsBefore(others) => {
+            DirContent::Unchanged(others) if others.is_empty() => seen.tree,
+            DirContent::Unchanged(others) => {
                 let nodes = self.store.tree(&seen.tree);
-                let mut nodes = nodes.map_err(|error| Failure::new(FailureKind::Storage, format!("{}: {error}", shown.display())))?;
+                let mut nodes = nodes.map_err(|error| BackupFailure::new(FailureKind::Storage, format!("{}: {error}", shown.display())))?;
                 for node in &mut nodes {
                     let other = others.get(&*node.name()).copied();
                     node.subtree = other.or(node.subtree);
                 }
                 self.store.put_tree(nodes, work.packer)?
             }
-            Content::Read(nodes, before) => {
+            DirContent::Read(nodes, before) => {
                 let same = before.and_then(|mut before| (before.is_same && before.nodes.next().is_none()).then_some(before.tree));
                 match same {
                     Some(tree) => tree,
@@ -355,22 +366,22 @@ impl Archive {
                 }
             }
         };
-        let Pass { files, dirs, bytes, .. } = &mut work.pass;
+        let PassResult { files, dirs, bytes, .. } = &mut work.pass;
         (*files, *dirs, *bytes) = (*files + seen.files, *dirs + 1, *bytes + seen.bytes);
         let name = shown.file_name().unwrap_or_default().to_owned();
-        let was = self.seen.insert(shown, seen).map(|was| was.tree);
+        let was = self.dir_states.insert(shown, seen).map(|was| was.tree);
         let node = node.map(|(node, before)| (Node { subtree: Some(seen.tree), ..node }, before));
         match (above, node) {
             (Some(above), Some((node, before))) => {
                 if before.as_ref() != Some(&node) {
-                    above.differs();
+                    above.mark_changed();
                 }
-                if let Content::Read(nodes, _) = &mut above.content {
+                if let DirContent::Read(nodes, _) = &mut above.content {
                     nodes.push(node);
                 }
                 Ok(None)
             }
-            (Some(Open { content: Content::AsBefore(others), .. }), None) if was != Some(seen.tree) => {
+            (Some(OpenDir { content: DirContent::Unchanged(others), .. }), None) if was != Some(seen.tree) => {
                 others.insert(name, seen.tree);
                 Ok(None)
             }
@@ -379,17 +390,19 @@ impl Archive {
     }
 
     /// Archives one non-directory entry, reusing its previous node if it is unchanged.
-    fn file(&mut self, open: &mut Open, name: &OsStr, found: &Stat, work: &mut Work<'_>) -> Result<(), Trouble> {
+    fn archive_file(&mut self, open: &mut OpenDir, name: &OsStr, found: &Stat, work: &mut PassContext<'_>) -> Result<(), ArchiveError> {
         self.counters.files.fetch_add(1, Ordering::Relaxed);
-        let Content::Read(nodes, before) = &mut open.content else { return Ok(()) };
-        let is_file = is_of(FileType::RegularFile, found);
+        let DirContent::Read(nodes, before) = &mut open.content else { return Ok(()) };
+        let is_file = has_type(FileType::RegularFile, found);
         let known = before.as_mut().and_then(|before| before.take(name)).filter(|node| {
             let is_there = || node.content.iter().flatten().all(|part| self.store.has(part));
-            self.is_settled(source::changed_at(found)) && source::is_as_before(node, found) && is_there()
+            self.is_settled(source::changed_at(found)) && source::is_unchanged(node, found) && is_there()
         });
         let node = match known {
             Some(node) => node,
-            None if open.inside.as_os_str().len() + name.len() + 2 > PATH_MAX => return Err(io::Error::from(Errno::NAMETOOLONG).into()),
+            None if open.relative_path.as_os_str().len() + name.len() + 2 > PATH_MAX => {
+                return Err(io::Error::from(Errno::NAMETOOLONG).into());
+            }
             None => {
                 if let Some(before) = before {
                     before.is_same = false;
@@ -397,12 +410,12 @@ impl Archive {
                 self.store_file(&open.handle, name, is_file, work)?
             }
         };
-        (open.seen.files, open.seen.bytes) = (open.seen.files + 1, open.seen.bytes + node.meta.size);
+        (open.state.files, open.state.bytes) = (open.state.files + 1, open.state.bytes + node.meta.size);
         nodes.push(node);
         Ok(())
     }
 
-    fn store_file(&mut self, dir: &File, name: &OsStr, is_file: bool, work: &mut Work<'_>) -> Result<Node, Trouble> {
+    fn store_file(&mut self, dir: &File, name: &OsStr, is_file: bool, work: &mut PassContext<'_>) -> Result<Node, ArchiveError> {
         let (found, mut node) = source::open(dir, name, is_file)?;
         if !self.is_settled(node.meta.ctime) {
             node.meta.ctime = Some(Timestamp::UNIX_EPOCH);
@@ -412,16 +425,16 @@ impl Archive {
         }
         // Read only up to the size at open time. Data appended since belongs to the next backup.
         let (mut content, mut left) = (Vec::new(), node.meta.size);
-        for part in self.cutter.parts(found.take(left), left, &work.packer.spare) {
+        for part in self.cutter.chunks(found.take(left), left, &work.packer.pool) {
             let part = part?;
             left -= part.len() as u64;
             self.counters.bytes.fetch_add(part.len() as u64, Ordering::Relaxed);
-            let sum = sum_of(&part);
+            let sum = sha256(&part);
             content.push(DataId::from(Id::new(sum)));
             if self.store.add(Id::new(sum)) {
                 work.packer.add(sum, part)?;
             } else {
-                work.packer.spare.give(part);
+                work.packer.pool.release(part);
             }
             work.check(&self.counters)?;
         }
@@ -438,10 +451,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_has_each_name_once_in_the_order_of_their_bytes() {
+    fn entries_are_sorted_by_name_bytes_and_deduplicated() {
         let listed = [&b"b"[..], b"a", b"\xff", b"b", b"B", "\u{e9}".as_bytes()];
         let entry = |name: &[u8]| -> Entry { (OsString::from_vec(name.to_vec()), Err(io::ErrorKind::NotFound.into())) };
-        let names: Vec<Vec<u8>> = in_order(listed.map(entry).into()).into_iter().map(|(name, _)| name.into_vec()).collect();
+        let names: Vec<Vec<u8>> = sort_and_dedup(listed.map(entry).into()).into_iter().map(|(name, _)| name.into_vec()).collect();
         assert_eq!(names, [&b"B"[..], b"a", b"b", "\u{e9}".as_bytes(), b"\xff"]);
     }
 }

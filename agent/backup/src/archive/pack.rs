@@ -15,33 +15,33 @@ use std::thread::{JoinHandle, available_parallelism, spawn};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use optimus_common::backup::{Failure, FailureKind};
+use optimus_common::backup::{BackupFailure, FailureKind};
 use ring::digest::{Context, SHA256};
 use rustic_core::Id;
 use rustic_core::repofile::{BlobType, ConfigFile};
 use serde::Serialize;
 
-use super::cut::SIZE_MAX;
-use super::seal::{LEVEL, Sealed, Sealer};
-use super::spare::Spare;
-use crate::crypt::{Cipher, OVERHEAD, Sum, id_of};
+use super::buffer_pool::BufferPool;
+use super::chunker::SIZE_MAX;
+use super::seal::{LEVEL, SealedBlob, Sealer};
+use crate::crypt::{Checksum, Cipher, OVERHEAD, id_of};
 use crate::storage::{Kind, Storage};
 
 /// Maximum number of sealer threads. One reader cannot keep more busy.
 const SEALERS_MAX: usize = 4;
 /// Largest chunk buffer that is kept for reuse. Most chunks fit in it.
-const PART_KEPT: usize = 2 << 20;
+const POOLED_BUFFER_MAX: usize = 2 << 20;
 /// Number of writer threads. Storage is limited by latency, not throughput.
 const WRITERS: usize = 2;
 /// Small blobs are batched until they total this many bytes.
-const BATCH: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 /// Number of batches queued for the sealers.
-const WAITING: usize = 2;
+const QUEUE_DEPTH: usize = 2;
 /// Queue depth while a workload is frozen for the reader. It buffers a few hundred MiB, which the changes seldom
 /// exceed.
-const WAITING_URGENT: usize = 100;
+const QUEUE_DEPTH_URGENT: usize = 100;
 /// Maximum number of blobs in a pack. A pack's header is read in one piece.
-const PARTS_MAX: usize = 10_000;
+const BLOBS_MAX: usize = 10_000;
 /// Maximum pack size, not counting its last blob. Several packs are in memory at once.
 const PACK_MAX: u64 = 128 << 20;
 /// Interval between index writes. A killed backup leaves at most this period's packs unindexed, and the next backup
@@ -53,7 +53,7 @@ const INDEX_MAX: usize = 50_000;
 
 /// Location of a blob in a pack.
 #[derive(Clone, Copy)]
-pub struct Place {
+pub struct BlobLocation {
     pub pack: Id,
     pub offset: u32,
     pub length: u32,
@@ -62,12 +62,12 @@ pub struct Place {
 
 /// Target sizes of data packs and tree packs.
 #[derive(Clone, Copy)]
-pub struct Sizes {
-    parts: usize,
+pub struct PackSizes {
+    data: usize,
     trees: usize,
 }
 
-impl Sizes {
+impl PackSizes {
     /// `stored` holds the bytes of data blobs and of tree blobs already in the repository.
     pub fn new(config: &ConfigFile, stored: [u64; 2]) -> Self {
         let [parts, trees] = [(BlobType::Data, stored[0]), (BlobType::Tree, stored[1])].map(|(kind, stored)| {
@@ -76,14 +76,14 @@ impl Sizes {
             let size = u64::from(least) + stored.isqrt() * u64::from(growth);
             (size.min(u64::from(most)) / 2).min(PACK_MAX) as usize
         });
-        Sizes { parts, trees }
+        PackSizes { data: parts, trees }
     }
 }
 
 /// The data that a [`Packer`] added to a repository.
 #[derive(Default)]
-pub struct Added {
-    pub trees: Vec<(Id, Place)>,
+pub struct AddedBlobs {
+    pub trees: Vec<(Id, BlobLocation)>,
     /// Size before compression and encryption. `stored_bytes` is the size after them.
     pub bytes: u64,
     pub stored_bytes: u64,
@@ -91,7 +91,7 @@ pub struct Added {
 
 /// A blob's entry in an index file.
 #[derive(Serialize)]
-struct Entry {
+struct IndexedBlob {
     id: Id,
     #[serde(rename = "type")]
     kind: BlobType,
@@ -102,31 +102,31 @@ struct Entry {
 }
 
 #[derive(Serialize)]
-struct Listed {
+struct IndexedPack {
     id: Id,
-    blobs: Vec<Entry>,
+    blobs: Vec<IndexedBlob>,
 }
 
 #[derive(Serialize)]
 struct Index {
-    packs: Vec<Listed>,
+    packs: Vec<IndexedPack>,
 }
 
 /// A buffer that returns to its pool when dropped.
-struct Lent {
+struct PooledBuffer {
     content: Vec<u8>,
-    from: Spare,
+    pool: BufferPool,
 }
 
-impl AsRef<[u8]> for Lent {
+impl AsRef<[u8]> for PooledBuffer {
     fn as_ref(&self) -> &[u8] {
         &self.content
     }
 }
 
-impl Drop for Lent {
+impl Drop for PooledBuffer {
     fn drop(&mut self) {
-        self.from.give(std::mem::take(&mut self.content));
+        self.pool.release(std::mem::take(&mut self.content));
     }
 }
 
@@ -134,59 +134,59 @@ impl Drop for Lent {
 struct Pack {
     kind: BlobType,
     size: usize,
-    memory: Lent,
+    memory: PooledBuffer,
     hash: Context,
     /// The pack header, which lists the pack's blobs.
-    head: Vec<u8>,
-    entries: Vec<Entry>,
+    header: Vec<u8>,
+    entries: Vec<IndexedBlob>,
 }
 
-struct Full {
+struct FinishedPack {
     id: Id,
     content: Bytes,
-    entries: Vec<Entry>,
+    entries: Vec<IndexedBlob>,
 }
 
 impl Pack {
-    fn new(kind: BlobType, size: usize, spare: &Spare) -> Self {
+    fn new(kind: BlobType, size: usize, spare: &BufferPool) -> Self {
         // The last blob may exceed the target size. Pages that are never written cost no memory.
         let mut content = spare.take(size + SIZE_MAX + OVERHEAD);
         content.clear();
-        let memory = Lent { content, from: spare.clone() };
-        Pack { kind, size, memory, hash: Context::new(&SHA256), head: vec![], entries: vec![] }
+        let memory = PooledBuffer { content, pool: spare.clone() };
+        Pack { kind, size, memory, hash: Context::new(&SHA256), header: vec![], entries: vec![] }
     }
 
-    fn add(&mut self, sum: &Sum, part: &Sealed) -> Result<(), Failure> {
-        let too_large = |_| Failure::new(FailureKind::Refused, "a directory has too many files for a backup");
-        let (offset, length) = (self.memory.content.len(), u32::try_from(part.bytes.len()).map_err(too_large)?);
-        let offset = u32::try_from(offset + part.bytes.len()).map_err(too_large)? - length;
+    fn add(&mut self, sum: &Checksum, blob: &SealedBlob) -> Result<(), BackupFailure> {
+        let too_large = |_| BackupFailure::new(FailureKind::Refused, "a directory has too many files for a backup");
+        let (offset, length) = (self.memory.content.len(), u32::try_from(blob.bytes.len()).map_err(too_large)?);
+        let offset = u32::try_from(offset + blob.bytes.len()).map_err(too_large)? - length;
         let kind = match self.kind {
             BlobType::Data => 0,
             BlobType::Tree => 1,
         };
-        self.head.push(kind | if part.unpacked.is_some() { 2 } else { 0 });
-        self.head.extend_from_slice(&length.to_le_bytes());
-        self.head.extend(part.unpacked.iter().flat_map(|length| length.get().to_le_bytes()));
-        self.head.extend_from_slice(sum);
-        self.hash.update(&part.bytes);
-        self.memory.content.extend_from_slice(&part.bytes);
-        self.entries.push(Entry { id: Id::new(*sum), kind: self.kind, offset, length, uncompressed_length: part.unpacked });
+        self.header.push(kind | if blob.unpacked.is_some() { 2 } else { 0 });
+        self.header.extend_from_slice(&length.to_le_bytes());
+        self.header.extend(blob.unpacked.iter().flat_map(|length| length.get().to_le_bytes()));
+        self.header.extend_from_slice(sum);
+        self.hash.update(&blob.bytes);
+        self.memory.content.extend_from_slice(&blob.bytes);
+        self.entries.push(IndexedBlob { id: Id::new(*sum), kind: self.kind, offset, length, uncompressed_length: blob.unpacked });
         Ok(())
     }
 
     fn is_full(&self) -> bool {
-        self.memory.content.len() >= self.size || self.entries.len() >= PARTS_MAX
+        self.memory.content.len() >= self.size || self.entries.len() >= BLOBS_MAX
     }
 
-    fn close(self, cipher: &Cipher) -> Full {
-        let Pack { mut memory, mut hash, head, entries, .. } = self;
+    fn close(self, cipher: &Cipher) -> FinishedPack {
+        let Pack { mut memory, mut hash, header: head, entries, .. } = self;
         let mut end = cipher.seal(&head);
         let length = u32::try_from(end.len()).expect("it has a bounded number of parts");
         end.extend_from_slice(&length.to_le_bytes());
         hash.update(&end);
         memory.content.extend_from_slice(&end);
         let id = Id::new(hash.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"));
-        Full { id, content: Bytes::from_owner(memory), entries }
+        FinishedPack { id, content: Bytes::from_owner(memory), entries }
     }
 }
 
@@ -194,14 +194,14 @@ struct Shared {
     storage: Arc<dyn Storage>,
     cipher: Arc<Cipher>,
     cancelled: Arc<AtomicBool>,
-    failed: Mutex<Option<Failure>>,
-    written: Mutex<Written>,
+    failed: Mutex<Option<BackupFailure>>,
+    written: Mutex<WriteState>,
 }
 
-struct Written {
-    added: Added,
+struct WriteState {
+    added: AddedBlobs,
     /// Packs that are not in an index file yet. The oldest was written at `since`.
-    packs: Vec<Listed>,
+    packs: Vec<IndexedPack>,
     since: Instant,
 }
 
@@ -209,16 +209,16 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn broke_down() -> Failure {
-    Failure::new(FailureKind::Storage, "a part of the backup broke down")
+fn thread_failure() -> BackupFailure {
+    BackupFailure::new(FailureKind::Storage, "a part of the backup broke down")
 }
 
-fn storage_failed(error: io::Error) -> Failure {
-    Failure::new(FailureKind::Storage, format!("the storage of the repository failed: {error}"))
+fn storage_failed(error: io::Error) -> BackupFailure {
+    BackupFailure::new(FailureKind::Storage, format!("the storage of the repository failed: {error}"))
 }
 
 /// Compresses, encrypts and writes a file other than a pack: an index or a snapshot.
-pub fn save(storage: &dyn Storage, cipher: &Cipher, kind: Kind, value: &impl Serialize) -> Result<Id, Failure> {
+pub fn save(storage: &dyn Storage, cipher: &Cipher, kind: Kind, value: &impl Serialize) -> Result<Id, BackupFailure> {
     let pack = || {
         // A leading 2 marks the rest as compressed. Compress as a stream, because an index may be large.
         let mut packed = BufWriter::new(zstd::Encoder::new(vec![2u8], LEVEL)?);
@@ -232,36 +232,36 @@ pub fn save(storage: &dyn Storage, cipher: &Cipher, kind: Kind, value: &impl Ser
 }
 
 impl Shared {
-    fn fail(&self, failure: Failure) {
+    fn fail(&self, failure: BackupFailure) {
         lock(&self.failed).get_or_insert(failure);
     }
 
-    fn is_over(&self) -> bool {
+    fn is_aborted(&self) -> bool {
         self.cancelled.load(Ordering::Relaxed) || lock(&self.failed).is_some()
     }
 
     /// Fails if the packer was cancelled or has failed.
-    fn check(&self) -> Result<(), Failure> {
+    fn check(&self) -> Result<(), BackupFailure> {
         if self.cancelled.load(Ordering::Relaxed) {
-            return Err(Failure::new(FailureKind::Cancelled, "cancelled"));
+            return Err(BackupFailure::new(FailureKind::Cancelled, "cancelled"));
         }
         lock(&self.failed).clone().map_or(Ok(()), Err)
     }
 
-    fn list(&self, packs: Vec<Listed>) -> Result<(), Failure> {
+    fn write_index(&self, packs: Vec<IndexedPack>) -> Result<(), BackupFailure> {
         if packs.is_empty() {
             return Ok(());
         }
         save(&*self.storage, &self.cipher, Kind::Index, &Index { packs }).map(drop)
     }
 
-    fn write(&self, Full { id, content, entries }: Full) -> Result<(), Failure> {
+    fn write(&self, FinishedPack { id, content, entries }: FinishedPack) -> Result<(), BackupFailure> {
         self.storage.write(Kind::Pack, &id, vec![content]).map_err(storage_failed)?;
         let mut written = lock(&self.written);
-        for Entry { id: part, kind, offset, length, uncompressed_length: unpacked } in &entries {
-            let Added { trees, bytes, stored_bytes } = &mut written.added;
+        for IndexedBlob { id: blob, kind, offset, length, uncompressed_length: unpacked } in &entries {
+            let AddedBlobs { trees, bytes, stored_bytes } = &mut written.added;
             if *kind == BlobType::Tree {
-                trees.push((*part, Place { pack: id, offset: *offset, length: *length, unpacked: *unpacked }));
+                trees.push((*blob, BlobLocation { pack: id, offset: *offset, length: *length, unpacked: *unpacked }));
             }
             *bytes += unpacked.map_or(u64::from(*length) - OVERHEAD as u64, |length| u64::from(length.get()));
             *stored_bytes += u64::from(*length);
@@ -269,26 +269,26 @@ impl Shared {
         if written.packs.is_empty() {
             written.since = Instant::now();
         }
-        written.packs.push(Listed { id, blobs: entries });
+        written.packs.push(IndexedPack { id, blobs: entries });
         let parts: usize = written.packs.iter().map(|pack| pack.blobs.len()).sum();
         let due = parts >= INDEX_MAX || written.since.elapsed() >= INDEX_EVERY;
         let packs = if due { std::mem::take(&mut written.packs) } else { vec![] };
         drop(written);
-        self.list(packs)
+        self.write_index(packs)
     }
 }
 
 /// Receives from a channel shared by several threads. Returns `None` once it is closed and empty.
-fn next<T>(of: &Mutex<Receiver<T>>) -> Option<T> {
+fn recv_shared<T>(of: &Mutex<Receiver<T>>) -> Option<T> {
     lock(of).recv().ok()
 }
 
-type Batch = Vec<(Sum, Vec<u8>)>;
+type Batch = Vec<(Checksum, Vec<u8>)>;
 
 /// Seals, packs and writes new blobs. Dropping it before [`Packer::finish`] leaves some unreferenced packs behind.
 pub struct Packer {
     /// Buffers of chunks that have been sealed, for reuse.
-    pub spare: Spare,
+    pub pool: BufferPool,
     shared: Arc<Shared>,
     batch: Batch,
     batch_bytes: usize,
@@ -296,9 +296,9 @@ pub struct Packer {
     sealer: Sealer,
     trees: Pack,
     /// Finished tree packs that have not been sent to a writer yet.
-    full: Vec<Full>,
+    full: Vec<FinishedPack>,
     is_urgent: bool,
-    packs: Option<SyncSender<Full>>,
+    packs: Option<SyncSender<FinishedPack>>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -309,35 +309,35 @@ impl Packer {
         storage: Arc<dyn Storage>,
         cipher: Arc<Cipher>,
         cancelled: Arc<AtomicBool>,
-        sizes: Sizes,
+        sizes: PackSizes,
         is_urgent: bool,
-    ) -> Result<Packer, Failure> {
-        let written = Written { added: Added::default(), packs: vec![], since: Instant::now() };
+    ) -> Result<Packer, BackupFailure> {
+        let written = WriteState { added: AddedBlobs::default(), packs: vec![], since: Instant::now() };
         let shared = Arc::new(Shared { storage, cipher, cancelled, failed: Mutex::default(), written: Mutex::new(written) });
-        let (batches, waiting) = sync_channel::<Batch>(if is_urgent { WAITING_URGENT } else { WAITING });
-        let (give_sealed, sealed) = sync_channel::<Vec<(Sum, Sealed)>>(WAITING);
-        let (packs, full) = sync_channel::<Full>(0);
+        let (batches, waiting) = sync_channel::<Batch>(if is_urgent { QUEUE_DEPTH_URGENT } else { QUEUE_DEPTH });
+        let (give_sealed, sealed) = sync_channel::<Vec<(Checksum, SealedBlob)>>(QUEUE_DEPTH);
+        let (packs, full) = sync_channel::<FinishedPack>(0);
         let (waiting, full) = (Arc::new(Mutex::new(waiting)), Arc::new(Mutex::new(full)));
-        let new_sealer = |spare: &Spare| Sealer::new(shared.cipher.clone(), spare.clone()).map_err(storage_failed);
-        let (spare, packed) = (Spare::new(PART_KEPT), Spare::new(PART_KEPT));
+        let new_sealer = |spare: &BufferPool| Sealer::new(shared.cipher.clone(), spare.clone()).map_err(storage_failed);
+        let (spare, packed) = (BufferPool::new(POOLED_BUFFER_MAX), BufferPool::new(POOLED_BUFFER_MAX));
         let mut threads = Vec::new();
         for _ in 0..available_parallelism().map_or(1, |cores| cores.get().min(SEALERS_MAX)) {
             let (mut sealer, spare) = (new_sealer(&packed)?, spare.clone());
             let (shared, waiting, give_sealed) = (shared.clone(), waiting.clone(), give_sealed.clone());
             threads.push(spawn(move || {
-                while let Some(batch) = next(&waiting) {
-                    if shared.is_over() {
+                while let Some(batch) = recv_shared(&waiting) {
+                    if shared.is_aborted() {
                         continue;
                     }
-                    let sealed = batch.into_iter().map(|(sum, part)| {
-                        let sealed = sealer.seal(&part, false)?;
-                        spare.give(part);
+                    let sealed = batch.into_iter().map(|(sum, blob)| {
+                        let sealed = sealer.seal(&blob, false)?;
+                        spare.release(blob);
                         Ok((sum, sealed))
                     });
                     match sealed.collect::<io::Result<Vec<_>>>() {
                         // If the collector is gone, joining it reports the failure.
                         Ok(sealed) => drop(give_sealed.send(sealed)),
-                        Err(error) => shared.fail(Failure::new(FailureKind::Storage, error.to_string())),
+                        Err(error) => shared.fail(BackupFailure::new(FailureKind::Storage, error.to_string())),
                     }
                 }
             }));
@@ -345,14 +345,14 @@ impl Packer {
         threads.push(spawn({
             let (shared, packs) = (shared.clone(), packs.clone());
             move || {
-                let spare = Spare::new(usize::MAX);
-                let new = || Pack::new(BlobType::Data, sizes.parts, &spare);
+                let spare = BufferPool::new(usize::MAX);
+                let new = || Pack::new(BlobType::Data, sizes.data, &spare);
                 let mut pack = new();
-                for (sum, part) in sealed.into_iter().flatten() {
-                    if let Err(failure) = pack.add(&sum, &part) {
+                for (sum, blob) in sealed.into_iter().flatten() {
+                    if let Err(failure) = pack.add(&sum, &blob) {
                         shared.fail(failure);
                     }
-                    packed.give(part.bytes);
+                    packed.release(blob.bytes);
                     if pack.is_full() {
                         let _ = packs.send(pack.close(&shared.cipher)); // joining the writers reports a failure
                         pack = new(); // only now: the writer that took the pack has released a buffer
@@ -366,8 +366,8 @@ impl Packer {
         for _ in 0..WRITERS {
             let (shared, full) = (shared.clone(), full.clone());
             threads.push(spawn(move || {
-                while let Some(pack) = next(&full) {
-                    if !shared.is_over()
+                while let Some(pack) = recv_shared(&full) {
+                    if !shared.is_aborted()
                         && let Err(failure) = shared.write(pack)
                     {
                         shared.fail(failure);
@@ -375,28 +375,28 @@ impl Packer {
                 }
             }));
         }
-        let (sealer, trees) = (new_sealer(&Spare::new(0))?, Pack::new(BlobType::Tree, sizes.trees, &Spare::new(usize::MAX)));
+        let (sealer, trees) = (new_sealer(&BufferPool::new(0))?, Pack::new(BlobType::Tree, sizes.trees, &BufferPool::new(usize::MAX)));
         let (batches, packs) = (Some(batches), Some(packs));
-        Ok(Packer { spare, shared, batch: vec![], batch_bytes: 0, batches, sealer, trees, full: vec![], is_urgent, packs, threads })
+        Ok(Packer { pool: spare, shared, batch: vec![], batch_bytes: 0, batches, sealer, trees, full: vec![], is_urgent, packs, threads })
     }
 
     /// Adds a data blob.
-    pub fn add(&mut self, sum: Sum, part: Vec<u8>) -> Result<(), Failure> {
-        self.batch_bytes += part.len();
-        self.batch.push((sum, part));
-        if self.batch_bytes >= BATCH { self.send_batch() } else { Ok(()) }
+    pub fn add(&mut self, sum: Checksum, blob: Vec<u8>) -> Result<(), BackupFailure> {
+        self.batch_bytes += blob.len();
+        self.batch.push((sum, blob));
+        if self.batch_bytes >= BATCH_BYTES { self.send_batch() } else { Ok(()) }
     }
 
-    fn send_batch(&mut self) -> Result<(), Failure> {
+    fn send_batch(&mut self) -> Result<(), BackupFailure> {
         self.batch_bytes = 0;
         let batch = std::mem::take(&mut self.batch);
         let sent = self.batches.as_ref().is_some_and(|batches| batches.send(batch).is_ok());
-        self.shared.check().and(if sent { Ok(()) } else { Err(broke_down()) })
+        self.shared.check().and(if sent { Ok(()) } else { Err(thread_failure()) })
     }
 
     /// Adds a tree blob and returns it in sealed form.
-    pub fn add_tree(&mut self, sum: &Sum, json: &[u8]) -> Result<Sealed, Failure> {
-        let sealed = self.sealer.seal(json, true).map_err(|error| Failure::new(FailureKind::Storage, error.to_string()))?;
+    pub fn add_tree(&mut self, sum: &Checksum, json: &[u8]) -> Result<SealedBlob, BackupFailure> {
+        let sealed = self.sealer.seal(json, true).map_err(|error| BackupFailure::new(FailureKind::Storage, error.to_string()))?;
         self.trees.add(sum, &sealed)?;
         if self.trees.is_full() {
             self.close_trees();
@@ -408,20 +408,20 @@ impl Packer {
     }
 
     fn close_trees(&mut self) {
-        let next = Pack::new(BlobType::Tree, self.trees.size, &self.trees.memory.from);
+        let next = Pack::new(BlobType::Tree, self.trees.size, &self.trees.memory.pool);
         self.full.push(std::mem::replace(&mut self.trees, next).close(&self.shared.cipher));
     }
 
-    fn send_trees(&mut self) -> Result<(), Failure> {
+    fn send_trees(&mut self) -> Result<(), BackupFailure> {
         for pack in self.full.drain(..) {
             let sent = self.packs.as_ref().is_some_and(|packs| packs.send(pack).is_ok());
-            self.shared.check().and(if sent { Ok(()) } else { Err(broke_down()) })?;
+            self.shared.check().and(if sent { Ok(()) } else { Err(thread_failure()) })?;
         }
         Ok(())
     }
 
     /// Waits until all blobs are written and indexed.
-    pub fn finish(mut self) -> Result<Added, Failure> {
+    pub fn finish(mut self) -> Result<AddedBlobs, BackupFailure> {
         if !self.batch.is_empty() {
             self.send_batch()?;
         }
@@ -435,7 +435,7 @@ impl Packer {
             let mut written = lock(&self.shared.written);
             (std::mem::take(&mut written.packs), std::mem::take(&mut written.added))
         };
-        self.shared.list(packs)?;
+        self.shared.write_index(packs)?;
         Ok(added)
     }
 
@@ -443,7 +443,7 @@ impl Packer {
         drop((self.batches.take(), self.packs.take()));
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
-                self.shared.fail(broke_down());
+                self.shared.fail(thread_failure());
             }
         }
     }
@@ -451,7 +451,7 @@ impl Packer {
 
 impl Drop for Packer {
     fn drop(&mut self) {
-        self.shared.fail(Failure::new(FailureKind::Cancelled, "given up"));
+        self.shared.fail(BackupFailure::new(FailureKind::Cancelled, "given up"));
         self.join();
     }
 }
@@ -462,27 +462,27 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
-    use crate::crypt::sum_of;
-    use crate::storage::local::Local;
-    use crate::testing::watched;
+    use crate::crypt::sha256;
+    use crate::storage::local::LocalStorage;
+    use crate::testing::hooked_storage;
 
     #[test]
-    fn whoever_reads_while_a_workload_stands_still_does_not_wait_for_the_storage() {
+    fn urgent_packer_does_not_block_on_storage() {
         let dir = tempfile::tempdir().unwrap();
         let (open, opened) = mpsc::channel::<()>();
         let opened = Mutex::new(opened);
-        let storage = watched(dir.path(), move |_| {
+        let storage = hooked_storage(dir.path(), move |_| {
             let _ = lock(&opened).recv(); // blocks until the sender is dropped
         });
         storage.create().unwrap();
-        let sizes = Sizes { parts: 1, trees: 1 };
+        let sizes = PackSizes { data: 1, trees: 1 };
         let mut packer = Packer::start(storage, Arc::new(Cipher::new([7; 64])), Arc::default(), sizes, true).unwrap();
         let (tell, told) = mpsc::channel();
         let reader = spawn(move || {
             for n in 0..40u8 {
-                let (part, json) = (vec![n; BATCH], [n]);
-                packer.add(sum_of(&part), part).unwrap();
-                packer.add_tree(&sum_of(&json), &json).unwrap();
+                let (blob, json) = (vec![n; BATCH_BYTES], [n]);
+                packer.add(sha256(&blob), blob).unwrap();
+                packer.add_tree(&sha256(&json), &json).unwrap();
             }
             tell.send(()).unwrap();
             packer.finish().unwrap()
@@ -491,13 +491,13 @@ mod tests {
         drop(open);
         let added = reader.join().unwrap();
         assert!(has_read.is_ok(), "it waited");
-        assert_eq!((added.trees.len(), added.bytes), (40, 40 * (BATCH as u64 + 1)));
+        assert_eq!((added.trees.len(), added.bytes), (40, 40 * (BATCH_BYTES as u64 + 1)));
     }
 
     #[test]
-    fn the_next_pack_takes_the_memory_of_one_that_is_written() {
-        let spare = Spare::new(usize::MAX);
-        let new = || Pack::new(BlobType::Data, 1 << 20, &spare);
+    fn next_pack_reuses_the_buffer_of_a_written_one() {
+        let pool = BufferPool::new(usize::MAX);
+        let new = || Pack::new(BlobType::Data, 1 << 20, &pool);
         let (first, second) = (new().close(&Cipher::new([7; 64])), new());
         let memory = first.content.as_ptr();
         assert_ne!(second.memory.content.as_ptr(), memory, "somebody needs it");
@@ -506,17 +506,17 @@ mod tests {
     }
 
     #[test]
-    fn an_index_has_no_more_parts_than_one_of_restic() {
+    fn index_files_hold_no_more_blobs_than_restic_allows() {
         let dir = tempfile::tempdir().unwrap();
-        let storage: Arc<dyn Storage> = Arc::new(Local::new(dir.path()));
+        let storage: Arc<dyn Storage> = Arc::new(LocalStorage::new(dir.path()));
         storage.create().unwrap();
-        let written = Mutex::new(Written { added: Added::default(), packs: vec![], since: Instant::now() });
+        let written = Mutex::new(WriteState { added: AddedBlobs::default(), packs: vec![], since: Instant::now() });
         let cipher = Arc::new(Cipher::new([7; 64]));
         let shared = Shared { storage: storage.clone(), cipher, cancelled: Arc::default(), failed: Mutex::default(), written };
-        let entry = |offset| Entry { id: Id::default(), kind: BlobType::Data, offset, length: 40, uncompressed_length: None };
+        let entry = |offset| IndexedBlob { id: Id::default(), kind: BlobType::Data, offset, length: 40, uncompressed_length: None };
         for n in 0..12u8 {
             let entries = (0..10_000).map(entry).collect();
-            shared.write(Full { id: id_of(&[n]), content: vec![n].into(), entries }).unwrap();
+            shared.write(FinishedPack { id: id_of(&[n]), content: vec![n].into(), entries }).unwrap();
         }
         assert_eq!((storage.list(Kind::Index).unwrap().len(), lock(&shared.written).packs.len()), (2, 2));
     }

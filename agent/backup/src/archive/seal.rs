@@ -8,7 +8,7 @@ use std::sync::Arc;
 use zstd::bulk::{Compressor, Decompressor};
 use zstd::zstd_safe::compress_bound;
 
-use super::spare::Spare;
+use super::buffer_pool::BufferPool;
 use crate::crypt::{Cipher, OVERHEAD};
 
 /// Minimum saving from compression. Marking a blob as compressed costs about this much in the pack and the index.
@@ -17,7 +17,7 @@ const SAVED_MIN: usize = 16;
 pub const LEVEL: i32 = 0;
 
 /// A blob as it is stored: encrypted and possibly compressed.
-pub struct Sealed {
+pub struct SealedBlob {
     pub bytes: Vec<u8>,
     /// Uncompressed length, or `None` if the blob is not compressed.
     pub unpacked: Option<NonZeroU32>,
@@ -25,15 +25,15 @@ pub struct Sealed {
 
 /// Decrypts and decompresses blobs. Like [`Sealer`], it reuses its tables and buffers, because creating them takes
 /// longer than processing a small file.
-pub struct Opener {
+pub struct BlobOpener {
     cipher: Arc<Cipher>,
     decompressor: Decompressor<'static>,
     packed: Vec<u8>,
 }
 
-impl Opener {
+impl BlobOpener {
     pub fn new(cipher: Arc<Cipher>) -> io::Result<Self> {
-        Ok(Opener { cipher, decompressor: Decompressor::new()?, packed: vec![] })
+        Ok(BlobOpener { cipher, decompressor: Decompressor::new()?, packed: vec![] })
     }
 
     /// Decodes a sealed blob into `plain`, replacing its contents.
@@ -51,20 +51,20 @@ impl Opener {
 /// Compresses and encrypts blobs.
 pub struct Sealer {
     /// Verifies each sealed blob. Its buffer for compressed data is also used for sealing.
-    opener: Opener,
+    opener: BlobOpener,
     compressor: Compressor<'static>,
-    again: Vec<u8>,
+    verify_buffer: Vec<u8>,
     /// Source of the buffers for sealed blobs. The caller may return them to it.
-    spare: Spare,
+    pool: BufferPool,
 }
 
 impl Sealer {
-    pub fn new(cipher: Arc<Cipher>, spare: Spare) -> io::Result<Self> {
-        Ok(Sealer { opener: Opener::new(cipher)?, compressor: Compressor::new(LEVEL)?, again: vec![], spare })
+    pub fn new(cipher: Arc<Cipher>, spare: BufferPool) -> io::Result<Self> {
+        Ok(Sealer { opener: BlobOpener::new(cipher)?, compressor: Compressor::new(LEVEL)?, verify_buffer: vec![], pool: spare })
     }
 
     /// Seals a blob. With `is_tree` it is always compressed, as the format requires for trees.
-    pub fn seal(&mut self, plain: &[u8], is_tree: bool) -> io::Result<Sealed> {
+    pub fn seal(&mut self, plain: &[u8], is_tree: bool) -> io::Result<SealedBlob> {
         let length = u32::try_from(plain.len()).map_err(io::Error::other)?;
         let packed = &mut self.opener.packed;
         packed.clear();
@@ -72,13 +72,13 @@ impl Sealer {
         self.compressor.compress_to_buffer(plain, packed)?;
         let unpacked = NonZeroU32::new(length).filter(|_| is_tree || packed.len() + SAVED_MIN < plain.len());
         let content: &[u8] = if unpacked.is_some() { packed } else { plain };
-        let mut bytes = self.spare.take(content.len() + OVERHEAD);
+        let mut bytes = self.pool.take(content.len() + OVERHEAD);
         self.opener.cipher.seal_into(content, &mut bytes);
-        self.opener.open(&bytes, unpacked, &mut self.again)?;
-        if self.again != plain {
+        self.opener.open(&bytes, unpacked, &mut self.verify_buffer)?;
+        if self.verify_buffer != plain {
             return Err(io::Error::other("what was compressed and encrypted does not come back: is the memory of this host sound?"));
         }
-        Ok(Sealed { bytes, unpacked })
+        Ok(SealedBlob { bytes, unpacked })
     }
 }
 
@@ -88,9 +88,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_come_back_and_are_compressed_only_where_that_saves_something() {
+    fn blobs_round_trip_and_are_compressed_only_if_smaller() {
         let cipher = Arc::new(Cipher::new([7; 64]));
-        let (mut sealer, mut opener) = (Sealer::new(cipher.clone(), Spare::new(usize::MAX)).unwrap(), Opener::new(cipher).unwrap());
+        let (mut sealer, mut opener) =
+            (Sealer::new(cipher.clone(), BufferPool::new(usize::MAX)).unwrap(), BlobOpener::new(cipher).unwrap());
         let mut state = 1u64;
         let next = |_| {
             state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
@@ -102,7 +103,7 @@ mod tests {
         for (plain, is_tree, is_compressed) in
             [(&noise[..], false, false), (small, false, false), (small, true, true), (&same[..], false, true), (&noise[..], false, false)]
         {
-            let Sealed { bytes, unpacked } = sealer.seal(plain, is_tree).unwrap();
+            let SealedBlob { bytes, unpacked } = sealer.seal(plain, is_tree).unwrap();
             assert_eq!(unpacked.map(|length| length.get() as usize), is_compressed.then_some(plain.len()));
             opener.open(&bytes, unpacked, &mut read).unwrap();
             assert!(read == plain);

@@ -6,23 +6,23 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use optimus_common::backup::{Failure, FailureKind};
+use optimus_common::backup::{BackupFailure, FailureKind};
 use rustic_core::repofile::{BlobType, ConfigFile, IndexFile, Node, Tree};
 use rustic_core::{Id, OpenStatus, Repository, RusticResult, TreeId};
 use serde::Serialize;
 
-use super::pack::{self, Added, Packer, Place, Sizes};
-use super::seal::{Opener, Sealed};
-use crate::crypt::{Cipher, id_of, sum_of};
-use crate::gate::Gate;
+use super::pack::{self, AddedBlobs, BlobLocation, PackSizes, Packer};
+use super::seal::{BlobOpener, SealedBlob};
+use crate::crypt::{Cipher, id_of, sha256};
 use crate::storage::{Kind, Storage};
+use crate::storage_guard::StorageGuard;
 
 /// Size limit of the cache of sealed trees that were read or written. A later pass may be short of time, and the
 /// repository may be remote.
-const HELD_MAX: usize = 32 << 20;
+const TREE_CACHE_MAX: usize = 32 << 20;
 
-pub struct Store {
-    gate: Arc<Gate>,
+pub struct BlobStore {
+    guard: Arc<StorageGuard>,
     storage: Arc<dyn Storage>,
     cipher: Arc<Cipher>,
     cancelled: Arc<AtomicBool>,
@@ -30,54 +30,54 @@ pub struct Store {
     /// Secret seed that determines chunk boundaries.
     pub secret: u64,
     /// Sorted IDs of the data blobs in the index. `new_blobs` holds those added since.
-    parts: Vec<Id>,
-    new_parts: BTreeSet<Id>,
+    blobs: Vec<Id>,
+    new_blobs: BTreeSet<Id>,
     /// Location of each tree blob. `None` while it is still being written.
-    trees: BTreeMap<Id, Option<Place>>,
+    trees: BTreeMap<Id, Option<BlobLocation>>,
     /// Stored bytes of data blobs and of tree blobs.
     stored: [u64; 2],
     /// Total uncompressed size of all blobs.
     pub unique_bytes: u64,
-    opener: Opener,
+    opener: BlobOpener,
     plain: Vec<u8>,
-    held: BTreeMap<Id, Sealed>,
-    held_bytes: usize,
+    tree_cache: BTreeMap<Id, SealedBlob>,
+    tree_cache_bytes: usize,
     /// Set once the storage has failed to respond, which takes minutes to detect. No more trees are requested from it.
-    is_silent: bool,
+    is_unreachable: bool,
 }
 
-impl Store {
+impl BlobStore {
     pub fn new(
-        gate: Arc<Gate>,
+        gate: Arc<StorageGuard>,
         storage: Arc<dyn Storage>,
         cipher: Arc<Cipher>,
         cancelled: Arc<AtomicBool>,
         config: &ConfigFile,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, BackupFailure> {
         if config.version != 2 {
             let message =
                 format!("the repository has version {} of restic's format; `restic migrate upgrade_repo_v2` helps", config.version);
-            return Err(Failure::new(FailureKind::Refused, message));
+            return Err(BackupFailure::new(FailureKind::Refused, message));
         }
-        let secret = config.poly().map_err(|error| Failure::new(FailureKind::Damaged, error.display_log()))?;
-        let opener = Opener::new(cipher.clone()).map_err(|error| Failure::new(FailureKind::Storage, error.to_string()))?;
-        Ok(Store {
-            gate,
+        let secret = config.poly().map_err(|error| BackupFailure::new(FailureKind::Damaged, error.display_log()))?;
+        let opener = BlobOpener::new(cipher.clone()).map_err(|error| BackupFailure::new(FailureKind::Storage, error.to_string()))?;
+        Ok(BlobStore {
+            guard: gate,
             storage,
             cipher,
             cancelled,
             config: config.clone(),
             secret,
-            parts: vec![],
-            new_parts: BTreeSet::new(),
+            blobs: vec![],
+            new_blobs: BTreeSet::new(),
             trees: BTreeMap::new(),
             stored: [0, 0],
             unique_bytes: 0,
             opener,
             plain: vec![],
-            held: BTreeMap::new(),
-            held_bytes: 0,
-            is_silent: false,
+            tree_cache: BTreeMap::new(),
+            tree_cache_bytes: 0,
+            is_unreachable: false,
         })
     }
 
@@ -89,90 +89,91 @@ impl Store {
                     self.unique_bytes += u64::from(at.data_length());
                     match blob.tpe {
                         BlobType::Data => {
-                            self.parts.push(*blob.id);
+                            self.blobs.push(*blob.id);
                             self.stored[0] += length;
                         }
                         BlobType::Tree => {
-                            let place = Place { pack: *pack.id, offset: at.offset, length: at.length, unpacked: at.uncompressed_length };
-                            self.trees.insert(*blob.id, Some(place));
+                            let location =
+                                BlobLocation { pack: *pack.id, offset: at.offset, length: at.length, unpacked: at.uncompressed_length };
+                            self.trees.insert(*blob.id, Some(location));
                             self.stored[1] += length;
                         }
                     }
                 }
             }
         }
-        self.parts.sort_unstable();
+        self.blobs.sort_unstable();
         Ok(())
     }
 
     /// Starts a packer for new blobs. With `is_urgent`, it does not wait for storage while its queue has space.
-    pub fn packer(&self, is_urgent: bool) -> Result<Packer, Failure> {
-        let sizes = Sizes::new(&self.config, self.stored);
+    pub fn packer(&self, is_urgent: bool) -> Result<Packer, BackupFailure> {
+        let sizes = PackSizes::new(&self.config, self.stored);
         Packer::start(self.storage.clone(), self.cipher.clone(), self.cancelled.clone(), sizes, is_urgent)
     }
 
     /// Waits until `packer` has written all of its blobs.
-    pub fn finish(&mut self, packer: Packer) -> Result<Added, Failure> {
+    pub fn finish(&mut self, packer: Packer) -> Result<AddedBlobs, BackupFailure> {
         let added = packer.finish()?;
-        self.trees.extend(added.trees.iter().map(|(id, place)| (*id, Some(*place))));
+        self.trees.extend(added.trees.iter().map(|(id, location)| (*id, Some(*location))));
         self.unique_bytes += added.bytes;
         Ok(added)
     }
 
-    pub fn save(&self, kind: Kind, value: &impl Serialize) -> Result<Id, Failure> {
+    pub fn save(&self, kind: Kind, value: &impl Serialize) -> Result<Id, BackupFailure> {
         pack::save(&*self.storage, &self.cipher, kind, value)
     }
 
     pub fn has(&self, part: &Id) -> bool {
-        self.parts.binary_search(part).is_ok() || self.new_parts.contains(part)
+        self.blobs.binary_search(part).is_ok() || self.new_blobs.contains(part)
     }
 
     /// Records a data blob as present. Returns true if it is new.
     pub fn add(&mut self, part: Id) -> bool {
-        self.parts.binary_search(&part).is_err() && self.new_parts.insert(part)
+        self.blobs.binary_search(&part).is_err() && self.new_blobs.insert(part)
     }
 
     /// Stores a tree unless the repository already has it.
-    pub fn put_tree(&mut self, nodes: Vec<Node>, packer: &mut Packer) -> Result<TreeId, Failure> {
-        let mut json = serde_json::to_vec(&Tree { nodes }).map_err(|error| Failure::new(FailureKind::Refused, error.to_string()))?;
+    pub fn put_tree(&mut self, nodes: Vec<Node>, packer: &mut Packer) -> Result<TreeId, BackupFailure> {
+        let mut json = serde_json::to_vec(&Tree { nodes }).map_err(|error| BackupFailure::new(FailureKind::Refused, error.to_string()))?;
         json.push(b'\n'); // restic does the same
-        let sum = sum_of(&json);
+        let sum = sha256(&json);
         let id = Id::new(sum);
         if let Entry::Vacant(new) = self.trees.entry(id) {
             let sealed = packer.add_tree(&sum, &json)?;
             new.insert(None);
-            self.hold(id, sealed);
+            self.cache_tree(id, sealed);
         }
         Ok(id.into())
     }
 
-    fn hold(&mut self, id: Id, sealed: Sealed) {
-        if self.held_bytes + sealed.bytes.len() <= HELD_MAX {
-            self.held_bytes += sealed.bytes.len();
-            self.held.insert(id, sealed);
+    fn cache_tree(&mut self, id: Id, sealed: SealedBlob) {
+        if self.tree_cache_bytes + sealed.bytes.len() <= TREE_CACHE_MAX {
+            self.tree_cache_bytes += sealed.bytes.len();
+            self.tree_cache.insert(id, sealed);
         }
     }
 
     /// Loads the nodes of a tree, sorted by name bytes.
     pub fn tree(&mut self, id: &TreeId) -> io::Result<Vec<Node>> {
         let id = **id;
-        let sealed = match self.held.remove(&id) {
+        let sealed = match self.tree_cache.remove(&id) {
             Some(sealed) => {
-                self.held_bytes -= sealed.bytes.len();
+                self.tree_cache_bytes -= sealed.bytes.len();
                 sealed
             }
             None => {
-                let place = self.trees.get(&id).copied().flatten();
-                let Some(Place { pack, offset, length, unpacked }) = place else {
+                let location = self.trees.get(&id).copied().flatten();
+                let Some(BlobLocation { pack, offset, length, unpacked }) = location else {
                     return Err(io::Error::new(io::ErrorKind::NotFound, "a directory is not in the index of the repository"));
                 };
-                if self.is_silent {
+                if self.is_unreachable {
                     return Err(io::ErrorKind::TimedOut.into());
                 }
-                let bytes = self.gate.read_tree(&pack, offset, length).inspect_err(|error| {
-                    self.is_silent = !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof);
+                let bytes = self.guard.read_tree(&pack, offset, length).inspect_err(|error| {
+                    self.is_unreachable = !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof);
                 })?;
-                Sealed { bytes: bytes.into(), unpacked }
+                SealedBlob { bytes: bytes.into(), unpacked }
             }
         };
         self.opener.open(&sealed.bytes, sealed.unpacked, &mut self.plain)?;
@@ -181,7 +182,7 @@ impl Store {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the repository has another directory where one should be"));
         }
         let tree: Tree = serde_json::from_slice(&self.plain)?;
-        self.hold(id, sealed);
+        self.cache_tree(id, sealed);
         Ok(tree.nodes)
     }
 }
@@ -192,26 +193,26 @@ mod tests {
     use rustic_core::repofile::{Metadata, NodeType};
 
     use super::*;
-    use crate::storage::local::Local;
+    use crate::storage::local::LocalStorage;
 
     #[test]
-    fn another_directory_of_the_repository_is_not_taken_for_the_one_that_was_asked_for() {
+    fn substituted_tree_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
-        let storage: Arc<dyn Storage> = Arc::new(Local::new(dir.path()));
+        let storage: Arc<dyn Storage> = Arc::new(LocalStorage::new(dir.path()));
         storage.create().unwrap();
-        let (gate, cipher) = (Gate::new(storage.clone(), Arc::default()), Arc::new(Cipher::new([7; 64])));
-        let mut store = Store::new(gate, storage, cipher, Arc::default(), &ConfigFile::new(2, Default::default(), 7)).unwrap();
+        let (guard, cipher) = (StorageGuard::new(storage.clone(), Arc::default()), Arc::new(Cipher::new([7; 64])));
+        let mut store = BlobStore::new(guard, storage, cipher, Arc::default(), &ConfigFile::new(2, Default::default(), 7)).unwrap();
         let mut packer = store.packer(false).unwrap();
         let [one, two] = ["one", "two"].map(|name| {
             let node = Node::new_node(name.as_ref(), NodeType::Dir, Metadata::default());
             store.put_tree(vec![node], &mut packer).unwrap()
         });
         store.finish(packer).unwrap();
-        store.held.clear();
+        store.tree_cache.clear();
         assert_eq!(*store.tree(&one).unwrap()[0].name(), *"one");
-        store.held.clear();
-        let place = store.trees[&*two];
-        store.trees.insert(*one, place);
+        store.tree_cache.clear();
+        let location = store.trees[&*two];
+        store.trees.insert(*one, location);
         assert_eq!(store.tree(&one).unwrap_err().kind(), io::ErrorKind::InvalidData);
     }
 }

@@ -3,27 +3,27 @@
 use std::mem;
 use std::time::{Duration, Instant};
 
-use optimus_common::backup::{Backup, Failure, FailureKind, Source};
+use optimus_common::backup::{BackupFailure, BackupParams, BackupSource, FailureKind};
 use optimus_common::time::Span;
 use rustic_core::TreeId;
 use rustic_core::jiff::{Timestamp, Zoned};
 
-use crate::archive::{Added, Archive, Pass};
-use crate::freeze::{self, FreezeError, Frozen, Helper};
-use crate::source::Top;
+use crate::archive::{AddedBlobs, Archiver, PassResult};
+use crate::freeze::{self, FreezeError, FreezeGuard, ThawHelper};
+use crate::source::SourceRoot;
 use crate::worker::thaw_helper;
 
 /// Maximum number of passes while the workload is running.
 const PASSES_MAX: u32 = 3;
 /// A pass that takes this long is followed by another, so that the changes made during it are not read while the
 /// workload is frozen.
-const LONG: Duration = Duration::from_secs(1);
+const LONG_PASS: Duration = Duration::from_secs(1);
 /// Granularity of file system timestamps.
 const TICK: Duration = Duration::from_millis(20);
 
 /// Accumulated result of the passes for one snapshot.
-pub struct Taken {
-    pub pass: Pass,
+pub struct SnapshotData {
+    pub pass: PassResult,
     /// Start time of the last pass.
     pub at: Zoned,
     /// Size of the new data. `stored_bytes` is its size in the repository.
@@ -32,8 +32,8 @@ pub struct Taken {
     pub frozen: Option<Span>,
 }
 
-impl Taken {
-    fn add(&mut self, mut pass: Pass, added: &Added) -> Result<(), Failure> {
+impl SnapshotData {
+    fn add(&mut self, mut pass: PassResult, added: &AddedBlobs) -> Result<(), BackupFailure> {
         self.bytes += added.bytes;
         self.stored_bytes += added.stored_bytes;
         if let Some(failure) = mem::take(&mut pass.left_out.problems).failure("could not be read") {
@@ -44,7 +44,7 @@ impl Taken {
     }
 
     /// Runs a pass that reads the changes since the tree `before`.
-    fn read(&mut self, archive: &mut Archive, before: Option<TreeId>) -> Result<(), Failure> {
+    fn read(&mut self, archive: &mut Archiver, before: Option<TreeId>) -> Result<(), BackupFailure> {
         let mut packer = archive.store.packer(false)?;
         self.at = Zoned::now();
         let pass = archive.read(before, &mut packer, &|| true)?;
@@ -52,68 +52,72 @@ impl Taken {
     }
 
     /// Runs a pass while the workload is frozen. Slow work that can be moved happens before or after the freeze.
-    fn read_frozen(&mut self, archive: &mut Archive, start: impl FnOnce() -> Result<Frozen, FreezeError>) -> Result<(), Failure> {
+    fn read_frozen(
+        &mut self,
+        archive: &mut Archiver,
+        start: impl FnOnce() -> Result<FreezeGuard, FreezeError>,
+    ) -> Result<(), BackupFailure> {
         let mut packer = archive.store.packer(true)?;
-        let frozen = start().map_err(cannot_stop)?;
+        let frozen = start().map_err(freeze_failure)?;
         self.at = Zoned::now();
         let pass = archive.read(Some(self.pass.tree), &mut packer, &|| !frozen.is_expired());
         self.frozen = frozen.end().map(Span::from);
         if self.frozen.is_none() {
-            return Err(Failure::new(FailureKind::Incomplete, "the workload had to go on before all was read"));
+            return Err(BackupFailure::new(FailureKind::Incomplete, "the workload had to go on before all was read"));
         }
         self.add(pass?, &archive.store.finish(packer)?)
     }
 }
 
-fn cannot_stop(error: FreezeError) -> Failure {
-    Failure::new(FailureKind::Refused, error.to_string())
+fn freeze_failure(error: FreezeError) -> BackupFailure {
+    BackupFailure::new(FailureKind::Refused, error.to_string())
 }
 
 /// Runs passes until no file changes while it is read. The last pass runs with the workload frozen, if the request
 /// allows that.
-pub fn take(order: &Backup, archive: &mut Archive, before: Option<TreeId>) -> Result<Taken, Failure> {
-    let mut taken = Taken { pass: Pass::default(), at: Zoned::now(), bytes: 0, stored_bytes: 0, frozen: None };
+pub fn run_passes(request: &BackupParams, archive: &mut Archiver, before: Option<TreeId>) -> Result<SnapshotData, BackupFailure> {
+    let mut data = SnapshotData { pass: PassResult::default(), at: Zoned::now(), bytes: 0, stored_bytes: 0, frozen: None };
     let mut began = Instant::now();
-    taken.read(archive, before)?;
+    data.read(archive, before)?;
     let mut running = None;
-    if let Some(freeze) = &order.freeze {
+    if let Some(freeze) = &request.freeze {
         for _ in 1..PASSES_MAX {
-            if began.elapsed() < LONG {
+            if began.elapsed() < LONG_PASS {
                 break;
             }
             began = Instant::now();
-            archive.settled_before = settle(&order.sources)?;
-            let before = Some(taken.pass.tree);
-            taken.read(archive, before)?;
+            archive.settled_before = sync_sources(&request.sources)?;
+            let before = Some(data.pass.tree);
+            data.read(archive, before)?;
         }
         // The set of running replicas may have changed since the backup began, or be empty.
-        let now = freeze::renewed(freeze).map_err(|error| cannot_stop(error.into()))?;
+        let now = freeze::refresh_targets(freeze).map_err(|error| freeze_failure(error.into()))?;
         running = Some(now).filter(|now| now.switches.iter().any(|switch| !switch.reached.is_empty()));
     }
     if let Some(freeze) = running {
-        let helper = Helper::start(&freeze, thaw_helper()).map_err(|error| cannot_stop(error.into()))?;
-        taken.read_frozen(archive, || Frozen::start(&freeze, helper))?;
+        let helper = ThawHelper::start(&freeze, thaw_helper()).map_err(|error| freeze_failure(error.into()))?;
+        data.read_frozen(archive, || FreezeGuard::start(&freeze, helper))?;
     } else {
         // The replicas to freeze may have just exited, and written until then, so run at least one more pass.
-        let mut is_due = order.freeze.is_some();
+        let mut is_due = request.freeze.is_some();
         for _ in 1..PASSES_MAX {
-            if taken.pass.left_out.changed.count == 0 && !mem::take(&mut is_due) {
+            if data.pass.left_out.changed.count == 0 && !mem::take(&mut is_due) {
                 break;
             }
-            let before = Some(taken.pass.tree);
-            taken.read(archive, before)?;
+            let before = Some(data.pass.tree);
+            data.read(archive, before)?;
         }
     }
-    mem::take(&mut taken.pass.left_out.changed).failure("changed at each reading").map_or(Ok(taken), Err)
+    mem::take(&mut data.pass.left_out.changed).failure("changed at each reading").map_or(Ok(data), Err)
 }
 
 /// Flushes dirty pages, so that later changes update file timestamps. Returns the time of the flush, minus the
 /// timestamp granularity.
-pub fn settle(sources: &[Source]) -> Result<Timestamp, Failure> {
+pub fn sync_sources(sources: &[BackupSource]) -> Result<Timestamp, BackupFailure> {
     let now = Timestamp::now();
     for source in sources {
-        let written = Top::of(source).and_then(|top| Ok(rustix::fs::syncfs(&top.dir)?));
-        written.map_err(|error| Failure::new(FailureKind::Incomplete, format!("{}: {error}", source.path.display())))?;
+        let written = SourceRoot::for_source(source).and_then(|top| Ok(rustix::fs::syncfs(&top.dir)?));
+        written.map_err(|error| BackupFailure::new(FailureKind::Incomplete, format!("{}: {error}", source.path.display())))?;
     }
     Ok(now - TICK)
 }
@@ -125,21 +129,21 @@ mod tests {
     use std::path::Path;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    use optimus_common::backup::{Freeze, FreezeSwitch};
+    use optimus_common::backup::{FreezeParams, FreezeSwitch};
 
     use super::*;
     use crate::storage::Kind;
-    use crate::testing::{back_up, watched};
+    use crate::testing::{back_up, hooked_storage};
 
     #[test]
-    fn a_backup_whose_lock_was_removed_is_none() {
+    fn backup_fails_if_its_lock_is_removed() {
         let dir = tempfile::tempdir().unwrap();
         let [data, repository] = ["data", "repository"].map(|name| dir.path().join(name));
         fs::create_dir(&data).unwrap();
         fs::write(data.join("file"), "content").unwrap();
         let locks = repository.join("locks");
         // Another host considers the lock stale, and may go on to remove data.
-        let storage = watched(&repository, move |kind| {
+        let storage = hooked_storage(&repository, move |kind| {
             for lock in fs::read_dir(&locks).unwrap().filter(|_| kind == Kind::Pack) {
                 let _ = fs::remove_file(lock.unwrap().path()); // another writer may have removed it
             }
@@ -150,31 +154,31 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_in_a_long_pass_is_read_before_a_workload_stands_still() {
+    fn changes_during_a_long_pass_are_read_before_the_freeze() {
         let dir = tempfile::tempdir().unwrap();
         let [data, repository, file, state] = ["data", "repository", "switch", "state"].map(|name| dir.path().join(name));
         fs::create_dir(&data).unwrap();
         fs::write(data.join("file"), "before").unwrap();
         fs::write(&state, "stands").unwrap();
         let (is_first, changing, stopped) = (AtomicBool::new(true), data.join("file"), file.clone());
-        let storage = watched(&repository, move |kind| {
+        let storage = hooked_storage(&repository, move |kind| {
             if kind != Kind::Pack {
                 return;
             }
             assert!(!stopped.exists(), "the last pass found something new");
             if is_first.swap(false, Ordering::Relaxed) {
                 fs::write(&changing, "after").unwrap();
-                std::thread::sleep(LONG); // simulate slow storage
+                std::thread::sleep(LONG_PASS); // simulate slow storage
             }
         });
         let switch = FreezeSwitch { file, frozen: "stop".into(), thawed: "go".into(), state, reached: "stands".into() };
-        let freeze = Freeze { switches: vec![switch], at_most: Span::secs(60), now: None };
+        let freeze = FreezeParams { switches: vec![switch], at_most: Span::secs(60), now: None };
         let made = back_up(data, &repository, storage, Some(freeze)).unwrap();
         assert!(made.frozen.is_some() && made.bytes == 5, "{made:?}");
     }
 
     #[test]
-    fn a_copy_that_started_while_all_was_read_stands_still_too() {
+    fn replica_started_during_the_backup_is_frozen_too() {
         let dir = tempfile::tempdir().unwrap();
         let [data, repository, before, started, limit, state, question] =
             ["data", "repository", "before", "started", "limit", "state", "question"].map(|name| dir.path().join(name));
@@ -194,8 +198,8 @@ mod tests {
             fs::write(question.with_extension("new"), answer).unwrap();
             fs::rename(question.with_extension("new"), question).unwrap();
         });
-        let freeze = Freeze { switches, at_most: Span::secs(60), now };
-        let made = back_up(data, &repository, watched(&repository, |_| ()), Some(freeze)).unwrap();
+        let freeze = FreezeParams { switches, at_most: Span::secs(60), now };
+        let made = back_up(data, &repository, hooked_storage(&repository, |_| ()), Some(freeze)).unwrap();
         agent.join().unwrap();
         assert!(made.frozen.is_some() && !before.exists(), "{made:?}");
         assert_eq!([started, limit].map(|file| fs::read_to_string(file).unwrap()), ["go", "go"]);

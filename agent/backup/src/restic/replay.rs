@@ -1,19 +1,19 @@
 //! Point-in-time recovery: rolls a restored database forward with its WAL.
 
-use optimus_common::backup::{Failure, FailureKind, Reached, Replay, Restore};
+use optimus_common::backup::{BackupFailure, FailureKind, ReplayParams, RestoreParams, WalReplayEnd};
 use optimus_common::time::Timestamp;
 use rustic_core::repofile::{BlobType, Node, SnapshotFile};
 use rustic_core::{BlobId, IndexedFull, Repository, TreeId};
 
-use super::{Restic, time};
+use super::{Restic, to_timestamp};
 use crate::restore;
 use crate::sqlite;
 use crate::wal::recovery::{self, CONTROL, DEPTH_MAX, VERSION};
-use crate::wal::{Log, open_for};
+use crate::wal::{WalArchive, set_recipient};
 
 /// The kind of database found in a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Found {
+enum DatabaseKind {
     /// Holds the PostgreSQL system identifier.
     Postgres(u64),
     Sqlite,
@@ -25,50 +25,52 @@ impl Restic {
         &self,
         repository: &Repository<S>,
         snapshot: &SnapshotFile,
-        order: &Restore,
-        replay: &Replay,
-    ) -> Result<Reached, Failure> {
-        let failed = |error| Failure::new(FailureKind::Incomplete, format!("the database cannot go on by its log: {error}"));
-        let (of, until): (Timestamp, Timestamp) = (time(&snapshot.time), replay.until);
+        request: &RestoreParams,
+        replay: &ReplayParams,
+    ) -> Result<WalReplayEnd, BackupFailure> {
+        let failed = |error| BackupFailure::new(FailureKind::Incomplete, format!("the database cannot go on by its log: {error}"));
+        let (backup_time, until): (Timestamp, Timestamp) = (to_timestamp(&snapshot.time), replay.until);
         // If the target time is not after the backup, restore the backup even if no database is recognized by name.
-        let found = database_in(repository, snapshot.tree)?.or((until <= of).then_some(Found::Sqlite));
+        let found = detect_database(repository, snapshot.tree)?.or((until <= backup_time).then_some(DatabaseKind::Sqlite));
         let Some(found) = found else {
-            return Err(Failure::new(
+            return Err(BackupFailure::new(
                 FailureKind::Incomplete,
                 "there is no data directory of PostgreSQL in the backup, and no SQLite database",
             ));
         };
-        let key = self.wal_key(&self.files(&self.gate())?, false)?;
-        let far = replay.far.clone().map(|name| (self.storage.clone(), name));
-        let log = Log::read(&replay.wal, far).map_err(failed)?;
-        let reached = match (found, order.dry_run) {
-            (Found::Postgres(system), true) => recovery::preview(&log, system, &key, of, until),
-            (Found::Postgres(_), false) => recovery::prepare(&order.target, &log, &key, of, until),
-            (Found::Sqlite, true) => sqlite::recovery::preview(&log, of, until),
-            (Found::Sqlite, false) => sqlite::recovery::prepare(&order.target, &log, &key, of, until),
+        let key = self.wal_key(&self.snapshot_files(&self.new_guard())?, false)?;
+        let remote = replay.far.clone().map(|name| (self.storage.clone(), name));
+        let log = WalArchive::read(&replay.wal, remote).map_err(failed)?;
+        let reached = match (found, request.dry_run) {
+            (DatabaseKind::Postgres(system), true) => recovery::preview(&log, system, &key, backup_time, until),
+            (DatabaseKind::Postgres(_), false) => recovery::prepare(&request.target, &log, &key, backup_time, until),
+            (DatabaseKind::Sqlite, true) => sqlite::recovery::preview(&log, backup_time, until),
+            (DatabaseKind::Sqlite, false) => sqlite::recovery::prepare(&request.target, &log, &key, backup_time, until),
         };
         let reached = reached.map_err(failed)?;
-        if replay.goes_on && !order.dry_run {
-            open_for(&replay.wal, &key.recipient()).map_err(failed)?;
+        if replay.goes_on && !request.dry_run {
+            set_recipient(&replay.wal, &key.recipient()).map_err(failed)?;
         }
         Ok(reached)
     }
 }
 
-fn database_in<S: IndexedFull>(repository: &Repository<S>, top: TreeId) -> Result<Option<Found>, Failure> {
+fn detect_database<S: IndexedFull>(repository: &Repository<S>, top: TreeId) -> Result<Option<DatabaseKind>, BackupFailure> {
     let (mut level, mut found) = (vec![top], None);
     for _ in 0..=DEPTH_MAX.max(sqlite::DEPTH_MAX + 1) {
         let mut below = Vec::new();
         for tree in level {
             let nodes = restore::children(repository, &tree)?;
             if nodes.iter().any(|node| *node.name() == *VERSION)
-                && let Ok(control) = restore::node(repository, tree, CONTROL)
+                && let Ok(control) = restore::find_node(repository, tree, CONTROL)
             {
-                return Ok(beginning(repository, &control).and_then(|control| recovery::system(&control)).map(Found::Postgres));
+                return Ok(first_blob(repository, &control)
+                    .and_then(|control| recovery::system_identifier(&control))
+                    .map(DatabaseKind::Postgres));
             }
             let is_database = |node: &Node| node.is_file() && node.name().to_str().is_some_and(|name| sqlite::database_of(name).is_some());
             if nodes.iter().any(is_database) {
-                found = Some(Found::Sqlite);
+                found = Some(DatabaseKind::Sqlite);
             }
             below.extend(nodes.iter().filter_map(|node| node.subtree));
         }
@@ -77,7 +79,7 @@ fn database_in<S: IndexedFull>(repository: &Repository<S>, top: TreeId) -> Resul
     Ok(found)
 }
 
-fn beginning<S: IndexedFull>(repository: &Repository<S>, file: &Node) -> Option<Vec<u8>> {
+fn first_blob<S: IndexedFull>(repository: &Repository<S>, file: &Node) -> Option<Vec<u8>> {
     let first = file.content.iter().flatten().next()?;
     Some(repository.get_blob_cached(&BlobId::from(**first), BlobType::Data).ok()?.to_vec())
 }

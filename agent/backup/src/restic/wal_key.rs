@@ -4,62 +4,63 @@
 //! /wal-key/key.txt`.
 
 use age::secrecy::ExposeSecret as _;
-use optimus_common::backup::{Failure, FailureKind};
+use optimus_common::backup::{BackupFailure, FailureKind};
 use rustic_core::jiff::Zoned;
 use rustic_core::repofile::{BlobType, Metadata, Node, NodeType, SnapshotFile, StringList};
 use rustic_core::{BlobId, DataId, Id};
 use zeroize::Zeroizing;
 
 use super::{PROGRAM, Restic};
-use crate::crypt::sum_of;
+use crate::crypt::sha256;
 use crate::restore;
 use crate::storage::Kind;
-use crate::wal::{KEY_DIR, KEY_FILE, KEY_TAG, Key};
+use crate::wal::{KEY_DIR, KEY_FILE, KEY_TAG, WalKey};
 
-pub(super) fn is_key(snapshot: &SnapshotFile) -> bool {
+pub(super) fn is_key_snapshot(snapshot: &SnapshotFile) -> bool {
     snapshot.tags.contains(KEY_TAG)
 }
 
 impl Restic {
     /// Loads the WAL key, creating it if there is none and `make` is set. `known` lists all snapshots.
-    pub(super) fn wal_key(&self, known: &[SnapshotFile], make: bool) -> Result<Key, Failure> {
-        let damaged = || Failure::new(FailureKind::Damaged, "the key of the log in the repository is damaged");
-        let mut keys: Vec<&SnapshotFile> = known.iter().filter(|snapshot| is_key(snapshot)).collect();
+    pub(super) fn wal_key(&self, known: &[SnapshotFile], make: bool) -> Result<WalKey, BackupFailure> {
+        let damaged = || BackupFailure::new(FailureKind::Damaged, "the key of the log in the repository is damaged");
+        let mut keys: Vec<&SnapshotFile> = known.iter().filter(|snapshot| is_key_snapshot(snapshot)).collect();
         keys.sort_by(|a, b| a.time.cmp(&b.time));
-        let gate = self.gate();
+        let guard = self.new_guard();
         if keys.is_empty() {
             if make {
                 return self.make_wal_key();
             }
-            return Err(Failure::new(
+            return Err(BackupFailure::new(
                 FailureKind::NoSuchSnapshot,
                 "the repository has no key of a log; backups with `continuous` make one",
             ));
         }
-        let repository = self.opened(&gate)?.to_indexed().map_err(self.why(&gate, FailureKind::Damaged))?;
+        let repository = self.open_repository(&guard)?.to_indexed().map_err(self.classify_error(&guard, FailureKind::Damaged))?;
         let mut text = Zeroizing::new(String::new());
         for snapshot in keys {
-            let node = restore::node(&repository, snapshot.tree, &format!("/{KEY_DIR}/{KEY_FILE}"))?;
+            let node = restore::find_node(&repository, snapshot.tree, &format!("/{KEY_DIR}/{KEY_FILE}"))?;
             for id in node.content.iter().flatten() {
-                let part =
-                    repository.get_blob_cached(&BlobId::from(**id), BlobType::Data).map_err(self.why(&gate, FailureKind::Damaged))?;
+                let part = repository
+                    .get_blob_cached(&BlobId::from(**id), BlobType::Data)
+                    .map_err(self.classify_error(&guard, FailureKind::Damaged))?;
                 text.push_str(std::str::from_utf8(&part).map_err(|_| damaged())?);
             }
         }
-        Key::parse(&text).ok_or_else(damaged)
+        WalKey::parse(&text).ok_or_else(damaged)
     }
 
-    fn make_wal_key(&self) -> Result<Key, Failure> {
-        let (key, mut store) = (Key::generate(), self.store(&self.gate())?);
+    fn make_wal_key(&self) -> Result<WalKey, BackupFailure> {
+        let (key, mut store) = (WalKey::generate(), self.store(&self.new_guard())?);
         let mut packer = store.packer(false)?;
         let text = key.text().expose_secret().as_bytes().to_vec();
         // File modes use Go's encoding.
-        let about = |mode, size| Metadata { mode: Some(mode), size, ..Metadata::default() };
-        let mut file = Node::new_node(KEY_FILE.as_ref(), NodeType::File, about(0o600, text.len() as u64));
-        let sum = sum_of(&text);
+        let metadata = |mode, size| Metadata { mode: Some(mode), size, ..Metadata::default() };
+        let mut file = Node::new_node(KEY_FILE.as_ref(), NodeType::File, metadata(0o600, text.len() as u64));
+        let sum = sha256(&text);
         file.content = Some(vec![DataId::from(Id::new(sum))]);
         packer.add(sum, text)?;
-        let mut dir = Node::new_node(KEY_DIR.as_ref(), NodeType::Dir, about(1 << 31 | 0o700, 0));
+        let mut dir = Node::new_node(KEY_DIR.as_ref(), NodeType::Dir, metadata(1 << 31 | 0o700, 0));
         dir.subtree = Some(store.put_tree(vec![file], &mut packer)?);
         let tree = store.put_tree(vec![dir], &mut packer)?;
         store.finish(packer)?;

@@ -14,50 +14,50 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use optimus_common::backup::{Unsaved, Watching};
+use optimus_common::backup::{UnarchivedChanges, WalWatchParams};
 use optimus_common::time::{Span, Timestamp};
-use optimus_common::wal::{FOLLOWED, SEALED, Stretch};
+use optimus_common::wal::{ENCRYPTED_SUFFIX, POSITION_FILE, SqliteSegment};
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
-use super::frames::{Index, Pages, Place, Salts};
-use super::{INDEX, LOG, beside, databases, is_logged, is_missing, open, system};
-use crate::clock::{Clock, today as now};
-use crate::source::Top;
-use crate::storage::{LogFile, logs};
-use crate::wal::{KEEP_EVERY, recipient, seal};
+use super::frames::{ChangedPages, Salts, WalIndex, WalPosition};
+use super::{SHM_SUFFIX, WAL_SUFFIX, database_id, find_databases, is_missing, is_wal_mode, open, with_suffix};
+use crate::clock::{Clock, wall_time as now};
+use crate::source::SourceRoot;
+use crate::storage::{WalFile, wal_files};
+use crate::wal::{ARCHIVE_INTERVAL, recipient, seal};
 
 /// Poll interval. A WAL usually restarts after 1,000 pages. The shorter interval applies after a change, when more are
 /// likely.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-const LOOK_SOON: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Each archived file also repeats the previous file's changes, until it spans this long or has `MERGE_BYTES_MAX` bytes
 /// of pages. Few files remain after cleanup.
-const JOINED_FOR: Span = Span::secs(20);
-const JOINED_MAX: usize = 1 << 20;
+const MERGE_SPAN_MAX: Span = Span::secs(20);
+const MERGE_BYTES_MAX: usize = 1 << 20;
 /// Delay before archiving is retried.
-const AGAIN_AFTER: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Interval between searches for new databases. In a large volume, searching is limited to 1% of the time.
 const SEARCH_EVERY: Duration = Duration::from_secs(10);
 const SEARCH_PAUSE: u32 = 100;
 /// Limit on the bytes of pages waiting to be archived, across all databases. A worker has 1 GB.
-const HELD_MAX: usize = 256 << 20;
+const BUFFERED_MAX: usize = 256 << 20;
 /// Maximum number of databases per workload.
 const DATABASES_MAX: usize = 200;
 /// How long the WAL index may stay inconsistent. A replica may be frozen for ten seconds in the middle of writing it.
-const ODD_MAX: Duration = Duration::from_secs(60);
+const INCONSISTENT_MAX: Duration = Duration::from_secs(60);
 
 /// A file's modification time in nanoseconds since the Unix epoch.
-type Written = i64;
+type MtimeNanos = i64;
 
-fn nanoseconds(seconds: i64, more: i64) -> Written {
+fn nanoseconds(seconds: i64, more: i64) -> MtimeNanos {
     seconds.saturating_mul(1_000_000_000).saturating_add(more)
 }
 
 /// A position in a database's stream of changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct At {
-    place: Place,
+struct Cursor {
+    place: WalPosition,
     /// Number of transactions up to this position, as SQLite counts them.
     transactions: u32,
     /// Whether the WAL has restarted since this count was last compared with SQLite's.
@@ -66,136 +66,163 @@ struct At {
 
 /// Persisted progress of one database, from which the next follower resumes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-enum Left {
-    Closed(Written),
-    Open(At),
+enum SavedProgress {
+    Closed(MtimeNanos),
+    Open(Cursor),
 }
 
 /// A database that is in use.
-struct Open {
+struct OpenDatabase {
     index: File,
     log: File,
-    at: At,
+    at: Cursor,
     /// Since when the WAL has been inconsistent with its index.
-    odd: Option<Instant>,
+    inconsistent_since: Option<Instant>,
 }
 
 enum State {
     /// Following starts at the next poll.
     New,
     /// The database has not been opened since this modification time.
-    Closed(Written),
-    Open(Open),
+    Closed(MtimeNanos),
+    Open(OpenDatabase),
 }
 
 /// Outcome of one poll.
-enum Seen {
-    All,
+enum PollOutcome {
+    CaughtUp,
     /// The rest is read once the buffered pages are archived.
-    Part,
+    Partial,
     /// A write is in progress.
-    Odd,
+    Inconsistent,
     Lost,
 }
 
-impl Open {
+impl OpenDatabase {
     /// Starts following at the current end of the WAL. Returns `None` if a write is in progress.
     fn at_end(index: File, log: File) -> io::Result<Option<Self>> {
-        let Some(seen) = Index::read(&index)? else { return Ok(None) };
-        let place = Place::end(&log, &seen)?;
-        Ok(place.map(|place| Open { index, log, at: At { place, transactions: seen.transactions, began: false }, odd: None }))
+        let Some(seen) = WalIndex::read(&index)? else { return Ok(None) };
+        let place = WalPosition::end(&log, &seen)?;
+        Ok(place.map(|place| OpenDatabase {
+            index,
+            log,
+            at: Cursor { place, transactions: seen.transactions, began: false },
+            inconsistent_since: None,
+        }))
     }
 
-    fn look(&mut self, pages: &mut Pages) -> io::Result<Seen> {
-        let Some(index) = Index::read(&self.index)? else { return Ok(self.odd()) };
-        let At { place, transactions, began } = &mut self.at;
+    fn poll(&mut self, pages: &mut ChangedPages) -> io::Result<PollOutcome> {
+        let Some(index) = WalIndex::read(&self.index)? else { return Ok(self.note_inconsistency()) };
+        let Cursor { place, transactions, began } = &mut self.at;
         if place.salts != index.salts {
-            *transactions = transactions.wrapping_add(place.read_on(&self.log, u32::MAX, pages)?);
-            if pages.are_many() {
-                return Ok(Seen::Part);
+            *transactions = transactions.wrapping_add(place.read_transactions(&self.log, u32::MAX, pages)?);
+            if pages.is_full() {
+                return Ok(PollOutcome::Partial);
             }
             if !place.is_before(&index.salts) {
-                return Ok(Seen::Lost);
+                return Ok(PollOutcome::Lost);
             }
-            (*place, *began) = (Place::beginning(index.salts), true);
+            (*place, *began) = (WalPosition::beginning(index.salts), true);
         }
         if place.frames > index.frames {
-            return Ok(Seen::Lost);
+            return Ok(PollOutcome::Lost);
         }
-        *transactions = transactions.wrapping_add(place.read_on(&self.log, index.frames, pages)?);
+        *transactions = transactions.wrapping_add(place.read_transactions(&self.log, index.frames, pages)?);
         if place.frames < index.frames {
-            return Ok(if pages.are_many() { Seen::Part } else { self.odd() });
+            return Ok(if pages.is_full() { PollOutcome::Partial } else { self.note_inconsistency() });
         }
         if *began && *transactions != index.transactions {
-            return Ok(Seen::Lost);
+            return Ok(PollOutcome::Lost);
         }
         // An index that was rebuilt after a crash counts from zero.
-        (*transactions, *began, self.odd) = (index.transactions, false, None);
-        Ok(Seen::All)
+        (*transactions, *began, self.inconsistent_since) = (index.transactions, false, None);
+        Ok(PollOutcome::CaughtUp)
     }
 
-    fn odd(&mut self) -> Seen {
-        if self.odd.get_or_insert_with(Instant::now).elapsed() > ODD_MAX { Seen::Lost } else { Seen::Odd }
+    fn note_inconsistency(&mut self) -> PollOutcome {
+        if self.inconsistent_since.get_or_insert_with(Instant::now).elapsed() > INCONSISTENT_MAX {
+            PollOutcome::Lost
+        } else {
+            PollOutcome::Inconsistent
+        }
     }
 }
 
 struct Database {
     /// Path including the volume name, such as `data/shop.db`.
     name: String,
-    top: Arc<Top>,
+    top: Arc<SourceRoot>,
     path: PathBuf,
     state: State,
     /// Pages changed since `since`, which may be earlier than `archived_until`.
-    pages: Pages,
+    pages: ChangedPages,
     since: Timestamp,
-    kept: Timestamp,
+    archived_until: Timestamp,
     /// Changes before `archived_until` are unknown, and the marker for that has not been archived yet.
     is_new: bool,
     /// Progress at the last moment when everything read had been archived.
-    left: Option<(Timestamp, Left)>,
+    saved: Option<(Timestamp, SavedProgress)>,
     /// Whether the last poll found changes.
     is_busy: bool,
     problem: Option<String>,
 }
 
-fn written(top: &Top, path: &Path) -> io::Result<Written> {
-    let meta = top.open(path, OFlags::PATH)?.metadata()?;
+fn mtime_nanos(root: &SourceRoot, path: &Path) -> io::Result<MtimeNanos> {
+    let meta = root.open(path, OFlags::PATH)?.metadata()?;
     Ok(nanoseconds(meta.mtime(), meta.mtime_nsec()))
 }
 
 impl Database {
     /// `left` is the previous follower's progress and the time up to which it had archived. `newest` is the end of the
     /// archive.
-    fn new(name: String, top: Arc<Top>, path: PathBuf, left: Option<(Timestamp, Left)>, newest: Timestamp) -> io::Result<Self> {
-        let file = |ending| open(&top, &beside(&path, ending), OFlags::RDONLY);
+    fn new(
+        name: String,
+        root: Arc<SourceRoot>,
+        path: PathBuf,
+        left: Option<(Timestamp, SavedProgress)>,
+        newest: Timestamp,
+    ) -> io::Result<Self> {
+        let file = |ending| open(&root, &with_suffix(&path, ending), OFlags::RDONLY);
         let (kept, state) = match left.clone() {
-            Some((kept, Left::Closed(written))) => (kept, State::Closed(written)),
+            Some((kept, SavedProgress::Closed(written))) => (kept, State::Closed(written)),
             // The very first WAL has no salts, so it cannot be distinguished from the first WAL of another session.
-            Some((kept, Left::Open(at))) if at.place.salts != Salts::default() => match (file(INDEX)?, file(LOG)?) {
-                (Some(index), Some(log)) => (kept, State::Open(Open { index, log, at, odd: None })),
+            Some((kept, SavedProgress::Open(at))) if at.place.salts != Salts::default() => match (file(SHM_SUFFIX)?, file(WAL_SUFFIX)?) {
+                (Some(index), Some(log)) => (kept, State::Open(OpenDatabase { index, log, at, inconsistent_since: None })),
                 _ => (newest, State::New),
             },
             _ => (newest, State::New),
         };
         // A killed follower may have archived more than it recorded. New changes must be dated later, whatever the
         // clock says.
-        let (since, kept, pages) = (kept, kept.max(newest), Pages::default());
-        Ok(Database { name, top, path, state, pages, since, kept, is_new: false, left, is_busy: false, problem: None })
+        let (since, kept, pages) = (kept, kept.max(newest), ChangedPages::default());
+        Ok(Database {
+            name,
+            top: root,
+            path,
+            state,
+            pages,
+            since,
+            archived_until: kept,
+            is_new: false,
+            saved: left,
+            is_busy: false,
+            problem: None,
+        })
     }
 
     fn file(&self, ending: &str) -> io::Result<Option<File>> {
-        open(&self.top, &beside(&self.path, ending), OFlags::RDONLY)
+        open(&self.top, &with_suffix(&self.path, ending), OFlags::RDONLY)
     }
 
-    fn look(&mut self) -> io::Result<()> {
+    fn poll(&mut self) -> io::Result<()> {
         self.is_busy = false;
         if let State::Closed(before) = self.state {
-            let is_same = written(&self.top, &self.path)? == before;
-            match (self.file(INDEX)?, self.file(LOG)?) {
+            let is_same = mtime_nanos(&self.top, &self.path)? == before;
+            match (self.file(SHM_SUFFIX)?, self.file(WAL_SUFFIX)?) {
                 (Some(index), Some(log)) if is_same => {
                     // Both files were created when the database was opened, so all their contents are new.
-                    let at = At { place: Place::beginning(Salts::default()), transactions: 0, began: true };
-                    self.state = State::Open(Open { index, log, at, odd: None });
+                    let at = Cursor { place: WalPosition::beginning(Salts::default()), transactions: 0, began: true };
+                    self.state = State::Open(OpenDatabase { index, log, at, inconsistent_since: None });
                 }
                 (None, Some(log)) if log.metadata()?.len() > 0 => {
                     return Err(io::Error::other("one connection has it for itself (locking_mode), so that nobody can follow it"));
@@ -206,20 +233,20 @@ impl Database {
         }
         if let State::Open(open) = &mut self.state {
             // Check before reading: files that were already removed get no more writes.
-            let index = self.top.open(&beside(&self.path, INDEX), OFlags::PATH).and_then(|file| file.metadata());
+            let index = self.top.open(&with_suffix(&self.path, SHM_SUFFIX), OFlags::PATH).and_then(|file| file.metadata());
             let (meta, is_left) = (open.index.metadata()?, index.as_ref().is_err_and(is_missing));
             let is_left = is_left || index?.ino() != meta.ino();
-            let (before, seen) = (open.at.transactions, open.look(&mut self.pages));
+            let (before, seen) = (open.at.transactions, open.poll(&mut self.pages));
             self.is_busy = open.at.transactions != before;
             match seen {
                 // The last connection to close checkpoints the WAL and then removes it.
-                Ok(Seen::All) if is_left => {
-                    let (removed, written) = (open.log.metadata()?, written(&self.top, &self.path)?);
+                Ok(PollOutcome::CaughtUp) if is_left => {
+                    let (removed, written) = (open.log.metadata()?, mtime_nanos(&self.top, &self.path)?);
                     let removed = nanoseconds(removed.ctime(), removed.ctime_nsec());
                     self.state = if written <= removed { State::Closed(written) } else { State::New };
                 }
-                Ok(Seen::Lost) => self.state = State::New,
-                Ok(Seen::Odd) if is_left => self.state = State::New,
+                Ok(PollOutcome::Lost) => self.state = State::New,
+                Ok(PollOutcome::Inconsistent) if is_left => self.state = State::New,
                 Ok(_) => {}
                 Err(error) => {
                     self.state = State::New;
@@ -232,57 +259,57 @@ impl Database {
 
     /// Starts following from the current position, unless a write is in progress.
     fn begin(&mut self) -> io::Result<()> {
-        let state = match (self.file(INDEX)?, self.file(LOG)?) {
-            (Some(index), Some(log)) => Open::at_end(index, log)?.map(State::Open),
+        let state = match (self.file(SHM_SUFFIX)?, self.file(WAL_SUFFIX)?) {
+            (Some(index), Some(log)) => OpenDatabase::at_end(index, log)?.map(State::Open),
             (Some(_), None) => None,
-            (None, _) => Some(State::Closed(written(&self.top, &self.path)?)),
+            (None, _) => Some(State::Closed(mtime_nanos(&self.top, &self.path)?)),
         };
         if let Some(state) = state {
             self.state = state;
-            self.forget(now());
+            self.restart_chain(now());
         }
         Ok(())
     }
 
     /// Starts a new chain at `at`, discarding earlier changes.
-    fn forget(&mut self, at: Timestamp) {
-        (self.pages, self.left, self.is_new) = (Pages::default(), None, true);
+    fn restart_chain(&mut self, at: Timestamp) {
+        (self.pages, self.saved, self.is_new) = (ChangedPages::default(), None, true);
         // Do not start where an earlier file ends, or the new chain would appear to continue it.
-        self.kept = at.max(self.kept + Span(1));
-        self.since = self.kept;
+        self.archived_until = at.max(self.archived_until + Span(1));
+        self.since = self.archived_until;
     }
 
     /// Archives the changes up to `at`. Without a recipient there is no backup to continue, so they are discarded.
-    fn keep(&mut self, log: &Path, recipient: Option<&str>, at: Timestamp) -> io::Result<()> {
+    fn archive(&mut self, log: &Path, recipient: Option<&str>, at: Timestamp) -> io::Result<()> {
         if matches!(self.state, State::New) {
             return Ok(());
         }
         let Some(recipient) = recipient else {
-            self.forget(at);
+            self.restart_chain(at);
             return Ok(());
         };
-        let write = |stretch: Stretch, mut content: &[u8]| {
+        let write = |stretch: SqliteSegment, mut content: &[u8]| {
             let mut sealed = Vec::new();
             seal(recipient, &mut content, &mut sealed)?;
-            let path = format!("{}/{stretch}{SEALED}", system(&self.name));
-            logs::put(log, &LogFile { at: stretch.until, path, size: 0 }, &sealed)
+            let path = format!("{}/{stretch}{ENCRYPTED_SUFFIX}", database_id(&self.name));
+            wal_files::put(log, &WalFile { at: stretch.until, path, size: 0 }, &sealed)
         };
         if self.is_new {
-            write(Stretch::mark(self.kept), format!("{}\n", self.name).as_bytes())?;
+            write(SqliteSegment::mark(self.archived_until), format!("{}\n", self.name).as_bytes())?;
             self.is_new = false;
         }
-        if self.pages.are_new {
-            let until = at.max(self.kept + Span(1));
-            write(Stretch { from: self.since, until }, &self.pages.log())?;
-            (self.kept, self.pages.are_new) = (until, false);
+        if self.pages.is_dirty {
+            let until = at.max(self.archived_until + Span(1));
+            write(SqliteSegment { from: self.since, until }, &self.pages.to_wal())?;
+            (self.archived_until, self.pages.is_dirty) = (until, false);
         }
-        if at.since(self.since) >= JOINED_FOR || self.pages.bytes() >= JOINED_MAX {
-            (self.since, self.pages) = (self.kept, Pages::default());
+        if at.since(self.since) >= MERGE_SPAN_MAX || self.pages.bytes() >= MERGE_BYTES_MAX {
+            (self.since, self.pages) = (self.archived_until, ChangedPages::default());
         }
-        self.left = match &self.state {
+        self.saved = match &self.state {
             State::New => None,
-            State::Closed(written) => Some((self.kept, Left::Closed(*written))),
-            State::Open(open) => Some((self.kept, Left::Open(open.at.clone()))),
+            State::Closed(written) => Some((self.archived_until, SavedProgress::Closed(*written))),
+            State::Open(open) => Some((self.archived_until, SavedProgress::Open(open.at.clone()))),
         };
         Ok(())
     }
@@ -290,20 +317,20 @@ impl Database {
 
 /// Returns the end time of a database's archived changes.
 fn newest(log: &Path, name: &str) -> Timestamp {
-    let files = fs::read_dir(log.join(system(name).to_string())).into_iter().flatten().flatten();
-    let until = |file: fs::DirEntry| Some(Stretch::of(file.file_name().to_str()?.strip_suffix(SEALED)?)?.until);
+    let files = fs::read_dir(log.join(database_id(name).to_string())).into_iter().flatten().flatten();
+    let until = |file: fs::DirEntry| Some(SqliteSegment::parse(file.file_name().to_str()?.strip_suffix(ENCRYPTED_SUFFIX)?)?.until);
     files.filter_map(until).max().unwrap_or_default()
 }
 
 struct Follower<'a> {
-    order: &'a Watching,
+    order: &'a WalWatchParams,
     databases: BTreeMap<String, Database>,
     /// Databases that are not in WAL mode: their first known modification time, and when a change was first noticed.
-    unlogged: BTreeMap<String, (Written, Option<Timestamp>)>,
+    unlogged: BTreeMap<String, (MtimeNanos, Option<Timestamp>)>,
     /// Progress saved by the previous follower.
-    left: BTreeMap<String, (Timestamp, Left)>,
+    saved: BTreeMap<String, (Timestamp, SavedProgress)>,
     /// This follower's progress file, as last written.
-    noted: Vec<u8>,
+    progress_json: Vec<u8>,
     /// The kernel's boot ID.
     boot: String,
     /// Error of the last search for databases.
@@ -313,24 +340,24 @@ struct Follower<'a> {
 impl Follower<'_> {
     fn search(&mut self) -> io::Result<()> {
         let unlogged = std::mem::take(&mut self.unlogged); // some may be gone
-        let (order, mut looked) = (self.order, Instant::now());
-        for volume in &order.volumes {
-            let top = Arc::new(Top::new(&volume.path)?);
+        let (request, mut looked) = (self.order, Instant::now());
+        for volume in &request.volumes {
+            let root = Arc::new(SourceRoot::new(&volume.path)?);
             // Keep polling during the search, or the WALs would be overwritten.
             let mut look = || {
-                if looked.elapsed() >= LOOK_EVERY {
-                    self.look();
+                if looked.elapsed() >= POLL_INTERVAL {
+                    self.poll();
                     looked = Instant::now();
                 }
             };
-            let found = databases(&top, &mut look)?;
+            let found = find_databases(&root, &mut look)?;
             for path in found {
                 let name = format!("{}/{}", volume.name, path.display());
-                match is_logged(&top, &path)? {
+                match is_wal_mode(&root, &path)? {
                     None => {}
                     Some(false) => {
                         self.databases.remove(&name);
-                        let now_written = written(&top, &path)?;
+                        let now_written = mtime_nanos(&root, &path)?;
                         let (before, changed) = unlogged.get(&name).copied().unwrap_or((now_written, None));
                         self.unlogged.insert(name, (before, changed.or_else(|| (before != now_written).then(now))));
                     }
@@ -339,8 +366,8 @@ impl Follower<'_> {
                         return Err(io::Error::other(format!("there are more than {DATABASES_MAX} databases")));
                     }
                     Some(true) => {
-                        let (left, newest) = (self.left.remove(&name), newest(&self.order.log, &name));
-                        self.databases.insert(name.clone(), Database::new(name, top.clone(), path, left, newest)?);
+                        let (left, newest) = (self.saved.remove(&name), newest(&self.order.log, &name));
+                        self.databases.insert(name.clone(), Database::new(name, root.clone(), path, left, newest)?);
                     }
                 }
             }
@@ -348,19 +375,19 @@ impl Follower<'_> {
         Ok(())
     }
 
-    fn held(&self) -> usize {
+    fn buffered_bytes(&self) -> usize {
         self.databases.values().map(|database| database.pages.bytes()).sum()
     }
 
-    fn look(&mut self) {
-        let mut held = self.held();
+    fn poll(&mut self) {
+        let mut buffered = self.buffered_bytes();
         self.databases.retain(|_, database| {
-            if held >= HELD_MAX {
+            if buffered >= BUFFERED_MAX {
                 return true; // wait until the buffered pages are archived
             }
-            held -= database.pages.bytes();
-            let looked = database.look();
-            held += database.pages.bytes();
+            buffered -= database.pages.bytes();
+            let looked = database.poll();
+            buffered += database.pages.bytes();
             match looked {
                 Err(error) if is_missing(&error) => false, // deleted; a later search finds a new one
                 Err(error) => {
@@ -373,82 +400,90 @@ impl Follower<'_> {
     }
 
     /// Archives the changes of all databases. Returns true if all succeeded.
-    fn keep(&mut self) -> bool {
+    fn archive(&mut self) -> bool {
         // Everything read so far is older than this time.
         let at = now();
         let recipient = recipient(&self.order.log);
         for database in self.databases.values_mut() {
             let kept = match &recipient {
-                Ok(recipient) => database.keep(&self.order.log, recipient.as_deref(), at).map_err(|error| error.to_string()),
+                Ok(recipient) => database.archive(&self.order.log, recipient.as_deref(), at).map_err(|error| error.to_string()),
                 Err(error) => Err(error.to_string()),
             };
             database.problem = kept.err().map(|why| format!("they cannot be kept in {}: {why}", self.order.log.display()));
         }
-        let left: BTreeMap<&String, _> = self.databases.iter().filter_map(|(name, known)| Some((name, known.left.as_ref()?))).collect();
+        let left: BTreeMap<&String, _> = self.databases.iter().filter_map(|(name, known)| Some((name, known.saved.as_ref()?))).collect();
         // Without the progress file, the next follower would start a new chain. It is rewritten only if it differs, so
         // that the shipper does not look for new files.
         if let Ok(text) = serde_json::to_vec(&(&self.boot, &left))
             && !left.is_empty()
-            && text != self.noted
+            && text != self.progress_json
         {
-            let (path, new) = (self.order.log.join(FOLLOWED), self.order.log.join(format!("{FOLLOWED}.new")));
+            let (path, new) = (self.order.log.join(POSITION_FILE), self.order.log.join(format!("{POSITION_FILE}.new")));
             if fs::write(&new, &text).and_then(|()| fs::rename(new, path)).is_ok() {
-                self.noted = text;
+                self.progress_json = text;
             }
         }
         self.databases.values().all(|database| database.problem.is_none())
     }
 
     /// Returns the oldest condition that puts changes at risk.
-    fn unsaved(&self) -> Option<Unsaved> {
+    fn unsaved(&self) -> Option<UnarchivedChanges> {
         let failed = self.databases.values().filter_map(|database| {
             let why = format!("the changes of {}: {}", database.name, database.problem.as_ref()?);
-            Some(Unsaved { since: database.kept, why })
+            Some(UnarchivedChanges { since: database.archived_until, why })
         });
         let unlogged = self.unlogged.iter().filter_map(|(name, (_, changed))| {
             let why = format!("{name} writes no log that could be kept; `pragma journal_mode = wal` lets it");
-            Some(Unsaved { since: (*changed)?, why })
+            Some(UnarchivedChanges { since: (*changed)?, why })
         });
-        let unfound = self.problem.iter().map(|why| Unsaved { since: now(), why: why.clone() });
+        let unfound = self.problem.iter().map(|why| UnarchivedChanges { since: now(), why: why.clone() });
         failed.chain(unlogged).chain(unfound).min_by_key(|unsaved| unsaved.since)
     }
 }
 
 /// Follows a workload's databases until `stop` is set. Calls `report` when changes become at risk, and again when that
 /// ends.
-pub fn follow(order: &Watching, over: &AtomicBool, clock: &dyn Clock, say: &mut dyn FnMut(Option<&Unsaved>)) {
+pub fn follow(request: &WalWatchParams, stop: &AtomicBool, clock: &dyn Clock, report: &mut dyn FnMut(Option<&UnarchivedChanges>)) {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    let left = fs::read(order.log.join(FOLLOWED)).ok().and_then(|text| serde_json::from_slice(&text).ok());
-    let (before, mut left): (String, BTreeMap<String, (Timestamp, Left)>) = left.unwrap_or_default();
+    let left = fs::read(request.log.join(POSITION_FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
+    let (before, mut left): (String, BTreeMap<String, (Timestamp, SavedProgress)>) = left.unwrap_or_default();
     // A power failure can remove already archived changes from a database. After a reboot, the chain of an open
     // database must therefore not continue.
-    left.retain(|_, (_, left)| before == boot || matches!(left, Left::Closed(_)));
-    let mut follower = Follower { order, databases: BTreeMap::new(), unlogged: BTreeMap::new(), left, noted: vec![], boot, problem: None };
-    let (mut search_at, mut keep_at, mut said) = (clock.now(), clock.now(), false);
+    left.retain(|_, (_, left)| before == boot || matches!(left, SavedProgress::Closed(_)));
+    let mut follower = Follower {
+        order: request,
+        databases: BTreeMap::new(),
+        unlogged: BTreeMap::new(),
+        saved: left,
+        progress_json: vec![],
+        boot,
+        problem: None,
+    };
+    let (mut search_at, mut keep_at, mut reported) = (clock.now(), clock.now(), false);
     loop {
-        let is_over = over.load(Ordering::Relaxed);
+        let is_stopping = stop.load(Ordering::Relaxed);
         let began = clock.now();
         if began >= search_at {
             follower.problem = follower.search().err().map(|error| format!("not all of its databases are found: {error}"));
             let ended = clock.now();
             search_at = ended + SEARCH_EVERY.max(ended.saturating_sub(began) * SEARCH_PAUSE);
         }
-        follower.look();
-        let is_much = follower.held() >= HELD_MAX;
-        let are_many = follower.databases.values().any(|known| (is_much || known.pages.are_many()) && known.problem.is_none());
-        if is_over || are_many || clock.now() >= keep_at {
-            keep_at = clock.now() + if follower.keep() { KEEP_EVERY } else { AGAIN_AFTER };
+        follower.poll();
+        let is_much = follower.buffered_bytes() >= BUFFERED_MAX;
+        let are_many = follower.databases.values().any(|known| (is_much || known.pages.is_full()) && known.problem.is_none());
+        if is_stopping || are_many || clock.now() >= keep_at {
+            keep_at = clock.now() + if follower.archive() { ARCHIVE_INTERVAL } else { RETRY_DELAY };
         }
         let unsaved = follower.unsaved();
-        if unsaved.is_some() != said {
-            say(unsaved.as_ref());
-            said = unsaved.is_some();
+        if unsaved.is_some() != reported {
+            report(unsaved.as_ref());
+            reported = unsaved.is_some();
         }
-        if is_over {
+        if is_stopping {
             return;
         }
         let is_busy = follower.databases.values().any(|database| database.is_busy);
-        clock.sleep(if is_busy { LOOK_SOON } else { LOOK_EVERY });
+        clock.sleep(if is_busy { BUSY_POLL_INTERVAL } else { POLL_INTERVAL });
     }
 }
 
@@ -458,12 +493,12 @@ mod tests {
     use std::io::{BufRead as _, BufReader, Lines, Read as _, Write as _};
     use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-    use optimus_common::backup::{Reached, Source};
+    use optimus_common::backup::{BackupSource, WalReplayEnd};
 
     use super::*;
-    use crate::clock::testing::Waited;
+    use crate::clock::testing::FakeClock;
     use crate::sqlite::recovery;
-    use crate::wal::{Key, Log, open_for};
+    use crate::wal::{WalArchive, WalKey, set_recipient};
 
     const NAME: &str = "data/shop.db";
 
@@ -500,14 +535,14 @@ mod tests {
     }
 
     /// A database that is followed step by step, and its backups.
-    struct World {
+    struct Fixture {
         dir: tempfile::TempDir,
         log: PathBuf,
-        key: Key,
+        key: WalKey,
         followed: Database,
     }
 
-    struct Base {
+    struct BaseBackup {
         dir: PathBuf,
         at: Timestamp,
     }
@@ -519,56 +554,56 @@ mod tests {
         }
     }
 
-    fn follow(dir: &Path, left: Option<(Timestamp, Left)>) -> Database {
-        let top = Arc::new(Top::new(&dir.join("data")).unwrap());
-        Database::new(NAME.into(), top, "shop.db".into(), left, newest(&dir.join("log"), NAME)).unwrap()
+    fn follow(dir: &Path, left: Option<(Timestamp, SavedProgress)>) -> Database {
+        let root = Arc::new(SourceRoot::new(&dir.join("data")).unwrap());
+        Database::new(NAME.into(), root, "shop.db".into(), left, newest(&dir.join("log"), NAME)).unwrap()
     }
 
-    impl World {
+    impl Fixture {
         fn new() -> (Self, Connection) {
-            let (dir, key) = (tempfile::tempdir().unwrap(), Key::generate());
+            let (dir, key) = (tempfile::tempdir().unwrap(), WalKey::generate());
             let log = dir.path().join("log");
             fs::create_dir(dir.path().join("data")).unwrap();
-            open_for(&log, &key.recipient()).unwrap();
+            set_recipient(&log, &key.recipient()).unwrap();
             let mut connection = connect(dir.path());
             connection.run("pragma journal_mode = wal; create table t (n integer primary key, b)");
-            let mut world = World { followed: follow(dir.path(), None), dir, log, key };
-            world.step();
+            let mut fixture = Fixture { followed: follow(dir.path(), None), dir, log, key };
+            fixture.step();
             connection.run(&rows(300));
-            world.step();
-            (world, connection)
+            fixture.step();
+            (fixture, connection)
         }
 
         /// Polls and archives once. Returns the time up to which changes are archived.
         fn step(&mut self) -> Timestamp {
-            self.followed.look().unwrap();
-            self.followed.keep(&self.log, Some(&self.key.recipient()), now()).unwrap();
-            self.followed.kept
+            self.followed.poll().unwrap();
+            self.followed.archive(&self.log, Some(&self.key.recipient()), now()).unwrap();
+            self.followed.archived_until
         }
 
         fn content(&self) -> String {
             sqlite(&self.dir.path().join(NAME), ".dump")
         }
 
-        fn back_up(&self, name: &str) -> Base {
+        fn back_up(&self, name: &str) -> BaseBackup {
             let dir = self.dir.path().join(name);
             copy(&self.dir.path().join("data"), &dir.join("data"));
-            Base { dir, at: now() }
+            BaseBackup { dir, at: now() }
         }
 
-        fn restored(&self, base: &Base, until: Timestamp) -> (Reached, String) {
+        fn restored(&self, base: &BaseBackup, until: Timestamp) -> (WalReplayEnd, String) {
             let target = tempfile::tempdir().unwrap();
             copy(&base.dir.join("data"), &target.path().join("data"));
-            let log = Log::read(&self.log, None).unwrap();
+            let log = WalArchive::read(&self.log, None).unwrap();
             let would = recovery::preview(&log, base.at, until).unwrap();
             let reached = recovery::prepare(target.path(), &log, &self.key, base.at, until).unwrap();
-            assert_eq!(Reached { files: 0, ..reached.clone() }, would);
+            assert_eq!(WalReplayEnd { files: 0, ..reached.clone() }, would);
             (reached, sqlite(&target.path().join(NAME), ".dump"))
         }
 
         fn marks(&self) -> usize {
-            let files = Log::read(&self.log, None).unwrap().files(system(NAME));
-            files.iter().filter(|file| Stretch::of(&file.name).is_some_and(Stretch::is_mark)).count()
+            let files = WalArchive::read(&self.log, None).unwrap().files(database_id(NAME));
+            files.iter().filter(|file| SqliteSegment::parse(&file.name).is_some_and(SqliteSegment::is_mark)).count()
         }
     }
 
@@ -580,33 +615,33 @@ mod tests {
     }
 
     #[test]
-    fn a_database_comes_back_as_it_was_at_any_of_many_moments() {
-        let (mut world, mut connection) = World::new();
-        let base = world.back_up("base");
-        let mut seen = vec![(base.at, world.content())];
-        let mut see = |world: &mut World| seen.push((world.step(), world.content()));
+    fn database_is_restored_to_any_recovery_point() {
+        let (mut fixture, mut connection) = Fixture::new();
+        let base = fixture.back_up("base");
+        let mut seen = vec![(base.at, fixture.content())];
+        let mut see = |fixture: &mut Fixture| seen.push((fixture.step(), fixture.content()));
         // Checkpointed and partly overwritten before the follower reads it.
         connection.run(&rows(300));
         connection.run("pragma wal_checkpoint(passive); insert into t (b) values ('anew')");
-        see(&mut world);
+        see(&mut fixture);
         connection.run("delete from t where n % 3 = 0; vacuum");
-        see(&mut world);
+        see(&mut fixture);
         connection.run("pragma wal_checkpoint(truncate)");
         connection.run("insert into t (b) values ('after that')");
-        see(&mut world);
+        see(&mut fixture);
         connection.close();
-        see(&mut world);
+        see(&mut fixture);
         // A new connection and a new follower.
-        let mut connection = connect(world.dir.path());
-        world.followed = follow(world.dir.path(), world.followed.left.take());
+        let mut connection = connect(fixture.dir.path());
+        fixture.followed = follow(fixture.dir.path(), fixture.followed.saved.take());
         connection.run("update t set b = 'other' where n = 1");
-        see(&mut world);
-        world.followed = follow(world.dir.path(), world.followed.left.take());
+        see(&mut fixture);
+        fixture.followed = follow(fixture.dir.path(), fixture.followed.saved.take());
         connection.run("begin; delete from t; rollback; insert into t (b) values ('last')");
-        see(&mut world);
-        assert_eq!(world.marks(), 1, "nothing was lost");
+        see(&mut fixture);
+        assert_eq!(fixture.marks(), 1, "nothing was lost");
         for (until, content) in &seen {
-            let (reached, restored) = world.restored(&base, *until);
+            let (reached, restored) = fixture.restored(&base, *until);
             assert!(restored == *content, "{until}: {reached:?}");
             assert_eq!(reached.missing, None);
         }
@@ -614,120 +649,123 @@ mod tests {
         // Manual restore: SQLite accepts each archived file as its WAL.
         let database = base.dir.join(NAME);
         sqlite(&database, "pragma wal_checkpoint(truncate)");
-        let log = Log::read(&world.log, None).unwrap();
-        for file in log.files(system(NAME)).iter().filter(|file| Stretch::of(&file.name).is_some_and(|s| s.until > base.at)) {
+        let log = WalArchive::read(&fixture.log, None).unwrap();
+        for file in log.files(database_id(NAME)).iter().filter(|file| SqliteSegment::parse(&file.name).is_some_and(|s| s.until > base.at)) {
             let mut content = Vec::new();
-            log.open(&world.key, file).unwrap().read_to_end(&mut content).unwrap();
-            fs::write(beside(&database, LOG), content).unwrap();
+            log.open(&fixture.key, file).unwrap().read_to_end(&mut content).unwrap();
+            fs::write(with_suffix(&database, WAL_SUFFIX), content).unwrap();
             sqlite(&database, "pragma wal_checkpoint(truncate)");
         }
-        assert!(sqlite(&database, ".dump") == world.content());
+        assert!(sqlite(&database, ".dump") == fixture.content());
         connection.close();
     }
 
     #[test]
-    fn a_change_is_kept_within_seven_seconds_and_nothing_else_is_written() {
+    fn change_is_archived_within_seven_seconds_and_nothing_is_written_when_idle() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("log");
         fs::create_dir(dir.path().join("data")).unwrap();
-        open_for(&log, &Key::generate().recipient()).unwrap();
+        set_recipient(&log, &WalKey::generate().recipient()).unwrap();
         let mut connection = connect(dir.path());
         connection.run("pragma journal_mode = wal; create table t (n integer primary key, b)");
-        let order =
-            Watching { log: log.clone(), volumes: vec![Source { name: "data".into(), path: dir.path().join("data") }], inbox: None };
-        let count = || Log::read(&log, None).unwrap().files(system(NAME)).len();
-        let (over, mut changed, mut kept) = (AtomicBool::new(false), None::<(Duration, usize)>, Vec::<Duration>::new());
-        let clock = Waited::new(|now| match changed {
+        let request = WalWatchParams {
+            log: log.clone(),
+            volumes: vec![BackupSource { name: "data".into(), path: dir.path().join("data") }],
+            inbox: None,
+        };
+        let count = || WalArchive::read(&log, None).unwrap().files(database_id(NAME)).len();
+        let (stop, mut changed, mut kept) = (AtomicBool::new(false), None::<(Duration, usize)>, Vec::<Duration>::new());
+        let clock = FakeClock::new(|now| match changed {
             // Just after archiving, the wait until the next time is longest.
             Some((at, before)) if count() > before => {
                 kept.push(now - at);
                 changed = None;
             }
             Some((at, _)) => assert!(now - at < Duration::from_secs(60), "it is not kept"),
-            None if kept.len() == 3 => over.store(true, Ordering::Relaxed),
+            None if kept.len() == 3 => stop.store(true, Ordering::Relaxed),
             None if now >= Duration::from_secs(30) => {
                 let before = count();
                 assert_eq!(before, 1 + kept.len(), "what was there at first, and each change");
-                assert!(!kept.is_empty() || !log.join(FOLLOWED).exists(), "how far it came is written again");
+                assert!(!kept.is_empty() || !log.join(POSITION_FILE).exists(), "how far it came is written again");
                 connection.run("insert into t (b) values (1)");
                 changed = Some((now, before));
             }
-            None if now < Duration::from_secs(20) => drop(fs::remove_file(log.join(FOLLOWED))),
+            None if now < Duration::from_secs(20) => drop(fs::remove_file(log.join(POSITION_FILE))),
             None => {}
         });
-        super::follow(&order, &over, &clock, &mut |unsaved| panic!("{unsaved:?}"));
-        assert!(log.join(FOLLOWED).exists());
-        assert!(kept.iter().all(|took| *took <= KEEP_EVERY + LOOK_EVERY), "{kept:?}");
+        super::follow(&request, &stop, &clock, &mut |unsaved| panic!("{unsaved:?}"));
+        assert!(log.join(POSITION_FILE).exists());
+        assert!(kept.iter().all(|took| *took <= ARCHIVE_INTERVAL + POLL_INTERVAL), "{kept:?}");
         connection.close();
     }
 
     #[test]
-    fn a_clock_that_was_set_back_while_nobody_followed_hides_no_change() {
-        let (mut world, mut connection) = World::new();
-        let (base, noted) = (world.back_up("base"), world.followed.left.clone());
+    fn clock_set_back_between_followers_hides_no_change() {
+        let (mut fixture, mut connection) = Fixture::new();
+        let (base, noted) = (fixture.back_up("base"), fixture.followed.saved.clone());
         connection.run("insert into t (b) values ('first')");
-        world.followed.look().unwrap();
+        fixture.followed.poll().unwrap();
         let ahead = now() + Span::secs(3600);
-        world.followed.keep(&world.log, Some(&world.key.recipient()), ahead).unwrap();
+        fixture.followed.archive(&fixture.log, Some(&fixture.key.recipient()), ahead).unwrap();
         // The follower was killed before it saved its progress.
-        world.followed = follow(world.dir.path(), noted);
+        fixture.followed = follow(fixture.dir.path(), noted);
         connection.run("update t set b = 'second' where b = 'first'");
-        world.step();
-        let (reached, restored) = world.restored(&base, ahead + Span::secs(60));
-        assert!(restored == world.content() && reached.missing.is_none(), "{reached:?}");
+        fixture.step();
+        let (reached, restored) = fixture.restored(&base, ahead + Span::secs(60));
+        assert!(restored == fixture.content() && reached.missing.is_none(), "{reached:?}");
         connection.close();
     }
 
     #[test]
-    fn small_changes_end_up_in_one_file_for_each_while() {
-        let (mut world, mut connection) = World::new();
-        let (base, began) = (world.back_up("base"), now() + Span::secs(60));
+    fn small_changes_are_merged_into_few_files() {
+        let (mut fixture, mut connection) = Fixture::new();
+        let (base, began) = (fixture.back_up("base"), now() + Span::secs(60));
         for n in 0..13 {
             if n < 12 {
                 connection.run("insert into t (b) values ('small')");
             }
-            world.followed.look().unwrap();
-            world.followed.keep(&world.log, Some(&world.key.recipient()), began + Span::secs(7 * n)).unwrap();
+            fixture.followed.poll().unwrap();
+            fixture.followed.archive(&fixture.log, Some(&fixture.key.recipient()), began + Span::secs(7 * n)).unwrap();
         }
         // An hour later.
         connection.run("insert into t (b) values ('last')");
-        world.followed.look().unwrap();
+        fixture.followed.poll().unwrap();
         let until = began + Span::secs(2 * 3600);
-        world.followed.keep(&world.log, Some(&world.key.recipient()), until).unwrap();
-        let files = || Log::read(&world.log, None).unwrap().files(system(NAME)).len();
+        fixture.followed.archive(&fixture.log, Some(&fixture.key.recipient()), until).unwrap();
+        let files = || WalArchive::read(&fixture.log, None).unwrap().files(database_id(NAME)).len();
         let before = files();
-        logs::clear(&world.log, Timestamp(0)).unwrap();
+        wal_files::trim_dir(&fixture.log, Timestamp(0)).unwrap();
         assert!(before > 14 && files() < 9, "{before} and {}", files());
-        let (reached, restored) = world.restored(&base, until);
-        assert!(restored == world.content() && reached.missing.is_none(), "{reached:?}");
+        let (reached, restored) = fixture.restored(&base, until);
+        assert!(restored == fixture.content() && reached.missing.is_none(), "{reached:?}");
         connection.close();
     }
 
     #[test]
-    fn what_was_written_over_unread_is_a_gap_that_the_next_backup_leads_over() {
-        let (mut world, mut connection) = World::new();
-        let base = world.back_up("base");
+    fn overwritten_wal_leaves_a_gap_until_the_next_backup() {
+        let (mut fixture, mut connection) = Fixture::new();
+        let base = fixture.back_up("base");
         connection.run(&rows(300));
         connection.run("pragma wal_checkpoint(passive)");
         connection.run(&rows(500));
-        world.step();
-        assert_eq!(world.marks(), 2);
+        fixture.step();
+        assert_eq!(fixture.marks(), 2);
         connection.run("insert into t (b) values ('after the gap')");
-        let until = world.step();
-        assert!(world.restored(&base, until).0.missing.is_some_and(|gap| gap.contains("what changed between")));
-        let base = world.back_up("another");
+        let until = fixture.step();
+        assert!(fixture.restored(&base, until).0.missing.is_some_and(|gap| gap.contains("what changed between")));
+        let base = fixture.back_up("another");
         connection.run("delete from t where n % 2 = 0");
-        let until = world.step();
-        let (reached, restored) = world.restored(&base, until);
-        assert!(restored == world.content() && reached.missing.is_none(), "{reached:?}");
+        let until = fixture.step();
+        let (reached, restored) = fixture.restored(&base, until);
+        assert!(restored == fixture.content() && reached.missing.is_none(), "{reached:?}");
         // Changed between polls by a connection that left no WAL behind.
         connection.close();
-        world.step();
-        sqlite(&world.dir.path().join(NAME), "delete from t where n % 5 = 0");
-        world.step();
-        assert_eq!(world.marks(), 3);
-        fs::write(world.log.join("restored-9"), "").unwrap();
-        let refused = recovery::preview(&Log::read(&world.log, None).unwrap(), base.at, now() + Span::secs(1)).unwrap_err();
+        fixture.step();
+        sqlite(&fixture.dir.path().join(NAME), "delete from t where n % 5 = 0");
+        fixture.step();
+        assert_eq!(fixture.marks(), 3);
+        fs::write(fixture.log.join("restored-9"), "").unwrap();
+        let refused = recovery::preview(&WalArchive::read(&fixture.log, None).unwrap(), base.at, now() + Span::secs(1)).unwrap_err();
         assert!(refused.to_string().contains("an earlier state was restored"), "{refused}");
     }
 }

@@ -12,33 +12,33 @@ use std::os::unix::fs::FileExt as _;
 
 use serde::{Deserialize, Serialize};
 
-const HEAD: usize = 32;
-const FRAME: usize = 24;
+const WAL_HEADER_LEN: usize = 32;
+const FRAME_HEADER_LEN: usize = 24;
 const MAGIC: u32 = 0x377f_0682;
 const VERSION: u32 = 3_007_000;
 /// Bytes read at a time.
-const BLOCK: usize = 1 << 20;
+const READ_SIZE: usize = 1 << 20;
 /// Once this many bytes of pages are buffered, they are archived before more are read.
-const MANY: usize = 16 << 20;
+const FLUSH_BYTES: usize = 16 << 20;
 /// Size of the largest transaction that is buffered in memory.
 const TRANSACTION_MAX: usize = 64 << 20;
 /// Maximum number of WAL restarts between two polls.
-const BEGUN_MAX: u32 = 1000;
+const RESTARTS_MAX: u32 = 1000;
 
 pub type Salts = [u8; 8];
 
 /// Positional reads from a file or an in-memory copy of one.
-pub trait Source {
+pub trait ReadAt {
     fn read_at(&self, into: &mut [u8], at: u64) -> io::Result<usize>;
 }
 
-impl Source for File {
+impl ReadAt for File {
     fn read_at(&self, into: &mut [u8], at: u64) -> io::Result<usize> {
         std::os::unix::fs::FileExt::read_at(self, into, at)
     }
 }
 
-impl Source for Vec<u8> {
+impl ReadAt for Vec<u8> {
     fn read_at(&self, into: &mut [u8], at: u64) -> io::Result<usize> {
         let rest = usize::try_from(at).ok().and_then(|at| self.get(at..)).unwrap_or_default();
         let length = rest.len().min(into.len());
@@ -48,7 +48,7 @@ impl Source for Vec<u8> {
 }
 
 /// Reads until `into` is full or the input ends.
-fn fill(from: &dyn Source, into: &mut [u8], at: u64) -> io::Result<usize> {
+fn fill(from: &dyn ReadAt, into: &mut [u8], at: u64) -> io::Result<usize> {
     let mut length = 0;
     while length < into.len() {
         match from.read_at(&mut into[length..], at + length as u64) {
@@ -61,28 +61,28 @@ fn fill(from: &dyn Source, into: &mut [u8], at: u64) -> io::Result<usize> {
     Ok(length)
 }
 
-fn number(bytes: &[u8], at: usize) -> u32 {
+fn read_u32(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
 /// The cumulative checksum of a WAL.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Sum(u32, u32);
+struct WalChecksum(u32, u32);
 
-impl Sum {
-    fn read(bytes: &[u8], at: usize) -> Sum {
-        Sum(number(bytes, at), number(bytes, at + 4))
+impl WalChecksum {
+    fn read(bytes: &[u8], at: usize) -> WalChecksum {
+        WalChecksum(read_u32(bytes, at), read_u32(bytes, at + 4))
     }
 
     /// Extends the checksum over `bytes`, whose length must be a multiple of 8.
-    fn over(self, bytes: &[u8], big_endian: bool) -> Sum {
+    fn update(self, bytes: &[u8], big_endian: bool) -> WalChecksum {
         let word = |bytes: &[u8]| {
             let word = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
             if big_endian { word.swap_bytes() } else { word }
         };
-        bytes.chunks_exact(8).fold(self, |Sum(one, two), pair| {
+        bytes.chunks_exact(8).fold(self, |WalChecksum(one, two), pair| {
             let one = one.wrapping_add(word(&pair[..4])).wrapping_add(two);
-            Sum(one, two.wrapping_add(word(&pair[4..])).wrapping_add(one))
+            WalChecksum(one, two.wrapping_add(word(&pair[4..])).wrapping_add(one))
         })
     }
 
@@ -91,26 +91,26 @@ impl Sum {
     }
 }
 
-struct Head {
+struct WalHeader {
     salts: Salts,
     page: u32,
     big_endian: bool,
-    sum: Sum,
+    sum: WalChecksum,
 }
 
-impl Head {
+impl WalHeader {
     /// Returns `None` if the header is missing, incomplete or invalid.
-    fn read(log: &dyn Source) -> io::Result<Option<Head>> {
-        let mut head = [0; HEAD];
-        if fill(log, &mut head, 0)? < HEAD {
+    fn read(log: &dyn ReadAt) -> io::Result<Option<WalHeader>> {
+        let mut head = [0; WAL_HEADER_LEN];
+        if fill(log, &mut head, 0)? < WAL_HEADER_LEN {
             return Ok(None);
         }
-        let (magic, page) = (number(&head, 0), number(&head, 8));
+        let (magic, page) = (read_u32(&head, 0), read_u32(&head, 8));
         let big_endian = magic & 1 == 1;
-        let sum = Sum::default().over(&head[..24], big_endian);
-        let is_good = magic & !1 == MAGIC && number(&head, 4) == VERSION && page.is_power_of_two() && (512..=65536).contains(&page);
+        let sum = WalChecksum::default().update(&head[..24], big_endian);
+        let is_good = magic & !1 == MAGIC && read_u32(&head, 4) == VERSION && page.is_power_of_two() && (512..=65536).contains(&page);
         let salts = salts(&head, 16);
-        Ok((is_good && sum == Sum::read(&head, 24)).then_some(Head { salts, page, big_endian, sum }))
+        Ok((is_good && sum == WalChecksum::read(&head, 24)).then_some(WalHeader { salts, page, big_endian, sum }))
     }
 }
 
@@ -122,17 +122,17 @@ fn salts(bytes: &[u8], at: usize) -> Salts {
 
 /// Header of the WAL index, which records how many frames are committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Index {
+pub struct WalIndex {
     /// Transactions since the index was created, including those before WAL restarts.
     pub transactions: u32,
     pub frames: u32,
     pub salts: Salts,
-    sum: Sum,
+    sum: WalChecksum,
 }
 
-impl Index {
+impl WalIndex {
     /// Returns `None` if the index is being written.
-    pub fn read(shared: &dyn Source) -> io::Result<Option<Index>> {
+    pub fn read(shared: &dyn ReadAt) -> io::Result<Option<WalIndex>> {
         let mut twice = [0; 96];
         if fill(shared, &mut twice, 0)? < twice.len() {
             return Ok(None);
@@ -141,67 +141,67 @@ impl Index {
         // The index uses native byte order.
         let word = |at: usize| u32::from_ne_bytes([index[at], index[at + 1], index[at + 2], index[at + 3]]);
         let is_good = index == again && word(0) == VERSION && index[12] == 1;
-        let (transactions, frames, sum, salts) = (word(8), word(16), Sum(word(24), word(28)), salts(index, 32));
-        Ok(is_good.then_some(Index { transactions, frames, salts, sum }))
+        let (transactions, frames, sum, salts) = (word(8), word(16), WalChecksum(word(24), word(28)), salts(index, 32));
+        Ok(is_good.then_some(WalIndex { transactions, frames, salts, sum }))
     }
 }
 
 /// A read position in a WAL.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct WalPosition {
     pub salts: Salts,
     pub frames: u32,
-    sum: Sum,
+    sum: WalChecksum,
     page: u32,
     big_endian: bool,
 }
 
-impl Place {
+impl WalPosition {
     pub fn beginning(salts: Salts) -> Self {
-        Place { salts, frames: 0, sum: Sum::default(), page: 0, big_endian: false }
+        WalPosition { salts, frames: 0, sum: WalChecksum::default(), page: 0, big_endian: false }
     }
 
     /// Returns the end of the WAL according to its index, or `None` if the two are currently inconsistent.
-    pub fn end(log: &dyn Source, index: &Index) -> io::Result<Option<Self>> {
-        let Index { frames, salts, sum, .. } = *index;
+    pub fn end(log: &dyn ReadAt, index: &WalIndex) -> io::Result<Option<Self>> {
+        let WalIndex { frames, salts, sum, .. } = *index;
         if frames == 0 {
-            return Ok(Some(Place::beginning(salts)));
+            return Ok(Some(WalPosition::beginning(salts)));
         }
-        let head = Head::read(log)?.filter(|head| head.salts == salts);
-        Ok(head.map(|Head { page, big_endian, .. }| Place { salts, frames, sum, page, big_endian }))
+        let head = WalHeader::read(log)?.filter(|head| head.salts == salts);
+        Ok(head.map(|WalHeader { page, big_endian, .. }| WalPosition { salts, frames, sum, page, big_endian }))
     }
 
     /// Whether a WAL with `salts` can be a successor of this one. The very first WAL's salts are arbitrary.
     pub fn is_before(&self, salts: &Salts) -> bool {
-        self.salts == Salts::default() || (1..=BEGUN_MAX).contains(&number(salts, 0).wrapping_sub(number(&self.salts, 0)))
+        self.salts == Salts::default() || (1..=RESTARTS_MAX).contains(&read_u32(salts, 0).wrapping_sub(read_u32(&self.salts, 0)))
     }
 
     /// Reads complete transactions up to frame `until` and returns their number. Stops early once `pages` is full.
     ///
     /// # Errors
     /// Fails if the WAL cannot be read or a transaction exceeds the memory limit.
-    pub fn read_on(&mut self, log: &dyn Source, until: u32, pages: &mut Pages) -> io::Result<u32> {
+    pub fn read_transactions(&mut self, log: &dyn ReadAt, until: u32, pages: &mut ChangedPages) -> io::Result<u32> {
         if until <= self.frames {
             return Ok(0);
         }
         if self.frames == 0 {
-            let Some(head) = Head::read(log)?.filter(|head| head.salts == self.salts) else { return Ok(0) };
+            let Some(head) = WalHeader::read(log)?.filter(|head| head.salts == self.salts) else { return Ok(0) };
             (self.page, self.big_endian, self.sum) = (head.page, head.big_endian, head.sum);
         }
-        let size = FRAME + self.page as usize;
-        let mut block = vec![0; size * (BLOCK / size).max(1)];
+        let size = FRAME_HEADER_LEN + self.page as usize;
+        let mut block = vec![0; size * (READ_SIZE / size).max(1)];
         let (mut frames, mut sum, mut transaction, mut count) = (self.frames, self.sum, BTreeMap::new(), 0);
-        while frames < until && !pages.are_many() {
+        while frames < until && !pages.is_full() {
             let wanted = size.saturating_mul((until - frames) as usize).min(block.len());
-            let read = fill(log, &mut block[..wanted], HEAD as u64 + u64::from(frames) * size as u64)?;
+            let read = fill(log, &mut block[..wanted], WAL_HEADER_LEN as u64 + u64::from(frames) * size as u64)?;
             if read < size {
                 break;
             }
             for frame in block[..read].chunks_exact(size) {
-                let (head, content) = frame.split_at(FRAME);
-                let (page, database) = (number(head, 0), number(head, 4));
-                sum = sum.over(&head[..8], self.big_endian).over(content, self.big_endian);
-                if page == 0 || salts(head, 8) != self.salts || sum != Sum::read(head, 16) {
+                let (head, content) = frame.split_at(FRAME_HEADER_LEN);
+                let (page, database) = (read_u32(head, 0), read_u32(head, 4));
+                sum = sum.update(&head[..8], self.big_endian).update(content, self.big_endian);
+                if page == 0 || salts(head, 8) != self.salts || sum != WalChecksum::read(head, 16) {
                     return Ok(count);
                 }
                 frames += 1;
@@ -212,7 +212,7 @@ impl Place {
                 if database > 0 {
                     pages.add(self.page, database, std::mem::take(&mut transaction));
                     (self.frames, self.sum, count) = (frames, sum, count + 1);
-                    if pages.are_many() {
+                    if pages.is_full() {
                         return Ok(count);
                     }
                 }
@@ -224,46 +224,46 @@ impl Place {
 
 /// The latest version of each page changed by a series of transactions.
 #[derive(Debug, Default)]
-pub struct Pages {
+pub struct ChangedPages {
     /// Page size in bytes.
-    page: u32,
+    page_size: u32,
     /// Database size in pages.
-    database: u32,
+    database_pages: u32,
     content: BTreeMap<u32, Vec<u8>>,
     /// Whether pages were added since they were last archived.
-    pub are_new: bool,
+    pub is_dirty: bool,
 }
 
-impl Pages {
+impl ChangedPages {
     fn add(&mut self, page: u32, database: u32, mut changed: BTreeMap<u32, Vec<u8>>) {
-        (self.page, self.database, self.are_new) = (page, database, true);
+        (self.page_size, self.database_pages, self.is_dirty) = (page, database, true);
         self.content.append(&mut changed);
         drop(self.content.split_off(&database.saturating_add(1)));
     }
 
     pub fn bytes(&self) -> usize {
-        self.content.len() * self.page as usize
+        self.content.len() * self.page_size as usize
     }
 
-    pub fn are_many(&self) -> bool {
-        self.bytes() >= MANY
+    pub fn is_full(&self) -> bool {
+        self.bytes() >= FLUSH_BYTES
     }
 
     /// Encodes the pages as a valid SQLite WAL with one transaction.
-    pub fn log(&self) -> Vec<u8> {
+    pub fn to_wal(&self) -> Vec<u8> {
         let salts = Salts::default();
-        let mut log = Vec::with_capacity(HEAD + self.content.len() * (FRAME + self.page as usize));
-        for number in [MAGIC, VERSION, self.page, 0] {
+        let mut log = Vec::with_capacity(WAL_HEADER_LEN + self.content.len() * (FRAME_HEADER_LEN + self.page_size as usize));
+        for number in [MAGIC, VERSION, self.page_size, 0] {
             log.extend(number.to_be_bytes());
         }
         log.extend(salts);
-        let mut sum = Sum::default().over(&log, false);
+        let mut sum = WalChecksum::default().update(&log, false);
         log.extend(sum.bytes());
         let last = self.content.keys().next_back();
         for (number, content) in &self.content {
-            let database = if Some(number) == last { self.database } else { 0 };
+            let database = if Some(number) == last { self.database_pages } else { 0 };
             let head = [number.to_be_bytes(), database.to_be_bytes()].concat();
-            sum = sum.over(&head, false).over(content, false);
+            sum = sum.update(&head, false).update(content, false);
             for part in [&head[..], &salts, &sum.bytes(), content] {
                 log.extend(part);
             }
@@ -276,28 +276,28 @@ impl Pages {
 ///
 /// # Errors
 /// Fails if the WAL cannot be read or the database cannot be written.
-pub fn take_in(database: &File, log: &dyn Source) -> io::Result<u32> {
-    let Some(Head { salts: own, page, big_endian, mut sum }) = Head::read(log)? else { return Ok(0) };
+pub fn apply_wal(database: &File, log: &dyn ReadAt) -> io::Result<u32> {
+    let Some(WalHeader { salts: own, page, big_endian, mut sum }) = WalHeader::read(log)? else { return Ok(0) };
     let size = u64::from(page);
-    let place = |frame: u32| HEAD as u64 + u64::from(frame) * (FRAME as u64 + size);
-    let mut frame = vec![0; FRAME + page as usize];
+    let position = |frame: u32| WAL_HEADER_LEN as u64 + u64::from(frame) * (FRAME_HEADER_LEN as u64 + size);
+    let mut frame = vec![0; FRAME_HEADER_LEN + page as usize];
     // First find the end of the last transaction. Later frames must not reach the database.
     let (mut frames, mut end, mut pages, mut count) = (0, 0, 0, 0);
-    while fill(log, &mut frame, place(frames))? == frame.len() {
-        let (head, content) = frame.split_at(FRAME);
-        sum = sum.over(&head[..8], big_endian).over(content, big_endian);
-        if number(head, 0) == 0 || salts(head, 8) != own || sum != Sum::read(head, 16) {
+    while fill(log, &mut frame, position(frames))? == frame.len() {
+        let (head, content) = frame.split_at(FRAME_HEADER_LEN);
+        sum = sum.update(&head[..8], big_endian).update(content, big_endian);
+        if read_u32(head, 0) == 0 || salts(head, 8) != own || sum != WalChecksum::read(head, 16) {
             break;
         }
         frames += 1;
-        if number(head, 4) > 0 {
-            (end, pages, count) = (frames, number(head, 4), count + 1);
+        if read_u32(head, 4) > 0 {
+            (end, pages, count) = (frames, read_u32(head, 4), count + 1);
         }
     }
     for n in 0..end {
-        fill(log, &mut frame, place(n))?;
-        let (head, content) = frame.split_at(FRAME);
-        database.write_all_at(content, u64::from(number(head, 0) - 1) * size)?; // page numbers start at 1
+        fill(log, &mut frame, position(n))?;
+        let (head, content) = frame.split_at(FRAME_HEADER_LEN);
+        database.write_all_at(content, u64::from(read_u32(head, 0) - 1) * size)?; // page numbers start at 1
     }
     if end > 0 {
         database.set_len(u64::from(pages) * size)?;
@@ -310,64 +310,64 @@ pub fn take_in(database: &File, log: &dyn Source) -> io::Result<u32> {
 mod tests {
     use super::*;
 
-    fn pages(numbers: &[u32], fill: u8) -> Pages {
-        let mut pages = Pages::default();
+    fn pages(numbers: &[u32], fill: u8) -> ChangedPages {
+        let mut pages = ChangedPages::default();
         pages.add(512, 9, numbers.iter().map(|number| (*number, vec![fill; 512])).collect());
         pages
     }
 
     #[test]
-    fn a_log_is_read_as_it_was_written_up_to_the_first_thing_that_is_wrong() {
+    fn wal_is_read_up_to_the_first_invalid_frame() {
         let written = pages(&[1, 3, 9], 7);
-        let log = written.log();
+        let log = written.to_wal();
         let read = |log: &Vec<u8>| {
-            let (mut place, mut pages) = (Place::beginning(Salts::default()), Pages::default());
-            let count = place.read_on(log, u32::MAX, &mut pages).unwrap();
-            assert_eq!(place.read_on(log, u32::MAX, &mut pages).unwrap(), 0);
-            (count, place.frames, pages.content)
+            let (mut position, mut pages) = (WalPosition::beginning(Salts::default()), ChangedPages::default());
+            let count = position.read_transactions(log, u32::MAX, &mut pages).unwrap();
+            assert_eq!(position.read_transactions(log, u32::MAX, &mut pages).unwrap(), 0);
+            (count, position.frames, pages.content)
         };
         assert_eq!(read(&log), (1, 3, written.content.clone()));
         // An incomplete or damaged transaction is ignored entirely.
-        for wrong in [HEAD + 8, HEAD + 100, log.len() - 1] {
+        for wrong in [WAL_HEADER_LEN + 8, WAL_HEADER_LEN + 100, log.len() - 1] {
             let mut damaged = log.clone();
             damaged[wrong] ^= 1;
             assert_eq!(read(&damaged), (0, 0, BTreeMap::new()), "{wrong}");
             damaged.truncate(wrong);
             assert_eq!(read(&damaged).0, 0);
         }
-        assert_eq!(read(&log[..HEAD - 1].to_vec()).0, 0);
+        assert_eq!(read(&log[..WAL_HEADER_LEN - 1].to_vec()).0, 0);
     }
 
     #[test]
-    fn a_transaction_that_is_too_large_to_be_followed_is_restored() {
+    fn transaction_too_large_to_follow_is_still_applied() {
         let (size, count) = (1 << 16, (TRANSACTION_MAX >> 16) as u32 + 1);
-        let mut pages = Pages::default();
+        let mut pages = ChangedPages::default();
         pages.add(size, count, (1..=count).map(|number| (number, vec![7; size as usize])).collect());
-        let (log, file) = (pages.log(), tempfile::tempfile().unwrap());
-        assert!(Place::beginning(Salts::default()).read_on(&log, u32::MAX, &mut Pages::default()).is_err());
-        assert_eq!(take_in(&file, &log).unwrap(), 1);
+        let (log, file) = (pages.to_wal(), tempfile::tempfile().unwrap());
+        assert!(WalPosition::beginning(Salts::default()).read_transactions(&log, u32::MAX, &mut ChangedPages::default()).is_err());
+        assert_eq!(apply_wal(&file, &log).unwrap(), 1);
         assert_eq!(file.metadata().unwrap().len(), u64::from(count) * u64::from(size));
     }
 
     #[test]
-    fn a_database_that_shrank_loses_what_was_behind_its_end() {
+    fn shrunken_database_is_truncated() {
         let file = tempfile::tempfile().unwrap();
         let mut changes = pages(&[2, 8], 1);
-        take_in(&file, &changes.log()).unwrap();
+        apply_wal(&file, &changes.to_wal()).unwrap();
         assert_eq!(file.metadata().unwrap().len(), 9 * 512);
         changes.add(512, 3, BTreeMap::from([(1, vec![2; 512])]));
         assert_eq!(changes.content.keys().copied().collect::<Vec<_>>(), [1, 2]);
-        take_in(&file, &changes.log()).unwrap();
+        apply_wal(&file, &changes.to_wal()).unwrap();
         let mut content = vec![0; 4 * 512];
         assert_eq!(fill(&file, &mut content, 0).unwrap(), 3 * 512);
         assert_eq!((content[0], content[512], content[1024]), (2, 1, 0));
     }
 
     #[test]
-    fn the_next_log_of_a_database_is_known_by_its_salts() {
+    fn successor_wal_is_recognized_by_its_salts() {
         let salts = |generation: u32| -> Salts { [generation.to_be_bytes(), [1; 4]].concat().try_into().unwrap() };
-        let place = Place::beginning(salts(u32::MAX));
-        assert!(place.is_before(&salts(0)) && place.is_before(&salts(5)));
-        assert!(!place.is_before(&salts(u32::MAX)) && !place.is_before(&salts(77_777)) && !place.is_before(&salts(u32::MAX - 1)));
+        let position = WalPosition::beginning(salts(u32::MAX));
+        assert!(position.is_before(&salts(0)) && position.is_before(&salts(5)));
+        assert!(!position.is_before(&salts(u32::MAX)) && !position.is_before(&salts(77_777)) && !position.is_before(&salts(u32::MAX - 1)));
     }
 }

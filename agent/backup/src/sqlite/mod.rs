@@ -1,6 +1,6 @@
 //! Continuous backup of SQLite databases: archives their changes between backups and replays them after a restore.
 //!
-//! Each archived file ([`optimus_common::wal::Stretch`]) decrypts to a valid SQLite WAL with one transaction. To
+//! Each archived file ([`optimus_common::wal::SqliteSegment`]) decrypts to a valid SQLite WAL with one transaction. To
 //! restore by hand, put it beside the database as `NAME-wal` and let `sqlite3` apply it.
 
 pub mod follow;
@@ -15,20 +15,20 @@ use std::path::{Path, PathBuf};
 use rustix::fs::OFlags;
 use sha2::{Digest as _, Sha256};
 
-use crate::source::{Top, by_number};
-use frames::Source;
+use crate::source::{SourceRoot, fd_path};
+use frames::ReadAt;
 
 /// File name suffixes of a database's WAL and WAL index.
-const LOG: &str = "-wal";
-const INDEX: &str = "-shm";
+const WAL_SUFFIX: &str = "-wal";
+const SHM_SUFFIX: &str = "-shm";
 /// Common file extensions of databases.
-const ENDINGS: [&str; 4] = [".db", ".db3", ".sqlite", ".sqlite3"];
+const EXTENSIONS: [&str; 4] = [".db", ".db3", ".sqlite", ".sqlite3"];
 /// Maximum depth at which databases are found in a volume.
 pub const DEPTH_MAX: usize = 4;
 
 /// Returns the database name if `name` looks like a database or its WAL.
 pub fn database_of(name: &str) -> Option<&str> {
-    name.strip_suffix(LOG).or_else(|| ENDINGS.iter().any(|ending| name.ends_with(ending)).then_some(name))
+    name.strip_suffix(WAL_SUFFIX).or_else(|| EXTENSIONS.iter().any(|suffix| name.ends_with(suffix)).then_some(name))
 }
 
 fn is_missing(error: &io::Error) -> bool {
@@ -36,8 +36,8 @@ fn is_missing(error: &io::Error) -> bool {
 }
 
 /// Opens a regular file. Returns `None` if there is none at `path`.
-fn open(top: &Top, path: &Path, flags: OFlags) -> io::Result<Option<File>> {
-    match top.open(path, flags | OFlags::NONBLOCK) {
+fn open(root: &SourceRoot, path: &Path, flags: OFlags) -> io::Result<Option<File>> {
+    match root.open(path, flags | OFlags::NONBLOCK) {
         Ok(file) => Ok(file.metadata()?.is_file().then_some(file)),
         Err(error) if is_missing(&error) => Ok(None),
         Err(error) => Err(error),
@@ -45,21 +45,21 @@ fn open(top: &Top, path: &Path, flags: OFlags) -> io::Result<Option<File>> {
 }
 
 /// Appends a suffix to a database's path.
-fn beside(database: &Path, ending: &str) -> PathBuf {
+fn with_suffix(database: &Path, suffix: &str) -> PathBuf {
     let mut path = database.as_os_str().to_owned();
-    path.push(ending);
+    path.push(suffix);
     path.into()
 }
 
 /// Finds candidate database paths in a volume. This is slow in a large volume, so `between` is called for each
 /// directory.
-fn databases(top: &Top, between: &mut dyn FnMut()) -> io::Result<BTreeSet<PathBuf>> {
+fn find_databases(root: &SourceRoot, between: &mut dyn FnMut()) -> io::Result<BTreeSet<PathBuf>> {
     let (mut found, mut dirs) = (BTreeSet::new(), vec![(PathBuf::new(), 0)]);
     while let Some((dir, depth)) = dirs.pop() {
         between();
         let listed = match depth {
-            0 => fs::read_dir(by_number(&top.dir)),
-            _ => top.open(&dir, OFlags::RDONLY | OFlags::DIRECTORY).and_then(|dir| fs::read_dir(by_number(&dir))),
+            0 => fs::read_dir(fd_path(&root.dir)),
+            _ => root.open(&dir, OFlags::RDONLY | OFlags::DIRECTORY).and_then(|dir| fs::read_dir(fd_path(&dir))),
         };
         let entries = match listed {
             Err(error) if depth > 0 && is_missing(&error) => continue, // deleted in the meantime
@@ -81,14 +81,14 @@ fn databases(top: &Top, between: &mut dyn FnMut()) -> io::Result<BTreeSet<PathBu
 }
 
 /// Whether a database is in WAL mode. `None` if the file is not a database or is still empty.
-fn is_logged(top: &Top, path: &Path) -> io::Result<Option<bool>> {
-    let Some(file) = open(top, path, OFlags::RDONLY)? else { return Ok(None) };
+fn is_wal_mode(root: &SourceRoot, path: &Path) -> io::Result<Option<bool>> {
+    let Some(file) = open(root, path, OFlags::RDONLY)? else { return Ok(None) };
     let mut head = [0; 20];
-    let read = Source::read_at(&file, &mut head, 0)?;
+    let read = ReadAt::read_at(&file, &mut head, 0)?;
     Ok((read == head.len() && head.starts_with(b"SQLite format 3\0")).then_some(head[18] == 2))
 }
 
 /// Derives a database's ID in the workload's WAL archive from its path, including the volume name.
-fn system(name: &str) -> u64 {
+fn database_id(name: &str) -> u64 {
     Sha256::digest(name).iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
 }

@@ -4,26 +4,27 @@ use std::fs;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use optimus_common::backup::Reached;
+use optimus_common::backup::WalReplayEnd;
 use optimus_common::time::Timestamp;
-use optimus_common::wal::{FILE_MAX, Stretch};
+use optimus_common::wal::{FILE_MAX, SqliteSegment};
 use rustix::fs::OFlags;
 
-use super::frames::take_in;
-use super::{INDEX, LOG, beside, databases, is_missing, open, system};
-use crate::source::{Top, by_number};
-use crate::wal::{Key, Log, Logged};
+use super::frames::apply_wal;
+use super::{SHM_SUFFIX, WAL_SUFFIX, database_id, find_databases, is_missing, open, with_suffix};
+use crate::source::{SourceRoot, fd_path};
+use crate::wal::{ArchivedFile, WalArchive, WalKey};
 
 /// The unbroken sequence of archived files that follows a backup.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Chain<'a> {
-    files: Vec<&'a Logged>,
-    reached: Reached,
+    files: Vec<&'a ArchivedFile>,
+    reached: WalReplayEnd,
 }
 
 /// Selects the archived files of one database that lead from `from` towards `until`.
-fn chain(files: &[Logged], from: Timestamp, until: Timestamp) -> Chain<'_> {
-    let mut known: Vec<(Stretch, &Logged)> = files.iter().filter_map(|file| Some((Stretch::of(&file.name)?, file))).collect();
+fn chain(files: &[ArchivedFile], from: Timestamp, until: Timestamp) -> Chain<'_> {
+    let mut known: Vec<(SqliteSegment, &ArchivedFile)> =
+        files.iter().filter_map(|file| Some((SqliteSegment::parse(&file.name)?, file))).collect();
     known.retain(|(stretch, _)| stretch.until > from);
     known.sort_by_key(|(stretch, _)| (stretch.until, stretch.from));
     let (mut chain, mut end) = (Chain::default(), from);
@@ -39,7 +40,8 @@ fn chain(files: &[Logged], from: Timestamp, until: Timestamp) -> Chain<'_> {
         end = stretch.until;
         if !stretch.is_mark() {
             // Skip earlier files that this one supersedes, because they may be removed at any moment.
-            let is_within = |before: &mut &Logged| Stretch::of(&before.name).is_some_and(|before| before.from >= stretch.from);
+            let is_within =
+                |before: &mut &ArchivedFile| SqliteSegment::parse(&before.name).is_some_and(|before| before.from >= stretch.from);
             while chain.files.pop_if(is_within).is_some() {}
             chain.reached.last = Some(end);
             chain.files.push(file);
@@ -50,8 +52,8 @@ fn chain(files: &[Logged], from: Timestamp, until: Timestamp) -> Chain<'_> {
 }
 
 /// Merges one database's result into the total: the latest change applied, and the earliest one not applied.
-fn add(all: &mut Reached, one: Reached) {
-    let Reached { last, next, files, missing, pending: _ } = one;
+fn merge_reached(all: &mut WalReplayEnd, one: WalReplayEnd) {
+    let WalReplayEnd { last, next, files, missing, pending: _ } = one;
     all.last = all.last.max(last);
     all.next = [all.next, next].into_iter().flatten().min();
     all.files += files;
@@ -60,7 +62,7 @@ fn add(all: &mut Reached, one: Reached) {
 
 /// Fails if an earlier state was restored within the range. The archive does not record that change, so only a later
 /// backup can lead past it.
-fn refuse_rewound(log: &Log, from: Timestamp, until: Timestamp) -> io::Result<()> {
+fn check_no_restore_between(log: &WalArchive, from: Timestamp, until: Timestamp) -> io::Result<()> {
     match log.restores().into_iter().filter(|at| (from..=until).contains(at)).max() {
         None => Ok(()),
         Some(at) => Err(io::Error::other(format!(
@@ -73,11 +75,11 @@ fn refuse_rewound(log: &Log, from: Timestamp, until: Timestamp) -> io::Result<()
 ///
 /// # Errors
 /// Fails if the archive does not lead to `until`.
-pub fn preview(log: &Log, from: Timestamp, until: Timestamp) -> io::Result<Reached> {
-    refuse_rewound(log, from, until)?;
-    let mut reached = Reached::default();
+pub fn preview(log: &WalArchive, from: Timestamp, until: Timestamp) -> io::Result<WalReplayEnd> {
+    check_no_restore_between(log, from, until)?;
+    let mut reached = WalReplayEnd::default();
     for system in log.systems() {
-        add(&mut reached, chain(&log.files(system), from, until).reached);
+        merge_reached(&mut reached, chain(&log.files(system), from, until).reached);
     }
     reached.files = 0;
     Ok(reached)
@@ -87,45 +89,45 @@ pub fn preview(log: &Log, from: Timestamp, until: Timestamp) -> io::Result<Reach
 ///
 /// # Errors
 /// Fails if the archive does not lead to `until` or cannot be read.
-pub fn prepare(target: &Path, log: &Log, key: &Key, from: Timestamp, until: Timestamp) -> io::Result<Reached> {
-    refuse_rewound(log, from, until)?;
-    let mut reached = Reached::default();
+pub fn prepare(target: &Path, log: &WalArchive, key: &WalKey, from: Timestamp, until: Timestamp) -> io::Result<WalReplayEnd> {
+    check_no_restore_between(log, from, until)?;
+    let mut reached = WalReplayEnd::default();
     for volume in fs::read_dir(target)? {
         let volume = volume?;
         if !volume.file_type()?.is_dir() {
             continue;
         }
-        let top = Top::new(&volume.path())?;
-        for path in databases(&top, &mut || ())? {
-            let files = log.files(system(&format!("{}/{}", volume.file_name().to_string_lossy(), path.display())));
+        let root = SourceRoot::new(&volume.path())?;
+        for path in find_databases(&root, &mut || ())? {
+            let files = log.files(database_id(&format!("{}/{}", volume.file_name().to_string_lossy(), path.display())));
             let chain = chain(&files, from, until);
             if !chain.files.is_empty() {
-                go_on(&top, &path, log, key, &chain.files)?;
+                roll_forward(&root, &path, log, key, &chain.files)?;
             }
-            add(&mut reached, chain.reached);
+            merge_reached(&mut reached, chain.reached);
         }
     }
     Ok(reached)
 }
 
-fn go_on(top: &Top, path: &Path, log: &Log, key: &Key, files: &[&Logged]) -> io::Result<()> {
-    let Some(database) = open(top, path, OFlags::RDWR)? else { return Ok(()) }; // only its WAL was left
+fn roll_forward(root: &SourceRoot, path: &Path, log: &WalArchive, key: &WalKey, files: &[&ArchivedFile]) -> io::Result<()> {
+    let Some(database) = open(root, path, OFlags::RDWR)? else { return Ok(()) }; // only its WAL was left
     // First apply the WAL that had not been checkpointed at backup time.
-    if let Some(own) = open(top, &beside(path, LOG), OFlags::RDONLY)? {
-        take_in(&database, &own)?;
+    if let Some(own) = open(root, &with_suffix(path, WAL_SUFFIX), OFlags::RDONLY)? {
+        apply_wal(&database, &own)?;
     }
     for file in files {
         let mut content = Vec::new();
         log.open(key, file)?.take(FILE_MAX).read_to_end(&mut content)?;
-        if take_in(&database, &content)? == 0 {
+        if apply_wal(&database, &content)? == 0 {
             return Err(io::Error::other(format!("{} is damaged", file.name)));
         }
     }
     database.sync_all()?;
     // Remove the stale WAL and index. Using the descriptor's path is safe: a path with symlinks would not have been
     // found.
-    for ending in [LOG, INDEX] {
-        match fs::remove_file(by_number(&top.dir).join(beside(path, ending))) {
+    for ending in [WAL_SUFFIX, SHM_SUFFIX] {
+        match fs::remove_file(fd_path(&root.dir).join(with_suffix(path, ending))) {
             Err(error) if !is_missing(&error) => return Err(error),
             _ => {}
         }
@@ -136,20 +138,20 @@ fn go_on(top: &Top, path: &Path, log: &Log, key: &Key, files: &[&Logged]) -> io:
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use optimus_common::wal::SEALED;
+    use optimus_common::wal::ENCRYPTED_SUFFIX;
 
     use super::*;
 
     #[test]
-    fn of_changes_that_several_files_hold_the_last_one_is_read() {
+    fn only_the_last_of_overlapping_files_is_read() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("8")).unwrap();
         let at = |second: u64| Timestamp(1_777_897_800_000 + second * 1000);
-        let name = |from, until| Stretch { from: at(from), until: at(until) }.to_string();
+        let name = |from, until| SqliteSegment { from: at(from), until: at(until) }.to_string();
         for (from, until) in [(0, 7), (0, 14), (0, 21), (21, 28), (21, 35)] {
-            fs::write(dir.path().join(format!("8/{}{SEALED}", name(from, until))), "").unwrap();
+            fs::write(dir.path().join(format!("8/{}{ENCRYPTED_SUFFIX}", name(from, until))), "").unwrap();
         }
-        let files = Log::read(dir.path(), None).unwrap().files(8);
+        let files = WalArchive::read(dir.path(), None).unwrap().files(8);
         let read = |until| chain(&files, at(5), at(until)).files.iter().map(|file| file.name.clone()).collect::<Vec<_>>();
         assert_eq!(read(100), [name(0, 21), name(21, 35)]);
         assert_eq!(read(30), [name(0, 21), name(21, 28)]);

@@ -11,32 +11,32 @@ use bytes::Bytes;
 use optimus_common::time::{Span, Timestamp};
 use rustic_core::Id;
 
-use super::{Kind, LogFile, Storage, logs};
+use super::{Kind, Storage, WalFile, wal_files};
 
 /// Marks the names of temporary files. restic uses the same marker.
-const UNFINISHED: &str = "-tmp-";
+const TEMP_MARKER: &str = "-tmp-";
 /// Trash directory for removed snapshots, each under its original path. restic ignores it.
-const REMOVED: &str = "removed";
+const TRASH_DIR: &str = "removed";
 /// Same retention as for the data that only those snapshots needed. To restore one, move it back and run `restic repair
 /// index`.
-const REMOVED_FOR: Span = Span::secs(7 * 24 * 3600);
+const TRASH_RETENTION: Span = Span::secs(7 * 24 * 3600);
 
 #[derive(Debug)]
-pub struct Local {
+pub struct LocalStorage {
     root: PathBuf,
     keeps_removed: bool,
     /// Counter that gives concurrent writes distinct temporary names.
     writes: AtomicU64,
 }
 
-impl Local {
+impl LocalStorage {
     pub fn new(root: impl Into<PathBuf>) -> Self {
-        Local { root: root.into(), keeps_removed: false, writes: AtomicU64::new(0) }
+        LocalStorage { root: root.into(), keeps_removed: false, writes: AtomicU64::new(0) }
     }
 
     /// Opens a repository hosted for other nodes. Removed files stay in the trash for a while.
-    pub fn keeping(root: impl Into<PathBuf>) -> Self {
-        Local { keeps_removed: true, ..Local::new(root) }
+    pub fn with_trash(root: impl Into<PathBuf>) -> Self {
+        LocalStorage { keeps_removed: true, ..LocalStorage::new(root) }
     }
 
     fn path(&self, kind: Kind, id: &Id) -> PathBuf {
@@ -44,18 +44,18 @@ impl Local {
     }
 
     /// Returns the directory of a WAL archive.
-    fn log_dir(&self, name: &str) -> PathBuf {
+    fn wal_dir(&self, name: &str) -> PathBuf {
         self.root.join("wal").join(name)
     }
 
     /// Removes a file, or moves it to the trash if that is enabled.
-    fn take_away(&self, path: &Path) -> io::Result<()> {
+    fn remove_or_trash(&self, path: &Path) -> io::Result<()> {
         if !self.keeps_removed {
             return fs::remove_file(path);
         }
-        let aside = self.root.join(REMOVED).join(path.strip_prefix(&self.root).map_err(io::Error::other)?);
-        make_dir(aside.parent().unwrap_or(&self.root))?;
-        fs::rename(path, aside)
+        let trash = self.root.join(TRASH_DIR).join(path.strip_prefix(&self.root).map_err(io::Error::other)?);
+        make_dir(trash.parent().unwrap_or(&self.root))?;
+        fs::rename(path, trash)
     }
 
     fn create_in(&self, dir: &Path, kind: Kind, name: &Path) -> io::Result<File> {
@@ -75,17 +75,17 @@ impl Local {
         let dir = path.parent().unwrap_or(&self.root);
         let number = self.writes.fetch_add(1, Ordering::Relaxed);
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let unfinished = dir.join(format!("{name}{UNFINISHED}{}-{number}", std::process::id()));
+        let temp = dir.join(format!("{name}{TEMP_MARKER}{}-{number}", std::process::id()));
         let write = || {
-            let mut file = self.create_in(dir, kind, &unfinished)?;
+            let mut file = self.create_in(dir, kind, &temp)?;
             for part in content {
                 file.write_all(&part)?;
             }
             file.sync_all()?;
-            place(&unfinished, path)
+            link_into_place(&temp, path)
         };
         let written = write();
-        let removed = match fs::remove_file(&unfinished) {
+        let removed = match fs::remove_file(&temp) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,
         };
@@ -101,14 +101,14 @@ impl Local {
 }
 
 /// Gives a temporary file its final name. Uses a hard link, because a rename would replace an existing file.
-pub(super) fn place(unfinished: &Path, path: &Path) -> io::Result<()> {
-    match fs::hard_link(unfinished, path) {
+pub(super) fn link_into_place(temp: &Path, path: &Path) -> io::Result<()> {
+    match fs::hard_link(temp, path) {
         // Some file systems do not support hard links.
         Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported) => {
             if path.try_exists()? {
                 Err(io::ErrorKind::AlreadyExists.into())
             } else {
-                fs::rename(unfinished, path)
+                fs::rename(temp, path)
             }
         }
         linked => linked,
@@ -120,14 +120,14 @@ fn make_dir(dir: &Path) -> io::Result<()> {
 }
 
 /// Removes expired files from the trash. A file's ctime is the time it was moved there.
-fn clear(aside: &Path, now: Timestamp) -> io::Result<()> {
-    for entry in fs::read_dir(aside)? {
+fn purge_trash(trash: &Path, now: Timestamp) -> io::Result<()> {
+    for entry in fs::read_dir(trash)? {
         let entry = entry?;
         let meta = entry.metadata()?;
         let since = Timestamp(u64::try_from(meta.ctime()).unwrap_or(0).saturating_mul(1000));
         if meta.is_dir() {
-            clear(&entry.path(), now)?;
-        } else if now.since(since) > REMOVED_FOR {
+            purge_trash(&entry.path(), now)?;
+        } else if now.since(since) > TRASH_RETENTION {
             fs::remove_file(entry.path())?;
         }
     }
@@ -135,15 +135,15 @@ fn clear(aside: &Path, now: Timestamp) -> io::Result<()> {
 }
 
 /// Adds the path to an I/O error, which the OS omits.
-fn about(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
+fn with_path(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
     let path = path.display().to_string();
     move |error| io::Error::new(error.kind(), format!("{path}: {error}"))
 }
 
 /// Lists a directory's files by ID, skipping temporary and foreign files.
 fn list_dir(dir: &Path, found: &mut Vec<(Id, u64)>) -> io::Result<()> {
-    for entry in fs::read_dir(dir).map_err(about(dir))? {
-        let entry = entry.map_err(about(dir))?;
+    for entry in fs::read_dir(dir).map_err(with_path(dir))? {
+        let entry = entry.map_err(with_path(dir))?;
         let Some(id) = entry.file_name().to_str().filter(|name| name.len() == 64).and_then(|name| name.parse::<Id>().ok()) else {
             continue;
         };
@@ -151,13 +151,13 @@ fn list_dir(dir: &Path, found: &mut Vec<(Id, u64)>) -> io::Result<()> {
             Ok(meta) => found.push((id, meta.len())),
             // Locks may be removed at any time.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(about(&entry.path())(error)),
+            Err(error) => return Err(with_path(&entry.path())(error)),
         }
     }
     Ok(())
 }
 
-impl Storage for Local {
+impl Storage for LocalStorage {
     fn location(&self) -> String {
         self.root.display().to_string()
     }
@@ -165,7 +165,7 @@ impl Storage for Local {
     fn create(&self) -> io::Result<()> {
         for dir in ["data", "index", "keys", "locks", "snapshots"] {
             let dir = self.root.join(dir);
-            make_dir(&dir).map_err(about(&dir))?;
+            make_dir(&dir).map_err(with_path(&dir))?;
         }
         Ok(())
     }
@@ -177,13 +177,13 @@ impl Storage for Local {
                 Ok(meta) => found.push((Id::default(), meta.len())),
                 // A missing directory means that there is no repository. Any other error leaves that unknown.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(about(&self.root)(error)),
+                Err(error) => return Err(with_path(&self.root)(error)),
             },
             Kind::Pack => {
                 let data = self.root.join("data");
-                for entry in fs::read_dir(&data).map_err(about(&data))? {
-                    let entry = entry.map_err(about(&data))?;
-                    if entry.file_type().map_err(about(&entry.path()))?.is_dir() {
+                for entry in fs::read_dir(&data).map_err(with_path(&data))? {
+                    let entry = entry.map_err(with_path(&data))?;
+                    if entry.file_type().map_err(with_path(&entry.path()))?.is_dir() {
                         list_dir(&entry.path(), &mut found)?;
                     }
                 }
@@ -195,7 +195,7 @@ impl Storage for Local {
 
     fn read(&self, kind: Kind, id: &Id) -> io::Result<Bytes> {
         let path = self.path(kind, id);
-        Ok(fs::read(&path).map_err(about(&path))?.into())
+        Ok(fs::read(&path).map_err(with_path(&path))?.into())
     }
 
     fn read_part(&self, kind: Kind, id: &Id, offset: u64, length: usize) -> io::Result<Bytes> {
@@ -210,74 +210,74 @@ impl Storage for Local {
             file.read_exact_at(&mut part, offset)?;
             Ok(part.into())
         };
-        read().map_err(about(&path))
+        read().map_err(with_path(&path))
     }
 
     fn write(&self, kind: Kind, id: &Id, content: Vec<Bytes>) -> io::Result<()> {
         let path = self.path(kind, id);
-        self.write_new(kind, &path, content).map_err(about(&path))
+        self.write_new(kind, &path, content).map_err(with_path(&path))
     }
 
     fn remove(&self, kind: Kind, id: &Id) -> io::Result<()> {
         let path = self.path(kind, id);
         // Data needs no trash: it is removed only after being unneeded for the same period.
-        let removed = if matches!(kind, Kind::Snapshot | Kind::Key) { self.take_away(&path) } else { fs::remove_file(&path) };
+        let removed = if matches!(kind, Kind::Snapshot | Kind::Key) { self.remove_or_trash(&path) } else { fs::remove_file(&path) };
         match removed {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed.map_err(about(&path)),
+            removed => removed.map_err(with_path(&path)),
         }
     }
 
     fn sweep(&self) -> io::Result<()> {
         let now = Span::from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
-        let aside = self.root.join(REMOVED);
-        match clear(&aside, Timestamp(now.0)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(about(&aside)(error)),
+        let trash = self.root.join(TRASH_DIR);
+        match purge_trash(&trash, Timestamp(now.0)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(with_path(&trash)(error)),
             _ => {}
         }
         for log in fs::read_dir(self.root.join("wal")).into_iter().flatten().flatten() {
-            let _ = logs::sweep(&log.path(), Timestamp(now.0)); // a failure must not stop the prune
+            let _ = wal_files::sweep(&log.path(), Timestamp(now.0)); // a failure must not stop the prune
         }
         let data = self.root.join("data");
         let mut dirs = vec![self.root.clone(), self.root.join("index"), self.root.join("snapshots"), self.root.join("keys")];
-        for entry in fs::read_dir(&data).map_err(about(&data))? {
-            dirs.push(entry.map_err(about(&data))?.path());
+        for entry in fs::read_dir(&data).map_err(with_path(&data))? {
+            dirs.push(entry.map_err(with_path(&data))?.path());
         }
         for dir in dirs.iter().filter(|dir| dir.is_dir()) {
-            for entry in fs::read_dir(dir).map_err(about(dir))? {
-                let entry = entry.map_err(about(dir))?;
-                if entry.file_name().to_string_lossy().contains(UNFINISHED) {
-                    fs::remove_file(entry.path()).map_err(about(&entry.path()))?;
+            for entry in fs::read_dir(dir).map_err(with_path(dir))? {
+                let entry = entry.map_err(with_path(dir))?;
+                if entry.file_name().to_string_lossy().contains(TEMP_MARKER) {
+                    fs::remove_file(entry.path()).map_err(with_path(&entry.path()))?;
                 }
             }
         }
         Ok(())
     }
 
-    fn stays(&self) -> Span {
-        if self.keeps_removed { REMOVED_FOR } else { Span(0) }
+    fn min_retention(&self) -> Span {
+        if self.keeps_removed { TRASH_RETENTION } else { Span(0) }
     }
 
-    fn log(&self, name: &str) -> io::Result<Vec<LogFile>> {
-        let dir = self.log_dir(name);
-        logs::list(&dir).map_err(about(&dir))
+    fn list_wal(&self, name: &str) -> io::Result<Vec<WalFile>> {
+        let dir = self.wal_dir(name);
+        wal_files::list(&dir).map_err(with_path(&dir))
     }
 
-    fn read_log(&self, name: &str, file: &LogFile) -> io::Result<Bytes> {
-        let path = self.log_dir(name).join(&file.path);
-        Ok(fs::read(&path).map_err(about(&path))?.into())
+    fn read_wal(&self, name: &str, file: &WalFile) -> io::Result<Bytes> {
+        let path = self.wal_dir(name).join(&file.path);
+        Ok(fs::read(&path).map_err(with_path(&path))?.into())
     }
 
-    fn write_log(&self, name: &str, file: &LogFile, content: Bytes) -> io::Result<()> {
-        let dir = self.log_dir(name);
-        logs::put(&dir, file, &content).map_err(about(&dir))
+    fn write_wal(&self, name: &str, file: &WalFile, content: Bytes) -> io::Result<()> {
+        let dir = self.wal_dir(name);
+        wal_files::put(&dir, file, &content).map_err(with_path(&dir))
     }
 
-    fn remove_log(&self, name: &str, file: &LogFile) -> io::Result<()> {
-        let path = self.log_dir(name).join(&file.path);
-        match self.take_away(&path) {
+    fn remove_wal(&self, name: &str, file: &WalFile) -> io::Result<()> {
+        let path = self.wal_dir(name).join(&file.path);
+        match self.remove_or_trash(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed.map_err(about(&path)),
+            removed => removed.map_err(with_path(&path)),
         }
     }
 }

@@ -4,13 +4,13 @@
 //! never change, so a backend only has to list, read, create and remove. It must report every failure: an incomplete
 //! listing makes `prune` delete data that is needed.
 
-pub mod keeper;
+pub mod append_only_server;
 pub mod local;
-pub mod logs;
 mod node;
-pub mod pace;
 mod s3;
 pub mod ship;
+pub mod throttle;
+pub mod wal_files;
 mod wire;
 
 use std::fmt::Debug;
@@ -19,18 +19,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use optimus_common::backup::Site;
+use optimus_common::backup::RepositoryStorage;
 use optimus_common::time::{Span, Timestamp};
 use rand::Rng as _;
 use rustic_core::Id;
 use serde::{Deserialize, Serialize};
 
-use self::pace::Pace;
+use self::throttle::Throttle;
 
 /// Attempts per network request, spanning about 90 seconds.
 const TRIES: u32 = 10;
-const PAUSE_MIN: Duration = Duration::from_millis(200);
-const PAUSE_MAX: Duration = Duration::from_secs(15);
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
 /// The kinds of file in a restic repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -46,7 +46,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds except locks.
-    pub const KEPT: [Kind; 5] = [Kind::Config, Kind::Key, Kind::Snapshot, Kind::Index, Kind::Pack];
+    pub const PERSISTENT: [Kind; 5] = [Kind::Config, Kind::Key, Kind::Snapshot, Kind::Index, Kind::Pack];
 
     pub fn dir(self) -> &'static str {
         match self {
@@ -73,7 +73,7 @@ impl Kind {
 /// A file in a WAL archive. Archives are stored beside a repository, not in it. [`optimus_common::wal`] describes the
 /// layout.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct LogFile {
+pub struct WalFile {
     /// Time of archiving, by the clock of the database's node.
     pub at: Timestamp,
     pub path: String,
@@ -98,35 +98,35 @@ pub trait Storage: Debug + Send + Sync + 'static {
     /// Removes temporary files left by dead writers. Must not run concurrently with writes.
     fn sweep(&self) -> io::Result<()>;
     /// Minimum time for which unneeded data is retained, whatever a prune requests.
-    fn stays(&self) -> Span {
+    fn min_retention(&self) -> Span {
         Span(0)
     }
 
     /// Lists all files of a workload's WAL archive, which need not exist. Fails rather than return a partial list.
-    fn log(&self, name: &str) -> io::Result<Vec<LogFile>>;
-    fn read_log(&self, name: &str, file: &LogFile) -> io::Result<Bytes>;
+    fn list_wal(&self, name: &str) -> io::Result<Vec<WalFile>>;
+    fn read_wal(&self, name: &str, file: &WalFile) -> io::Result<Bytes>;
     /// Like [`Storage::write`], but fails if the file exists with different content.
-    fn write_log(&self, name: &str, file: &LogFile, content: Bytes) -> io::Result<()>;
-    fn remove_log(&self, name: &str, file: &LogFile) -> io::Result<()>;
+    fn write_wal(&self, name: &str, file: &WalFile, content: Bytes) -> io::Result<()>;
+    fn remove_wal(&self, name: &str, file: &WalFile) -> io::Result<()>;
 }
 
 /// Opens the storage of a site.
-pub fn open(site: &Site) -> io::Result<Arc<dyn Storage>> {
-    open_at(site, None)
+pub fn open(site: &RepositoryStorage) -> io::Result<Arc<dyn Storage>> {
+    open_throttled(site, None)
 }
 
 /// Like [`open`], but limits uploads to remote storage to `rate` bytes per second.
-pub fn open_at(site: &Site, rate: Option<u64>) -> io::Result<Arc<dyn Storage>> {
-    let pace = Pace::new(rate);
+pub fn open_throttled(site: &RepositoryStorage, rate: Option<u64>) -> io::Result<Arc<dyn Storage>> {
+    let throttle = Throttle::new(rate);
     Ok(match site {
-        Site::Directory(path) => Arc::new(local::Local::new(path)),
-        Site::Kept(path) => Arc::new(local::Local::keeping(path)),
-        Site::S3(site) => Arc::new(s3::S3::new(site, pace)?),
-        Site::Node { name, socket } => Arc::new(node::Node::new(name, socket, pace)),
+        RepositoryStorage::Directory(path) => Arc::new(local::LocalStorage::new(path)),
+        RepositoryStorage::Kept(path) => Arc::new(local::LocalStorage::with_trash(path)),
+        RepositoryStorage::S3(site) => Arc::new(s3::S3Storage::new(site, throttle)?),
+        RepositoryStorage::Node { name, socket } => Arc::new(node::NodeStorage::new(name, socket, throttle)),
     })
 }
 
 /// Retry delays: exponential backoff with jitter.
-fn pauses() -> impl Iterator<Item = Duration> {
-    (0..TRIES - 1).map(|n| (PAUSE_MIN * 2u32.pow(n)).min(PAUSE_MAX).mul_f64(rand::rng().random_range(0.7..1.3)))
+fn retry_delays() -> impl Iterator<Item = Duration> {
+    (0..TRIES - 1).map(|n| (BACKOFF_MIN * 2u32.pow(n)).min(BACKOFF_MAX).mul_f64(rand::rng().random_range(0.7..1.3)))
 }

@@ -18,14 +18,14 @@ use bytes::Bytes;
 use optimus_common::codec;
 use rustic_core::Id;
 
-use super::pace::{Pace, pieces};
-use super::wire::{self, Answer, Ask};
-use super::{Kind, LogFile, Storage, pauses};
+use super::throttle::{Throttle, pieces};
+use super::wire::{self, StorageRequest, StorageResponse};
+use super::{Kind, Storage, WalFile, retry_delays};
 
 /// Number of concurrent connections. The engine reads and writes from several threads.
-const WAYS: usize = 3;
+const CONNECTIONS: usize = 3;
 /// Read and write timeout. It covers transferring a file to the other node and syncing it there.
-const SILENCE_MAX: Duration = Duration::from_secs(120);
+const IO_TIMEOUT: Duration = Duration::from_secs(120);
 /// First byte of a connection that reached the other node.
 const OPEN: u8 = 1;
 /// First byte of a connection that was refused permanently.
@@ -34,19 +34,25 @@ const REFUSED: u8 = 2;
 const REASON_MAX: u64 = 1024;
 
 #[derive(Debug)]
-pub struct Node {
+pub struct NodeStorage {
     name: String,
     socket: PathBuf,
-    ways: [Mutex<Option<UnixStream>>; WAYS],
-    pace: Pace,
+    connections: [Mutex<Option<UnixStream>>; CONNECTIONS],
+    throttle: Throttle,
     /// Set when all retries have failed. Until the node responds again, each request is tried only once.
-    is_gone: AtomicBool,
+    is_unreachable: AtomicBool,
 }
 
-impl Node {
+impl NodeStorage {
     /// Creates a client for the node `name`. `socket` is the path of the agent's relay socket.
-    pub fn new(name: &str, socket: &Path, pace: Pace) -> Self {
-        Node { name: name.to_owned(), socket: socket.to_owned(), ways: Default::default(), pace, is_gone: AtomicBool::new(false) }
+    pub fn new(name: &str, socket: &Path, pace: Throttle) -> Self {
+        NodeStorage {
+            name: name.to_owned(),
+            socket: socket.to_owned(),
+            connections: Default::default(),
+            throttle: pace,
+            is_unreachable: AtomicBool::new(false),
+        }
     }
 
     fn connect(&self) -> io::Result<UnixStream> {
@@ -54,8 +60,8 @@ impl Node {
         let (dir, name) = (self.socket.parent().unwrap_or(Path::new("/")), self.socket.file_name().unwrap_or_default());
         let dir = File::open(dir)?;
         let mut stream = UnixStream::connect(format!("/proc/self/fd/{}/{}", dir.as_raw_fd(), name.to_string_lossy()))?;
-        stream.set_read_timeout(Some(SILENCE_MAX))?;
-        stream.set_write_timeout(Some(SILENCE_MAX))?;
+        stream.set_read_timeout(Some(IO_TIMEOUT))?;
+        stream.set_write_timeout(Some(IO_TIMEOUT))?;
         let mut first = [0];
         stream.read_exact(&mut first)?;
         if first == [OPEN] {
@@ -67,110 +73,116 @@ impl Node {
     }
 
     /// Sends a request on one connection. An outer error means that the connection broke and the outcome is unknown.
-    fn try_ask(&self, way: &mut Option<UnixStream>, ask: &Ask, content: &[Bytes]) -> io::Result<io::Result<Bytes>> {
-        let stream = match way {
+    fn try_request(
+        &self,
+        connection: &mut Option<UnixStream>,
+        request: &StorageRequest,
+        content: &[Bytes],
+    ) -> io::Result<io::Result<Bytes>> {
+        let stream = match connection {
             Some(stream) => stream,
-            None => way.insert(self.connect()?),
+            None => connection.insert(self.connect()?),
         };
-        wire::send(stream, ask, &[])?;
+        wire::send(stream, request, &[])?;
         for piece in pieces(content) {
-            std::thread::sleep(self.pace.pause(piece.len()));
+            std::thread::sleep(self.throttle.reserve(piece.len()));
             stream.write_all(&piece)?;
         }
-        match wire::head::<Answer>(stream)?.ok_or(io::ErrorKind::UnexpectedEof)? {
-            Answer::Done { length } => wire::content(stream, length).map(Ok),
-            Answer::Failed { why, message } => Ok(Err(io::Error::new(why.kind(), message))),
+        match wire::read_header::<StorageResponse>(stream)?.ok_or(io::ErrorKind::UnexpectedEof)? {
+            StorageResponse::Done { length } => wire::read_content(stream, length).map(Ok),
+            StorageResponse::Failed { why, message } => Ok(Err(io::Error::new(why.kind(), message))),
         }
     }
 
-    fn ask(&self, ask: &Ask, content: &[Bytes]) -> io::Result<Bytes> {
-        let mut way = match self.ways.iter().find_map(|way| way.try_lock().ok()) {
-            Some(way) => way,
-            None => self.ways[0].lock().unwrap_or_else(PoisonError::into_inner),
+    fn request(&self, ask: &StorageRequest, content: &[Bytes]) -> io::Result<Bytes> {
+        let mut connection = match self.connections.iter().find_map(|connection| connection.try_lock().ok()) {
+            Some(connection) => connection,
+            None => self.connections[0].lock().unwrap_or_else(PoisonError::into_inner),
         };
-        let mut pauses = pauses();
+        let mut delays = retry_delays();
         loop {
-            let is_new = way.is_none();
-            let broke = match self.try_ask(&mut way, ask, content) {
+            let is_new = connection.is_none();
+            let broke = match self.try_request(&mut connection, ask, content) {
                 Ok(answer) => {
-                    self.is_gone.store(false, Ordering::Relaxed);
-                    return answer.map_err(|error| self.about(&error));
+                    self.is_unreachable.store(false, Ordering::Relaxed);
+                    return answer.map_err(|error| self.with_location(&error));
                 }
                 Err(broke) => broke,
             };
-            *way = None;
+            *connection = None;
             // A reused connection may have broken long ago, so its failure is always retried.
-            let is_final = broke.kind() == io::ErrorKind::PermissionDenied || (is_new && self.is_gone.load(Ordering::Relaxed));
-            match pauses.next().filter(|_| !is_final) {
+            let is_final = broke.kind() == io::ErrorKind::PermissionDenied || (is_new && self.is_unreachable.load(Ordering::Relaxed));
+            match delays.next().filter(|_| !is_final) {
                 Some(pause) => std::thread::sleep(pause),
                 None => {
-                    self.is_gone.store(true, Ordering::Relaxed);
-                    return Err(self.about(&broke));
+                    self.is_unreachable.store(true, Ordering::Relaxed);
+                    return Err(self.with_location(&broke));
                 }
             }
         }
     }
 
-    fn not_ours(&self) -> io::Result<()> {
+    fn removal_denied(&self) -> io::Result<()> {
         Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("only {} itself removes something there", self.location())))
     }
 
-    fn about(&self, error: &io::Error) -> io::Error {
+    fn with_location(&self, error: &io::Error) -> io::Error {
         io::Error::new(error.kind(), format!("{}: {error}", self.location()))
     }
 }
 
-impl Storage for Node {
+impl Storage for NodeStorage {
     fn location(&self) -> String {
         format!("node {}", self.name)
     }
 
     fn create(&self) -> io::Result<()> {
-        self.ask(&Ask::Create, &[]).map(drop)
+        self.request(&StorageRequest::Create, &[]).map(drop)
     }
 
     fn list(&self, kind: Kind) -> io::Result<Vec<(Id, u64)>> {
-        let listing = self.ask(&Ask::List { kind }, &[])?;
-        wire::entries(&listing).ok_or_else(|| self.about(&io::Error::new(io::ErrorKind::InvalidData, "it answers with no listing")))
+        let listing = self.request(&StorageRequest::List { kind }, &[])?;
+        wire::entries(&listing).ok_or_else(|| self.with_location(&io::Error::new(io::ErrorKind::InvalidData, "it answers with no listing")))
     }
 
     fn read(&self, kind: Kind, id: &Id) -> io::Result<Bytes> {
-        self.ask(&Ask::Read { kind, id: *id, part: None }, &[])
+        self.request(&StorageRequest::Read { kind, id: *id, part: None }, &[])
     }
 
     fn read_part(&self, kind: Kind, id: &Id, offset: u64, length: usize) -> io::Result<Bytes> {
-        let part = self.ask(&Ask::Read { kind, id: *id, part: Some((offset, length as u64)) }, &[])?;
-        if part.len() == length { Ok(part) } else { Err(self.about(&io::ErrorKind::UnexpectedEof.into())) }
+        let part = self.request(&StorageRequest::Read { kind, id: *id, part: Some((offset, length as u64)) }, &[])?;
+        if part.len() == length { Ok(part) } else { Err(self.with_location(&io::ErrorKind::UnexpectedEof.into())) }
     }
 
     fn write(&self, kind: Kind, id: &Id, content: Vec<Bytes>) -> io::Result<()> {
         let length = content.iter().map(|part| part.len() as u64).sum();
-        self.ask(&Ask::Write { kind, id: *id, length }, &content).map(drop)
+        self.request(&StorageRequest::Write { kind, id: *id, length }, &content).map(drop)
     }
 
     fn remove(&self, kind: Kind, id: &Id) -> io::Result<()> {
-        self.ask(&Ask::Remove { kind, id: *id }, &[]).map(drop)
+        self.request(&StorageRequest::Remove { kind, id: *id }, &[]).map(drop)
     }
 
     fn sweep(&self) -> io::Result<()> {
-        self.not_ours()
+        self.removal_denied()
     }
 
-    fn log(&self, name: &str) -> io::Result<Vec<LogFile>> {
-        let listing = self.ask(&Ask::Log { name: name.to_owned() }, &[])?;
-        codec::from_msgpack(&listing).map_err(|_| self.about(&io::Error::new(io::ErrorKind::InvalidData, "it answers with no listing")))
+    fn list_wal(&self, name: &str) -> io::Result<Vec<WalFile>> {
+        let listing = self.request(&StorageRequest::Log { name: name.to_owned() }, &[])?;
+        codec::from_msgpack(&listing)
+            .map_err(|_| self.with_location(&io::Error::new(io::ErrorKind::InvalidData, "it answers with no listing")))
     }
 
-    fn read_log(&self, name: &str, file: &LogFile) -> io::Result<Bytes> {
-        self.ask(&Ask::ReadLog { name: name.to_owned(), file: file.clone() }, &[])
+    fn read_wal(&self, name: &str, file: &WalFile) -> io::Result<Bytes> {
+        self.request(&StorageRequest::ReadLog { name: name.to_owned(), file: file.clone() }, &[])
     }
 
-    fn write_log(&self, name: &str, file: &LogFile, content: Bytes) -> io::Result<()> {
-        let file = LogFile { size: content.len() as u64, ..file.clone() };
-        self.ask(&Ask::WriteLog { name: name.to_owned(), file }, &[content]).map(drop)
+    fn write_wal(&self, name: &str, file: &WalFile, content: Bytes) -> io::Result<()> {
+        let file = WalFile { size: content.len() as u64, ..file.clone() };
+        self.request(&StorageRequest::WriteLog { name: name.to_owned(), file }, &[content]).map(drop)
     }
 
-    fn remove_log(&self, _name: &str, _file: &LogFile) -> io::Result<()> {
-        self.not_ours()
+    fn remove_wal(&self, _name: &str, _file: &WalFile) -> io::Result<()> {
+        self.removal_denied()
     }
 }

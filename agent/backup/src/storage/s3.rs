@@ -11,29 +11,29 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use md5::{Digest as _, Md5};
-use optimus_common::backup::S3Site;
+use optimus_common::backup::S3Location;
 use optimus_common::time::Timestamp;
-use optimus_common::wal::is_path;
+use optimus_common::wal::is_valid_path;
 use reqwest::{Client, Method, RequestBuilder, StatusCode, header};
 use rustic_core::Id;
 use rusty_s3::actions::{ListObjectsV2, S3Action};
 use rusty_s3::{Bucket, Credentials, UrlStyle};
 use tokio::runtime::Runtime;
 
-use super::pace::{Pace, pieces};
-use super::{Kind, LogFile, Storage, pauses};
+use super::throttle::{Throttle, pieces};
+use super::{Kind, Storage, WalFile, retry_delays};
 
 /// Validity of a presigned URL. Each attempt is signed separately.
-const SIGNED_FOR: Duration = Duration::from_secs(3600);
-const CONNECT_WITHIN: Duration = Duration::from_secs(10);
+const SIGNATURE_TTL: Duration = Duration::from_secs(3600);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Request timeout, in addition to the transfer time at [`MIN_RATE`].
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Lowest supported transfer rate in bytes per second. Network backups are impractical below it.
-const SLOWEST: u64 = 64 << 10;
+const MIN_RATE: u64 = 64 << 10;
 /// Longest `Retry-After` delay that is honoured.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 /// Error codes of 4xx responses that are transient.
-const PASSING: [&str; 7] = [
+const RETRYABLE_CODES: [&str; 7] = [
     "RequestTimeout",
     "BadDigest",
     "IncompleteBody",
@@ -44,29 +44,29 @@ const PASSING: [&str; 7] = [
 ];
 
 #[derive(Debug)]
-pub struct S3 {
+pub struct S3Storage {
     bucket: Bucket,
     credentials: Credentials,
     /// Key prefix, including the trailing slash.
     prefix: String,
     client: Client,
-    pace: Pace,
+    throttle: Throttle,
     runtime: Runtime,
 }
 
 /// A response that is not retried.
-struct Answer {
+struct S3Response {
     status: StatusCode,
     code: String,
     body: Bytes,
 }
 
-fn bad(error: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
+fn invalid_input(error: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, error)
 }
 
 /// Formats an error with its causes, as the innermost one is most useful. Omits the URL, which contains the signature.
-fn plain(error: reqwest::Error) -> String {
+fn describe_error(error: reqwest::Error) -> String {
     let error = error.without_url();
     let (mut text, mut cause) = (error.to_string(), error.source());
     while let Some(next) = cause {
@@ -82,63 +82,68 @@ fn element<'a>(xml: &'a str, name: &str) -> &'a str {
     rest.split_once("</").map_or("", |(text, _)| text)
 }
 
-impl S3 {
-    pub fn new(site: &S3Site, pace: Pace) -> io::Result<Self> {
-        let S3Site { endpoint, region, bucket, prefix, key_id, secret } = site;
+impl S3Storage {
+    pub fn new(site: &S3Location, pace: Throttle) -> io::Result<Self> {
+        let S3Location { endpoint, region, bucket, prefix, key_id, secret } = site;
         // The `optimus` binary installs the provider, but this crate's tests do not.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let endpoint: reqwest::Url = endpoint.parse().map_err(bad)?;
-        Ok(S3 {
-            bucket: Bucket::new(endpoint, UrlStyle::Path, bucket.clone(), region.clone()).map_err(bad)?,
+        let endpoint: reqwest::Url = endpoint.parse().map_err(invalid_input)?;
+        Ok(S3Storage {
+            bucket: Bucket::new(endpoint, UrlStyle::Path, bucket.clone(), region.clone()).map_err(invalid_input)?,
             credentials: Credentials::new(key_id.reveal(), secret.reveal()),
             prefix: prefix.clone(),
-            client: Client::builder().http1_only().connect_timeout(CONNECT_WITHIN).build().map_err(|error| bad(plain(error)))?,
-            pace,
+            client: Client::builder()
+                .http1_only()
+                .connect_timeout(CONNECT_TIMEOUT)
+                .build()
+                .map_err(|error| invalid_input(describe_error(error)))?,
+            throttle: pace,
             runtime: tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?,
         })
     }
 
-    fn about(&self, what: &str, error: impl std::fmt::Display) -> String {
+    fn error_message(&self, what: &str, error: impl std::fmt::Display) -> String {
         format!("{}{what}: {error}", self.location())
     }
 
     /// Sends a request, retrying transient failures.
-    fn ask(&self, what: &str, size: u64, request: &dyn Fn() -> RequestBuilder) -> io::Result<Answer> {
-        let mut pauses = pauses();
+    fn send(&self, what: &str, size: u64, request: &dyn Fn() -> RequestBuilder) -> io::Result<S3Response> {
+        let mut delays = retry_delays();
         loop {
-            let within = ANSWER_WITHIN + Duration::from_secs(size / self.pace.slowest(SLOWEST));
-            let asked = self.runtime.block_on(async {
-                let answer = request().timeout(within).send().await?;
-                let (status, after) = (answer.status(), answer.headers().get(header::RETRY_AFTER).cloned());
-                Ok::<_, reqwest::Error>((status, after, answer.bytes().await?))
+            let timeout = REQUEST_TIMEOUT + Duration::from_secs(size / self.throttle.min_rate(MIN_RATE));
+            let result = self.runtime.block_on(async {
+                let response = request().timeout(timeout).send().await?;
+                let (status, after) = (response.status(), response.headers().get(header::RETRY_AFTER).cloned());
+                Ok::<_, reqwest::Error>((status, after, response.bytes().await?))
             });
-            let (why, after) = match asked {
-                Ok((status, _, body)) if status.is_success() => return Ok(Answer { status, code: String::new(), body }),
+            let (reason, after) = match result {
+                Ok((status, _, body)) if status.is_success() => return Ok(S3Response { status, code: String::new(), body }),
                 Ok((status, after, body)) => {
                     let code = element(&String::from_utf8_lossy(&body), "Code").to_owned();
-                    let passing = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS || PASSING.contains(&&*code);
-                    if !passing {
-                        return Ok(Answer { status, code, body });
+                    let is_transient =
+                        status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS || RETRYABLE_CODES.contains(&&*code);
+                    if !is_transient {
+                        return Ok(S3Response { status, code, body });
                     }
                     let seconds = after.and_then(|after| after.to_str().ok()?.parse().ok()).map(Duration::from_secs);
                     (format!("{status} {code}"), seconds.map(|after| after.min(RETRY_AFTER_MAX)))
                 }
-                Err(error) => (plain(error), None),
+                Err(error) => (describe_error(error), None),
             };
-            match pauses.next() {
+            match delays.next() {
                 Some(pause) => std::thread::sleep(after.unwrap_or_default().max(pause)),
-                None => return Err(io::Error::other(self.about(what, why))),
+                None => return Err(io::Error::other(self.error_message(what, reason))),
             }
         }
     }
 
     /// Like `send`, but treats any status other than success as an error.
-    fn must(&self, what: &str, size: u64, request: &dyn Fn() -> RequestBuilder) -> io::Result<Answer> {
-        let answer = self.ask(what, size, request)?;
-        if answer.status.is_success() { Ok(answer) } else { Err(self.refused(what, &answer)) }
+    fn send_ok(&self, what: &str, size: u64, request: &dyn Fn() -> RequestBuilder) -> io::Result<S3Response> {
+        let response = self.send(what, size, request)?;
+        if response.status.is_success() { Ok(response) } else { Err(self.status_error(what, &response)) }
     }
 
-    fn refused(&self, what: &str, Answer { status, code, body }: &Answer) -> io::Error {
+    fn status_error(&self, what: &str, S3Response { status, code, body }: &S3Response) -> io::Error {
         let kind = match *status {
             StatusCode::NOT_FOUND => io::ErrorKind::NotFound,
             StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => io::ErrorKind::PermissionDenied,
@@ -147,11 +152,11 @@ impl S3 {
         let text = String::from_utf8_lossy(body);
         let message = element(&text, "Message").chars().take(200).collect::<String>();
         let hint = if kind == io::ErrorKind::PermissionDenied { "; are the keys right, and good for this bucket?" } else { "" };
-        io::Error::new(kind, self.about(what, format!("the server says {status} {code} {message}{hint}")))
+        io::Error::new(kind, self.error_message(what, format!("the server says {status} {code} {message}{hint}")))
     }
 
     fn request<'a>(&self, method: Method, action: &impl S3Action<'a>) -> RequestBuilder {
-        self.client.request(method, action.sign(SIGNED_FOR))
+        self.client.request(method, action.sign(SIGNATURE_TTL))
     }
 
     /// Downloads a file, or a byte range of it, by its path in the repository.
@@ -165,16 +170,16 @@ impl S3 {
                 None => request,
             }
         };
-        let answer = self.must(path, size, &request)?;
+        let response = self.send_ok(path, size, &request)?;
         match range {
             // A server may ignore the range and return the whole file.
-            Some((from, to)) if answer.status == StatusCode::OK && answer.body.len() as u64 >= to => {
-                Ok(answer.body.slice(from as usize..to as usize))
+            Some((from, to)) if response.status == StatusCode::OK && response.body.len() as u64 >= to => {
+                Ok(response.body.slice(from as usize..to as usize))
             }
-            Some((from, to)) if answer.body.len() as u64 != to - from => {
-                Err(io::Error::new(io::ErrorKind::UnexpectedEof, self.about(path, "the file is shorter than it was")))
+            Some((from, to)) if response.body.len() as u64 != to - from => {
+                Err(io::Error::new(io::ErrorKind::UnexpectedEof, self.error_message(path, "the file is shorter than it was")))
             }
-            _ => Ok(answer.body),
+            _ => Ok(response.body),
         }
     }
 
@@ -188,9 +193,9 @@ impl S3 {
         let request = || {
             let mut put = self.bucket.put_object(Some(&self.credentials), &object);
             put.headers_mut().insert("content-md5", digest.as_str());
-            let pace = self.pace.clone();
+            let throttle = self.throttle.clone();
             let body = futures_util::stream::iter(pieces(content)).then(move |piece| {
-                let pause = pace.pause(piece.len());
+                let pause = throttle.reserve(piece.len());
                 async move {
                     if !pause.is_zero() {
                         tokio::time::sleep(pause).await;
@@ -202,28 +207,28 @@ impl S3 {
             let request = if once { request.header(header::IF_NONE_MATCH, "*") } else { request };
             request.body(reqwest::Body::wrap_stream(body))
         };
-        let answer = self.ask(path, length, &request)?;
-        match answer.status {
+        let response = self.send(path, length, &request)?;
+        match response.status {
             status if status.is_success() => Ok(()),
             // An earlier attempt may have succeeded, with its response lost.
             StatusCode::PRECONDITION_FAILED if self.get(path, None)? == content.concat() => Ok(()),
             StatusCode::PRECONDITION_FAILED => {
-                Err(io::Error::new(io::ErrorKind::AlreadyExists, self.about(path, "there is another one already")))
+                Err(io::Error::new(io::ErrorKind::AlreadyExists, self.error_message(path, "there is another one already")))
             }
-            _ => Err(self.refused(path, &answer)),
+            _ => Err(self.status_error(path, &response)),
         }
     }
 
     fn delete(&self, path: &str) -> io::Result<()> {
         let object = format!("{}{path}", self.prefix);
         let request = || self.request(Method::DELETE, &self.bucket.delete_object(Some(&self.credentials), &object));
-        let answer = self.ask(path, 0, &request)?;
-        let gone = answer.status.is_success() || answer.status == StatusCode::NOT_FOUND;
-        if gone { Ok(()) } else { Err(self.refused(path, &answer)) }
+        let response = self.send(path, 0, &request)?;
+        let gone = response.status.is_success() || response.status == StatusCode::NOT_FOUND;
+        if gone { Ok(()) } else { Err(self.status_error(path, &response)) }
     }
 
     /// Lists the objects that start with `path`, as the rest of the key and the size.
-    fn below(&self, path: &str) -> io::Result<Vec<(String, u64)>> {
+    fn list_prefix(&self, path: &str) -> io::Result<Vec<(String, u64)>> {
         let below = format!("{}{path}", self.prefix);
         let (mut found, mut next) = (Vec::new(), None::<String>);
         loop {
@@ -235,13 +240,13 @@ impl S3 {
                 }
                 self.request(Method::GET, &list)
             };
-            let body = self.must(path, 0, &request)?.body;
+            let body = self.send_ok(path, 0, &request)?.body;
             let page = std::str::from_utf8(&body).map_err(|error| error.to_string());
             let page = page.and_then(|text| ListObjectsV2::parse_response(text).map_err(|error| error.to_string()));
-            let page = page.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, self.about(path, error)))?;
+            let page = page.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, self.error_message(path, error)))?;
             for object in page.contents {
                 let Some(rest) = object.key.strip_prefix(&below) else { continue };
-                let size = object.size.ok_or_else(|| io::Error::other(self.about(path, "the server tells no sizes")))?;
+                let size = object.size.ok_or_else(|| io::Error::other(self.error_message(path, "the server tells no sizes")))?;
                 found.push((rest.to_owned(), size));
             }
             next = page.next_continuation_token;
@@ -253,11 +258,11 @@ impl S3 {
 }
 
 /// Returns the key of a WAL file. The timestamp is part of it, because buckets do not preserve file times.
-fn log_path(name: &str, file: &LogFile) -> String {
+fn wal_path(name: &str, file: &WalFile) -> String {
     format!("wal/{name}/{}.{}", file.path, file.at.0)
 }
 
-impl Storage for S3 {
+impl Storage for S3Storage {
     fn location(&self) -> String {
         format!("s3://{}/{}", self.bucket.name(), self.prefix)
     }
@@ -269,11 +274,11 @@ impl Storage for S3 {
 
     fn list(&self, kind: Kind) -> io::Result<Vec<(Id, u64)>> {
         if kind == Kind::Config {
-            let found = self.below(kind.dir())?;
+            let found = self.list_prefix(kind.dir())?;
             return Ok(found.into_iter().filter(|(rest, _)| rest.is_empty()).map(|(_, size)| (Id::default(), size)).collect());
         }
         let id = |rest: &str| rest.rsplit('/').next().filter(|name| name.len() == 64).and_then(|name| name.parse().ok());
-        let found = self.below(&format!("{}/", kind.dir()))?;
+        let found = self.list_prefix(&format!("{}/", kind.dir()))?;
         Ok(found.into_iter().filter_map(|(rest, size)| Some((id(&rest)?, size))).collect())
     }
 
@@ -302,26 +307,26 @@ impl Storage for S3 {
         Ok(())
     }
 
-    fn log(&self, name: &str) -> io::Result<Vec<LogFile>> {
+    fn list_wal(&self, name: &str) -> io::Result<Vec<WalFile>> {
         let file = |(rest, size): (String, u64)| {
             let (path, at) = rest.rsplit_once('.')?;
-            Some(LogFile { at: Timestamp(at.parse().ok()?), path: path.to_owned(), size }).filter(|file| is_path(&file.path))
+            Some(WalFile { at: Timestamp(at.parse().ok()?), path: path.to_owned(), size }).filter(|file| is_valid_path(&file.path))
         };
-        let mut found: Vec<LogFile> = self.below(&format!("wal/{name}/"))?.into_iter().filter_map(file).collect();
+        let mut found: Vec<WalFile> = self.list_prefix(&format!("wal/{name}/"))?.into_iter().filter_map(file).collect();
         found.sort();
         Ok(found)
     }
 
-    fn read_log(&self, name: &str, file: &LogFile) -> io::Result<Bytes> {
+    fn read_wal(&self, name: &str, file: &WalFile) -> io::Result<Bytes> {
         // Request a range, so that the timeout scales with the size.
-        self.get(&log_path(name, file), (file.size > 0).then_some((0, file.size)))
+        self.get(&wal_path(name, file), (file.size > 0).then_some((0, file.size)))
     }
 
-    fn write_log(&self, name: &str, file: &LogFile, content: Bytes) -> io::Result<()> {
-        self.put(&log_path(name, file), &[content], false) // the timestamp in the key implies the same content
+    fn write_wal(&self, name: &str, file: &WalFile, content: Bytes) -> io::Result<()> {
+        self.put(&wal_path(name, file), &[content], false) // the timestamp in the key implies the same content
     }
 
-    fn remove_log(&self, name: &str, file: &LogFile) -> io::Result<()> {
-        self.delete(&log_path(name, file))
+    fn remove_wal(&self, name: &str, file: &WalFile) -> io::Result<()> {
+        self.delete(&wal_path(name, file))
     }
 }

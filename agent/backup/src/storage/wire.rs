@@ -11,16 +11,16 @@ use rustic_core::Id;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Kind, LogFile};
+use super::{Kind, WalFile};
 
 /// Maximum header size.
-const HEAD_MAX: usize = 64 << 10;
+const HEADER_MAX: usize = 64 << 10;
 /// Maximum size of a file or a listing (about seven million files).
 pub const CONTENT_MAX: u64 = 512 << 20;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Ask {
+pub enum StorageRequest {
     Create,
     /// The response's content has an [`entry`] for each file.
     List {
@@ -49,24 +49,24 @@ pub enum Ask {
     },
     ReadLog {
         name: String,
-        file: LogFile,
+        file: WalFile,
     },
     /// The file's `size` bytes follow.
     WriteLog {
         name: String,
-        file: LogFile,
+        file: WalFile,
     },
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Answer {
+pub enum StorageResponse {
     /// Content follows.
     Done {
         length: u64,
     },
     Failed {
-        why: Why,
+        why: ErrorCode,
         message: String,
     },
 }
@@ -74,32 +74,32 @@ pub enum Answer {
 /// The kind of a failure, which determines how the client reacts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Why {
+pub enum ErrorCode {
     NotFound,
     Exists,
     Other,
 }
 
-impl Why {
-    pub fn of(error: &io::Error) -> Self {
+impl ErrorCode {
+    pub fn from_error(error: &io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::NotFound => Why::NotFound,
-            io::ErrorKind::AlreadyExists => Why::Exists,
-            _ => Why::Other,
+            io::ErrorKind::NotFound => ErrorCode::NotFound,
+            io::ErrorKind::AlreadyExists => ErrorCode::Exists,
+            _ => ErrorCode::Other,
         }
     }
 
     pub fn kind(self) -> io::ErrorKind {
         match self {
-            Why::NotFound => io::ErrorKind::NotFound,
-            Why::Exists => io::ErrorKind::AlreadyExists,
-            Why::Other => io::ErrorKind::Other,
+            ErrorCode::NotFound => io::ErrorKind::NotFound,
+            ErrorCode::Exists => io::ErrorKind::AlreadyExists,
+            ErrorCode::Other => io::ErrorKind::Other,
         }
     }
 }
 
 /// Size of a listing entry: the ID in hex and the file size.
-const ENTRY: usize = 72;
+const ENTRY_LEN: usize = 72;
 
 pub fn entry(id: &Id, size: u64) -> Vec<u8> {
     [id.to_hex().as_bytes(), &size.to_le_bytes()].concat()
@@ -107,8 +107,8 @@ pub fn entry(id: &Id, size: u64) -> Vec<u8> {
 
 /// Parses a listing. Returns `None` if it is malformed.
 pub fn entries(listing: &[u8]) -> Option<Vec<(Id, u64)>> {
-    let (entries, rest) = listing.as_chunks::<ENTRY>();
-    let read = |entry: &[u8; ENTRY]| {
+    let (entries, rest) = listing.as_chunks::<ENTRY_LEN>();
+    let read = |entry: &[u8; ENTRY_LEN]| {
         let (id, size) = entry.split_first_chunk::<64>()?;
         let id: Id = std::str::from_utf8(id).ok()?.parse().ok()?;
         Some((id, u64::from_le_bytes(size.try_into().ok()?)))
@@ -127,14 +127,14 @@ pub fn send(to: &mut impl Write, head: &impl Serialize, content: &[Bytes]) -> io
 }
 
 /// Reads a header. Returns `None` if the peer has disconnected.
-pub fn head<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<Option<T>> {
+pub fn read_header<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<Option<T>> {
     let mut length = [0u8; 4];
     match from.read_exact(&mut length) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
         read => read?,
     }
     let length = u32::from_le_bytes(length) as usize;
-    if length > HEAD_MAX {
+    if length > HEADER_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a head of {length} bytes is too long")));
     }
     let mut head = vec![0; length];
@@ -143,7 +143,7 @@ pub fn head<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<Option<T>> 
 }
 
 /// Reads `length` bytes. Memory is allocated as they arrive, not for the announced length.
-pub fn content(from: &mut impl Read, length: u64) -> io::Result<Bytes> {
+pub fn read_content(from: &mut impl Read, length: u64) -> io::Result<Bytes> {
     if length > CONTENT_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("{length} bytes are more than {CONTENT_MAX}, the most at once")));
     }

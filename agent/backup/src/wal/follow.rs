@@ -13,28 +13,28 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use optimus_common::backup::{Taking, Unsaved, Watching};
+use optimus_common::backup::{CollectWalParams, UnarchivedChanges, WalWatchParams};
 use optimus_common::time::{Span, Timestamp};
-use optimus_common::wal::{MORE, SEALED, UNFINISHED};
+use optimus_common::wal::{DELTA_INFIX, ENCRYPTED_SUFFIX, UNFINISHED_INFIX};
 use rustix::fs::OFlags;
 
-use super::records::{FILE_HEAD, FileHead, PAGE, position};
-use super::recovery::{CONTROL, data_dir, system};
-use super::take::{last_part, read, take, written_last};
-use super::{KEEP_EVERY, recipient, seal};
-use crate::clock::{Clock, today};
-use crate::source::Top;
-use crate::storage::{LogFile, logs};
+use super::collect::{collect_pending, current_segment, last_part_time, read_file};
+use super::records::{PAGE, SEGMENT_HEADER_LEN, SegmentHeader, page_position};
+use super::recovery::{CONTROL, find_data_dirs, system_identifier};
+use super::{ARCHIVE_INTERVAL, recipient, seal};
+use crate::clock::{Clock, wall_time};
+use crate::source::SourceRoot;
+use crate::storage::{WalFile, wal_files};
 
 /// Interval at which the inbox of a containerized replica is emptied.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After this many parts the segment is captured again from its start, so that the parts can be removed. Without
 /// `archive_timeout`, a segment may last for days.
 const PARTS_MAX: u32 = 500;
 
 /// Capture progress in the current segment.
 #[derive(Default)]
-struct Taken {
+struct SegmentCapture {
     /// Path in the archive, without a suffix.
     path: String,
     /// Recipient of the parts. All must use one key, because each is useless without the earlier ones.
@@ -49,14 +49,14 @@ struct Taken {
 
 /// Hashes the pages from offset `from` up to the last one that the server has written. Later pages are left over from a
 /// recycled segment.
-fn sums(file: &File, head: &FileHead, from: u64) -> io::Result<Vec<u64>> {
+fn page_hashes(file: &File, head: &SegmentHeader, from: u64) -> io::Result<Vec<u64>> {
     let (mut sums, mut page) = (Vec::new(), [0; PAGE]);
     for at in (from..u64::from(head.size)).step_by(PAGE) {
         match file.read_exact_at(&mut page, at) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break,
             done => done?,
         }
-        if position(&page) != Some(head.position + at) {
+        if page_position(&page) != Some(head.position + at) {
             break;
         }
         let mut sum = DefaultHasher::new();
@@ -66,40 +66,40 @@ fn sums(file: &File, head: &FileHead, from: u64) -> io::Result<Vec<u64>> {
     Ok(sums)
 }
 
-impl Taken {
+impl SegmentCapture {
     /// Archives the new pages of the current segment, if any. `data` is the server's data directory within a volume.
-    fn take(&mut self, log: &Path, top: &Top, data: &Path) -> io::Result<()> {
+    fn capture(&mut self, log: &Path, root: &SourceRoot, data: &Path) -> io::Result<()> {
         let Some(recipient) = recipient(log)? else {
             self.path.clear(); // archiving starts with the next backup, at the segment's first page
             return Ok(());
         };
-        let Some(name) = written_last(top, data)? else { return Ok(()) };
-        let mut file = top.open(&data.join("pg_wal").join(&name), OFlags::RDONLY | OFlags::NONBLOCK)?;
-        let mut head = [0; FILE_HEAD];
+        let Some(name) = current_segment(root, data)? else { return Ok(()) };
+        let mut file = root.open(&data.join("pg_wal").join(&name), OFlags::RDONLY | OFlags::NONBLOCK)?;
+        let mut head = [0; SEGMENT_HEADER_LEN];
         file.read_exact(&mut head)?;
-        let Some(head) = FileHead::read(&head) else { return Ok(()) };
+        let Some(head) = SegmentHeader::read(&head) else { return Ok(()) };
         if head.page as usize != PAGE {
             return Err(io::Error::other(format!("its log has pages of {} bytes, which is not known here", head.page)));
         }
         let path = format!("{}/{name}", head.system);
-        if log.join(format!("{path}{SEALED}")).exists() {
+        if log.join(format!("{path}{ENCRYPTED_SUFFIX}")).exists() {
             return Ok(()); // already archived, and the next segment has not begun
         }
         if (&path, &recipient) != (&self.path, &self.recipient) {
             // A previous worker may have captured parts of the first segment.
-            let at = if self.path.is_empty() { self.at.max(last_part(log, &path)?) } else { self.at };
-            *self = Taken { path, recipient, at, ..Taken::default() };
+            let at = if self.path.is_empty() { self.at.max(last_part_time(log, &path)?) } else { self.at };
+            *self = SegmentCapture { path, recipient, at, ..SegmentCapture::default() };
         }
         // The part holds everything written until this time, so an earlier backup holds nothing more.
-        let at = today();
-        let sums = sums(&file, &head, self.from)?;
+        let at = wall_time();
+        let sums = page_hashes(&file, &head, self.from)?;
         let same = sums.iter().zip(&self.sums).take_while(|(now, before)| now == before).count();
         if same == sums.len() {
             return Ok(());
         }
         if self.parts >= PARTS_MAX {
             (self.from, self.sums, self.parts) = (0, vec![], 0);
-            return self.take(log, top, data);
+            return self.capture(log, root, data);
         }
         // Capture the last known page again: it may have been read just before it was filled, and its successor just
         // after.
@@ -108,55 +108,56 @@ impl Taken {
         let (from, length) = (self.from + same as u64 * page, (sums.len() - same) as u64 * page);
         self.at = at.max(self.at + Span(1));
         let part = match from / page {
-            0 => format!("{UNFINISHED}{:013}", self.at.0),
-            first => format!("{MORE}{:013}-{first}", self.at.0),
+            0 => format!("{UNFINISHED_INFIX}{:013}", self.at.0),
+            first => format!("{DELTA_INFIX}{:013}-{first}", self.at.0),
         };
         let mut sealed = Vec::new();
         file.seek(SeekFrom::Start(from))?;
         seal(&self.recipient, &mut file.take(length), &mut sealed)?;
-        logs::put(log, &LogFile { at: self.at, path: format!("{}{part}{SEALED}", self.path), size: 0 }, &sealed)?;
+        wal_files::put(log, &WalFile { at: self.at, path: format!("{}{part}{ENCRYPTED_SUFFIX}", self.path), size: 0 }, &sealed)?;
         (self.from, self.sums, self.parts) = (from, sums[same..].to_vec(), self.parts + 1);
         Ok(())
     }
 }
 
 /// Finds the data directory of the first server in the volumes.
-fn find(order: &Watching) -> io::Result<Option<(Top, PathBuf)>> {
-    for volume in order.volumes.iter().filter(|volume| volume.path.is_dir()) {
-        if let Some(data) = data_dir(&volume.path, 0)?.first() {
+fn find_data_dir(request: &WalWatchParams) -> io::Result<Option<(SourceRoot, PathBuf)>> {
+    for volume in request.volumes.iter().filter(|volume| volume.path.is_dir()) {
+        if let Some(data) = find_data_dirs(&volume.path, 0)?.first() {
             let inside = data.strip_prefix(&volume.path).map_err(io::Error::other)?;
-            return Ok(Some((Top::new(&volume.path)?, inside.to_owned())));
+            return Ok(Some((SourceRoot::new(&volume.path)?, inside.to_owned())));
         }
     }
     Ok(None)
 }
 
 /// Archives the files that a containerized replica has put in the inbox.
-fn empty_inbox(order: &Watching, top: &Top, data: &Path) -> io::Result<()> {
-    let Some(inbox) = &order.inbox else { return Ok(()) };
+fn empty_inbox(request: &WalWatchParams, root: &SourceRoot, data: &Path) -> io::Result<()> {
+    let Some(inbox) = &request.inbox else { return Ok(()) };
     let is_whole = |file: fs::DirEntry| !file.file_name().to_string_lossy().starts_with('.');
     if !fs::read_dir(inbox).is_ok_and(|mut files| files.any(|file| file.is_ok_and(is_whole))) {
         return Ok(()); // the common case
     }
-    let system = system(&read(top, &data.join(CONTROL))?).unwrap_or(0);
-    take(&Taking { inbox: Some(inbox.clone()), volumes: vec![], log: order.log.clone(), system, clear_before: None }).map(drop)
+    let system = system_identifier(&read_file(root, &data.join(CONTROL))?).unwrap_or(0);
+    collect_pending(&CollectWalParams { inbox: Some(inbox.clone()), volumes: vec![], log: request.log.clone(), system, clear_before: None })
+        .map(drop)
 }
 
 /// Follows a workload's server until `stop` is set. Calls `report` when changes become at risk, and again when that
 /// ends.
-pub fn follow(order: &Watching, over: &AtomicBool, clock: &dyn Clock, say: &mut dyn FnMut(Option<&Unsaved>)) {
-    let (mut server, mut taken, mut kept, mut said) = (None, Taken::default(), today(), false);
+pub fn follow(request: &WalWatchParams, stop: &AtomicBool, clock: &dyn Clock, report: &mut dyn FnMut(Option<&UnarchivedChanges>)) {
+    let (mut server, mut taken, mut kept, mut reported) = (None, SegmentCapture::default(), wall_time(), false);
     let mut keep_at = clock.now();
     loop {
-        let (is_over, at) = (over.load(Ordering::Relaxed), today());
-        let is_due = is_over || clock.now() >= keep_at;
+        let (is_stopping, at) = (stop.load(Ordering::Relaxed), wall_time());
+        let is_due = is_stopping || clock.now() >= keep_at;
         let mut look = || -> io::Result<()> {
             if server.is_none() && is_due {
-                server = find(order)?; // `None` until the data directory exists
+                server = find_data_dir(request)?; // `None` until the data directory exists
             }
-            let Some((top, data)) = &server else { return Ok(()) };
-            empty_inbox(order, top, data)?;
-            if is_due { taken.take(&order.log, top, data) } else { Ok(()) }
+            let Some((root, data)) = &server else { return Ok(()) };
+            empty_inbox(request, root, data)?;
+            if is_due { taken.capture(&request.log, root, data) } else { Ok(()) }
         };
         let unsaved = match look() {
             Ok(()) => {
@@ -165,20 +166,20 @@ pub fn follow(order: &Watching, over: &AtomicBool, clock: &dyn Clock, say: &mut 
             }
             Err(error) => {
                 server = None; // the data directory may have moved
-                Some(Unsaved { since: kept, why: format!("what its database writes cannot be kept: {error}") })
+                Some(UnarchivedChanges { since: kept, why: format!("what its database writes cannot be kept: {error}") })
             }
         };
         if is_due {
-            keep_at = clock.now() + KEEP_EVERY;
+            keep_at = clock.now() + ARCHIVE_INTERVAL;
         }
-        if unsaved.is_some() != said {
-            said = unsaved.is_some();
-            say(unsaved.as_ref());
+        if unsaved.is_some() != reported {
+            reported = unsaved.is_some();
+            report(unsaved.as_ref());
         }
-        if is_over {
+        if is_stopping {
             return;
         }
-        clock.sleep(LOOK_EVERY);
+        clock.sleep(POLL_INTERVAL);
     }
 }
 
@@ -188,9 +189,9 @@ mod tests {
     use std::ops::Range;
 
     use super::*;
-    use crate::clock::testing::Waited;
-    use crate::wal::recovery::{SIGNAL, VERSION, put_together};
-    use crate::wal::{Key, Log, open_for};
+    use crate::clock::testing::FakeClock;
+    use crate::wal::recovery::{RECOVERY_SIGNAL, VERSION, assemble_segment};
+    use crate::wal::{WalArchive, WalKey, set_recipient};
 
     const SIZE: u64 = 1 << 20;
     const PAGES: u64 = SIZE / PAGE as u64;
@@ -222,68 +223,68 @@ mod tests {
     }
 
     #[test]
-    fn what_a_server_writes_is_kept_within_seven_seconds_and_put_together_again() {
+    fn writes_are_captured_within_seven_seconds_and_reassembled() {
         let dir = tempfile::tempdir().unwrap();
-        let (log, data, key) = (dir.path().join("log"), dir.path().join("data"), Key::generate());
+        let (log, data, key) = (dir.path().join("log"), dir.path().join("data"), WalKey::generate());
         let file = server(&data);
-        open_for(&log, &key.recipient()).unwrap();
+        set_recipient(&log, &key.recipient()).unwrap();
         write(&file, 2 * SIZE, 0..PAGES, 9); // a recycled segment
         write(&file, 5 * SIZE, 0..3, 1);
         // Finally a page is seen before it is complete, and the next page after that.
         let (mut end, mut steps) = (3 * PAGE, vec![(4..6, 5), (5..6, 4), (4..5, 3), (2..5, 2)]);
         let taken = || {
-            let mut files = Log::read(&log, None).unwrap().files(7);
+            let mut files = WalArchive::read(&log, None).unwrap().files(7);
             files.sort_by_key(|file| file.at);
             files
         };
         let restored = || {
             let (files, together) = (taken(), tempfile::tempfile().unwrap());
             let parts: Vec<_> = files.iter().collect();
-            put_together(&Log::read(&log, None).unwrap(), &key, &parts, 5 * SIZE, SIZE as u32, &together).unwrap();
+            assemble_segment(&WalArchive::read(&log, None).unwrap(), &key, &parts, 5 * SIZE, SIZE as u32, &together).unwrap();
             let mut content = vec![0; SIZE as usize];
             together.read_exact_at(&mut content, 0).unwrap();
             content
         };
-        let (over, mut since) = (AtomicBool::new(false), Duration::ZERO);
-        let clock = Waited::new(|now| {
+        let (stop, mut since) = (AtomicBool::new(false), Duration::ZERO);
+        let clock = FakeClock::new(|now| {
             let mut written = vec![0; SIZE as usize];
             file.read_exact_at(&mut written[..end], 0).unwrap();
             if restored() != written {
-                assert!(now - since <= KEEP_EVERY + LOOK_EVERY, "written at {since:?}, missing at {now:?}");
+                assert!(now - since <= ARCHIVE_INTERVAL + POLL_INTERVAL, "written at {since:?}, missing at {now:?}");
             } else if now - since > Duration::from_secs(20) {
                 match steps.pop() {
                     Some((pages, content)) => {
                         (end, since) = (end.max(pages.end as usize * PAGE), now);
                         write(&file, 5 * SIZE, pages, content);
                     }
-                    None => over.store(true, Ordering::Relaxed),
+                    None => stop.store(true, Ordering::Relaxed),
                 }
             }
         });
-        let volumes = vec![optimus_common::backup::Source { name: "data".into(), path: data.clone() }];
-        let order = Watching { log: log.clone(), volumes, inbox: None };
-        follow(&order, &over, &clock, &mut |unsaved| panic!("{unsaved:?}"));
+        let volumes = vec![optimus_common::backup::BackupSource { name: "data".into(), path: data.clone() }];
+        let request = WalWatchParams { log: log.clone(), volumes, inbox: None };
+        follow(&request, &stop, &clock, &mut |unsaved| panic!("{unsaved:?}"));
         let names: Vec<String> = taken().into_iter().map(|file| file.name).collect();
-        assert!(names.len() == 5 && names[0].contains(UNFINISHED), "nothing is taken while nothing is written: {names:?}");
+        assert!(names.len() == 5 && names[0].contains(UNFINISHED_INFIX), "nothing is taken while nothing is written: {names:?}");
         assert!(names[1].ends_with("-2") && names[2].ends_with("-4"), "only pages that have changed: {names:?}");
 
         // A restored server has only the backup's version of this segment.
-        fs::write(data.join(SIGNAL), "").unwrap();
-        follow(&order, &over, &Waited::new(|_| ()), &mut |unsaved| panic!("{unsaved:?}"));
+        fs::write(data.join(RECOVERY_SIGNAL), "").unwrap();
+        follow(&request, &stop, &FakeClock::new(|_| ()), &mut |unsaved| panic!("{unsaved:?}"));
         assert_eq!(taken().len(), 5, "it would take the place of what the log has");
     }
 
     #[test]
-    fn once_backups_go_elsewhere_the_present_file_is_taken_anew_for_there() {
+    fn current_segment_is_recaptured_when_the_recipient_changes() {
         let dir = tempfile::tempdir().unwrap();
-        let (log, data, keys) = (dir.path().join("log"), dir.path().join("data"), [Key::generate(), Key::generate()]);
-        let (file, top, mut taken) = (server(&data), Top::new(&data).unwrap(), Taken::default());
+        let (log, data, keys) = (dir.path().join("log"), dir.path().join("data"), [WalKey::generate(), WalKey::generate()]);
+        let (file, root, mut taken) = (server(&data), SourceRoot::new(&data).unwrap(), SegmentCapture::default());
         for (key, pages) in keys.iter().zip([0..3, 3..5]) {
-            open_for(&log, &key.recipient()).unwrap();
+            set_recipient(&log, &key.recipient()).unwrap();
             write(&file, 5 * SIZE, pages, 1);
-            taken.take(&log, &top, Path::new("")).unwrap();
+            taken.capture(&log, &root, Path::new("")).unwrap();
         }
-        let read = Log::read(&log, None).unwrap();
+        let read = WalArchive::read(&log, None).unwrap();
         let files = read.files(7);
         let last = files.iter().max_by_key(|file| file.at).unwrap();
         let mut content = Vec::new();
@@ -292,8 +293,8 @@ mod tests {
     }
 
     /// Returns the number of parts and the number of pages in the last one.
-    fn parts(log: &Path, key: &Key) -> (usize, usize) {
-        let (read, mut content) = (Log::read(log, None).unwrap(), Vec::new());
+    fn parts(log: &Path, key: &WalKey) -> (usize, usize) {
+        let (read, mut content) = (WalArchive::read(log, None).unwrap(), Vec::new());
         let files = read.files(7);
         let last = files.iter().max_by_key(|file| file.at).unwrap();
         read.open(key, last).unwrap().read_to_end(&mut content).unwrap();
@@ -301,32 +302,32 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_set_back_while_nobody_followed_hides_no_change() {
+    fn clock_set_back_between_followers_hides_no_change() {
         let dir = tempfile::tempdir().unwrap();
-        let (log, data, key) = (dir.path().join("log"), dir.path().join("data"), Key::generate());
-        let (file, top) = (server(&data), Top::new(&data).unwrap());
-        open_for(&log, &key.recipient()).unwrap();
-        let ahead = Taken { at: today() + Span::secs(3600), ..Taken::default() };
-        for (mut taken, pages) in [(ahead, 0..3), (Taken::default(), 3..5)] {
+        let (log, data, key) = (dir.path().join("log"), dir.path().join("data"), WalKey::generate());
+        let (file, root) = (server(&data), SourceRoot::new(&data).unwrap());
+        set_recipient(&log, &key.recipient()).unwrap();
+        let ahead = SegmentCapture { at: wall_time() + Span::secs(3600), ..SegmentCapture::default() };
+        for (mut taken, pages) in [(ahead, 0..3), (SegmentCapture::default(), 3..5)] {
             write(&file, 5 * SIZE, pages, 1);
-            taken.take(&log, &top, Path::new("")).unwrap();
+            taken.capture(&log, &root, Path::new("")).unwrap();
         }
         assert_eq!(parts(&log, &key), (2, 5));
     }
 
     #[test]
-    fn a_file_that_is_written_for_days_is_taken_anew_now_and_then() {
+    fn long_lived_segment_is_recaptured_periodically() {
         let dir = tempfile::tempdir().unwrap();
-        let (log, data, key) = (dir.path().join("log"), dir.path().join("data"), Key::generate());
-        let (file, top, mut taken) = (server(&data), Top::new(&data).unwrap(), Taken::default());
-        open_for(&log, &key.recipient()).unwrap();
+        let (log, data, key) = (dir.path().join("log"), dir.path().join("data"), WalKey::generate());
+        let (file, root, mut taken) = (server(&data), SourceRoot::new(&data).unwrap(), SegmentCapture::default());
+        set_recipient(&log, &key.recipient()).unwrap();
         write(&file, 5 * SIZE, 0..3, 1);
-        taken.take(&log, &top, Path::new("")).unwrap();
+        taken.capture(&log, &root, Path::new("")).unwrap();
         taken.parts = PARTS_MAX;
-        taken.take(&log, &top, Path::new("")).unwrap();
+        taken.capture(&log, &root, Path::new("")).unwrap();
         assert_eq!(parts(&log, &key), (1, 3), "nothing is new");
         write(&file, 5 * SIZE, 3..4, 1);
-        taken.take(&log, &top, Path::new("")).unwrap();
+        taken.capture(&log, &root, Path::new("")).unwrap();
         assert_eq!((parts(&log, &key), taken.parts), ((2, 4), 1));
     }
 }

@@ -4,11 +4,11 @@
 //! | zstd -d`. The key is in the repository of the backups that the archive continues, in a snapshot of its own
 //! ([`KEY_TAG`]). Anyone who can restore those backups can read the archive, but the host's disk alone is not enough.
 
+pub mod collect;
 pub mod follow;
 pub mod push;
 pub mod records;
 pub mod recovery;
-pub mod take;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -20,16 +20,16 @@ use std::time::Duration;
 use age::secrecy::{ExposeSecret as _, SecretString};
 use age::x25519::{Identity, Recipient};
 use optimus_common::time::Timestamp;
-use optimus_common::wal::{RECIPIENT, RESTORED, SEALED, UNDONE};
+use optimus_common::wal::{ENCRYPTED_SUFFIX, RECIPIENT, RESTORED_PREFIX, UNDONE_PREFIX};
 
-use crate::storage::{LogFile, Storage, logs};
+use crate::storage::{Storage, WalFile, wal_files};
 
 /// Tag of the snapshot that holds the key. `KEY_DIR` and `KEY_FILE` give its path in the snapshot.
 pub const KEY_TAG: &str = "wal-key";
 pub const KEY_DIR: &str = "wal-key";
 pub const KEY_FILE: &str = "key.txt";
 /// Maximum delay until a database change is archived.
-pub const KEEP_EVERY: Duration = Duration::from_secs(7);
+pub const ARCHIVE_INTERVAL: Duration = Duration::from_secs(7);
 /// A fast zstd level, because a busy database waits for archiving.
 const LEVEL: i32 = 3;
 
@@ -48,18 +48,18 @@ pub fn seal(recipient: &str, content: &mut dyn Read, out: &mut dyn Write) -> io:
 }
 
 /// The age identities that decrypt a WAL archive. There are several if two hosts created a key at the same time.
-pub struct Key(Vec<Identity>);
+pub struct WalKey(Vec<Identity>);
 
-impl Key {
+impl WalKey {
     pub fn generate() -> Self {
-        Key(vec![Identity::generate()])
+        WalKey(vec![Identity::generate()])
     }
 
     /// Parses one or more concatenated outputs of [`WalKey::text`].
     pub fn parse(text: &str) -> Option<Self> {
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         let all = lines.map(|line| line.parse().ok()).collect::<Option<Vec<_>>>()?;
-        (!all.is_empty()).then_some(Key(all))
+        (!all.is_empty()).then_some(WalKey(all))
     }
 
     /// Formats the key as an identity file for `age -i`.
@@ -92,57 +92,57 @@ impl Key {
 
 /// One archived file of a database.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Logged {
+pub struct ArchivedFile {
     /// The database's own name for the file.
     pub name: String,
     /// Time of archiving.
     pub at: Timestamp,
-    file: LogFile,
+    file: WalFile,
 }
 
 /// A WAL archive as a restore sees it: the local files, plus those beside the repository, which are downloaded on
 /// demand.
 #[derive(Debug)]
-pub struct Log {
+pub struct WalArchive {
     dir: PathBuf,
-    here: Vec<LogFile>,
-    far: Option<Far>,
+    local: Vec<WalFile>,
+    remote: Option<RemoteArchive>,
 }
 
 #[derive(Debug)]
-struct Far {
+struct RemoteArchive {
     storage: Arc<dyn Storage>,
     name: String,
-    files: BTreeMap<String, LogFile>,
+    files: BTreeMap<String, WalFile>,
 }
 
-impl Log {
+impl WalArchive {
     /// Lists an archive. `remote` is the repository's storage and the archive's name there.
     ///
     /// # Errors
     /// Fails if the listing would be incomplete.
     pub fn read(dir: &Path, far: Option<(Arc<dyn Storage>, String)>) -> io::Result<Self> {
-        let here = logs::list(dir)?;
+        let here = wal_files::list(dir)?;
         let bring = |(storage, name): (Arc<dyn Storage>, String)| {
-            let mut files: BTreeMap<String, LogFile> = storage.log(&name)?.into_iter().map(|file| (file.path.clone(), file)).collect();
+            let mut files: BTreeMap<String, WalFile> = storage.list_wal(&name)?.into_iter().map(|file| (file.path.clone(), file)).collect();
             here.iter().for_each(|file| drop(files.remove(&file.path)));
-            Ok::<_, io::Error>(Far { storage, name, files })
+            Ok::<_, io::Error>(RemoteArchive { storage, name, files })
         };
         let far = far.map(bring).transpose()?;
-        Ok(Log { dir: dir.to_owned(), here, far })
+        Ok(WalArchive { dir: dir.to_owned(), local: here, remote: far })
     }
 
-    fn all(&self) -> impl Iterator<Item = &LogFile> {
-        self.here.iter().chain(self.far.iter().flat_map(|far| far.files.values()))
+    fn all(&self) -> impl Iterator<Item = &WalFile> {
+        self.local.iter().chain(self.remote.iter().flat_map(|remote| remote.files.values()))
     }
 
     /// Returns the files of one database, sorted by name.
-    pub fn files(&self, system: u64) -> Vec<Logged> {
-        let of = |file: &LogFile| {
-            let name = file.path.strip_prefix(&format!("{system}/"))?.strip_suffix(SEALED)?.to_owned();
-            Some(Logged { name, at: file.at, file: file.clone() })
+    pub fn files(&self, system: u64) -> Vec<ArchivedFile> {
+        let of = |file: &WalFile| {
+            let name = file.path.strip_prefix(&format!("{system}/"))?.strip_suffix(ENCRYPTED_SUFFIX)?.to_owned();
+            Some(ArchivedFile { name, at: file.at, file: file.clone() })
         };
-        let mut found: Vec<Logged> = self.all().filter_map(of).collect();
+        let mut found: Vec<ArchivedFile> = self.all().filter_map(of).collect();
         found.sort_by(|a, b| a.name.cmp(&b.name));
         found
     }
@@ -154,17 +154,17 @@ impl Log {
 
     /// Returns the times at which an earlier state was restored.
     pub fn restores(&self) -> Vec<Timestamp> {
-        self.noted(RESTORED).map(|(_, at)| at).collect()
+        self.markers(RESTORED_PREFIX).map(|(_, at)| at).collect()
     }
 
     /// Returns the start and end time of each restore that was later undone.
     pub fn undone(&self) -> Vec<(Timestamp, Timestamp)> {
-        let of = |(number, to)| Some((self.noted(RESTORED).find(|(restore, _)| *restore == number)?.1, to));
-        self.noted(UNDONE).filter_map(of).collect()
+        let of = |(number, to)| Some((self.markers(RESTORED_PREFIX).find(|(restore, _)| *restore == number)?.1, to));
+        self.markers(UNDONE_PREFIX).filter_map(of).collect()
     }
 
     /// Returns the marker files of one kind, as restore number and time.
-    fn noted(&self, kind: &'static str) -> impl Iterator<Item = (&str, Timestamp)> {
+    fn markers(&self, kind: &'static str) -> impl Iterator<Item = (&str, Timestamp)> {
         self.all().filter_map(move |file| Some((file.path.strip_prefix(kind)?, file.at)))
     }
 
@@ -172,13 +172,13 @@ impl Log {
     ///
     /// # Errors
     /// Fails if the file is unavailable, damaged or encrypted for another key.
-    pub fn open(&self, key: &Key, file: &Logged) -> io::Result<impl Read + use<>> {
-        if let Some(far) = &self.far {
+    pub fn open(&self, key: &WalKey, file: &ArchivedFile) -> io::Result<impl Read + use<>> {
+        if let Some(remote) = &self.remote {
             // Download the checksum too, so that the file is recognized if archiving continues in this directory.
-            let sum = file.file.path.replace(SEALED, ".sha256");
-            for file in [sum, file.file.path.clone()].iter().filter_map(|path| far.files.get(path)) {
+            let sum = file.file.path.replace(ENCRYPTED_SUFFIX, ".sha256");
+            for file in [sum, file.file.path.clone()].iter().filter_map(|path| remote.files.get(path)) {
                 if !self.dir.join(&file.path).exists() {
-                    logs::put(&self.dir, file, &far.storage.read_log(&far.name, file)?)?;
+                    wal_files::put(&self.dir, file, &remote.storage.read_wal(&remote.name, file)?)?;
                 }
             }
         }
@@ -195,7 +195,7 @@ pub(crate) fn recipient(log: &Path) -> io::Result<Option<String>> {
 }
 
 /// Writes the archive's recipient, which enables archiving.
-pub(crate) fn open_for(dir: &Path, recipient: &str) -> io::Result<()> {
+pub(crate) fn set_recipient(dir: &Path, recipient: &str) -> io::Result<()> {
     let path = dir.join(RECIPIENT);
     if fs::read_to_string(&path).is_ok_and(|known| known.trim() == recipient) {
         return Ok(());
@@ -213,21 +213,21 @@ pub(crate) fn open_for(dir: &Path, recipient: &str) -> io::Result<()> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::storage::local::Local;
+    use crate::storage::local::LocalStorage;
 
     #[test]
-    fn what_is_sealed_opens_with_its_key_only_and_any_change_is_noticed() {
+    fn sealed_file_opens_only_with_its_key_and_detects_tampering() {
         let dir = tempfile::tempdir().unwrap();
-        let (key, content) = (Key::generate(), b"a change of data".repeat(10_000));
-        let path = dir.path().join(format!("000000010000000000000001{SEALED}"));
+        let (key, content) = (WalKey::generate(), b"a change of data".repeat(10_000));
+        let path = dir.path().join(format!("000000010000000000000001{ENCRYPTED_SUFFIX}"));
         seal(&key.recipient(), &mut &content[..], &mut File::create(&path).unwrap()).unwrap();
-        let read = |key: &Key| {
+        let read = |key: &WalKey| {
             let mut read = Vec::new();
             key.open(&path)?.read_to_end(&mut read).map(|_| read)
         };
-        let again = Key::parse(key.text().expose_secret()).unwrap();
+        let again = WalKey::parse(key.text().expose_secret()).unwrap();
         assert_eq!(read(&again).unwrap(), content);
-        assert!(read(&Key::generate()).is_err());
+        assert!(read(&WalKey::generate()).is_err());
         let mut sealed = fs::read(&path).unwrap();
         assert!(!sealed.windows(8).any(|part| part == b"a change"));
         *sealed.last_mut().unwrap() ^= 1;
@@ -236,23 +236,23 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_here_is_brought_with_its_sum_when_it_is_read() {
+    fn remote_file_is_downloaded_with_its_checksum_on_read() {
         let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (key, storage) = (Key::generate(), Local::new(there.path()));
+        let (key, storage) = (WalKey::generate(), LocalStorage::new(there.path()));
         let mut sealed = Vec::new();
         seal(&key.recipient(), &mut &b"a change"[..], &mut sealed).unwrap();
         for (path, content) in
             [("7/1.zst.age", &sealed[..]), ("7/1.sha256", &b"sum"[..]), ("8/1.zst.age", &b""[..]), ("restored-2", &b""[..])]
         {
-            let file = LogFile { at: Timestamp(5), path: path.into(), size: content.len() as u64 };
-            storage.write_log("db", &file, content.to_vec().into()).unwrap();
+            let file = WalFile { at: Timestamp(5), path: path.into(), size: content.len() as u64 };
+            storage.write_wal("db", &file, content.to_vec().into()).unwrap();
         }
-        let log = Log::read(here.path(), Some((Arc::new(storage), "db".into()))).unwrap();
+        let log = WalArchive::read(here.path(), Some((Arc::new(storage), "db".into()))).unwrap();
         assert_eq!((log.files(7).len(), log.restores()), (1, vec![Timestamp(5)]));
         let mut read = String::new();
         log.open(&key, &log.files(7)[0]).unwrap().read_to_string(&mut read).unwrap();
         assert_eq!(read, "a change");
-        assert_eq!(logs::list(here.path()).unwrap().len(), 2);
-        assert!(Log::read(&here.path().join("none"), None).unwrap().files(7).is_empty());
+        assert_eq!(wal_files::list(here.path()).unwrap().len(), 2);
+        assert!(WalArchive::read(&here.path().join("none"), None).unwrap().files(7).is_empty());
     }
 }

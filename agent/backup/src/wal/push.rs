@@ -6,50 +6,50 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use optimus_common::wal::{Answer, LINE_MAX, Offer, PIECE_MAX};
+use optimus_common::wal::{LINE_MAX, WAL_CHUNK_MAX, WalOffer, WalResponse};
 use sha2::{Digest as _, Sha256};
 
-use super::recovery::{CONTROL, system};
+use super::recovery::{CONTROL, system_identifier};
 use super::seal;
 
 /// Read and write timeout. The agent may have to wait for its disk.
-const SILENCE_MAX: Duration = Duration::from_secs(120);
+const IO_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Offers the file to the agent and sends it if the agent wants it. Returns the agent's final reply.
 ///
 /// # Errors
 /// Fails if the file cannot be read or the agent is unreachable.
-pub fn push(socket: &Path, path: &Path) -> io::Result<Answer> {
+pub fn push(socket: &Path, path: &Path) -> io::Result<WalResponse> {
     let named = |path: &Path, error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
     let mut file = File::open(path).map_err(|error| named(path, error))?;
     // The server passes `pg_wal/FILE`, relative to its data directory.
     let control = path.parent().and_then(Path::parent).unwrap_or(Path::new("")).join(CONTROL);
     let control = fs::read(&control).map_err(|error| named(&control, error))?;
-    let system = system(&control).ok_or_else(|| io::Error::other("the server's pg_control is empty"))?;
+    let system = system_identifier(&control).ok_or_else(|| io::Error::other("the server's pg_control is empty"))?;
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let mut hash = Sha256::new();
     let bytes = io::copy(&mut file, &mut hash)?;
     let sha256 = hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
     let agent = UnixStream::connect(socket)
         .map_err(|error| io::Error::new(error.kind(), format!("the agent does not listen on {}: {error}", socket.display())))?;
-    agent.set_read_timeout(Some(SILENCE_MAX))?;
-    agent.set_write_timeout(Some(SILENCE_MAX))?;
+    agent.set_read_timeout(Some(IO_TIMEOUT))?;
+    agent.set_write_timeout(Some(IO_TIMEOUT))?;
     let mut answers = BufReader::new(agent.try_clone()?);
     let mut out = agent;
-    let mut offer = serde_json::to_vec(&Offer { system, name, bytes, sha256 })?;
+    let mut offer = serde_json::to_vec(&WalOffer { system, name, bytes, sha256 })?;
     offer.push(b'\n');
     out.write_all(&offer)?;
-    let answer = read(&mut answers)?;
-    let Answer::Send { recipient } = answer else { return Ok(answer) };
+    let answer = read_reply(&mut answers)?;
+    let WalResponse::Send { recipient } = answer else { return Ok(answer) };
     file.rewind()?;
-    let mut pieces = BufWriter::with_capacity(PIECE_MAX, Pieces(out));
+    let mut pieces = BufWriter::with_capacity(WAL_CHUNK_MAX, ChunkedWriter(out));
     seal(&recipient, &mut file, &mut pieces)?;
-    let Pieces(mut out) = pieces.into_inner().map_err(io::IntoInnerError::into_error)?;
+    let ChunkedWriter(mut out) = pieces.into_inner().map_err(io::IntoInnerError::into_error)?;
     out.write_all(&0u32.to_le_bytes())?;
-    read(&mut answers)
+    read_reply(&mut answers)
 }
 
-fn read(answers: &mut BufReader<UnixStream>) -> io::Result<Answer> {
+fn read_reply(answers: &mut BufReader<UnixStream>) -> io::Result<WalResponse> {
     let mut line = String::new();
     answers.by_ref().take(LINE_MAX as u64).read_line(&mut line)?;
     if line.is_empty() {
@@ -59,11 +59,11 @@ fn read(answers: &mut BufReader<UnixStream>) -> io::Result<Answer> {
 }
 
 /// Writes length-prefixed chunks. A buffer in front of it keeps the chunks large.
-struct Pieces(UnixStream);
+struct ChunkedWriter(UnixStream);
 
-impl Write for Pieces {
+impl Write for ChunkedWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let piece = &bytes[..bytes.len().min(PIECE_MAX)];
+        let piece = &bytes[..bytes.len().min(WAL_CHUNK_MAX)];
         if !piece.is_empty() {
             self.0.write_all(&(piece.len() as u32).to_le_bytes())?; // at most `PIECE_MAX`
             self.0.write_all(piece)?;

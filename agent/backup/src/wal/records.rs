@@ -8,28 +8,28 @@ use optimus_common::time::Timestamp;
 
 /// PostgreSQL's default WAL page size.
 pub const PAGE: usize = 8192;
-const PAGE_HEAD: usize = 24;
+const PAGE_HEADER_LEN: usize = 24;
 /// Header length of a segment's first page.
-pub const FILE_HEAD: usize = 40;
-const RECORD_HEAD: usize = 24;
+pub const SEGMENT_HEADER_LEN: usize = 40;
+const RECORD_HEADER_LEN: usize = 24;
 /// Bytes parsed at the start of each record.
-const LOOKED_AT: usize = 64;
+const RECORD_PREFIX_LEN: usize = 64;
 /// Page flags: the page continues a record, or is the first of its segment.
-const GOES_ON: u16 = 1;
-const IS_FIRST: u16 = 2;
+const FLAG_CONTINUATION: u16 = 1;
+const FLAG_LONG_HEADER: u16 = 2;
 /// ID of the transaction resource manager. `XACT_END_TYPES` lists its commit and abort records, plain and prepared.
-const TRANSACTIONS: u8 = 1;
-const ENDS: [u8; 4] = [0x00, 0x20, 0x30, 0x40];
+const RM_XACT: u8 = 1;
+const XACT_END_TYPES: [u8; 4] = [0x00, 0x20, 0x30, 0x40];
 /// PostgreSQL's epoch, 2000-01-01, in Unix microseconds.
 const EPOCH_US: i64 = 946_684_800_000_000;
 
 /// A time at the WAL's precision, in microseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Moment(pub i64);
+pub struct WalTime(pub i64);
 
-impl Moment {
-    pub fn of(at: Timestamp) -> Self {
-        Moment(i64::try_from(at.0).unwrap_or(i64::MAX).saturating_mul(1000))
+impl WalTime {
+    pub fn from_timestamp(at: Timestamp) -> Self {
+        WalTime(i64::try_from(at.0).unwrap_or(i64::MAX).saturating_mul(1000))
     }
     pub fn timestamp(self) -> Timestamp {
         Timestamp(u64::try_from(self.0 / 1000).unwrap_or(0))
@@ -38,7 +38,7 @@ impl Moment {
 
 /// The header on a segment's first page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FileHead {
+pub struct SegmentHeader {
     pub timeline: u32,
     /// The database's system identifier.
     pub system: u64,
@@ -49,59 +49,59 @@ pub struct FileHead {
     pub page: u32,
 }
 
-fn number<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..at.checked_add(N)?)?.try_into().ok()
 }
 
-impl FileHead {
+impl SegmentHeader {
     /// Returns `None` if `page` is not the start of a segment.
     pub fn read(page: &[u8]) -> Option<Self> {
-        if u16::from_le_bytes(number(page, 2)?) & IS_FIRST == 0 {
+        if u16::from_le_bytes(bytes_at(page, 2)?) & FLAG_LONG_HEADER == 0 {
             return None;
         }
-        let (timeline, position) = (u32::from_le_bytes(number(page, 4)?), u64::from_le_bytes(number(page, 8)?));
-        let (system, size) = (u64::from_le_bytes(number(page, 24)?), u32::from_le_bytes(number(page, 32)?));
-        let page = u32::from_le_bytes(number(page, 36)?);
-        (size.is_power_of_two() && size >= 1 << 20).then_some(FileHead { timeline, system, position, size, page })
+        let (timeline, position) = (u32::from_le_bytes(bytes_at(page, 4)?), u64::from_le_bytes(bytes_at(page, 8)?));
+        let (system, size) = (u64::from_le_bytes(bytes_at(page, 24)?), u32::from_le_bytes(bytes_at(page, 32)?));
+        let page = u32::from_le_bytes(bytes_at(page, 36)?);
+        (size.is_power_of_two() && size >= 1 << 20).then_some(SegmentHeader { timeline, system, position, size, page })
     }
 }
 
 /// Returns a page's WAL position, or `None` if the page was never written.
-pub fn position(page: &[u8]) -> Option<u64> {
-    let is_written = number::<2>(page, 0)? != [0, 0];
-    number(page, 8).filter(|_| is_written).map(u64::from_le_bytes)
+pub fn page_position(page: &[u8]) -> Option<u64> {
+    let is_written = bytes_at::<2>(page, 0)? != [0, 0];
+    bytes_at(page, 8).filter(|_| is_written).map(u64::from_le_bytes)
 }
 
 /// Parses consecutive WAL pages.
 #[derive(Debug, Default)]
-pub struct Reader {
+pub struct RecordReader {
     /// Bytes of the current record that are still to come.
     left: usize,
     /// Start of the current record. `None` if it began on a page that was not read.
     head: Option<Vec<u8>>,
 }
 
-impl Reader {
+impl RecordReader {
     /// Parses one page and calls `ended` for each transaction end completed in it. Returns false if the segment has no
     /// more records.
-    pub fn page(&mut self, page: &[u8], ended: &mut dyn FnMut(Moment)) -> bool {
-        let Some((flags, rest)) = number(page, 2).map(u16::from_le_bytes).zip(number(page, 16).map(u32::from_le_bytes)) else {
+    pub fn page(&mut self, page: &[u8], ended: &mut dyn FnMut(WalTime)) -> bool {
+        let Some((flags, rest)) = bytes_at(page, 2).map(u16::from_le_bytes).zip(bytes_at(page, 16).map(u32::from_le_bytes)) else {
             return false;
         };
         if page[..2] == [0, 0] {
             return false; // never written
         }
-        if flags & GOES_ON == 0 {
+        if flags & FLAG_CONTINUATION == 0 {
             self.left = 0; // the record was cut off by a crash
         } else if self.left != rest as usize {
             (self.left, self.head) = (rest as usize, None);
         }
-        let mut at = if flags & IS_FIRST == 0 { PAGE_HEAD } else { FILE_HEAD };
+        let mut at = if flags & FLAG_LONG_HEADER == 0 { PAGE_HEADER_LEN } else { SEGMENT_HEADER_LEN };
         loop {
             if self.left > 0 {
                 let here = self.left.min(page.len().saturating_sub(at));
                 if let Some(head) = &mut self.head {
-                    let room = LOOKED_AT.saturating_sub(head.len()).min(here);
+                    let room = RECORD_PREFIX_LEN.saturating_sub(head.len()).min(here);
                     head.extend_from_slice(&page[at..at + room]);
                 }
                 (at, self.left) = (at + here, self.left - here);
@@ -113,21 +113,21 @@ impl Reader {
                 }
                 at = at.next_multiple_of(8);
             }
-            let Some(length) = number(page, at).map(u32::from_le_bytes) else { return true };
-            if (length as usize) < RECORD_HEAD {
+            let Some(length) = bytes_at(page, at).map(u32::from_le_bytes) else { return true };
+            if (length as usize) < RECORD_HEADER_LEN {
                 return false; // zeros: the segment was switched early
             }
-            (self.left, self.head) = (length as usize, Some(Vec::with_capacity(LOOKED_AT)));
+            (self.left, self.head) = (length as usize, Some(Vec::with_capacity(RECORD_PREFIX_LEN)));
         }
     }
 }
 
 /// Returns the record's time if it ends a transaction.
-fn end_of_transaction(record: &[u8]) -> Option<Moment> {
-    if *record.get(17)? != TRANSACTIONS || !ENDS.contains(&(record[16] & 0x70)) {
+fn end_of_transaction(record: &[u8]) -> Option<WalTime> {
+    if *record.get(17)? != RM_XACT || !XACT_END_TYPES.contains(&(record[16] & 0x70)) {
         return None;
     }
-    let mut at = RECORD_HEAD;
+    let mut at = RECORD_HEADER_LEN;
     // Block headers precede the data. The last one is the main data header, short or long.
     loop {
         at += match *record.get(at)? {
@@ -138,8 +138,8 @@ fn end_of_transaction(record: &[u8]) -> Option<Moment> {
             _ => return None,
         };
     }
-    let since = i64::from_le_bytes(number(record, at)?);
-    since.checked_add(EPOCH_US).map(Moment)
+    let since = i64::from_le_bytes(bytes_at(record, at)?);
+    since.checked_add(EPOCH_US).map(WalTime)
 }
 
 #[cfg(test)]
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     fn record(manager: u8, info: u8, time: i64, more: usize) -> Vec<u8> {
-        let mut record = vec![0; RECORD_HEAD];
+        let mut record = vec![0; RECORD_HEADER_LEN];
         (record[16], record[17]) = (info, manager);
         record.extend([253, 0, 0, 254]);
         record.extend((8 + more as u32).to_le_bytes());
@@ -162,9 +162,9 @@ mod tests {
     /// Lays out records on pages as PostgreSQL does.
     fn pages(records: &[Vec<u8>]) -> Vec<Vec<u8>> {
         let new = |first: bool, rest: usize| {
-            let mut page = vec![0; if first { FILE_HEAD } else { PAGE_HEAD }];
+            let mut page = vec![0; if first { SEGMENT_HEADER_LEN } else { PAGE_HEADER_LEN }];
             page[..2].copy_from_slice(&0xd110u16.to_le_bytes());
-            let flags = if first { IS_FIRST } else { 0 } | if rest > 0 { GOES_ON } else { 0 };
+            let flags = if first { FLAG_LONG_HEADER } else { 0 } | if rest > 0 { FLAG_CONTINUATION } else { 0 };
             page[2..4].copy_from_slice(&flags.to_le_bytes());
             page[16..20].copy_from_slice(&(rest as u32).to_le_bytes());
             page
@@ -188,7 +188,7 @@ mod tests {
         pages
     }
 
-    fn found(reader: &mut Reader, pages: &[Vec<u8>]) -> Vec<i64> {
+    fn found(reader: &mut RecordReader, pages: &[Vec<u8>]) -> Vec<i64> {
         let mut found = Vec::new();
         for page in pages {
             if !reader.page(page, &mut |moment| found.push(moment.0 - EPOCH_US)) {
@@ -199,30 +199,30 @@ mod tests {
     }
 
     #[test]
-    fn ends_of_transactions_are_found_wherever_they_lie() {
+    fn transaction_ends_are_found_across_page_boundaries() {
         let records = [
-            record(TRANSACTIONS, 0x00, 1, 0),
+            record(RM_XACT, 0x00, 1, 0),
             record(10, 0x00, 99, 30_000), // another resource manager, spanning several pages
-            record(TRANSACTIONS, 0xA0, 2, 0),
-            record(TRANSACTIONS, 0x50, 98, 3), // subtransaction assignment
-            record(TRANSACTIONS, 0x30, 3, 20_001),
-            record(TRANSACTIONS, 0x00, 4, 0),
+            record(RM_XACT, 0xA0, 2, 0),
+            record(RM_XACT, 0x50, 98, 3), // subtransaction assignment
+            record(RM_XACT, 0x30, 3, 20_001),
+            record(RM_XACT, 0x00, 4, 0),
         ];
         let pages = pages(&records);
         assert!(pages.len() > 6);
-        assert_eq!(found(&mut Reader::default(), &pages), [1, 2, 3, 4]);
+        assert_eq!(found(&mut RecordReader::default(), &pages), [1, 2, 3, 4]);
         // Starting in the middle of a record still finds the later ones.
-        assert_eq!(found(&mut Reader::default(), &pages[2..]), [2, 3, 4]);
+        assert_eq!(found(&mut RecordReader::default(), &pages[2..]), [2, 3, 4]);
     }
 
     #[test]
-    fn whatever_it_is_given_it_stays_calm() {
+    fn corrupt_pages_do_not_panic() {
         let mut state = 1u64;
         let mut random = || {
             state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
             (state >> 56) as u8
         };
-        let good = pages(&[record(TRANSACTIONS, 0x00, 1, 9000)]);
+        let good = pages(&[record(RM_XACT, 0x00, 1, 9000)]);
         for round in 0..2000 {
             let mut page = good[round % good.len()].clone();
             page.truncate(if round % 7 == 0 { usize::from(random()) } else { PAGE });
@@ -232,10 +232,10 @@ mod tests {
                     *byte = random();
                 }
             }
-            let mut reader = Reader::default();
+            let mut reader = RecordReader::default();
             reader.page(&page, &mut |_| ());
             reader.page(&page, &mut |_| ());
-            let _ = FileHead::read(&page);
+            let _ = SegmentHeader::read(&page);
         }
     }
 }

@@ -13,21 +13,21 @@ use std::io::{self, BufWriter, Read, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 
-use optimus_common::backup::Reached;
+use optimus_common::backup::WalReplayEnd;
 use optimus_common::time::Timestamp;
-use optimus_common::wal::{UNFINISHED, part_of};
+use optimus_common::wal::{UNFINISHED_INFIX, complete_file_name};
 
-use super::records::{FileHead, Moment, PAGE, Reader, position};
-use super::take::read;
-use super::{Key, Log, Logged};
-use crate::source::Top;
+use super::collect::read_file;
+use super::records::{PAGE, RecordReader, SegmentHeader, WalTime, page_position};
+use super::{ArchivedFile, WalArchive, WalKey};
+use crate::source::SourceRoot;
 
 /// Directory for the WAL files, inside the data directory. The server removes it after recovery.
-const FILES: &str = "optimus_wal";
+const RESTORE_DIR: &str = "optimus_wal";
 /// The configuration file that the server reads last.
 const SETTINGS: &str = "postgresql.auto.conf";
 /// Exists until the server has started its new timeline.
-pub(super) const SIGNAL: &str = "recovery.signal";
+pub(super) const RECOVERY_SIGNAL: &str = "recovery.signal";
 const LOCK: &str = "postmaster.pid";
 /// A directory that has this file and [`VERSION`] is a data directory.
 pub const CONTROL: &str = "global/pg_control";
@@ -44,7 +44,7 @@ pub(super) struct Segment {
 
 impl Segment {
     /// Parses a segment name: three numbers of eight hex digits. Returns `None` for other kinds of file.
-    fn of(name: &str, size: u32) -> Option<Self> {
+    fn parse(name: &str, size: u32) -> Option<Self> {
         let part = |n: usize| name.get(n * 8..n * 8 + 8).and_then(|part| u32::from_str_radix(part, 16).ok());
         let (timeline, high, low) = (part(0)?, part(1)?, part(2)?);
         (name.len() == 24).then(|| Segment { timeline, number: u64::from(high) * ((1 << 32) / u64::from(size)) + u64::from(low) })
@@ -52,8 +52,8 @@ impl Segment {
 
     /// Like `parse`, but only for a segment that the server has written. Recycled segments have future names and old
     /// contents.
-    pub(super) fn written(name: &str, head: FileHead) -> Option<Self> {
-        let segment = Segment::of(name, head.size)?;
+    pub(super) fn parse_if_written(name: &str, head: SegmentHeader) -> Option<Self> {
+        let segment = Segment::parse(name, head.size)?;
         (head.position == segment.number * u64::from(head.size) && head.timeline <= segment.timeline).then_some(segment)
     }
 }
@@ -82,11 +82,11 @@ fn lineage(timeline: u32, history: &str, size: u32) -> Lineage {
 
 /// Returns the consecutive segments from `start` on, each from the timeline that was current at that position. Also
 /// returns the number of the first missing segment, if later ones exist.
-fn chain<'a>(files: &'a [Logged], lineage: &Lineage, start: Segment, size: u32) -> (Vec<&'a Logged>, Option<u64>) {
-    let known: BTreeMap<Segment, &Logged> = files.iter().filter_map(|file| Some((Segment::of(&file.name, size)?, file))).collect();
+fn chain<'a>(files: &'a [ArchivedFile], lineage: &Lineage, start: Segment, size: u32) -> (Vec<&'a ArchivedFile>, Option<u64>) {
+    let known: BTreeMap<Segment, &ArchivedFile> = files.iter().filter_map(|file| Some((Segment::parse(&file.name, size)?, file))).collect();
     let present =
         |number: u64| lineage.iter().find(|(_, begins)| *begins <= number).map(|(timeline, _)| Segment { number, timeline: *timeline });
-    let chosen: Vec<&Logged> = (start.number..).map_while(|number| known.get(&present(number)?).copied()).collect();
+    let chosen: Vec<&ArchivedFile> = (start.number..).map_while(|number| known.get(&present(number)?).copied()).collect();
     let missing = start.number + chosen.len() as u64;
     let later = known.keys().any(|segment| segment.number > missing && present(segment.number) == Some(*segment));
     (chosen, later.then_some(missing))
@@ -94,19 +94,34 @@ fn chain<'a>(files: &'a [Logged], lineage: &Lineage, start: Segment, size: u32) 
 
 /// Returns the name of the incomplete segment `number` and its captured parts, in order. `None` if a backup made at
 /// `from` already has at least as much of it.
-fn parts<'a>(files: &'a [Logged], lineage: &Lineage, number: u64, size: u32, from: Timestamp) -> Option<(&'a str, Vec<&'a Logged>)> {
+fn segment_parts<'a>(
+    files: &'a [ArchivedFile],
+    lineage: &Lineage,
+    number: u64,
+    size: u32,
+    from: Timestamp,
+) -> Option<(&'a str, Vec<&'a ArchivedFile>)> {
     let (timeline, _) = *lineage.iter().find(|(_, begins)| *begins <= number)?;
-    let is_part = |file: &&Logged| part_of(&file.name).and_then(|name| Segment::of(name, size)) == Some(Segment { number, timeline });
-    let mut parts: Vec<&Logged> = files.iter().filter(is_part).collect();
+    let is_part = |file: &&ArchivedFile| {
+        complete_file_name(&file.name).and_then(|name| Segment::parse(name, size)) == Some(Segment { number, timeline })
+    };
+    let mut parts: Vec<&ArchivedFile> = files.iter().filter(is_part).collect();
     parts.sort_by_key(|file| file.at);
     let last = parts.last().copied().filter(|last| last.at > from)?;
     // A part that starts at the first page supersedes all earlier ones, which may be encrypted for another key.
-    let first = parts.iter().rposition(|file| file.name.contains(UNFINISHED))?;
-    Some((part_of(&last.name)?, parts.split_off(first)))
+    let first = parts.iter().rposition(|file| file.name.contains(UNFINISHED_INFIX))?;
+    Some((complete_file_name(&last.name)?, parts.split_off(first)))
 }
 
 /// Assembles in `file` the segment that starts at WAL position `begins`, as far as `parts` cover it.
-pub(super) fn put_together(log: &Log, key: &Key, parts: &[&Logged], begins: u64, size: u32, file: &File) -> io::Result<()> {
+pub(super) fn assemble_segment(
+    log: &WalArchive,
+    key: &WalKey,
+    parts: &[&ArchivedFile],
+    begins: u64,
+    size: u32,
+    file: &File,
+) -> io::Result<()> {
     let mut page = [0; PAGE];
     file.set_len(size.into())?;
     for part in parts {
@@ -117,7 +132,7 @@ pub(super) fn put_together(log: &Log, key: &Key, parts: &[&Logged], begins: u64,
                 done => done?,
             }
             // Pages past the written ones are left over from a recycled segment.
-            let at = position(&page).and_then(|at| at.checked_sub(begins)).filter(|at| *at < u64::from(size));
+            let at = page_position(&page).and_then(|at| at.checked_sub(begins)).filter(|at| *at < u64::from(size));
             let Some(at) = at else { break };
             file.write_all_at(&page, at)?;
         }
@@ -127,16 +142,22 @@ pub(super) fn put_together(log: &Log, key: &Key, parts: &[&Logged], begins: u64,
 
 /// Returns the timeline that was current at `until`. Each timeline starts at the restore that preceded its history
 /// file. Timelines of restores that were undone (the ranges in `undone`) are ignored.
-fn present_at(files: &[Logged], restores: &[Timestamp], undone: &[(Timestamp, Timestamp)], of_backup: u32, until: Timestamp) -> u32 {
-    let history = |file: &Logged| file.name.strip_suffix(".history").and_then(|id| u32::from_str_radix(id, 16).ok());
-    let begins = |file: &Logged| restores.iter().copied().filter(|at| *at <= file.at).max().unwrap_or(file.at);
-    let lasted = |file: &&Logged| !undone.iter().any(|(from, to)| (*from..=*to).contains(&file.at));
+fn timeline_at(files: &[ArchivedFile], restores: &[Timestamp], undone: &[(Timestamp, Timestamp)], of_backup: u32, until: Timestamp) -> u32 {
+    let history = |file: &ArchivedFile| file.name.strip_suffix(".history").and_then(|id| u32::from_str_radix(id, 16).ok());
+    let begins = |file: &ArchivedFile| restores.iter().copied().filter(|at| *at <= file.at).max().unwrap_or(file.at);
+    let lasted = |file: &&ArchivedFile| !undone.iter().any(|(from, to)| (*from..=*to).contains(&file.at));
     files.iter().filter(lasted).filter(|file| begins(file) <= until).filter_map(history).fold(of_backup, u32::max)
 }
 
 /// Reads a segment to its end, writing it to `copy`. Records in `reached` the last transaction end up to `until` and
 /// the first one after it.
-fn look(content: &mut dyn Read, reader: &mut Reader, until: Moment, reached: &mut Reached, copy: &mut dyn io::Write) -> io::Result<()> {
+fn scan_segment(
+    content: &mut dyn Read,
+    reader: &mut RecordReader,
+    until: WalTime,
+    reached: &mut WalReplayEnd,
+    copy: &mut dyn io::Write,
+) -> io::Result<()> {
     let mut page = vec![0; PAGE];
     let mut more = true;
     loop {
@@ -163,7 +184,7 @@ fn look(content: &mut dyn Read, reader: &mut Reader, until: Moment, reached: &mu
 }
 
 /// Reads the system identifier from the start of `global/pg_control`.
-pub fn system(control: &[u8]) -> Option<u64> {
+pub fn system_identifier(control: &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(*control.first_chunk()?))
 }
 
@@ -171,16 +192,16 @@ pub fn system(control: &[u8]) -> Option<u64> {
 ///
 /// # Errors
 /// Fails if the archive cannot be read.
-pub fn preview(log: &Log, system: u64, key: &Key, from: Timestamp, until: Timestamp) -> io::Result<Reached> {
-    let mut files: Vec<Logged> = log.files(system).into_iter().filter(|file| file.name.len() == 24 && file.at >= from).collect();
+pub fn preview(log: &WalArchive, system: u64, key: &WalKey, from: Timestamp, until: Timestamp) -> io::Result<WalReplayEnd> {
+    let mut files: Vec<ArchivedFile> = log.files(system).into_iter().filter(|file| file.name.len() == 24 && file.at >= from).collect();
     files.sort_by_key(|file| file.at);
-    let mut reached = Reached::default();
+    let mut reached = WalReplayEnd::default();
     // A segment archived before the target time holds nothing after it.
     let around = files.partition_point(|file| file.at < until).saturating_sub(1);
     let (before, after) = files.split_at(around);
-    let mut reader = Reader::default();
+    let mut reader = RecordReader::default();
     for file in after {
-        look(&mut log.open(key, file)?, &mut reader, Moment::of(until), &mut reached, &mut io::sink())?;
+        scan_segment(&mut log.open(key, file)?, &mut reader, WalTime::from_timestamp(until), &mut reached, &mut io::sink())?;
         if reached.next.is_some() {
             break;
         }
@@ -189,8 +210,8 @@ pub fn preview(log: &Log, system: u64, key: &Key, from: Timestamp, until: Timest
         if reached.last.is_some() {
             break;
         }
-        let mut alone = Reached::default();
-        look(&mut log.open(key, file)?, &mut Reader::default(), Moment::of(until), &mut alone, &mut io::sink())?;
+        let mut alone = WalReplayEnd::default();
+        scan_segment(&mut log.open(key, file)?, &mut RecordReader::default(), WalTime::from_timestamp(until), &mut alone, &mut io::sink())?;
         reached.last = alone.last;
     }
     reached.last = reached.last.filter(|last| *last >= from);
@@ -198,7 +219,7 @@ pub fn preview(log: &Log, system: u64, key: &Key, from: Timestamp, until: Timest
 }
 
 /// Finds the PostgreSQL data directories below `dir`.
-pub(super) fn data_dir(dir: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
+pub(super) fn find_data_dirs(dir: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
     if dir.join(VERSION).is_file() && dir.join(CONTROL).is_file() {
         return Ok(vec![dir.to_owned()]);
     }
@@ -207,7 +228,7 @@ pub(super) fn data_dir(dir: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
             if entry.file_type()?.is_dir() {
-                found.extend(data_dir(&entry.path(), depth + 1)?);
+                found.extend(find_data_dirs(&entry.path(), depth + 1)?);
             }
         }
     }
@@ -227,8 +248,8 @@ fn newest_segment(data: &Path) -> io::Result<(Segment, u32)> {
         if name.len() != 24 || File::open(entry.path())?.read_exact(&mut head).is_err() {
             continue;
         }
-        let Some(head) = FileHead::read(&head) else { continue };
-        let Some(segment) = name.to_str().and_then(|name| Segment::written(name, head)) else { continue };
+        let Some(head) = SegmentHeader::read(&head) else { continue };
+        let Some(segment) = name.to_str().and_then(|name| Segment::parse_if_written(name, head)) else { continue };
         if head.page as usize != PAGE {
             return Err(io::Error::other(format!("its log has pages of {} bytes, which is not known here", head.page)));
         }
@@ -244,22 +265,22 @@ fn newest_segment(data: &Path) -> io::Result<(Segment, u32)> {
 ///
 /// # Errors
 /// Fails if there is no data directory or the archive cannot be read.
-pub fn prepare(target: &Path, log: &Log, key: &Key, from: Timestamp, until: Timestamp) -> io::Result<Reached> {
-    let data = match <[PathBuf; 1]>::try_from(data_dir(target, 0)?) {
+pub fn prepare(target: &Path, log: &WalArchive, key: &WalKey, from: Timestamp, until: Timestamp) -> io::Result<WalReplayEnd> {
+    let data = match <[PathBuf; 1]>::try_from(find_data_dirs(target, 0)?) {
         Ok([data]) => data,
         Err(found) => {
             return Err(io::Error::other(format!("there are {} data directories of PostgreSQL in the backup, not one", found.len())));
         }
     };
     let (start, size) = newest_segment(&data)?;
-    let number = system(&fs::read(data.join(CONTROL))?).ok_or_else(|| io::Error::other("its pg_control is empty"))?;
+    let number = system_identifier(&fs::read(data.join(CONTROL))?).ok_or_else(|| io::Error::other("its pg_control is empty"))?;
     let files = log.files(number);
-    let timeline = present_at(&files, &log.restores(), &log.undone(), start.timeline, until);
-    let (top, mut histories) = (Top::new(&data)?, BTreeMap::new());
+    let timeline = timeline_at(&files, &log.restores(), &log.undone(), start.timeline, until);
+    let (root, mut histories) = (SourceRoot::new(&data)?, BTreeMap::new());
     for file in files.iter().filter(|file| file.name.ends_with(".history")) {
         // The backup has the history files from before it. The archived ones may be encrypted for an earlier
         // destination.
-        let text = read(&top, &Path::new("pg_wal").join(&file.name)).or_else(|_| {
+        let text = read_file(&root, &Path::new("pg_wal").join(&file.name)).or_else(|_| {
             let mut text = Vec::new();
             log.open(key, file)?.read_to_end(&mut text).map(|_| text)
         });
@@ -269,7 +290,7 @@ pub fn prepare(target: &Path, log: &Log, key: &Key, from: Timestamp, until: Time
     let lineage = lineage(timeline, &text.unwrap_or_default(), size);
     let (chosen, missing) = chain(&files, &lineage, start, size);
     let after = start.number + chosen.len() as u64;
-    let last = if missing.is_none() { parts(&files, &lineage, after, size, from) } else { None };
+    let last = if missing.is_none() { segment_parts(&files, &lineage, after, size, from) } else { None };
 
     let meta = fs::metadata(&data)?;
     // Only root can change the owner.
@@ -282,22 +303,22 @@ pub fn prepare(target: &Path, log: &Log, key: &Key, from: Timestamp, until: Time
     // The lock file names the process that was backed up. If that still runs, the restored server would not start.
     remove(data.join(LOCK))?;
     let create = |name: &str| OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(data.join(name));
-    let dir = data.join(FILES);
+    let dir = data.join(RESTORE_DIR);
     match fs::remove_dir_all(&dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => DirBuilder::new().mode(0o700).create(&dir)?,
     }
     own(&dir)?;
-    let (mut reached, mut reader) = (Reached::default(), Reader::default());
+    let (mut reached, mut reader) = (WalReplayEnd::default(), RecordReader::default());
     for (name, text) in &histories {
-        let path = format!("{FILES}/{name}");
+        let path = format!("{RESTORE_DIR}/{name}");
         create(&path)?.write_all(text)?;
         own(&data.join(path))?;
     }
     for file in chosen {
-        let path = format!("{FILES}/{}", file.name);
+        let path = format!("{RESTORE_DIR}/{}", file.name);
         let mut copy = BufWriter::new(create(&path)?);
-        look(&mut log.open(key, file)?, &mut reader, Moment::of(until), &mut reached, &mut copy)?;
+        scan_segment(&mut log.open(key, file)?, &mut reader, WalTime::from_timestamp(until), &mut reached, &mut copy)?;
         copy.flush()?;
         own(&data.join(path))?;
         reached.files += 1;
@@ -306,10 +327,10 @@ pub fn prepare(target: &Path, log: &Log, key: &Key, from: Timestamp, until: Time
         }
     }
     if let Some((name, parts)) = last.filter(|_| reached.next.is_none()) {
-        let path = format!("{FILES}/{name}");
+        let path = format!("{RESTORE_DIR}/{name}");
         let mut file = create(&path)?;
-        put_together(log, key, &parts, after * u64::from(size), size, &file)?;
-        look(&mut file, &mut reader, Moment::of(until), &mut reached, &mut io::sink())?;
+        assemble_segment(log, key, &parts, after * u64::from(size), size, &file)?;
+        scan_segment(&mut file, &mut reader, WalTime::from_timestamp(until), &mut reached, &mut io::sink())?;
         own(&data.join(path))?;
         reached.files += 1;
     }
@@ -339,9 +360,9 @@ pub fn prepare(target: &Path, log: &Log, key: &Key, from: Timestamp, until: Time
     settings.write_all(recovery_settings(timeline, reached.next.is_some().then_some(until)).as_bytes())?;
     settings.sync_all()?;
     own(&data.join(SETTINGS))?;
-    if !data.join(SIGNAL).exists() {
-        create(SIGNAL)?;
-        own(&data.join(SIGNAL))?;
+    if !data.join(RECOVERY_SIGNAL).exists() {
+        create(RECOVERY_SIGNAL)?;
+        own(&data.join(RECOVERY_SIGNAL))?;
     }
     rustix::fs::syncfs(File::open(&data)?)?;
     Ok(reached)
@@ -353,8 +374,8 @@ fn recovery_settings(timeline: u32, until: Option<Timestamp>) -> String {
     let until = until.map(|until| until.to_string().replace('T', " ").replace('Z', "+00")).unwrap_or_default();
     format!(
         "\n# How a restore by Optimus goes on; of no effect once it is over.\n\
-         restore_command = 'cp {FILES}/%f \"%p\"'\n\
-         recovery_end_command = 'rm -rf {FILES}'\n\
+         restore_command = 'cp {RESTORE_DIR}/%f \"%p\"'\n\
+         recovery_end_command = 'rm -rf {RESTORE_DIR}'\n\
          recovery_target_time = '{until}'\n\
          recovery_target_inclusive = on\n\
          recovery_target_timeline = '{timeline}'\n\
@@ -367,35 +388,35 @@ fn recovery_settings(timeline: u32, until: Option<Timestamp>) -> String {
 mod tests {
     use std::os::unix::fs::symlink;
 
-    use optimus_common::wal::SEALED;
+    use optimus_common::wal::ENCRYPTED_SUFFIX;
 
     use super::*;
-    use crate::storage::LogFile;
+    use crate::storage::WalFile;
     use crate::wal::seal;
 
     const SIZE: u32 = 16 << 20;
 
-    fn files(names: &[&str]) -> Vec<Logged> {
+    fn files(names: &[&str]) -> Vec<ArchivedFile> {
         let file = |(n, name): (usize, &&str)| {
             let at = Timestamp(n as u64 * 10);
-            Logged { name: (*name).to_owned(), at, file: LogFile { at, path: String::new(), size: 0 } }
+            ArchivedFile { name: (*name).to_owned(), at, file: WalFile { at, path: String::new(), size: 0 } }
         };
         names.iter().enumerate().map(file).collect()
     }
 
-    fn names<'a>(chosen: &[&'a Logged]) -> Vec<&'a str> {
+    fn names<'a>(chosen: &[&'a ArchivedFile]) -> Vec<&'a str> {
         chosen.iter().map(|file| file.name.as_str()).collect()
     }
 
     #[test]
-    fn files_are_numbered_as_the_server_does_it() {
-        assert_eq!(Segment::of("0000000200000001000000FF", SIZE), Some(Segment { timeline: 2, number: 511 }));
-        assert_eq!(Segment::of("0000000200000001000000FF.partial", SIZE), None);
-        assert_eq!(Segment::of("00000002.history", SIZE), None);
+    fn segment_names_are_parsed_as_postgres_does() {
+        assert_eq!(Segment::parse("0000000200000001000000FF", SIZE), Some(Segment { timeline: 2, number: 511 }));
+        assert_eq!(Segment::parse("0000000200000001000000FF.partial", SIZE), None);
+        assert_eq!(Segment::parse("00000002.history", SIZE), None);
     }
 
     #[test]
-    fn the_server_is_told_a_moment_it_can_read() {
+    fn recovery_target_time_is_in_postgres_format() {
         let settings = recovery_settings(2, Some(Timestamp(1_777_897_800_250)));
         assert!(settings.contains("recovery_target_time = '2026-05-04 12:30:00.250+00'\n"), "{settings}");
         assert!(recovery_settings(2, None).contains("recovery_target_time = ''\n"));
@@ -405,7 +426,7 @@ mod tests {
     const FOURTH: &str = "000000010000000000000004";
 
     /// Creates a restored data directory and its WAL archive.
-    fn restored(dir: &Path, key: &Key) -> (PathBuf, PathBuf) {
+    fn restored(dir: &Path, key: &WalKey) -> (PathBuf, PathBuf) {
         let (data, log) = (dir.join("restored/main"), dir.join("log"));
         for made in [data.join("global"), data.join("pg_wal/archive_status"), log.join("7")] {
             fs::create_dir_all(made).unwrap();
@@ -416,14 +437,14 @@ mod tests {
         let (size, page) = (SIZE.to_le_bytes(), (PAGE as u32).to_le_bytes());
         let segment = [&[0, 0, 2, 0][..], &timeline, &position, &[0; 8], &system, &size, &page].concat();
         fs::write(data.join("pg_wal").join(FOURTH), &segment).unwrap();
-        seal(&key.recipient(), &mut &segment[..], &mut File::create(log.join(format!("7/{FOURTH}{SEALED}"))).unwrap()).unwrap();
+        seal(&key.recipient(), &mut &segment[..], &mut File::create(log.join(format!("7/{FOURTH}{ENCRYPTED_SUFFIX}"))).unwrap()).unwrap();
         (data, log)
     }
 
     /// Prepares a data directory in which `at` is a symlink to the outside. Returns true if the link was replaced by a
     /// file.
     fn prepared_with_a_link(at: &str) -> io::Result<bool> {
-        let (dir, key) = (tempfile::tempdir().unwrap(), Key::generate());
+        let (dir, key) = (tempfile::tempdir().unwrap(), WalKey::generate());
         let ((data, log), outside) = (restored(dir.path(), &key), dir.path().join("outside"));
         fs::create_dir(&outside).unwrap();
         fs::write(outside.join("file"), "as it was").unwrap();
@@ -435,14 +456,14 @@ mod tests {
             symlink(outside.join("file"), &link).unwrap();
         }
         let prepared =
-            prepare(&dir.path().join("restored"), &Log::read(&log, None).unwrap(), &key, Timestamp(0), Timestamp(1_777_897_800_000));
+            prepare(&dir.path().join("restored"), &WalArchive::read(&log, None).unwrap(), &key, Timestamp(0), Timestamp(1_777_897_800_000));
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 1, "{at}");
         assert_eq!(fs::read_to_string(outside.join("file")).unwrap(), "as it was", "{at}");
         prepared.map(|_| fs::symlink_metadata(&link).unwrap().is_file())
     }
 
     #[test]
-    fn links_in_what_was_restored_lead_root_nowhere() {
+    fn symlinks_in_restored_data_are_not_followed() {
         let refused = prepared_with_a_link("pg_wal/archive_status").unwrap_err();
         assert!(refused.to_string().contains("is a link"), "{refused}");
         assert!(prepared_with_a_link(SETTINGS).is_err());
@@ -450,20 +471,20 @@ mod tests {
     }
 
     #[test]
-    fn a_history_that_is_sealed_for_where_backups_went_before_is_the_servers_own() {
-        let (dir, key) = (tempfile::tempdir().unwrap(), Key::generate());
+    fn history_encrypted_for_an_earlier_destination_is_read_from_the_backup() {
+        let (dir, key) = (tempfile::tempdir().unwrap(), WalKey::generate());
         let (data, log) = restored(dir.path(), &key);
         let (name, text) = ("00000002.history", "1\t0/3000158\tno recovery target specified\n");
-        let mut sealed = File::create(log.join(format!("7/{name}{SEALED}"))).unwrap();
-        seal(&Key::generate().recipient(), &mut text.as_bytes(), &mut sealed).unwrap();
+        let mut sealed = File::create(log.join(format!("7/{name}{ENCRYPTED_SUFFIX}"))).unwrap();
+        seal(&WalKey::generate().recipient(), &mut text.as_bytes(), &mut sealed).unwrap();
         fs::write(data.join("pg_wal").join(name), text).unwrap();
-        let log = Log::read(&log, None).unwrap();
+        let log = WalArchive::read(&log, None).unwrap();
         prepare(&dir.path().join("restored"), &log, &key, Timestamp(0), Timestamp(u64::MAX)).unwrap();
-        assert_eq!(fs::read_to_string(data.join(FILES).join(name)).unwrap(), text);
+        assert_eq!(fs::read_to_string(data.join(RESTORE_DIR).join(name)).unwrap(), text);
     }
 
     #[test]
-    fn a_gap_ends_the_chain_and_is_named() {
+    fn gap_ends_the_chain_and_is_reported() {
         let files = files(&["000000010000000000000004", "000000010000000000000005", "000000010000000000000007"]);
         let start = Segment { timeline: 1, number: 4 };
         let (chosen, missing) = chain(&files, &lineage(1, "", SIZE), start, SIZE);
@@ -471,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_not_whole_yet_is_the_end_of_what_there_is() {
+    fn incomplete_segment_ends_the_chain() {
         let names = [
             "000000010000000000000004",
             "000000010000000000000005.unfinished-1",
@@ -484,7 +505,7 @@ mod tests {
         let (start, lineage) = (Segment { timeline: 1, number: 4 }, lineage(1, "", SIZE));
         assert_eq!(chain(&files, &lineage, start, SIZE).0.len(), 1);
         let found = |number, from| {
-            let (name, parts) = parts(&files, &lineage, number, SIZE, Timestamp(from))?;
+            let (name, parts) = segment_parts(&files, &lineage, number, SIZE, Timestamp(from))?;
             Some((name, parts.iter().map(|file| file.name.as_str()).collect::<Vec<_>>()))
         };
         assert_eq!(found(5, 0), Some(("000000010000000000000005", names[2..4].to_vec())));
@@ -493,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn a_history_that_was_left_is_not_gone_back_to() {
+    fn abandoned_timeline_is_not_replayed() {
         let files = files(&[
             "000000010000000000000005",
             "000000010000000000000006", // written by the server that was replaced
@@ -508,10 +529,10 @@ mod tests {
         assert_eq!((names(&chosen), missing), (vec!["000000010000000000000005", "000000020000000000000006"], None));
         // The old timeline is current until the restore. The history file is archived a little later.
         let restores = [Timestamp(5), Timestamp(25)];
-        assert_eq!([24, 25].map(|at| present_at(&files, &restores, &[], 1, Timestamp(at))), [1, 2]);
-        assert_eq!([29, 30].map(|at| present_at(&files, &[], &[], 1, Timestamp(at))), [1, 2]);
+        assert_eq!([24, 25].map(|at| timeline_at(&files, &restores, &[], 1, Timestamp(at))), [1, 2]);
+        assert_eq!([29, 30].map(|at| timeline_at(&files, &[], &[], 1, Timestamp(at))), [1, 2]);
         // No replica became ready on the restored data, so its timeline is ignored.
-        assert_eq!(present_at(&files, &restores, &[(Timestamp(25), Timestamp(35))], 1, Timestamp(100)), 1);
+        assert_eq!(timeline_at(&files, &restores, &[(Timestamp(25), Timestamp(35))], 1, Timestamp(100)), 1);
         let (chosen, _) = chain(&files, &lineage(1, "", SIZE), start, SIZE);
         assert_eq!(chosen.len(), 3);
     }

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use optimus_common::backup::{Repository, S3Site, Site};
+use optimus_common::backup::{RepositoryConfig, RepositoryStorage, S3Location};
 
 use crate::support::{PASSWORD, secret};
 
@@ -47,8 +47,8 @@ impl Server {
     }
 
     /// Returns a repository on this server, reached through `endpoint`.
-    pub fn at(&self, endpoint: String) -> Repository {
-        let site = S3Site {
+    pub fn at(&self, endpoint: String) -> RepositoryConfig {
+        let site = S3Location {
             endpoint,
             region: "us-east-1".into(),
             bucket: BUCKET.into(),
@@ -56,13 +56,13 @@ impl Server {
             key_id: secret(KEY_ID),
             secret: secret(KEY),
         };
-        Repository::new(Site::S3(site), secret(PASSWORD))
+        RepositoryConfig::new(RepositoryStorage::S3(site), secret(PASSWORD))
     }
 
     /// Returns a repository whose keys are revoked partway through. Each `name` has its own keys.
-    pub fn at_with_keys_that_leave(&self, name: &str) -> Repository {
+    pub fn at_with_expiring_keys(&self, name: &str) -> RepositoryConfig {
         let mut at = self.at(self.endpoint());
-        if let Site::S3(site) = &mut at.site {
+        if let RepositoryStorage::S3(site) = &mut at.site {
             site.key_id = secret(&format!("{KEY_ID}-LEAVING-{name}"));
         }
         at
@@ -79,7 +79,7 @@ impl Server {
     }
 
     /// Starts a proxy that injects a fault every few requests. Returns its endpoint and the fault counter.
-    pub fn bad_way(&self) -> (String, Arc<AtomicUsize>) {
+    pub fn flaky_proxy(&self) -> (String, Arc<AtomicUsize>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         let (faults, server) = (Arc::new(AtomicUsize::new(0)), self.port);
@@ -88,7 +88,7 @@ impl Server {
         std::thread::spawn(move || {
             for (n, client) in listener.incoming().enumerate() {
                 let (Ok(client), count) = (client, count.clone()) else { return };
-                std::thread::spawn(move || drop(pass(client, server, n, &count)));
+                std::thread::spawn(move || drop(proxy_request(client, server, n, &count)));
             }
         });
         (endpoint, faults)
@@ -103,7 +103,7 @@ impl Drop for Server {
 }
 
 /// Proxies one request and its response.
-fn pass(mut client: TcpStream, server: u16, n: usize, faults: &AtomicUsize) -> io::Result<()> {
+fn proxy_request(mut client: TcpStream, server: u16, n: usize, faults: &AtomicUsize) -> io::Result<()> {
     let mut head = Vec::new();
     let mut byte = [0];
     while !head.ends_with(b"\r\n\r\n") {

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use optimus_backup::engine::Engine as _;
 use optimus_backup::restic::Restic;
-use optimus_backup::storage::local::Local;
-use optimus_common::backup::{Backup, Failure, Repository, Restore, Source};
+use optimus_backup::storage::local::LocalStorage;
+use optimus_common::backup::{BackupFailure, BackupParams, BackupSource, RepositoryConfig, RestoreParams};
 use optimus_common::secret::SecretValue;
 
 pub const PASSWORD: &str = "correct horse battery staple";
@@ -47,18 +47,18 @@ impl World {
     }
 
     /// Returns the repository's location and password.
-    pub fn at(&self) -> Repository {
-        Repository::in_directory(&self.repo, secret(PASSWORD))
+    pub fn at(&self) -> RepositoryConfig {
+        RepositoryConfig::in_directory(&self.repo, secret(PASSWORD))
     }
 
     pub fn open(&self) -> Restic {
-        Restic::open(&self.at(), Arc::new(Local::new(&self.repo)), true, Arc::default()).unwrap()
+        Restic::open(&self.at(), Arc::new(LocalStorage::new(&self.repo)), true, Arc::default()).unwrap()
     }
 
     /// Returns a request that backs up the volume as `/data`.
-    pub fn order(&self) -> Backup {
-        let sources = vec![Source { name: "data".into(), path: self.data.clone() }];
-        Backup {
+    pub fn order(&self) -> BackupParams {
+        let sources = vec![BackupSource { name: "data".into(), path: self.data.clone() }];
+        BackupParams {
             id: String::new(),
             workload: "shop/prod/db".into(),
             host: "host-1".into(),
@@ -71,7 +71,7 @@ impl World {
         }
     }
 
-    pub fn restored(&self, snapshot: &str) -> Result<PathBuf, Failure> {
+    pub fn restored(&self, snapshot: &str) -> Result<PathBuf, BackupFailure> {
         let target = self.dir.path().join(format!("restored-{snapshot}"));
         self.open().restore(&restore(snapshot, &target)).map(|_| target)
     }
@@ -90,9 +90,9 @@ impl World {
     }
 }
 
-pub fn restore(snapshot: &str, target: &Path) -> Restore {
+pub fn restore(snapshot: &str, target: &Path) -> RestoreParams {
     let (snapshot, target) = (snapshot.to_owned(), target.to_owned());
-    Restore { snapshot, paths: vec![], target, dry_run: false, replay: None, durable: true }
+    RestoreParams { snapshot, paths: vec![], target, dry_run: false, replay: None, durable: true }
 }
 
 /// Returns deterministic bytes that neither compress nor repeat.

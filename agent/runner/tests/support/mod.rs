@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use optimus_runner::{End, ExitRecord, LOG_PREFIX, Request, RunRecord, SOCKET, StartFile, start_time};
+use optimus_runner::{ExitRecord, LOG_PREFIX, Request, RunOutcome, RunRecord, SOCKET, StartFile, start_time};
 
 /// Far longer than anything here takes, because the machine may be busy.
 pub const DEADLINE: Duration = Duration::from_secs(180);
@@ -186,10 +186,10 @@ impl Client {
     }
 }
 
-pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + DEADLINE;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
         assert!(Instant::now() < deadline, "never: {what}");
@@ -224,15 +224,15 @@ pub fn proc_number(pid: u32, file: &str, name: &str) -> u64 {
 
 pub fn signal_of(exit: &ExitRecord) -> Option<i32> {
     match &exit.end {
-        End::Exited { signal, .. } => *signal,
-        End::NotStarted { .. } => panic!("{exit:?}"),
+        RunOutcome::Exited { signal, .. } => *signal,
+        RunOutcome::NotStarted { .. } => panic!("{exit:?}"),
     }
 }
 
 pub fn code_of(exit: &ExitRecord) -> Option<i32> {
     match &exit.end {
-        End::Exited { code, .. } => *code,
-        End::NotStarted { .. } => panic!("{exit:?}"),
+        RunOutcome::Exited { code, .. } => *code,
+        RunOutcome::NotStarted { .. } => panic!("{exit:?}"),
     }
 }
 
@@ -246,7 +246,7 @@ extern "C" fn before_main() {
     let (what, number) = text.split_once(' ').unwrap_or((&text, "0"));
     let number: u64 = number.parse().unwrap();
     match what {
-        "look" => look(),
+        "look" => print_process_state(),
         "sleep" => sleep(),
         "stubborn" => {
             // SAFETY: plain signal(2).
@@ -278,7 +278,7 @@ fn sleep() -> ! {
 }
 
 /// Prints the state that the process was started with.
-fn look() {
+fn print_process_state() {
     for file in ["cmdline", "environ"] {
         let mut bytes = Vec::new();
         fs::File::open(format!("/proc/self/{file}")).unwrap().read_to_end(&mut bytes).unwrap();

@@ -4,23 +4,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::reason::Reason;
-use optimus_common::spec::{Check, Driver, Network, Probe};
+use optimus_common::spec::{Check, ContainerNetwork, Driver, Probe};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::{Worker, off_thread};
+use super::{Worker, run_blocking};
 use crate::alloc::machine::Event;
 use crate::driver::Run;
-use crate::health::prober::{self, Finding, Question, Tell};
+use crate::health::prober::{self, ProbeOutcome, ProberConfig, ResultSink};
 use crate::ports;
 
 /// Capacity of the result channel of each probe. The prober waits when it is full.
-const FINDINGS_MAX: usize = 4;
+const OUTCOME_QUEUE_MAX: usize = 4;
 
 /// The health checks of one run.
 pub(super) struct Probes {
-    pub(super) readiness: Option<mpsc::Receiver<Finding>>,
-    pub(super) liveness: Option<mpsc::Receiver<Finding>>,
+    pub(super) readiness: Option<mpsc::Receiver<ProbeOutcome>>,
+    pub(super) liveness: Option<mpsc::Receiver<ProbeOutcome>>,
     end: CancellationToken,
 }
 
@@ -32,15 +32,15 @@ impl Drop for Probes {
 
 impl Worker {
     /// Starts the probes of a run. `ready` is its last known readiness.
-    pub(super) fn probes(&self, run: &Arc<dyn Run>, ready: bool) -> Probes {
+    pub(super) fn start_probes(&self, run: &Arc<dyn Run>, ready: bool) -> Probes {
         let health = &self.spec.health;
-        let (end, started) = (CancellationToken::new(), self.ctx.env.clock.monotonic().saturating_sub(run.up()));
-        let readiness = health.readiness.as_ref().and_then(|p| self.probe(run, p, started, true, ready, &end));
-        let liveness = health.liveness.as_ref().and_then(|p| self.probe(run, p, started, false, false, &end));
+        let (end, started) = (CancellationToken::new(), self.ctx.env.clock.monotonic().saturating_sub(run.uptime()));
+        let readiness = health.readiness.as_ref().and_then(|p| self.spawn_probe(run, p, started, true, ready, &end));
+        let liveness = health.liveness.as_ref().and_then(|p| self.spawn_probe(run, p, started, false, false, &end));
         Probes { readiness, liveness, end }
     }
 
-    fn probe(
+    fn spawn_probe(
         &self,
         run: &Arc<dyn Run>,
         probe: &Probe,
@@ -48,7 +48,7 @@ impl Worker {
         eager: bool,
         resumed_good: bool,
         end: &CancellationToken,
-    ) -> Option<mpsc::Receiver<Finding>> {
+    ) -> Option<mpsc::Receiver<ProbeOutcome>> {
         let port = match (&probe.check, &probe.port) {
             (Check::Command { .. }, _) => Some(0),
             (_, Some(name)) => self.alloc.ports.iter().find(|(n, _)| n == name.as_str()).map(|p| p.1),
@@ -58,50 +58,52 @@ impl Worker {
             tracing::error!(alloc = %self.alloc.id, workload = %self.alloc.key, port = ?probe.port, "a health check asks a port the workload does not have");
             return None;
         };
-        let by_engine = matches!(&self.spec.driver, Driver::Container(container) if container.network != Network::Host);
+        let by_engine = matches!(&self.spec.driver, Driver::Container(container) if container.network != ContainerNetwork::Host);
         let asked = self.alloc.ports.iter().find(|(_, host)| *host == port);
-        let inside = asked.filter(|_| by_engine && matches!(probe.check, Check::Tcp)).map(|asked| self.port_inside(asked));
-        let (out, findings) = mpsc::channel(FINDINGS_MAX);
-        let tell = Tell { alloc: self.alloc.id, check: if eager { "readiness" } else { "liveness" }, to: Arc::clone(&self.ctx.checks) };
-        let question = Question { probe: probe.clone(), port, inside, run: Arc::clone(run), started, eager, resumed_good, tell };
+        let inside = asked.filter(|_| by_engine && matches!(probe.check, Check::Tcp)).map(|asked| self.inner_port(asked));
+        let (out, outcomes) = mpsc::channel(OUTCOME_QUEUE_MAX);
+        let tell =
+            ResultSink { alloc: self.alloc.id, check: if eager { "readiness" } else { "liveness" }, to: Arc::clone(&self.ctx.checks) };
+        let config =
+            ProberConfig { probe: probe.clone(), port, inner_port: inside, run: Arc::clone(run), started, eager, resumed_good, sink: tell };
         let (end, detach, clock) = (end.clone(), self.ctx.detach.clone(), Arc::clone(&self.ctx.env.clock));
         self.ctx.spawn("probe", async move {
             tokio::select! {
-                () = prober::run(question, clock, out) => {}
+                () = prober::run(config, clock, out) => {}
                 () = end.cancelled() => {}
                 () = detach.cancelled() => {}
             }
         });
-        Some(findings)
+        Some(outcomes)
     }
 
     /// Returns the port the program must listen on for an allocated host port.
-    fn port_inside(&self, (name, host): &(String, u16)) -> u16 {
+    fn inner_port(&self, (name, host): &(String, u16)) -> u16 {
         match &self.spec.driver {
             Driver::Container(container) => container.inner_port(name, *host),
             Driver::Process => *host,
         }
     }
 
-    pub(super) async fn readiness(&mut self, finding: Option<Finding>) {
-        match finding {
-            Some(Finding::Good) => {
+    pub(super) async fn on_readiness(&mut self, outcome: Option<ProbeOutcome>) {
+        match outcome {
+            Some(ProbeOutcome::Good) => {
                 self.running_reason = None;
-                self.troubled = false;
+                self.failed_since_ready = false;
                 self.status.last_lines = vec![];
                 self.set_ready(true);
             }
-            Some(Finding::Failing { probe, last } | Finding::Bad { probe, last }) => {
+            Some(ProbeOutcome::Failing { probe, last } | ProbeOutcome::Bad { probe, last }) => {
                 let Some(run) = self.run.clone() else { return };
                 let readiness = self.spec.health.readiness.as_ref();
                 let port = match &readiness.and_then(|p| p.port.clone()) {
                     _ if readiness.is_some_and(|p| matches!(p.check, Check::Command { .. })) => None,
-                    Some(name) => self.alloc.ports.iter().find(|(n, _)| n == name.as_str()).map(|p| self.port_inside(p)),
-                    None => self.alloc.ports.first().map(|p| self.port_inside(p)),
+                    Some(name) => self.alloc.ports.iter().find(|(n, _)| n == name.as_str()).map(|p| self.inner_port(p)),
+                    None => self.alloc.ports.first().map(|p| self.inner_port(p)),
                 };
-                let listening = off_thread(move || ports::listening(&run.pids())).await.unwrap_or_default();
+                let listening = run_blocking(move || ports::listening(&run.pids())).await.unwrap_or_default();
                 self.running_reason = Some(Reason::NotReady { probe, last, listening, port });
-                self.troubled = true;
+                self.failed_since_ready = true;
                 self.status.last_lines = self.last_lines(self.attempt).await;
                 self.set_ready(false);
             }
@@ -109,15 +111,15 @@ impl Worker {
         }
     }
 
-    pub(super) async fn liveness(&mut self, finding: Option<Finding>) {
-        match finding {
-            Some(Finding::Bad { probe, last }) => {
+    pub(super) async fn on_liveness(&mut self, outcome: Option<ProbeOutcome>) {
+        match outcome {
+            Some(ProbeOutcome::Bad { probe, last }) => {
                 let reason = Reason::LivenessFailed { probe, last };
                 tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting it");
                 self.status.last_lines = self.last_lines(self.attempt).await;
                 self.feed(Event::LivenessFailed { attempt: self.attempt, reason }).await;
             }
-            Some(Finding::Good | Finding::Failing { .. }) => {}
+            Some(ProbeOutcome::Good | ProbeOutcome::Failing { .. }) => {}
             None => self.probes.as_mut().into_iter().for_each(|p| p.liveness = None),
         }
     }

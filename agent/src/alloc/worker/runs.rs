@@ -9,12 +9,12 @@ use optimus_common::time::Span;
 use optimus_host::failpoint;
 use tokio_util::sync::CancellationToken;
 
-use super::{LOOK_EVERY, Starting, Worker, off_thread};
+use super::{POLL_INTERVAL, StartFuture, Worker, run_blocking};
 use crate::alloc::lease::Leases;
 use crate::alloc::machine::{Action, Event, Goal, State};
+use crate::config_files;
 use crate::driver::environment::missing_secret;
-use crate::driver::{Ended, ExecOutput, Run, StartError, StartRequest, exec};
-use crate::files;
+use crate::driver::{ExecOutput, Run, RunEnd, StartError, StartRequest, exec_captured};
 use crate::logs;
 
 impl Worker {
@@ -23,11 +23,11 @@ impl Worker {
             Action::Start { attempt } => {
                 self.attempt = attempt;
                 self.running_reason = None;
-                (self.status.limits, self.unfit) = (Some(self.spec.resources), None);
-                (self.outdated, self.unmade) = (None, None);
-                self.given_up = CancellationToken::new();
-                if self.over.is_some() {
-                    self.note_after_stop().await;
+                (self.status.limits, self.resize_error) = (Some(self.spec.resources), None);
+                (self.pending_restart, self.render_error) = (None, None);
+                self.cancel_start = CancellationToken::new();
+                if self.final_state.is_some() {
+                    self.persist_after_stop().await;
                 }
                 self.starting = Some(match missing_secret(&self.spec) {
                     Some(missing) => Box::pin(std::future::ready(Err(missing))),
@@ -41,7 +41,7 @@ impl Worker {
                 let alloc = self.alloc.id;
                 match &self.spec.inside.before_stop {
                     None => {
-                        ask_to_stop(alloc, &*run, signal, grace).await;
+                        stop_or_kill(alloc, &*run, signal, grace).await;
                         failpoint::hit("agent.asked");
                     }
                     // Run the hook in a separate task: the run may exit, or its deadline pass, first.
@@ -50,7 +50,7 @@ impl Worker {
                         let (detach, began) = (self.ctx.detach.clone(), clock.monotonic());
                         self.ctx.spawn("before-stop", async move {
                             let done = tokio::select! {
-                                done = exec(&*run, argv, grace.as_duration()) => done,
+                                done = exec_captured(&*run, argv, grace.as_duration()) => done,
                                 () = detach.cancelled() => return, // the next agent repeats the stop
                             };
                             match done {
@@ -59,7 +59,7 @@ impl Worker {
                                 Err(why) => tracing::warn!(%alloc, why, "the command before its stop did not come to an end"),
                             }
                             let left = grace.as_duration().saturating_sub(clock.monotonic().saturating_sub(began));
-                            ask_to_stop(alloc, &*run, signal, left.into()).await;
+                            stop_or_kill(alloc, &*run, signal, left.into()).await;
                         });
                     }
                 }
@@ -68,37 +68,37 @@ impl Worker {
                 Some(run) => {
                     tracing::warn!(alloc = %self.alloc.id, attempt, "a run does not end: killing all of it");
                     if let Err(error) = run.kill().await {
-                        tracing::warn!(alloc = %self.alloc.id, error = %crate::ledger::chain(&error), "failed to kill a run");
+                        tracing::warn!(alloc = %self.alloc.id, error = %crate::ledger::error_chain(&error), "failed to kill a run");
                     }
                 }
                 None => {
-                    self.given_up.cancel();
+                    self.cancel_start.cancel();
                     self.starting = None;
                     self.driver.reap(self.alloc.id, attempt).await;
                     self.remove_files(attempt);
                     let reason = Reason::ExitUnknown { what: "its start was given up".to_owned() };
-                    events.push_back(Event::Ended { attempt, reason, jitter: self.ctx.env.fraction() });
+                    events.push_back(Event::Ended { attempt, reason, jitter: self.ctx.env.random_fraction() });
                 }
             },
         }
     }
 
     /// Renders the config files and waits for the lease, if the run needs them, then starts the run through the driver.
-    fn start(&self, attempt: u32) -> Starting {
+    fn start(&self, attempt: u32) -> StartFuture {
         let (alloc, spec) = (Arc::clone(&self.alloc), Arc::clone(&self.spec));
-        let request = StartRequest { alloc, spec, attempt, files: None, lease: None, given_up: self.given_up.clone() };
-        if self.lease.is_none() && !files::has_any(&self.spec) {
+        let request = StartRequest { alloc, spec, attempt, files: None, lease: None, cancel: self.cancel_start.clone() };
+        if self.lease.is_none() && !config_files::has_any(&self.spec) {
             return self.driver.start(request);
         }
         let (driver, files, clock) = (Arc::clone(&self.driver), Arc::clone(&self.ctx.files), Arc::clone(&self.ctx.env.clock));
-        let stop = if self.over.is_none() { self.stop.clone() } else { CancellationToken::new() };
+        let stop = if self.final_state.is_none() { self.stop.clone() } else { CancellationToken::new() };
         let renewals = self.lease.as_ref().map(|(renewals, _)| renewals.clone());
         Box::pin(async move {
             let needed = async {
-                let made = files.make_to_start(&request.alloc, &request.spec, attempt, &*clock).await.map_err(StartError::here)?;
+                let made = files.render_for_start(&request.alloc, &request.spec, attempt, &*clock).await.map_err(StartError::retryable)?;
                 let lease = match renewals {
                     Some(renewals) => {
-                        Leases::enough(renewals.clone(), &*clock).await?;
+                        Leases::wait_until_startable(renewals.clone(), &*clock).await?;
                         Some(renewals)
                     }
                     None => None,
@@ -107,31 +107,31 @@ impl Worker {
             };
             let (files, lease) = tokio::select! {
                 biased; // a stop request wins: the replica now runs elsewhere
-                () = stop.cancelled() => Err(StartError::here(Reason::StopRequested)),
+                () = stop.cancelled() => Err(StartError::retryable(Reason::StopRequested)),
                 needed = needed => needed,
             }?;
             driver.start(StartRequest { files, lease, ..request }).await
         })
     }
 
-    pub(super) async fn started(&mut self, result: Result<Arc<dyn Run>, StartError>) {
+    pub(super) async fn on_started(&mut self, result: Result<Arc<dyn Run>, StartError>) {
         self.starting = None;
         match result {
             Ok(run) => {
                 let attempt = run.attempt();
                 tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, attempt, pid = run.pid(), "started");
-                self.take_run(run, false);
+                self.adopt_run(run, false);
                 failpoint::hit("agent.running");
                 self.feed(Event::Started { attempt }).await;
-                self.fit().await; // the limits may have changed during the start
-                self.refresh().await;
+                self.apply_limits().await; // the limits may have changed during the start
+                self.refresh_files().await;
             }
             Err(StartError { reason, elsewhere }) => {
                 tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, elsewhere, "failed to start");
-                let (attempt, jitter) = (self.attempt, self.ctx.env.fraction());
+                let (attempt, jitter) = (self.attempt, self.ctx.env.random_fraction());
                 self.remove_files(attempt);
-                if self.over.is_none() {
-                    self.troubled = true;
+                if self.final_state.is_none() {
+                    self.failed_since_ready = true;
                     self.status.last_lines = self.last_lines(attempt).await;
                 }
                 self.feed(Event::StartFailed { attempt, reason, elsewhere, jitter }).await;
@@ -140,47 +140,47 @@ impl Worker {
     }
 
     /// Adopts a live run: records its details and starts its health checks.
-    pub(super) fn take_run(&mut self, run: Arc<dyn Run>, ready: bool) {
+    pub(super) fn adopt_run(&mut self, run: Arc<dyn Run>, ready: bool) {
         self.attempt = run.attempt();
         self.has_run = true;
         // The status describes the workload, not its `after_stop` hook.
-        let copy = self.over.is_none().then_some(&run);
+        let copy = self.final_state.is_none().then_some(&run);
         (self.status.pid, self.status.started_at) = (copy.map(|run| run.pid()), copy.map(|run| run.started_at()));
         self.status.unenforced = run.unenforced();
         self.dropped_lines = 0;
         let ready = ready || self.spec.health.readiness.is_none();
         self.running_reason = (!ready).then_some(Reason::Starting);
         self.set_ready(ready);
-        self.look_at = self.ctx.env.clock.monotonic() + LOOK_EVERY;
-        self.probes = Some(self.probes(&run, ready));
+        self.next_poll_at = self.ctx.env.clock.monotonic() + POLL_INTERVAL;
+        self.probes = Some(self.start_probes(&run, ready));
         if let (Some(metrics), Some(files)) = (&self.ctx.metrics, run.group_files()) {
             metrics.watch(self.alloc.id, files);
         }
-        self.ctx.live.put(self.alloc.id, &self.alloc.key, Arc::clone(&run));
+        self.ctx.run_registry.insert(self.alloc.id, &self.alloc.key, Arc::clone(&run));
         self.followed = self.ctx.backups.as_ref().and_then(|backups| backups.follow(&self.alloc.key, &self.spec, &self.ctx));
         self.run = Some(run);
     }
 
-    pub(super) async fn ended(&mut self, ended: Ended) {
+    pub(super) async fn on_ended(&mut self, ended: RunEnd) {
         failpoint::hit("agent.ended");
         let attempt = self.attempt;
         let ended = ended.with_limit(self.status.limits.map(|limits| limits.memory_limit));
         self.run = None;
         self.followed = None;
-        self.ctx.live.remove(self.alloc.id);
+        self.ctx.run_registry.remove(self.alloc.id);
         self.probes = None;
         if let Some(metrics) = &self.ctx.metrics {
             metrics.forget(self.alloc.id);
         }
-        self.end_of(attempt, attempt, ended).await;
+        self.finish_run(attempt, attempt, ended).await;
     }
 
     /// Records how a run ended and lets the machine decide the next step. Attempt numbers continue after `newest`.
-    pub(super) async fn end_of(&mut self, attempt: u32, newest: u32, ended: Ended) {
+    pub(super) async fn finish_run(&mut self, attempt: u32, newest: u32, ended: RunEnd) {
         tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, attempt, reason = %ended.reason, "ended");
-        self.note_end(attempt, &ended).await;
-        self.troubled |= !matches!(self.machine.state(), State::Ending { goal: Goal::Stop, .. });
-        let jitter = self.ctx.env.fraction();
+        self.record_exit(attempt, &ended).await;
+        self.failed_since_ready |= !matches!(self.machine.state(), State::Ending { goal: Goal::Stop, .. });
+        let jitter = self.ctx.env.random_fraction();
         self.feed(Event::Ended { attempt: newest, reason: ended.reason, jitter }).await;
         failpoint::hit("agent.stopped");
         self.clean_up(attempt);
@@ -188,8 +188,8 @@ impl Worker {
 
     /// Stores the exit status and last log lines in the allocation's status. The `after_stop` hook leaves only its
     /// logs.
-    pub(super) async fn note_end(&mut self, attempt: u32, ended: &Ended) {
-        if self.over.is_some() {
+    pub(super) async fn record_exit(&mut self, attempt: u32, ended: &RunEnd) {
+        if self.final_state.is_some() {
             return;
         }
         self.status.last_exit = ended.exit().cloned();
@@ -202,9 +202,10 @@ impl Worker {
     }
 
     fn remove_files(&mut self, attempt: u32) {
-        if files::has_any(&self.spec) {
+        if config_files::has_any(&self.spec) {
             let (files, alloc) = (Arc::clone(&self.ctx.files), self.alloc.id);
-            self.cleaning.push(Box::pin(async move { off_thread(move || files.place().remove(alloc, attempt)).await.unwrap_or_default() }));
+            self.cleaning
+                .push(Box::pin(async move { run_blocking(move || files.root().remove(alloc, attempt)).await.unwrap_or_default() }));
         }
     }
 
@@ -213,7 +214,7 @@ impl Worker {
     pub(super) fn last_lines(&self, attempt: u32) -> impl Future<Output = Vec<String>> + Send + use<> {
         let (dir, alloc) = (self.alloc_dir(), self.alloc.id);
         async move {
-            match off_thread(move || logs::last_lines(&dir, attempt)).await {
+            match run_blocking(move || logs::last_lines(&dir, attempt)).await {
                 Some(Ok(lines)) => lines,
                 Some(Err(error)) => {
                     tracing::warn!(%alloc, %error, "failed to read its last lines");
@@ -226,11 +227,11 @@ impl Worker {
 }
 
 /// Sends the stop signal to a run, and kills the run if that fails. The machine's deadline also kills it later.
-async fn ask_to_stop(alloc: AllocId, run: &dyn Run, signal: i32, grace: Span) {
+async fn stop_or_kill(alloc: AllocId, run: &dyn Run, signal: i32, grace: Span) {
     if let Err(error) = run.stop(signal, grace).await {
-        tracing::warn!(%alloc, error = %crate::ledger::chain(&error), "failed to ask a run to stop");
+        tracing::warn!(%alloc, error = %crate::ledger::error_chain(&error), "failed to ask a run to stop");
         if let Err(error) = run.kill().await {
-            tracing::warn!(%alloc, error = %crate::ledger::chain(&error), "failed to kill a run");
+            tracing::warn!(%alloc, error = %crate::ledger::error_chain(&error), "failed to kill a run");
         }
     }
 }

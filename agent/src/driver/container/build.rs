@@ -14,22 +14,22 @@ use optimus_common::build::BuildPlan;
 use optimus_common::spec::Container;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::engine::{CALL_MAX, Engine, EngineError};
+use super::engine::{CALL_TIMEOUT, Engine, EngineError};
 use super::{ContainerDriver, repository_and_tag};
 
 /// Size of each file read.
-const STEP: usize = 256 << 10;
+const READ_CHUNK_SIZE: usize = 256 << 10;
 /// CFS period in microseconds.
 const PERIOD_USEC: i32 = 100_000;
 /// Name of the container that holds a build's network namespace, and of its empty image.
-const HOLDER: &str = "optimus-build-network";
+const NETWORK_HOLDER: &str = "optimus-build-network";
 /// Repository for images imported from another engine, tagged with their id in that engine.
-const LENT: &str = "optimus-lent";
+const IMPORTED_REPOSITORY: &str = "optimus-lent";
 
 /// Streams a file in chunks, as a request body.
-fn parts(file: tokio::fs::File) -> impl Stream<Item = io::Result<bytes::Bytes>> + Send + 'static {
+fn file_chunks(file: tokio::fs::File) -> impl Stream<Item = io::Result<bytes::Bytes>> + Send + 'static {
     stream::try_unfold(file, |mut file| async move {
-        let mut part = vec![0; STEP];
+        let mut part = vec![0; READ_CHUNK_SIZE];
         let n = file.read(&mut part).await?;
         part.truncate(n);
         Ok((n > 0).then(|| (part.into(), file)))
@@ -45,9 +45,9 @@ pub async fn build_image(
     plan: &BuildPlan,
     tag: &str,
     network: &str,
-    say: impl Fn(&str),
+    log: impl Fn(&str),
 ) -> Result<(), BuildError> {
-    let up = engine.up()?;
+    let up = engine.connection()?;
     // This limit only lets programs see how much memory they may use; the cgroup around all steps enforces it. The API
     // accepts at most 2 GiB, so larger values become 0, which leaves only the cgroup's limit.
     let memory = if plan.memory > Bytes::mib(2048) { 0 } else { i32::try_from(plan.memory.0).unwrap_or(i32::MAX) };
@@ -63,9 +63,9 @@ pub async fn build_image(
         .cpuquota(i32::try_from(u64::from(plan.cpu.0) * PERIOD_USEC as u64 / 1000).unwrap_or(i32::MAX))
         .build();
     let file = tokio::fs::File::open(context).await?;
-    let mut steps = std::pin::pin!(up.docker.build_image(options, None, Some(body_try_stream(parts(file)))));
+    let mut steps = std::pin::pin!(up.docker.build_image(options, None, Some(body_try_stream(file_chunks(file)))));
     while let Some(step) = steps.next().await {
-        let BuildInfo { stream, status, error_detail, .. } = step.map_err(|error| match engine.judge(error) {
+        let BuildInfo { stream, status, error_detail, .. } = step.map_err(|error| match engine.classify_error(error) {
             EngineError::Refused { message, .. } => BuildError::Failed(message),
             error => BuildError::Engine(error),
         })?;
@@ -74,23 +74,23 @@ pub async fn build_image(
         }
         if let Some(text) = stream.or(status) {
             // Strip the red color that the engine adds to stderr.
-            say(&text.replace("\u{1b}[91m", "").replace("\u{1b}[0m", ""));
+            log(&text.replace("\u{1b}[91m", "").replace("\u{1b}[0m", ""));
         }
     }
     Ok(())
 }
 
 /// Exports an image to a file. Fails if it exceeds `size_max`.
-pub async fn save_image(engine: &Engine, image: &str, to: &Path, most: Bytes) -> Result<(), BuildError> {
-    let up = engine.up()?;
+pub async fn save_image(engine: &Engine, image: &str, to: &Path, size_max: Bytes) -> Result<(), BuildError> {
+    let up = engine.connection()?;
     let mut file = tokio::fs::File::create(to).await?;
     let mut parts = std::pin::pin!(up.docker.export_image(image));
     let mut size = 0;
     while let Some(part) = parts.next().await {
-        let part = part.map_err(|error| engine.judge(error))?;
+        let part = part.map_err(|error| engine.classify_error(error))?;
         size += part.len() as u64;
-        if size > most.0 {
-            return Err(BuildError::Failed(format!("the image takes more than {most}")));
+        if size > size_max.0 {
+            return Err(BuildError::Failed(format!("the image takes more than {size_max}")));
         }
         file.write_all(&part).await?;
     }
@@ -99,16 +99,16 @@ pub async fn save_image(engine: &Engine, image: &str, to: &Path, most: Bytes) ->
 
 /// Loads an image from a tar stream and returns the engine's name for it.
 async fn load(engine: &Engine, tar: impl Stream<Item = io::Result<bytes::Bytes>> + Send + 'static) -> Result<String, BuildError> {
-    let up = engine.up()?;
+    let up = engine.connection()?;
     let mut steps = std::pin::pin!(up.docker.import_image(ImportImageOptions::default(), body_try_stream(tar), None));
     let mut image = String::new();
     while let Some(step) = steps.next().await {
-        let BuildInfo { stream, error_detail, .. } = step.map_err(|error| engine.judge(error))?;
+        let BuildInfo { stream, error_detail, .. } = step.map_err(|error| engine.classify_error(error))?;
         if let Some(error) = error_detail {
             return Err(BuildError::Failed(error.message.unwrap_or_default()));
         }
         // The line is `Loaded image: NAME`, or `Loaded image ID: ID` for an untagged image.
-        if let Some((_, name)) = stream.as_deref().and_then(|said| said.strip_prefix("Loaded image")?.split_once(": ")) {
+        if let Some((_, name)) = stream.as_deref().and_then(|line| line.strip_prefix("Loaded image")?.split_once(": ")) {
             name.trim().clone_into(&mut image);
         }
     }
@@ -117,19 +117,19 @@ async fn load(engine: &Engine, tar: impl Stream<Item = io::Result<bytes::Bytes>>
 
 /// Starts an idle container that holds an empty network namespace for the build steps to join. It mounts the host's
 /// binaries to get `sleep`. Returns its name and pid.
-pub async fn hold_network(engine: &Engine, resolver: &str, hosts: Vec<String>) -> Result<(&'static str, u32), BuildError> {
-    let up = engine.up()?;
+pub async fn start_network_holder(engine: &Engine, resolver: &str, hosts: Vec<String>) -> Result<(&'static str, u32), BuildError> {
+    let up = engine.connection()?;
     // A killed engine leaves its stopped holder container behind.
-    engine.call(CALL_MAX, |docker| async move { docker.prune_containers(None).await }).await?;
-    let empty = CreateImageOptionsBuilder::default().from_src("-").repo(HOLDER).tag("1").build();
+    engine.call(CALL_TIMEOUT, |docker| async move { docker.prune_containers(None).await }).await?;
+    let empty = CreateImageOptionsBuilder::default().from_src("-").repo(NETWORK_HOLDER).tag("1").build();
     let archive = bollard::body_full(vec![0; 1024].into());
     let mut steps = std::pin::pin!(up.docker.create_image(Some(empty), Some(archive), None));
     while let Some(step) = steps.next().await {
-        step.map_err(|error| engine.judge(error))?;
+        step.map_err(|error| engine.classify_error(error))?;
     }
     let binds = ["/usr", "/bin", "/lib", "/lib64"].into_iter().filter(|dir| Path::new(dir).is_dir());
     let body = ContainerCreateBody {
-        image: Some(format!("{HOLDER}:1")),
+        image: Some(format!("{NETWORK_HOLDER}:1")),
         cmd: Some(vec!["/bin/sleep".into(), "infinity".into()]),
         user: Some("65534".into()),
         host_config: Some(HostConfig {
@@ -141,49 +141,49 @@ pub async fn hold_network(engine: &Engine, resolver: &str, hosts: Vec<String>) -
         }),
         ..ContainerCreateBody::default()
     };
-    let options = CreateContainerOptionsBuilder::default().name(HOLDER).build();
-    engine.call(CALL_MAX, |docker| async move { docker.create_container(Some(options), body).await }).await?;
-    engine.call(CALL_MAX, |docker| async move { docker.start_container(HOLDER, None).await }).await?;
-    let state = engine.inspect(HOLDER).await?.state;
+    let options = CreateContainerOptionsBuilder::default().name(NETWORK_HOLDER).build();
+    engine.call(CALL_TIMEOUT, |docker| async move { docker.create_container(Some(options), body).await }).await?;
+    engine.call(CALL_TIMEOUT, |docker| async move { docker.start_container(NETWORK_HOLDER, None).await }).await?;
+    let state = engine.inspect(NETWORK_HOLDER).await?.state;
     match state.and_then(|state| u32::try_from(state.pid?).ok()).filter(|pid| *pid > 0) {
-        Some(pid) => Ok((HOLDER, pid)),
+        Some(pid) => Ok((NETWORK_HOLDER, pid)),
         None => Err(io::Error::other("the container of its network ended at once").into()),
     }
 }
 
 impl ContainerDriver {
     /// Copies an image from this node's engine to the engine `to`, as `name`. Pulls the image first if necessary.
-    pub async fn lend(&self, image: &str, name: &str, to: &Engine) -> Result<(), BuildError> {
+    pub async fn copy_image_to(&self, image: &str, name: &str, to: &Engine) -> Result<(), BuildError> {
         let (engine, images) = (&self.shared.engine, &self.shared.images);
-        let up = engine.up()?;
-        images.ensure(&Container::of(image)).await.map_err(|error| BuildError::Failed(error.reason.to_string()))?;
+        let up = engine.connection()?;
+        images.ensure(&Container::from_image(image)).await.map_err(|error| BuildError::Failed(error.reason.to_string()))?;
         let id = images.id_of(image).await?.ok_or_else(|| BuildError::Failed(format!("the image {image} is gone again")))?;
-        let lent = format!("{LENT}:{}", id.trim_start_matches("sha256:"));
-        let wanted = lent.clone();
-        match to.call(CALL_MAX, |docker| async move { docker.inspect_image(&wanted).await }).await {
+        let imported = format!("{IMPORTED_REPOSITORY}:{}", id.trim_start_matches("sha256:"));
+        let wanted = imported.clone();
+        match to.call(CALL_TIMEOUT, |docker| async move { docker.inspect_image(&wanted).await }).await {
             Ok(_) => {}
             Err(error) if error.is_not_found() => {
                 let parts = up.docker.export_image(image).map(|part| part.map_err(io::Error::other));
                 let loaded = load(to, parts).await?;
-                tag(to, loaded, &lent).await?;
+                tag(to, loaded, &imported).await?;
             }
             Err(error) => return Err(error.into()),
         }
-        tag(to, lent, name).await
+        tag(to, imported, name).await
     }
 }
 
 async fn tag(engine: &Engine, image: String, name: &str) -> Result<(), BuildError> {
     let (repository, tag) = repository_and_tag(name);
     let options = TagImageOptionsBuilder::default().repo(repository).tag(tag).build();
-    Ok(engine.call(CALL_MAX, |docker| async move { docker.tag_image(&image, Some(options)).await }).await?)
+    Ok(engine.call(CALL_TIMEOUT, |docker| async move { docker.tag_image(&image, Some(options)).await }).await?)
 }
 
 impl super::Shared {
     /// Loads an image from a tar file into the engine.
     pub(super) async fn load_image(&self, from: &Path) -> Result<(), BuildError> {
         let file = tokio::fs::File::open(from).await?;
-        load(&self.engine, parts(file)).await.map(drop)
+        load(&self.engine, file_chunks(file)).await.map(drop)
     }
 }
 

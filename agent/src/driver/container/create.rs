@@ -8,15 +8,15 @@ use bollard::models::{
     MountVolumeOptions, PortBinding, RestartPolicy, RestartPolicyNameEnum,
 };
 use optimus_common::protocol::DesiredAlloc;
-use optimus_common::spec::{Container, Mount, Network, Resources, Run, Sandbox, Source, WorkloadSpec};
+use optimus_common::spec::{CommandLine, Container, ContainerNetwork, Mount, MountSource, Resources, SandboxProfile, WorkloadSpec};
 use optimus_common::units::{Bytes, Millicores};
 use optimus_common::wal::{INBOX_IN_CONTAINER, INBOX_VARIABLE};
 
-use super::around;
-use crate::devices::Share;
-use crate::driver::environment::of_run;
-use crate::files::disk::Made;
-use crate::volumes::Used;
+use super::sidecars;
+use crate::config_files::disk::RenderedFiles;
+use crate::devices::DeviceAccess;
+use crate::driver::environment::job_run_variables;
+use crate::volumes::AllocVolume;
 
 /// Label that names the agent that owns a container, image or volume. Objects without this agent's label are never
 /// touched.
@@ -32,18 +32,18 @@ const QUOTA_MIN_USEC: i64 = 1000;
 const LOG_FILES: u32 = 2;
 
 /// Inputs for creating a container that do not come from its spec.
-pub struct Surroundings<'a> {
+pub struct CreateContext<'a> {
     /// This agent's id, for [`OWNER_LABEL`].
     pub owner: &'a str,
     pub node: &'a str,
     /// Parent cgroup of the container, if the engine's cgroup driver allows setting one.
     pub cgroup_parent: Option<String>,
     /// Assigned devices. The engine denies access to all others.
-    pub share: Share,
+    pub devices: DeviceAccess,
     /// Node volumes of the allocation.
-    pub volumes: Vec<Used>,
+    pub volumes: Vec<AllocVolume>,
     /// Rendered config files.
-    pub files: Option<&'a Made>,
+    pub files: Option<&'a RenderedFiles>,
     /// Payload file of a job run.
     pub payload: Option<PathBuf>,
     /// Directory where the workload deposits its database WAL segments.
@@ -55,11 +55,11 @@ pub struct Surroundings<'a> {
 }
 
 /// Mount point of the config files.
-const FILES: &str = "/run/optimus";
+const FILES_MOUNT: &str = "/run/optimus";
 /// Mount point of the job run's payload.
-const PAYLOAD: &str = "/run/optimus-payload";
+const PAYLOAD_MOUNT: &str = "/run/optimus-payload";
 /// Mount point of an exclusive container's gate file.
-const GATE: &str = "/run/optimus-lease";
+const GATE_MOUNT: &str = "/run/optimus-lease";
 
 /// Builds the body of the create request.
 pub fn body(
@@ -67,23 +67,23 @@ pub fn body(
     spec: &WorkloadSpec,
     container: &Container,
     attempt: u32,
-    around: &Surroundings<'_>,
+    context: &CreateContext<'_>,
 ) -> ContainerCreateBody {
     let (entrypoint, cmd) = match &spec.run {
-        _ if around::is_needed(spec) => {
-            let (entrypoint, cmd) = around::command(spec, container, around.image.as_ref());
+        _ if sidecars::is_needed(spec) => {
+            let (entrypoint, cmd) = sidecars::command(spec, container, context.image.as_ref());
             (Some(entrypoint), Some(cmd))
         }
         // Replace the entrypoint, which would otherwise receive the user's shell line as arguments.
-        Run::Shell(line) => (Some(vec!["/bin/sh".to_owned(), "-c".to_owned()]), Some(vec![line.clone()])),
-        Run::Argv(argv) => (container.entrypoint.clone(), (!argv.is_empty()).then(|| argv.clone())),
+        CommandLine::Shell(line) => (Some(vec!["/bin/sh".to_owned(), "-c".to_owned()]), Some(vec![line.clone()])),
+        CommandLine::Argv(argv) => (container.entrypoint.clone(), (!argv.is_empty()).then(|| argv.clone())),
     };
-    let mut environment = environment(alloc, spec, container, around.node);
-    environment.extend(around.share.env.clone());
-    environment.extend(of_run(spec, Path::new(PAYLOAD)));
-    environment.extend(around.files.into_iter().flat_map(|made| made.variables(Path::new(FILES))));
-    environment.extend(around.volumes.iter().filter(|used| used.target.is_some()).map(Used::variable));
-    if around.inbox.is_some() {
+    let mut environment = environment(alloc, spec, container, context.node);
+    environment.extend(context.devices.env.clone());
+    environment.extend(job_run_variables(spec, Path::new(PAYLOAD_MOUNT)));
+    environment.extend(context.files.into_iter().flat_map(|made| made.variables(Path::new(FILES_MOUNT))));
+    environment.extend(context.volumes.iter().filter(|used| used.target.is_some()).map(AllocVolume::variable));
+    if context.inbox.is_some() {
         environment.insert(INBOX_VARIABLE.to_owned(), INBOX_IN_CONTAINER.to_owned());
     }
     ContainerCreateBody {
@@ -93,16 +93,16 @@ pub fn body(
         entrypoint,
         cmd,
         env: Some(environment.into_iter().map(|(k, v)| format!("{k}={v}")).collect()),
-        labels: Some(labels(alloc, attempt, around)),
+        labels: Some(labels(alloc, attempt, context)),
         stop_signal: Some(format!("SIG{}", spec.stop.signal)),
-        exposed_ports: publishes(container).then(|| inner_ports(alloc, container).map(|(inner, _)| format!("{inner}/tcp")).collect()),
-        host_config: Some(host_config(alloc, spec, container, around)),
+        exposed_ports: publishes_ports(container).then(|| inner_ports(alloc, container).map(|(inner, _)| format!("{inner}/tcp")).collect()),
+        host_config: Some(host_config(alloc, spec, container, context)),
         ..ContainerCreateBody::default()
     }
 }
 
-fn publishes(container: &Container) -> bool {
-    matches!(container.network, Network::Bridge | Network::Named(_))
+fn publishes_ports(container: &Container) -> bool {
+    matches!(container.network, ContainerNetwork::Bridge | ContainerNetwork::Named(_))
 }
 
 /// Returns (container port, host port) pairs.
@@ -110,7 +110,7 @@ fn inner_ports<'a>(alloc: &'a DesiredAlloc, container: &'a Container) -> impl It
     alloc.ports.iter().map(|(name, host)| (container.inner_port(name, *host), *host))
 }
 
-fn host_config(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container, around: &Surroundings<'_>) -> HostConfig {
+fn host_config(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container, context: &CreateContext<'_>) -> HostConfig {
     let resources = &spec.resources;
     let memory = bytes(resources.memory_limit);
     let binding = |host: u16| Some(vec![PortBinding { host_ip: None, host_port: Some(host.to_string()) }]);
@@ -120,7 +120,7 @@ fn host_config(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container,
         ("max-file".to_owned(), LOG_FILES.to_string()),
     ]);
     HostConfig {
-        cgroup_parent: around.cgroup_parent.clone(),
+        cgroup_parent: context.cgroup_parent.clone(),
         cpu_period: Some(PERIOD_USEC),
         cpu_quota: Some(quota(resources)),
         cpu_shares: Some(shares(resources)),
@@ -133,30 +133,32 @@ fn host_config(alloc: &DesiredAlloc, spec: &WorkloadSpec, container: &Container,
         restart_policy: Some(RestartPolicy { name: Some(RestartPolicyNameEnum::NO), maximum_retry_count: None }),
         log_config: Some(HostConfigLogConfig { typ: Some("json-file".to_owned()), config: Some(log) }),
         network_mode: Some(match &container.network {
-            Network::Bridge => "bridge".to_owned(),
-            Network::Host => "host".to_owned(),
-            Network::None => "none".to_owned(),
-            Network::Named(name) => name.clone(),
+            ContainerNetwork::Bridge => "bridge".to_owned(),
+            ContainerNetwork::Host => "host".to_owned(),
+            ContainerNetwork::None => "none".to_owned(),
+            ContainerNetwork::Named(name) => name.clone(),
         }),
-        port_bindings: publishes(container).then(|| published.collect()),
+        port_bindings: publishes_ports(container).then(|| published.collect()),
         mounts: Some({
-            let mounts = container.mounts.iter().map(|m| mount(alloc, m, around)).chain(around.volumes.iter().filter_map(volume));
-            let mounts = mounts.chain(around.files.iter().flat_map(|made| files(made))).chain(around.inbox.as_deref().map(inbox));
-            let mounts = mounts.chain(around.payload.as_deref().map(|payload| read_only(payload, PAYLOAD.to_owned())));
-            mounts.chain(around.gate.as_deref().map(|gate| read_only(gate, GATE.to_owned()))).collect()
+            let mounts = container.mounts.iter().map(|m| mount(alloc, m, context)).chain(context.volumes.iter().filter_map(volume_mount));
+            let mounts = mounts
+                .chain(context.files.iter().flat_map(|made| config_file_mounts(made)))
+                .chain(context.inbox.as_deref().map(wal_inbox_mount));
+            let mounts = mounts.chain(context.payload.as_deref().map(|payload| read_only(payload, PAYLOAD_MOUNT.to_owned())));
+            mounts.chain(context.gate.as_deref().map(|gate| read_only(gate, GATE_MOUNT.to_owned()))).collect()
         }),
-        devices: (!around.share.paths.is_empty()).then(|| around.share.paths.iter().map(|path| device(path)).collect()),
-        ..fence(spec.inside.sandbox.unwrap_or_default())
+        devices: (!context.devices.paths.is_empty()).then(|| context.devices.paths.iter().map(|path| device(path)).collect()),
+        ..sandbox_config(spec.inside.sandbox.unwrap_or_default())
     }
 }
 
 /// Translates a sandbox level into the engine's security options.
-fn fence(sandbox: Sandbox) -> HostConfig {
+fn sandbox_config(sandbox: SandboxProfile) -> HostConfig {
     let security = |options: &[&str]| Some(options.iter().map(|option| (*option).to_owned()).collect());
     match sandbox {
         // By default the engine already applies a seccomp filter and drops most capabilities.
-        Sandbox::Default => HostConfig { security_opt: security(&["no-new-privileges"]), ..HostConfig::default() },
-        Sandbox::Strict => HostConfig {
+        SandboxProfile::Default => HostConfig { security_opt: security(&["no-new-privileges"]), ..HostConfig::default() },
+        SandboxProfile::Strict => HostConfig {
             security_opt: security(&["no-new-privileges"]),
             cap_drop: security(&["ALL"]),
             // Only volumes and a private /tmp are writable.
@@ -164,7 +166,9 @@ fn fence(sandbox: Sandbox) -> HostConfig {
             tmpfs: Some(HashMap::from([("/tmp".to_owned(), "mode=1777".to_owned())])),
             ..HostConfig::default()
         },
-        Sandbox::None => HostConfig { security_opt: security(&["seccomp=unconfined", "apparmor=unconfined"]), ..HostConfig::default() },
+        SandboxProfile::None => {
+            HostConfig { security_opt: security(&["seccomp=unconfined", "apparmor=unconfined"]), ..HostConfig::default() }
+        }
     }
 }
 
@@ -209,12 +213,12 @@ fn bytes(size: Bytes) -> i64 {
     i64::try_from(size.0).unwrap_or(i64::MAX)
 }
 
-fn mount(alloc: &DesiredAlloc, mount: &Mount, around: &Surroundings<'_>) -> EngineMount {
+fn mount(alloc: &DesiredAlloc, mount: &Mount, context: &CreateContext<'_>) -> EngineMount {
     let Mount { source, target, read_only } = mount;
     let (typ, source, volume_options) = match source {
-        Source::Path(path) => (MountType::BIND, path.clone(), None),
-        Source::Volume(name) => {
-            let labels = HashMap::from([(OWNER_LABEL.to_owned(), around.owner.to_owned())]);
+        MountSource::Path(path) => (MountType::BIND, path.clone(), None),
+        MountSource::Volume(name) => {
+            let labels = HashMap::from([(OWNER_LABEL.to_owned(), context.owner.to_owned())]);
             (
                 MountType::VOLUME,
                 volume_name(alloc, name),
@@ -233,7 +237,7 @@ fn mount(alloc: &DesiredAlloc, mount: &Mount, around: &Surroundings<'_>) -> Engi
 }
 
 /// Returns the bind mount for a node volume, or `None` if the spec gives it no mount path.
-fn volume(used: &Used) -> Option<EngineMount> {
+fn volume_mount(used: &AllocVolume) -> Option<EngineMount> {
     Some(EngineMount {
         target: Some(used.target.as_ref()?.display().to_string()),
         source: Some(used.dir.display().to_string()),
@@ -253,13 +257,13 @@ fn read_only(source: &Path, target: String) -> EngineMount {
 }
 
 /// Mounts the config file directory, in which updates replace files, and each file that has its own target path.
-fn files(made: &Made) -> Vec<EngineMount> {
+fn config_file_mounts(made: &RenderedFiles) -> Vec<EngineMount> {
     let elsewhere =
         made.files.iter().filter_map(|file| Some(read_only(&made.dir.join(&file.name), file.at.as_ref()?.display().to_string())));
-    std::iter::once(read_only(&made.dir, FILES.to_owned())).chain(elsewhere).collect()
+    std::iter::once(read_only(&made.dir, FILES_MOUNT.to_owned())).chain(elsewhere).collect()
 }
 
-fn inbox(dir: &Path) -> EngineMount {
+fn wal_inbox_mount(dir: &Path) -> EngineMount {
     EngineMount {
         target: Some(INBOX_IN_CONTAINER.to_owned()),
         source: Some(dir.display().to_string()),
@@ -274,12 +278,12 @@ pub fn volume_name(alloc: &DesiredAlloc, name: &str) -> String {
     format!("optimus.{}.{}.{name}", alloc.key.project, alloc.key.environment)
 }
 
-fn labels(alloc: &DesiredAlloc, attempt: u32, around: &Surroundings<'_>) -> HashMap<String, String> {
+fn labels(alloc: &DesiredAlloc, attempt: u32, context: &CreateContext<'_>) -> HashMap<String, String> {
     let labels = [
-        (OWNER_LABEL, around.owner.to_owned()),
+        (OWNER_LABEL, context.owner.to_owned()),
         (ALLOC_LABEL, alloc.id.to_string()),
         (ATTEMPT_LABEL, attempt.to_string()),
-        ("optimus.node", around.node.to_owned()),
+        ("optimus.node", context.node.to_owned()),
         ("optimus.project", alloc.key.project.to_string()),
         ("optimus.environment", alloc.key.environment.to_string()),
         ("optimus.workload", alloc.key.workload.to_string()),
@@ -320,22 +324,22 @@ mod tests {
     use super::*;
     use crate::testing::{desired, spec};
 
-    fn made(change: impl FnOnce(&mut WorkloadSpec, &mut Container)) -> ContainerCreateBody {
-        let (mut spec, mut container) = (spec(&["serve", "--fast"]), Container::of("app:1"));
+    fn create_body(change: impl FnOnce(&mut WorkloadSpec, &mut Container)) -> ContainerCreateBody {
+        let (mut spec, mut container) = (spec(&["serve", "--fast"]), Container::from_image("app:1"));
         change(&mut spec, &mut container);
         let mut alloc = desired(7, &spec);
         alloc.ports = vec![("http".into(), 20_001), ("admin-ui".into(), 20_002)];
-        let share = Share {
+        let share = DeviceAccess {
             paths: spec.placement.given.iter().map(|given| format!("/dev/{}", given.id)).collect(),
             env: BTreeMap::from([("OPTIMUS_DEVICE_GPU".to_owned(), "/dev/g0".to_owned())]),
-            ..Share::default()
+            ..DeviceAccess::default()
         };
-        let volumes = crate::volumes::of(std::path::Path::new("/volumes"), &alloc, &spec);
-        let around = Surroundings {
+        let volumes = crate::volumes::for_alloc(std::path::Path::new("/volumes"), &alloc, &spec);
+        let context = CreateContext {
             owner: "me",
             node: "n1",
             cgroup_parent: Some("/optimus-containers/a.1".into()),
-            share,
+            devices: share,
             volumes,
             files: None,
             payload: None,
@@ -343,23 +347,25 @@ mod tests {
             gate: None,
             image: None,
         };
-        body(&alloc, &spec, &container, 3, &around)
+        body(&alloc, &spec, &container, 3, &context)
     }
 
     #[test]
-    fn a_run_learns_what_it_was_given() {
-        use optimus_common::spec::{RunInput, Runs};
+    fn job_run_input_is_passed_in_environment() {
+        use optimus_common::spec::{RunInput, RunPolicy};
         let params = BTreeMap::from([("CUSTOMER".to_owned(), "7".to_owned())]);
         let input = RunInput { run: "r".into(), number: 3, scheduled_for: None, params, payload: Some(vec![1]) };
-        let env = made(|spec, _| spec.runs = Some(Runs { input: Some(Box::new(input)), ..Runs::of(None) })).env.unwrap();
+        let env = create_body(|spec, _| spec.runs = Some(RunPolicy { input: Some(Box::new(input)), ..RunPolicy::default_for(None) }))
+            .env
+            .unwrap();
         for variable in ["OPTIMUS_RUN=r", "OPTIMUS_PARAM_CUSTOMER=7", "OPTIMUS_PAYLOAD_FILE=/run/optimus-payload"] {
             assert!(env.iter().any(|known| known == variable), "{variable}: {env:?}");
         }
     }
 
     #[test]
-    fn a_volume_of_the_node_is_seen_where_the_spec_says() {
-        let body = made(|spec, _| {
+    fn node_volume_is_mounted_at_spec_path() {
+        let body = create_body(|spec, _| {
             spec.placement.volumes = vec!["data".parse().unwrap(), "unseen".parse().unwrap()];
             spec.placement.mounts = vec![optimus_common::spec::VolumeMount { volume: "data".parse().unwrap(), path: "/d".into() }];
         });
@@ -371,7 +377,7 @@ mod tests {
     #[test]
     fn a_container_gets_the_values_of_its_secrets() {
         let value = optimus_common::secret::SecretValue::new("t0p".to_owned()).unwrap();
-        let body = made(|spec, _| {
+        let body = create_body(|spec, _| {
             spec.secrets = vec!["TOKEN".to_owned()];
             spec.secret_values = BTreeMap::from([("TOKEN".to_owned(), value.clone()), ("IN_A_FILE".to_owned(), value)]);
         });
@@ -381,17 +387,17 @@ mod tests {
 
     #[test]
     fn a_container_gets_its_devices_and_no_others() {
-        assert_eq!(made(|_, _| {}).host_config.unwrap().devices, None);
-        let given = optimus_common::spec::GivenDevice { kind: "acme/gpu/x".into(), id: "g0".into() };
-        let body = made(|spec, _| spec.placement.given = vec![given]);
+        assert_eq!(create_body(|_, _| {}).host_config.unwrap().devices, None);
+        let given = optimus_common::spec::AssignedDevice { kind: "acme/gpu/x".into(), id: "g0".into() };
+        let body = create_body(|spec, _| spec.placement.given = vec![given]);
         let device = body.host_config.unwrap().devices.unwrap().remove(0);
         assert_eq!((device.path_on_host.as_deref(), device.path_in_container.as_deref()), (Some("/dev/g0"), Some("/dev/g0")));
         assert!(body.env.unwrap().contains(&"OPTIMUS_DEVICE_GPU=/dev/g0".to_owned()));
     }
 
     #[test]
-    fn ports_are_published_where_the_workload_was_told_to_listen() {
-        let body = made(|_, container| {
+    fn ports_are_published_from_the_port_in_the_environment() {
+        let body = create_body(|_, container| {
             container.ports.insert("http".into(), 80);
         });
         let env = body.env.unwrap();
@@ -401,38 +407,38 @@ mod tests {
         let bindings = body.host_config.unwrap().port_bindings.unwrap();
         let host = |inner: &str| bindings[inner].as_ref().unwrap()[0].host_port.clone().unwrap();
         assert_eq!((host("80/tcp"), host("20002/tcp")), ("20001".to_owned(), "20002".to_owned()));
-        let host = made(|_, container| container.network = Network::Host).host_config.unwrap();
+        let host = create_body(|_, container| container.network = ContainerNetwork::Host).host_config.unwrap();
         assert_eq!((host.port_bindings, host.network_mode.as_deref()), (None, Some("host")));
     }
 
     #[test]
-    fn limits_are_hard_and_nothing_restarts_behind_our_back() {
-        let host = made(|_, _| {}).host_config.unwrap();
+    fn limits_are_hard_and_engine_restarts_are_disabled() {
+        let host = create_body(|_, _| {}).host_config.unwrap();
         assert_eq!((host.cpu_quota, host.cpu_period, host.pids_limit), (Some(50_000), Some(100_000), Some(64)));
         assert_eq!((host.memory, host.memory_swap, host.memory_reservation), (Some(128 << 20), Some(128 << 20), Some(16 << 20)));
         assert_eq!(host.restart_policy.unwrap().name, Some(RestartPolicyNameEnum::NO));
         assert_eq!(host.security_opt, Some(vec!["no-new-privileges".to_owned()]));
         assert_eq!((host.privileged, host.readonly_rootfs), (None, None));
-        let strict = made(|spec, _| spec.inside.sandbox = Some(Sandbox::Strict)).host_config.unwrap();
+        let strict = create_body(|spec, _| spec.inside.sandbox = Some(SandboxProfile::Strict)).host_config.unwrap();
         assert_eq!((strict.cap_drop, strict.readonly_rootfs), (Some(vec!["ALL".to_owned()]), Some(true)));
     }
 
     #[test]
-    fn a_shell_line_takes_the_place_of_the_entrypoint() {
-        let body = made(|spec, _| spec.run = Run::Shell("echo $HOME".into()));
+    fn shell_line_replaces_entrypoint() {
+        let body = create_body(|spec, _| spec.run = CommandLine::Shell("echo $HOME".into()));
         assert_eq!(body.entrypoint.unwrap(), ["/bin/sh", "-c"]);
         assert_eq!(body.cmd.unwrap(), ["echo $HOME"]);
-        let body = made(|spec, container| {
-            spec.run = Run::Argv(vec![]);
+        let body = create_body(|spec, container| {
+            spec.run = CommandLine::Argv(vec![]);
             container.entrypoint = Some(vec!["/app".into()]);
         });
         assert_eq!((body.entrypoint.unwrap(), body.cmd), (vec!["/app".to_owned()], None));
     }
 
     #[test]
-    fn a_volume_is_of_its_project_alone() {
-        let body = made(|_, container| {
-            let source = Source::Volume("data".into());
+    fn engine_volume_is_scoped_to_its_project() {
+        let body = create_body(|_, container| {
+            let source = MountSource::Volume("data".into());
             container.mounts = vec![Mount { source, target: "/data".into(), read_only: true }];
         });
         let mount = body.host_config.unwrap().mounts.unwrap().remove(0);

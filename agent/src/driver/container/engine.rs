@@ -19,27 +19,27 @@ use optimus_common::env::Env;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::ledger::chain;
+use crate::ledger::error_chain;
 
 /// Default socket paths: Docker, then Podman.
 const SOCKETS: [&str; 3] = ["/run/docker.sock", "/var/run/docker.sock", "/run/podman/podman.sock"];
 /// Interval between engine probes.
-const PROBE_EVERY: Duration = Duration::from_secs(3);
+const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// Timeout of a probe.
-const PROBE_MAX: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for the version and info calls. Podman runs programs to answer them, which takes many seconds on a busy
 /// host.
-const CONNECT_MAX: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Shorter connect timeout used while agent startup is waiting.
-const FIRST_CONNECT_MAX: Duration = Duration::from_secs(6);
+const STARTUP_CONNECT_TIMEOUT: Duration = Duration::from_secs(6);
 /// Timeout of an ordinary call.
-pub const CALL_MAX: Duration = Duration::from_secs(15);
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum length of an engine message quoted in an error.
 const TEXT_MAX: usize = 400;
 
 /// Version and capabilities reported by the engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EngineFacts {
+pub struct EngineInfo {
     /// Engine version, such as `20.10.24`.
     pub version: String,
     /// Negotiated API version.
@@ -54,15 +54,15 @@ pub struct EngineFacts {
 
 /// Connection to a responsive engine.
 #[derive(Clone)]
-pub struct Up {
+pub struct EngineConnection {
     pub docker: Docker,
-    pub facts: Arc<EngineFacts>,
+    pub facts: Arc<EngineInfo>,
 }
 
 /// Availability of the engine.
 #[derive(Clone)]
-pub enum State {
-    Up(Up),
+pub enum EngineState {
+    Up(EngineConnection),
     /// The engine is unavailable, with a user-facing reason.
     Down(String),
 }
@@ -84,7 +84,7 @@ impl EngineError {
         matches!(self, EngineError::Refused { status: 404, .. })
     }
     /// Whether the error is about the engine's availability rather than the requested object.
-    pub fn is_absence(&self) -> bool {
+    pub fn is_unavailable(&self) -> bool {
         matches!(self, EngineError::Down(_) | EngineError::Late(_))
     }
 }
@@ -93,31 +93,31 @@ impl EngineError {
 pub struct Engine {
     /// Configured socket. If unset, the default paths are tried.
     socket: Option<PathBuf>,
-    state: watch::Sender<State>,
-    doubt: Notify,
+    state: watch::Sender<EngineState>,
+    probe_now: Notify,
     env: Env,
 }
 
 impl Engine {
     /// Creates the handle and probes once, so that the initial state is known.
     pub async fn open(socket: Option<PathBuf>, env: Env) -> Self {
-        let state = watch::Sender::new(State::Down("not asked yet".to_owned()));
-        let engine = Engine { socket, state, doubt: Notify::new(), env };
-        engine.probe(FIRST_CONNECT_MAX).await;
+        let state = watch::Sender::new(EngineState::Down("not asked yet".to_owned()));
+        let engine = Engine { socket, state, probe_now: Notify::new(), env };
+        engine.probe(STARTUP_CONNECT_TIMEOUT).await;
         engine
     }
 
-    pub fn state(&self) -> State {
+    pub fn state(&self) -> EngineState {
         self.state.borrow().clone()
     }
-    pub fn up(&self) -> Result<Up, EngineError> {
+    pub fn connection(&self) -> Result<EngineConnection, EngineError> {
         match self.state() {
-            State::Up(up) => Ok(up),
-            State::Down(why) => Err(EngineError::Down(why)),
+            EngineState::Up(up) => Ok(up),
+            EngineState::Down(why) => Err(EngineError::Down(why)),
         }
     }
     /// Changes of [`Engine::state`].
-    pub fn changes(&self) -> watch::Receiver<State> {
+    pub fn changes(&self) -> watch::Receiver<EngineState> {
         self.state.subscribe()
     }
     pub fn socket(&self) -> Option<PathBuf> {
@@ -132,10 +132,10 @@ impl Engine {
     }
 
     /// Waits until the engine is available.
-    pub async fn until_up(&self) -> Up {
+    pub async fn until_up(&self) -> EngineConnection {
         let mut changes = self.changes();
         loop {
-            if let State::Up(up) = &*changes.borrow_and_update() {
+            if let EngineState::Up(up) = &*changes.borrow_and_update() {
                 return up.clone();
             }
             if changes.changed().await.is_err() {
@@ -146,7 +146,7 @@ impl Engine {
     /// Waits until the engine is unavailable.
     pub async fn until_down(&self) {
         let mut changes = self.changes();
-        while matches!(&*changes.borrow_and_update(), State::Up(_)) {
+        while matches!(&*changes.borrow_and_update(), EngineState::Up(_)) {
             if changes.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
@@ -154,17 +154,17 @@ impl Engine {
     }
 
     /// Makes one API call with a timeout.
-    pub async fn call<T, F>(&self, longest: Duration, work: impl FnOnce(Docker) -> F) -> Result<T, EngineError>
+    pub async fn call<T, F>(&self, timeout: Duration, work: impl FnOnce(Docker) -> F) -> Result<T, EngineError>
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let up = self.up()?;
-        match self.within(longest, work(up.docker)).await {
+        let up = self.connection()?;
+        match self.with_timeout(timeout, work(up.docker)).await {
             Some(Ok(answer)) => Ok(answer),
-            Some(Err(error)) => Err(self.judge(error)),
+            Some(Err(error)) => Err(self.classify_error(error)),
             None => {
-                self.doubt.notify_one();
-                Err(EngineError::Late(longest))
+                self.probe_now.notify_one();
+                Err(EngineError::Late(timeout))
             }
         }
     }
@@ -174,37 +174,37 @@ impl Engine {
         let name = name.to_owned();
         let inspect = |docker: Docker| async move {
             match docker.inspect_container(&name, None).await {
-                Err(Error::JsonDataError { contents, .. }) => in_dockers_words(&contents),
+                Err(Error::JsonDataError { contents, .. }) => parse_podman_inspect(&contents),
                 answer => answer,
             }
         };
-        self.call(CALL_MAX, inspect).await
+        self.call(CALL_TIMEOUT, inspect).await
     }
 
     /// Distinguishes an error response from an unavailable engine. The latter triggers an immediate probe.
-    pub fn judge(&self, error: Error) -> EngineError {
+    pub fn classify_error(&self, error: Error) -> EngineError {
         match error {
             Error::DockerResponseServerError { status_code, message } => {
-                EngineError::Refused { status: status_code, message: short(&message) }
+                EngineError::Refused { status: status_code, message: shorten(&message) }
             }
-            Error::DockerStreamError { error } => EngineError::Refused { status: 0, message: short(&error) },
-            Error::DockerContainerWaitError { error, .. } => EngineError::Refused { status: 0, message: short(&error) },
+            Error::DockerStreamError { error } => EngineError::Refused { status: 0, message: shorten(&error) },
+            Error::DockerContainerWaitError { error, .. } => EngineError::Refused { status: 0, message: shorten(&error) },
             Error::RequestTimeoutError => {
-                self.doubt.notify_one();
-                EngineError::Late(CALL_MAX)
+                self.probe_now.notify_one();
+                EngineError::Late(CALL_TIMEOUT)
             }
             other => {
-                self.doubt.notify_one();
-                EngineError::Down(short(&chain(&other)))
+                self.probe_now.notify_one();
+                EngineError::Down(shorten(&error_chain(&other)))
             }
         }
     }
 
-    pub async fn within<T>(&self, longest: Duration, work: impl Future<Output = T>) -> Option<T> {
+    pub async fn with_timeout<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
             done = work => Some(done),
-            () = self.env.clock.sleep(longest) => None,
+            () = self.env.clock.sleep(timeout) => None,
         }
     }
 
@@ -212,8 +212,8 @@ impl Engine {
     pub async fn watch(&self, end: CancellationToken) {
         let probes = async {
             loop {
-                self.within(PROBE_EVERY, self.doubt.notified()).await;
-                self.probe(CONNECT_MAX).await;
+                self.with_timeout(PROBE_INTERVAL, self.probe_now.notified()).await;
+                self.probe(CONNECT_TIMEOUT).await;
             }
         };
         end.run_until_cancelled(probes).await;
@@ -221,16 +221,16 @@ impl Engine {
 
     async fn probe(&self, connect_max: Duration) {
         let found = match self.state() {
-            State::Up(up) => match self.within(PROBE_MAX, up.docker.ping()).await {
+            EngineState::Up(up) => match self.with_timeout(PROBE_TIMEOUT, up.docker.ping()).await {
                 Some(Ok(_)) => return,
-                Some(Err(error)) => Err(short(&chain(&error))),
-                None => Err(format!("no answer within {PROBE_MAX:?}")),
+                Some(Err(error)) => Err(shorten(&error_chain(&error))),
+                None => Err(format!("no answer within {PROBE_TIMEOUT:?}")),
             },
-            State::Down(_) => match self.socket() {
+            EngineState::Down(_) => match self.socket() {
                 None => Err("no container engine is installed: none of its usual sockets is there".to_owned()),
-                Some(socket) => match self.within(connect_max, connect(&socket)).await {
+                Some(socket) => match self.with_timeout(connect_max, connect(&socket)).await {
                     Some(Ok(up)) => Ok(up),
-                    Some(Err(error)) => Err(format!("{}: {}", socket.display(), short(&chain(&error)))),
+                    Some(Err(error)) => Err(format!("{}: {}", socket.display(), shorten(&error_chain(&error)))),
                     None => Err(format!("{}: no answer within {connect_max:?}", socket.display())),
                 },
             },
@@ -243,23 +243,23 @@ impl Engine {
                     cgroupfs = up.facts.cgroupfs,
                     "the container engine answers"
                 );
-                *state = State::Up(up);
+                *state = EngineState::Up(up);
                 true
             }
-            (State::Down(before), Err(why)) => {
+            (EngineState::Down(before), Err(why)) => {
                 *before = why; // only the reason changed, so do not notify
                 false
             }
             (state, Err(why)) => {
                 tracing::warn!(why, "the container engine does not answer");
-                *state = State::Down(why);
+                *state = EngineState::Down(why);
                 true
             }
         });
     }
 }
 
-async fn connect(socket: &Path) -> Result<Up, Error> {
+async fn connect(socket: &Path) -> Result<EngineConnection, Error> {
     // Set the client's own timeout high enough for any pull. Each call has a separate timeout.
     const CLIENT_MAX_SECS: u64 = 3700;
     let docker = Docker::connect_with_unix(&socket.display().to_string(), CLIENT_MAX_SECS, bollard::API_DEFAULT_VERSION)?;
@@ -267,8 +267,8 @@ async fn connect(socket: &Path) -> Result<Up, Error> {
     let version = docker.version().await?;
     let info = docker.info().await?;
     let limits = [("memory", info.memory_limit), ("cpu", info.cpu_cfs_quota), ("pids", info.pids_limit)];
-    let facts = EngineFacts {
-        version: short(&version.version.unwrap_or_default()),
+    let facts = EngineInfo {
+        version: shorten(&version.version.unwrap_or_default()),
         api: docker.client_version().to_string(),
         cgroupfs: info.cgroup_driver == Some(CgroupDriver::CGROUPFS),
         root_dir: PathBuf::from(info.docker_root_dir.unwrap_or_else(|| "/var/lib/docker".to_owned())),
@@ -278,11 +278,11 @@ async fn connect(socket: &Path) -> Result<Up, Error> {
             .map(|(what, _)| format!("{what}: the engine cannot limit it"))
             .collect(),
     };
-    Ok(Up { docker, facts: Arc::new(facts) })
+    Ok(EngineConnection { docker, facts: Arc::new(facts) })
 }
 
 /// Parses an inspect response after mapping Podman-only container states to Docker's.
-fn in_dockers_words(json: &str) -> Result<ContainerInspectResponse, Error> {
+fn parse_podman_inspect(json: &str) -> Result<ContainerInspectResponse, Error> {
     let mut found: serde_json::Value = serde_json::from_str(json)?;
     if let Some(status) = found.pointer_mut("/State/Status") {
         let word = match status.as_str() {
@@ -298,7 +298,7 @@ fn in_dockers_words(json: &str) -> Result<ContainerInspectResponse, Error> {
 }
 
 /// Collapses `text` to one line of at most [`TEXT_MAX`] bytes.
-pub fn short(text: &str) -> String {
+pub fn shorten(text: &str) -> String {
     let mut text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     if text.len() > TEXT_MAX {
         text.truncate(text.floor_char_boundary(TEXT_MAX));
@@ -321,9 +321,9 @@ mod tests {
     use crate::testing::test_env;
 
     /// A clock that sleeps for a tenth of the requested time.
-    struct Hurried(Arc<dyn Clock>);
+    struct FastClock(Arc<dyn Clock>);
 
-    impl Clock for Hurried {
+    impl Clock for FastClock {
         fn now(&self) -> Timestamp {
             self.0.now()
         }
@@ -338,17 +338,17 @@ mod tests {
     async fn answer_slowly(stream: UnixStream, clock: Arc<dyn Clock>) -> std::io::Result<()> {
         let mut lines = BufReader::new(stream).lines();
         while lines.next_line().await?.is_some_and(|line| !line.is_empty()) {}
-        clock.sleep(FIRST_CONNECT_MAX / 2).await;
+        clock.sleep(STARTUP_CONNECT_TIMEOUT / 2).await;
         let answer = "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{\"Version\":\"4.3.1\",\"ApiVersion\":\"1.41\"}";
         lines.get_mut().write_all(answer.as_bytes()).await
     }
 
     #[tokio::test]
-    async fn an_engine_that_is_slow_to_say_what_it_is_is_found_and_does_not_hold_up_the_agent() {
+    async fn slow_engine_is_detected_without_delaying_agent_startup() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("engine.sock");
         let listener = UnixListener::bind(&socket).unwrap();
-        let clock: Arc<dyn Clock> = Arc::new(Hurried(test_env().clock));
+        let clock: Arc<dyn Clock> = Arc::new(FastClock(test_env().clock));
         let env = Env { clock: Arc::clone(&clock), ..test_env() };
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -356,21 +356,21 @@ mod tests {
             }
         });
         let engine = Engine::open(Some(socket), env).await;
-        assert!(matches!(engine.state(), State::Down(why) if why.ends_with("no answer within 6s")));
+        assert!(matches!(engine.state(), EngineState::Down(why) if why.ends_with("no answer within 6s")));
         let up = tokio::select! {
-            up = engine.within(10 * CONNECT_MAX, engine.until_up()) => up,
+            up = engine.with_timeout(10 * CONNECT_TIMEOUT, engine.until_up()) => up,
             () = engine.watch(CancellationToken::new()) => None,
         };
         assert_eq!(up.expect("it is found").facts.version, "4.3.1");
     }
 
     #[test]
-    fn states_of_podman_are_told_in_dockers_words() {
+    fn podman_states_are_mapped_to_docker_states() {
         for (word, status) in [("stopped", Status::EXITED), ("configured", Status::CREATED), ("running", Status::RUNNING)] {
             let json = format!(r#"{{"Id":"x","State":{{"Status":"{word}","ExitCode":3}}}}"#);
-            let state = in_dockers_words(&json).unwrap().state.unwrap();
+            let state = parse_podman_inspect(&json).unwrap().state.unwrap();
             assert_eq!((state.status, state.exit_code), (Some(status), Some(3)));
         }
-        assert!(in_dockers_words(r#"{"State":{"Status":"dreaming"}}"#).is_err());
+        assert!(parse_podman_inspect(r#"{"State":{"Status":"dreaming"}}"#).is_err());
     }
 }

@@ -8,19 +8,19 @@ use bollard::container::LogOutput;
 use bollard::exec::{ResizeExecOptions, StartExecOptions, StartExecResults};
 use bollard::models::ExecConfig;
 use futures_util::{Stream, StreamExt};
-use optimus_common::attach::{PIECE_MAX, Size};
+use optimus_common::attach::{STREAM_CHUNK_MAX, TerminalSize};
 use rustix::process::{Pid, Signal};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
-use super::engine::CALL_MAX;
+use super::engine::CALL_TIMEOUT;
 use super::run::ContainerRun;
-use crate::attach::command::{Command, Input, Left, Output};
+use crate::attach::command::{Command, CommandExit, Input, Output};
 
 /// Initial interval for polling whether the command has exited; it doubles each time. Usually the command has exited by
 /// the time its output ends.
-const LOOK_FIRST: Duration = Duration::from_millis(10);
-const LOOK_MAX: Duration = Duration::from_millis(500);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
 /// One exec instance. Dropping it before it exits kills the command.
 struct Exec {
@@ -43,15 +43,15 @@ impl Exec {
     /// membership confirms that it belongs to this container.
     async fn signal(&self, signal: i32) {
         let id = self.id.clone();
-        let found = self.run.engine.call(CALL_MAX, |docker| async move { docker.inspect_exec(&id).await }).await;
+        let found = self.run.engine.call(CALL_TIMEOUT, |docker| async move { docker.inspect_exec(&id).await }).await;
         let running = found.ok().filter(|found| found.running == Some(true));
         let main = running.and_then(|found| i32::try_from(found.pid?).ok()).and_then(Pid::from_raw);
         let (Some(main), Some(group)) = (main, &self.run.group) else { return };
         let members = group.pids().into_iter().filter_map(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
         let session = rustix::process::getsid(Some(main)).unwrap_or(main);
         // A signal goes to the command only, but SIGKILL goes to its whole session.
-        let meant = members.filter(|&pid| pid == main || signal == libc::SIGKILL && rustix::process::getsid(Some(pid)) == Ok(session));
-        for pid in meant {
+        let targets = members.filter(|&pid| pid == main || signal == libc::SIGKILL && rustix::process::getsid(Some(pid)) == Ok(session));
+        for pid in targets {
             // SAFETY: signal numbers are validated where they are parsed.
             let _ = rustix::process::kill_process(pid, unsafe { Signal::from_raw_unchecked(signal) }); // the process may already be gone
         }
@@ -60,10 +60,10 @@ impl Exec {
     /// Kills the command. Polls for a while, because the caller may have cancelled while the engine was still starting
     /// it.
     async fn kill(&self) {
-        let (mut pause, mut waited) = (LOOK_FIRST, Duration::ZERO);
-        while waited < CALL_MAX {
+        let (mut pause, mut waited) = (POLL_INTERVAL_MIN, Duration::ZERO);
+        while waited < CALL_TIMEOUT {
             let id = self.id.clone();
-            let found = self.run.engine.call(CALL_MAX, |docker| async move { docker.inspect_exec(&id).await }).await;
+            let found = self.run.engine.call(CALL_TIMEOUT, |docker| async move { docker.inspect_exec(&id).await }).await;
             match found {
                 Ok(found) if found.running == Some(true) => self.signal(libc::SIGKILL).await,
                 Ok(found) if found.exit_code.is_none() => {}
@@ -71,28 +71,28 @@ impl Exec {
             }
             self.run.env.clock.sleep(pause).await;
             waited += pause;
-            pause = (2 * pause).min(LOOK_MAX);
+            pause = (2 * pause).min(POLL_INTERVAL_MAX);
         }
     }
 
-    async fn left(&mut self) -> Result<Left, String> {
-        let mut pause = LOOK_FIRST;
+    async fn wait_for_exit(&mut self) -> Result<CommandExit, String> {
+        let mut pause = POLL_INTERVAL_MIN;
         loop {
             let id = self.id.clone();
-            let found = self.run.engine.call(CALL_MAX, |docker| async move { docker.inspect_exec(&id).await }).await;
+            let found = self.run.engine.call(CALL_TIMEOUT, |docker| async move { docker.inspect_exec(&id).await }).await;
             let found = found.map_err(|e| e.to_string())?;
             if found.running != Some(true) {
                 self.ended = true;
                 let code = found.exit_code.and_then(|code| i32::try_from(code).ok());
-                return code.map(Left::Code).ok_or_else(|| "the engine does not say how the command ended".to_owned());
+                return code.map(CommandExit::Code).ok_or_else(|| "the engine does not say how the command ended".to_owned());
             }
             self.run.env.clock.sleep(pause).await;
-            pause = (2 * pause).min(LOOK_MAX);
+            pause = (2 * pause).min(POLL_INTERVAL_MAX);
         }
     }
 }
 
-pub(super) async fn inside(run: &Arc<ContainerRun>, command: Command) -> Result<Left, String> {
+pub(super) async fn run_command(run: &Arc<ContainerRun>, command: Command) -> Result<CommandExit, String> {
     let Command { argv, terminal, mut input, output } = command;
     let config = ExecConfig {
         cmd: Some(argv),
@@ -104,31 +104,31 @@ pub(super) async fn inside(run: &Arc<ContainerRun>, command: Command) -> Result<
         ..ExecConfig::default()
     };
     let name = run.name.clone();
-    let made = run.engine.call(CALL_MAX, |docker| async move { docker.create_exec(&name, config).await }).await;
-    let mut exec = Exec { run: Arc::clone(run), id: made.map_err(|e| e.to_string())?.id, ended: false };
-    let options = StartExecOptions { tty: terminal.is_some(), output_capacity: Some(PIECE_MAX), ..StartExecOptions::default() };
+    let created = run.engine.call(CALL_TIMEOUT, |docker| async move { docker.create_exec(&name, config).await }).await;
+    let mut exec = Exec { run: Arc::clone(run), id: created.map_err(|e| e.to_string())?.id, ended: false };
+    let options = StartExecOptions { tty: terminal.is_some(), output_capacity: Some(STREAM_CHUNK_MAX), ..StartExecOptions::default() };
     let id = exec.id.clone();
-    let started = run.engine.call(CALL_MAX, |docker| async move { docker.start_exec(&id, Some(options)).await }).await;
-    let StartExecResults::Attached { output: pieces, input: to_command } = started.map_err(|e| e.to_string())? else {
+    let started = run.engine.call(CALL_TIMEOUT, |docker| async move { docker.start_exec(&id, Some(options)).await }).await;
+    let StartExecResults::Attached { output: chunks, input: to_command } = started.map_err(|e| e.to_string())? else {
         return Err("the engine did not attach to the command".to_owned());
     };
     if let Some(terminal) = &terminal {
         exec.resize(terminal.size).await;
     }
     tokio::select! {
-        () = pass_on(pieces, output) => {}
+        () = forward_output(chunks, output) => {}
         () = exec.feed(to_command, &mut input, terminal.is_some()) => return Err("nobody waits for it any more".to_owned()),
     }
     tokio::select! {
-        left = exec.left() => left,
+        left = exec.wait_for_exit() => left,
         () = async { while input.recv().await.is_some() {} } => Err("nobody waits for it any more".to_owned()),
     }
 }
 
 impl Exec {
-    async fn resize(&self, size: Size) {
+    async fn resize(&self, size: TerminalSize) {
         let (id, options) = (self.id.clone(), ResizeExecOptions { height: size.rows, width: size.columns });
-        let resized = self.run.engine.call(CALL_MAX, |docker| async move { docker.resize_exec(&id, options).await }).await;
+        let resized = self.run.engine.call(CALL_TIMEOUT, |docker| async move { docker.resize_exec(&id, options).await }).await;
         if let Err(error) = resized {
             tracing::debug!(%error, "failed to resize a terminal in a container");
         }
@@ -136,8 +136,8 @@ impl Exec {
 
     async fn feed(&self, to_command: Pin<Box<dyn AsyncWrite + Send>>, input: &mut mpsc::Receiver<Input>, terminal: bool) {
         let mut to_command = Some(to_command);
-        while let Some(piece) = input.recv().await {
-            match (piece, &mut to_command) {
+        while let Some(chunk) = input.recv().await {
+            match (chunk, &mut to_command) {
                 (Input::Bytes(bytes), Some(pipe)) => {
                     let written = async {
                         pipe.write_all(&bytes).await?;
@@ -161,11 +161,14 @@ impl Exec {
     }
 }
 
-async fn pass_on(mut pieces: Pin<Box<dyn Stream<Item = Result<LogOutput, bollard::errors::Error>> + Send>>, output: mpsc::Sender<Output>) {
-    while let Some(Ok(piece)) = pieces.next().await {
-        let errors = matches!(piece, LogOutput::StdErr { .. });
-        for bytes in piece.into_bytes().chunks(PIECE_MAX) {
-            if output.send(Output { errors, bytes: bytes.to_vec() }).await.is_err() {
+async fn forward_output(
+    mut chunks: Pin<Box<dyn Stream<Item = Result<LogOutput, bollard::errors::Error>> + Send>>,
+    output: mpsc::Sender<Output>,
+) {
+    while let Some(Ok(chunk)) = chunks.next().await {
+        let errors = matches!(chunk, LogOutput::StdErr { .. });
+        for bytes in chunk.into_bytes().chunks(STREAM_CHUNK_MAX) {
+            if output.send(Output { is_stderr: errors, bytes: bytes.to_vec() }).await.is_err() {
                 return;
             }
         }

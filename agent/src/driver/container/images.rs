@@ -12,12 +12,12 @@ use bollard::models::ImageInspect;
 use bollard::query_parameters::{CreateImageOptionsBuilder, RemoveImageOptions};
 use futures_util::StreamExt;
 use optimus_common::env::Env;
-use optimus_common::spec::{Container, Pull};
+use optimus_common::spec::{Container, PullPolicy};
 use optimus_common::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
-use super::engine::{CALL_MAX, Engine, EngineError, short};
+use super::engine::{CALL_TIMEOUT, Engine, EngineError, shorten};
 use super::{login, record};
 use crate::driver::StartError;
 
@@ -27,13 +27,13 @@ const PULLS_MAX: usize = 3;
 /// Maximum number of ledger entries. The least recently used entry is evicted, and its image is then never deleted.
 const IMAGES_MAX: usize = 2000;
 /// Interval between progress logs for a long pull.
-const TELL_EVERY: Duration = Duration::from_secs(10);
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum interval between updates of an image's last-used time.
-const NOTE_USE_EVERY_MS: u64 = 60_000;
+const USE_UPDATE_INTERVAL_MS: u64 = 60_000;
 
 /// Thresholds for image garbage collection.
 #[derive(Debug, Clone, Copy)]
-pub struct Marks {
+pub struct ImageGcWatermarks {
     /// Usage of the engine's disk, in percent, at which deletion starts.
     pub high: u8,
     /// Usage, in percent, below which deletion stops.
@@ -42,15 +42,15 @@ pub struct Marks {
     pub unused_for: Duration,
 }
 
-impl Default for Marks {
+impl Default for ImageGcWatermarks {
     fn default() -> Self {
-        Marks { high: 85, low: 75, unused_for: Duration::from_secs(600) }
+        ImageGcWatermarks { high: 85, low: 75, unused_for: Duration::from_secs(600) }
     }
 }
 
 /// An image that the agent pulled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Fetched {
+struct PulledImage {
     reference: String,
     id: String,
     fetched_at: Timestamp,
@@ -59,7 +59,7 @@ struct Fetched {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Ledger {
-    images: Vec<Fetched>,
+    images: Vec<PulledImage>,
 }
 
 /// The images in this node's engine that the agent manages.
@@ -72,7 +72,7 @@ pub struct Images {
     ledger: Mutex<Ledger>,
     pulls: Semaphore,
     /// Per-image locks that serialize pulls. Waiting allocations then find the image present.
-    one_each: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    pull_locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 impl Images {
@@ -92,7 +92,7 @@ impl Images {
             env,
             ledger: Mutex::new(ledger),
             pulls: Semaphore::new(PULLS_MAX),
-            one_each: Mutex::default(),
+            pull_locks: Mutex::default(),
         }
     }
 
@@ -104,27 +104,27 @@ impl Images {
     pub async fn ensure(&self, container: &Container) -> Result<(), StartError> {
         let image = &container.image;
         let lock = {
-            let mut all = self.one_each.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.pull_locks.lock().unwrap_or_else(PoisonError::into_inner);
             all.retain(|_, lock| Arc::strong_count(lock) > 1); // drop locks that no one holds or waits for
             Arc::clone(all.entry(image.clone()).or_default())
         };
         let _one = lock.lock().await;
         let before = self.id_of(image).await.map_err(|e| StartError::step(&format!("look for the image {image}"), e))?;
         match (container.pull, &before) {
-            (Pull::Missing | Pull::Never, Some(id)) => {
-                self.note_use(image, id);
+            (PullPolicy::Missing | PullPolicy::Never, Some(id)) => {
+                self.record_use(image, id);
                 Ok(())
             }
-            (Pull::Never, None) => {
+            (PullPolicy::Never, None) => {
                 let why = "the node does not have it, and `container.pull` is \"never\"";
                 Err(StartError::step(&format!("find the image {image}"), why))
             }
-            (Pull::Always, _) | (Pull::Missing, None) => {
+            (PullPolicy::Always, _) | (PullPolicy::Missing, None) => {
                 let step = format!("fetch the image {image}");
-                self.fetch(container).await.map_err(|why| StartError::step(&step, why))?;
+                self.pull(container).await.map_err(|why| StartError::step(&step, why))?;
                 let id = self.id_of(image).await.map_err(|e| StartError::step(&step, e))?;
                 let id = id.ok_or_else(|| StartError::step(&step, "the engine does not have it after fetching it"))?;
-                self.note_fetched(image, before.as_deref(), id);
+                self.record_pulled(image, before.as_deref(), id);
                 Ok(())
             }
         }
@@ -144,10 +144,10 @@ impl Images {
 
     pub(super) async fn inspect(&self, image: &str) -> Result<ImageInspect, EngineError> {
         let image = image.to_owned();
-        self.engine.call(CALL_MAX, |docker| async move { docker.inspect_image(&image).await }).await
+        self.engine.call(CALL_TIMEOUT, |docker| async move { docker.inspect_image(&image).await }).await
     }
 
-    async fn fetch(&self, container: &Container) -> Result<(), String> {
+    async fn pull(&self, container: &Container) -> Result<(), String> {
         let Container { image, auth, pull_timeout, .. } = container;
         let credentials = match auth {
             Some(name) => {
@@ -159,17 +159,17 @@ impl Images {
         };
         let (repository, tag) = login::repository_and_tag(image);
         let options = CreateImageOptionsBuilder::default().from_image(repository).tag(tag).build();
-        let up = self.engine.up().map_err(|e| e.to_string())?;
-        let longest = pull_timeout.as_duration();
+        let up = self.engine.connection().map_err(|e| e.to_string())?;
+        let timeout = pull_timeout.as_duration();
         let progress = Mutex::new(String::from("nothing yet"));
         let work = async {
-            let _one_of_few = self.pulls.acquire().await;
+            let _permit = self.pulls.acquire().await;
             tracing::info!(image, "fetching an image");
             let mut steps = std::pin::pin!(up.docker.create_image(Some(options), None, credentials));
             let mut layers: BTreeMap<String, (i64, i64)> = BTreeMap::new();
-            let mut told = self.env.clock.monotonic();
+            let mut logged_at = self.env.clock.monotonic();
             while let Some(step) = steps.next().await {
-                let step = step.map_err(|error| self.engine.judge(error).to_string())?;
+                let step = step.map_err(|error| self.engine.classify_error(error).to_string())?;
                 if let (Some(id), Some(detail)) = (step.id, step.progress_detail)
                     && let (Some(current), Some(total)) = (detail.current, detail.total)
                     && step.status.as_deref() == Some("Downloading")
@@ -179,8 +179,8 @@ impl Images {
                 }
                 let (got, of) = layers.values().fold((0, 0), |sum, layer| (sum.0 + layer.0, sum.1 + layer.1));
                 let now = format!("{} of {} MB in {} layers", got >> 20, of >> 20, layers.len());
-                if self.env.clock.monotonic().saturating_sub(told) >= TELL_EVERY {
-                    told = self.env.clock.monotonic();
+                if self.env.clock.monotonic().saturating_sub(logged_at) >= PROGRESS_LOG_INTERVAL {
+                    logged_at = self.env.clock.monotonic();
                     tracing::info!(image, progress = now, "still fetching an image");
                 }
                 *progress.lock().unwrap_or_else(PoisonError::into_inner) = now;
@@ -188,7 +188,7 @@ impl Images {
             Ok(())
         };
         // Dropping the request makes the engine cancel the pull.
-        match self.engine.within(longest, work).await {
+        match self.engine.with_timeout(timeout, work).await {
             Some(done) => done,
             None => {
                 let so_far = progress.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -197,25 +197,25 @@ impl Images {
         }
     }
 
-    fn note_use(&self, reference: &str, id: &str) {
+    fn record_use(&self, reference: &str, id: &str) {
         let now = self.env.clock.now();
         let mut ledger = self.ledger();
         let found = ledger.images.iter_mut().find(|i| i.reference == reference && i.id == id);
-        let Some(image) = found.filter(|i| now.0.saturating_sub(i.used_at.0) >= NOTE_USE_EVERY_MS) else { return };
+        let Some(image) = found.filter(|i| now.0.saturating_sub(i.used_at.0) >= USE_UPDATE_INTERVAL_MS) else { return };
         image.used_at = now;
         self.save(&ledger);
     }
 
     /// Records an image built on this or another node, so that it is deleted after it has been unused for long.
-    pub(super) async fn note_made(&self, image: &str) -> Result<(), EngineError> {
+    pub(super) async fn record_built(&self, image: &str) -> Result<(), EngineError> {
         if let Some(id) = self.id_of(image).await? {
-            self.note_fetched(image, None, id);
+            self.record_pulled(image, None, id);
         }
         Ok(())
     }
 
     /// Records a pulled image, unless the engine already had an unmanaged image under this name.
-    fn note_fetched(&self, reference: &str, before: Option<&str>, id: String) {
+    fn record_pulled(&self, reference: &str, before: Option<&str>, id: String) {
         let now = self.env.clock.now();
         let mut ledger = self.ledger();
         let is_ours = |known: &str| ledger.images.iter().any(|i| i.reference == reference && i.id == known);
@@ -223,7 +223,7 @@ impl Images {
             return;
         }
         ledger.images.retain(|i| i.reference != reference || i.id != id);
-        ledger.images.push(Fetched { reference: reference.to_owned(), id, fetched_at: now, used_at: now });
+        ledger.images.push(PulledImage { reference: reference.to_owned(), id, fetched_at: now, used_at: now });
         if ledger.images.len() > IMAGES_MAX {
             ledger.images.sort_by_key(|i| i.used_at);
             ledger.images.remove(0);
@@ -241,8 +241,8 @@ impl Images {
 
     /// If the engine's disk usage is above the high watermark, deletes managed images, least recently used first, until
     /// it is below the low watermark. Returns the number deleted.
-    pub async fn collect(&self, marks: Marks) -> usize {
-        let Ok(up) = self.engine.up() else { return 0 };
+    pub async fn collect(&self, marks: ImageGcWatermarks) -> usize {
+        let Ok(up) = self.engine.connection() else { return 0 };
         let root = up.facts.root_dir.clone();
         if used_percent(&root).is_none_or(|used| used < marks.high) {
             return 0;
@@ -268,7 +268,7 @@ impl Images {
                 Err(EngineError::Refused { status: 409, .. }) => {} // a container uses it
                 Err(error) => {
                     tracing::warn!(image = image.reference, %error, "failed to delete an image");
-                    if error.is_absence() {
+                    if error.is_unavailable() {
                         break;
                     }
                 }
@@ -278,14 +278,14 @@ impl Images {
     }
 
     /// Deletes an image. Returns false if the agent no longer manages it.
-    async fn delete(&self, image: &Fetched) -> Result<bool, EngineError> {
+    async fn delete(&self, image: &PulledImage) -> Result<bool, EngineError> {
         let by_name = self.id_of(&image.reference).await?;
         let name = if by_name.as_deref() == Some(&image.id) {
             image.reference.clone()
         } else {
             // The name now refers to another image. Delete this one only if it has no tags.
             let id = image.id.clone();
-            match self.engine.call(CALL_MAX, |docker| async move { docker.inspect_image(&id).await }).await {
+            match self.engine.call(CALL_TIMEOUT, |docker| async move { docker.inspect_image(&id).await }).await {
                 Ok(found) if found.repo_tags.as_ref().is_none_or(Vec::is_empty) => image.id.clone(),
                 Ok(_) => return Ok(false),
                 Err(error) if error.is_not_found() => return Ok(false),
@@ -293,10 +293,10 @@ impl Images {
             }
         };
         let deleted =
-            self.engine.call(4 * CALL_MAX, |docker| async move { docker.remove_image(&name, None::<RemoveImageOptions>, None).await });
+            self.engine.call(4 * CALL_TIMEOUT, |docker| async move { docker.remove_image(&name, None::<RemoveImageOptions>, None).await });
         match deleted.await {
             Ok(_) => {
-                tracing::info!(image = image.reference, id = short(&image.id), "deleted an image: the disk is short");
+                tracing::info!(image = image.reference, id = shorten(&image.id), "deleted an image: the disk is short");
                 Ok(true)
             }
             Err(error) if error.is_not_found() => Ok(false),

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use optimus_common::AllocId;
 use optimus_common::reason::Reason;
-use optimus_runner::{GATE, Request, StartFile};
+use optimus_runner::{GATE_FILE, Request, StartFile};
 
 use super::Shared;
-use super::run::off_thread;
-use crate::driver::process::supervisor::{self, Found};
-use crate::driver::{Ended, Run, StartError, StartRequest, process};
+use super::run::run_blocking;
+use crate::driver::process::supervisor::{self, RunDirState};
+use crate::driver::{Run, RunEnd, StartError, StartRequest, process};
 use crate::manager::make_dir;
 
 /// The watchdog's directory, inside the run directory.
@@ -25,52 +25,52 @@ pub(super) const STEP: &str = "have its lease kept";
 /// Exit status that engines report for SIGKILL.
 const KILLED: i32 = 128 + libc::SIGKILL;
 /// Maximum time for the engine to notice that a container has exited, and the polling interval meanwhile.
-const NOTICED_WITHIN: Duration = Duration::from_secs(1);
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const EXIT_NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The runner process that enforces a container's lease.
-pub(super) enum Keeper {
-    Lives(Arc<dyn Run>),
+pub(super) enum LeaseWatchdog {
+    Running(Arc<dyn Run>),
     /// The watchdog had already exited, for this reason, when this agent started.
-    Left(Reason),
+    Exited(Reason),
 }
 
-impl Keeper {
+impl LeaseWatchdog {
     /// Waits for the watchdog to exit and returns the reason: [`Reason::LeaseEnded`], [`Reason::Exited`] if it was told
     /// to stop, or another reason if it was killed.
-    pub async fn left(&self) -> Reason {
+    pub async fn wait(&self) -> Reason {
         match self {
-            Keeper::Lives(run) => run.wait().await.reason,
-            Keeper::Left(reason) => reason.clone(),
+            LeaseWatchdog::Running(run) => run.wait().await.reason,
+            LeaseWatchdog::Exited(reason) => reason.clone(),
         }
     }
 
     /// Stops the watchdog, which also kills what remains of the container.
-    pub async fn end(&self) -> Reason {
-        if let Keeper::Lives(run) = self
+    pub async fn stop(&self) -> Reason {
+        if let LeaseWatchdog::Running(run) = self
             && let Err(error) = run.kill().await
         {
-            tracing::warn!(error = %crate::ledger::chain(&error), "the keeper of a lease was not told to leave");
+            tracing::warn!(error = %crate::ledger::error_chain(&error), "the keeper of a lease was not told to leave");
         }
-        self.left().await
+        self.wait().await
     }
 }
 
 /// Refines a container's exit reason with its watchdog's. The engine reports that the container was killed, but not
 /// why.
-pub(super) fn judge(ended: Ended, keeper: &Reason) -> Ended {
+pub(super) fn attribute_exit(ended: RunEnd, watchdog: &Reason) -> RunEnd {
     match ended.reason {
-        Reason::Exited { exit } if exit.code == Some(KILLED) && matches!(keeper, Reason::LeaseEnded { .. }) => {
-            Ended { reason: Reason::LeaseEnded { exit } }
+        Reason::Exited { exit } if exit.code == Some(KILLED) && matches!(watchdog, Reason::LeaseEnded { .. }) => {
+            RunEnd { reason: Reason::LeaseEnded { exit } }
         }
-        reason => Ended { reason },
+        reason => RunEnd { reason },
     }
 }
 
 /// Returns the path of the gate file. The container mounts it, so it cannot start once the watchdog has removed the
 /// file.
 pub(super) fn gate(run_dir: &Path) -> PathBuf {
-    run_dir.join(DIR).join(GATE)
+    run_dir.join(DIR).join(GATE_FILE)
 }
 
 /// Creates the gate file. Blocking.
@@ -82,7 +82,7 @@ pub(super) fn make_gate(run_dir: &Path) -> io::Result<()> {
 impl Shared {
     /// Starts the watchdog for a container that is created but not started. `id` is the engine's container id. Returns
     /// `None` if the run needs no lease.
-    pub(super) async fn keep_lease(&self, request: &StartRequest, id: &str) -> Result<Option<Keeper>, StartError> {
+    pub(super) async fn start_watchdog(&self, request: &StartRequest, id: &str) -> Result<Option<LeaseWatchdog>, StartError> {
         let Some(lease) = request.lease.clone() else { return Ok(None) };
         if !rustix::process::geteuid().is_root() {
             return Err(StartError::step(STEP, "only root can end a container without its engine"));
@@ -91,24 +91,24 @@ impl Shared {
         let start = StartFile { alloc: alloc.to_string(), attempt, container: Some(id.to_owned()), ..StartFile::default() };
         let dir = self.run_dir(alloc, attempt).join(DIR);
         let (at, runner, clock) = (dir.clone(), self.config.runner.clone(), Arc::clone(&self.env.clock));
-        let launched = off_thread(move || {
+        let launched = run_blocking(move || {
             let lease_until_ms = Some(supervisor::since_boot(*lease.borrow(), &*clock));
             Ok(supervisor::launch(&runner, &at, &StartFile { lease_until_ms, ..start }))
         });
         let supervised = launched.await.map_err(|error| StartError::step(STEP, error))??;
-        let run = process::watch(self.env.clone(), None, dir, attempt, supervised).map_err(|error| StartError::step(STEP, error))?;
-        Ok(Some(Keeper::Lives(run)))
+        let run = process::adopt_runner(self.env.clone(), None, dir, attempt, supervised).map_err(|error| StartError::step(STEP, error))?;
+        Ok(Some(LeaseWatchdog::Running(run)))
     }
 
     /// Forwards lease renewals while the container starts, since the worker can only do so once it has a run. Never
     /// returns.
-    pub(super) async fn renew_as_it_starts<T>(&self, request: &StartRequest) -> T {
+    pub(super) async fn forward_renewals_during_start<T>(&self, request: &StartRequest) -> T {
         let Some(mut renewals) = request.lease.clone() else { return pending().await };
         let dir = self.run_dir(request.alloc.id, request.attempt).join(DIR);
         while renewals.changed().await.is_ok() {
             let until_ms = supervisor::since_boot(*renewals.borrow_and_update(), &*self.env.clock);
             let dir = dir.clone();
-            if let Err(error) = off_thread(move || supervisor::ask(&dir, Request::Lease { until_ms })).await {
+            if let Err(error) = run_blocking(move || supervisor::send_request(&dir, Request::Lease { until_ms })).await {
                 tracing::warn!(alloc = %request.alloc.id, %error, "failed to pass a lease on");
             }
         }
@@ -117,10 +117,10 @@ impl Shared {
 
     /// Whether the watchdog can find the processes of a started container. Also true if the container has already
     /// exited, which the engine may report slightly later.
-    pub(super) async fn is_in_reach(&self, name: &str, id: &str, pid: u32) -> bool {
-        let until = self.env.clock.monotonic() + NOTICED_WITHIN;
+    pub(super) async fn watchdog_can_reach(&self, name: &str, id: &str, pid: u32) -> bool {
+        let until = self.env.clock.monotonic() + EXIT_NOTICE_TIMEOUT;
         loop {
-            if optimus_runner::is_inside(pid, id)
+            if optimus_runner::is_in_container(pid, id)
                 || self.inspect(name).await.is_ok_and(|found| found.state.is_some_and(|state| state.running == Some(false)))
             {
                 return true;
@@ -128,25 +128,25 @@ impl Shared {
             if self.env.clock.monotonic() >= until {
                 return false;
             }
-            self.env.clock.sleep(ASK_AGAIN).await;
+            self.env.clock.sleep(EXIT_POLL_INTERVAL).await;
         }
     }
 
     /// Recovers the watchdog of an existing attempt. Returns `None` if the attempt had no lease.
-    pub(super) async fn find_keeper(&self, alloc: AllocId, attempt: u32) -> Option<Keeper> {
+    pub(super) async fn recover_watchdog(&self, alloc: AllocId, attempt: u32) -> Option<LeaseWatchdog> {
         let dir = self.run_dir(alloc, attempt).join(DIR);
         let at = dir.clone();
-        let found = off_thread(move || Ok(at.exists().then(|| supervisor::find(&at)))).await;
-        let lost = |what: String| Keeper::Left(Reason::ExitUnknown { what });
+        let found = run_blocking(move || Ok(at.exists().then(|| supervisor::find(&at)))).await;
+        let lost = |what: String| LeaseWatchdog::Exited(Reason::ExitUnknown { what });
         Some(match found {
             Ok(None) => return None,
-            Ok(Some(Found::Alive(supervised))) => match process::watch(self.env.clone(), None, dir, attempt, supervised) {
-                Ok(run) => Keeper::Lives(run),
+            Ok(Some(RunDirState::Alive(supervised))) => match process::adopt_runner(self.env.clone(), None, dir, attempt, supervised) {
+                Ok(run) => LeaseWatchdog::Running(run),
                 Err(error) => lost(error.to_string()),
             },
-            Ok(Some(Found::Ended(exit))) => Keeper::Left(supervisor::reason(exit)),
-            Ok(Some(Found::Lost(what))) => lost(what),
-            Ok(Some(Found::Nothing)) => lost("it never began".to_owned()),
+            Ok(Some(RunDirState::Ended(exit))) => LeaseWatchdog::Exited(supervisor::exit_reason(exit)),
+            Ok(Some(RunDirState::Lost(what))) => lost(what),
+            Ok(Some(RunDirState::Nothing)) => lost("it never began".to_owned()),
             Err(error) => lost(error.to_string()),
         })
     }
@@ -161,11 +161,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_that_its_keeper_killed_has_ended_for_want_of_a_lease() {
+    fn container_killed_by_watchdog_is_reported_as_lease_ended() {
         let exit = |code| Exit { code: Some(code), signal: None, oom: None, at: Timestamp(1), ran_for: Span(1) };
-        let told = |code: i32, keeper: Reason| judge(Ended { reason: Reason::Exited { exit: exit(code) } }, &keeper).reason;
-        assert_eq!(told(137, Reason::LeaseEnded { exit: exit(0) }), Reason::LeaseEnded { exit: exit(137) });
-        assert_eq!(told(3, Reason::LeaseEnded { exit: exit(0) }), Reason::Exited { exit: exit(3) }, "it had left by itself");
-        assert_eq!(told(137, Reason::Exited { exit: exit(0) }), Reason::Exited { exit: exit(137) });
+        let reported =
+            |code: i32, watchdog: Reason| attribute_exit(RunEnd { reason: Reason::Exited { exit: exit(code) } }, &watchdog).reason;
+        assert_eq!(reported(137, Reason::LeaseEnded { exit: exit(0) }), Reason::LeaseEnded { exit: exit(137) });
+        assert_eq!(reported(3, Reason::LeaseEnded { exit: exit(0) }), Reason::Exited { exit: exit(3) }, "it had left by itself");
+        assert_eq!(reported(137, Reason::Exited { exit: exit(0) }), Reason::Exited { exit: exit(137) });
     }
 }

@@ -24,22 +24,22 @@ struct Login {
 /// Reads a login for the registry of `image`. The error is a user-facing message and contains no secrets. Blocking.
 pub fn read(dir: &Path, name: &str, image: &str) -> Result<DockerCredentials, String> {
     let path = dir.join(format!("{name}.json"));
-    let shown = path.display();
+    let display_path = path.display();
     let opened = fs::OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW).open(&path);
-    let file = opened.map_err(|e| format!("the registry login {shown}: {e}"))?;
-    let meta = file.metadata().map_err(|e| format!("the registry login {shown}: {e}"))?;
+    let file = opened.map_err(|e| format!("the registry login {display_path}: {e}"))?;
+    let meta = file.metadata().map_err(|e| format!("the registry login {display_path}: {e}"))?;
     let own = rustix::process::geteuid().as_raw();
     if meta.mode() & 0o077 != 0 || (meta.uid() != own && meta.uid() != 0) {
-        return Err(format!("the registry login {shown} is readable by others than its owner (chmod 600)"));
+        return Err(format!("the registry login {display_path} is readable by others than its owner (chmod 600)"));
     }
     let mut bytes = Vec::new();
-    file.take(FILE_MAX).read_to_end(&mut bytes).map_err(|e| format!("the registry login {shown}: {e}"))?;
+    file.take(FILE_MAX).read_to_end(&mut bytes).map_err(|e| format!("the registry login {display_path}: {e}"))?;
     // Do not include the parser's error, which would quote the file.
     let login: Login = serde_json::from_slice(&bytes).map_err(|e| {
-        format!("the registry login {shown} is not what is expected (username and password, or identity_token) at line {}", e.line())
+        format!("the registry login {display_path} is not what is expected (username and password, or identity_token) at line {}", e.line())
     })?;
     if login.identity_token.is_none() && (login.username.is_none() || login.password.is_none()) {
-        return Err(format!("the registry login {shown} has neither username and password nor identity_token"));
+        return Err(format!("the registry login {display_path} has neither username and password nor identity_token"));
     }
     let Login { username, password, identity_token } = login;
     let serveraddress = Some(registry_of(image).to_owned());
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn references_are_taken_apart_as_engines_do() {
+    fn references_are_parsed_like_engines_do() {
         for (image, registry, repository, tag) in [
             ("nginx", "docker.io", "nginx", "latest"),
             ("shop/web:1.2", "docker.io", "shop/web", "1.2"),
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_others_can_read_is_refused_and_none_is_quoted() {
+    fn login_readable_by_others_is_rejected_and_errors_never_quote_it() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("company.json");
         assert!(read(dir.path(), "company", "r.example/a").unwrap_err().contains("company.json"));

@@ -10,12 +10,11 @@
 //! failed removals are retried later ([`sweep`]). An exclusive allocation has a watchdog that enforces its [`lease`].
 //! An OCI runtime without an engine would be a separate driver.
 
-mod around;
 pub mod build;
 mod create;
-mod ending;
 pub mod engine;
 mod exec;
+mod exit_status;
 pub mod images;
 mod lease;
 mod login;
@@ -23,6 +22,7 @@ mod output;
 mod record;
 mod resize;
 mod run;
+mod sidecars;
 mod start;
 mod sweep;
 
@@ -40,32 +40,32 @@ use optimus_common::env::Env;
 use optimus_common::reason::Reason;
 use optimus_common::spec::{Driver as SpecDriver, Resources, WorkloadSpec};
 use optimus_common::units::Bytes;
-use optimus_host::spawn::keep_up;
+use optimus_host::spawn::restart_on_panic;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use self::engine::{CALL_MAX, Engine, EngineError, State};
-use self::images::{Images, Marks};
-use self::lease::Keeper;
+use self::engine::{CALL_TIMEOUT, Engine, EngineError, EngineState};
+use self::images::{ImageGcWatermarks, Images};
+use self::lease::LeaseWatchdog;
 pub(crate) use self::login::repository_and_tag;
-use self::output::Store;
+use self::output::OutputStore;
 use self::record::{CONTAINER_FILE, ContainerRecord, END_FILE, EndRecord, container_name};
-use self::run::{ContainerRun, Handle, off_thread};
+use self::run::{ContainerHandle, ContainerRun, run_blocking};
 pub(crate) use self::sweep::remove_cgroup_dirs;
 use super::process::limits::Enforcer;
-use super::{Boxed, Driver, Ended, Fingerprint, Recovered, Run, StartError, StartRequest};
+use super::{BoxFuture, Driver, Fingerprint, RecoveredRun, Run, RunEnd, StartError, StartRequest};
 use crate::alloc::worker::alloc_dir;
 use crate::artifacts::Artifacts;
-use crate::isolation::{Group, group_of};
+use crate::isolation::{ControlGroup, cgroup_of};
 use crate::logs::segments;
 
 /// Maximum number of concurrent container starts. More do not make the engine faster.
 const STARTS_MAX: usize = 16;
 /// Interval between image garbage collection passes.
-const IMAGES_EVERY: Duration = Duration::from_secs(600);
+const IMAGE_GC_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum wait for the driver's own tasks at shutdown.
-const CLOSE_MAX: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Node settings for the container driver.
 #[derive(Debug, Clone)]
@@ -133,34 +133,34 @@ impl ContainerDriver {
                 config,
             }),
         };
-        driver.shared.keep("container-engine", |shared| async move { shared.engine.watch(shared.close.clone()).await });
-        driver.shared.keep("container-leftovers", |shared| async move { shared.tidy().await });
-        driver.shared.keep("container-images", |shared| async move {
+        driver.shared.spawn_loop("container-engine", |shared| async move { shared.engine.watch(shared.close.clone()).await });
+        driver.shared.spawn_loop("container-leftovers", |shared| async move { shared.retry_removals().await });
+        driver.shared.spawn_loop("container-images", |shared| async move {
             loop {
                 tokio::select! {
-                    () = shared.env.clock.sleep(IMAGES_EVERY) => {}
+                    () = shared.env.clock.sleep(IMAGE_GC_INTERVAL) => {}
                     () = shared.close.cancelled() => return,
                 }
-                shared.images.collect(Marks::default()).await;
+                shared.images.collect(ImageGcWatermarks::default()).await;
             }
         });
         Ok(driver)
     }
 
     /// Subscribes to changes in engine availability.
-    pub fn changes(&self) -> watch::Receiver<State> {
+    pub fn changes(&self) -> watch::Receiver<EngineState> {
         self.shared.engine.changes()
     }
 
     /// Whether the engine responds. Returns `None` if it does not and the host shows no sign of having one.
-    pub fn is_there(&self) -> Option<bool> {
+    pub fn engine_available(&self) -> Option<bool> {
         let engine = &self.shared.engine;
-        let is_up = matches!(engine.state(), State::Up(_));
+        let is_up = matches!(engine.state(), EngineState::Up(_));
         (is_up || engine.expected()).then_some(is_up)
     }
 
     /// Deletes images that the agent pulled, according to the watermarks. Returns the number deleted.
-    pub async fn collect_images(&self, marks: Marks) -> usize {
+    pub async fn collect_images(&self, marks: ImageGcWatermarks) -> usize {
         self.shared.images.collect(marks).await
     }
 
@@ -170,7 +170,7 @@ impl ContainerDriver {
         self.shared.tasks.close();
         tokio::select! {
             () = self.shared.tasks.wait() => {}
-            () = self.shared.env.clock.sleep(CLOSE_MAX) => tracing::warn!("tasks of the container driver did not end in time"),
+            () = self.shared.env.clock.sleep(CLOSE_TIMEOUT) => tracing::warn!("tasks of the container driver did not end in time"),
         }
     }
 
@@ -178,7 +178,7 @@ impl ContainerDriver {
     pub async fn remove_all(&self) {
         self.shared.remove_everything().await;
         let shared = Arc::clone(&self.shared);
-        let removed = off_thread(move || {
+        let removed = run_blocking(move || {
             shared.enforcer.remove_all(&cgroup_owner(&shared.config));
             remove_cgroup_dirs(&cgroup_owner(&shared.config));
             Ok(())
@@ -211,10 +211,14 @@ impl Shared {
         self.env.spawn.spawn(name, Box::pin(self.tasks.track_future(task)));
     }
     /// Spawns a loop that is kept running until the driver closes.
-    fn keep<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, name: &'static str, run: impl Fn(Arc<Self>) -> F + Send + 'static) {
+    fn spawn_loop<F: Future<Output = ()> + Send + 'static>(
+        self: &Arc<Self>,
+        name: &'static str,
+        run: impl Fn(Arc<Self>) -> F + Send + 'static,
+    ) {
         let (shared, with) = (Arc::clone(self), Arc::clone(self));
         let begin = move || run(Arc::clone(&with));
-        self.spawn(name, async move { keep_up(name, &*shared.env.clock, &shared.close, begin).await });
+        self.spawn(name, async move { restart_on_panic(name, &*shared.env.clock, &shared.close, begin).await });
     }
     fn leftovers(&self) -> MutexGuard<'_, sweep::Leftovers> {
         self.leftovers.lock().unwrap_or_else(PoisonError::into_inner)
@@ -234,8 +238,8 @@ impl Shared {
     }
 
     /// Starts supervising a running container.
-    fn live(self: &Arc<Self>, run: Live, store: Store) -> Arc<dyn Run> {
-        let Live { alloc, attempt, record, group, memory_limit, up, held, keeper } = run;
+    fn supervise(self: &Arc<Self>, run: RunParts, store: OutputStore) -> Arc<dyn Run> {
+        let RunParts { alloc, attempt, record, group, memory_limit, up, volume_locks: held, watchdog: keeper } = run;
         let started = self.env.clock.monotonic().saturating_sub(up);
         let run = Arc::new(ContainerRun {
             env: self.env.clone(),
@@ -252,45 +256,45 @@ impl Shared {
             unenforced: record.unenforced,
             ended: watch::Sender::new(None),
             dropped: AtomicU64::new(0),
-            trouble: Mutex::new(None),
+            degraded: Mutex::new(None),
             close: self.close.child_token(),
-            held: Mutex::new(held),
-            keeper,
+            volume_locks: Mutex::new(held),
+            watchdog: keeper,
         });
-        if run.keeper.is_some() {
-            self.spawn("container-keeper", Arc::clone(&run).end_unkept());
+        if run.watchdog.is_some() {
+            self.spawn("container-keeper", Arc::clone(&run).kill_if_watchdog_dies());
         }
         self.spawn("container", Arc::clone(&run).watch(store));
-        Arc::new(Handle(run))
+        Arc::new(ContainerHandle(run))
     }
 
     /// Recovers the newest attempt that left a container or an exit record.
-    async fn recover(self: Arc<Self>, alloc: AllocId) -> Option<Recovered> {
+    async fn recover(self: Arc<Self>, alloc: AllocId) -> Option<RecoveredRun> {
         let dir = alloc_dir(&self.config.allocs_dir, alloc);
         let attempts = segments::attempts(&dir).unwrap_or_default();
         let newest = attempts.last().copied()?;
         for attempt in attempts.into_iter().rev() {
             match self.recover_attempt(alloc, attempt).await {
-                Found::Nothing => {}
-                Found::Alive(run) => return Some(Recovered::Alive(run)),
-                Found::Ended(reason) => return Some(Recovered::Ended { attempt, newest, ended: Ended { reason } }),
+                AttemptRecovery::Nothing => {}
+                AttemptRecovery::Alive(run) => return Some(RecoveredRun::Alive(run)),
+                AttemptRecovery::Ended(reason) => return Some(RecoveredRun::Ended { attempt, newest, ended: RunEnd { reason } }),
             }
         }
         None
     }
 
-    async fn recover_attempt(self: &Arc<Self>, alloc: AllocId, attempt: u32) -> Found {
+    async fn recover_attempt(self: &Arc<Self>, alloc: AllocId, attempt: u32) -> AttemptRecovery {
         let run_dir = self.run_dir(alloc, attempt);
         let dir = run_dir.clone();
         let read =
-            off_thread(move || Ok((record::read::<ContainerRecord>(&dir, CONTAINER_FILE), record::read::<EndRecord>(&dir, END_FILE))));
-        let Ok((record, end)) = read.await else { return Found::Nothing };
+            run_blocking(move || Ok((record::read::<ContainerRecord>(&dir, CONTAINER_FILE), record::read::<EndRecord>(&dir, END_FILE))));
+        let Ok((record, end)) = read.await else { return AttemptRecovery::Nothing };
         if let Ok(Some(EndRecord { reason })) = end {
-            return Found::Ended(reason);
+            return AttemptRecovery::Ended(reason);
         }
         let record = match record {
             Ok(Some(record)) => record,
-            Ok(None) => return Found::Nothing,
+            Ok(None) => return AttemptRecovery::Nothing,
             Err(error) => {
                 tracing::warn!(%alloc, attempt, %error, "the record of a container is damaged");
                 let (pid, started_at) = (0, self.env.clock.now());
@@ -300,104 +304,111 @@ impl Shared {
         };
         self.leftovers().known.insert(record.name.clone());
         match self.inspect(&record.name).await {
-            Ok(found) if self.is_ours(&found) => self.take_up(alloc, attempt, record, found).await,
+            Ok(found) if self.is_ours(&found) => self.recover_container(alloc, attempt, record, found).await,
             Ok(_) => {
                 tracing::error!(%alloc, container = record.name, "a container has the name of ours and not our label: it is left alone");
-                Found::Ended(Reason::ExitUnknown { what: "another container has taken its name".to_owned() })
+                AttemptRecovery::Ended(Reason::ExitUnknown { what: "another container has taken its name".to_owned() })
             }
             // Interrupted before the engine created the container. Had it run, an exit record or the container would
             // exist.
-            Err(error) if error.is_not_found() && !record.started => Found::Nothing,
+            Err(error) if error.is_not_found() && !record.started => AttemptRecovery::Nothing,
             Err(error) if error.is_not_found() => {
-                Found::Ended(Reason::ExitUnknown { what: "its container was removed, and not by Optimus".to_owned() })
+                AttemptRecovery::Ended(Reason::ExitUnknown { what: "its container was removed, and not by Optimus".to_owned() })
             }
             // The state is unknown. Assume the container is running, because starting a second one would be worse.
             Err(error) => {
                 tracing::warn!(%alloc, attempt, %error, "the engine cannot be asked for a container; it counts as running until it can");
-                self.suppose_alive(alloc, attempt, record).await
+                self.assume_alive(alloc, attempt, record).await
             }
         }
     }
 
-    async fn take_up(self: &Arc<Self>, alloc: AllocId, attempt: u32, record: ContainerRecord, found: ContainerInspectResponse) -> Found {
+    async fn recover_container(
+        self: &Arc<Self>,
+        alloc: AllocId,
+        attempt: u32,
+        record: ContainerRecord,
+        found: ContainerInspectResponse,
+    ) -> AttemptRecovery {
         let state = found.state.clone().unwrap_or_default();
         if state.status == Some(bollard::models::ContainerStateStatusEnum::CREATED) {
             // Interrupted between create and start.
             self.remove_attempt(alloc, attempt).await;
-            return Found::Nothing;
+            return AttemptRecovery::Nothing;
         }
         let pid = state.pid.and_then(|p| u32::try_from(p).ok()).unwrap_or(0);
-        let started_at = ending::time(state.started_at.as_deref()).unwrap_or(record.started_at);
-        self.suppose_alive(alloc, attempt, ContainerRecord { pid: if pid == 0 { record.pid } else { pid }, started_at, ..record }).await
+        let started_at = exit_status::parse_time(state.started_at.as_deref()).unwrap_or(record.started_at);
+        self.assume_alive(alloc, attempt, ContainerRecord { pid: if pid == 0 { record.pid } else { pid }, started_at, ..record }).await
     }
 
     /// Supervises the container as if it were alive. The supervising task detects an exit, and collects the remaining
     /// logs either way.
-    async fn suppose_alive(self: &Arc<Self>, alloc: AllocId, attempt: u32, record: ContainerRecord) -> Found {
+    async fn assume_alive(self: &Arc<Self>, alloc: AllocId, attempt: u32, record: ContainerRecord) -> AttemptRecovery {
         let (run_dir, logs) = (self.run_dir(alloc, attempt), record.logs);
-        let alone = record.alone.clone();
-        let opened = off_thread(move || {
+        let lock_paths = record.alone.clone();
+        let opened = run_blocking(move || {
             // A killed agent may hold the volume locks a moment longer.
-            let mut held = optimus_runner::hold(&alone);
+            let mut held = optimus_runner::acquire_locks(&lock_paths);
             for _ in 0..100 {
                 if !matches!(&held, Err(error) if error.kind() == std::io::ErrorKind::WouldBlock) {
                     break;
                 }
                 std::thread::sleep(Duration::from_millis(20));
-                held = optimus_runner::hold(&alone);
+                held = optimus_runner::acquire_locks(&lock_paths);
             }
             // The container is running regardless of who holds the locks.
             let held = held.unwrap_or_else(|error| {
                 tracing::error!(%alloc, %error, "a container does not have its volumes alone");
                 vec![]
             });
-            Ok((Store::open(&run_dir, logs)?, held))
+            Ok((OutputStore::open(&run_dir, logs)?, held))
         });
         let (store, held) = match opened.await {
             Ok(opened) => opened,
             Err(error) => {
                 tracing::error!(%alloc, %error, "the output of a container cannot be taken up");
                 self.remove_attempt(alloc, attempt).await;
-                return Found::Ended(Reason::ExitUnknown { what: format!("its output could not be taken up: {error}") });
+                return AttemptRecovery::Ended(Reason::ExitUnknown { what: format!("its output could not be taken up: {error}") });
             }
         };
         let (group, memory_limit) = (self.group(alloc, attempt, record.pid), record.memory_limit);
         let up = Duration::from_millis(self.env.clock.now().0.saturating_sub(record.started_at.0));
-        let keeper = self.find_keeper(alloc, attempt).await;
-        let run = self.live(Live { alloc, attempt, record, group, memory_limit, up, held, keeper }, store);
+        let keeper = self.recover_watchdog(alloc, attempt).await;
+        let run = self.supervise(RunParts { alloc, attempt, record, group, memory_limit, up, volume_locks: held, watchdog: keeper }, store);
         // The engine can usually report right away whether the container has exited.
         let mut ended = None;
-        if matches!(self.inspect(&container_name(alloc, attempt)).await, Ok(found) if ending::of(&found, None, memory_limit).is_some()) {
+        if matches!(self.inspect(&container_name(alloc, attempt)).await, Ok(found) if exit_status::exit_reason(&found, None, memory_limit).is_some())
+        {
             ended = tokio::select! {
                 ended = run.wait() => Some(ended),
-                () = self.env.clock.sleep(2 * CALL_MAX) => None,
+                () = self.env.clock.sleep(2 * CALL_TIMEOUT) => None,
             };
         }
         match ended {
-            Some(Ended { reason }) => Found::Ended(reason),
-            None => Found::Alive(run),
+            Some(RunEnd { reason }) => AttemptRecovery::Ended(reason),
+            None => AttemptRecovery::Alive(run),
         }
     }
 
     /// Returns the agent's cgroup for an attempt, or the cgroup of its process if the engine chose the location.
-    fn group(&self, alloc: AllocId, attempt: u32, pid: u32) -> Option<Arc<Group>> {
-        self.enforcer.group(alloc, attempt).or_else(|| group_of(pid).map(Arc::new))
+    fn group(&self, alloc: AllocId, attempt: u32, pid: u32) -> Option<Arc<ControlGroup>> {
+        self.enforcer.group(alloc, attempt).or_else(|| cgroup_of(pid).map(Arc::new))
     }
 }
 
 /// Inputs for constructing a [`ContainerRun`].
-struct Live {
+struct RunParts {
     alloc: AllocId,
     attempt: u32,
     record: ContainerRecord,
-    group: Option<Arc<Group>>,
+    group: Option<Arc<ControlGroup>>,
     memory_limit: Bytes,
     up: Duration,
-    held: Vec<File>,
-    keeper: Option<Keeper>,
+    volume_locks: Vec<File>,
+    watchdog: Option<LeaseWatchdog>,
 }
 
-enum Found {
+enum AttemptRecovery {
     Alive(Arc<dyn Run>),
     Ended(Reason),
     Nothing,
@@ -410,23 +421,23 @@ impl Driver for ContainerDriver {
     fn fingerprint(&self) -> Fingerprint {
         let shared = &self.shared;
         let (usable, unenforced) = match shared.engine.state() {
-            State::Up(up) => (true, up.facts.unenforced.clone()),
+            EngineState::Up(up) => (true, up.facts.unenforced.clone()),
             // Report no problem on a host that was never meant to have an engine.
-            State::Down(why) if shared.engine.expected() => (false, vec![format!("container: {why}")]),
-            State::Down(_) => (false, vec![]),
+            EngineState::Down(why) if shared.engine.expected() => (false, vec![format!("container: {why}")]),
+            EngineState::Down(_) => (false, vec![]),
         };
         Fingerprint { name: "container", usable, unenforced }
     }
-    fn start(&self, request: StartRequest) -> Boxed<'static, Result<Arc<dyn Run>, StartError>> {
+    fn start(&self, request: StartRequest) -> BoxFuture<'static, Result<Arc<dyn Run>, StartError>> {
         Box::pin(Arc::clone(&self.shared).start(request))
     }
-    fn fetch(&self, spec: Arc<WorkloadSpec>) -> Boxed<'static, Result<(), StartError>> {
+    fn fetch(&self, spec: Arc<WorkloadSpec>) -> BoxFuture<'static, Result<(), StartError>> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
             match &spec.driver {
                 SpecDriver::Container(container) => {
                     if let Some(artifact) = spec.artifact {
-                        shared.bring(&container.image, artifact).await?;
+                        shared.load_built_image(&container.image, artifact).await?;
                     }
                     shared.images.ensure(container).await
                 }
@@ -434,25 +445,25 @@ impl Driver for ContainerDriver {
             }
         })
     }
-    fn recover(&self, alloc: AllocId) -> Boxed<'static, Option<Recovered>> {
+    fn recover(&self, alloc: AllocId) -> BoxFuture<'static, Option<RecoveredRun>> {
         Box::pin(Arc::clone(&self.shared).recover(alloc))
     }
-    fn reap(&self, alloc: AllocId, attempt: u32) -> Boxed<'static, ()> {
+    fn reap(&self, alloc: AllocId, attempt: u32) -> BoxFuture<'static, ()> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move { shared.remove_attempt(alloc, attempt).await })
     }
-    fn sweep(&self, keep: BTreeSet<AllocId>) -> Boxed<'static, ()> {
+    fn sweep(&self, keep: BTreeSet<AllocId>) -> BoxFuture<'static, ()> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {
             shared.sweep(keep.clone()).await;
             shared.sweep_groups(keep).await;
         })
     }
-    fn resize(&self, alloc: AllocId, attempt: u32, resources: Resources) -> Boxed<'static, Result<(), Reason>> {
+    fn resize(&self, alloc: AllocId, attempt: u32, resources: Resources) -> BoxFuture<'static, Result<(), Reason>> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move { shared.resize(alloc, attempt, resources).await })
     }
-    fn clean_up(&self, alloc: AllocId, attempt: u32) -> Boxed<'static, ()> {
+    fn clean_up(&self, alloc: AllocId, attempt: u32) -> BoxFuture<'static, ()> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move { shared.remove_attempt(alloc, attempt).await })
     }

@@ -27,14 +27,14 @@ const POSITION_BYTES: usize = 512;
 /// Number of log segments kept per attempt.
 const SEGMENTS: u64 = 4;
 /// Maximum length of a line fragment. Leaves space for the prefix within the readers' line limit.
-const PIECE_MAX: usize = (16 << 10) - 64;
+const FRAGMENT_MAX: usize = (16 << 10) - 64;
 /// Maximum delay with which lines of one stream may reach the engine's file after lines of the other with the same
 /// timestamp.
 const SKEW_SECS: u64 = 10;
 
 /// The last line stored of one stream.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct At {
+struct StreamCursor {
     /// Engine timestamp of the line, in nanoseconds since the Unix epoch.
     ns: u64,
     /// Number of lines stored with that timestamp.
@@ -47,7 +47,7 @@ struct Position {
     segment: u64,
     offset: u64,
     /// Standard output and standard error.
-    streams: [At; 2],
+    streams: [StreamCursor; 2],
 }
 
 /// State for skipping the lines of a stream that were already stored.
@@ -55,12 +55,12 @@ struct Position {
 struct CatchUp {
     active: bool,
     /// Lines seen again with the timestamp of the last stored line.
-    met: u64,
+    seen: u64,
 }
 
 /// Writer for the log segments and checkpoint of one attempt.
 #[derive(Debug)]
-pub struct Store {
+pub struct OutputStore {
     run_dir: PathBuf,
     segment_bytes: u64,
     file: File,
@@ -68,19 +68,19 @@ pub struct Store {
     position: Position,
     catch_up: [CatchUp; 2],
     /// Per stream, whether the last fragment was an incomplete line.
-    cut: [bool; 2],
+    partial_line: [bool; 2],
     /// Position once `pending` is written.
     next: Position,
     pending: Vec<u8>,
 }
 
-impl Store {
+impl OutputStore {
     /// Opens the store at its checkpoint. `size` is the workload's log budget. Blocking.
     pub fn open(run_dir: &Path, size: Bytes) -> io::Result<Self> {
         let position_path = run_dir.join(POSITION_FILE);
         let position_file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o640).open(position_path)?;
         let position = read_position(&position_file);
-        for segment in segments::of_attempt_in(run_dir)? {
+        for segment in segments::list_run_dir(run_dir)? {
             // Segments past the checkpoint are read again. Without a checkpoint, all are.
             if position.is_none_or(|p| segment.0 > p.segment) {
                 fs::remove_file(segment.1)?;
@@ -93,14 +93,14 @@ impl Store {
         position.offset = position.offset.min(file.metadata()?.len());
         file.set_len(position.offset)?;
         let segment_bytes = (retention::attempt_budget(size).0 / SEGMENTS).max(4096);
-        Ok(Store {
+        Ok(OutputStore {
             run_dir: run_dir.to_owned(),
             segment_bytes,
             file,
             position_file,
             position,
             catch_up: Default::default(),
-            cut: [false; 2],
+            partial_line: [false; 2],
             next: position,
             pending: Vec::new(),
         })
@@ -111,14 +111,14 @@ impl Store {
     pub fn resume(&mut self) -> i32 {
         self.next = self.position;
         self.pending.clear();
-        self.catch_up = self.position.streams.map(|at| CatchUp { active: at.ns > 0, met: 0 });
-        self.cut = [false; 2];
+        self.catch_up = self.position.streams.map(|at| CatchUp { active: at.ns > 0, seen: 0 });
+        self.partial_line = [false; 2];
         let newest = self.position.streams.iter().map(|at| at.ns).max().unwrap_or(0);
         i32::try_from((newest / 1_000_000_000).saturating_sub(SKEW_SECS)).unwrap_or(0)
     }
 
     /// Buffers one message from the engine: a timestamp, a space, and a complete or partial line.
-    pub fn take(&mut self, piece: &LogOutput) {
+    pub fn push(&mut self, piece: &LogOutput) {
         let (stream, message) = match piece {
             LogOutput::StdErr { message } => (1, message),
             LogOutput::StdOut { message } | LogOutput::Console { message } | LogOutput::StdIn { message } => (0, message),
@@ -131,23 +131,23 @@ impl Store {
             (Some(ns), Some(end)) => (ns, &message[end + 1..]),
             _ => (self.next.streams[stream].ns, &message[..]),
         };
-        if self.is_known(stream, ns) {
+        if self.is_already_stored(stream, ns) {
             return;
         }
         let at = &mut self.next.streams[stream];
-        *at = if at.ns == ns { At { ns, count: at.count + 1 } } else { At { ns, count: 1 } };
+        *at = if at.ns == ns { StreamCursor { ns, count: at.count + 1 } } else { StreamCursor { ns, count: 1 } };
         let (text, whole) = match text.strip_suffix(b"\n") {
             Some(line) => (line, true),
             None => (text, false),
         };
         // A lone newline after an exactly full fragment is not an additional line.
-        let only_the_end = self.cut[stream] && text.is_empty() && whole;
-        self.cut[stream] = !whole;
+        let only_the_end = self.partial_line[stream] && text.is_empty() && whole;
+        self.partial_line[stream] = !whole;
         if only_the_end {
             return;
         }
         let letter = if stream == 1 { 'E' } else { 'O' };
-        let mut pieces = text.chunks(PIECE_MAX);
+        let mut pieces = text.chunks(FRAGMENT_MAX);
         let first = pieces.next().unwrap_or_default(); // an empty line also counts
         for piece in std::iter::once(first).chain(pieces) {
             self.pending.extend_from_slice(format!("{} {letter} ", ns / 1_000_000).as_bytes());
@@ -157,15 +157,15 @@ impl Store {
         }
     }
 
-    fn is_known(&mut self, stream: usize, ns: u64) -> bool {
+    fn is_already_stored(&mut self, stream: usize, ns: u64) -> bool {
         let (catch_up, last) = (&mut self.catch_up[stream], self.position.streams[stream]);
         if !catch_up.active {
             return false;
         }
         if ns == last.ns {
-            catch_up.met += 1;
+            catch_up.seen += 1;
         }
-        if ns < last.ns || (ns == last.ns && catch_up.met <= last.count) {
+        if ns < last.ns || (ns == last.ns && catch_up.seen <= last.count) {
             return true;
         }
         catch_up.active = false;
@@ -176,7 +176,7 @@ impl Store {
     pub fn flush(&mut self) -> io::Result<()> {
         if self.pending.is_empty() {
             if self.next != self.position {
-                self.note(Position { segment: self.position.segment, offset: self.position.offset, ..self.next })?;
+                self.save_position(Position { segment: self.position.segment, offset: self.position.offset, ..self.next })?;
             }
             return Ok(());
         }
@@ -196,8 +196,8 @@ impl Store {
             }
             return Err(error);
         }
-        let place = Position { segment, offset: offset + self.pending.len() as u64, ..self.next };
-        self.note(place)?;
+        let position = Position { segment, offset: offset + self.pending.len() as u64, ..self.next };
+        self.save_position(position)?;
         self.pending.clear();
         if offset == 0
             && let Some(oldest) = segment.checked_sub(SEGMENTS)
@@ -207,12 +207,12 @@ impl Store {
         Ok(())
     }
 
-    fn note(&mut self, place: Position) -> io::Result<()> {
-        let mut text = serde_json::to_vec(&place).map_err(io::Error::other)?;
+    fn save_position(&mut self, position: Position) -> io::Result<()> {
+        let mut text = serde_json::to_vec(&position).map_err(io::Error::other)?;
         text.resize(POSITION_BYTES, b' ');
         self.position_file.write_all_at(&text, 0)?;
-        self.position = place;
-        self.next = place;
+        self.position = position;
+        self.next = position;
         Ok(())
     }
 

@@ -67,9 +67,9 @@ pub fn read<T: DeserializeOwned>(run_dir: &Path, file: &str) -> io::Result<Optio
 pub fn write<T: Serialize>(run_dir: &Path, file: &str, value: &T) -> io::Result<()> {
     use std::io::Write;
     let bytes = serde_json::to_vec(value).map_err(io::Error::other)?;
-    let beside = run_dir.join(format!(".{file}.new"));
-    let mut new = fs::File::create(&beside)?;
+    let temp_path = run_dir.join(format!(".{file}.new"));
+    let mut new = fs::File::create(&temp_path)?;
     new.write_all(&bytes)?;
     new.sync_data()?;
-    fs::rename(beside, run_dir.join(file))
+    fs::rename(temp_path, run_dir.join(file))
 }

@@ -12,11 +12,11 @@ use optimus_common::reason::Reason;
 use optimus_common::spec::{Io, Resources};
 
 use super::create;
-use super::engine::CALL_MAX;
+use super::engine::CALL_TIMEOUT;
 use super::record::container_name;
-use super::{Shared, off_thread};
-use crate::driver::process::limits::{IO, limits_of};
-use crate::isolation::{Disk, group_of};
+use super::{Shared, run_blocking};
+use crate::driver::process::limits::{IO, enforceable_limits};
+use crate::isolation::{Disk, cgroup_of};
 
 impl Shared {
     pub(super) async fn resize(self: &Arc<Self>, alloc: AllocId, attempt: u32, wanted: Resources) -> Result<(), Reason> {
@@ -29,13 +29,13 @@ impl Shared {
         self.limit_io(pid, wanted.io).await?;
         self.resize_group(alloc, attempt, Resources { cpu: widest, ..wanted }).await?;
         let body = create::update(&wanted);
-        match self.engine.call(CALL_MAX, |docker| async move { docker.update_container(&name, body).await }).await {
+        match self.engine.call(CALL_TIMEOUT, |docker| async move { docker.update_container(&name, body).await }).await {
             Ok(_) => {}
             // Podman has no update endpoint, so write to its cgroup directly.
             Err(error) if error.is_not_found() => {
-                let done = off_thread(move || {
-                    let Some(group) = group_of(pid) else { return Ok(()) }; // the container has exited
-                    group.resize(&limits_of(&[], &wanted)).map_err(io::Error::other)
+                let done = run_blocking(move || {
+                    let Some(group) = cgroup_of(pid) else { return Ok(()) }; // the container has exited
+                    group.resize(&enforceable_limits(&[], &wanted)).map_err(io::Error::other)
                 });
                 done.await.map_err(|e| failed(e.to_string()))?;
             }
@@ -47,13 +47,13 @@ impl Shared {
     /// Limits the container's I/O rate on the engine's disk and the volume disk. The limits go directly into the
     /// engine's cgroup, because the engine does not change them at runtime and cgroup v1 ignores the parent's.
     pub(super) async fn limit_io(self: &Arc<Self>, pid: u32, limits: Io) -> Result<(), Reason> {
-        let facts = self.engine.up().map(|up| up.facts);
+        let facts = self.engine.connection().map(|up| up.facts);
         let volumes = self.config.data_dir.clone();
-        let done = off_thread(move || {
-            let Some(group) = group_of(pid) else { return Ok(()) }; // the container has exited
+        let done = run_blocking(move || {
+            let Some(group) = cgroup_of(pid) else { return Ok(()) }; // the container has exited
             let root = facts.map(|facts| facts.root_dir.clone()).unwrap_or_default();
             let mut last = None;
-            for disk in [root, volumes].iter().map(|path| Disk::of(path)) {
+            for disk in [root, volumes].iter().map(|path| Disk::from_path(path)) {
                 match &disk {
                     Ok(known) if last.as_ref() != Some(known) => group.limit_io(known, &limits).map_err(io::Error::other)?,
                     Err(why) if !limits.is_unlimited() => return Err(io::Error::other(why.clone())),
@@ -68,7 +68,7 @@ impl Shared {
 
     async fn resize_group(self: &Arc<Self>, alloc: AllocId, attempt: u32, limits: Resources) -> Result<(), Reason> {
         let this = Arc::clone(self);
-        off_thread(move || Ok(this.enforcer.resize(alloc, attempt, &limits)))
+        run_blocking(move || Ok(this.enforcer.resize(alloc, attempt, &limits)))
             .await
             .unwrap_or_else(|error| Err(Reason::LimitNotEnforceable { what: "limits".into(), why: error.to_string() }))
     }

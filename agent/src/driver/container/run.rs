@@ -17,29 +17,29 @@ use optimus_common::units::Bytes;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::engine::{CALL_MAX, Engine, EngineError, State};
-use super::lease::{self, Keeper};
-use super::output::Store;
+use super::engine::{CALL_TIMEOUT, Engine, EngineError, EngineState};
+use super::lease::{self, LeaseWatchdog};
+use super::output::OutputStore;
 use super::record::{self, END_FILE, EndRecord};
-use super::{ending, exec};
-use crate::attach::command::{Command, Left};
-use crate::driver::{Boxed, Ended, Run, RunError, Stats};
-use crate::isolation::Group;
+use super::{exec, exit_status};
+use crate::attach::command::{Command, CommandExit};
+use crate::driver::{BoxFuture, Run, RunEnd, RunError, Stats};
+use crate::isolation::ControlGroup;
 
 /// Maximum number of log messages per write.
-const BATCH: usize = 256;
+const BATCH_MAX: usize = 256;
 /// Time to wait for more messages before writing a batch. The engine sends each line separately and each write costs
 /// two thread switches, which limits unbatched writes to 600 lines per second on a busy host.
-const GATHER: Duration = Duration::from_millis(20);
+const BATCH_WINDOW: Duration = Duration::from_millis(20);
 /// Delay before a broken log stream is reopened.
-const AGAIN: Duration = Duration::from_millis(200);
+const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 /// Timeout for collecting the remaining logs after the exit.
-const REST_MAX: Duration = Duration::from_secs(20);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay before a log write is retried on a full disk.
-const FULL_PAUSE: Duration = Duration::from_secs(1);
+const DISK_FULL_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// While the engine is down, a container counts as ended after it has had no processes for this long.
 const GONE_AFTER: Duration = Duration::from_secs(20);
-const GONE_LOOK: Duration = Duration::from_secs(1);
+const GONE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct ContainerRun {
     pub env: Env,
@@ -49,28 +49,28 @@ pub(super) struct ContainerRun {
     pub name: String,
     pub run_dir: PathBuf,
     /// `None` if the container's cgroup is not visible to the agent.
-    pub group: Option<Arc<Group>>,
+    pub group: Option<Arc<ControlGroup>>,
     pub memory_limit: Bytes,
     pub pid: u32,
     pub started_at: Timestamp,
     /// Start time on the agent's monotonic clock.
     pub started: Duration,
     pub unenforced: Vec<String>,
-    pub ended: watch::Sender<Option<Ended>>,
+    pub ended: watch::Sender<Option<RunEnd>>,
     pub dropped: AtomicU64,
     /// The reason the container's state is currently unknown.
-    pub trouble: Mutex<Option<Reason>>,
+    pub degraded: Mutex<Option<Reason>>,
     /// Cancelled when the driver closes.
     pub close: CancellationToken,
     /// Volume locks. Released explicitly at exit, because references to the run may outlive it.
-    pub held: Mutex<Vec<File>>,
+    pub volume_locks: Mutex<Vec<File>>,
     /// Lease watchdog of an exclusive allocation.
-    pub keeper: Option<Keeper>,
+    pub watchdog: Option<LeaseWatchdog>,
 }
 
 impl ContainerRun {
     /// Follows the container until it exits, writing its logs to `store`.
-    pub async fn watch(self: Arc<Self>, store: Store) {
+    pub async fn watch(self: Arc<Self>, store: OutputStore) {
         let mut store = store;
         let ended = loop {
             let lost = tokio::select! {
@@ -81,14 +81,14 @@ impl ContainerRun {
             if let Some(ended) = lost {
                 break ended;
             }
-            self.set_trouble(None);
+            self.set_degraded(None);
             store = match self.follow_and_wait(store).await {
                 Some(store) => store,
                 None => return, // closing
             };
-            match self.look().await {
+            match self.check_exit().await {
                 Ok(Some(ended)) => {
-                    store = match self.rest(store).await {
+                    store = match self.drain_output(store).await {
                         Some(store) => store,
                         None => return,
                     };
@@ -98,40 +98,40 @@ impl ContainerRun {
                 Ok(None) => {}
                 Err(error) => tracing::debug!(alloc = %self.alloc, %error, "failed to look at a container"),
             }
-            if let State::Down(why) = self.engine.state() {
-                self.set_trouble(Some(Reason::EngineDown { error: why }));
+            if let EngineState::Down(why) = self.engine.state() {
+                self.set_degraded(Some(Reason::EngineDown { error: why }));
             }
             tokio::select! {
                 () = self.close.cancelled() => return,
-                () = self.env.clock.sleep(AGAIN) => {}
+                () = self.env.clock.sleep(RECONNECT_DELAY) => {}
             }
         };
-        let ended = match &self.keeper {
-            Some(keeper) => lease::judge(ended, &keeper.end().await),
+        let ended = match &self.watchdog {
+            Some(watchdog) => lease::attribute_exit(ended, &watchdog.stop().await),
             None => ended,
         };
         let (run_dir, end) = (self.run_dir.clone(), EndRecord { reason: ended.reason.clone() });
-        let written = off_thread(move || record::write(&run_dir, END_FILE, &end)).await;
+        let written = run_blocking(move || record::write(&run_dir, END_FILE, &end)).await;
         if let Err(error) = written {
             tracing::warn!(alloc = %self.alloc, %error, "failed to record the end of a container");
         }
-        self.held.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.volume_locks.lock().unwrap_or_else(PoisonError::into_inner).clear();
         self.ended.send_replace(Some(ended));
     }
 
     /// Kills the container if its watchdog was killed, since nothing would then enforce the lease.
-    pub async fn end_unkept(self: Arc<Self>) {
-        let Some(keeper) = &self.keeper else { return };
+    pub async fn kill_if_watchdog_dies(self: Arc<Self>) {
+        let Some(watchdog) = &self.watchdog else { return };
         let mut ended = self.ended.subscribe();
         let end = async {
-            let Reason::ExitUnknown { what } = keeper.left().await else { return };
-            if matches!(self.look().await, Ok(Some(_))) {
+            let Reason::ExitUnknown { what } = watchdog.wait().await else { return };
+            if matches!(self.check_exit().await, Ok(Some(_))) {
                 return; // both have ended, for example in a host reboot
             }
             tracing::error!(alloc = %self.alloc, what, "nobody keeps the lease of a container any more: ending it");
             while let Err(error) = self.kill_all().await {
-                tracing::warn!(alloc = %self.alloc, error = %crate::ledger::chain(&error), "failed to end it");
-                self.env.clock.sleep(GONE_LOOK).await;
+                tracing::warn!(alloc = %self.alloc, error = %crate::ledger::error_chain(&error), "failed to end it");
+                self.env.clock.sleep(GONE_POLL_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -142,8 +142,8 @@ impl ContainerRun {
     }
 
     /// Follows the logs until the container exits, the engine goes down or the driver closes.
-    async fn follow_and_wait(&self, store: Store) -> Option<Store> {
-        let Ok(up) = self.engine.up() else { return Some(store) };
+    async fn follow_and_wait(&self, store: OutputStore) -> Option<OutputStore> {
+        let Ok(up) = self.engine.connection() else { return Some(store) };
         let stop = self.close.child_token();
         let over = async {
             let options = WaitContainerOptionsBuilder::default().condition("not-running").build();
@@ -158,9 +158,9 @@ impl ContainerRun {
         let follow = async {
             let mut store = store;
             loop {
-                store = self.take_output(store, true, &stop).await?;
+                store = self.copy_output(store, true, &stop).await?;
                 tokio::select! {
-                    () = self.env.clock.sleep(AGAIN) => {}
+                    () = self.env.clock.sleep(RECONNECT_DELAY) => {}
                     () = stop.cancelled() => return Some(store),
                 }
             }
@@ -170,11 +170,11 @@ impl ContainerRun {
     }
 
     /// Collects the remaining logs of an exited container.
-    async fn rest(&self, store: Store) -> Option<Store> {
+    async fn drain_output(&self, store: OutputStore) -> Option<OutputStore> {
         let stop = self.close.child_token();
-        let taken = self.take_output(store, false, &stop);
+        let taken = self.copy_output(store, false, &stop);
         let late = async {
-            self.env.clock.sleep(REST_MAX).await;
+            self.env.clock.sleep(DRAIN_TIMEOUT).await;
             stop.cancel();
             std::future::pending::<()>().await;
         };
@@ -186,33 +186,33 @@ impl ContainerRun {
 
     /// Copies logs from the engine, starting at the store's checkpoint, until the stream ends or `stop` is cancelled.
     /// Never stops in the middle of a batch. Returns `None` if the runtime is shutting down.
-    async fn take_output(&self, mut store: Store, follow: bool, stop: &CancellationToken) -> Option<Store> {
-        let Ok(up) = self.engine.up() else { return Some(store) };
+    async fn copy_output(&self, mut store: OutputStore, follow: bool, stop: &CancellationToken) -> Option<OutputStore> {
+        let Ok(up) = self.engine.connection() else { return Some(store) };
         let since = store.resume();
         let options = LogsOptionsBuilder::default().follow(follow).stdout(true).stderr(true).timestamps(true).since(since).build();
-        let mut pieces = std::pin::pin!(up.docker.logs(&self.name, Some(options)).fuse());
+        let mut messages = std::pin::pin!(up.docker.logs(&self.name, Some(options)).fuse());
         loop {
             let first = tokio::select! {
                 biased;
                 () = stop.cancelled() => return Some(store),
-                first = pieces.next() => first,
+                first = messages.next() => first,
             };
             let Some(first) = first else { return Some(store) };
-            let (mut batch, mut over) = (vec![first], self.env.clock.sleep(GATHER));
-            while batch.len() < BATCH {
+            let (mut batch, mut over) = (vec![first], self.env.clock.sleep(BATCH_WINDOW));
+            while batch.len() < BATCH_MAX {
                 tokio::select! {
                     biased;
-                    piece = pieces.next() => match piece {
-                        Some(piece) => batch.push(piece),
+                    message = messages.next() => match message {
+                        Some(message) => batch.push(message),
                         None => break, // the next read sees the end of the stream again
                     },
                     () = &mut over => break,
                 }
             }
             let mut broken = false;
-            for piece in batch {
-                match piece {
-                    Ok(piece) if !broken => store.take(&piece),
+            for message in batch {
+                match message {
+                    Ok(message) if !broken => store.push(&message),
                     Ok(_) => {}
                     Err(error) => {
                         tracing::debug!(alloc = %self.alloc, %error, "the output of a container broke off");
@@ -228,10 +228,10 @@ impl ContainerRun {
     }
 
     /// Flushes the store, retrying while the disk is full. The engine keeps buffering meanwhile.
-    async fn flush(&self, mut store: Store, stop: &CancellationToken) -> Option<Store> {
+    async fn flush(&self, mut store: OutputStore, stop: &CancellationToken) -> Option<OutputStore> {
         let mut full = false;
         loop {
-            let written = off_thread(move || {
+            let written = run_blocking(move || {
                 let result = store.flush();
                 Ok((store, result))
             });
@@ -248,7 +248,7 @@ impl ContainerRun {
                 tracing::warn!(alloc = %self.alloc, %error, "failed to write the output of a container; trying again");
             }
             tokio::select! {
-                () = self.env.clock.sleep(FULL_PAUSE) => {}
+                () = self.env.clock.sleep(DISK_FULL_RETRY_DELAY) => {}
                 () = stop.cancelled() => {
                     self.dropped.fetch_add(store.pending_lines(), Ordering::Relaxed);
                     return Some(store);
@@ -258,12 +258,12 @@ impl ContainerRun {
     }
 
     /// Inspects the container and returns how it ended, or `None` while it runs.
-    async fn look(&self) -> Result<Option<Ended>, EngineError> {
+    async fn check_exit(&self) -> Result<Option<RunEnd>, EngineError> {
         match self.engine.inspect(&self.name).await {
-            Ok(found) => Ok(ending::of(&found, self.group.as_deref(), self.memory_limit).map(|reason| Ended { reason })),
+            Ok(found) => Ok(exit_status::exit_reason(&found, self.group.as_deref(), self.memory_limit).map(|reason| RunEnd { reason })),
             Err(error) if error.is_not_found() => {
                 let what = "its container was removed, and not by Optimus".to_owned();
-                Ok(Some(Ended { reason: Reason::ExitUnknown { what } }))
+                Ok(Some(RunEnd { reason: Reason::ExitUnknown { what } }))
             }
             Err(error) => Err(error),
         }
@@ -271,31 +271,31 @@ impl ContainerRun {
 
     /// While the engine is down, reports that as the run's reason. Resolves once the container has had no processes for
     /// `GONE_AFTER`.
-    async fn gone_without_engine(&self) -> Ended {
-        self.env.clock.sleep(AGAIN).await; // the engine is usually up
+    async fn gone_without_engine(&self) -> RunEnd {
+        self.env.clock.sleep(RECONNECT_DELAY).await; // the engine is usually up
         let mut empty_since = None;
         loop {
-            if let State::Down(error) = self.engine.state() {
+            if let EngineState::Down(error) = self.engine.state() {
                 let down = Reason::EngineDown { error };
-                self.set_trouble(Some(down.clone()));
+                self.set_degraded(Some(down.clone()));
                 let now = self.env.clock.monotonic();
                 match self.is_empty().await {
                     true => {
                         let since = *empty_since.get_or_insert(now);
                         if now.saturating_sub(since) >= GONE_AFTER {
-                            return Ended { reason: down };
+                            return RunEnd { reason: down };
                         }
                     }
                     false => empty_since = None,
                 }
             }
-            self.env.clock.sleep(GONE_LOOK).await;
+            self.env.clock.sleep(GONE_POLL_INTERVAL).await;
         }
     }
 
     async fn is_empty(&self) -> bool {
         let (group, pid) = (self.group.clone(), self.pid);
-        let looked = off_thread(move || {
+        let looked = run_blocking(move || {
             Ok(match group {
                 Some(group) => group.pids().is_empty(),
                 None => !std::path::Path::new(&format!("/proc/{pid}")).exists(),
@@ -304,14 +304,14 @@ impl ContainerRun {
         looked.await.unwrap_or(false)
     }
 
-    fn set_trouble(&self, trouble: Option<Reason>) {
-        *self.trouble.lock().unwrap_or_else(PoisonError::into_inner) = trouble;
+    fn set_degraded(&self, reason: Option<Reason>) {
+        *self.degraded.lock().unwrap_or_else(PoisonError::into_inner) = reason;
     }
 
     async fn signal(&self, signal: i32) -> Result<(), EngineError> {
         let name = self.name.clone();
         let options = KillContainerOptionsBuilder::default().signal(&signal.to_string()).build();
-        match self.engine.call(CALL_MAX, |docker| async move { docker.kill_container(&name, Some(options)).await }).await {
+        match self.engine.call(CALL_TIMEOUT, |docker| async move { docker.kill_container(&name, Some(options)).await }).await {
             // The container is not running or does not exist.
             Err(EngineError::Refused { status: 404 | 409, .. }) => Ok(()),
             other => other,
@@ -323,7 +323,7 @@ impl ContainerRun {
         let failed = |source| RunError { step: "kill its container", source };
         match (self.signal(libc::SIGKILL).await, self.group.clone()) {
             (Ok(()), _) => Ok(()),
-            (Err(_), Some(group)) => match off_thread(move || Ok(group.kill_all())).await.map_err(failed)? {
+            (Err(_), Some(group)) => match run_blocking(move || Ok(group.kill_all())).await.map_err(failed)? {
                 true => Ok(()),
                 false => Err(failed(io::Error::other("some of its processes outlive SIGKILL"))),
             },
@@ -332,7 +332,7 @@ impl ContainerRun {
     }
 }
 
-pub(super) async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+pub(super) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         // The runtime is shutting down with the agent. That says nothing about the run, so never resolve.
@@ -342,9 +342,9 @@ pub(super) async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> io::Res
 }
 
 /// The [`Run`] implementation for a container.
-pub(super) struct Handle(pub Arc<ContainerRun>);
+pub(super) struct ContainerHandle(pub Arc<ContainerRun>);
 
-impl Run for Handle {
+impl Run for ContainerHandle {
     fn attempt(&self) -> u32 {
         self.0.attempt
     }
@@ -354,13 +354,13 @@ impl Run for Handle {
     fn started_at(&self) -> Timestamp {
         self.0.started_at
     }
-    fn up(&self) -> Duration {
+    fn uptime(&self) -> Duration {
         self.0.env.clock.monotonic().saturating_sub(self.0.started)
     }
     fn unenforced(&self) -> Vec<String> {
         self.0.unenforced.clone()
     }
-    fn wait(&self) -> Boxed<'_, Ended> {
+    fn wait(&self) -> BoxFuture<'_, RunEnd> {
         let mut ended = self.0.ended.subscribe();
         Box::pin(async move {
             match ended.wait_for(Option::is_some).await.map(|e| e.clone()) {
@@ -369,7 +369,7 @@ impl Run for Handle {
             }
         })
     }
-    fn stop(&self, signal: i32, grace: Span) -> Boxed<'_, Result<(), RunError>> {
+    fn stop(&self, signal: i32, grace: Span) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async move {
             let asked = self.0.signal(signal).await;
             asked.map_err(|e| RunError { step: "ask the container to stop", source: io::Error::other(e) })?;
@@ -384,14 +384,14 @@ impl Run for Handle {
                         () = run.env.clock.sleep(grace.as_duration()) => {}
                     }
                     if let Err(error) = run.kill_all().await {
-                        tracing::warn!(alloc = %run.alloc, error = %crate::ledger::chain(&error), "failed to kill a container after its grace");
+                        tracing::warn!(alloc = %run.alloc, error = %crate::ledger::error_chain(&error), "failed to kill a container after its grace");
                     }
                 }),
             );
             Ok(())
         })
     }
-    fn kill(&self) -> Boxed<'_, Result<(), RunError>> {
+    fn kill(&self) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(self.0.kill_all())
     }
     fn pids(&self) -> Vec<u32> {
@@ -411,22 +411,22 @@ impl Run for Handle {
     fn dropped_lines(&self) -> u64 {
         self.0.dropped.load(Ordering::Relaxed)
     }
-    fn trouble(&self) -> Option<Reason> {
-        self.0.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    fn degraded_reason(&self) -> Option<Reason> {
+        self.0.degraded.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
-    fn lease(&self, until: Duration) -> Boxed<'_, Result<(), RunError>> {
-        match &self.0.keeper {
-            Some(Keeper::Lives(keeper)) => keeper.lease(until),
+    fn extend_lease(&self, until: Duration) -> BoxFuture<'_, Result<(), RunError>> {
+        match &self.0.watchdog {
+            Some(LeaseWatchdog::Running(watchdog)) => watchdog.extend_lease(until),
             _ => Box::pin(std::future::ready(Ok(()))), // the container has already ended or has no lease
         }
     }
-    fn signal(&self, signal: i32) -> Boxed<'_, Result<(), RunError>> {
+    fn signal(&self, signal: i32) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async move {
             let sent = self.0.signal(signal).await;
             sent.map_err(|e| RunError { step: "send the container a signal", source: io::Error::other(e) })
         })
     }
-    fn inside(&self, command: Command) -> Boxed<'_, Result<Left, String>> {
-        Box::pin(exec::inside(&self.0, command))
+    fn exec(&self, command: Command) -> BoxFuture<'_, Result<CommandExit, String>> {
+        Box::pin(exec::run_command(&self.0, command))
     }
 }

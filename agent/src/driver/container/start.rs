@@ -10,26 +10,26 @@ use bollard::models::ImageConfig;
 use bollard::query_parameters::CreateContainerOptionsBuilder;
 use optimus_common::artifact::Digest;
 use optimus_common::reason::Reason;
-use optimus_common::spec::{Container, Continuous, Driver as SpecDriver, Source, WorkloadSpec};
+use optimus_common::spec::{Container, ContinuousDatabase, Driver as SpecDriver, MountSource, WorkloadSpec};
 use optimus_common::time::Timestamp;
 use optimus_host::bundle;
 
-use super::create::{self, Surroundings};
-use super::engine::{CALL_MAX, EngineError, State};
-use super::output::Store;
+use super::create::{self, CreateContext};
+use super::engine::{CALL_TIMEOUT, EngineError, EngineState};
+use super::output::OutputStore;
 use super::record::{self, CONTAINER_FILE, ContainerRecord, container_name};
-use super::run::off_thread;
-use super::{Live, Shared, around, ending, lease};
+use super::run::run_blocking;
+use super::{RunParts, Shared, exit_status, lease, sidecars};
 use crate::alloc::worker::alloc_dir;
 use crate::backup;
+use crate::config_files::disk::FileReader;
 use crate::driver::environment;
-use crate::driver::process::limits::Enforced;
-use crate::driver::process::prepare::prove_ports;
+use crate::driver::process::limits::Enforcement;
+use crate::driver::process::prepare::check_ports_free;
 use crate::driver::{Run, StartError, StartRequest};
-use crate::files::disk::Reader;
 use crate::logs::retention;
 use crate::manager::make_dir;
-use crate::volumes::{self, Used};
+use crate::volumes::{self, AllocVolume};
 
 /// How long a start waits for an unavailable engine, which is usually just restarting.
 const ENGINE_WAIT: Duration = Duration::from_secs(5);
@@ -40,21 +40,21 @@ impl Shared {
         let SpecDriver::Container(container) = request.spec.driver.clone() else {
             return Err(StartError::step("read the spec", "it is not of a container"));
         };
-        if self.engine.within(ENGINE_WAIT, self.engine.until_up()).await.is_none()
-            && let State::Down(error) = self.engine.state()
+        if self.engine.with_timeout(ENGINE_WAIT, self.engine.until_up()).await.is_none()
+            && let EngineState::Down(error) = self.engine.state()
         {
-            return Err(StartError::here(Reason::EngineDown { error }));
+            return Err(StartError::retryable(Reason::EngineDown { error }));
         }
         if let Some(artifact) = request.spec.artifact {
-            self.bring(&container.image, artifact).await?;
+            self.load_built_image(&container.image, artifact).await?;
         }
         self.images.ensure(&container).await?;
-        let _one_of_few = self.starts.acquire().await;
+        let _permit = self.starts.acquire().await;
         let (alloc, attempt) = (request.alloc.id, request.attempt);
         let fresh = !self.run_dir(alloc, attempt).exists();
         let started = tokio::select! {
             started = Box::pin(self.start_steps(&request, &container)) => started, // boxed because the engine request makes the future large
-            never = self.renew_as_it_starts(&request) => never,
+            never = self.forward_renewals_during_start(&request) => never,
         };
         if started.is_err() {
             self.remove_attempt(alloc, attempt).await;
@@ -72,20 +72,20 @@ impl Shared {
     }
 
     /// Loads an image that a node built into the engine, unless it is already present.
-    pub(super) async fn bring(&self, image: &str, artifact: Digest) -> Result<(), StartError> {
+    pub(super) async fn load_built_image(&self, image: &str, artifact: Digest) -> Result<(), StartError> {
         let failed =
             |error: &dyn std::fmt::Display| StartError::step(&format!("get the image {image}, which was built"), error.to_string());
-        let _one_of_few = self.starts.acquire().await;
+        let _permit = self.starts.acquire().await;
         if self.images.has(image).await.map_err(|e| failed(&e))? {
             return Ok(());
         }
         let file = self.config.artifacts.file(artifact).await.map_err(|e| failed(&e))?;
         let tar = file.path().with_extension("tar");
         let (from, to) = (file.path().to_owned(), tar.clone());
-        let unpacked = off_thread(move || bundle::write_tar(fs::File::open(from)?, &mut fs::File::create(to)?)).await;
+        let unpacked = run_blocking(move || bundle::write_tar(fs::File::open(from)?, &mut fs::File::create(to)?)).await;
         let loaded = match unpacked {
             Ok(()) => match self.load_image(&tar).await {
-                Ok(()) => self.images.note_made(image).await.map_err(|e| failed(&e)),
+                Ok(()) => self.images.record_built(image).await.map_err(|e| failed(&e)),
                 Err(error) => Err(failed(&error)),
             },
             Err(error) => Err(failed(&error)),
@@ -96,44 +96,45 @@ impl Shared {
 
     async fn start_steps(self: &Arc<Self>, request: &StartRequest, container: &Container) -> Result<Arc<dyn Run>, StartError> {
         let (alloc, attempt, spec) = (request.alloc.id, request.attempt, &request.spec);
-        let facts = self.engine.up().map_err(refused)?.facts;
-        let share = self.config.devices.share(&spec.placement.given);
+        let facts = self.engine.connection().map_err(engine_start_error)?.facts;
+        let share = self.config.devices.access_for(&spec.placement.given);
         let share = share.map_err(|why| StartError::step("give it its devices", why))?;
         if let (Some(first), false) = (facts.unenforced.first(), self.config.allow_unenforced) {
             let (what, why) = first.split_once(": ").unwrap_or(("limits", first));
-            return Err(StartError::here(Reason::LimitNotEnforceable { what: what.to_owned(), why: why.to_owned() }));
+            return Err(StartError::retryable(Reason::LimitNotEnforceable { what: what.to_owned(), why: why.to_owned() }));
         }
-        let (this, asked, mounts) = (Arc::clone(self), request.clone(), container.mounts.clone());
-        let volumes = volumes::of(&self.config.volumes_dir, &request.alloc, spec);
-        let image = match around::is_needed(spec) || !volumes.is_empty() {
-            true => self.images.inspect(&container.image).await.map_err(refused)?.config,
+        let (this, start_request, mounts) = (Arc::clone(self), request.clone(), container.mounts.clone());
+        let volumes = volumes::for_alloc(&self.config.volumes_dir, &request.alloc, spec);
+        let image = match sidecars::is_needed(spec) || !volumes.is_empty() {
+            true => self.images.inspect(&container.image).await.map_err(engine_start_error)?.config,
             false => None,
         };
         // Only root can change file ownership.
         let of_image = image.as_ref().filter(|_| rustix::process::geteuid().is_root());
-        let (owner, of_volumes, made) = (numeric_user(spec.user.as_deref()), keeper(spec, of_image), volumes.clone());
+        let (owner, volume_ids, made) = (numeric_user(spec.user.as_deref()), volume_owner(spec, of_image), volumes.clone());
         let in_our_group = facts.cgroupfs;
         let prepared = tokio::task::spawn_blocking(move || {
-            prove_ports(&asked.alloc, &asked.spec)?;
-            let alone = volumes::locks(&this.config.volumes_dir, &asked.alloc, &asked.spec);
+            check_ports_free(&start_request.alloc, &start_request.spec)?;
+            let alone = volumes::locks(&this.config.volumes_dir, &start_request.alloc, &start_request.spec);
             for used in &made {
                 let failed = |error| StartError::step(&format!("prepare volume {}", used.name), error);
-                volumes::prepare(&used.dir, of_volumes.filter(|_| may_take(used, &alone, &asked.spec))).map_err(failed)?;
+                volumes::prepare(&used.dir, volume_ids.filter(|_| should_chown(used, &alone, &start_request.spec))).map_err(failed)?;
             }
             for mount in &mounts {
-                if let Source::Path(path) = &mount.source {
-                    this.may_mount(Path::new(path)).map_err(|why| StartError::step(&format!("mount {path}"), why))?;
+                if let MountSource::Path(path) = &mount.source {
+                    this.check_mount_allowed(Path::new(path)).map_err(|why| StartError::step(&format!("mount {path}"), why))?;
                 }
             }
-            if let Some(files) = &asked.files {
-                let reader = owner.map_or(Reader::Container, |(uid, gid)| Reader::User { uid, gid });
+            if let Some(files) = &start_request.files {
+                let reader = owner.map_or(FileReader::Container, |(uid, gid)| FileReader::User { uid, gid });
                 files.write(reader).map_err(|e| StartError::step("write its files", e))?;
             }
-            let continuous = asked.spec.backup.as_ref().is_some_and(|policy| policy.continuous == Some(Continuous::Postgres));
-            let inbox = continuous.then(|| backup::wal::inbox(&this.config.data_dir, &asked.alloc.key)).transpose();
+            let continuous =
+                start_request.spec.backup.as_ref().is_some_and(|policy| policy.continuous == Some(ContinuousDatabase::Postgres));
+            let inbox = continuous.then(|| backup::wal::inbox(&this.config.data_dir, &start_request.alloc.key)).transpose();
             let inbox = inbox.map_err(|e| StartError::step("make a place for its log", e))?;
-            let (record, enforced, store) = this.prepare(&asked, in_our_group)?;
-            match optimus_runner::hold(&record.alone) {
+            let (record, enforced, store) = this.prepare(&start_request, in_our_group)?;
+            match optimus_runner::acquire_locks(&record.alone) {
                 Ok(held) => Ok((record, enforced, store, held, inbox)),
                 Err(error) => Err(StartError::step("mount its volumes", error)),
             }
@@ -149,21 +150,21 @@ impl Shared {
         let payload = environment::payload(spec).map(|_| self.run_dir(alloc, attempt).join(environment::PAYLOAD));
         let (owner, node) = (&self.owner, &self.config.node);
         let gate = request.lease.as_ref().map(|_| lease::gate(&self.run_dir(alloc, attempt)));
-        let around = Surroundings { owner, node, cgroup_parent, share, volumes, files, payload, inbox, gate, image };
+        let around = CreateContext { owner, node, cgroup_parent, devices: share, volumes, files, payload, inbox, gate, image };
         let body = create::body(&request.alloc, spec, container, attempt, &around);
         let id = Box::pin(self.create(&record.name, body)).await?;
-        let keeper = self.keep_lease(request, &id).await?;
+        let keeper = self.start_watchdog(request, &id).await?;
         let name = record.name.clone();
-        let started = self.engine.call(2 * CALL_MAX, |docker| async move { docker.start_container(&name, None).await }).await;
+        let started = self.engine.call(2 * CALL_TIMEOUT, |docker| async move { docker.start_container(&name, None).await }).await;
         started.map_err(|error| match &around.gate {
             Some(gate) if !gate.exists() => StartError::step("start the container", "its lease was over before it ran"),
-            _ => start_failed(error, request, container),
+            _ => classify_start_error(error, request, container),
         })?;
-        let found = self.inspect(&record.name).await.map_err(refused)?;
+        let found = self.inspect(&record.name).await.map_err(engine_start_error)?;
         let state = found.state.unwrap_or_default();
         let now = self.env.clock.now();
         let pid = state.pid.and_then(|p| u32::try_from(p).ok()).unwrap_or(0);
-        if keeper.is_some() && !self.is_in_reach(&record.name, &id, pid).await {
+        if keeper.is_some() && !self.watchdog_can_reach(&record.name, &id, pid).await {
             return Err(StartError::step(lease::STEP, "its engine runs it where its processes cannot be seen from here"));
         }
         let mut unenforced = record.unenforced.clone();
@@ -171,7 +172,7 @@ impl Shared {
             && let Err(reason) = self.limit_io(pid, spec.resources.io).await
         {
             if !self.config.allow_unenforced {
-                return Err(StartError::here(reason));
+                return Err(StartError::retryable(reason));
             }
             unenforced.push(reason.to_string());
         }
@@ -179,22 +180,22 @@ impl Shared {
             started: true,
             pid,
             unenforced,
-            started_at: ending::time(state.started_at.as_deref()).unwrap_or(now),
+            started_at: exit_status::parse_time(state.started_at.as_deref()).unwrap_or(now),
             ..record
         };
         let (run_dir, kept) = (self.run_dir(alloc, attempt), record.clone());
-        off_thread(move || record::write(&run_dir, CONTAINER_FILE, &kept))
+        run_blocking(move || record::write(&run_dir, CONTAINER_FILE, &kept))
             .await
             .map_err(|e| StartError::step("record the container", e))?;
         let group = enforced.group.or_else(|| self.group(alloc, attempt, record.pid));
         let memory_limit = spec.resources.memory_limit;
         let up = Duration::from_millis(now.0.saturating_sub(record.started_at.0));
-        Ok(self.live(Live { alloc, attempt, record, group, memory_limit, up, held, keeper }, store))
+        Ok(self.supervise(RunParts { alloc, attempt, record, group, memory_limit, up, volume_locks: held, watchdog: keeper }, store))
     }
 
     /// Creates the run directory, its record, the cgroup and the log store. Blocking.
-    fn prepare(&self, request: &StartRequest, in_our_group: bool) -> Result<(ContainerRecord, Enforced, Store), StartError> {
-        let StartRequest { alloc, spec, attempt, files: _, lease, given_up: _ } = request;
+    fn prepare(&self, request: &StartRequest, in_our_group: bool) -> Result<(ContainerRecord, Enforcement, OutputStore), StartError> {
+        let StartRequest { alloc, spec, attempt, files: _, lease, cancel: _ } = request;
         let dir = alloc_dir(&self.config.allocs_dir, alloc.id);
         make_dir(&dir).map_err(|e| StartError::step("create the run directory", e))?;
         if let Err(error) = retention::trim_attempts(&dir, *attempt, spec.logs.size) {
@@ -225,19 +226,19 @@ impl Shared {
         };
         let enforced = if in_our_group {
             // The engine configures device access itself.
-            self.enforcer.create(alloc.id, *attempt, &spec.resources, &[]).map_err(StartError::here)?
+            self.enforcer.create(alloc.id, *attempt, &spec.resources, &[]).map_err(StartError::retryable)?
         } else {
             // The engine manages its own cgroups and limits, and has reported any it cannot enforce.
-            Enforced { group: None, unenforced: vec![] }
+            Enforcement { group: None, unenforced: vec![] }
         };
         let record = ContainerRecord { unenforced: enforced.unenforced.clone(), ..record };
         record::write(&run_dir, CONTAINER_FILE, &record).map_err(|e| StartError::step("record the container", e))?;
-        let store = Store::open(&run_dir, spec.logs.size).map_err(|e| StartError::step("open the log", e))?;
+        let store = OutputStore::open(&run_dir, spec.logs.size).map_err(|e| StartError::step("open the log", e))?;
         Ok((record, enforced, store))
     }
 
     /// Rejects host paths that would expose the agent's secrets or the engine's socket. Blocking.
-    fn may_mount(&self, path: &Path) -> Result<(), String> {
+    fn check_mount_allowed(&self, path: &Path) -> Result<(), String> {
         let real = fs::canonicalize(path).map_err(|e| e.to_string())?;
         let data_dir = fs::canonicalize(&self.config.data_dir).map_err(|e| e.to_string())?;
         if real.starts_with(&data_dir) || data_dir.starts_with(&real) {
@@ -254,10 +255,10 @@ impl Shared {
     async fn create(&self, name: &str, body: bollard::models::ContainerCreateBody) -> Result<String, StartError> {
         for last in [false, true] {
             let (options, body) = (CreateContainerOptionsBuilder::default().name(name).build(), body.clone());
-            self.leftovers().asked(name);
-            let made = self.engine.call(2 * CALL_MAX, |docker| async move { docker.create_container(Some(options), body).await }).await;
-            if !made.as_ref().is_err_and(EngineError::is_absence) {
-                self.leftovers().answered(name);
+            self.leftovers().create_sent(name);
+            let made = self.engine.call(2 * CALL_TIMEOUT, |docker| async move { docker.create_container(Some(options), body).await }).await;
+            if !made.as_ref().is_err_and(EngineError::is_unavailable) {
+                self.leftovers().create_answered(name);
             }
             match made {
                 Ok(made) => {
@@ -268,9 +269,9 @@ impl Shared {
                 }
                 // Name conflict with a container left by an interrupted start.
                 Err(EngineError::Refused { status: 409, .. }) if !last => {
-                    self.remove(name).await.map_err(refused)?;
+                    self.remove(name).await.map_err(engine_start_error)?;
                 }
-                Err(error) if error.is_absence() => return Err(refused(error)),
+                Err(error) if error.is_unavailable() => return Err(engine_start_error(error)),
                 Err(error) => return Err(StartError::step("create the container", error)),
             }
         }
@@ -278,18 +279,18 @@ impl Shared {
     }
 }
 
-fn refused(error: EngineError) -> StartError {
+fn engine_start_error(error: EngineError) -> StartError {
     match error {
-        EngineError::Down(error) => StartError::here(Reason::EngineDown { error }),
-        EngineError::Late(_) => StartError::here(Reason::EngineDown { error: error.to_string() }),
+        EngineError::Down(error) => StartError::retryable(Reason::EngineDown { error }),
+        EngineError::Late(_) => StartError::retryable(Reason::EngineDown { error: error.to_string() }),
         other => StartError::step("ask the container engine", other),
     }
 }
 
 /// Maps an engine start error to the reason that the process driver reports for the same problem.
-fn start_failed(error: EngineError, request: &StartRequest, container: &Container) -> StartError {
-    if error.is_absence() {
-        return refused(error);
+fn classify_start_error(error: EngineError, request: &StartRequest, container: &Container) -> StartError {
+    if error.is_unavailable() {
+        return engine_start_error(error);
     }
     let text = error.to_string();
     let taken = ["address already in use", "port is already allocated"].iter().any(|t| text.contains(t));
@@ -300,31 +301,31 @@ fn start_failed(error: EngineError, request: &StartRequest, container: &Containe
         return StartError { reason: Reason::PortTaken { port: *port, holder }, elsewhere: !fixed };
     }
     let command = || {
-        if around::is_needed(&request.spec) {
-            return around::SHELL.to_owned(); // the image's shell, which `before` and `sidecars` need
+        if sidecars::is_needed(&request.spec) {
+            return sidecars::SHELL.to_owned(); // the image's shell, which `before` and `sidecars` need
         }
         let first = container.entrypoint.clone().unwrap_or_else(|| request.spec.run.argv());
         first.first().cloned().unwrap_or_else(|| container.image.clone())
     };
     if text.contains("executable file not found") || text.contains("no such file or directory: unknown") {
-        return StartError::here(Reason::CommandNotFound { command: command() });
+        return StartError::retryable(Reason::CommandNotFound { command: command() });
     }
     if text.contains("permission denied: unknown") {
-        return StartError::here(Reason::NotExecutable { command: command() });
+        return StartError::retryable(Reason::NotExecutable { command: command() });
     }
     StartError::step("start the container", text)
 }
 
 /// Returns the owner of the volumes: the numeric user from the spec or else the image. Without one, volumes stay owned
 /// by root, and a container that starts as root can change that itself.
-fn keeper(spec: &WorkloadSpec, image: Option<&ImageConfig>) -> Option<(u32, u32)> {
+fn volume_owner(spec: &WorkloadSpec, image: Option<&ImageConfig>) -> Option<(u32, u32)> {
     let of_image = || numeric_user(image?.user.as_deref()).filter(|(uid, _)| *uid != 0);
     if spec.user.is_some() { numeric_user(spec.user.as_deref()) } else { of_image() }
 }
 
 /// Whether to change the owner of a volume. A user that comes only from the image must not take over a volume that may
 /// be in use, as when a job runs beside the service that owns it.
-fn may_take(used: &Used, alone: &[PathBuf], spec: &WorkloadSpec) -> bool {
+fn should_chown(used: &AllocVolume, alone: &[PathBuf], spec: &WorkloadSpec) -> bool {
     spec.user.is_some() || alone.contains(&used.dir.with_extension("lock")) || !used.dir.exists()
 }
 
@@ -344,10 +345,10 @@ mod tests {
     use crate::testing::{desired, spec};
 
     #[test]
-    fn volumes_belong_to_whom_the_copy_runs_as_as_far_as_a_number_says_it() {
+    fn volumes_are_owned_by_numeric_run_user() {
         let of = |user: Option<&str>, image: Option<&str>| {
             let image = ImageConfig { user: image.map(str::to_owned), ..ImageConfig::default() };
-            keeper(&WorkloadSpec { user: user.map(str::to_owned), ..spec(&[]) }, Some(&image))
+            volume_owner(&WorkloadSpec { user: user.map(str::to_owned), ..spec(&[]) }, Some(&image))
         };
         assert_eq!(of(None, Some("1001")), Some((1001, 1001)));
         assert_eq!(of(Some("7:8"), Some("1001")), Some((7, 8)));
@@ -356,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_takes_no_volume_from_the_service_that_its_job_runs_beside() {
+    fn job_image_user_does_not_take_over_service_volume() {
         let dir = tempfile::tempdir().unwrap();
         let mut service = spec(&[]);
         service.placement.volumes = vec!["data".parse().unwrap()];
@@ -364,7 +365,7 @@ mod tests {
         let named = WorkloadSpec { user: Some("7".to_owned()), ..job.clone() };
         let takes = |spec: &WorkloadSpec| {
             let alloc = desired(1, spec);
-            may_take(&volumes::of(dir.path(), &alloc, spec)[0], &volumes::locks(dir.path(), &alloc, spec), spec)
+            should_chown(&volumes::for_alloc(dir.path(), &alloc, spec)[0], &volumes::locks(dir.path(), &alloc, spec), spec)
         };
         assert!(takes(&job), "nobody has used it yet");
         fs::create_dir_all(dir.path().join("p/dev/data")).unwrap();

@@ -10,18 +10,18 @@ use bollard::query_parameters::{ListContainersOptionsBuilder, RemoveContainerOpt
 use optimus_common::AllocId;
 
 use super::create::OWNER_LABEL;
-use super::engine::{CALL_MAX, EngineError};
+use super::engine::{CALL_TIMEOUT, EngineError};
 use super::record::container_name;
-use super::run::off_thread;
+use super::run::run_blocking;
 use super::{Shared, cgroup_owner};
 use crate::alloc::worker::alloc_dir;
 use crate::driver::process::limits;
 use crate::logs::segments;
 
 /// Interval between retries of pending removals.
-const TIDY_EVERY: Duration = Duration::from_secs(15);
+const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 /// How long an abandoned create request may still produce a container.
-const LATE_MAX: Duration = Duration::from_secs(60);
+const LATE_CREATE_WINDOW: Duration = Duration::from_secs(60);
 /// Maximum number of pending removals. The sweep at the next agent start finds any others.
 const LEFTOVERS_MAX: usize = 10_000;
 /// Maximum cgroup depth removed: owner, attempt, container, and any cgroups the container created.
@@ -36,7 +36,7 @@ pub(super) struct Leftovers {
     /// Containers that this agent created or recovered. Sweeps skip them.
     pub known: BTreeSet<String>,
     /// Containers whose create request has not been answered.
-    asked: BTreeSet<String>,
+    pending_creates: BTreeSet<String>,
     /// Pending removals by container name, with the monotonic time they were queued.
     remove: BTreeMap<String, Duration>,
     /// The allocations to keep, for a sweep that was deferred because the engine was unavailable.
@@ -45,27 +45,27 @@ pub(super) struct Leftovers {
 
 impl Leftovers {
     /// Records that a create request was sent.
-    pub fn asked(&mut self, name: &str) {
+    pub fn create_sent(&mut self, name: &str) {
         self.remove.remove(name); // cancel the removal of an earlier container with this name
-        self.asked.insert(name.to_owned());
+        self.pending_creates.insert(name.to_owned());
     }
 
     /// Records that the engine answered a create request, with success or failure.
-    pub fn answered(&mut self, name: &str) {
-        self.asked.remove(name);
+    pub fn create_answered(&mut self, name: &str) {
+        self.pending_creates.remove(name);
     }
 
     /// Records that no container has this name. If a create request is unanswered the container may still appear, so a
     /// removal is queued.
     fn removed(&mut self, name: &str, now: Duration) {
         self.known.remove(name);
-        if self.asked.remove(name) {
+        if self.pending_creates.remove(name) {
             self.remove_later(name, now);
         }
     }
 
     fn remove_later(&mut self, name: &str, now: Duration) {
-        self.asked.remove(name);
+        self.pending_creates.remove(name);
         if self.remove.len() < LEFTOVERS_MAX {
             self.remove.insert(name.to_owned(), now);
         }
@@ -85,7 +85,7 @@ impl Shared {
         let name = name.to_owned();
         // Also remove its anonymous volumes, which nothing could refer to afterwards.
         let options = RemoveContainerOptionsBuilder::default().force(true).v(true).build();
-        let removed = self.engine.call(4 * CALL_MAX, |docker| async move { docker.remove_container(&name, Some(options)).await });
+        let removed = self.engine.call(4 * CALL_TIMEOUT, |docker| async move { docker.remove_container(&name, Some(options)).await });
         match removed.await {
             Err(error) if error.is_not_found() => Ok(()),
             other => other,
@@ -94,15 +94,15 @@ impl Shared {
 
     /// Removes everything of an attempt except its logs. Deferred if the engine is unavailable.
     pub(super) async fn remove_attempt(self: &Arc<Self>, alloc: AllocId, attempt: u32) {
-        if let Some(keeper) = self.find_keeper(alloc, attempt).await {
-            keeper.end().await; // also kills the container, even if the engine is down
+        if let Some(watchdog) = self.recover_watchdog(alloc, attempt).await {
+            watchdog.stop().await; // also kills the container, even if the engine is down
         }
         let name = container_name(alloc, attempt);
         let removed = self.remove(&name).await;
         let this = Arc::clone(self);
-        let ended = off_thread(move || {
+        let ended = run_blocking(move || {
             if let Some(group) = this.enforcer.group(alloc, attempt) {
-                limits::end(&group);
+                limits::destroy(&group);
             }
             remove_cgroup_dirs(&format!("{}/{alloc}.{attempt}", cgroup_owner(&this.config)));
             Ok(())
@@ -122,13 +122,13 @@ impl Shared {
     }
 
     /// Periodically retries pending removals.
-    pub(super) async fn tidy(self: &Arc<Self>) {
+    pub(super) async fn retry_removals(self: &Arc<Self>) {
         loop {
             tokio::select! {
-                () = self.env.clock.sleep(TIDY_EVERY) => {}
+                () = self.env.clock.sleep(RETRY_INTERVAL) => {}
                 () = self.close.cancelled() => return,
             }
-            if self.engine.up().is_err() {
+            if self.engine.connection().is_err() {
                 continue;
             }
             let (names, sweep) = {
@@ -137,7 +137,7 @@ impl Shared {
             };
             for (name, since) in names {
                 let removed = self.remove(&name).await.is_ok();
-                let old = self.env.clock.monotonic().saturating_sub(since) > LATE_MAX;
+                let old = self.env.clock.monotonic().saturating_sub(since) > LATE_CREATE_WINDOW;
                 if removed && old {
                     self.leftovers().remove.remove(&name);
                 }
@@ -150,9 +150,9 @@ impl Shared {
 
     /// Removes this agent's containers, except for the newest attempt of each allocation in `keep`.
     pub(super) async fn sweep(self: &Arc<Self>, keep: BTreeSet<AllocId>) {
-        let names = match self.ours().await {
+        let names = match self.list_owned().await {
             Ok(names) => names,
-            Err(error) if error.is_absence() => {
+            Err(error) if error.is_unavailable() => {
                 self.leftovers().sweep = Some(keep);
                 return;
             }
@@ -178,7 +178,7 @@ impl Shared {
     /// Kills and removes this agent's cgroups that have no allocation in `keep`. Runs before anything is started.
     pub(super) async fn sweep_groups(self: &Arc<Self>, keep: BTreeSet<AllocId>) {
         let this = Arc::clone(self);
-        let swept = off_thread(move || {
+        let swept = run_blocking(move || {
             this.enforcer.sweep(&this.config.allocs_dir, &keep);
             Ok(())
         });
@@ -188,16 +188,16 @@ impl Shared {
     }
 
     /// Lists the names of all containers with this agent's label.
-    async fn ours(&self) -> Result<Vec<String>, EngineError> {
+    async fn list_owned(&self) -> Result<Vec<String>, EngineError> {
         let filters = HashMap::from([("label".to_owned(), vec![format!("{OWNER_LABEL}={}", self.owner)])]);
         let options = ListContainersOptionsBuilder::default().all(true).filters(&filters).build();
-        let found = self.engine.call(CALL_MAX, |docker| async move { docker.list_containers(Some(options)).await }).await?;
+        let found = self.engine.call(CALL_TIMEOUT, |docker| async move { docker.list_containers(Some(options)).await }).await?;
         let names = found.into_iter().filter_map(|c| Some(c.names?.first()?.trim_start_matches('/').to_owned()));
         Ok(names.collect())
     }
 
     pub(super) async fn remove_everything(&self) {
-        match self.ours().await {
+        match self.list_owned().await {
             Ok(names) => {
                 for name in names {
                     if let Err(error) = self.remove(&name).await {
@@ -241,16 +241,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_that_may_still_be_made_is_looked_for_after_its_start_was_given_up() {
+    fn abandoned_create_is_queued_for_removal() {
         let (mut leftovers, now) = (Leftovers::default(), Duration::from_secs(7));
-        leftovers.asked("late");
-        leftovers.asked("made");
-        leftovers.answered("made");
+        leftovers.create_sent("late");
+        leftovers.create_sent("made");
+        leftovers.create_answered("made");
         leftovers.removed("late", now);
         leftovers.removed("made", now);
         assert_eq!(leftovers.remove, BTreeMap::from([("late".to_owned(), now)]));
         // A new container with the same name is requested.
-        leftovers.asked("late");
+        leftovers.create_sent("late");
         assert!(leftovers.remove.is_empty());
     }
 }

@@ -11,8 +11,8 @@ use optimus_common::spec::{Io, Resources};
 use optimus_common::units::Bytes;
 
 use crate::alloc::worker::alloc_dir;
-use crate::isolation::{CgroupRoot, DeviceNode, Disk, Group, KEPT_FOR_HOST, Limits};
-use crate::ledger::chain;
+use crate::isolation::{CgroupRoot, ControlGroup, DeviceNode, Disk, KEPT_FOR_HOST, Limits};
+use crate::ledger::error_chain;
 use crate::logs::segments;
 
 /// Manages the cgroups of this agent's workloads.
@@ -22,14 +22,14 @@ pub struct Enforcer {
     allow_unenforced: bool,
     /// Limit on all workloads together: the shared cgroup files that processes also join, and the reason if it is not
     /// enforced.
-    all: (Vec<PathBuf>, Option<String>),
+    shared_limit: (Vec<PathBuf>, Option<String>),
     /// The disk that workloads use, or the reason its I/O cannot be limited.
     disk: Result<Disk, String>,
 }
 
 /// The cgroup of a run, if the host has cgroups, and the limits that are not enforced.
-pub struct Enforced {
-    pub group: Option<Arc<Group>>,
+pub struct Enforcement {
+    pub group: Option<Arc<ControlGroup>>,
     pub unenforced: Vec<String>,
 }
 
@@ -47,19 +47,19 @@ const KINDS: [&str; 3] = ["cpu", "memory", "pids"];
 impl Enforcer {
     /// Opens the parent cgroup `owner`. `disk` is any path on the disk that workloads use.
     pub fn open(owner: &str, allow_unenforced: bool, disk: &Path) -> Self {
-        let root = CgroupRoot::open(owner).map_err(|error| chain(&error));
+        let root = CgroupRoot::open(owner).map_err(|error| error_chain(&error));
         match &root {
             Ok(root) if root.missing().is_empty() => {}
             Ok(root) => tracing::warn!(missing = ?root.missing(), allow_unenforced, "this host cannot enforce every limit"),
             Err(why) => tracing::warn!(why, allow_unenforced, "this host has no cgroups for us: no limit can be enforced"),
         }
-        Enforcer { root, allow_unenforced, all: Default::default(), disk: Disk::of(disk) }
+        Enforcer { root, allow_unenforced, shared_limit: Default::default(), disk: Disk::from_path(disk) }
     }
 
     /// Limits all workloads together so that they cannot use the host's reserved resources.
-    pub fn keep_for_host(mut self, reserved: &HostReserve, memory: Bytes) -> Self {
+    pub fn reserve_for_host(mut self, reserved: &HostReserve, memory: Bytes) -> Self {
         if let Ok(root) = &self.root {
-            self.all = match root.keep_for_host(reserved, memory) {
+            self.shared_limit = match root.reserve_for_host(reserved, memory) {
                 Ok(enter) => (enter, None),
                 // No reservation was configured.
                 Err(error) if reserved.is_none() => {
@@ -67,8 +67,8 @@ impl Enforcer {
                     (vec![], None)
                 }
                 Err(error) => {
-                    tracing::warn!(error = chain(&error), "this host cannot keep for itself what it was told to");
-                    (vec![], Some(format!("{KEPT_FOR_HOST}: {}", chain(&error))))
+                    tracing::warn!(error = error_chain(&error), "this host cannot keep for itself what it was told to");
+                    (vec![], Some(format!("{KEPT_FOR_HOST}: {}", error_chain(&error))))
                 }
             };
         }
@@ -76,8 +76,8 @@ impl Enforcer {
     }
 
     /// Returns the shared cgroup files that processes join in addition to their run's cgroup.
-    pub fn enter(&self) -> &[PathBuf] {
-        &self.all.0
+    pub fn shared_cgroup_files(&self) -> &[PathBuf] {
+        &self.shared_limit.0
     }
 
     /// `v1`, `v2`, `hybrid` or `none`.
@@ -88,14 +88,20 @@ impl Enforcer {
     /// Returns the limits that cannot be enforced on this host, each with the reason.
     pub fn unenforced(&self) -> Vec<String> {
         match &self.root {
-            Ok(root) => root.missing().iter().chain(&self.all.1).cloned().collect(),
+            Ok(root) => root.missing().iter().chain(&self.shared_limit.1).cloned().collect(),
             Err(why) => KINDS.iter().map(|kind| format!("{kind}: {why}")).collect(),
         }
     }
 
     /// Creates the cgroup of an attempt and sets its limits. Fails if a limit cannot be enforced, unless that is
     /// allowed. Blocking.
-    pub fn create(&self, alloc: AllocId, attempt: u32, resources: &Resources, kept_from: &[DeviceNode]) -> Result<Enforced, Reason> {
+    pub fn create(
+        &self,
+        alloc: AllocId,
+        attempt: u32,
+        resources: &Resources,
+        denied_devices: &[DeviceNode],
+    ) -> Result<Enforcement, Reason> {
         let mut unenforced = self.unenforced();
         if let (Some(first), false) = (unenforced.first(), self.allow_unenforced) {
             let (what, why) = first.split_once(": ").unwrap_or(("limits", first));
@@ -104,33 +110,33 @@ impl Enforcer {
         let root = match &self.root {
             Ok(root) => root,
             Err(why) => {
-                if !kept_from.is_empty() {
+                if !denied_devices.is_empty() {
                     unenforced.push(format!("{DEVICES}: {why}"));
                 }
-                return Ok(Enforced { group: None, unenforced });
+                return Ok(Enforcement { group: None, unenforced });
             }
         };
-        let limits = limits_of(&unenforced, resources);
+        let limits = enforceable_limits(&unenforced, resources);
         let name = group_name(alloc, attempt);
         match root.create(&name, &limits) {
             Ok(group) => {
-                let devices = group.deny(kept_from).map_err(|error| (DEVICES, chain(&error)));
+                let devices = group.deny(denied_devices).map_err(|error| (DEVICES, error_chain(&error)));
                 for (what, why) in
                     [devices, self.limit_io(&group, &resources.io).map_err(|why| (IO, why))].into_iter().filter_map(Result::err)
                 {
                     if !self.allow_unenforced {
-                        end(&group);
+                        destroy(&group);
                         return Err(Reason::LimitNotEnforceable { what: what.to_owned(), why });
                     }
                     unenforced.push(format!("{what}: {why}"));
                 }
-                Ok(Enforced { group: Some(Arc::new(group)), unenforced })
+                Ok(Enforcement { group: Some(Arc::new(group)), unenforced })
             }
             Err(error) => {
                 if let Some(half_made) = root.open_group(&name) {
-                    end(&half_made);
+                    destroy(&half_made);
                 }
-                Err(Reason::LimitNotEnforceable { what: error.what(), why: chain(&error) })
+                Err(Reason::LimitNotEnforceable { what: error.limit_name(), why: error_chain(&error) })
             }
         }
     }
@@ -138,7 +144,7 @@ impl Enforcer {
     /// Changes the limits of a run's cgroup. Limits that this host cannot enforce are skipped. Blocking.
     pub fn resize(&self, alloc: AllocId, attempt: u32, resources: &Resources) -> Result<(), Reason> {
         let Some(group) = self.group(alloc, attempt) else { return Ok(()) };
-        let limits = limits_of(&self.unenforced(), resources);
+        let limits = enforceable_limits(&self.unenforced(), resources);
         let before = self.disk.as_ref().map(|disk| group.io_limits(disk)).unwrap_or_default();
         match self.limit_io(&group, &resources.io) {
             Err(why) if !self.allow_unenforced => return Err(Reason::LimitNotEnforceable { what: IO.to_owned(), why }),
@@ -146,24 +152,26 @@ impl Enforcer {
         }
         group.resize(&limits).map_err(|error| {
             let _ = self.limit_io(&group, &before); // restore the previous limits, which were just in force
-            Reason::LimitNotEnforceable { what: error.what(), why: chain(&error) }
+            Reason::LimitNotEnforceable { what: error.limit_name(), why: error_chain(&error) }
         })
     }
 
     /// Applies I/O limits. A host without I/O control accepts workloads that request none. The error is a user-facing
     /// message.
-    fn limit_io(&self, group: &Group, io: &Io) -> Result<(), String> {
+    fn limit_io(&self, group: &ControlGroup, io: &Io) -> Result<(), String> {
         match &self.disk {
-            Ok(disk) if !io.is_unlimited() || !group.io_limits(disk).is_unlimited() => group.limit_io(disk, io).map_err(|e| chain(&e)),
+            Ok(disk) if !io.is_unlimited() || !group.io_limits(disk).is_unlimited() => {
+                group.limit_io(disk, io).map_err(|e| error_chain(&e))
+            }
             Err(why) if !io.is_unlimited() => Err(why.clone()),
             _ => Ok(()),
         }
     }
 
     /// Whether the kernel still has the limits that were set. Blocking.
-    pub fn holds(&self, alloc: AllocId, attempt: u32, resources: &Resources) -> bool {
+    pub fn limits_match(&self, alloc: AllocId, attempt: u32, resources: &Resources) -> bool {
         let Some(group) = self.group(alloc, attempt) else { return true };
-        let wanted = limits_of(&self.unenforced(), resources);
+        let wanted = enforceable_limits(&self.unenforced(), resources);
         // The kernel rounds down to pages, and caps the request at the limit.
         let pages = |bytes: Option<u64>| bytes.map(|bytes| bytes & !4095);
         let memory_request = pages(wanted.memory_request.map(|request| request.min(wanted.memory_limit.unwrap_or(request))));
@@ -178,13 +186,13 @@ impl Enforcer {
     }
 
     /// Returns the cgroup of an attempt, if it exists.
-    pub fn group(&self, alloc: AllocId, attempt: u32) -> Option<Arc<Group>> {
+    pub fn group(&self, alloc: AllocId, attempt: u32) -> Option<Arc<ControlGroup>> {
         self.root.as_ref().ok()?.open_group(&group_name(alloc, attempt)).map(Arc::new)
     }
 
     /// Returns the cgroup of a live run. Unless unenforced runs are allowed, it is returned even if missing, so that
     /// its external removal is detected.
-    pub fn group_of_run(&self, alloc: AllocId, attempt: u32) -> Option<Arc<Group>> {
+    pub fn group_of_run(&self, alloc: AllocId, attempt: u32) -> Option<Arc<ControlGroup>> {
         match &self.root {
             Ok(root) if !self.allow_unenforced => Some(Arc::new(root.group(&group_name(alloc, attempt)))),
             _ => self.group(alloc, attempt),
@@ -205,7 +213,7 @@ impl Enforcer {
         let Ok(root) = &self.root else { return };
         root.sweep(&BTreeSet::new());
         // Open a second handle: `remove` consumes it, and this one is shared.
-        let removed = CgroupRoot::open(owner).map_err(|e| chain(&e)).and_then(|root| root.remove().map_err(|e| e.to_string()));
+        let removed = CgroupRoot::open(owner).map_err(|e| error_chain(&e)).and_then(|root| root.remove().map_err(|e| e.to_string()));
         if let Err(error) = removed {
             tracing::warn!(owner, error, "failed to remove the cgroup directory");
         }
@@ -213,7 +221,7 @@ impl Enforcer {
 }
 
 /// Returns the subset of `resources` that this host can enforce.
-pub fn limits_of(unenforced: &[String], resources: &Resources) -> Limits {
+pub fn enforceable_limits(unenforced: &[String], resources: &Resources) -> Limits {
     let can = |kind: &str| !unenforced.iter().any(|u| u.starts_with(kind));
     let Resources { cpu, memory_request, memory_limit, pids, io: _ } = resources;
     Limits {
@@ -229,7 +237,7 @@ fn group_name(alloc: AllocId, attempt: u32) -> String {
 }
 
 /// Kills the processes of a cgroup and removes it. Blocking.
-pub fn end(group: &Group) {
+pub fn destroy(group: &ControlGroup) {
     if !group.kill_all() {
         tracing::error!("processes of a cgroup outlive SIGKILL");
     }

@@ -4,7 +4,7 @@
 //! runner, and [`run`] is the live run. Each attempt has one run directory, `<data>/allocs/<alloc>/<attempt>/`, and one
 //! cgroup, `<owner>/<alloc>.<attempt>`.
 
-mod inside;
+mod exec;
 pub mod limits;
 pub mod prepare;
 mod run;
@@ -26,19 +26,19 @@ use optimus_common::spec::{Resources, WorkloadSpec};
 use optimus_host::{failpoint, open_files};
 use optimus_runner::{StartFile, User as RunnerUser};
 
-use self::limits::{Enforced, Enforcer};
-use self::prepare::Prepared;
-use self::run::{ProcessRun, off_thread};
-use self::sandbox::Fence;
-use self::supervisor::{Found, Supervised};
+use self::limits::{Enforcement, Enforcer};
+use self::prepare::PreparedStart;
+use self::run::{ProcessRun, run_blocking};
+use self::sandbox::SandboxPolicy;
+use self::supervisor::{RunDirState, RunnerHandle};
 use super::container::remove_cgroup_dirs;
-use super::own_user::WorkloadUser;
-use super::{Boxed, Driver, Ended, Fingerprint, Recovered, Run, StartError, StartRequest};
+use super::dynamic_user::WorkloadUser;
+use super::{BoxFuture, Driver, Fingerprint, RecoveredRun, Run, RunEnd, StartError, StartRequest};
 use crate::alloc::worker::alloc_dir;
-use crate::artifacts::{Artifacts, Tree};
+use crate::artifacts::{ArtifactTree, Artifacts};
 use crate::devices::Devices;
-use crate::facts;
-use crate::isolation::Group;
+use crate::fingerprint;
+use crate::isolation::ControlGroup;
 use crate::logs::{retention, segments};
 use crate::volumes;
 
@@ -83,7 +83,7 @@ impl ProcessDriver {
     /// reported as unenforced.
     pub fn new(config: ProcessConfig, env: Env) -> Self {
         let enforcer = Enforcer::open(&config.cgroup_owner, config.allow_unenforced, &config.allocs_dir);
-        let enforcer = Arc::new(enforcer.keep_for_host(&config.reserved, facts::memory()));
+        let enforcer = Arc::new(enforcer.reserve_for_host(&config.reserved, fingerprint::memory()));
         ProcessDriver { config: Arc::new(config), enforcer, env }
     }
 
@@ -112,8 +112,8 @@ impl ProcessDriver {
         alloc_dir(&self.config.allocs_dir, alloc).join(attempt.to_string())
     }
 
-    fn live(&self, alloc: AllocId, attempt: u32, supervised: Supervised, enforced: Enforced) -> io::Result<Arc<dyn Run>> {
-        let Enforced { group, unenforced } = enforced;
+    fn make_run(&self, alloc: AllocId, attempt: u32, supervised: RunnerHandle, enforced: Enforcement) -> io::Result<Arc<dyn Run>> {
+        let Enforcement { group, unenforced } = enforced;
         let run = ProcessRun::new(self.env.clone(), group, self.run_dir(alloc, attempt), attempt, supervised, unenforced)?;
         Ok(Arc::new(run))
     }
@@ -124,14 +124,14 @@ impl ProcessDriver {
             Some(digest) => Some(self.config.artifacts.tree(digest).await.map_err(|e| StartError::step("get what it runs from", e))?),
             None => None,
         };
-        let given_up = request.given_up.clone();
+        let cancel = request.cancel.clone();
         let started = tokio::task::spawn_blocking(move || {
             let tree = tree; // hold the cache entry until it is copied
-            let (supervised, enforced) = this.start_blocking(&request, tree.as_ref().map(Tree::path))?;
+            let (supervised, enforced) = this.start_blocking(&request, tree.as_ref().map(ArtifactTree::path))?;
             // If the start is cancelled just after this check, the canceller finds the run alive and kills it.
-            if given_up.is_cancelled() {
-                supervisor::end_runner(supervised.pidfd.as_fd());
-                enforced.group.iter().for_each(|group| limits::end(group));
+            if cancel.is_cancelled() {
+                supervisor::kill_and_reap_runner(supervised.pidfd.as_fd());
+                enforced.group.iter().for_each(|group| limits::destroy(group));
                 return Err(StartError::step("start the process", "it was given up"));
             }
             Ok((supervised, enforced))
@@ -144,7 +144,7 @@ impl ProcessDriver {
             Err(panicked) => return Err(StartError::step("start the process", panicked)),
         };
         let group = enforced.group.clone();
-        self.live(alloc, attempt, supervised, enforced).map_err(|error| {
+        self.make_run(alloc, attempt, supervised, enforced).map_err(|error| {
             // A run that cannot be supervised must not stay alive.
             if let Some(group) = group {
                 group.kill_all();
@@ -154,22 +154,23 @@ impl ProcessDriver {
     }
 
     /// Starts a run. `tree` is its unpacked artifact, of which the run gets a copy.
-    fn start_blocking(&self, request: &StartRequest, tree: Option<PathBuf>) -> Result<(Supervised, Enforced), StartError> {
-        let StartRequest { alloc, spec, attempt, files: _, lease: _, given_up: _ } = request;
+    fn start_blocking(&self, request: &StartRequest, tree: Option<PathBuf>) -> Result<(RunnerHandle, Enforcement), StartError> {
+        let StartRequest { alloc, spec, attempt, files: _, lease: _, cancel: _ } = request;
         let run_dir = self.run_dir(alloc.id, *attempt);
         let fresh = !run_dir.exists();
         let started = prepare::prepare(request, &self.config, tree.as_deref()).and_then(|prepared| {
             failpoint::hit("agent.prepared");
-            let mut enforced = self.enforcer.create(alloc.id, *attempt, &spec.resources, &prepared.kept_from).map_err(StartError::here)?;
+            let mut enforced =
+                self.enforcer.create(alloc.id, *attempt, &spec.resources, &prepared.denied_devices).map_err(StartError::retryable)?;
             enforced.unenforced.extend(prepared.unmounted.iter().cloned());
             failpoint::hit("agent.grouped");
             let start = start_file(request, &prepared, enforced.group.as_deref(), &*self.env.clock);
             let alone = volumes::locks(&self.config.volumes_dir, alloc, spec);
-            let start = StartFile { cgroup_enter: self.enforcer.enter().to_vec(), alone, ..start };
+            let start = StartFile { cgroup_enter: self.enforcer.shared_cgroup_files().to_vec(), lock_files: alone, ..start };
             match supervisor::launch(&self.config.runner, &prepared.run_dir, &start) {
                 Ok(supervised) => Ok((supervised, enforced)),
                 Err(error) => {
-                    enforced.group.iter().for_each(|g| limits::end(g));
+                    enforced.group.iter().for_each(|g| limits::destroy(g));
                     Err(error)
                 }
             }
@@ -188,28 +189,28 @@ impl ProcessDriver {
 
     /// Returns the newest attempt that left a run or exit record, the highest attempt number, and what was found.
     /// Blocking.
-    fn look_back(&self, alloc: AllocId) -> Option<(u32, u32, Found)> {
+    fn find_latest_attempt(&self, alloc: AllocId) -> Option<(u32, u32, RunDirState)> {
         let dir = alloc_dir(&self.config.allocs_dir, alloc);
         let attempts = segments::attempts(&dir).unwrap_or_default();
         let newest = attempts.last().copied()?;
         for attempt in attempts.into_iter().rev() {
             let found = supervisor::find(&dir.join(attempt.to_string()));
-            if !matches!(found, Found::Alive(_)) {
+            if !matches!(found, RunDirState::Alive(_)) {
                 // Kill whatever an ended, lost or interrupted run left behind.
                 if let Some(group) = self.enforcer.group(alloc, attempt) {
-                    limits::end(&group);
+                    limits::destroy(&group);
                 }
             }
-            if !matches!(found, Found::Nothing) {
+            if !matches!(found, RunDirState::Nothing) {
                 return Some((attempt, newest, found));
             }
         }
         None
     }
 
-    async fn recover_run(self, alloc: AllocId) -> Option<Recovered> {
+    async fn recover_run(self, alloc: AllocId) -> Option<RecoveredRun> {
         let this = self.clone();
-        let found = off_thread(move || Ok(this.look_back(alloc))).await;
+        let found = run_blocking(move || Ok(this.find_latest_attempt(alloc))).await;
         let (attempt, newest, found) = match found {
             Ok(found) => found?,
             Err(error) => {
@@ -218,32 +219,32 @@ impl ProcessDriver {
             }
         };
         let reason = match found {
-            Found::Alive(supervised) => {
+            RunDirState::Alive(supervised) => {
                 let group = self.enforcer.group_of_run(alloc, attempt);
-                let enforced = Enforced { group, unenforced: self.enforcer.unenforced() };
-                match self.live(alloc, attempt, supervised, enforced) {
-                    Ok(run) => return Some(Recovered::Alive(run)),
+                let enforced = Enforcement { group, unenforced: self.enforcer.unenforced() };
+                match self.make_run(alloc, attempt, supervised, enforced) {
+                    Ok(run) => return Some(RecoveredRun::Alive(run)),
                     Err(error) => {
                         self.reap_run(alloc, attempt).await;
                         Reason::ExitUnknown { what: format!("it could not be watched any more: {error}") }
                     }
                 }
             }
-            Found::Ended(exit) => supervisor::reason(exit),
-            Found::Lost(what) => Reason::ExitUnknown { what },
-            Found::Nothing => return None,
+            RunDirState::Ended(exit) => supervisor::exit_reason(exit),
+            RunDirState::Lost(what) => Reason::ExitUnknown { what },
+            RunDirState::Nothing => return None,
         };
-        Some(Recovered::Ended { attempt, newest, ended: Ended { reason } })
+        Some(RecoveredRun::Ended { attempt, newest, ended: RunEnd { reason } })
     }
 
     async fn reap_run(&self, alloc: AllocId, attempt: u32) {
         let (this, run_dir) = (self.clone(), self.run_dir(alloc, attempt));
         self.blocking(move || {
-            if let Found::Alive(supervised) = supervisor::find(&run_dir) {
-                supervisor::end_runner(supervised.pidfd.as_fd());
+            if let RunDirState::Alive(supervised) = supervisor::find(&run_dir) {
+                supervisor::kill_and_reap_runner(supervised.pidfd.as_fd());
             }
             if let Some(group) = this.enforcer.group(alloc, attempt) {
-                limits::end(&group);
+                limits::destroy(&group);
             }
         })
         .await;
@@ -251,20 +252,20 @@ impl ProcessDriver {
 }
 
 /// Wraps a runner that was launched outside this driver, such as a build step or a lease watchdog, as a [`Run`].
-pub(crate) fn watch(
+pub(crate) fn adopt_runner(
     env: Env,
-    group: Option<Arc<Group>>,
+    group: Option<Arc<ControlGroup>>,
     run_dir: PathBuf,
     attempt: u32,
-    supervised: Supervised,
+    supervised: RunnerHandle,
 ) -> io::Result<Arc<dyn Run>> {
     Ok(Arc::new(ProcessRun::new(env, group, run_dir, attempt, supervised, vec![])?))
 }
 
-fn start_file(request: &StartRequest, prepared: &Prepared, group: Option<&Group>, clock: &dyn Clock) -> StartFile {
-    let StartRequest { alloc, spec, attempt, files: _, lease, given_up: _ } = request;
-    let Prepared { run_dir: _, argv, dir, env, kept_from: _, binds, unmounted: _, fence, user } = prepared;
-    let Fence { seccomp, writable, capabilities } = fence.clone();
+fn start_file(request: &StartRequest, prepared: &PreparedStart, group: Option<&ControlGroup>, clock: &dyn Clock) -> StartFile {
+    let StartRequest { alloc, spec, attempt, files: _, lease, cancel: _ } = request;
+    let PreparedStart { run_dir: _, argv, dir, env, denied_devices: _, binds, unmounted: _, sandbox_policy: fence, user } = prepared;
+    let SandboxPolicy { seccomp, writable, capabilities } = fence.clone();
     let budget = retention::attempt_budget(spec.logs.size);
     let sidecars = &spec.inside.sidecars;
     let ready = sidecars.iter().filter_map(|sidecar| sidecar.ready.as_ref());
@@ -280,33 +281,33 @@ fn start_file(request: &StartRequest, prepared: &Prepared, group: Option<&Group>
         env: env.iter().map(|(k, v)| (k.clone(), v.clone())).collect(),
         cwd: dir.display().to_string(),
         user: user.as_ref().map(|u| RunnerUser { uid: u.uid, gid: u.gid, groups: u.groups.clone() }),
-        cgroup_procs: group.map_or_else(Vec::new, Group::procs_files),
+        cgroup_procs: group.map_or_else(Vec::new, ControlGroup::procs_files),
         cgroup_enter: vec![],
-        cgroup_kill: group.and_then(Group::kill_file),
-        cgroup_freezer: group.and_then(Group::freezer_file),
-        oom_file: group.and_then(Group::oom_file),
-        peak_file: group.and_then(Group::peak_file),
+        cgroup_kill: group.and_then(ControlGroup::kill_file),
+        cgroup_freezer: group.and_then(ControlGroup::freezer_file),
+        oom_file: group.and_then(ControlGroup::oom_file),
+        peak_file: group.and_then(ControlGroup::peak_file),
         memory_limit: group.map(|_| spec.resources.memory_limit.0),
         log_segment: budget.0 / u64::from(LOG_SEGMENTS),
         log_segments: LOG_SEGMENTS,
         log_age_ms: spec.logs.age.map(|age| age.0 / u64::from(LOG_SEGMENTS)),
-        nofile: open_files::raise(),
+        nofile: open_files::raise_limit(),
         umask: UMASK,
         binds: binds.clone(),
         seccomp,
-        writes_only: writable.is_some(),
+        restrict_writes: writable.is_some(),
         writable: writable.unwrap_or_default(),
         capabilities,
-        gains: false,
+        allow_new_privs: false,
         // Read the latest lease: the preparation may have taken longer than a lease lasts.
         lease_until_ms: lease.as_ref().map(|until| supervisor::since_boot(*until.borrow(), clock)),
-        alone: vec![],
+        lock_files: vec![],
     }
 }
 
 /// Removes the run's private directories.
 fn remove_private(run_dir: &Path) {
-    for part in [prepare::TMP, prepare::APP, prepare::LISTS] {
+    for part in [prepare::TMP, prepare::APP, prepare::ETC] {
         match fs::remove_dir_all(run_dir.join(part)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::warn!(run_dir = %run_dir.display(), part, %error, "failed to remove a private directory");
@@ -323,46 +324,46 @@ impl Driver for ProcessDriver {
     fn fingerprint(&self) -> Fingerprint {
         Fingerprint { name: "process", usable: true, unenforced: self.enforcer.unenforced() }
     }
-    fn start(&self, request: StartRequest) -> Boxed<'static, Result<Arc<dyn Run>, StartError>> {
+    fn start(&self, request: StartRequest) -> BoxFuture<'static, Result<Arc<dyn Run>, StartError>> {
         Box::pin(self.clone().start_run(request))
     }
-    fn fetch(&self, spec: Arc<WorkloadSpec>) -> Boxed<'static, Result<(), StartError>> {
+    fn fetch(&self, spec: Arc<WorkloadSpec>) -> BoxFuture<'static, Result<(), StartError>> {
         let artifacts = self.config.artifacts.clone();
         Box::pin(async move {
             let Some(digest) = spec.artifact else { return Ok(()) };
             artifacts.tree(digest).await.map(drop).map_err(|e| StartError::step("get what it runs from", e))
         })
     }
-    fn recover(&self, alloc: AllocId) -> Boxed<'static, Option<Recovered>> {
+    fn recover(&self, alloc: AllocId) -> BoxFuture<'static, Option<RecoveredRun>> {
         Box::pin(self.clone().recover_run(alloc))
     }
-    fn reap(&self, alloc: AllocId, attempt: u32) -> Boxed<'static, ()> {
+    fn reap(&self, alloc: AllocId, attempt: u32) -> BoxFuture<'static, ()> {
         let this = self.clone();
         Box::pin(async move { this.reap_run(alloc, attempt).await })
     }
-    fn sweep(&self, keep: BTreeSet<AllocId>) -> Boxed<'static, ()> {
+    fn sweep(&self, keep: BTreeSet<AllocId>) -> BoxFuture<'static, ()> {
         let this = self.clone();
         let (enforcer, allocs_dir) = (Arc::clone(&self.enforcer), self.config.allocs_dir.clone());
         Box::pin(async move { this.blocking(move || enforcer.sweep(&allocs_dir, &keep)).await })
     }
-    fn resize(&self, alloc: AllocId, attempt: u32, resources: Resources) -> Boxed<'static, Result<(), Reason>> {
+    fn resize(&self, alloc: AllocId, attempt: u32, resources: Resources) -> BoxFuture<'static, Result<(), Reason>> {
         let enforcer = Arc::clone(&self.enforcer);
         Box::pin(async move {
             let done = tokio::task::spawn_blocking(move || enforcer.resize(alloc, attempt, &resources)).await;
             done.unwrap_or_else(|error| Err(Reason::LimitNotEnforceable { what: "limits".into(), why: error.to_string() }))
         })
     }
-    fn has_drifted(&self, alloc: AllocId, attempt: u32, resources: Resources) -> Boxed<'static, bool> {
+    fn has_drifted(&self, alloc: AllocId, attempt: u32, resources: Resources) -> BoxFuture<'static, bool> {
         let enforcer = Arc::clone(&self.enforcer);
-        Box::pin(async move { off_thread(move || Ok(!enforcer.holds(alloc, attempt, &resources))).await.unwrap_or(false) })
+        Box::pin(async move { run_blocking(move || Ok(!enforcer.limits_match(alloc, attempt, &resources))).await.unwrap_or(false) })
     }
-    fn clean_up(&self, alloc: AllocId, attempt: u32) -> Boxed<'static, ()> {
+    fn clean_up(&self, alloc: AllocId, attempt: u32) -> BoxFuture<'static, ()> {
         let (this, run_dir) = (self.clone(), self.run_dir(alloc, attempt));
         Box::pin(async move {
             let enforcer = Arc::clone(&this.enforcer);
             this.blocking(move || {
                 if let Some(group) = enforcer.group(alloc, attempt) {
-                    limits::end(&group);
+                    limits::destroy(&group);
                 }
                 failpoint::hit("agent.cleaned");
                 remove_private(&run_dir);
@@ -384,20 +385,20 @@ mod tests {
     use crate::testing::{desired, spec, test_env};
 
     #[test]
-    fn a_start_that_took_long_has_the_lease_of_now() {
+    fn slow_start_uses_latest_lease() {
         let (env, spec) = (test_env(), spec(&["true"]));
         let (renew, lease) = watch::channel(Duration::from_secs(10));
         let (alloc, spec, given_up) = (Arc::new(desired(1, &spec)), Arc::new(spec), CancellationToken::new());
-        let request = StartRequest { alloc, spec, attempt: 1, files: None, lease: Some(lease), given_up };
-        let prepared = Prepared {
+        let request = StartRequest { alloc, spec, attempt: 1, files: None, lease: Some(lease), cancel: given_up };
+        let prepared = PreparedStart {
             run_dir: PathBuf::new(),
             argv: vec!["true".into()],
             dir: PathBuf::new(),
             env: Default::default(),
-            kept_from: vec![],
+            denied_devices: vec![],
             binds: vec![],
             unmounted: vec![],
-            fence: Fence::default(),
+            sandbox_policy: SandboxPolicy::default(),
             user: None,
         };
         let until = || start_file(&request, &prepared, None, &*env.clock).lease_until_ms.unwrap();

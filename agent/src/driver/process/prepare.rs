@@ -11,19 +11,19 @@ use std::path::{Path, PathBuf};
 
 use optimus_common::protocol::DesiredAlloc;
 use optimus_common::reason::Reason;
-use optimus_common::spec::{Continuous, Sandbox, WorkloadSpec};
+use optimus_common::spec::{ContinuousDatabase, SandboxProfile, WorkloadSpec};
 use optimus_common::wal::SOCKET_VARIABLE;
 
 use super::ProcessConfig;
-use super::sandbox::{self, Fence};
+use super::sandbox::{self, SandboxPolicy};
 use crate::alloc::worker::alloc_dir;
 use crate::artifacts::{Owner, copy_tree};
 use crate::backup::wal::SOCKET;
+use crate::config_files::disk::{FileReader, RenderedFiles};
+use crate::driver::dynamic_user::{self, WorkloadUser};
 use crate::driver::environment;
-use crate::driver::own_user::{self, WorkloadUser};
 use crate::driver::users::{self, User};
 use crate::driver::{StartError, StartRequest};
-use crate::files::disk::{Made, Reader};
 use crate::isolation::DeviceNode;
 use crate::launcher::toolchains;
 use crate::logs::retention;
@@ -33,7 +33,7 @@ use crate::volumes;
 
 /// A fully resolved start.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Prepared {
+pub struct PreparedStart {
     /// `<allocs>/<alloc>/<attempt>`.
     pub run_dir: PathBuf,
     /// Command line. The runner resolves the program in the same way as the preflight check.
@@ -41,12 +41,12 @@ pub struct Prepared {
     pub dir: PathBuf,
     pub env: BTreeMap<String, String>,
     /// Devices that the process must not open.
-    pub kept_from: Vec<DeviceNode>,
+    pub denied_devices: Vec<DeviceNode>,
     /// Bind mounts, as (source, target).
     pub binds: Vec<(PathBuf, PathBuf)>,
     /// Mounts and sandboxing that were skipped because `allow_unenforced` is set.
     pub unmounted: Vec<String>,
-    pub fence: Fence,
+    pub sandbox_policy: SandboxPolicy,
     /// User to switch to. `None` keeps the agent's own user.
     pub user: Option<User>,
 }
@@ -55,21 +55,21 @@ pub struct Prepared {
 /// files.
 pub const TMP: &str = "tmp";
 pub const APP: &str = "app";
-pub const LISTS: &str = "etc";
+pub const ETC: &str = "etc";
 /// Directory of assigned dynamic users, a sibling of the allocations directory.
 const USERS: &str = "users";
 
 /// Resolves a start and creates the run directory with its private tmp. `tree` is the unpacked artifact to copy.
-pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Path>) -> Result<Prepared, StartError> {
-    let StartRequest { alloc, spec, attempt, files, lease: _, given_up: _ } = request;
-    prove_ports(alloc, spec)?;
-    let Chosen { user, change, own } = choose_user(request, config)?;
-    let share = config.devices.share(&spec.placement.given).map_err(|why| StartError::step("give it its devices", why))?;
-    may_open(&share.paths, &user)?;
+pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Path>) -> Result<PreparedStart, StartError> {
+    let StartRequest { alloc, spec, attempt, files, lease: _, cancel: _ } = request;
+    check_ports_free(alloc, spec)?;
+    let ChosenUser { user, switch_user: change, is_dynamic: own } = choose_user(request, config)?;
+    let share = config.devices.access_for(&spec.placement.given).map_err(|why| StartError::step("give it its devices", why))?;
+    check_device_permissions(&share.paths, &user)?;
     let dir = match tree {
         None => PathBuf::from(spec.dir.as_deref().unwrap_or("/")),
         Some(tree) => {
-            let app = own_copy(request, config, tree, change.then_some((user.uid, user.gid)))?;
+            let app = copy_artifact(request, config, tree, change.then_some((user.uid, user.gid)))?;
             spec.dir.as_deref().map_or_else(|| app.clone(), |below| app.join(below))
         }
     };
@@ -78,7 +78,7 @@ pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Pat
         _ => {
             // The node-local path of the artifact copy would mean nothing to the user.
             let dir = if tree.is_some() { spec.dir.clone().unwrap_or_default() } else { dir.display().to_string() };
-            return Err(StartError::here(Reason::DirMissing { dir }));
+            return Err(StartError::retryable(Reason::DirMissing { dir }));
         }
     }
     let argv = spec.run.argv();
@@ -86,7 +86,7 @@ pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Pat
     let usual = environment::default_path();
     let path = spec.build.as_ref().map_or_else(|| usual.to_owned(), |plan| toolchains::path(plan, &dir, usual));
     let path = spec.env.get("PATH").cloned().unwrap_or(path);
-    find_program(argv.first().map_or("", String::as_str), &dir, &path, &user).map_err(StartError::here)?;
+    find_program(argv.first().map_or("", String::as_str), &dir, &path, &user).map_err(StartError::retryable)?;
 
     let alloc_dir = alloc_dir(&config.allocs_dir, alloc.id);
     make_dir(&alloc_dir).map_err(|e| StartError::step("create the run directory", e))?;
@@ -101,55 +101,71 @@ pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Pat
             .map_err(|e| StartError::step("write the payload of the run", e))?;
     }
     let host = ["LANG", "TZ"].into_iter().filter_map(|key| Some((key.to_owned(), std::env::var(key).ok()?))).collect();
-    let Volumes { mut binds, mut unmounted, env: volumes } = prepare_volumes(request, config, &user, change)?;
+    let PreparedVolumes { mut binds, mut unmounted, env: volumes } = prepare_volumes(request, config, &user, change)?;
     let sandbox = spec.inside.sandbox.unwrap_or_default();
     // Mount a private /tmp, unless it would hide a path that the workload needs.
     let in_tmp = |path: &Path| path.starts_with("/tmp");
-    if sandbox != Sandbox::None && users::current().uid == 0 && !in_tmp(&dir) && !in_tmp(&tmp) && !binds.iter().any(|(_, to)| in_tmp(to)) {
+    if sandbox != SandboxProfile::None
+        && users::current().uid == 0
+        && !in_tmp(&dir)
+        && !in_tmp(&tmp)
+        && !binds.iter().any(|(_, to)| in_tmp(to))
+    {
         binds.insert(0, (tmp.clone(), "/tmp".into()));
     }
     // Even the strict sandbox allows writes to the run's own copy of the artifact.
     let app = tree.map(|_| run_dir.join(APP));
     let writes =
         [tmp.clone()].into_iter().chain(app).chain(volumes.values().map(PathBuf::from)).chain(binds.iter().map(|(_, to)| to.clone()));
-    let fence = match sandbox::fence(sandbox, writes) {
+    let fence = match sandbox::build_policy(sandbox, writes) {
         Ok(fence) => fence,
         Err(why) if config.allow_unenforced => {
             unmounted.push(format!("sandbox: {why}"));
-            Fence::default()
+            SandboxPolicy::default()
         }
-        Err(why) => return Err(StartError::here(Reason::LimitNotEnforceable { what: "its sandbox".to_owned(), why })),
+        Err(why) => return Err(StartError::retryable(Reason::LimitNotEnforceable { what: "its sandbox".to_owned(), why })),
     };
     if own {
-        let lists = own_user::lists(&run_dir.join(LISTS), &user).map_err(|e| StartError::step("write its lists of users", e))?;
+        let lists =
+            dynamic_user::write_user_databases(&run_dir.join(ETC), &user).map_err(|e| StartError::step("write its lists of users", e))?;
         binds.extend(lists);
     }
-    let continuous = spec.backup.as_ref().is_some_and(|policy| policy.continuous == Some(Continuous::Postgres));
+    let continuous = spec.backup.as_ref().is_some_and(|policy| policy.continuous == Some(ContinuousDatabase::Postgres));
     let socket = config.allocs_dir.with_file_name(SOCKET).display().to_string();
     let agent = continuous.then(|| (SOCKET_VARIABLE.to_owned(), socket));
-    let mut told: BTreeMap<String, String> = share.env.into_iter().chain(volumes).chain(agent).collect();
-    if let Some(made) = files {
-        let reader = if change { Reader::User { uid: user.uid, gid: user.gid } } else { Reader::Ourselves };
-        made.write(reader).map_err(|e| StartError::step("write its files", e))?;
-        told.extend(made.variables(&made.dir));
-        place_files(made, config, &mut binds, &mut unmounted)?;
+    let mut extra_env: BTreeMap<String, String> = share.env.into_iter().chain(volumes).chain(agent).collect();
+    if let Some(rendered) = files {
+        let reader = if change { FileReader::User { uid: user.uid, gid: user.gid } } else { FileReader::Agent };
+        rendered.write(reader).map_err(|e| StartError::step("write its files", e))?;
+        extra_env.extend(rendered.variables(&rendered.dir));
+        bind_config_files(rendered, config, &mut binds, &mut unmounted)?;
     }
-    let mut env = environment::build(alloc, spec, &user, &tmp, &config.node, &host, &told);
-    if !spec.secrets.iter().any(|name| name == "PATH") && !told.contains_key("PATH") {
+    let mut env = environment::build(alloc, spec, &user, &tmp, &config.node, &host, &extra_env);
+    if !spec.secrets.iter().any(|name| name == "PATH") && !extra_env.contains_key("PATH") {
         env.insert("PATH".to_owned(), path);
     }
-    let kept_from = share.kept_from.into_iter().collect();
-    Ok(Prepared { run_dir, argv, dir, env, kept_from, binds, unmounted, fence, user: change.then_some(user) })
+    let kept_from = share.denied.into_iter().collect();
+    Ok(PreparedStart {
+        run_dir,
+        argv,
+        dir,
+        env,
+        denied_devices: kept_from,
+        binds,
+        unmounted,
+        sandbox_policy: fence,
+        user: change.then_some(user),
+    })
 }
 
 /// Adds bind mounts for config files that have a target path. Mounting requires root.
-fn place_files(
-    made: &Made,
+fn bind_config_files(
+    rendered: &RenderedFiles,
     config: &ProcessConfig,
     binds: &mut Vec<(PathBuf, PathBuf)>,
     unmounted: &mut Vec<String>,
 ) -> Result<(), StartError> {
-    for file in &made.files {
+    for file in &rendered.files {
         let Some(at) = &file.at else { continue };
         if users::current().uid != 0 {
             let why = format!("file {}: not at {}, as the agent does not run as root", file.name, at.display());
@@ -159,14 +175,14 @@ fn place_files(
             unmounted.push(why);
             continue;
         }
-        volumes::prepare_file(at).map_err(|e| StartError::step(&format!("make {}", at.display()), e))?;
-        binds.push((made.dir.join(&file.name), at.clone()));
+        volumes::create_mount_file(at).map_err(|e| StartError::step(&format!("make {}", at.display()), e))?;
+        binds.push((rendered.dir.join(&file.name), at.clone()));
     }
     Ok(())
 }
 
 /// Copies the artifact into the run directory, replacing any remains of an interrupted start.
-fn own_copy(request: &StartRequest, config: &ProcessConfig, tree: &Path, owner: Option<Owner>) -> Result<PathBuf, StartError> {
+fn copy_artifact(request: &StartRequest, config: &ProcessConfig, tree: &Path, owner: Option<Owner>) -> Result<PathBuf, StartError> {
     let failed = |error: io::Error| StartError::step("copy what it runs from", error);
     let alloc_dir = alloc_dir(&config.allocs_dir, request.alloc.id);
     let run_dir = alloc_dir.join(request.attempt.to_string());
@@ -181,18 +197,18 @@ fn own_copy(request: &StartRequest, config: &ProcessConfig, tree: &Path, owner: 
 }
 
 #[derive(Default)]
-struct Volumes {
+struct PreparedVolumes {
     binds: Vec<(PathBuf, PathBuf)>,
     unmounted: Vec<String>,
     env: BTreeMap<String, String>,
 }
 
 /// Creates the allocation's volumes, owned by the user it runs as.
-fn prepare_volumes(request: &StartRequest, config: &ProcessConfig, user: &User, change: bool) -> Result<Volumes, StartError> {
-    let mut found = Volumes::default();
-    for mut used in volumes::of(&config.volumes_dir, &request.alloc, &request.spec) {
+fn prepare_volumes(request: &StartRequest, config: &ProcessConfig, user: &User, switch_user: bool) -> Result<PreparedVolumes, StartError> {
+    let mut found = PreparedVolumes::default();
+    for mut used in volumes::for_alloc(&config.volumes_dir, &request.alloc, &request.spec) {
         let failed = |error: io::Error| StartError::step(&format!("prepare volume {}", used.name), error);
-        volumes::prepare(&used.dir, change.then_some((user.uid, user.gid))).map_err(failed)?;
+        volumes::prepare(&used.dir, switch_user.then_some((user.uid, user.gid))).map_err(failed)?;
         // Mounting requires root.
         if users::current().uid != 0
             && let Some(target) = used.target.take()
@@ -205,12 +221,12 @@ fn prepare_volumes(request: &StartRequest, config: &ProcessConfig, user: &User, 
         }
         match &used.target {
             Some(target) => {
-                volumes::prepare_target(target).map_err(|e| StartError::step(&format!("make {}", target.display()), e))?;
+                volumes::create_mount_dir(target).map_err(|e| StartError::step(&format!("make {}", target.display()), e))?;
                 found.binds.push((used.dir.clone(), target.clone()));
             }
             // The volume is used at its host path, so the user must be able to traverse to it.
             None => {
-                for above in used.dir.ancestors().filter(|_| change) {
+                for above in used.dir.ancestors().filter(|_| switch_user) {
                     if !may_enter(&fs::metadata(above).map_err(failed)?, user) {
                         let why = format!("user {} may not pass through {}; set its mode to 711", user.name, above.display());
                         return Err(StartError::step(&format!("prepare volume {}", used.name), why));
@@ -224,7 +240,7 @@ fn prepare_volumes(request: &StartRequest, config: &ProcessConfig, user: &User, 
 }
 
 /// Checks that the user can access the device files. Assigning a device does not change its owner or mode.
-fn may_open(paths: &[String], user: &User) -> Result<(), StartError> {
+fn check_device_permissions(paths: &[String], user: &User) -> Result<(), StartError> {
     for path in paths.iter().filter(|_| user.uid != 0) {
         let meta = fs::metadata(path).map_err(|error| StartError::step(&format!("look at device file {path}"), error))?;
         // Read or write access is enough, since the spec does not say which is needed.
@@ -238,7 +254,7 @@ fn may_open(paths: &[String], user: &User) -> Result<(), StartError> {
 
 /// Checks that the allocation's ports are free. A taken dynamic port causes a new placement; a taken fixed port is
 /// retried.
-pub(crate) fn prove_ports(alloc: &DesiredAlloc, spec: &WorkloadSpec) -> Result<(), StartError> {
+pub(crate) fn check_ports_free(alloc: &DesiredAlloc, spec: &WorkloadSpec) -> Result<(), StartError> {
     for (name, port) in &alloc.ports {
         match ports::is_free(*port) {
             Ok(true) => {}
@@ -253,40 +269,40 @@ pub(crate) fn prove_ports(alloc: &DesiredAlloc, spec: &WorkloadSpec) -> Result<(
     Ok(())
 }
 
-struct Chosen {
+struct ChosenUser {
     user: User,
     /// Whether the user differs from the agent's.
-    change: bool,
+    switch_user: bool,
     /// Whether this is a dynamic user, unknown to the host.
-    own: bool,
+    is_dynamic: bool,
 }
 
 /// Selects the user to run as.
-fn choose_user(request: &StartRequest, config: &ProcessConfig) -> Result<Chosen, StartError> {
+fn choose_user(request: &StartRequest, config: &ProcessConfig) -> Result<ChosenUser, StartError> {
     let (spec, current) = (&request.spec, users::current());
     let name = match (&spec.user, &config.workload_user) {
         (Some(name), _) | (None, Some(WorkloadUser::Named(name))) => name,
         (None, Some(WorkloadUser::Own)) if current.uid == 0 => {
-            if let Some(reason) = own_user::refusal(own_user::are_there()) {
-                return Err(StartError::here(reason));
+            if let Some(reason) = dynamic_user::unavailable_reason(dynamic_user::is_range_available()) {
+                return Err(StartError::retryable(reason));
             }
             let home = alloc_dir(&config.allocs_dir, request.alloc.id).join(request.attempt.to_string()).join(TMP);
-            let user = own_user::of(&config.allocs_dir.with_file_name(USERS), &request.alloc, spec, &home);
+            let user = dynamic_user::for_alloc(&config.allocs_dir.with_file_name(USERS), &request.alloc, spec, &home);
             let user = user.map_err(|e| StartError::step("find a user of its own", e))?;
-            return Ok(Chosen { own: true, change: true, user });
+            return Ok(ChosenUser { is_dynamic: true, switch_user: true, user });
         }
-        (None, _) => return Ok(Chosen { user: current, change: false, own: false }),
+        (None, _) => return Ok(ChosenUser { user: current, switch_user: false, is_dynamic: false }),
     };
     let found = users::by_name(name).map_err(|e| StartError::step(&format!("look up user {name}"), e))?;
-    let Some(user) = found else { return Err(StartError::here(Reason::UserUnknown { user: name.clone() })) };
+    let Some(user) = found else { return Err(StartError::retryable(Reason::UserUnknown { user: name.clone() })) };
     if user.uid == current.uid {
-        return Ok(Chosen { user, change: false, own: false });
+        return Ok(ChosenUser { user, switch_user: false, is_dynamic: false });
     }
     if current.uid != 0 {
         let why = format!("the agent runs as {}, only root may start processes of other users", current.name);
         return Err(StartError::step(&format!("become user {name}"), why));
     }
-    Ok(Chosen { user, change: true, own: false })
+    Ok(ChosenUser { user, switch_user: true, is_dynamic: false })
 }
 
 /// Whether the mode bits let the user enter the directory. ACLs may differ; the kernel has the final say.
@@ -324,14 +340,14 @@ fn find_program(command: &str, dir: &Path, path: &str, user: &User) -> Result<Pa
 }
 
 /// Creates the private tmp directory, which is removed with the attempt.
-fn make_tmp(run_dir: &Path, user: &User, change: bool) -> Result<PathBuf, StartError> {
+fn make_tmp(run_dir: &Path, user: &User, switch_user: bool) -> Result<PathBuf, StartError> {
     let failed = |error: io::Error| StartError::step("create the private tmp", error);
     let tmp = run_dir.join(TMP);
     match fs::DirBuilder::new().mode(0o700).create(&tmp) {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
-        made => made.map_err(failed)?,
+        rendered => rendered.map_err(failed)?,
     }
-    if change {
+    if switch_user {
         chown(&tmp, Some(user.uid), Some(user.gid)).map_err(failed)?;
         // The user must be able to traverse to the directory.
         for above in run_dir.ancestors() {
@@ -368,7 +384,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_payload_is_for_its_reader_alone_and_replaces_what_was_left() {
+    fn payload_is_private_and_replaces_leftover_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("payload");
         write_payload(&path, b"old", None).unwrap();
@@ -401,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_entered_by_whom_its_mode_says() {
+    fn may_enter_follows_mode_bits() {
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o710)).unwrap();
         let meta = fs::metadata(dir.path()).unwrap();

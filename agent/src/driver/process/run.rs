@@ -10,22 +10,22 @@ use optimus_common::env::Env;
 use optimus_common::reason::Reason;
 use optimus_common::time::{Span, Timestamp};
 use optimus_common::units::Bytes;
-use optimus_host::tree::Root;
+use optimus_host::safe_tar::ConfinedDir;
 use optimus_runner::{ExitRecord, Request};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use super::inside;
-use super::supervisor::{self, Supervised};
-use crate::attach::command::{Command, Left};
-use crate::driver::{Boxed, Ended, Run, RunError, Stats};
-use crate::isolation::Group;
-use crate::metrics::group::GroupFiles;
+use super::exec;
+use super::supervisor::{self, RunnerHandle};
+use crate::attach::command::{Command, CommandExit};
+use crate::driver::{BoxFuture, Run, RunEnd, RunError, Stats};
+use crate::isolation::ControlGroup;
+use crate::metrics::group::CgroupStatFiles;
 
 pub(super) struct ProcessRun {
     env: Env,
     /// `None` if the host has no usable cgroups and the start was allowed without them.
-    group: Option<Arc<Group>>,
+    group: Option<Arc<ControlGroup>>,
     run_dir: PathBuf,
     attempt: u32,
     pid: u32,
@@ -39,13 +39,13 @@ pub(super) struct ProcessRun {
 impl ProcessRun {
     pub(super) fn new(
         env: Env,
-        group: Option<Arc<Group>>,
+        group: Option<Arc<ControlGroup>>,
         run_dir: PathBuf,
         attempt: u32,
-        supervised: Supervised,
+        supervised: RunnerHandle,
         unenforced: Vec<String>,
     ) -> io::Result<Self> {
-        let Supervised { pidfd, pid, started_at, up } = supervised;
+        let RunnerHandle { pidfd, pid, started_at, up } = supervised;
         let started = env.clock.monotonic().saturating_sub(up);
         // SAFETY: the `OwnedFd` is moved in, so the descriptor stays open and nothing else closes it.
         let pidfd = unsafe { AsyncFd::register_with_interest(pidfd, Interest::READABLE) }.map_err(io::Error::from)?;
@@ -54,10 +54,10 @@ impl ProcessRun {
 
     /// Reads the exit record after the runner has exited. If the runner was killed, kills the remaining processes.
     /// Idempotent.
-    async fn collect(&self) -> Ended {
+    async fn collect_exit(&self) -> RunEnd {
         supervisor::reap(self.pidfd.as_fd());
         let (group, run_dir) = (self.group.clone(), self.run_dir.clone());
-        let read = off_thread(move || {
+        let read = run_blocking(move || {
             let exit = ExitRecord::read(&run_dir);
             if !matches!(exit, Ok(Some(_)))
                 && let Some(group) = group
@@ -67,16 +67,16 @@ impl ProcessRun {
             exit
         });
         let reason = match read.await {
-            Ok(Some(exit)) => supervisor::reason(exit),
+            Ok(Some(exit)) => supervisor::exit_reason(exit),
             Ok(None) => Reason::ExitUnknown { what: "its supervisor was killed".to_owned() },
             Err(error) => Reason::ExitUnknown { what: format!("its exit record cannot be read: {error}") },
         };
-        Ended { reason }
+        RunEnd { reason }
     }
 
-    async fn ask(&self, request: Request) -> io::Result<()> {
+    async fn send_request(&self, request: Request) -> io::Result<()> {
         let run_dir = self.run_dir.clone();
-        off_thread(move || supervisor::ask(&run_dir, request)).await
+        run_blocking(move || supervisor::send_request(&run_dir, request)).await
     }
 }
 
@@ -87,7 +87,7 @@ impl Drop for ProcessRun {
     }
 }
 
-pub(super) async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+pub(super) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         // The runtime is shutting down with the agent. That says nothing about the run, so never resolve.
@@ -106,36 +106,36 @@ impl Run for ProcessRun {
     fn started_at(&self) -> Timestamp {
         self.started_at
     }
-    fn up(&self) -> Duration {
+    fn uptime(&self) -> Duration {
         self.env.clock.monotonic().saturating_sub(self.started)
     }
     fn unenforced(&self) -> Vec<String> {
         self.unenforced.clone()
     }
-    fn wait(&self) -> Boxed<'_, Ended> {
+    fn wait(&self) -> BoxFuture<'_, RunEnd> {
         Box::pin(async {
             // Readiness is not cleared, because a pidfd stays readable. An error means that no event will come, so
             // collect at once.
             drop(self.pidfd.readable().await);
-            self.collect().await
+            self.collect_exit().await
         })
     }
-    fn stop(&self, signal: i32, grace: Span) -> Boxed<'_, Result<(), RunError>> {
+    fn stop(&self, signal: i32, grace: Span) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async move {
-            let asked = self.ask(Request::Stop { signal, grace_ms: grace.0 }).await;
-            asked.map_err(|source| RunError { step: "ask the runner to stop it", source })
+            let result = self.send_request(Request::Stop { signal, grace_ms: grace.0 }).await;
+            result.map_err(|source| RunError { step: "ask the runner to stop it", source })
         })
     }
-    fn kill(&self) -> Boxed<'_, Result<(), RunError>> {
+    fn kill(&self) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async {
             // Prefer killing through the runner, which still writes an exit record.
-            if let Err(error) = self.ask(Request::Kill).await {
+            if let Err(error) = self.send_request(Request::Kill).await {
                 tracing::warn!(%error, run_dir = %self.run_dir.display(), "the runner does not answer: killing it too");
                 supervisor::kill_runner(self.pidfd.as_fd());
             }
             let Some(group) = self.group.clone() else { return Ok(()) };
             let failed = |source| RunError { step: "kill its processes", source };
-            match off_thread(move || Ok(group.kill_all())).await.map_err(failed)? {
+            match run_blocking(move || Ok(group.kill_all())).await.map_err(failed)? {
                 true => Ok(()),
                 false => Err(failed(io::Error::other("some outlive SIGKILL"))),
             }
@@ -154,27 +154,27 @@ impl Run for ProcessRun {
             processes: u32::try_from(usage.pids).unwrap_or(u32::MAX),
         })
     }
-    fn group_files(&self) -> Option<GroupFiles> {
+    fn group_files(&self) -> Option<CgroupStatFiles> {
         self.group.as_ref().map(|g| g.files())
     }
-    fn lease(&self, until: Duration) -> Boxed<'_, Result<(), RunError>> {
+    fn extend_lease(&self, until: Duration) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async move {
             let until_ms = supervisor::since_boot(until, &*self.env.clock);
-            let told = self.ask(Request::Lease { until_ms }).await;
-            told.map_err(|source| RunError { step: "tell the runner of its lease", source })
+            let result = self.send_request(Request::Lease { until_ms }).await;
+            result.map_err(|source| RunError { step: "tell the runner of its lease", source })
         })
     }
-    fn signal(&self, signal: i32) -> Boxed<'_, Result<(), RunError>> {
+    fn signal(&self, signal: i32) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async move {
-            let asked = self.ask(Request::Signal { signal }).await;
-            asked.map_err(|source| RunError { step: "ask the runner to send it a signal", source })
+            let result = self.send_request(Request::Signal { signal }).await;
+            result.map_err(|source| RunError { step: "ask the runner to send it a signal", source })
         })
     }
-    fn inside(&self, command: Command) -> Boxed<'_, Result<Left, String>> {
-        Box::pin(inside::run(&self.run_dir, command))
+    fn exec(&self, command: Command) -> BoxFuture<'_, Result<CommandExit, String>> {
+        Box::pin(exec::run(&self.run_dir, command))
     }
     fn disk_used(&self) -> Option<Bytes> {
-        Root::open(&self.run_dir).and_then(|dir| dir.used(Path::new("tmp"))).ok().map(Bytes)
+        ConfinedDir::open(&self.run_dir).and_then(|dir| dir.disk_usage(Path::new("tmp"))).ok().map(Bytes)
     }
     fn dropped_lines(&self) -> u64 {
         supervisor::dropped_lines(&self.run_dir).unwrap_or(0)

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use optimus_common::spec::Sandbox;
+use optimus_common::spec::SandboxProfile;
 use seccompiler::{BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter, SeccompRule};
 
 /// Capabilities, by number, that a root workload keeps. This is Docker's default set.
-const KEPT: [u32; 14] = [0, 1, 3, 4, 5, 6, 7, 8, 10, 13, 18, 27, 29, 31];
+const DEFAULT_CAPABILITIES: [u32; 14] = [0, 1, 3, 4, 5, 6, 7, 8, 10, 13, 18, 27, 29, 31];
 
 /// System calls that administer the host or expose more of the kernel than a workload needs.
-const REFUSED: &[i64] = &[
+const DENIED_SYSCALLS: &[i64] = &[
     libc::SYS_acct,
     libc::SYS_add_key,
     libc::SYS_bpf,
@@ -57,15 +57,15 @@ const REFUSED_HERE: &[i64] = &[libc::SYS_ioperm, libc::SYS_iopl, libc::SYS_kexec
 #[cfg(not(target_arch = "x86_64"))]
 const REFUSED_HERE: &[i64] = &[];
 /// Also denied in the strict sandbox: inspecting other processes of the same user.
-const REFUSED_STRICTLY: &[i64] = &[libc::SYS_process_vm_readv, libc::SYS_process_vm_writev, libc::SYS_ptrace];
+const DENIED_STRICT_SYSCALLS: &[i64] = &[libc::SYS_process_vm_readv, libc::SYS_process_vm_writev, libc::SYS_ptrace];
 
 /// Device paths that are always writable.
-const DEVICES: [&str; 9] =
+const WRITABLE_DEVICES: [&str; 9] =
     ["/dev/full", "/dev/null", "/dev/ptmx", "/dev/pts", "/dev/random", "/dev/shm", "/dev/tty", "/dev/urandom", "/dev/zero"];
 
 /// Sandbox settings passed to the runner.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Fence {
+pub struct SandboxPolicy {
     pub seccomp: Vec<Vec<u64>>,
     /// Writable paths. `None` leaves write access to the user's normal permissions.
     pub writable: Option<Vec<PathBuf>>,
@@ -74,13 +74,13 @@ pub struct Fence {
 
 /// Builds the policy for a sandbox level. `own` lists the directories that are always writable. The error names the
 /// missing kernel feature.
-pub fn fence(sandbox: Sandbox, own: impl IntoIterator<Item = PathBuf>) -> Result<Fence, String> {
+pub fn build_policy(sandbox: SandboxProfile, own: impl IntoIterator<Item = PathBuf>) -> Result<SandboxPolicy, String> {
     let capabilities = match sandbox {
-        Sandbox::None => return Ok(Fence::default()),
-        Sandbox::Default => KEPT.iter().map(|capability| 1 << capability).sum(),
-        Sandbox::Strict => 0,
+        SandboxProfile::None => return Ok(SandboxPolicy::default()),
+        SandboxProfile::Default => DEFAULT_CAPABILITIES.iter().map(|capability| 1 << capability).sum(),
+        SandboxProfile::Strict => 0,
     };
-    let strict = sandbox == Sandbox::Strict;
+    let strict = sandbox == SandboxProfile::Strict;
     // SAFETY: these calls only query support for a seccomp action and the Landlock version. The only memory passed is
     // `action`.
     let (no_seccomp, landlock) = unsafe {
@@ -97,12 +97,12 @@ pub fn fence(sandbox: Sandbox, own: impl IntoIterator<Item = PathBuf>) -> Result
     static PLAIN: OnceLock<Result<Vec<Vec<u64>>, String>> = OnceLock::new();
     static STRICT: OnceLock<Result<Vec<Vec<u64>>, String>> = OnceLock::new();
     let seccomp = if strict { &STRICT } else { &PLAIN }.get_or_init(|| filters(strict).map_err(|error| error.to_string())).clone()?;
-    let devices = DEVICES.iter().map(PathBuf::from).filter(|path| path.exists());
-    Ok(Fence { seccomp, writable: strict.then(|| own.into_iter().chain(devices).collect()), capabilities: Some(capabilities) })
+    let devices = WRITABLE_DEVICES.iter().map(PathBuf::from).filter(|path| path.exists());
+    Ok(SandboxPolicy { seccomp, writable: strict.then(|| own.into_iter().chain(devices).collect()), capabilities: Some(capabilities) })
 }
 
 fn filters(strict: bool) -> Result<Vec<Vec<u64>>, seccompiler::BackendError> {
-    let refused = REFUSED.iter().chain(REFUSED_HERE).chain(if strict { REFUSED_STRICTLY } else { &[] });
+    let refused = DENIED_SYSCALLS.iter().chain(REFUSED_HERE).chain(if strict { DENIED_STRICT_SYSCALLS } else { &[] });
     let mut rules: BTreeMap<i64, Vec<SeccompRule>> = refused.map(|call| (*call, vec![])).collect();
     // Deny new user namespaces, in which the workload would be root and could reach root-only kernel code.
     let new_users = |argument| {
@@ -115,7 +115,7 @@ fn filters(strict: bool) -> Result<Vec<Vec<u64>>, seccompiler::BackendError> {
     let program = |rules, errno: i32| -> Result<Vec<u64>, seccompiler::BackendError> {
         let arch = std::env::consts::ARCH.try_into()?;
         let filter = SeccompFilter::new(rules, SeccompAction::Allow, SeccompAction::Errno(errno as u32), arch)?;
-        Ok(words(&filter.try_into()?))
+        Ok(encode_program(&filter.try_into()?))
     };
     // The flags of `clone3` are in memory that a filter cannot read. ENOSYS makes programs fall back to `clone`.
     Ok(vec![program(rules, libc::EPERM)?, program([(libc::SYS_clone3, vec![])].into(), libc::ENOSYS)?])
@@ -123,7 +123,7 @@ fn filters(strict: bool) -> Result<Vec<Vec<u64>>, seccompiler::BackendError> {
 
 /// Encodes a BPF program in the kernel's format. A prologue rejects x32 system calls, whose different numbers would
 /// bypass the filter.
-fn words(program: &BpfProgram) -> Vec<u64> {
+fn encode_program(program: &BpfProgram) -> Vec<u64> {
     const LOAD: u16 = 0x20;
     const JUMP_IF_AT_LEAST: u16 = 0x35;
     const RETURN: u16 = 0x06;

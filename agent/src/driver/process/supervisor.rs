@@ -16,25 +16,27 @@ use optimus_common::env::Clock;
 use optimus_common::reason::Reason;
 use optimus_common::time::{Span, Timestamp};
 use optimus_host::failpoint;
-use optimus_runner::{End, ExitRecord, LOCK_FILE, Request, RunRecord, SOCKET, START_FILE, StartFile, Status, Step, boot_id, start_time};
+use optimus_runner::{
+    ExitRecord, LOCK_FILE, Request, RunOutcome, RunRecord, SOCKET, START_FILE, StartFile, Status, Step, boot_id, start_time,
+};
 use rustix::event::{PollFd, PollFlags};
 use rustix::process::{Pid, PidfdFlags, Signal, WaitId, WaitIdOptions};
 
 use crate::driver::StartError;
 
 /// Timeout for a new runner to report that the program has started.
-const WORD_MAX: Duration = Duration::from_secs(20);
+const LAUNCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for the response to a request.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum wait for a runner that is found in the middle of starting.
-const SETTLE_MAX: Duration = Duration::from_secs(5);
-const SETTLE_STEP: Duration = Duration::from_millis(5);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
+const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum number of bytes read from the stderr of a failed runner.
-const COMPLAINT_MAX: u64 = 400;
+const STDERR_MAX: u64 = 400;
 
 /// A live runner.
 #[derive(Debug)]
-pub struct Supervised {
+pub struct RunnerHandle {
     /// Readable once the runner has exited.
     pub pidfd: OwnedFd,
     /// The workload's main process.
@@ -46,8 +48,8 @@ pub struct Supervised {
 
 /// State of a run directory.
 #[derive(Debug)]
-pub enum Found {
-    Alive(Supervised),
+pub enum RunDirState {
+    Alive(RunnerHandle),
     Ended(ExitRecord),
     /// There was a run, but its runner is gone and left no exit record.
     Lost(String),
@@ -56,19 +58,19 @@ pub enum Found {
 }
 
 /// Child runners that were still alive when the agent stopped waiting for them, to be reaped later.
-static LEFT: Mutex<Vec<OwnedFd>> = Mutex::new(Vec::new());
+static UNREAPED: Mutex<Vec<OwnedFd>> = Mutex::new(Vec::new());
 
 /// Starts a runner and waits until the program has been executed or has failed to start. On error, no runner remains.
-pub fn launch(runner: &Path, run_dir: &Path, start: &StartFile) -> Result<Supervised, StartError> {
-    bury_left();
+pub fn launch(runner: &Path, run_dir: &Path, start: &StartFile) -> Result<RunnerHandle, StartError> {
+    reap_pending();
     start.write(run_dir).map_err(|e| StartError::step("write the start file", e))?;
     failpoint::hit("agent.filed");
     let mut command = Command::new(runner);
     command.arg(run_dir).env_clear().stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(|e| StartError::step(&format!("start {}", runner.display()), e))?;
     failpoint::hit("agent.spawned");
-    let word = read_word(&mut child);
-    match word.as_deref() {
+    let status_line = read_status_line(&mut child);
+    match status_line.as_deref() {
         Ok("started") => {
             failpoint::hit("agent.started");
             // The start file holds the workload's environment, which may contain secrets. The runner has read it, and
@@ -89,8 +91,8 @@ pub fn launch(runner: &Path, run_dir: &Path, start: &StartFile) -> Result<Superv
         Ok("failed") => {
             let _ = child.wait();
             Err(match ExitRecord::read(run_dir) {
-                Ok(Some(ExitRecord { end: End::NotStarted { step, errno, detail }, .. })) => {
-                    StartError::here(refusal(start, step, errno, detail))
+                Ok(Some(ExitRecord { end: RunOutcome::NotStarted { step, errno, detail }, .. })) => {
+                    StartError::retryable(start_failure_reason(start, step, errno, detail))
                 }
                 Ok(_) => StartError::step("start the process", "the runner failed and left no record"),
                 Err(error) => StartError::step("read the runner's record", error),
@@ -99,48 +101,48 @@ pub fn launch(runner: &Path, run_dir: &Path, start: &StartFile) -> Result<Superv
         broken => {
             let _ = child.kill();
             let _ = child.wait();
-            let complaint = match broken {
+            let message = match broken {
                 Ok(other) => format!("the runner said {other:?}"),
                 Err(error) => error.to_string(),
             };
-            Err(StartError::step("run the runner", complaint))
+            Err(StartError::step("run the runner", message))
         }
     }
 }
 
-fn find_started(run_dir: &Path, child: &Child) -> io::Result<Supervised> {
+fn find_started(run_dir: &Path, child: &Child) -> io::Result<RunnerHandle> {
     let run = RunRecord::read(run_dir)?.ok_or(io::ErrorKind::NotFound)?;
-    if let Some(supervised) = supervised(&run) {
+    if let Some(supervised) = open_runner(&run) {
         return Ok(supervised);
     }
     // The program and its runner exited immediately. The runner is still an unreaped child, so its pid is valid.
     let pidfd = rustix::process::pidfd_open(Pid::from_child(child), PidfdFlags::empty())?;
-    Ok(Supervised { pidfd, pid: run.pid, started_at: Timestamp(run.started_at_ms), up: Duration::ZERO })
+    Ok(RunnerHandle { pidfd, pid: run.pid, started_at: Timestamp(run.started_at_ms), up: Duration::ZERO })
 }
 
 /// Reads the status line from the runner's stdout. If it exits without one, its stderr becomes the error.
-fn read_word(child: &mut Child) -> io::Result<String> {
+fn read_status_line(child: &mut Child) -> io::Result<String> {
     let (Some(mut out), Some(err)) = (child.stdout.take(), child.stderr.take()) else { return Err(io::ErrorKind::BrokenPipe.into()) };
-    let deadline = Instant::now() + WORD_MAX;
-    let mut word = Vec::new();
-    while !word.ends_with(b"\n") {
+    let deadline = Instant::now() + LAUNCH_TIMEOUT;
+    let mut status_line = Vec::new();
+    while !status_line.ends_with(b"\n") {
         if !readable(out.as_fd(), deadline)? {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, format!("no word within {WORD_MAX:?}")));
+            return Err(io::Error::new(io::ErrorKind::TimedOut, format!("no word within {LAUNCH_TIMEOUT:?}")));
         }
         let mut buffer = [0; 32];
         match out.read(&mut buffer)? {
             0 => {
-                let mut complaint = String::new();
+                let mut message = String::new();
                 if readable(err.as_fd(), deadline)? {
-                    err.take(COMPLAINT_MAX).read_to_string(&mut complaint)?;
+                    err.take(STDERR_MAX).read_to_string(&mut message)?;
                 }
-                let complaint = complaint.trim().trim_start_matches("optimus-runner: ");
-                return Err(io::Error::other(if complaint.is_empty() { "it left without a word" } else { complaint }.to_owned()));
+                let message = message.trim().trim_start_matches("optimus-runner: ");
+                return Err(io::Error::other(if message.is_empty() { "it left without a word" } else { message }.to_owned()));
             }
-            n => word.extend_from_slice(&buffer[..n]),
+            n => status_line.extend_from_slice(&buffer[..n]),
         }
     }
-    Ok(String::from_utf8_lossy(&word).trim_end().to_owned())
+    Ok(String::from_utf8_lossy(&status_line).trim_end().to_owned())
 }
 
 fn readable(fd: BorrowedFd<'_>, deadline: Instant) -> io::Result<bool> {
@@ -156,7 +158,7 @@ fn readable(fd: BorrowedFd<'_>, deadline: Instant) -> io::Result<bool> {
 }
 
 /// Maps a runner's start failure to the same reason that the agent's preflight checks report.
-fn refusal(start: &StartFile, step: Step, errno: i32, detail: String) -> Reason {
+fn start_failure_reason(start: &StartFile, step: Step, errno: i32, detail: String) -> Reason {
     let command = || start.argv.first().cloned().unwrap_or_default();
     match (step, errno) {
         (Step::Exec, libc::ENOENT | libc::ENOTDIR) => Reason::CommandNotFound { command: command() },
@@ -180,7 +182,7 @@ fn refusal(start: &StartFile, step: Step, errno: i32, detail: String) -> Reason 
 }
 
 /// Opens the runner of a record, if it is alive and its pid has not been reused.
-fn supervised(run: &RunRecord) -> Option<Supervised> {
+fn open_runner(run: &RunRecord) -> Option<RunnerHandle> {
     if run.boot_id != boot_id() {
         return None;
     }
@@ -191,7 +193,7 @@ fn supervised(run: &RunRecord) -> Option<Supervised> {
     if ticks != run.runner_start_time {
         return None;
     }
-    Some(Supervised { pidfd, pid: run.pid, started_at: Timestamp(run.started_at_ms), up: up(run.runner_start_time) })
+    Some(RunnerHandle { pidfd, pid: run.pid, started_at: Timestamp(run.started_at_ms), up: uptime_since(run.runner_start_time) })
 }
 
 /// Converts a time on the agent's monotonic clock to the runners' clock: milliseconds since boot, including suspend.
@@ -203,7 +205,7 @@ pub fn since_boot(at: Duration, clock: &dyn Clock) -> u64 {
 }
 
 /// Returns the uptime of a process, given its start time in clock ticks since boot.
-fn up(start_ticks: u64) -> Duration {
+fn uptime_since(start_ticks: u64) -> Duration {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     let now = Duration::new(now.tv_sec.max(0) as u64, now.tv_nsec.max(0) as u32);
     let started = Duration::from_secs_f64(start_ticks as f64 / procfs::ticks_per_second() as f64);
@@ -211,29 +213,29 @@ fn up(start_ticks: u64) -> Duration {
 }
 
 /// Determines the state of a run directory, waiting for a runner that is still starting.
-pub fn find(run_dir: &Path) -> Found {
-    let deadline = Instant::now() + SETTLE_MAX;
+pub fn find(run_dir: &Path) -> RunDirState {
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
-        match look(run_dir) {
+        match inspect_run_dir(run_dir) {
             Ok(Some(found)) => return found,
-            Ok(None) if Instant::now() < deadline => std::thread::sleep(SETTLE_STEP),
-            Ok(None) => return Found::Lost(format!("its runner did not come up within {SETTLE_MAX:?}")),
-            Err(error) => return Found::Lost(format!("its run directory cannot be read: {error}")),
+            Ok(None) if Instant::now() < deadline => std::thread::sleep(SETTLE_POLL_INTERVAL),
+            Ok(None) => return RunDirState::Lost(format!("its runner did not come up within {SETTLE_TIMEOUT:?}")),
+            Err(error) => return RunDirState::Lost(format!("its run directory cannot be read: {error}")),
         }
     }
 }
 
 /// Inspects a run directory once. Returns `None` if a runner has not yet written its run record, or is exiting.
-fn look(run_dir: &Path) -> io::Result<Option<Found>> {
+fn inspect_run_dir(run_dir: &Path) -> io::Result<Option<RunDirState>> {
     if let Some(exit) = ExitRecord::read(run_dir)? {
-        return Ok(Some(Found::Ended(exit)));
+        return Ok(Some(RunDirState::Ended(exit)));
     }
     if !run_dir.join(START_FILE).exists() && !run_dir.join(LOCK_FILE).exists() {
-        return Ok(Some(Found::Nothing));
+        return Ok(Some(RunDirState::Nothing));
     }
     let lock = OpenOptions::new().write(true).create(true).truncate(false).open(run_dir.join(LOCK_FILE))?;
     match lock.try_lock() {
-        Err(TryLockError::WouldBlock) => Ok(RunRecord::read(run_dir)?.and_then(|run| supervised(&run)).map(Found::Alive)),
+        Err(TryLockError::WouldBlock) => Ok(RunRecord::read(run_dir)?.and_then(|run| open_runner(&run)).map(RunDirState::Alive)),
         Err(TryLockError::Error(error)) => Err(error),
         // No runner is alive. None can start while this lock is held, and none will start once the start file is gone.
         Ok(()) => {
@@ -242,32 +244,32 @@ fn look(run_dir: &Path) -> io::Result<Option<Found>> {
                 _ => {}
             }
             if let Some(exit) = ExitRecord::read(run_dir)? {
-                return Ok(Some(Found::Ended(exit))); // the runner exited between the two reads
+                return Ok(Some(RunDirState::Ended(exit))); // the runner exited between the two reads
             }
             Ok(Some(match RunRecord::read(run_dir)? {
-                Some(run) if run.boot_id != boot_id() => Found::Lost("the host was restarted".to_owned()),
-                Some(_) => Found::Lost("its supervisor was killed".to_owned()),
-                None => Found::Nothing,
+                Some(run) if run.boot_id != boot_id() => RunDirState::Lost("the host was restarted".to_owned()),
+                Some(_) => RunDirState::Lost("its supervisor was killed".to_owned()),
+                None => RunDirState::Nothing,
             }))
         }
     }
 }
 
 /// Sends a request to a runner. Succeeds if the runner has already exited.
-pub fn ask(run_dir: &Path, request: Request) -> io::Result<()> {
-    match answer(run_dir, request) {
+pub fn send_request(run_dir: &Path, request: Request) -> io::Result<()> {
+    match round_trip(run_dir, request) {
         Ok(_) => Ok(()),
-        Err(e) if has_left(&e) => Ok(()),
+        Err(e) if is_runner_gone(&e) => Ok(()),
         Err(e) => Err(e),
     }
 }
 
 /// Returns the number of log lines that a live runner has dropped, or `None` if it does not answer.
 pub fn dropped_lines(run_dir: &Path) -> Option<u64> {
-    answer(run_dir, Request::Status).ok().and_then(|line| Status::decode(&line)).map(|status| status.dropped_lines)
+    round_trip(run_dir, Request::Status).ok().and_then(|line| Status::decode(&line)).map(|status| status.dropped_lines)
 }
 
-fn has_left(error: &io::Error) -> bool {
+fn is_runner_gone(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
     matches!(error.kind(), NotFound | ConnectionRefused | ConnectionReset | BrokenPipe | UnexpectedEof)
 }
@@ -277,12 +279,12 @@ pub fn connect(run_dir: &Path) -> io::Result<UnixStream> {
     // Connect through the directory's descriptor, because socket paths are limited to 107 bytes.
     let dir = File::open(run_dir)?;
     let stream = UnixStream::connect(format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd()))?;
-    stream.set_read_timeout(Some(ANSWER_MAX))?;
-    stream.set_write_timeout(Some(ANSWER_MAX))?;
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+    stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
     Ok(stream)
 }
 
-fn answer(run_dir: &Path, request: Request) -> io::Result<String> {
+fn round_trip(run_dir: &Path, request: Request) -> io::Result<String> {
     let mut stream = connect(run_dir)?;
     stream.write_all(request.encode().as_bytes())?;
     let mut line = String::new();
@@ -302,39 +304,39 @@ pub fn kill_runner(pidfd: BorrowedFd<'_>) {
 }
 
 /// Kills a runner and waits briefly for it to exit. Blocking.
-pub fn end_runner(pidfd: BorrowedFd<'_>) {
+pub fn kill_and_reap_runner(pidfd: BorrowedFd<'_>) {
     kill_runner(pidfd);
-    let _ = readable(pidfd, Instant::now() + ANSWER_MAX); // a slower runner is reaped later
+    let _ = readable(pidfd, Instant::now() + REQUEST_TIMEOUT); // a slower runner is reaped later
     reap(pidfd);
 }
 
 /// Reaps a runner that is a child of this agent, so that it does not become a zombie. One that is still alive is reaped
 /// when a later runner starts or ends. Runners of a previous agent have another parent.
 pub fn reap(pidfd: BorrowedFd<'_>) {
-    bury_left();
-    if !bury(pidfd)
+    reap_pending();
+    if !try_reap(pidfd)
         && let Ok(later) = pidfd.try_clone_to_owned()
     {
-        LEFT.lock().unwrap_or_else(PoisonError::into_inner).push(later);
+        UNREAPED.lock().unwrap_or_else(PoisonError::into_inner).push(later);
     }
 }
 
-fn bury_left() {
-    LEFT.lock().unwrap_or_else(PoisonError::into_inner).retain(|pidfd| !bury(pidfd.as_fd()));
+fn reap_pending() {
+    UNREAPED.lock().unwrap_or_else(PoisonError::into_inner).retain(|pidfd| !try_reap(pidfd.as_fd()));
 }
 
 /// Tries to reap a runner. Returns false if it is a child that is still alive.
-fn bury(pidfd: BorrowedFd<'_>) -> bool {
+fn try_reap(pidfd: BorrowedFd<'_>) -> bool {
     !matches!(rustix::process::waitid(WaitId::PidFd(pidfd), WaitIdOptions::EXITED | WaitIdOptions::NOHANG), Ok(None))
 }
 
 /// Converts an exit record to the user-facing reason, which includes the run's duration.
-pub fn reason(record: ExitRecord) -> Reason {
+pub fn exit_reason(record: ExitRecord) -> Reason {
     use optimus_common::reason::{Exit, Oom};
     use optimus_common::units::Bytes;
     let ExitRecord { attempt: _, ended_at_ms, end, dropped_lines: _, lease_over } = record;
     match end {
-        End::Exited { code, signal, oom_kills, peak, limit, ran_for_ms } => {
+        RunOutcome::Exited { code, signal, oom_kills, peak, limit, ran_for_ms } => {
             let limit = Bytes(limit.unwrap_or(0));
             let oom = (oom_kills > 0).then_some(Oom { limit, peak: peak.map_or(limit, Bytes), kills: oom_kills });
             let exit = Exit { code, signal, oom, at: Timestamp(ended_at_ms), ran_for: Span(ran_for_ms) };
@@ -346,7 +348,7 @@ pub fn reason(record: ExitRecord) -> Reason {
                 _ => Reason::Exited { exit },
             }
         }
-        End::NotStarted { step, errno, detail } => refusal(&StartFile::default(), step, errno, detail),
+        RunOutcome::NotStarted { step, errno, detail } => start_failure_reason(&StartFile::default(), step, errno, detail),
     }
 }
 
@@ -356,21 +358,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pid_that_is_used_again_is_not_taken_for_a_runner() {
+    fn reused_pid_is_not_mistaken_for_runner() {
         let (ticks, _) = start_time(std::process::id()).unwrap();
         let own = std::process::id();
         let mut run = RunRecord { runner_pid: own, runner_start_time: ticks, boot_id: boot_id(), ..RunRecord::default() };
-        let found = supervised(&run).unwrap();
+        let found = open_runner(&run).unwrap();
         assert!(found.up < Duration::from_secs(3600));
         run.runner_start_time -= 1;
-        assert!(supervised(&run).is_none(), "another process of that number");
+        assert!(open_runner(&run).is_none(), "another process of that number");
         run.runner_start_time += 1;
         run.boot_id = "an earlier boot".into();
-        assert!(supervised(&run).is_none());
+        assert!(open_runner(&run).is_none());
     }
 
     #[test]
-    fn a_runner_that_nobody_waits_for_is_buried_all_the_same() {
+    fn abandoned_runner_is_reaped() {
         let begin = || {
             let child = Command::new("sleep").arg("100").spawn().unwrap();
             let pidfd = rustix::process::pidfd_open(Pid::from_child(&child), PidfdFlags::empty()).unwrap();
@@ -380,17 +382,17 @@ mod tests {
         reap(left_fd.as_fd());
         assert!(start_time(left.id()).is_some());
         kill_runner(left_fd.as_fd());
-        assert!(readable(left_fd.as_fd(), Instant::now() + WORD_MAX).unwrap());
-        end_runner(given_up_fd.as_fd());
+        assert!(readable(left_fd.as_fd(), Instant::now() + LAUNCH_TIMEOUT).unwrap());
+        kill_and_reap_runner(given_up_fd.as_fd());
         assert_eq!((start_time(left.id()), start_time(given_up.id())), (None, None), "not even a zombie");
     }
 
     #[test]
-    fn a_start_that_was_interrupted_is_prevented_for_good() {
+    fn interrupted_start_is_blocked_permanently() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(matches!(find(dir.path()), Found::Nothing));
+        assert!(matches!(find(dir.path()), RunDirState::Nothing));
         StartFile { argv: vec!["true".into()], ..StartFile::default() }.write(dir.path()).unwrap();
-        assert!(matches!(find(dir.path()), Found::Nothing));
+        assert!(matches!(find(dir.path()), RunDirState::Nothing));
         assert!(!dir.path().join(START_FILE).exists());
     }
 
@@ -400,12 +402,12 @@ mod tests {
         StartFile { argv: vec!["true".into()], ..StartFile::default() }.write(dir.path()).unwrap();
         let run = RunRecord { runner_pid: 1, runner_start_time: 5, boot_id: boot_id(), ..RunRecord::default() };
         fs::write(dir.path().join(optimus_runner::RUN_FILE), run.encode()).unwrap();
-        assert!(matches!(find(dir.path()), Found::Lost(why) if why.contains("killed")));
+        assert!(matches!(find(dir.path()), RunDirState::Lost(why) if why.contains("killed")));
         let run = RunRecord { boot_id: "before".into(), ..run };
         fs::write(dir.path().join(optimus_runner::RUN_FILE), run.encode()).unwrap();
-        assert!(matches!(find(dir.path()), Found::Lost(why) if why.contains("restarted")));
+        assert!(matches!(find(dir.path()), RunDirState::Lost(why) if why.contains("restarted")));
         fs::write(dir.path().join(optimus_runner::RUN_FILE), "garbage").unwrap();
-        assert!(matches!(find(dir.path()), Found::Lost(_)));
-        assert!(ask(dir.path(), Request::Kill).is_ok(), "one that has gone needs no asking");
+        assert!(matches!(find(dir.path()), RunDirState::Lost(_)));
+        assert!(send_request(dir.path(), Request::Kill).is_ok(), "one that has gone needs no asking");
     }
 }

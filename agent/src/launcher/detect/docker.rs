@@ -3,11 +3,11 @@
 use std::sync::LazyLock;
 
 use optimus_common::Span;
-use optimus_common::spec::{Run, parse_line};
+use optimus_common::spec::{CommandLine, parse_line};
 use regex::Regex;
 
-use super::tree::Tree;
-use super::{Draft, Health, Port, Process, Start, Undetected};
+use super::tree::SourceTree;
+use super::{DetectError, Draft, Health, Port, Process, Start};
 
 fn pattern(text: &str) -> Regex {
     Regex::new(text).expect("a pattern of ours, used by the corpus")
@@ -18,9 +18,9 @@ static STAGE: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?im)^\s*FROM\s"));
 /// Matches the options and what follows them: `NONE`, or `CMD` and a command.
 static HEALTHCHECK: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?im)^\s*HEALTHCHECK\s+((?:--\S+\s+)*)(NONE\b|CMD\s+(\S.*))"));
 /// Docker's default interval and timeout for a `HEALTHCHECK`.
-const USUAL: Span = Span::secs(30);
+const HEALTHCHECK_DEFAULT: Span = Span::secs(30);
 
-pub(super) fn is(tree: &Tree<'_>) -> Option<String> {
+pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
     tree.first(&["Dockerfile", "Containerfile"]).map(str::to_owned)
 }
 
@@ -32,23 +32,25 @@ fn health(text: &str) -> Option<Health> {
     let line = found.get(3)?.as_str().trim();
     let command = match serde_json::from_str::<Vec<String>>(line) {
         Ok(words) if words.is_empty() => return None,
-        Ok(words) => Run::Argv(words),
+        Ok(words) => CommandLine::Argv(words),
         Err(_) => parse_line(line).ok()?,
     };
     let option = |name: &str| {
         let word = found[1].split_whitespace().find_map(|word| word.strip_prefix(name));
-        word.and_then(|span| span.parse::<Span>().ok()).filter(|span| (Span::secs(1)..=Span::secs(3600)).contains(span)).unwrap_or(USUAL)
+        word.and_then(|span| span.parse::<Span>().ok())
+            .filter(|span| (Span::secs(1)..=Span::secs(3600)).contains(span))
+            .unwrap_or(HEALTHCHECK_DEFAULT)
     };
     Some(Health::Command { command, interval: option("--interval="), timeout: option("--timeout=") })
 }
 
-pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
-    let Some(file) = is(tree) else {
-        return Err(Undetected::new("there is no Dockerfile", "add one, or leave `build.language` out"));
+pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
+    let Some(file) = marker_file(tree) else {
+        return Err(DetectError::new("there is no Dockerfile", "add one, or leave `build.language` out"));
     };
     let text = tree.text(&file).unwrap_or_default();
     if !STAGE.is_match(&text) {
-        return Err(Undetected::new(
+        return Err(DetectError::new(
             format!("{file} has no FROM line, so no image can be made of it"),
             "add one, such as `FROM debian:12`",
         ));

@@ -4,8 +4,8 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-use super::tree::Tree;
-use super::{AtRun, Draft, MORE_MEMORY, Undetected, versions};
+use super::tree::SourceTree;
+use super::{AtRun, DetectError, Draft, MORE_MEMORY, versions};
 
 /// Maximum number of projects examined in a solution.
 const PROJECTS_MAX: usize = 100;
@@ -62,12 +62,12 @@ impl Project {
     }
 }
 
-fn ending(tree: &Tree<'_>, endings: &[&str]) -> Vec<String> {
+fn files_with_extension(tree: &SourceTree<'_>, endings: &[&str]) -> Vec<String> {
     tree.files("").into_iter().filter(|name| endings.iter().any(|end| name.ends_with(end))).collect()
 }
 
-pub(super) fn is(tree: &Tree<'_>) -> Option<String> {
-    ending(tree, &SOLUTIONS).into_iter().chain(ending(tree, &PROJECTS)).next()
+pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
+    files_with_extension(tree, &SOLUTIONS).into_iter().chain(files_with_extension(tree, &PROJECTS)).next()
 }
 
 /// Extracts the .NET version from a framework name. `net48` and `net9.0-windows` are Windows-only, and `netstandard2.0`
@@ -79,28 +79,28 @@ fn version_of(framework: &str) -> Option<&str> {
 
 /// Lists the projects in a solution file, which has lines like `Project("{...}") = "Web", "src\Web\Web.csproj", ...` or
 /// is XML.
-fn of_solution(text: &str) -> Vec<String> {
+fn solution_projects(text: &str) -> Vec<String> {
     let parts = text.split('"').map(|part| part.replace('\\', "/"));
     parts.filter(|part| PROJECTS.iter().any(|end| part.ends_with(end))).take(PROJECTS_MAX).collect()
 }
 
-pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
-    let solutions = ending(tree, &SOLUTIONS);
-    let mut paths = ending(tree, &PROJECTS);
+pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
+    let solutions = files_with_extension(tree, &SOLUTIONS);
+    let mut paths = files_with_extension(tree, &PROJECTS);
     let mut because = paths.first().cloned().unwrap_or_default();
     if paths.is_empty() {
         if let [one, other, ..] = solutions.as_slice() {
-            return Err(Undetected::new(
+            return Err(DetectError::new(
                 format!("there are several solutions: {one}, {other}"),
                 "keep one at the root, or deploy the directory of the project",
             ));
         }
         because = solutions.first().cloned().unwrap_or_default();
-        paths = of_solution(&tree.text(&because).unwrap_or_default());
+        paths = solution_projects(&tree.text(&because).unwrap_or_default());
     }
     let projects: Vec<Project> = paths.into_iter().filter_map(|path| Some(Project { text: tree.text(&path)?, path })).collect();
     if let Some(broken) = projects.iter().find(|p| roxmltree::Document::parse(&p.text).is_err()) {
-        return Err(Undetected::new(
+        return Err(DetectError::new(
             format!("{} cannot be read: it is no whole XML", broken.path),
             "correct it; `dotnet build` tells more",
         ));
@@ -112,7 +112,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
     let project = match running.as_slice() {
         [one] => *one,
         [] => {
-            return Err(Undetected::new(
+            return Err(DetectError::new(
                 format!("{because} has no project that runs: none uses Microsoft.NET.Sdk.Web or makes an Exe"),
                 "add `<OutputType>Exe</OutputType>` to the one that does",
             ));
@@ -120,7 +120,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
         several => {
             let all: Vec<&str> = several.iter().map(|p| p.path.as_str()).collect();
             let name = several[0].name();
-            return Err(Undetected::new(
+            return Err(DetectError::new(
                 format!("there are several projects that run: {}", all.join(", ")),
                 format!(
                     "choose one in an optimus.toml: `build = \"dotnet publish {} -c Release -o out\"` \
@@ -139,7 +139,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
 
     let global = tree.text("global.json").unwrap_or_default();
     let sdk = SDK.captures(&global).and_then(|found| found.get(1)).map(|version| (version.as_str(), "global.json"));
-    let managed = versions::of_manager(tree, &["dotnet", "dotnet-core"]);
+    let managed = versions::from_version_manager(tree, &["dotnet", "dotnet-core"]);
     let managed = managed.as_ref().map(|(version, file)| (version.as_str(), *file));
     let asked = newest.map(|(_, version)| (version, file)).into_iter().chain(sdk).chain(managed);
     let (version, because) = asked.max_by_key(|(version, _)| versions::numbers(version)).unwrap_or(("", file));

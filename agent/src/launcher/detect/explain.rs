@@ -2,22 +2,22 @@
 
 use std::fmt::Write as _;
 
-use optimus_common::build::{BuildPlan, CacheAt, Tool};
-use optimus_common::spec::Run;
+use optimus_common::build::{BuildPlan, CacheLocation, Tool};
+use optimus_common::spec::CommandLine;
 
-use super::file::quoted;
+use super::project_toml::quoted;
 use super::{Decision, Detected, Port};
 
 /// Formats a command as a user would type it.
-pub(super) fn line(run: &Run) -> String {
+pub(super) fn command_line(run: &CommandLine) -> String {
     match run {
-        Run::Shell(line) => line.clone(),
-        Run::Argv(argv) => argv.iter().map(|word| typed(word)).collect::<Vec<_>>().join(" "),
+        CommandLine::Shell(line) => line.clone(),
+        CommandLine::Argv(argv) => argv.iter().map(|word| shell_word(word)).collect::<Vec<_>>().join(" "),
     }
 }
 
 /// Quotes a command-line word only if necessary.
-fn typed(word: &str) -> std::borrow::Cow<'_, str> {
+fn shell_word(word: &str) -> std::borrow::Cow<'_, str> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "_-./:=@%+,^".contains(c);
     if !word.is_empty() && word.chars().all(plain) { word.into() } else { shell_words::quote(word) }
 }
@@ -48,7 +48,7 @@ fn tool(tool: &Tool) -> Decision {
 
 /// Formats a plan's steps as the value of `build`.
 pub(super) fn steps(build: &BuildPlan) -> String {
-    let lines: Vec<String> = build.steps.iter().map(|step| quoted(&line(&step.run))).collect();
+    let lines: Vec<String> = build.steps.iter().map(|step| quoted(&command_line(&step.run))).collect();
     format!("[{}]", lines.join(", "))
 }
 
@@ -64,9 +64,9 @@ pub(super) fn in_order(found: &Detected) -> Vec<Decision> {
     }
     all.extend(found.decisions.iter().filter(|d| d.what != "language" && !is_step(d)).cloned());
     if !build.caches.is_empty() {
-        let at = |at: &CacheAt| match at {
-            CacheAt::Home(path) => format!("~/{path}"),
-            CacheAt::Source(path) => path.clone(),
+        let at = |at: &CacheLocation| match at {
+            CacheLocation::Home(path) => format!("~/{path}"),
+            CacheLocation::Source(path) => path.clone(),
         };
         let value: Vec<String> = build.caches.iter().map(|cache| at(&cache.at)).collect();
         let keyed: Vec<&str> = build.caches.iter().flat_map(|cache| cache.key.iter().map(String::as_str)).collect();

@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-use super::tree::Tree;
-use super::{AtRun, Draft, Port, Undetected, port_of, versions};
+use super::tree::SourceTree;
+use super::{AtRun, DetectError, Draft, Port, port_of, versions};
 
 static MAIN: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?m)^package\s+main\b"));
 static VERSION: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?m)^go\s+(\d+(?:\.\d+)*)"));
@@ -20,22 +20,22 @@ fn pattern(text: &str) -> Regex {
     Regex::new(text).expect("a pattern of ours, used by the corpus")
 }
 
-pub(super) fn is(tree: &Tree<'_>) -> Option<String> {
+pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
     if let Some(file) = tree.first(&["go.mod", "go.work"]) {
         return Some(file.to_owned());
     }
-    tree.glance("main.go").filter(|source| MAIN.is_match(source)).map(|_| "main.go".to_owned())
+    tree.peek("main.go").filter(|source| MAIN.is_match(source)).map(|_| "main.go".to_owned())
 }
 
 /// Returns the sources in `dir` if it is a main package, skipping tests and files that are never built.
-fn main_package(tree: &Tree<'_>, dir: &str) -> Option<String> {
+fn main_package(tree: &SourceTree<'_>, dir: &str) -> Option<String> {
     let mut sources = String::new();
     let mut files = tree.files(dir);
     files.retain(|name| name.ends_with(".go") && !name.ends_with("_test.go"));
     files.sort_by_key(|name| name != "main.go");
     for name in files.iter().take(20) {
         let path = if dir.is_empty() { name.clone() } else { format!("{dir}/{name}") };
-        let source = tree.glance(&path)?;
+        let source = tree.peek(&path)?;
         let ignored = source.lines().take_while(|line| !line.starts_with("package")).any(|line| line.starts_with("//go:build ignore"));
         if ignored {
             continue;
@@ -48,7 +48,7 @@ fn main_package(tree: &Tree<'_>, dir: &str) -> Option<String> {
     (!sources.is_empty()).then_some(sources)
 }
 
-pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
+pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let manifest = tree.first(&["go.work", "go.mod"]).unwrap_or("main.go");
     let text = tree.text(manifest).unwrap_or_default();
     let module = tree.text("go.mod").and_then(|text| Some(MODULE.captures(&text)?[1].to_owned())).unwrap_or_default();
@@ -83,7 +83,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
     let name_of = |dir: &str| dir.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or(&own).to_owned();
     let chosen = match found.as_slice() {
         [] => {
-            return Err(Undetected::new(
+            return Err(DetectError::new(
                 format!("{manifest} is there, but no package named main: this is a library"),
                 "add a main.go with `package main`, or name what to build in an optimus.toml",
             ));
@@ -97,7 +97,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
                 None => {
                     let all: Vec<&str> = several.iter().map(|(dir, _)| dir.as_str()).collect();
                     let first = all[0];
-                    return Err(Undetected::new(
+                    return Err(DetectError::new(
                         format!("there are several programs, and none is called web or {own}: {}", all.join(", ")),
                         format!("choose one in an optimus.toml: `build = \"go build -o out/app ./{first}\"` and `run = \"out/app\"`"),
                     ));
@@ -111,7 +111,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
     let file = if dir.is_empty() { "the root".to_owned() } else { format!("{dir}/") };
 
     draft.title = "Go".into();
-    let (version, because) = match versions::of_manager(tree, &["golang", "go"]) {
+    let (version, because) = match versions::from_version_manager(tree, &["golang", "go"]) {
         Some((pinned, file)) => (versions::pin(&pinned, 2), file),
         None => (VERSION.captures(&text).and_then(|found| versions::at_least(&found[1])), manifest),
     };

@@ -7,8 +7,8 @@ use std::sync::LazyLock;
 use regex::Regex;
 use roxmltree::{Document, Node};
 
-use super::tree::Tree;
-use super::{AtRun, Draft, Health, Port, Undetected, port_of, versions};
+use super::tree::SourceTree;
+use super::{AtRun, DetectError, Draft, Health, Port, port_of, versions};
 
 const GRADLE: [&str; 4] = ["build.gradle", "build.gradle.kts", "settings.gradle", "settings.gradle.kts"];
 /// A JVM with a framework does not start in the default 128M.
@@ -28,11 +28,11 @@ static GRADLE_JAVA: LazyLock<Regex> = LazyLock::new(|| {
 });
 static ROOT_PROJECT: LazyLock<Regex> = LazyLock::new(|| pattern(r#"rootProject\.name\s*=\s*["']([^"']+)["']"#));
 
-pub(super) fn is(tree: &Tree<'_>) -> Option<String> {
+pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
     tree.first(&["pom.xml"]).or_else(|| tree.first(&GRADLE)).map(str::to_owned)
 }
 
-pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
+pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     draft.memory = Some(MEMORY);
     if tree.has("pom.xml") { maven(tree, draft) } else { gradle(tree, draft) }
 }
@@ -54,14 +54,14 @@ static FRAMEWORKS: [Framework; 5] = [
 ];
 
 /// Infers the port of a program without a framework from its sources.
-fn port_in_sources(tree: &Tree<'_>, manifest: &str) -> (Port, String) {
+fn port_in_sources(tree: &SourceTree<'_>, manifest: &str) -> (Port, String) {
     let mut dirs = vec!["src/main/java".to_owned(), "src/main/kotlin".to_owned()];
     let mut fixed = None;
     for _ in 0..SOURCE_DIRS_MAX {
         let Some(dir) = dirs.pop() else { break };
         for name in tree.files(&dir).into_iter().filter(|name| name.ends_with(".java") || name.ends_with(".kt")) {
             let path = format!("{dir}/{name}");
-            let Some(source) = tree.glance(&path) else { continue };
+            let Some(source) = tree.peek(&path) else { continue };
             match port_of(&name, &source) {
                 (Port::Given, because) => return (Port::Given, because),
                 // Outside the main class, a number may be another service's port.
@@ -75,7 +75,7 @@ fn port_in_sources(tree: &Tree<'_>, manifest: &str) -> (Port, String) {
 }
 
 /// Sets the start command for the built jar.
-fn start(tree: &Tree<'_>, draft: &mut Draft, manifest: &str, text: &str, jar: &str) {
+fn start(tree: &SourceTree<'_>, draft: &mut Draft, manifest: &str, text: &str, jar: &str) {
     let framework = FRAMEWORKS.iter().find(|framework| framework.signs.iter().any(|sign| text.contains(sign)));
     if let Some(framework) = framework {
         draft.title = format!("{} with {}", draft.title, framework.name);
@@ -98,7 +98,7 @@ fn start(tree: &Tree<'_>, draft: &mut Draft, manifest: &str, text: &str, jar: &s
     }
 }
 
-fn files_of_version(tree: &Tree<'_>) -> Option<(Option<String>, &'static str)> {
+fn version_from_files(tree: &SourceTree<'_>) -> Option<(Option<String>, &'static str)> {
     if let Some(text) = tree.text("system.properties") {
         let version = text.lines().find_map(|line| {
             line.trim().strip_prefix("java.runtime.version").map(|rest| rest.trim_start_matches([' ', '=', ':']).to_owned())
@@ -110,7 +110,7 @@ fn files_of_version(tree: &Tree<'_>) -> Option<(Option<String>, &'static str)> {
     if let Some(text) = tree.text(".java-version") {
         return Some((at_least(text.trim()), ".java-version"));
     }
-    versions::of_manager(tree, &["java"]).map(|(version, file)| (at_least(&version), file))
+    versions::from_version_manager(tree, &["java"]).map(|(version, file)| (at_least(&version), file))
 }
 
 /// Converts a Java version to a minimum constraint. `1.8` means 8.
@@ -119,10 +119,10 @@ fn at_least(text: &str) -> Option<String> {
     versions::at_least(digits.strip_prefix("1.").unwrap_or(digits).split('.').next()?)
 }
 
-fn maven(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
+fn maven(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let text = tree.text("pom.xml").unwrap_or_default();
     let document = Document::parse(&text)
-        .map_err(|error| Undetected::new(format!("pom.xml cannot be read: {error}"), "correct it; `mvn validate` tells more"))?;
+        .map_err(|error| DetectError::new(format!("pom.xml cannot be read: {error}"), "correct it; `mvn validate` tells more"))?;
     let project = document.root_element();
     let below = |node: Node<'_, '_>, name: &str| {
         node.children().find(|n| n.tag_name().name() == name).and_then(|n| n.text()).map(|t| t.trim().to_owned())
@@ -130,7 +130,7 @@ fn maven(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
     let modules: Vec<String> =
         project.descendants().filter(|n| n.tag_name().name() == "module").filter_map(|n| n.text()).map(|t| t.trim().to_owned()).collect();
     if below(project, "packaging").as_deref() == Some("pom") || !modules.is_empty() {
-        return Err(Undetected::new(
+        return Err(DetectError::new(
             format!("pom.xml only gathers modules: {}", modules.join(", ")),
             format!(
                 "choose one in an optimus.toml: `build = [\"mvn -B -DskipTests package -pl {0} -am\", \"optimus pick-jar {0}/target app.jar\"]` and `run = \"java -jar app.jar\"`",
@@ -141,7 +141,7 @@ fn maven(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
     draft.title = "Java".into();
     let property = |name: &str| project.children().find(|n| n.tag_name().name() == "properties").and_then(|p| below(p, name));
     let asked = ["maven.compiler.release", "java.version", "maven.compiler.target", "maven.compiler.source"].into_iter().find_map(property);
-    let (version, because) = files_of_version(tree).unwrap_or_else(|| (asked.as_deref().and_then(at_least), "pom.xml"));
+    let (version, because) = version_from_files(tree).unwrap_or_else(|| (asked.as_deref().and_then(at_least), "pom.xml"));
     draft.tool("java", version, because, AtRun::Any);
 
     let wrapped = tree.has("mvnw") && tree.has(".mvn/wrapper/maven-wrapper.properties");
@@ -164,16 +164,16 @@ fn maven(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
     Ok(())
 }
 
-fn gradle(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
+fn gradle(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let manifest = tree.first(&GRADLE).unwrap_or("build.gradle");
     if !tree.has("gradlew") {
-        return Err(Undetected::new(
+        return Err(DetectError::new(
             format!("{manifest} is there, but gradlew is not, so nobody knows which Gradle builds this"),
             "run `gradle wrapper` and add gradlew and gradle/wrapper/ to the source",
         ));
     }
     if !tree.has("gradle/wrapper/gradle-wrapper.jar") {
-        return Err(Undetected::new(
+        return Err(DetectError::new(
             "gradlew is there, but gradle/wrapper/gradle-wrapper.jar is not",
             "add it to the source; a `*.jar` in .gitignore often keeps it out: `git add -f gradle/wrapper/gradle-wrapper.jar`",
         ));
@@ -182,7 +182,7 @@ fn gradle(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
         ["build.gradle", "build.gradle.kts", "gradle/libs.versions.toml"].iter().filter_map(|file| tree.text(file)).collect();
     draft.title = "Java".into();
     let asked = GRADLE_JAVA.captures(&text).and_then(|found| at_least(&found[1]));
-    let (version, because) = files_of_version(tree).unwrap_or((asked, manifest));
+    let (version, because) = version_from_files(tree).unwrap_or((asked, manifest));
     draft.tool("java", version, because, AtRun::Any);
     draft.cache("gradle and its jars", ".gradle");
     let mut gradle = |task: &str, skip: &[&str]| {
@@ -202,7 +202,7 @@ fn gradle(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
     if !fat && (application.is_match(&text) || text.contains("ratpack")) {
         let settings: String = ["settings.gradle", "settings.gradle.kts"].iter().filter_map(|file| tree.text(file)).collect();
         let Some(name) = ROOT_PROJECT.captures(&settings).map(|found| found[1].to_owned()) else {
-            return Err(Undetected::new(
+            return Err(DetectError::new(
                 "the project has no name, so nobody knows what its start script is called",
                 "add `rootProject.name = \"NAME\"` to settings.gradle",
             ));

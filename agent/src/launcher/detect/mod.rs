@@ -12,12 +12,12 @@
 mod docker;
 mod dotnet;
 mod explain;
-mod file;
 mod go;
 mod java;
 mod node;
 mod ports;
 mod procfile;
+mod project_toml;
 mod python;
 mod python_app;
 mod rust;
@@ -28,14 +28,14 @@ mod versions;
 use std::collections::BTreeMap;
 
 use optimus_common::Span;
-use optimus_common::build::{AtRun, BuildPlan, Cache, CacheAt, IMAGE_OF_BUILD, Step, Tool};
-use optimus_common::spec::{BuildSource, Container, Driver, Run, WorkloadSpec};
+use optimus_common::build::{AtRun, BuildPlan, Cache, CacheLocation, PLACEHOLDER_IMAGE, Step, Tool};
+use optimus_common::spec::{BuildSource, CommandLine, Container, Driver, WorkloadSpec};
 use serde::Serialize;
 
 pub use explain::explain;
-pub use file::project_file;
 pub use ports::Port;
-use tree::Tree;
+pub use project_toml::project_file;
+use tree::SourceTree;
 pub use tree::{Directory, Entry, Listing};
 
 /// Memory for frameworks that exceed the default 128M on their first request.
@@ -99,7 +99,7 @@ pub enum Health {
     /// An HTTP request for this path must succeed.
     Path(&'static str),
     /// This command must succeed inside the replica.
-    Command { command: Run, interval: Span, timeout: Span },
+    Command { command: CommandLine, interval: Span, timeout: Span },
 }
 
 /// One choice that detection made.
@@ -117,38 +117,38 @@ pub struct Decision {
 /// The reason detection failed, and how to fix it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub struct Undetected {
+pub struct DetectError {
     pub message: String,
     pub hint: String,
     /// Whether the directory is empty or holds no project, as opposed to a broken one.
     pub nothing: bool,
 }
 
-impl Undetected {
+impl DetectError {
     fn new(message: impl Into<String>, hint: impl Into<String>) -> Self {
-        Undetected { message: message.into(), hint: hint.into(), nothing: false }
+        DetectError { message: message.into(), hint: hint.into(), nothing: false }
     }
 }
 
 /// A supported language: its `build.language` value, a detector that returns the identifying file, and its planner.
 struct Language {
-    word: &'static str,
+    id: &'static str,
     name: &'static str,
-    is: fn(&Tree<'_>) -> Option<String>,
-    plan: fn(&Tree<'_>, &mut Draft) -> Result<(), Undetected>,
+    marker_file: fn(&SourceTree<'_>) -> Option<String>,
+    plan: fn(&SourceTree<'_>, &mut Draft) -> Result<(), DetectError>,
 }
 
 /// The languages in order of precedence.
-const KINDS: [Language; 9] = [
-    Language { word: "docker", name: "a Dockerfile", is: docker::is, plan: docker::plan },
-    Language { word: "go", name: "Go", is: go::is, plan: go::plan },
-    Language { word: "rust", name: "Rust", is: rust::is, plan: rust::plan },
-    Language { word: "java", name: "Java", is: java::is, plan: java::plan },
-    Language { word: "dotnet", name: ".NET", is: dotnet::is, plan: dotnet::plan },
-    Language { word: "python", name: "Python", is: python::is, plan: python::plan },
-    Language { word: "node", name: "Node.js", is: node::is, plan: node::plan },
-    Language { word: "static", name: "a static site", is: site::is, plan: site::plan },
-    Language { word: "shell", name: "start.sh", is: site::is_shell, plan: site::shell },
+const DETECTORS: [Language; 9] = [
+    Language { id: "docker", name: "a Dockerfile", marker_file: docker::marker_file, plan: docker::plan },
+    Language { id: "go", name: "Go", marker_file: go::marker_file, plan: go::plan },
+    Language { id: "rust", name: "Rust", marker_file: rust::marker_file, plan: rust::plan },
+    Language { id: "java", name: "Java", marker_file: java::marker_file, plan: java::plan },
+    Language { id: "dotnet", name: ".NET", marker_file: dotnet::marker_file, plan: dotnet::plan },
+    Language { id: "python", name: "Python", marker_file: python::marker_file, plan: python::plan },
+    Language { id: "node", name: "Node.js", marker_file: node::marker_file, plan: node::plan },
+    Language { id: "static", name: "a static site", marker_file: site::marker_file, plan: site::plan },
+    Language { id: "shell", name: "start.sh", marker_file: site::shell_marker_file, plan: site::plan_shell },
 ];
 
 /// The valid values of `build.language`.
@@ -156,7 +156,7 @@ pub const LANGUAGES: [&str; 9] = {
     let mut words = [""; 9];
     let mut n = 0;
     while n < words.len() {
-        words[n] = KINDS[n].word;
+        words[n] = DETECTORS[n].id;
         n += 1;
     }
     words
@@ -170,7 +170,7 @@ struct Draft {
     build: BuildPlan,
     start: Option<Start>,
     /// The error to report if neither `start` nor a Procfile gives a command.
-    no_start: Option<Undetected>,
+    no_start: Option<DetectError>,
     env: BTreeMap<String, String>,
     release: Option<(String, String)>,
     memory: Option<&'static str>,
@@ -193,8 +193,8 @@ impl Draft {
     }
 
     fn step_that_fills(&mut self, cache: Option<&str>, name: &str, because: &str, argv: &[&str]) {
-        let run = Run::Argv(argv.iter().map(|word| (*word).to_owned()).collect());
-        let value = explain::line(&run);
+        let run = CommandLine::Argv(argv.iter().map(|word| (*word).to_owned()).collect());
+        let value = explain::command_line(&run);
         self.build.steps.push(Step { name: name.into(), run, fills: cache.map(str::to_owned) });
         self.decisions.push(Decision { what: name.into(), value, because: because.into(), change: None });
     }
@@ -205,13 +205,13 @@ impl Draft {
 
     /// Adds a cache below the build's home or, for a path such as `./target`, below the source.
     fn cache(&mut self, name: &str, at: &str) {
-        let at = at.strip_prefix("./").map_or_else(|| CacheAt::Home(at.into()), |at| CacheAt::Source(at.into()));
+        let at = at.strip_prefix("./").map_or_else(|| CacheLocation::Home(at.into()), |at| CacheLocation::Source(at.into()));
         self.build.caches.push(Cache { name: name.into(), at, key: vec![] });
     }
 
     /// Adds a cache of installed dependencies that is valid only for the exact contents of the `key` files.
     fn keyed_cache(&mut self, name: &str, at: &str, key: Vec<String>) {
-        self.build.caches.push(Cache { name: name.into(), at: CacheAt::Source(at.into()), key });
+        self.build.caches.push(Cache { name: name.into(), at: CacheLocation::Source(at.into()), key });
     }
 
     fn build_env(&mut self, pairs: &[(&str, &str)]) {
@@ -235,7 +235,7 @@ impl Draft {
 
 /// Infers a program's port from `source`, with an explanation that names `file`.
 fn port_of(file: &str, source: &str) -> (Port, String) {
-    match ports::of(source) {
+    match ports::infer(source) {
         Port::Given => (Port::Given, format!("{file} looks at $PORT")),
         Port::Fixed(port) => (Port::Fixed(port), format!("{file} listens on {port}, whatever $PORT says: one copy fits on a node")),
         Port::None => (Port::None, format!("{file} says nothing of one")),
@@ -246,71 +246,69 @@ fn port_of(file: &str, source: &str) -> (Port, String) {
 ///
 /// # Errors
 /// Fails if the directory holds no project or an incomplete one. The error says what is wrong and how to fix it.
-pub fn detect(listing: &dyn Listing, options: &Options) -> Result<Detected, Undetected> {
-    let tree = Tree::new(listing);
-    let found = look(&tree, options);
+pub fn detect(listing: &dyn Listing, options: &Options) -> Result<Detected, DetectError> {
+    let tree = SourceTree::new(listing);
+    let found = detect_in(&tree, options);
     match tree.fault() {
-        Some(fault) => Err(Undetected::new(fault, "make it readable, or write an optimus.toml with `run` and `build`")),
+        Some(fault) => Err(DetectError::new(fault, "make it readable, or write an optimus.toml with `run` and `build`")),
         None => found,
     }
 }
 
-fn look(tree: &Tree<'_>, options: &Options) -> Result<Detected, Undetected> {
+fn detect_in(tree: &SourceTree<'_>, options: &Options) -> Result<Detected, DetectError> {
     let procfile = procfile::read(tree)?;
     let asked = match &options.language {
         None => None,
-        Some(word) => Some(KINDS.iter().find(|kind| kind.word == word).ok_or_else(|| {
-            Undetected::new(format!("there is no language `{}`", word.escape_debug()), format!("known are {}", LANGUAGES.join(", ")))
+        Some(word) => Some(DETECTORS.iter().find(|kind| kind.id == word).ok_or_else(|| {
+            DetectError::new(format!("there is no language `{}`", word.escape_debug()), format!("known are {}", LANGUAGES.join(", ")))
         })?),
     };
-    let candidates: Vec<(&Language, String)> = KINDS.iter().filter_map(|kind| Some((kind, (kind.is)(tree)?))).collect();
+    let candidates: Vec<(&Language, String)> = DETECTORS.iter().filter_map(|kind| Some((kind, (kind.marker_file)(tree)?))).collect();
     // With a Procfile, the Dockerfile is used only if no language can build the project.
-    let alone = candidates.iter().all(|(kind, _)| matches!(kind.word, "docker" | "static" | "shell"));
-    let counts = |kind: &Language| kind.word != "docker" || (options.containers && (procfile.is_none() || alone));
+    let alone = candidates.iter().all(|(kind, _)| matches!(kind.id, "docker" | "static" | "shell"));
+    let counts = |kind: &Language| kind.id != "docker" || (options.containers && (procfile.is_none() || alone));
     let chosen = match asked {
-        Some(kind) => {
-            Some((kind, candidates.iter().find(|(k, _)| k.word == kind.word).map_or("build.language".into(), |(_, f)| f.clone())))
-        }
+        Some(kind) => Some((kind, candidates.iter().find(|(k, _)| k.id == kind.id).map_or("build.language".into(), |(_, f)| f.clone()))),
         None => candidates.iter().find(|(kind, _)| counts(kind)).map(|(kind, file)| (*kind, file.clone())),
     };
     // Python may be just a few scripts. Every other language needs its marker file.
-    if let Some(kind) = asked.filter(|kind| kind.word != "python" && !candidates.iter().any(|(known, _)| known.word == kind.word)) {
+    if let Some(kind) = asked.filter(|kind| kind.id != "python" && !candidates.iter().any(|(known, _)| known.id == kind.id)) {
         let found = candidates.first().map_or("nothing that is known".to_owned(), |(known, file)| format!("{} ({file})", known.name));
-        return Err(Undetected::new(format!("nothing at the root says that this is {}", kind.name), format!("there is {found}")));
+        return Err(DetectError::new(format!("nothing at the root says that this is {}", kind.name), format!("there is {found}")));
     }
     let mut draft = Draft::default();
     match &chosen {
         Some((kind, because)) => {
-            let others: Vec<&str> = candidates.iter().filter(|(k, _)| k.word != kind.word).map(|(k, _)| k.word).collect();
+            let others: Vec<&str> = candidates.iter().filter(|(k, _)| k.id != kind.id).map(|(k, _)| k.id).collect();
             draft.title = kind.name.to_owned();
-            draft.build.language = Some(kind.word.to_owned());
+            draft.build.language = Some(kind.id.to_owned());
             draft.decisions.push(Decision {
                 what: "language".into(),
-                value: kind.word.into(),
+                value: kind.id.into(),
                 because: because.clone(),
                 change: others.first().map(|other| format!("build = {{ language = \"{other}\" }}")),
             });
-            if let Some((_, file)) = candidates.iter().find(|(k, _)| k.word == "docker" && kind.word != "docker") {
+            if let Some((_, file)) = candidates.iter().find(|(k, _)| k.id == "docker" && kind.id != "docker") {
                 let why = if options.containers { "the Procfile says what is started" } else { "no node runs containers" };
                 draft.notes.push(format!("{file} is not used: {why}"));
             }
-            if !matches!(kind.word, "docker" | "node" | "static" | "shell") {
-                node::helper(tree, &mut draft)?;
+            if !matches!(kind.id, "docker" | "node" | "static" | "shell") {
+                node::plan_asset_build(tree, &mut draft)?;
             }
             (kind.plan)(tree, &mut draft)?;
         }
         None if procfile.is_some() => draft.title = "what its Procfile starts".into(),
-        None => return Err(nothing(tree)),
+        None => return Err(no_project_error(tree)),
     }
     let found = finish(draft, procfile)?;
     // An ignored Dockerfile would be chosen next time, unless the project file pins the language.
-    let aside = !options.containers && candidates.iter().any(|(kind, _)| kind.word == "docker");
+    let aside = !options.containers && candidates.iter().any(|(kind, _)| kind.id == "docker");
     let asked = options.language.clone().or_else(|| found.build.language.clone().filter(|_| aside));
     Ok(Detected { asked, ..found })
 }
 
 /// Merges the language's draft with the Procfile.
-fn finish(mut draft: Draft, procfile: Option<procfile::Procfile>) -> Result<Detected, Undetected> {
+fn finish(mut draft: Draft, procfile: Option<procfile::Procfile>) -> Result<Detected, DetectError> {
     let mut processes = Vec::new();
     let by_language = draft.start.take();
     if let Some(procfile) = procfile {
@@ -320,10 +318,10 @@ fn finish(mut draft: Draft, procfile: Option<procfile::Procfile>) -> Result<Dete
         }
         for (name, run) in procfile.processes {
             // The `web` process is the one that serves requests.
-            let port = if name == "web" { Port::Given } else { ports::of(&run) };
+            let port = if name == "web" { Port::Given } else { ports::infer(&run) };
             let port = if matches!(port, Port::Fixed(_)) { Port::None } else { port };
             let because = if name == "web" { "it is the web process" } else { "only the web process has one" };
-            let change = Some(format!("run = {}", file::quoted(&run)));
+            let change = Some(format!("run = {}", project_toml::quoted(&run)));
             draft.decisions.push(Decision { what: name.clone(), value: run.clone(), because: "Procfile".into(), change });
             if name == "web" {
                 draft.decisions.push(explain::port(port, because));
@@ -339,26 +337,26 @@ fn finish(mut draft: Draft, procfile: Option<procfile::Procfile>) -> Result<Dete
     } else if let Some(start) = by_language {
         let Start { process, because, port_because } = start;
         let (value, change) = match &process.run {
-            Some(run) => (run.clone(), format!("run = {}", file::quoted(run))),
+            Some(run) => (run.clone(), format!("run = {}", project_toml::quoted(run))),
             None => ("as the image says".into(), "run = \"COMMAND\"".into()),
         };
         draft.decisions.push(Decision { what: "start".into(), value, because, change: Some(change) });
         draft.decisions.push(explain::port(process.port, &port_because));
         processes.push(process);
     } else {
-        let missing = || Undetected::new(format!("this is {}, but nothing says what to start", draft.title), START_HINT);
+        let missing = || DetectError::new(format!("this is {}, but nothing says what to start", draft.title), START_HINT);
         return Err(draft.no_start.unwrap_or_else(missing));
     }
     if let Some(health) = &processes[0].health {
         let (value, because) = match health {
             Health::Path(path) => ((*path).to_owned(), "the framework answers there"),
-            Health::Command { command, .. } => (explain::line(command), "the HEALTHCHECK of the image"),
+            Health::Command { command, .. } => (explain::command_line(command), "the HEALTHCHECK of the image"),
         };
         draft.decisions.push(Decision { what: "health".into(), value, because: because.into(), change: Some("health = \"tcp\"".into()) });
     }
     let Draft { title, build, start: _, no_start: _, env, release, memory, mut decisions, notes } = draft;
     if let Some((line, because)) = &release {
-        let change = Some(format!("release_command = {}", file::quoted(line)));
+        let change = Some(format!("release_command = {}", project_toml::quoted(line)));
         decisions.push(Decision { what: "release".into(), value: line.clone(), because: because.clone(), change });
     }
     if let Some(memory) = memory {
@@ -379,11 +377,11 @@ fn finish(mut draft: Draft, procfile: Option<procfile::Procfile>) -> Result<Dete
 const START_HINT: &str = "add a Procfile with a line `web: COMMAND`, or an optimus.toml with `run = \"COMMAND\"`";
 
 /// Builds the error for a root without a known project. Subdirectories may give a hint.
-fn nothing(tree: &Tree<'_>) -> Undetected {
+fn no_project_error(tree: &SourceTree<'_>) -> DetectError {
     let names = tree.list("");
     if names.iter().all(|entry| entry.name.starts_with('.')) {
         let mut error =
-            Undetected::new("the directory is empty", "put a project into it, or write an optimus.toml with `run = \"COMMAND\"`");
+            DetectError::new("the directory is empty", "put a project into it, or write an optimus.toml with `run = \"COMMAND\"`");
         error.nothing = true;
         return error;
     }
@@ -409,20 +407,20 @@ fn nothing(tree: &Tree<'_>) -> Undetected {
     }
     match below.as_slice() {
         [] => {
-            let mut error = Undetected::new(
+            let mut error = DetectError::new(
                 "nothing here says what this is",
                 "add a manifest (package.json, requirements.txt, go.mod, ...), a Procfile, or an optimus.toml with `run = \"COMMAND\"`",
             );
             error.nothing = true;
             error
         }
-        [(dir, what)] => Undetected::new(
+        [(dir, what)] => DetectError::new(
             format!("there is no project at the root, but {dir}/ holds {what}"),
             format!("deploy that directory: `optimus deploy {dir}`"),
         ),
         [(dir, _), ..] => {
             let all: Vec<String> = below.iter().map(|(dir, what)| format!("{dir}/ ({what})")).collect();
-            Undetected::new(
+            DetectError::new(
                 format!("there are several projects and none at the root: {}", all.join(", ")),
                 format!(
                     "deploy one of them: `optimus deploy {dir}`, or write an optimus.toml with a [service.NAME] and its `dir` for each"
@@ -474,7 +472,7 @@ pub fn complete(spec: &mut WorkloadSpec, source: &BuildSource, found: Detected) 
     written.steps = steps.into_iter().map(|step| Step { fills: step.fills.filter(|_| !anew), ..step }).collect();
     written.dockerfile = dockerfile;
     if written.dockerfile.is_some() && spec.driver == Driver::Process {
-        let mut container = Container::of(IMAGE_OF_BUILD);
+        let mut container = Container::from_image(PLACEHOLDER_IMAGE);
         if let (Some(port), Some(inner)) = (spec.ports.first(), found.processes[0].inner_port) {
             container.ports.insert(port.name.to_string(), inner);
         }

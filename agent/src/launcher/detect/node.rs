@@ -3,8 +3,8 @@
 
 use serde_json::Value;
 
-use super::tree::Tree;
-use super::{AtRun, Draft, MORE_MEMORY, Port, Undetected, port_of, site, versions};
+use super::tree::SourceTree;
+use super::{AtRun, DetectError, Draft, MORE_MEMORY, Port, port_of, site, versions};
 
 /// A package manager: its lock files and its install commands with and without one.
 struct Manager {
@@ -50,7 +50,7 @@ static MANAGERS: [Manager; 4] = [
 const BERRY: [&str; 3] = ["yarn", "install", "--immutable"];
 
 /// Commands that start a development server, which is unfit for production.
-const FOR_DEVELOPERS: [&str; 13] = [
+const DEV_SERVERS: [&str; 13] = [
     "react-scripts start",
     "ng serve",
     "vue-cli-service serve",
@@ -75,12 +75,12 @@ struct Package {
 }
 
 impl Package {
-    fn read(tree: &Tree<'_>) -> Result<Option<Self>, Undetected> {
+    fn read(tree: &SourceTree<'_>) -> Result<Option<Self>, DetectError> {
         let Some(text) = tree.text("package.json") else { return Ok(None) };
         let json: Value = serde_json::from_str(&text).map_err(|error| {
             let why = error.to_string();
             let why = why.split(" at line").next().unwrap_or("").to_owned();
-            Undetected::new(
+            DetectError::new(
                 format!("package.json is no JSON, line {}: {why}", error.line()),
                 "correct it; often a comma is missing, or one too many",
             )
@@ -112,7 +112,7 @@ impl Package {
     }
 }
 
-pub(super) fn is(tree: &Tree<'_>) -> Option<String> {
+pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
     if tree.has("package.json") {
         return Some("package.json".to_owned());
     }
@@ -121,31 +121,31 @@ pub(super) fn is(tree: &Tree<'_>) -> Option<String> {
         .map(str::to_owned)
 }
 
-pub(super) fn misspelt(tree: &Tree<'_>) -> Option<Undetected> {
+pub(super) fn misspelt(tree: &SourceTree<'_>) -> Option<DetectError> {
     let lock = MANAGERS.iter().flat_map(|m| m.locks).find(|lock| tree.has(lock));
     let near = tree
         .files("")
         .into_iter()
         .find(|name| matches!(name.to_lowercase().as_str(), "package.json" | "packages.json" | "package.jsn" | "pacakge.json"));
     match (near, lock) {
-        (Some(near), _) => Some(Undetected::new(
+        (Some(near), _) => Some(DetectError::new(
             format!("`{near}` is not read; the manifest is called package.json"),
             format!("rename it: mv {near} package.json"),
         )),
         (None, Some(lock)) => {
-            Some(Undetected::new(format!("{lock} is there, but its package.json is not"), "add package.json to the source"))
+            Some(DetectError::new(format!("{lock} is there, but its package.json is not"), "add package.json to the source"))
         }
         (None, None) => None,
     }
 }
 
 /// Returns the package manager, whether its lock file exists, and the evidence.
-fn manager(tree: &Tree<'_>, package: &Package) -> Result<(&'static Manager, bool, String), Undetected> {
+fn manager(tree: &SourceTree<'_>, package: &Package) -> Result<(&'static Manager, bool, String), DetectError> {
     let locked = |manager: &Manager| manager.locks.iter().copied().find(|lock| tree.has(lock));
     if let Some(named) = package.text("/packageManager") {
         let name = named.split('@').next().unwrap_or("");
         let Some(manager) = MANAGERS.iter().find(|m| m.name == name) else {
-            return Err(Undetected::new(
+            return Err(DetectError::new(
                 format!("package.json names the package manager `{}`, which is not known", named.escape_debug()),
                 "known are npm, pnpm, yarn and bun",
             ));
@@ -162,7 +162,7 @@ fn manager(tree: &Tree<'_>, package: &Package) -> Result<(&'static Manager, bool
         }
         [(first, _), ..] => {
             let all: Vec<&str> = found.iter().map(|(_, lock)| *lock).collect();
-            Err(Undetected::new(
+            Err(DetectError::new(
                 format!("there are lock files of several package managers: {}", all.join(", ")),
                 format!("delete those you do not use, or say which in package.json: \"packageManager\": \"{}@VERSION\"", first.name),
             ))
@@ -170,7 +170,7 @@ fn manager(tree: &Tree<'_>, package: &Package) -> Result<(&'static Manager, bool
     }
 }
 
-fn version(tree: &Tree<'_>, package: Option<&Package>) -> (Option<String>, String) {
+fn version(tree: &SourceTree<'_>, package: Option<&Package>) -> (Option<String>, String) {
     for file in [".nvmrc", ".node-version"] {
         if let Some(text) = tree.text(file) {
             let word = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#')).unwrap_or("").to_lowercase();
@@ -179,7 +179,7 @@ fn version(tree: &Tree<'_>, package: Option<&Package>) -> (Option<String>, Strin
             return (versions::pin(word, 1), file.to_owned());
         }
     }
-    if let Some(text) = versions::of_manager(tree, &["nodejs", "node"]) {
+    if let Some(text) = versions::from_version_manager(tree, &["nodejs", "node"]) {
         return (versions::pin(&text.0, 1), text.1.to_owned());
     }
     let asked = package.and_then(|p| p.text("/engines/node"));
@@ -187,14 +187,14 @@ fn version(tree: &Tree<'_>, package: Option<&Package>) -> (Option<String>, Strin
 }
 
 /// Adds the steps that install dependencies and run the `build` script.
-fn install_and_build(tree: &Tree<'_>, package: &Package, draft: &mut Draft, at_run: AtRun) -> Result<&'static Manager, Undetected> {
+fn install_and_build(tree: &SourceTree<'_>, package: &Package, draft: &mut Draft, at_run: AtRun) -> Result<&'static Manager, DetectError> {
     let (manager, is_locked, because) = manager(tree, package)?;
     let (node, node_because) = version(tree, Some(package));
     draft.tool("node", node, &node_because, at_run);
     if manager.name != "npm" {
         let pinned = package.text("/packageManager").and_then(|text| versions::pin(text.split_once('@')?.1, 1));
         let asked = || package.text(&format!("/engines/{}", manager.name)).and_then(versions::range);
-        draft.tool(manager.name, pinned.or_else(asked).or_else(|| of_lock(tree, manager)), &because, AtRun::No);
+        draft.tool(manager.name, pinned.or_else(asked).or_else(|| version_from_lockfile(tree, manager)), &because, AtRun::No);
     }
     let has = |kind: &str| package.json.get(kind).and_then(Value::as_object).is_some_and(|all| !all.is_empty());
     let anything = ["dependencies", "devDependencies", "optionalDependencies", "workspaces"].iter().any(|k| has(k))
@@ -237,8 +237,8 @@ fn install_and_build(tree: &Tree<'_>, package: &Package, draft: &mut Draft, at_r
 }
 
 /// Infers pnpm's major version from its lock file format.
-fn of_lock(tree: &Tree<'_>, manager: &Manager) -> Option<String> {
-    let text = if manager.name == "pnpm" { tree.glance("pnpm-lock.yaml")? } else { return None };
+fn version_from_lockfile(tree: &SourceTree<'_>, manager: &Manager) -> Option<String> {
+    let text = if manager.name == "pnpm" { tree.peek("pnpm-lock.yaml")? } else { return None };
     let version = text.lines().find_map(|line| line.strip_prefix("lockfileVersion:"))?.trim().trim_matches(['\'', '"']).to_owned();
     match version.as_str() {
         "5.3" => Some(">= 6, < 7".into()),
@@ -250,7 +250,7 @@ fn of_lock(tree: &Tree<'_>, manager: &Manager) -> Option<String> {
 }
 
 /// Handles `package.json` beside another language's manifest. It may build pages or styles, but is never started.
-pub(super) fn helper(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
+pub(super) fn plan_asset_build(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let Some(package) = Package::read(tree)? else { return Ok(()) };
     if package.script("build").is_none() {
         draft.notes.push("package.json has no script `build`, so it is left alone".into());
@@ -262,20 +262,20 @@ pub(super) fn helper(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetecte
     Ok(())
 }
 
-pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
+pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let Some(package) = Package::read(tree)? else {
         let Some(file) = tree.first(&MAINS) else {
-            return Err(Undetected::new("there is no package.json", "add one: `npm init`"));
+            return Err(DetectError::new("there is no package.json", "add one: `npm init`"));
         };
         let (node, because) = version(tree, None);
         draft.tool("node", node, if because == "package.json" { file } else { &because }, AtRun::SameMajor);
         draft.run_env(&[("NODE_ENV", "production")]);
         return program(tree, draft, file, file);
     };
-    if let Some((name, dir)) = pages(tree, &package) {
+    if let Some((name, dir)) = static_site(tree, &package) {
         if package.script("build").is_none() {
             let command = if name == "Expo" { "expo export --platform web" } else { "vite build" };
-            return Err(Undetected::new(
+            return Err(DetectError::new(
                 format!("package.json has {name}, but no script `build` that makes the pages"),
                 format!("add one to \"scripts\", such as \"build\": \"{command}\""),
             ));
@@ -292,12 +292,12 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
 }
 
 /// Detects a static site that needs no server of its own. Returns its framework and output directory.
-fn pages(tree: &Tree<'_>, package: &Package) -> Option<(&'static str, String)> {
+fn static_site(tree: &SourceTree<'_>, package: &Package) -> Option<(&'static str, String)> {
     let start = package.script("start");
-    if start.is_some_and(|script| !for_developers(script)) {
+    if start.is_some_and(|script| !is_dev_server(script)) {
         return None;
     }
-    let config = |names: &[&str]| names.iter().find_map(|name| tree.glance(name)).unwrap_or_default();
+    let config = |names: &[&str]| names.iter().find_map(|name| tree.peek(name)).unwrap_or_default();
     // `outDir: 'www'`
     let named = |text: &str, key: &str| {
         let (_, rest) = text.split_once(key)?;
@@ -357,9 +357,9 @@ fn pages(tree: &Tree<'_>, package: &Package) -> Option<(&'static str, String)> {
     None
 }
 
-fn for_developers(script: &str) -> bool {
+fn is_dev_server(script: &str) -> bool {
     let goes_on = |rest: &str| rest.starts_with(' ') && !rest.starts_with(" preview");
-    FOR_DEVELOPERS.iter().any(|known| script.strip_prefix(known).is_some_and(|rest| rest.is_empty() || goes_on(rest)))
+    DEV_SERVERS.iter().any(|known| script.strip_prefix(known).is_some_and(|rest| rest.is_empty() || goes_on(rest)))
 }
 
 /// Frameworks that build a server, as dependency, display name and start command.
@@ -372,7 +372,7 @@ static SERVERS: [(&str, &str, &str); 6] = [
     ("@astrojs/node", "Astro", "HOST=0.0.0.0 exec node dist/server/entry.mjs"),
 ];
 
-fn start(tree: &Tree<'_>, package: &Package, manager: &Manager, draft: &mut Draft) -> Result<(), Undetected> {
+fn start(tree: &SourceTree<'_>, package: &Package, manager: &Manager, draft: &mut Draft) -> Result<(), DetectError> {
     let framework = SERVERS.iter().find(|(dependency, ..)| package.depends(dependency));
     if let Some((_, name, _)) = framework {
         draft.title = format!("Node.js with {name}");
@@ -384,7 +384,7 @@ fn start(tree: &Tree<'_>, package: &Package, manager: &Manager, draft: &mut Draf
     }
     // Nest's `start` compiles first, and `start:prod` is meant for production.
     let script = ["start:prod", "start"].into_iter().find_map(|name| Some((name, package.script(name)?)));
-    if let Some((name, script)) = script.filter(|(_, script)| !for_developers(script)) {
+    if let Some((name, script)) = script.filter(|(_, script)| !is_dev_server(script)) {
         let because = format!("the script `{name}` in package.json");
         let around = package.script(&format!("pre{name}")).or_else(|| package.script(&format!("post{name}"))).is_some();
         // Run the command directly if possible, because a package manager may not forward signals.
@@ -392,7 +392,7 @@ fn start(tree: &Tree<'_>, package: &Package, manager: &Manager, draft: &mut Draf
         let (port, port_because) = match (framework, ports_of_script(tree, script)) {
             (Some((_, name, _)), _) => (Port::Given, format!("{name} looks at $PORT")),
             (None, Some(found)) => found,
-            (None, None) => of_dependencies(package),
+            (None, None) => port_from_dependencies(package),
         };
         if let Some(tool) = draft.build.tools.iter_mut().find(|tool| run.split_whitespace().next() == Some(tool.name.as_str())) {
             tool.at_run = AtRun::SameMajor;
@@ -400,7 +400,7 @@ fn start(tree: &Tree<'_>, package: &Package, manager: &Manager, draft: &mut Draf
         if run.starts_with("bun ") {
             draft.build.tools.retain(|tool| tool.name != "node"); // bun is the runtime
         }
-        let (port, port_because) = if port == Port::None { of_dependencies(package) } else { (port, port_because) };
+        let (port, port_because) = if port == Port::None { port_from_dependencies(package) } else { (port, port_because) };
         draft.starts(run, because, port, port_because);
         return Ok(());
     }
@@ -412,10 +412,10 @@ fn start(tree: &Tree<'_>, package: &Package, manager: &Manager, draft: &mut Draf
     // The file that `main` names may exist only after the build.
     let built = package.script("build").is_some();
     if let Some(main) = main.filter(|main| tree.has(main) || built) {
-        return program(tree, draft, &main, "main in package.json").map(|()| or_dependencies(package, draft));
+        return program(tree, draft, &main, "main in package.json").map(|()| fall_back_to_dependency_port(package, draft));
     }
     if let Some(file) = tree.first(&MAINS) {
-        return program(tree, draft, file, file).map(|()| or_dependencies(package, draft));
+        return program(tree, draft, file, file).map(|()| fall_back_to_dependency_port(package, draft));
     }
     let workspaces: Vec<&str> = package
         .json
@@ -427,10 +427,10 @@ fn start(tree: &Tree<'_>, package: &Package, manager: &Manager, draft: &mut Draf
         .filter_map(Value::as_str)
         .collect();
     draft.no_start = Some(if workspaces.is_empty() && !tree.has("pnpm-workspace.yaml") {
-        Undetected::new("package.json does not say what to start", "add \"start\": \"node FILE\" to its \"scripts\"")
+        DetectError::new("package.json does not say what to start", "add \"start\": \"node FILE\" to its \"scripts\"")
     } else {
         let of = if workspaces.is_empty() { "pnpm-workspace.yaml".to_owned() } else { workspaces.join(", ") };
-        Undetected::new(
+        DetectError::new(
             format!("this is a workspace ({of}), and its package.json does not say which package to start"),
             format!(
                 "add \"start\" to the \"scripts\" at the root, such as \"{} --workspace=NAME start\"",
@@ -442,35 +442,35 @@ fn start(tree: &Tree<'_>, package: &Package, manager: &Manager, draft: &mut Draf
 }
 
 /// Sets `node FILE` as the start command.
-fn program(tree: &Tree<'_>, draft: &mut Draft, file: &str, because: &str) -> Result<(), Undetected> {
+fn program(tree: &SourceTree<'_>, draft: &mut Draft, file: &str, because: &str) -> Result<(), DetectError> {
     if file.ends_with(".ts")
         && let Some(node) = draft.build.tools.iter_mut().find(|tool| tool.name == "node")
     {
         node.version.get_or_insert_with(|| RUNS_TYPES.into());
     }
-    let (port, port_because) = port_of(file, &tree.glance(file).unwrap_or_default());
+    let (port, port_because) = port_of(file, &tree.peek(file).unwrap_or_default());
     draft.starts(format!("node {file}"), because, port, port_because);
     Ok(())
 }
 
-fn or_dependencies(package: &Package, draft: &mut Draft) {
+fn fall_back_to_dependency_port(package: &Package, draft: &mut Draft) {
     if let Some(start) = &mut draft.start
         && start.process.port == Port::None
     {
-        (start.process.port, start.port_because) = of_dependencies(package);
+        (start.process.port, start.port_because) = port_from_dependencies(package);
     }
 }
 
 /// Infers the port from a script's command line or the file that it runs.
-fn ports_of_script(tree: &Tree<'_>, script: &str) -> Option<(Port, String)> {
+fn ports_of_script(tree: &SourceTree<'_>, script: &str) -> Option<(Port, String)> {
     if script.contains("$PORT") {
         return Some((Port::Given, "its command line names $PORT".into()));
     }
     let file = script.split_whitespace().map(|word| word.trim_start_matches("./")).find(|word| tree.has(word))?;
-    Some(port_of(file, &tree.glance(file)?))
+    Some(port_of(file, &tree.peek(file)?))
 }
 
-fn of_dependencies(package: &Package) -> (Port, String) {
+fn port_from_dependencies(package: &Package) -> (Port, String) {
     let known =
         ["express", "fastify", "koa", "@nestjs/core", "hono", "@hapi/hapi", "restify", "socket.io", "ws", "polka", "serve", "http-server"];
     match known.into_iter().find(|name| package.depends(name)) {

@@ -39,7 +39,7 @@ static FIXED: LazyLock<Regex> = LazyLock::new(|| {
     )
 });
 /// Ports of databases, queues and mail servers. A program that names one is a client.
-const OF_OTHERS: [u16; 14] = [25, 465, 587, 1433, 2181, 3306, 5432, 5672, 6379, 9042, 9092, 9200, 11211, 27017];
+const CLIENT_PORTS: [u16; 14] = [25, 465, 587, 1433, 2181, 3306, 5432, 5672, 6379, 9042, 9092, 9200, 11211, 27017];
 
 impl Serialize for Port {
     /// Serializes as in a project file: `"auto"`, a number or nothing.
@@ -53,12 +53,12 @@ impl Serialize for Port {
 }
 
 /// Infers the port from source text.
-pub(super) fn of(source: &str) -> Port {
+pub(super) fn infer(source: &str) -> Port {
     if GIVEN.is_match(source) {
         return Port::Given;
     }
     let number = |found: regex::Captures<'_>| found.iter().skip(1).flatten().next()?.as_str().parse().ok();
-    FIXED.captures_iter(source).filter_map(number).find(|port| *port > 0 && !OF_OTHERS.contains(port)).map_or(Port::None, Port::Fixed)
+    FIXED.captures_iter(source).filter_map(number).find(|port| *port > 0 && !CLIENT_PORTS.contains(port)).map_or(Port::None, Port::Fixed)
 }
 
 #[cfg(test)]
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_is_found_where_programs_write_it() {
+    fn port_is_inferred_from_common_idioms() {
         for (source, expected) in [
             ("app.listen(process.env.PORT || 3000)", Port::Given),
             ("const { PORT = 3000 } = process.env;\napp.listen(PORT)", Port::Given),
@@ -86,7 +86,7 @@ mod tests {
             ("print(42)", Port::None),
             ("{ a: 1 }", Port::None),
         ] {
-            assert_eq!(of(source), expected, "{source}");
+            assert_eq!(infer(source), expected, "{source}");
         }
     }
 }

@@ -4,11 +4,11 @@ use std::str::FromStr;
 
 use optimus_common::Name;
 
-use super::Undetected;
-use super::tree::Tree;
+use super::DetectError;
+use super::tree::SourceTree;
 
 const FILE: &str = "Procfile";
-const TWICE: &str = "Procfile: `NAME` is there twice; the last line counts";
+const DUPLICATE_NOTE: &str = "Procfile: `NAME` is there twice; the last line counts";
 
 pub(super) struct Procfile {
     /// Names and command lines, with `web` first and the rest in file order.
@@ -18,14 +18,14 @@ pub(super) struct Procfile {
     pub notes: Vec<String>,
 }
 
-pub(super) fn read(tree: &Tree<'_>) -> Result<Option<Procfile>, Undetected> {
+pub(super) fn read(tree: &SourceTree<'_>) -> Result<Option<Procfile>, DetectError> {
     let Some(text) = tree.text(FILE) else { return Ok(None) };
     let mut found = Procfile { processes: vec![], release: None, notes: vec![] };
     for (n, line) in text.lines().enumerate().map(|(n, line)| (n + 1, line.trim())) {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let wrong = |why: String| Undetected::new(format!("line {n} of the Procfile {why}"), "a line is written `web: COMMAND`");
+        let wrong = |why: String| DetectError::new(format!("line {n} of the Procfile {why}"), "a line is written `web: COMMAND`");
         let (written, command) = line.split_once(':').ok_or_else(|| wrong(format!("has no colon: `{}`", line.escape_debug())))?;
         let name = written.trim().to_lowercase().replace('_', "-");
         let command = command.trim();
@@ -40,26 +40,26 @@ pub(super) fn read(tree: &Tree<'_>) -> Result<Option<Procfile>, Undetected> {
         }
         if name == "release" {
             if found.release.replace(command.to_owned()).is_some() {
-                found.notes.push(TWICE.replace("NAME", &name));
+                found.notes.push(DUPLICATE_NOTE.replace("NAME", &name));
             }
             continue;
         }
         if let Some(before) = found.processes.iter_mut().find(|(known, _)| *known == name) {
-            found.notes.push(TWICE.replace("NAME", &name));
+            found.notes.push(DUPLICATE_NOTE.replace("NAME", &name));
             before.1 = command.to_owned();
             continue;
         }
         found.processes.push((name, command.to_owned()));
     }
     if found.processes.is_empty() {
-        return Err(Undetected::new("the Procfile starts nothing", "add a line `web: COMMAND`"));
+        return Err(DetectError::new("the Procfile starts nothing", "add a line `web: COMMAND`"));
     }
     found.processes.sort_by_key(|(name, _)| name != "web");
     Ok(Some(found))
 }
 
-pub(super) fn misspelt(tree: &Tree<'_>) -> Option<Undetected> {
+pub(super) fn misspelt(tree: &SourceTree<'_>) -> Option<DetectError> {
     let is_meant = |name: &String| matches!(name.to_lowercase().as_str(), "procfile" | "procfile.txt" | "profile" | "procfil");
     let name = tree.files("").into_iter().find(is_meant)?;
-    Some(Undetected::new(format!("`{name}` is not read; a Procfile is called `{FILE}`"), format!("rename it: mv {name} {FILE}")))
+    Some(DetectError::new(format!("`{name}` is not read; a Procfile is called `{FILE}`"), format!("rename it: mv {name} {FILE}")))
 }

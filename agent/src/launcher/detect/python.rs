@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 use regex::Regex;
 use toml::{Table, Value};
 
-use super::tree::Tree;
-use super::{AtRun, Draft, Undetected, python_app, versions};
+use super::tree::SourceTree;
+use super::{AtRun, DetectError, Draft, python_app, versions};
 
 /// Common entry-point files, most likely first.
 pub(super) const MAINS: [&str; 10] =
@@ -36,7 +36,7 @@ pub(super) struct Dependencies {
     /// The files that determine what is installed.
     files: Vec<String>,
     /// Whether part of the source itself is installed, so that any change to it matters.
-    own: bool,
+    installs_source: bool,
     /// The main file that declares them, for messages.
     pub from: String,
 }
@@ -55,7 +55,7 @@ impl Dependencies {
     fn add(&mut self, requirement: &str) {
         let requirement = requirement.trim();
         let Some(name) = NAME.find(requirement) else { return };
-        let plain = normal(name.as_str());
+        let plain = normalize_name(name.as_str());
         // FastAPI's `standard` extra includes uvicorn.
         if plain == "fastapi" && requirement[name.end()..].trim_start().starts_with("[") && requirement.contains("standard") {
             self.names.insert("uvicorn".into());
@@ -64,7 +64,7 @@ impl Dependencies {
     }
 
     /// Reads a requirements file and its includes.
-    fn read(&mut self, tree: &Tree<'_>, path: &str) {
+    fn read(&mut self, tree: &SourceTree<'_>, path: &str) {
         if self.files.len() >= INCLUDES_MAX || self.files.iter().any(|known| known == path) {
             return;
         }
@@ -81,16 +81,16 @@ impl Dependencies {
                     let other = format!("{dir}{}", other.trim_start_matches("./"));
                     self.read(tree, &other);
                 }
-                ["-e" | "--editable", ..] => self.own = true,
+                ["-e" | "--editable", ..] => self.installs_source = true,
                 [first, ..] if first.starts_with('-') => {}
-                [first, ..] if first.starts_with(['.', '/']) || line.contains("file:") => self.own = true,
+                [first, ..] if first.starts_with(['.', '/']) || line.contains("file:") => self.installs_source = true,
                 _ => self.add(line),
             }
         }
     }
 }
 
-fn normal(name: &str) -> String {
+fn normalize_name(name: &str) -> String {
     name.to_lowercase().replace(['_', '.'], "-")
 }
 
@@ -107,13 +107,13 @@ enum Manager {
 const LOCKS: [(&str, Manager); 4] =
     [("uv.lock", Manager::Uv), ("poetry.lock", Manager::Poetry), ("pdm.lock", Manager::Pdm), ("Pipfile.lock", Manager::Pipenv)];
 
-pub(super) fn is(tree: &Tree<'_>) -> Option<String> {
+pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
     // A single script beside package.json does not make a Python project.
     tree.first(&MANIFESTS).or_else(|| tree.first(&MAINS).filter(|_| !tree.has("package.json"))).map(str::to_owned)
 }
 
 /// Detects a typo such as `requirments.txt` when there is no other dependency manifest.
-pub(super) fn misspelt(tree: &Tree<'_>) -> Option<Undetected> {
+pub(super) fn misspelt(tree: &SourceTree<'_>) -> Option<DetectError> {
     if tree.first(&MANIFESTS[..7]).is_some() {
         return None;
     }
@@ -125,22 +125,22 @@ pub(super) fn misspelt(tree: &Tree<'_>) -> Option<Undetected> {
     };
     let name = tree.files("").into_iter().find(near)?;
     let quoted = if name.contains(' ') { format!("\"{name}\"") } else { name.clone() };
-    Some(Undetected::new(
+    Some(DetectError::new(
         format!("`{name}` is not read; the file is called requirements.txt"),
         format!("rename it: mv {quoted} requirements.txt"),
     ))
 }
 
-fn table(tree: &Tree<'_>, path: &str) -> Result<Table, Undetected> {
+fn table(tree: &SourceTree<'_>, path: &str) -> Result<Table, DetectError> {
     let text = tree.text(path).unwrap_or_default();
     text.parse::<Table>().map_err(|error| {
         let line = error.span().map_or(1, |span| text[..span.start.min(text.len())].lines().count().max(1));
         let why = error.message().lines().next().unwrap_or("").to_owned();
-        Undetected::new(format!("{path} cannot be read, line {line}: {why}"), "correct it; it must be TOML")
+        DetectError::new(format!("{path} cannot be read, line {line}: {why}"), "correct it; it must be TOML")
     })
 }
 
-fn at<'t>(table: &'t Table, path: &[&str]) -> Option<&'t Value> {
+fn value_at<'t>(table: &'t Table, path: &[&str]) -> Option<&'t Value> {
     let (first, rest) = path.split_first()?;
     rest.iter().try_fold(table.get(*first)?, |value, key| value.get(*key))
 }
@@ -150,48 +150,49 @@ fn texts(value: Option<&Value>) -> Vec<String> {
 }
 
 /// Returns the requested Python version and its source. A pin takes precedence over a range.
-fn version(tree: &Tree<'_>, project: &Table, pipfile: &Table) -> (Option<String>, String) {
+fn version(tree: &SourceTree<'_>, project: &Table, pipfile: &Table) -> (Option<String>, String) {
     let first = |text: String| text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#')).unwrap_or("").to_owned();
     if let Some(text) = tree.text(".python-version") {
         return (versions::pin(&first(text), 2), ".python-version".into());
     }
-    if let Some((text, file)) = versions::of_manager(tree, &["python"]) {
+    if let Some((text, file)) = versions::from_version_manager(tree, &["python"]) {
         return (versions::pin(&text, 2), file.into());
     }
     if let Some(text) = tree.text("runtime.txt") {
         return (versions::pin(first(text).trim_start_matches("python-"), 2), "runtime.txt".into());
     }
-    let of_pipfile = ["python_full_version", "python_version"].iter().find_map(|key| at(pipfile, &["requires", key])?.as_str());
+    let of_pipfile = ["python_full_version", "python_version"].iter().find_map(|key| value_at(pipfile, &["requires", key])?.as_str());
     if let Some(text) = of_pipfile {
         return (versions::pin(text, 2), "Pipfile".into());
     }
-    let asked = at(project, &["project", "requires-python"]).or_else(|| at(project, &["tool", "poetry", "dependencies", "python"]));
+    let asked =
+        value_at(project, &["project", "requires-python"]).or_else(|| value_at(project, &["tool", "poetry", "dependencies", "python"]));
     match asked.and_then(Value::as_str) {
         Some(text) => (versions::range(text), "pyproject.toml".into()),
         None => (None, "nothing asks for one".into()),
     }
 }
 
-pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
+pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let project = if tree.has("pyproject.toml") { table(tree, "pyproject.toml")? } else { Table::new() };
     let pipfile = if tree.has("Pipfile") { table(tree, "Pipfile")? } else { Table::new() };
     let locks: Vec<&(&str, Manager)> = LOCKS.iter().filter(|(lock, _)| tree.has(lock)).collect();
     if let [(one, _), (other, _), ..] = locks.as_slice() {
-        return Err(Undetected::new(
+        return Err(DetectError::new(
             format!("{one} and {other} are lock files of two package managers, and only one of them can be right"),
             format!("delete the one you do not use: rm {other}"),
         ));
     }
-    let poetry = at(&project, &["tool", "poetry"]).is_some();
+    let poetry = value_at(&project, &["tool", "poetry"]).is_some();
     let requirements = tree.has("requirements.txt");
     let (manager, because) = match locks.first() {
         Some((lock, manager)) => (*manager, (*lock).to_owned()),
         None if requirements => (Manager::Pip, "requirements.txt".into()),
-        None if at(&project, &["tool", "uv"]).is_some() => (Manager::Uv, "[tool.uv] in pyproject.toml".into()),
+        None if value_at(&project, &["tool", "uv"]).is_some() => (Manager::Uv, "[tool.uv] in pyproject.toml".into()),
         None if poetry => (Manager::Poetry, "[tool.poetry] in pyproject.toml".into()),
-        None if at(&project, &["tool", "pdm"]).is_some() => (Manager::Pdm, "[tool.pdm] in pyproject.toml".into()),
+        None if value_at(&project, &["tool", "pdm"]).is_some() => (Manager::Pdm, "[tool.pdm] in pyproject.toml".into()),
         None if tree.has("Pipfile") => (Manager::Pipenv, "Pipfile".into()),
-        None => (Manager::Pip, is(tree).unwrap_or_default()),
+        None => (Manager::Pip, marker_file(tree).unwrap_or_default()),
     };
     let mut all = Dependencies::default();
     if manager == Manager::Pip && !requirements {
@@ -204,12 +205,12 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
         all.read(tree, "requirements.txt");
         all.from = "requirements.txt".into();
     }
-    let listed = texts(at(&project, &["project", "dependencies"]));
+    let listed = texts(value_at(&project, &["project", "dependencies"]));
     listed.iter().for_each(|one| all.add(one));
     for path in [&["tool", "poetry", "dependencies"][..], &["packages"]] {
         let from = if path.len() == 1 { &pipfile } else { &project };
-        for (name, value) in at(from, path).and_then(Value::as_table).into_iter().flatten() {
-            all.own |= value.get("path").is_some();
+        for (name, value) in value_at(from, path).and_then(Value::as_table).into_iter().flatten() {
+            all.installs_source |= value.get("path").is_some();
             let extras = texts(value.get("extras")).join(",");
             all.add(&format!("{name}[{extras}]"));
         }
@@ -241,7 +242,15 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
     Ok(())
 }
 
-fn install(tree: &Tree<'_>, draft: &mut Draft, manager: Manager, because: &str, all: &Dependencies, listed: &[String], packaged: bool) {
+fn install(
+    tree: &SourceTree<'_>,
+    draft: &mut Draft,
+    manager: Manager,
+    because: &str,
+    all: &Dependencies,
+    listed: &[String],
+    packaged: bool,
+) {
     const DEPENDENCIES: &str = "dependencies";
     let versions = [".python-version", "runtime.txt", ".tool-versions"].into_iter().filter(|file| tree.has(file)).map(str::to_owned);
     // The virtual environment is cached for as long as these files are unchanged.
@@ -256,7 +265,7 @@ fn install(tree: &Tree<'_>, draft: &mut Draft, manager: Manager, because: &str, 
             let venv = ["python3", "-m", "venv", ".venv"];
             let files: Vec<&str> = all.files.iter().map(String::as_str).collect();
             if !files.is_empty() {
-                let fills = if all.own { None } else { keyed(draft, &files) };
+                let fills = if all.installs_source { None } else { keyed(draft, &files) };
                 draft.step_that_fills(fills, "install", because, &venv);
                 draft.step_that_fills(fills, "install", because, &["pip", "install", "-r", "requirements.txt"]);
             } else if packaged || tree.has("setup.py") {
@@ -281,7 +290,7 @@ fn install(tree: &Tree<'_>, draft: &mut Draft, manager: Manager, because: &str, 
             let locked = tree.has("uv.lock");
             let sync = if locked { vec!["uv", "sync", "--locked", "--no-dev"] } else { vec!["uv", "sync", "--no-dev"] };
             let with = |more: &[&'static str]| sync.iter().copied().chain(more.iter().copied()).collect::<Vec<_>>();
-            let fills = if locked && !all.own { keyed(draft, &["uv.lock", "pyproject.toml"]) } else { None };
+            let fills = if locked && !all.installs_source { keyed(draft, &["uv.lock", "pyproject.toml"]) } else { None };
             draft.step_that_fills(fills, "install", because, &with(&["--no-install-project"]));
             if packaged {
                 draft.step("package", "[build-system] in pyproject.toml", &with(&["--no-editable"]));
@@ -291,7 +300,8 @@ fn install(tree: &Tree<'_>, draft: &mut Draft, manager: Manager, because: &str, 
         Manager::Poetry => {
             draft.tool("poetry", None, because, AtRun::No);
             draft.build_env(&[("POETRY_VIRTUALENVS_IN_PROJECT", "true")]);
-            let fills = if tree.has("poetry.lock") && !all.own { keyed(draft, &["poetry.lock", "pyproject.toml"]) } else { None };
+            let fills =
+                if tree.has("poetry.lock") && !all.installs_source { keyed(draft, &["poetry.lock", "pyproject.toml"]) } else { None };
             let argv = ["poetry", "install", "--no-interaction", "--no-ansi", "--only", "main", "--no-root"];
             draft.step_that_fills(fills, "install", because, &argv);
             draft.cache("packages", ".cache/pypoetry");
@@ -312,7 +322,7 @@ fn install(tree: &Tree<'_>, draft: &mut Draft, manager: Manager, because: &str, 
             draft.tool("pipenv", None, because, AtRun::No);
             draft.build_env(&[("PIPENV_VENV_IN_PROJECT", "1")]);
             let locked = tree.has("Pipfile.lock");
-            let fills = if locked && !all.own { keyed(draft, &["Pipfile.lock", "Pipfile"]) } else { None };
+            let fills = if locked && !all.installs_source { keyed(draft, &["Pipfile.lock", "Pipfile"]) } else { None };
             let argv: &[&str] =
                 if locked { &["pipenv", "install", "--deploy", "--ignore-pipfile"] } else { &["pipenv", "install", "--skip-lock"] };
             draft.step_that_fills(fills, "install", because, argv);

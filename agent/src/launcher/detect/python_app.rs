@@ -7,8 +7,8 @@ use regex::Regex;
 use toml::{Table, Value};
 
 use super::python::{Dependencies, MAINS};
-use super::tree::Tree;
-use super::{Draft, Health, MORE_MEMORY, Port, Undetected, port_of};
+use super::tree::SourceTree;
+use super::{DetectError, Draft, Health, MORE_MEMORY, Port, port_of};
 
 fn pattern(text: &str) -> Regex {
     Regex::new(text).expect("a pattern of ours, used by the corpus")
@@ -46,7 +46,7 @@ impl App {
 }
 
 /// Lists Python files in the usual places: the root, packages one level down, then `src`.
-fn candidates(tree: &Tree<'_>) -> Vec<(String, String, Option<&'static str>)> {
+fn candidates(tree: &SourceTree<'_>) -> Vec<(String, String, Option<&'static str>)> {
     let mut found = Vec::new();
     let mut add = |dir: &str, package: &str, from: Option<&'static str>| {
         let mut files = tree.files(dir);
@@ -80,10 +80,10 @@ fn candidates(tree: &Tree<'_>) -> Vec<(String, String, Option<&'static str>)> {
     found
 }
 
-fn find(tree: &Tree<'_>) -> Option<App> {
+fn find_app(tree: &SourceTree<'_>) -> Option<App> {
     let mut factory = None;
     for (file, module, dir) in candidates(tree) {
-        let Some(source) = tree.glance(&file) else { continue };
+        let Some(source) = tree.peek(&file) else { continue };
         if let Some(made) = ASGI.captures(&source).or_else(|| WSGI.captures(&source)) {
             return Some(App { file, module, object: made[1].into(), factory: false, class: made[2].into(), dir });
         }
@@ -96,19 +96,19 @@ fn find(tree: &Tree<'_>) -> Option<App> {
     factory
 }
 
-pub(super) fn start(tree: &Tree<'_>, project: &Table, all: &Dependencies, draft: &mut Draft) {
+pub(super) fn start(tree: &SourceTree<'_>, project: &Table, all: &Dependencies, draft: &mut Draft) {
     if tree.has_dir("src") && !tree.has("src/__init__.py") && !tree.dirs("src").is_empty() {
         draft.run_env(&[("PYTHONPATH", "src")]); // import packages in place
     }
     if (all.has("django") || tree.has("manage.py"))
-        && let Some(manage) = manage(tree)
+        && let Some(manage) = find_manage_py(tree)
     {
         return django(tree, &manage, all, draft);
     }
     if let Some(framework) = all.first(&["streamlit", "gradio"]) {
-        return page(tree, framework, draft);
+        return serve_dashboard(tree, framework, draft);
     }
-    if let Some(app) = find(tree) {
+    if let Some(app) = find_app(tree) {
         return serve(&app, all, draft);
     }
     let scripts = project.get("project").and_then(|p| p.get("scripts")).and_then(Value::as_table);
@@ -123,18 +123,18 @@ pub(super) fn start(tree: &Tree<'_>, project: &Table, all: &Dependencies, draft:
     let package = tree.dirs("").into_iter().find(|dir| tree.has(&format!("{dir}/__main__.py")));
     let python = if draft.build.path.is_empty() { "python3" } else { "python" };
     if let Some(file) = tree.first(&MAINS) {
-        let (port, because) = port_of(file, &tree.glance(file).unwrap_or_default());
+        let (port, because) = port_of(file, &tree.peek(file).unwrap_or_default());
         draft.starts(format!("{python} {file}"), file, port, because);
     } else if let Some(package) = package {
         let file = format!("{package}/__main__.py");
-        let (port, because) = port_of(&file, &tree.glance(&file).unwrap_or_default());
+        let (port, because) = port_of(&file, &tree.peek(&file).unwrap_or_default());
         draft.starts(format!("{python} -m {package}"), file.as_str(), port, because);
     } else {
         let mut files = tree.files("");
         files.retain(|name| name.ends_with(".py") && name != "setup.py");
         draft.no_start = Some(match files.as_slice() {
-            [] => Undetected::new("this is a Python project, but there is no program in it", super::START_HINT),
-            [one, ..] => Undetected::new(
+            [] => DetectError::new("this is a Python project, but there is no program in it", super::START_HINT),
+            [one, ..] => DetectError::new(
                 format!("this is a Python project, but which file starts it? There is {}", files.join(", ")),
                 format!("call it main.py, or add a Procfile with a line `web: python {one}`"),
             ),
@@ -170,7 +170,7 @@ fn serve(app: &App, all: &Dependencies, draft: &mut Draft) {
                 draft.serves(run, format!("{because} has granian"));
             }
             None => {
-                draft.no_start = Some(Undetected::new(
+                draft.no_start = Some(DetectError::new(
                     format!("{file} makes a {class} application, but there is no server to run it among the dependencies"),
                     format!("add `uvicorn` to {}", all.from),
                 ));
@@ -191,7 +191,7 @@ fn serve(app: &App, all: &Dependencies, draft: &mut Draft) {
             draft.notes.push(format!("Flask's own server is for development: add `gunicorn` to {}", all.from));
         }
         None => {
-            draft.no_start = Some(Undetected::new(
+            draft.no_start = Some(DetectError::new(
                 format!("{file} makes a {class} application, but there is no server to run it among the dependencies"),
                 format!("add `gunicorn` to {}", all.from),
             ));
@@ -199,14 +199,14 @@ fn serve(app: &App, all: &Dependencies, draft: &mut Draft) {
     }
 }
 
-fn page(tree: &Tree<'_>, framework: &str, draft: &mut Draft) {
+fn serve_dashboard(tree: &SourceTree<'_>, framework: &str, draft: &mut Draft) {
     draft.memory = Some(MORE_MEMORY);
-    let imports = |file: &String| tree.glance(file).is_some_and(|source| source.contains(&format!("import {framework}")));
+    let imports = |file: &String| tree.peek(file).is_some_and(|source| source.contains(&format!("import {framework}")));
     let mut files: Vec<String> = tree.files("").into_iter().filter(|name| name.ends_with(".py")).collect();
     files.sort_by_key(|name| MAINS.iter().position(|main| main == name).unwrap_or(MAINS.len()));
     let Some(file) = files.into_iter().find(imports) else {
         draft.no_start =
-            Some(Undetected::new(format!("{framework} is among the dependencies, but no file at the root imports it"), super::START_HINT));
+            Some(DetectError::new(format!("{framework} is among the dependencies, but no file at the root imports it"), super::START_HINT));
         return;
     };
     if framework == "streamlit" {
@@ -226,7 +226,7 @@ fn page(tree: &Tree<'_>, framework: &str, draft: &mut Draft) {
 }
 
 /// Finds `manage.py` at the root or one directory down.
-fn manage(tree: &Tree<'_>) -> Option<String> {
+fn find_manage_py(tree: &SourceTree<'_>) -> Option<String> {
     if tree.has("manage.py") {
         return Some("manage.py".into());
     }
@@ -234,17 +234,17 @@ fn manage(tree: &Tree<'_>) -> Option<String> {
     dirs.map(|dir| format!("{dir}/manage.py")).find(|path| tree.has(path))
 }
 
-fn django(tree: &Tree<'_>, manage: &str, all: &Dependencies, draft: &mut Draft) {
+fn django(tree: &SourceTree<'_>, manage: &str, all: &Dependencies, draft: &mut Draft) {
     draft.title = "Python with Django".into();
     let dir = manage.strip_suffix("manage.py").unwrap_or("").trim_end_matches('/');
     let below = |path: String| if dir.is_empty() { path } else { format!("{dir}/{path}") };
-    let settings = SETTINGS.captures(&tree.glance(manage).unwrap_or_default()).map(|found| found[1].to_owned()).unwrap_or_default();
+    let settings = SETTINGS.captures(&tree.peek(manage).unwrap_or_default()).map(|found| found[1].to_owned()).unwrap_or_default();
     let project = settings.split('.').next().unwrap_or("").to_owned();
     let path = settings.replace('.', "/");
     // `settings/production.py` often only extends `settings/base.py`.
     let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent).to_owned();
     let files = [format!("{path}.py"), format!("{path}/__init__.py"), format!("{parent}/base.py"), format!("{path}/base.py")];
-    let text: String = files.into_iter().filter_map(|file| tree.glance(&below(file))).collect();
+    let text: String = files.into_iter().filter_map(|file| tree.peek(&below(file))).collect();
     let named = |pattern: &Regex| pattern.captures(&text).map(|found| (found[1].to_owned(), found[2].to_owned()));
 
     let asgi = named(&ASGI_APPLICATION).filter(|_| all.first(&["uvicorn", "daphne", "hypercorn"]).is_some());

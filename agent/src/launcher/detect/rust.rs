@@ -2,8 +2,8 @@
 
 use toml::{Table, Value};
 
-use super::tree::Tree;
-use super::{AtRun, Draft, Port, Undetected, port_of, versions};
+use super::tree::SourceTree;
+use super::{AtRun, DetectError, Draft, Port, port_of, versions};
 
 /// Each edition and the first Rust version that supports it.
 const EDITIONS: [(&str, &str); 3] = [("2018", "1.31"), ("2021", "1.56"), ("2024", "1.85")];
@@ -20,16 +20,16 @@ struct Program {
     file: String,
 }
 
-pub(super) fn is(tree: &Tree<'_>) -> Option<String> {
+pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
     tree.has("Cargo.toml").then(|| "Cargo.toml".to_owned())
 }
 
-fn manifest(tree: &Tree<'_>, dir: &str) -> Result<Option<Table>, Undetected> {
+fn manifest(tree: &SourceTree<'_>, dir: &str) -> Result<Option<Table>, DetectError> {
     let path = below(dir, "Cargo.toml");
     let Some(text) = tree.text(&path) else { return Ok(None) };
     text.parse::<Table>().map(Some).map_err(|error| {
         let line = error.span().map_or(1, |span| text[..span.start.min(text.len())].lines().count().max(1));
-        Undetected::new(format!("{path} cannot be read, line {line}: {}", error.message()), "correct it; `cargo check` tells more")
+        DetectError::new(format!("{path} cannot be read, line {line}: {}", error.message()), "correct it; `cargo check` tells more")
     })
 }
 
@@ -42,7 +42,7 @@ fn texts(value: Option<&Value>) -> Vec<String> {
 }
 
 /// Returns the directories of a workspace's packages, expanding globs like `crates/*`.
-fn members(tree: &Tree<'_>, workspace: &Table) -> Vec<String> {
+fn members(tree: &SourceTree<'_>, workspace: &Table) -> Vec<String> {
     let chosen = Some(texts(workspace.get("default-members"))).filter(|list| !list.is_empty());
     let mut found = Vec::new();
     for member in chosen.unwrap_or_else(|| texts(workspace.get("members"))) {
@@ -55,7 +55,7 @@ fn members(tree: &Tree<'_>, workspace: &Table) -> Vec<String> {
     found
 }
 
-fn programs(tree: &Tree<'_>, dir: &str, manifest: &Table) -> Vec<Program> {
+fn programs(tree: &SourceTree<'_>, dir: &str, manifest: &Table) -> Vec<Program> {
     let Some(package) = manifest.get("package").and_then(|p| p.get("name")).and_then(Value::as_str) else { return vec![] };
     let program =
         |name: &str, path: String| Program { dir: dir.into(), package: package.into(), name: name.into(), file: below(dir, &path) };
@@ -84,9 +84,9 @@ fn programs(tree: &Tree<'_>, dir: &str, manifest: &Table) -> Vec<Program> {
     found
 }
 
-pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
+pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let Some(root) = manifest(tree, "")? else {
-        return Err(Undetected::new("there is no Cargo.toml", "add one, or leave `build.language` out"));
+        return Err(DetectError::new("there is no Cargo.toml", "add one, or leave `build.language` out"));
     };
     let mut found = programs(tree, "", &root);
     let mut manifests = vec![root.clone()];
@@ -103,7 +103,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
     let default_run = root.get("package").and_then(|p| p.get("default-run")).and_then(Value::as_str);
     let chosen = match found.as_slice() {
         [] => {
-            return Err(Undetected::new(
+            return Err(DetectError::new(
                 "Cargo.toml makes a library: there is no src/main.rs, src/bin or [[bin]]",
                 "add a src/main.rs, or deploy the package that has one",
             ));
@@ -118,7 +118,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
                 None => {
                     let all: Vec<&str> = several.iter().map(|p| p.name.as_str()).collect();
                     let first = all[0];
-                    return Err(Undetected::new(
+                    return Err(DetectError::new(
                         format!("there are several programs and none is called web: {}", all.join(", ")),
                         format!(
                             "add `default-run = \"{first}\"` to [package], or choose in an optimus.toml: \
@@ -152,7 +152,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
     draft.cache("crates from git", ".cargo/git");
     draft.cache("compiled crates", "./target");
 
-    let source = tree.glance(&chosen.file).unwrap_or_default();
+    let source = tree.peek(&chosen.file).unwrap_or_default();
     let depends = |name: &str| manifests.iter().any(|m| m.get("dependencies").is_some_and(|d| d.get(name).is_some()));
     if depends("rocket") {
         draft.title = "Rust with Rocket".into();
@@ -172,7 +172,7 @@ pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected>
 
 /// Returns the required Rust version and its source. A toolchain file pins a version, while `rust-version` is a
 /// minimum.
-fn version(tree: &Tree<'_>, manifests: &[Table], draft: &mut Draft) -> (Option<String>, String) {
+fn version(tree: &SourceTree<'_>, manifests: &[Table], draft: &mut Draft) -> (Option<String>, String) {
     if let Some(file) = tree.first(&["rust-toolchain.toml", "rust-toolchain"]) {
         let text = tree.text(file).unwrap_or_default();
         let table = text.parse::<Table>().ok();
@@ -186,7 +186,7 @@ fn version(tree: &Tree<'_>, manifests: &[Table], draft: &mut Draft) -> (Option<S
         }
         return (pinned, file.to_owned());
     }
-    if let Some((text, file)) = versions::of_manager(tree, &["rust"]) {
+    if let Some((text, file)) = versions::from_version_manager(tree, &["rust"]) {
         return (versions::pin(&text, 2), file.to_owned());
     }
     // Read a key from the package, or else from the workspace's shared settings.

@@ -1,10 +1,10 @@
 //! Detects projects without a language: a static site, or a `start.sh` script.
 
-use super::tree::Tree;
-use super::{AtRun, Draft, Undetected, port_of};
+use super::tree::SourceTree;
+use super::{AtRun, DetectError, Draft, port_of};
 
 /// Finds the site's document root and the evidence for it, trying the most likely places first.
-fn root(tree: &Tree<'_>) -> Option<(String, String)> {
+fn root(tree: &SourceTree<'_>) -> Option<(String, String)> {
     if let Some(text) = tree.text("Staticfile") {
         let named =
             text.lines().find_map(|line| line.trim().strip_prefix("root:")).map(|dir| dir.trim().trim_matches(['"', '\'', '/']).to_owned());
@@ -17,19 +17,19 @@ fn root(tree: &Tree<'_>) -> Option<(String, String)> {
     }
 }
 
-pub(super) fn is(tree: &Tree<'_>) -> Option<String> {
+pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
     root(tree).map(|(_, because)| because)
 }
 
-pub(super) fn plan(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
+pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let Some((dir, because)) = root(tree) else {
-        return Err(Undetected::new(
+        return Err(DetectError::new(
             "there is no index.html",
             "put the pages into public/, or name their directory in a Staticfile: `root: DIR`",
         ));
     };
     if dir != "." && !tree.has_dir(&dir) {
-        return Err(Undetected::new(
+        return Err(DetectError::new(
             format!("the Staticfile names `{}`, which is no directory", dir.escape_debug()),
             "correct its `root:`",
         ));
@@ -49,11 +49,11 @@ pub(super) fn serve_app(draft: &mut Draft, dir: &str, because: &str) {
     draft.serves(format!("optimus serve {dir} --app"), because);
 }
 
-pub(super) fn is_shell(tree: &Tree<'_>) -> Option<String> {
+pub(super) fn shell_marker_file(tree: &SourceTree<'_>) -> Option<String> {
     tree.has("start.sh").then(|| "start.sh".to_owned())
 }
 
-pub(super) fn shell(tree: &Tree<'_>, draft: &mut Draft) -> Result<(), Undetected> {
+pub(super) fn plan_shell(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let text = tree.text("start.sh").unwrap_or_default();
     let first = text.lines().next().unwrap_or("");
     let shell = ["bash", "zsh"].into_iter().find(|shell| first.starts_with("#!") && first.contains(shell)).unwrap_or("sh");

@@ -9,9 +9,9 @@ use std::path::PathBuf;
 /// Size of the largest manifest that is read.
 pub const MANIFEST_MAX: usize = 1 << 20;
 /// Bytes read from the start of a source file.
-const GLANCE: usize = 64 << 10;
+const PEEK_BYTES: usize = 64 << 10;
 /// Maximum number of source files read. It covers the usual places and keeps detection fast in any directory.
-const GLANCES_MAX: usize = 200;
+const PEEKS_MAX: usize = 200;
 /// Maximum number of entries in one directory.
 pub const NAMES_MAX: usize = 50_000;
 
@@ -70,16 +70,16 @@ impl Listing for Directory {
 }
 
 /// A caching view of a [`Listing`]. It records only the first read error, which makes later results meaningless.
-pub(super) struct Tree<'a> {
+pub(super) struct SourceTree<'a> {
     listing: &'a dyn Listing,
     names: RefCell<BTreeMap<String, Vec<Entry>>>,
-    glances: Cell<usize>,
+    peeks: Cell<usize>,
     fault: RefCell<Option<String>>,
 }
 
-impl<'a> Tree<'a> {
+impl<'a> SourceTree<'a> {
     pub fn new(listing: &'a dyn Listing) -> Self {
-        Tree { listing, names: RefCell::default(), glances: Cell::new(0), fault: RefCell::default() }
+        SourceTree { listing, names: RefCell::default(), peeks: Cell::new(0), fault: RefCell::default() }
     }
 
     /// Returns the first read error.
@@ -145,24 +145,24 @@ impl<'a> Tree<'a> {
             Ok(Some(bytes)) if bytes.len() > MANIFEST_MAX => {
                 self.failed(path, format_args!("it is larger than {} MiB", MANIFEST_MAX >> 20))
             }
-            Ok(bytes) => return bytes.map(|bytes| plain(&bytes)),
+            Ok(bytes) => return bytes.map(|bytes| decode_text(&bytes)),
             Err(error) => self.failed(path, error),
         }
         None
     }
 
     /// Reads the start of a source file. Returns `None` once the limit on files is reached.
-    pub fn glance(&self, path: &str) -> Option<String> {
-        if self.glances.get() >= GLANCES_MAX || !self.has(path) {
+    pub fn peek(&self, path: &str) -> Option<String> {
+        if self.peeks.get() >= PEEKS_MAX || !self.has(path) {
             return None;
         }
-        self.glances.set(self.glances.get() + 1);
-        self.listing.read(path, GLANCE).ok().flatten().map(|bytes| plain(&bytes))
+        self.peeks.set(self.peeks.get() + 1);
+        self.listing.read(path, PEEK_BYTES).ok().flatten().map(|bytes| decode_text(&bytes))
     }
 }
 
 /// Decodes text, including Windows conventions: a BOM, UTF-16 (`pip freeze > requirements.txt` in PowerShell) and CRLF.
-fn plain(bytes: &[u8]) -> String {
+fn decode_text(bytes: &[u8]) -> String {
     let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
         String::from_utf16_lossy(&units)

@@ -2,7 +2,7 @@
 
 use toml::Table;
 
-use super::tree::Tree;
+use super::tree::SourceTree;
 
 /// A version range: at least `least` and less than `below`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -12,7 +12,7 @@ struct Range {
 }
 
 /// Returns the version that an asdf (`.tool-versions`) or mise file sets for a tool, and that file's name.
-pub(super) fn of_manager(tree: &Tree<'_>, names: &[&str]) -> Option<(String, &'static str)> {
+pub(super) fn from_version_manager(tree: &SourceTree<'_>, names: &[&str]) -> Option<(String, &'static str)> {
     if let Some(text) = tree.text(".tool-versions") {
         let mut lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
         if let Some(line) = lines.find(|line| line.len() > 1 && names.contains(&line[0])) {
@@ -37,7 +37,7 @@ pub(super) fn of_manager(tree: &Tree<'_>, names: &[&str]) -> Option<(String, &'s
 pub(super) fn pin(text: &str, parts: usize) -> Option<String> {
     let numbers: Vec<u64> = numbers(text)?.into_iter().take(parts).collect();
     let below = next(&numbers);
-    Some(shown(&Range { least: numbers, below: Some(below) }))
+    Some(format_range(&Range { least: numbers, below: Some(below) }))
 }
 
 /// Parses a range in any package manager's syntax, such as `>=3.9,<4`, `^18`, `~=3.11`, `18.x || >=20` or `1.21`.
@@ -52,15 +52,15 @@ pub(super) fn range(text: &str) -> Option<String> {
         });
     }
     let found = around?;
-    (found != Range::default()).then(|| shown(&found))
+    (found != Range::default()).then(|| format_range(&found))
 }
 
 /// Returns a range with this minimum version.
 pub(super) fn at_least(text: &str) -> Option<String> {
-    numbers(text).map(|least| shown(&Range { least, below: None }))
+    numbers(text).map(|least| format_range(&Range { least, below: None }))
 }
 
-fn shown(range: &Range) -> String {
+fn format_range(range: &Range) -> String {
     let dotted = |parts: &[u64]| parts.iter().map(u64::to_string).collect::<Vec<_>>().join(".");
     let least = (!range.least.is_empty()).then(|| format!(">= {}", dotted(&range.least)));
     let below = range.below.as_ref().map(|below| format!("< {}", dotted(below)));

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use optimus_control_plane::rescue::archive::{Archive, ArchiveError};
-use optimus_control_plane::rescue::export;
+use optimus_control_plane::recovery::archive::{Archive, ArchiveError};
+use optimus_control_plane::recovery::export;
 use serde::Serialize;
 
-use super::failed;
-use super::keys::KeyArgs;
+use super::failure_from_error;
+use super::keys::DecryptArgs;
 use crate::error::Failure;
 use crate::output::Terminal;
 
@@ -23,11 +23,11 @@ pub struct Args {
     #[arg(long, value_name = "FILE")]
     from: PathBuf,
     #[command(flatten)]
-    key: KeyArgs,
+    key: DecryptArgs,
 }
 
 #[derive(Serialize)]
-struct Verified {
+struct ArchiveSummary {
     from: u64,
     to: u64,
     segments: usize,
@@ -37,15 +37,16 @@ struct Verified {
 pub fn run(args: &Args, terminal: Terminal) -> Result<(), Failure> {
     const WHAT: &str = "the archive cannot be used";
     let key = args.key.key(&terminal)?;
-    let export = export::read_file(&args.from, &key).map_err(|error| failed(&format!("cannot read {}", args.from.display()), &error))?;
-    let archive = Archive::open(&args.dirs, export.head.cluster).map_err(|error| failed(WHAT, &error))?;
+    let export =
+        export::read_file(&args.from, &key).map_err(|error| failure_from_error(&format!("cannot read {}", args.from.display()), &error))?;
+    let archive = Archive::open(&args.dirs, export.head.cluster).map_err(|error| failure_from_error(WHAT, &error))?;
     let mut entries = 0;
     let walk = archive.walk(export.head.covers, u64::MAX, &key, |_| -> Result<bool, ArchiveError> {
         entries += 1;
         Ok(true)
     });
-    let walk = walk.map_err(|error| failed(WHAT, &error))?;
-    let verified = Verified { from: export.head.covers + 1, to: walk.reached, segments: archive.len(), entries };
+    let walk = walk.map_err(|error| failure_from_error(WHAT, &error))?;
+    let verified = ArchiveSummary { from: export.head.covers + 1, to: walk.reached, segments: archive.len(), entries };
     if terminal.json {
         terminal.json_document(&verified)?;
     } else if entries == 0 {

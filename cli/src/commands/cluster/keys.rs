@@ -3,17 +3,17 @@
 
 use std::path::{Path, PathBuf};
 
+use optimus_control_plane::identity::passphrase;
 use optimus_control_plane::identity::root_key::{self, RootKey};
-use optimus_control_plane::identity::root_lock;
-use optimus_control_plane::rescue::crypt::{self, PASSPHRASE_MAX};
-use optimus_control_plane::rescue::{Key, Lock};
+use optimus_control_plane::recovery::crypt::{self, PASSPHRASE_MAX};
+use optimus_control_plane::recovery::{DecryptionKey, EncryptionKey};
 use optimus_host::files;
 use zeroize::Zeroizing;
 
-use super::failed;
+use super::failure_from_error;
 use crate::error::{Exit, Failure};
-use crate::hidden;
 use crate::output::Terminal;
+use crate::password_prompt;
 
 /// Maximum size of an age identity file.
 const IDENTITIES_MAX: usize = 64 << 10;
@@ -22,7 +22,7 @@ const SEALED_MAX: usize = 64 << 10;
 
 /// `--recipient` and `--passphrase-file`
 #[derive(Debug, Default, clap::Args)]
-pub struct LockArgs {
+pub struct EncryptArgs {
     /// age recipient (age1...) to encrypt to (repeatable)
     #[arg(long = "recipient", short = 'r', value_name = "AGE1")]
     pub recipients: Vec<String>,
@@ -34,14 +34,14 @@ pub struct LockArgs {
     pub passphrase: bool,
 }
 
-impl LockArgs {
+impl EncryptArgs {
     /// Returns the validated recipients or passphrase.
-    pub fn given(&self, terminal: &Terminal) -> Result<(Vec<String>, Option<String>), Failure> {
+    pub fn recipients_or_passphrase(&self, terminal: &Terminal) -> Result<(Vec<String>, Option<String>), Failure> {
         let passphrase = match &self.passphrase_file {
-            Some(path) => Some(first_line(path)?),
+            Some(path) => Some(read_passphrase_file(path)?),
             None if self.passphrase => {
-                let passphrase = ask("Passphrase: ", terminal)?;
-                if ask("Again: ", terminal)? != passphrase {
+                let passphrase = prompt_passphrase("Passphrase: ", terminal)?;
+                if prompt_passphrase("Again: ", terminal)? != passphrase {
                     return Err(Failure::usage("the two passphrases differ"));
                 }
                 Some(passphrase)
@@ -52,13 +52,13 @@ impl LockArgs {
         Ok((self.recipients.clone(), passphrase))
     }
 
-    pub fn lock(&self, terminal: &Terminal) -> Result<Lock, Failure> {
-        let (_, passphrase) = self.given(terminal)?;
+    pub fn lock(&self, terminal: &Terminal) -> Result<EncryptionKey, Failure> {
+        let (_, passphrase) = self.recipients_or_passphrase(terminal)?;
         self.check(passphrase)
     }
 
-    fn check(&self, passphrase: Option<String>) -> Result<Lock, Failure> {
-        Lock::of(&self.recipients, passphrase).map_err(|error| {
+    fn check(&self, passphrase: Option<String>) -> Result<EncryptionKey, Failure> {
+        EncryptionKey::new(&self.recipients, passphrase).map_err(|error| {
             Failure::usage("cannot encrypt")
                 .because(error.to_string())
                 .hint("name who may open it with --recipient AGE1 (`age-keygen` makes a key), or give --passphrase-file FILE")
@@ -68,7 +68,7 @@ impl LockArgs {
 
 /// `--identity` and `--passphrase-file`
 #[derive(Debug, Default, clap::Args)]
-pub struct KeyArgs {
+pub struct DecryptArgs {
     /// Decrypt with the age identity (AGE-SECRET-KEY-1...) in this file
     #[arg(long, short = 'i', value_name = "FILE")]
     identity: Option<PathBuf>,
@@ -77,23 +77,23 @@ pub struct KeyArgs {
     passphrase_file: Option<PathBuf>,
 }
 
-impl KeyArgs {
+impl DecryptArgs {
     /// Returns whether a key file was specified. Without one, the user is prompted.
     pub fn is_given(&self) -> bool {
         self.identity.is_some() || self.passphrase_file.is_some()
     }
 
-    pub fn key(&self, terminal: &Terminal) -> Result<Key, Failure> {
+    pub fn key(&self, terminal: &Terminal) -> Result<DecryptionKey, Failure> {
         let key = match (&self.identity, &self.passphrase_file) {
             (Some(path), _) => {
                 let text = read(path, IDENTITIES_MAX)?;
-                let text = std::str::from_utf8(&text).map_err(|e| failed(&format!("cannot read {}", path.display()), &e))?;
-                Key::identities(text)
+                let text = std::str::from_utf8(&text).map_err(|e| failure_from_error(&format!("cannot read {}", path.display()), &e))?;
+                DecryptionKey::identities(text)
             }
-            (None, Some(path)) => Key::passphrase(first_line(path)?),
-            (None, None) => Key::passphrase(ask("Passphrase: ", terminal)?),
+            (None, Some(path)) => DecryptionKey::passphrase(read_passphrase_file(path)?),
+            (None, None) => DecryptionKey::passphrase(prompt_passphrase("Passphrase: ", terminal)?),
         };
-        key.map_err(|error| failed("cannot use the key", &error))
+        key.map_err(|error| failure_from_error("cannot use the key", &error))
     }
 }
 
@@ -128,16 +128,16 @@ impl RootKeyArgs {
     /// Sets the passphrase, if one is configured, that this process uses to decrypt and encrypt root keys.
     pub fn unlock(&self) -> Result<(), Failure> {
         let passphrase = match (&self.root_key_command, &self.root_key_passphrase_file) {
-            (Some(line), _) => printed(line)?,
-            (None, Some(path)) => Zeroizing::new(first_line(path)?),
+            (Some(line), _) => run_passphrase_command(line)?,
+            (None, Some(path)) => Zeroizing::new(read_passphrase_file(path)?),
             (None, None) => return Ok(()),
         };
-        root_lock::set(passphrase).map_err(|why| Failure::usage("cannot lock the root key").because(why))
+        passphrase::set(passphrase).map_err(|why| Failure::usage("cannot lock the root key").because(why))
     }
 }
 
 /// Runs a command line and returns the first line of its output.
-fn printed(line: &str) -> Result<Zeroizing<String>, Failure> {
+fn run_passphrase_command(line: &str) -> Result<Zeroizing<String>, Failure> {
     let failed = |why: String| Failure::new(Exit::Failed, "cannot get the passphrase of the root key").because(why);
     let argv = optimus_common::spec::parse_line(line).map_err(|why| failed(format!("--root-key-command: {why}")))?.argv();
     let (program, args) = argv.split_first().ok_or_else(|| failed("--root-key-command is empty".into()))?;
@@ -152,13 +152,13 @@ fn printed(line: &str) -> Result<Zeroizing<String>, Failure> {
 }
 
 /// Reads a root key from its own file, or from an encrypted backup that `key` decrypts.
-pub fn root_key(path: &Path, key: Option<&Key>) -> Result<RootKey, Failure> {
+pub fn read_root_key(path: &Path, key: Option<&DecryptionKey>) -> Result<RootKey, Failure> {
     let what = format!("cannot read the root key {}", path.display());
     RootKeyArgs::from_env().unlock()?;
     let bytes = zeroize::Zeroizing::new(read(path, SEALED_MAX)?);
     let text = match key {
         _ if !crypt::is_age(&bytes) => bytes,
-        Some(key) => crypt::decrypt(key, &bytes, root_key::FILE_MAX).map_err(|error| failed(&what, &error))?,
+        Some(key) => crypt::decrypt(key, &bytes, root_key::FILE_MAX).map_err(|error| failure_from_error(&what, &error))?,
         None => {
             return Err(Failure::usage(what).because("it is encrypted").hint("name what opens it with --identity or --passphrase-file"));
         }
@@ -167,10 +167,10 @@ pub fn root_key(path: &Path, key: Option<&Key>) -> Result<RootKey, Failure> {
 }
 
 fn read(path: &Path, max: usize) -> Result<Vec<u8>, Failure> {
-    files::read_bounded(path, max).map_err(|error| failed(&format!("cannot read {}", path.display()), &error))
+    files::read_bounded(path, max).map_err(|error| failure_from_error(&format!("cannot read {}", path.display()), &error))
 }
 
-fn first_line(path: &Path) -> Result<String, Failure> {
+fn read_passphrase_file(path: &Path) -> Result<String, Failure> {
     let what = format!("cannot read the passphrase in {}", path.display());
     let bytes = read(path, PASSPHRASE_MAX + 2)?;
     let text = String::from_utf8(bytes).map_err(|_| Failure::usage(what).because("it is not UTF-8"))?;
@@ -178,6 +178,7 @@ fn first_line(path: &Path) -> Result<String, Failure> {
 }
 
 /// Prompts for a passphrase.
-fn ask(prompt: &str, terminal: &Terminal) -> Result<String, Failure> {
-    hidden::ask(prompt, terminal).map_err(|failure| failure.hint("name a file with --passphrase-file, or an age identity with --identity"))
+fn prompt_passphrase(prompt: &str, terminal: &Terminal) -> Result<String, Failure> {
+    password_prompt::prompt_hidden(prompt, terminal)
+        .map_err(|failure| failure.hint("name a file with --passphrase-file, or an age identity with --identity"))
 }

@@ -12,9 +12,9 @@ mod snapshot;
 use std::path::PathBuf;
 
 use optimus_common::Span;
-use optimus_host::telemetry::Chain;
+use optimus_host::telemetry::ErrorChain;
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session, data_dir};
 use crate::error::{Exit, Failure};
 use crate::output::Terminal;
@@ -32,11 +32,11 @@ pub const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<ClusterCommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum ClusterCommand {
     /// Show the health of the cluster
     #[command(before_help = "Examples:\n  optimus cluster status")]
     Status,
@@ -102,27 +102,27 @@ enum What {
 /// subcommand.
 pub fn server_to_join(args: Args) -> Result<super::server::Args, Args> {
     match args.what {
-        Some(What::Join { token, server }) => Ok(server.joining(token)),
+        Some(ClusterCommand::Join { token, server }) => Ok(server.with_join_token(token)),
         what => Err(Args { what }),
     }
 }
 
-pub async fn run(args: Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = || Session::open(global, &ScopeArgs::default(), terminal);
     match args.what {
-        None | Some(What::Status) => servers::show(&session()?, true).await,
-        Some(What::Members) => servers::show(&session()?, false).await,
-        Some(What::JoinToken { ttl, uses }) => servers::join_token(&session()?, ttl, uses).await,
-        Some(What::Join { .. }) => Err(Failure::usage("`cluster join` starts a server")),
-        Some(What::Leave { server }) => servers::leave(&session()?, server).await,
-        Some(What::TransferLeader { to }) => servers::transfer(&session()?, to).await,
-        Some(What::RotateCa(args)) => rotate_ca::run(&session()?, args).await,
-        Some(What::Snapshot(args)) => snapshot::run(args, global, terminal).await,
-        Some(What::Restore(args)) => restore::run(args, terminal),
-        Some(What::Resume) => servers::resume(&session()?).await,
-        Some(What::Recover(args)) => recover::run(args, terminal).await,
-        Some(What::Archive(args)) => archive::run(&args, terminal),
-        Some(What::RootKey(args)) => root_key::run(args, session, terminal).await,
+        None | Some(ClusterCommand::Status) => servers::show(&session()?, true).await,
+        Some(ClusterCommand::Members) => servers::show(&session()?, false).await,
+        Some(ClusterCommand::JoinToken { ttl, uses }) => servers::join_token(&session()?, ttl, uses).await,
+        Some(ClusterCommand::Join { .. }) => Err(Failure::usage("`cluster join` starts a server")),
+        Some(ClusterCommand::Leave { server }) => servers::leave(&session()?, server).await,
+        Some(ClusterCommand::TransferLeader { to }) => servers::transfer_leader(&session()?, to).await,
+        Some(ClusterCommand::RotateCa(args)) => rotate_ca::run(&session()?, args).await,
+        Some(ClusterCommand::Snapshot(args)) => snapshot::run(args, global, terminal).await,
+        Some(ClusterCommand::Restore(args)) => restore::run(args, terminal),
+        Some(ClusterCommand::Resume) => servers::resume(&session()?).await,
+        Some(ClusterCommand::Recover(args)) => recover::run(args, terminal).await,
+        Some(ClusterCommand::Archive(args)) => archive::run(&args, terminal),
+        Some(ClusterCommand::RootKey(args)) => root_key::run(args, session, terminal).await,
     }
 }
 
@@ -132,14 +132,14 @@ fn server_dir(given: Option<PathBuf>) -> Result<PathBuf, Failure> {
 }
 
 /// Converts an error and its chain of causes to a [`Failure`].
-fn failed(what: &str, error: &(dyn std::error::Error + 'static)) -> Failure {
+fn failure_from_error(what: &str, error: &(dyn std::error::Error + 'static)) -> Failure {
     let mut failure = Failure::new(Exit::Failed, what).because(error.to_string());
     let mut cause = error.source();
     while let Some(error) = cause {
         failure = failure.because(error.to_string());
         cause = error.source();
     }
-    tracing::debug!(error = %Chain(error), "{what}");
+    tracing::debug!(error = %ErrorChain(error), "{what}");
     failure
 }
 

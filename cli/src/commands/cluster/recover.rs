@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
-use optimus_control_plane::rescue::probe::QuicKnock;
-use optimus_control_plane::rescue::recover;
+use optimus_control_plane::recovery::probe::QuicProbe;
+use optimus_control_plane::recovery::recover;
 use optimus_host::env::HostEnv;
 use serde::Serialize;
 
-use super::keys::{KeyArgs, RootKeyArgs, root_key};
-use super::{confirm, failed, server_dir};
+use super::keys::{DecryptArgs, RootKeyArgs, read_root_key};
+use super::{confirm, failure_from_error, server_dir};
 use crate::error::Failure;
 use crate::output::Terminal;
 
@@ -28,7 +28,7 @@ pub struct Args {
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,
     #[command(flatten)]
-    key: KeyArgs,
+    key: DecryptArgs,
     /// Do not prompt for confirmation. Recovery is still refused if a majority is reachable
     #[arg(long, short)]
     yes: bool,
@@ -38,7 +38,7 @@ pub struct Args {
 }
 
 #[derive(Serialize)]
-struct Answer {
+struct RecoveryReport {
     server: u64,
     term: u64,
     index: u64,
@@ -57,20 +57,20 @@ pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
     const WHAT: &str = "nothing was recovered";
     let dir = server_dir(args.data_dir)?;
     RootKeyArgs::from_env().unlock()?;
-    let survivor = recover::inspect(&dir).map_err(|error| failed(WHAT, &error))?;
+    let survivor = recover::inspect(&dir).map_err(|error| failure_from_error(WHAT, &error))?;
     let given = match &args.root_key {
-        Some(path) if args.key.is_given() => Some(root_key(path, Some(&args.key.key(&terminal)?))?),
-        Some(path) => Some(root_key(path, None)?),
+        Some(path) if args.key.is_given() => Some(read_root_key(path, Some(&args.key.key(&terminal)?))?),
+        Some(path) => Some(read_root_key(path, None)?),
         None => None,
     };
-    let root = survivor.root_key(given).map_err(|error| failed(WHAT, &error))?;
+    let root = survivor.root_key(given).map_err(|error| failure_from_error(WHAT, &error))?;
     terminal.note("asking the other servers of before whether they are there ...");
-    let reached = recover::refuse_reachable_majority(&survivor.found, &QuicKnock::default()).await;
-    let reached = reached.map_err(|error| failed(WHAT, &error))?;
+    let reached = recover::refuse_reachable_majority(&survivor.found, &QuicProbe::default()).await;
+    let reached = reached.map_err(|error| failure_from_error(WHAT, &error))?;
 
     let found = &survivor.found;
     let (term, index) = found.last;
-    let mut answer = Answer {
+    let mut answer = RecoveryReport {
         server: found.node_id,
         term,
         index,
@@ -85,7 +85,7 @@ pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
         aside: None,
     };
     if !terminal.json {
-        say(&answer, &terminal)?;
+        print_report(&answer, &terminal)?;
     }
     if !args.dry_run {
         confirm(args.yes, &terminal, "make this server the only one of its cluster")?;
@@ -93,16 +93,16 @@ pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
             Some(address) => address,
             None => return Err(Failure::usage(WHAT).because("the store knows no address of this server").hint("add --address HOST:PORT")),
         };
-        let recovered = survivor.write(&root, &address, &HostEnv::new()).map_err(|error| failed(WHAT, &error))?;
-        answer.new_server = Some(recovered.beginning.server);
-        answer.new_index = Some(recovered.beginning.index);
+        let recovered = survivor.write(&root, &address, &HostEnv::new()).map_err(|error| failure_from_error(WHAT, &error))?;
+        answer.new_server = Some(recovered.timeline.server);
+        answer.new_index = Some(recovered.timeline.index);
         terminal.note(&format!(
             "this server is now server {}, alone; the log goes on at index {}",
-            recovered.beginning.server, recovered.beginning.index
+            recovered.timeline.server, recovered.timeline.index
         ));
-        terminal.note(&format!("the old store is kept in {}", recovered.aside.display()));
+        terminal.note(&format!("the old store is kept in {}", recovered.old_store.display()));
         terminal.note("next: start it, then join new servers; wipe the old ones before they are used again");
-        answer.aside = Some(recovered.aside);
+        answer.aside = Some(recovered.old_store);
     }
     if terminal.json {
         terminal.json_document(&answer)?;
@@ -110,9 +110,9 @@ pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
     Ok(())
 }
 
-fn say(answer: &Answer, terminal: &Terminal) -> Result<(), Failure> {
+fn print_report(answer: &RecoveryReport, terminal: &Terminal) -> Result<(), Failure> {
     let list = |ids: &[u64]| ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
-    let Answer { server, term, index, committed, lost, workloads, nodes, answering, silent, .. } = answer;
+    let RecoveryReport { server, term, index, committed, lost, workloads, nodes, answering, silent, .. } = answer;
     terminal.line(&format!("server      {server}: {workloads} workloads, {nodes} nodes"))?;
     terminal.line(&format!("log         ends at index {index} of term {term}; {committed} was known to be committed"))?;
     if index > committed {

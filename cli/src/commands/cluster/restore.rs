@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use optimus_common::Timestamp;
-use optimus_control_plane::rescue::restore::{self, Source, Until};
+use optimus_control_plane::recovery::restore::{self, RestoreSource, RestoreUntil};
 use optimus_host::env::HostEnv;
 use serde::Serialize;
 
-use super::keys::{KeyArgs, root_key};
-use super::{failed, server_dir};
+use super::keys::{DecryptArgs, read_root_key};
+use super::{failure_from_error, server_dir};
 use crate::error::Failure;
 use crate::output::Terminal;
 
@@ -26,7 +26,7 @@ pub struct Args {
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     #[command(flatten)]
-    key: KeyArgs,
+    key: DecryptArgs,
     /// Root key of the cluster: the key file itself, or a backup from `optimus cluster root-key export`
     #[arg(long, value_name = "FILE")]
     root_key: PathBuf,
@@ -37,7 +37,7 @@ pub struct Args {
     #[arg(long, value_name = "N", requires = "archives")]
     index: Option<u64>,
     /// Stop replaying at this time, such as 2026-11-23T10:30:00Z
-    #[arg(long, value_name = "TIME", requires = "archives", conflicts_with = "index", value_parser = time)]
+    #[arg(long, value_name = "TIME", requires = "archives", conflicts_with = "index", value_parser = parse_time)]
     at: Option<Timestamp>,
     /// Address at which other servers will reach the new one (its --agent-listen)
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7601")]
@@ -49,7 +49,7 @@ pub struct Args {
 
 /// Summary of a restore; also the `--json` output.
 #[derive(Serialize)]
-struct Answer {
+struct RestoreReport {
     cluster: String,
     exported_index: u64,
     restored_index: u64,
@@ -66,17 +66,17 @@ pub fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
     const WHAT: &str = "nothing was restored";
     let dir = server_dir(args.data_dir)?;
     let key = args.key.key(&terminal)?;
-    let root = root_key(&args.root_key, Some(&key))?;
+    let root = read_root_key(&args.root_key, Some(&key))?;
     let until = match (args.index, args.at) {
-        (Some(index), _) => Until::Index(index),
-        (None, Some(at)) => Until::Time(at),
-        (None, None) => Until::End,
+        (Some(index), _) => RestoreUntil::Index(index),
+        (None, Some(at)) => RestoreUntil::Time(at),
+        (None, None) => RestoreUntil::End,
     };
-    let source = Source { export: &args.file, archives: &args.archives, until, key: &key };
-    let restored = restore::read(&source).map_err(|error| failed(WHAT, &error))?;
-    restored.check_root_key(&root).map_err(|error| failed(WHAT, &error))?;
+    let source = RestoreSource { export: &args.file, archives: &args.archives, until, key: &key };
+    let restored = restore::read(&source).map_err(|error| failure_from_error(WHAT, &error))?;
+    restored.check_root_key(&root).map_err(|error| failure_from_error(WHAT, &error))?;
     let to = restored.reached_at.unwrap_or(restored.export.taken_at);
-    let mut answer = Answer {
+    let mut answer = RestoreReport {
         cluster: restored.export.cluster.to_string(),
         exported_index: restored.export.index,
         restored_index: restored.reached,
@@ -89,14 +89,15 @@ pub fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
         data_dir: None,
     };
     if !args.dry_run {
-        let beginning = restore::write(restored, &root, &dir, &args.address, &HostEnv::new()).map_err(|error| failed(WHAT, &error))?;
+        let beginning =
+            restore::write(restored, &root, &dir, &args.address, &HostEnv::new()).map_err(|error| failure_from_error(WHAT, &error))?;
         (answer.server, answer.data_dir) = (Some(beginning.server), Some(dir.clone()));
     }
     if terminal.json {
         terminal.json_document(&answer)?;
         return Ok(());
     }
-    let Answer { cluster, exported_index, restored_index, restored_to, replayed, left_out, workloads, nodes, server, .. } = answer;
+    let RestoreReport { cluster, exported_index, restored_index, restored_to, replayed, left_out, workloads, nodes, server, .. } = answer;
     terminal.line(&format!("cluster     {cluster}: {workloads} workloads, {nodes} nodes"))?;
     terminal.line(&format!("export      index {exported_index}"))?;
     terminal.line(&format!("restored    index {restored_index}, as of {restored_to} ({replayed} entries of the archive replayed)"))?;
@@ -117,7 +118,7 @@ pub fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
     Ok(())
 }
 
-fn time(text: &str) -> Result<Timestamp, String> {
+fn parse_time(text: &str) -> Result<Timestamp, String> {
     let quoted = serde_json::Value::String(text.to_owned());
     serde_json::from_value(quoted).map_err(|_| "write a time with its zone, such as 2026-11-23T10:30:00Z".to_owned())
 }

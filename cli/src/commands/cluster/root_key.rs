@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use optimus_common::api::v1::ActionAnswer;
+use optimus_common::api::v1::ActionResponse;
 use optimus_control_plane::identity::root_key::RootKey;
-use optimus_control_plane::rescue::crypt;
+use optimus_control_plane::recovery::crypt;
 use optimus_host::files;
 
-use super::keys::{LockArgs, RootKeyArgs};
-use super::{failed, server_dir};
+use super::keys::{EncryptArgs, RootKeyArgs};
+use super::{failure_from_error, server_dir};
 use crate::commands::Session;
 use crate::error::{Exit, Failure};
 use crate::output::Terminal;
@@ -20,11 +20,11 @@ pub const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: What,
+    what: RootKeyCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum RootKeyCommand {
     /// Write an encrypted backup of the local server's root key, which a restore requires
     #[command(before_help = EXAMPLES)]
     Export {
@@ -35,7 +35,7 @@ enum What {
         #[arg(long, value_name = "DIR")]
         data_dir: Option<PathBuf>,
         #[command(flatten)]
-        lock: LockArgs,
+        lock: EncryptArgs,
     },
     /// Rotate the root key on all servers; earlier snapshots and archives still need the old key
     #[command(before_help = EXAMPLES)]
@@ -44,15 +44,15 @@ enum What {
 
 pub async fn run(args: Args, session: impl FnOnce() -> Result<Session, Failure>, terminal: Terminal) -> Result<(), Failure> {
     match args.what {
-        What::Export { to, data_dir, lock } => export(&to, data_dir, &lock, terminal),
-        What::Rotate => rotate(&session()?).await,
+        RootKeyCommand::Export { to, data_dir, lock } => export(&to, data_dir, &lock, terminal),
+        RootKeyCommand::Rotate => rotate(&session()?).await,
     }
 }
 
 async fn rotate(session: &Session) -> Result<(), Failure> {
     let nothing = serde_json::json!({});
     let what = "cannot replace the root key";
-    let answer = session.client.post::<ActionAnswer>("/v1/cluster:rotate-root-key", &nothing, what).await?.value;
+    let answer = session.client.post::<ActionResponse>("/v1/cluster:rotate-root-key", &nothing, what).await?.value;
     if session.terminal.json {
         return Ok(session.terminal.json_document(&answer)?);
     }
@@ -63,19 +63,19 @@ async fn rotate(session: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
-fn export(to: &Path, data_dir: Option<PathBuf>, lock: &LockArgs, terminal: Terminal) -> Result<(), Failure> {
+fn export(to: &Path, data_dir: Option<PathBuf>, lock: &EncryptArgs, terminal: Terminal) -> Result<(), Failure> {
     const WHAT: &str = "cannot export the root key";
     let dir = server_dir(data_dir)?;
     let lock = lock.lock(&terminal)?;
     RootKeyArgs::from_env().unlock()?;
-    let key = RootKey::open(&dir).map_err(|error| failed(WHAT, &error))?;
+    let key = RootKey::open(&dir).map_err(|error| failure_from_error(WHAT, &error))?;
     let key = key.ok_or_else(|| {
         Failure::new(Exit::NotFound, WHAT)
             .because(format!("there is none in {}", dir.display()))
             .hint("name the data directory of a server with --data-dir")
     })?;
-    let sealed = crypt::encrypt(&lock, key.to_text().as_bytes()).map_err(|error| failed(WHAT, &error))?;
-    files::write_private(to, &sealed).map_err(|error| failed(WHAT, &error))?;
+    let sealed = crypt::encrypt(&lock, key.to_text().as_bytes()).map_err(|error| failure_from_error(WHAT, &error))?;
+    files::write_private(to, &sealed).map_err(|error| failure_from_error(WHAT, &error))?;
     terminal.note(&format!("wrote {}; keep it apart from the exports: together they are the whole cluster", to.display()));
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use optimus_common::Span;
-use optimus_common::api::v1::{ActionAnswer, ClusterView, RotateCaRequest};
+use optimus_common::api::v1::{ActionResponse, ClusterView, RotateCaRequest};
 
 use crate::commands::Session;
 use crate::error::{Exit, Failure};
@@ -17,7 +17,7 @@ pub(super) const EXAMPLES: &str = "Examples:
   optimus cluster rotate-ca --abort           take it back, until the new CA signs";
 
 /// Polling interval of `--watch`.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Consecutive polls that may fail. Servers switch certificates during a rotation, and one may be restarting.
 const FAILURES_MAX: u32 = 30;
 
@@ -39,10 +39,10 @@ pub struct Args {
 
 pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
     let Args { watch, overlap, force, abort } = args;
-    let before = if watch { Some(look(session).await?) } else { None };
+    let before = if watch { Some(fetch_cluster(session).await?) } else { None };
     if before.as_ref().is_none_or(|view| view.rotation.is_none()) {
         let request = RotateCaRequest { force, abort, overlap };
-        let answer = session.client.post::<ActionAnswer>("/v1/cluster:rotate-ca", &request, "cannot rotate the CA").await?.value;
+        let answer = session.client.post::<ActionResponse>("/v1/cluster:rotate-ca", &request, "cannot rotate the CA").await?.value;
         if session.terminal.json && !watch {
             return Ok(session.terminal.json_document(&answer)?);
         }
@@ -53,28 +53,28 @@ pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
         });
     }
     match before {
-        Some(before) => follow(session, &before).await,
+        Some(before) => watch_rotation(session, &before).await,
         None => Ok(()),
     }
 }
 
-async fn look(session: &Session) -> Result<ClusterView, Failure> {
+async fn fetch_cluster(session: &Session) -> Result<ClusterView, Failure> {
     let view = session.client.get::<ClusterView>("/v1/cluster", &[], "cannot look at the cluster").await?.value;
-    session.learn_ca(&view.ca_pem);
+    session.save_ca_bundle(&view.ca_pem);
     Ok(view)
 }
 
 /// Prints each status change until the rotation ends. Fails if the rotation was aborted.
-async fn follow(session: &Session, before: &ClusterView) -> Result<(), Failure> {
+async fn watch_rotation(session: &Session, before: &ClusterView) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let (mut said, mut to, mut failures) = (String::new(), before.rotation.as_ref().map(|r| r.to), 0);
+    let (mut last_status, mut to, mut failures) = (String::new(), before.rotation.as_ref().map(|r| r.to), 0);
     loop {
-        let view = match look(session).await {
+        let view = match fetch_cluster(session).await {
             Ok(view) => view,
             Err(failure) if failures == FAILURES_MAX => return Err(failure),
             Err(_) => {
                 failures += 1;
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
         };
@@ -93,10 +93,10 @@ async fn follow(session: &Session, before: &ClusterView) -> Result<(), Failure> 
             return Ok(());
         };
         to = Some(rotation.to);
-        if rotation.text != said {
-            said.clone_from(&rotation.text);
-            terminal.note(&said);
+        if rotation.text != last_status {
+            last_status.clone_from(&rotation.text);
+            terminal.note(&last_status);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,14 +1,16 @@
 //! Control plane membership commands: status, join tokens, removal, leadership transfer and resuming after a restore.
 
 use optimus_common::Span;
-use optimus_common::api::v1::{ActionAnswer, ClusterView, JoinTokenAnswer, JoinTokenRequest, ServerRole, TransferAnswer, TransferRequest};
+use optimus_common::api::v1::{
+    ActionResponse, ClusterView, JoinTokenRequest, JoinTokenResponse, ServerRole, TransferRequest, TransferResponse,
+};
 use optimus_common::join_token::Role;
 
 use crate::commands::Session;
 use crate::error::Failure;
-use crate::output::count;
+use crate::output::pluralize;
 
-pub(super) async fn show(session: &Session, sentences: bool) -> Result<(), Failure> {
+pub(super) async fn show(session: &Session, with_summary: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
     let view = session.client.get::<ClusterView>("/v1/cluster", &[], "cannot look at the cluster").await?.value;
     if terminal.json {
@@ -16,16 +18,16 @@ pub(super) async fn show(session: &Session, sentences: bool) -> Result<(), Failu
         return Ok(());
     }
     let paint = terminal.stdout_paint();
-    if sentences {
+    if with_summary {
         let voters = view.servers.iter().filter(|s| matches!(s.role, ServerRole::Leader | ServerRole::Voter)).count() as u64;
         terminal.line(&format!(
             "cluster {} at version {}: {} with a vote, {} in term {}, {} in the log",
             view.cluster,
             view.version,
-            count(voters, "server", "servers"),
+            pluralize(voters, "server", "servers"),
             view.leader.map_or_else(|| "no server leads".to_owned(), |id| format!("server {id} leads")),
             view.term,
-            count(view.last_log, "entry", "entries"),
+            pluralize(view.last_log, "entry", "entries"),
         ))?;
     }
     let rows = view
@@ -64,7 +66,7 @@ pub(super) async fn show(session: &Session, sentences: bool) -> Result<(), Failu
 pub(super) async fn join_token(session: &Session, ttl: Option<Span>, uses: Option<u32>) -> Result<(), Failure> {
     let terminal = session.terminal;
     let request = JoinTokenRequest { ttl, uses, role: Role::Server };
-    let answer = session.client.post::<JoinTokenAnswer>("/v1/join-tokens", &request, "cannot make a join token").await?.value;
+    let answer = session.client.post::<JoinTokenResponse>("/v1/join-tokens", &request, "cannot make a join token").await?.value;
     if terminal.json {
         terminal.json_document(&answer)?;
         return Ok(());
@@ -72,7 +74,7 @@ pub(super) async fn join_token(session: &Session, ttl: Option<Span>, uses: Optio
     terminal.line(&answer.token)?;
     terminal.note(&format!(
         "good for {} until {}; on the host: `optimus server --agent-listen 0.0.0.0:7601 --advertise HOST:7601 --join TOKEN`",
-        count(answer.uses.into(), "server", "servers"),
+        pluralize(answer.uses.into(), "server", "servers"),
         answer.expires_at
     ));
     Ok(())
@@ -80,7 +82,7 @@ pub(super) async fn join_token(session: &Session, ttl: Option<Span>, uses: Optio
 
 pub(super) async fn leave(session: &Session, server: u64) -> Result<(), Failure> {
     let path = format!("/v1/cluster/servers/{server}");
-    let answer = session.client.delete::<ActionAnswer>(&path, "cannot remove the server").await?.value;
+    let answer = session.client.delete::<ActionResponse>(&path, "cannot remove the server").await?.value;
     let terminal = session.terminal;
     if terminal.json {
         terminal.json_document(&answer)?;
@@ -90,9 +92,10 @@ pub(super) async fn leave(session: &Session, server: u64) -> Result<(), Failure>
     Ok(())
 }
 
-pub(super) async fn transfer(session: &Session, to: Option<u64>) -> Result<(), Failure> {
+pub(super) async fn transfer_leader(session: &Session, to: Option<u64>) -> Result<(), Failure> {
     let request = TransferRequest { to };
-    let answer = session.client.post::<TransferAnswer>("/v1/cluster:transfer-leader", &request, "cannot hand leadership over").await?.value;
+    let answer =
+        session.client.post::<TransferResponse>("/v1/cluster:transfer-leader", &request, "cannot hand leadership over").await?.value;
     let terminal = session.terminal;
     if terminal.json {
         terminal.json_document(&answer)?;
@@ -104,7 +107,7 @@ pub(super) async fn transfer(session: &Session, to: Option<u64>) -> Result<(), F
 
 pub(super) async fn resume(session: &Session) -> Result<(), Failure> {
     let answer =
-        session.client.post::<ActionAnswer>("/v1/cluster:resume", &serde_json::json!({}), "cannot let the cluster go on").await?.value;
+        session.client.post::<ActionResponse>("/v1/cluster:resume", &serde_json::json!({}), "cannot let the cluster go on").await?.value;
     let terminal = session.terminal;
     if terminal.json {
         terminal.json_document(&answer)?;

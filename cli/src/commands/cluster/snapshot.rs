@@ -6,12 +6,12 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use optimus_common::api::v1::SnapshotRequest;
-use optimus_control_plane::rescue::{export, restore};
+use optimus_control_plane::recovery::{export, restore};
 use serde::Serialize;
 
-use super::failed;
-use super::keys::{KeyArgs, LockArgs, root_key};
-use crate::args::Global;
+use super::failure_from_error;
+use super::keys::{DecryptArgs, EncryptArgs, read_root_key};
+use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session};
 use crate::error::{Exit, Failure};
 use crate::output::Terminal;
@@ -21,22 +21,22 @@ pub const EXAMPLES: &str = "Examples:
   optimus cluster snapshot --to state.age --passphrase-file pass.txt
   optimus cluster snapshot verify state.age --identity key.txt --root-key root.key.age";
 
-const WHAT: &str = "cannot export the state";
+const EXPORT_ERROR: &str = "cannot export the state";
 
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct Args {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<SnapshotCommand>,
     /// Output file; overwritten if it exists
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
     #[command(flatten)]
-    lock: LockArgs,
+    lock: EncryptArgs,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum SnapshotCommand {
     /// Verify a snapshot and summarise its contents
     #[command(before_help = "Examples:\n  optimus cluster snapshot verify state.age --identity key.txt --root-key root.key.age")]
     Verify {
@@ -44,41 +44,41 @@ enum What {
         #[arg(value_name = "FILE")]
         file: PathBuf,
         #[command(flatten)]
-        key: KeyArgs,
+        key: DecryptArgs,
         /// Also check this root key: a server's key file, or a backup from `optimus cluster root-key export`
         #[arg(long, value_name = "FILE")]
         root_key: Option<PathBuf>,
     },
 }
 
-pub async fn run(args: Args, global: &Global, terminal: Terminal) -> Result<(), Failure> {
+pub async fn run(args: Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     match args.what {
-        Some(What::Verify { file, key, root_key }) => verify(&file, &key, root_key.as_deref(), terminal),
-        None => take(args.to, &args.lock, global, terminal).await,
+        Some(SnapshotCommand::Verify { file, key, root_key }) => verify(&file, &key, root_key.as_deref(), terminal),
+        None => take_snapshot(args.to, &args.lock, global, terminal).await,
     }
 }
 
-async fn take(to: Option<PathBuf>, lock: &LockArgs, global: &Global, terminal: Terminal) -> Result<(), Failure> {
-    let to = to.ok_or_else(|| Failure::usage(WHAT).because("no file was named").hint("add --to FILE"))?;
-    let (recipients, passphrase) = lock.given(&terminal)?;
+async fn take_snapshot(to: Option<PathBuf>, lock: &EncryptArgs, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+    let to = to.ok_or_else(|| Failure::usage(EXPORT_ERROR).because("no file was named").hint("add --to FILE"))?;
+    let (recipients, passphrase) = lock.recipients_or_passphrase(&terminal)?;
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
-    let mut out = Beside::create(&to)?;
+    let mut out = AtomicFile::create(&to)?;
     let request = SnapshotRequest { recipients, passphrase };
     let mut bytes = 0u64;
-    let index = session.client.download("/v1/cluster/snapshot", &request, WHAT, |piece| {
-        bytes += piece.len() as u64;
-        out.file.write_all(piece)
+    let index = session.client.download("/v1/cluster/snapshot", &request, EXPORT_ERROR, |chunk| {
+        bytes += chunk.len() as u64;
+        out.file.write_all(chunk)
     });
     let index = index.await?;
     out.finish(&to)?;
     #[derive(Serialize)]
-    struct Taken<'a> {
+    struct SnapshotOutput<'a> {
         file: &'a Path,
         index: Option<u64>,
         bytes: u64,
     }
     if terminal.json {
-        terminal.json_document(&Taken { file: &to, index, bytes })?;
+        terminal.json_document(&SnapshotOutput { file: &to, index, bytes })?;
     }
     terminal.note(&format!("wrote {} ({bytes} bytes), the state at index {}", to.display(), index.unwrap_or(0)));
     terminal.note("  the root key is not in it: keep a copy with `optimus cluster root-key export`");
@@ -86,32 +86,33 @@ async fn take(to: Option<PathBuf>, lock: &LockArgs, global: &Global, terminal: T
 }
 
 /// A temporary file that is renamed to its final name only once it is complete and synced.
-struct Beside {
+struct AtomicFile {
     file: File,
     path: PathBuf,
     done: bool,
 }
 
-impl Beside {
+impl AtomicFile {
     fn create(to: &Path) -> Result<Self, Failure> {
-        let mut name = to.file_name().ok_or_else(|| Failure::usage(WHAT).because(format!("{} names no file", to.display())))?.to_owned();
+        let mut name =
+            to.file_name().ok_or_else(|| Failure::usage(EXPORT_ERROR).because(format!("{} names no file", to.display())))?.to_owned();
         name.push(format!(".tmp.{}", std::process::id()));
         let path = to.with_file_name(name);
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
-        let file = file.map_err(|error| failed(WHAT, &error).because(path.display().to_string()))?;
-        Ok(Beside { file, path, done: false })
+        let file = file.map_err(|error| failure_from_error(EXPORT_ERROR, &error).because(path.display().to_string()))?;
+        Ok(AtomicFile { file, path, done: false })
     }
 
     fn finish(mut self, to: &Path) -> Result<(), Failure> {
         let parent = to.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let moved = self.file.sync_all().and_then(|()| fs::rename(&self.path, to)).and_then(|()| File::open(parent)?.sync_all());
-        moved.map_err(|error| failed(WHAT, &error))?;
+        moved.map_err(|error| failure_from_error(EXPORT_ERROR, &error))?;
         self.done = true;
         Ok(())
     }
 }
 
-impl Drop for Beside {
+impl Drop for AtomicFile {
     fn drop(&mut self) {
         if !self.done {
             let _ = fs::remove_file(&self.path); // a partial snapshot is useless
@@ -121,7 +122,7 @@ impl Drop for Beside {
 
 /// Summary of a verified snapshot; also the `--json` output.
 #[derive(Serialize)]
-struct Verified {
+struct SnapshotSummary {
     cluster: String,
     index: u64,
     term: u64,
@@ -133,18 +134,18 @@ struct Verified {
     root_key_fits: Option<bool>,
 }
 
-fn verify(file: &Path, key: &KeyArgs, root: Option<&Path>, terminal: Terminal) -> Result<(), Failure> {
+fn verify(file: &Path, key: &DecryptArgs, root: Option<&Path>, terminal: Terminal) -> Result<(), Failure> {
     let key = key.key(&terminal)?;
     let what = format!("{} is no export that can be restored", file.display());
-    let export = export::read_file(file, &key).map_err(|error| failed(&what, &error))?;
+    let export = export::read_file(file, &key).map_err(|error| failure_from_error(&what, &error))?;
     let fits = match root {
         Some(path) => {
-            let root = root_key(path, Some(&key))?;
+            let root = read_root_key(path, Some(&key))?;
             Some(restore::check_root_key(&export.state, &root).is_ok())
         }
         None => None,
     };
-    let verified = Verified {
+    let verified = SnapshotSummary {
         cluster: export.head.cluster.to_string(),
         index: export.head.index,
         term: export.head.term,
@@ -158,7 +159,7 @@ fn verify(file: &Path, key: &KeyArgs, root: Option<&Path>, terminal: Terminal) -
     if terminal.json {
         terminal.json_document(&verified)?;
     } else {
-        let Verified { cluster, index, term, taken_at, version, workloads, nodes, copies, root_key_fits } = verified;
+        let SnapshotSummary { cluster, index, term, taken_at, version, workloads, nodes, copies, root_key_fits } = verified;
         let root = match root_key_fits {
             Some(true) => "fits",
             Some(false) => "DOES NOT FIT",

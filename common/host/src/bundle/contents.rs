@@ -12,7 +12,7 @@ use super::tar::{self, Entry, Kind};
 ///
 /// # Errors
 /// Fails if the bundle is malformed or exceeds `bytes_max` or `files_max`.
-pub fn contents(bundle: impl Read, bytes_max: Bytes, files_max: usize) -> Result<BTreeMap<String, Option<Vec<u8>>>, UnpackError> {
+pub fn read_contents(bundle: impl Read, bytes_max: Bytes, files_max: usize) -> Result<BTreeMap<String, Option<Vec<u8>>>, UnpackError> {
     let malformed = |error: std::io::Error| UnpackError::Malformed(error.to_string());
     let mut from = zstd::Decoder::new(bundle).map_err(malformed)?;
     from.window_log_max(super::unpack::WINDOW_LOG_MAX).map_err(malformed)?;

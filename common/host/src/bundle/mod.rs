@@ -16,16 +16,16 @@ use optimus_common::artifact::Digest;
 use optimus_common::units::Bytes;
 use sha2::Digest as _;
 
-pub use contents::contents;
-pub use pack::{PackOptions, Packed, Selection, pack};
+pub use contents::read_contents;
+pub use pack::{FileSelection, PackOptions, PackedBundle, pack};
 pub use unpack::{DEPTH_MAX, RATIO_MAX, UnpackLimits, unpack};
 
 /// Maximum size of a file that [`write_tar_with_edit`] edits.
-const TEXT_MAX: u64 = 1 << 20;
+const EDITED_FILE_MAX: u64 = 1 << 20;
 
 /// The targets that symbolic links in a bundle may have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Links {
+pub enum LinkPolicy {
     /// Only paths inside the bundle.
     Inside,
     /// Any path, because a build links to programs on its node. This is safe because only the workload follows the
@@ -78,7 +78,7 @@ pub enum UnpackError {
 }
 
 /// Reads `from` to the end and returns its digest and size. Blocking.
-pub fn digest_of(mut from: impl io::Read) -> io::Result<(Digest, Bytes)> {
+pub fn compute_digest(mut from: impl io::Read) -> io::Result<(Digest, Bytes)> {
     let mut hash = sha2::Sha256::new();
     let mut buffer = vec![0; 256 << 10];
     let mut size = 0;
@@ -102,7 +102,7 @@ pub fn write_tar(bundle: impl io::Read, out: &mut impl io::Write) -> io::Result<
 
 /// Like [`write_tar`], but applies `change` to the text of the file at `path`. A file that is not UTF-8 or is larger
 /// than 1 MiB is left unchanged. Blocking.
-pub fn write_changed(
+pub fn write_tar_with_edit(
     bundle: impl io::Read,
     out: &mut impl io::Write,
     path: &str,
@@ -114,7 +114,7 @@ pub fn write_changed(
             tar::write_header(out, &entry)?;
             continue;
         };
-        let written = if entry.path == path && size <= TEXT_MAX {
+        let written = if entry.path == path && size <= EDITED_FILE_MAX {
             let mut bytes = Vec::new();
             (&mut from).take(size).read_to_end(&mut bytes)?;
             let bytes = String::from_utf8(bytes).map_or_else(|other| other.into_bytes(), |text| change(text).into_bytes());
@@ -139,11 +139,11 @@ pub fn compress(mut tar: impl io::Read, out: &mut std::fs::File) -> io::Result<(
     io::copy(&mut tar, &mut packer)?;
     packer.finish()?;
     out.rewind()?;
-    digest_of(out)
+    compute_digest(out)
 }
 
 /// Returns whether a link at `path` points inside the bundle. The check is purely lexical.
-fn stays_inside(path: &str, target: &str) -> bool {
+fn link_stays_inside(path: &str, target: &str) -> bool {
     if target.starts_with('/') || target.is_empty() {
         return false;
     }

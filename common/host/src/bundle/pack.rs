@@ -12,7 +12,7 @@ use sha2::Digest as _;
 
 use super::tar::{self, Entry, Kind};
 use super::unpack::content_max;
-use super::{PackError, RATIO_MAX, stays_inside};
+use super::{PackError, RATIO_MAX, link_stays_inside};
 
 /// Name of the ignore file for source bundles. It applies in addition to `.gitignore` and takes precedence.
 pub const IGNORE_FILE: &str = ".optimusignore";
@@ -21,17 +21,17 @@ pub const IGNORE_FILE: &str = ".optimusignore";
 const PROJECT_FILE: &str = "optimus.toml";
 /// Directories that are always excluded from a source bundle, such as version control history and Python's bytecode
 /// cache.
-const NEVER: [&str; 5] = [".git", ".hg", ".svn", "__pycache__", ".optimus"];
+const EXCLUDED_DIRS: [&str; 5] = [".git", ".hg", ".svn", "__pycache__", ".optimus"];
 /// Marks the root of a Python virtual environment. These are excluded because they only work where they were created.
-const PYTHON_ENVIRONMENT: &str = "pyvenv.cfg";
+const PYTHON_VENV_MARKER: &str = "pyvenv.cfg";
 /// The zstd level. It is part of the format, because a different level produces different digests.
-const LEVEL: i32 = 3;
+const COMPRESSION_LEVEL: i32 = 3;
 /// Number of largest entries to list in a size limit error.
-const LARGEST_NAMED: usize = 3;
+const LARGEST_LISTED: usize = 3;
 
 /// Selects the files of a directory to pack.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Selection {
+pub enum FileSelection {
     /// Source code, excluding paths matched by `.gitignore` and [`IGNORE_FILE`]. Links must point inside the directory.
     Source,
     /// Build output, excluding the paths in `leave_out`.
@@ -40,25 +40,25 @@ pub enum Selection {
 
 #[derive(Debug, Clone)]
 pub struct PackOptions {
-    pub selection: Selection,
+    pub selection: FileSelection,
     pub bytes_max: Bytes,
     pub files_max: usize,
 }
 
 impl PackOptions {
     pub fn source() -> Self {
-        PackOptions { selection: Selection::Source, bytes_max: SOURCE_MAX, files_max: SOURCE_FILES_MAX }
+        PackOptions { selection: FileSelection::Source, bytes_max: SOURCE_MAX, files_max: SOURCE_FILES_MAX }
     }
     /// Options for the output of a build that ran as user `owner`. A file owned by another user is rejected, because it
     /// can only be a hard link to a file that the build may not read.
     pub fn built(leave_out: Vec<String>, owner: u32) -> Self {
-        PackOptions { selection: Selection::Built { leave_out, owner }, bytes_max: BUILT_MAX, files_max: BUILT_FILES_MAX }
+        PackOptions { selection: FileSelection::Built { leave_out, owner }, bytes_max: BUILT_MAX, files_max: BUILT_FILES_MAX }
     }
 }
 
 /// Summary of a packed bundle.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Packed {
+pub struct PackedBundle {
     pub digest: Digest,
     /// Compressed size of the bundle.
     pub size: Bytes,
@@ -67,7 +67,7 @@ pub struct Packed {
     pub content: Bytes,
 }
 
-struct Found {
+struct ListedEntry {
     path: String,
     at: PathBuf,
     kind: Kind,
@@ -75,13 +75,13 @@ struct Found {
 }
 
 /// Packs `dir` into `out`, writing from the start of the file.
-pub fn pack(dir: &Path, out: &mut File, options: &PackOptions) -> Result<Packed, PackError> {
-    let found = list(dir, options)?;
+pub fn pack(dir: &Path, out: &mut File, options: &PackOptions) -> Result<PackedBundle, PackError> {
+    let found = list_entries(dir, options)?;
     let content = check_size(&found, options)?;
-    let hashed = Hashed { out, hash: sha2::Sha256::new(), size: 0 };
-    let mut packer = zstd::Encoder::new(hashed, LEVEL).map_err(PackError::Write)?;
+    let hashed = HashingWriter { out, hash: sha2::Sha256::new(), size: 0 };
+    let mut packer = zstd::Encoder::new(hashed, COMPRESSION_LEVEL).map_err(PackError::Write)?;
     packer.include_checksum(true).map_err(PackError::Write)?;
-    for Found { path, at, kind, target } in &found {
+    for ListedEntry { path, at, kind, target } in &found {
         let entry = Entry { path: path.clone(), target: target.clone(), kind: *kind };
         tar::write_header(&mut packer, &entry).map_err(PackError::Write)?;
         if let Kind::File { size, .. } = *kind {
@@ -90,7 +90,7 @@ pub fn pack(dir: &Path, out: &mut File, options: &PackOptions) -> Result<Packed,
         }
     }
     tar::finish(&mut packer).map_err(PackError::Write)?;
-    let Hashed { out, hash, size } = packer.finish().map_err(PackError::Write)?;
+    let HashingWriter { out, hash, size } = packer.finish().map_err(PackError::Write)?;
     out.flush().map_err(PackError::Write)?;
     if size > ARTIFACT_MAX.0 {
         let what = format!("the packed directory takes {}", Bytes(size).human());
@@ -99,18 +99,18 @@ pub fn pack(dir: &Path, out: &mut File, options: &PackOptions) -> Result<Packed,
     // Unpacking would reject this bundle as a decompression bomb.
     if content.0 > content_max(size) {
         let what = format!("the files take {}, {} times what is packed of them", content.human(), content.0 / size.max(1));
-        return Err(PackError::TooLarge { what, most: format!("{RATIO_MAX} times"), largest: largest(&found) });
+        return Err(PackError::TooLarge { what, most: format!("{RATIO_MAX} times"), largest: largest_files(&found) });
     }
-    Ok(Packed { digest: Digest(hash.finalize().into()), size: Bytes(size), files: found.len(), content })
+    Ok(PackedBundle { digest: Digest(hash.finalize().into()), size: Bytes(size), files: found.len(), content })
 }
 
 /// Lists the entries to pack, sorted so that each directory precedes its contents.
-fn list(dir: &Path, options: &PackOptions) -> Result<Vec<Found>, PackError> {
+fn list_entries(dir: &Path, options: &PackOptions) -> Result<Vec<ListedEntry>, PackError> {
     let mut walk = WalkBuilder::new(dir);
     walk.standard_filters(false).follow_links(false);
     let root = dir.to_owned();
     match &options.selection {
-        Selection::Source => {
+        FileSelection::Source => {
             walk.git_ignore(true).git_exclude(true).require_git(false).parents(true).add_custom_ignore_filename(IGNORE_FILE);
             walk.filter_entry(|entry| {
                 let is_dir = entry.file_type().is_some_and(|kind| kind.is_dir());
@@ -118,10 +118,10 @@ fn list(dir: &Path, options: &PackOptions) -> Result<Vec<Found>, PackError> {
                 if !is_dir {
                     return entry.depth() != 1 || name != PROJECT_FILE;
                 }
-                entry.depth() == 0 || !(NEVER.contains(&name) || entry.path().join(PYTHON_ENVIRONMENT).exists())
+                entry.depth() == 0 || !(EXCLUDED_DIRS.contains(&name) || entry.path().join(PYTHON_VENV_MARKER).exists())
             });
         }
-        Selection::Built { leave_out, .. } => {
+        FileSelection::Built { leave_out, .. } => {
             let leave_out: Vec<PathBuf> = leave_out.iter().map(|path| root.join(path)).collect();
             walk.filter_entry(move |entry| !leave_out.iter().any(|path| path == entry.path()));
         }
@@ -136,7 +136,7 @@ fn list(dir: &Path, options: &PackOptions) -> Result<Vec<Found>, PackError> {
         let read = |source| PackError::Read { path: at.clone(), source };
         let path = at.strip_prefix(dir).unwrap_or(&at).to_str().ok_or_else(|| PackError::Name(at.clone()))?.to_owned();
         let meta = fs::symlink_metadata(&at).map_err(read)?;
-        if let Selection::Built { owner, .. } = &options.selection
+        if let FileSelection::Built { owner, .. } = &options.selection
             && meta.uid() != *owner
         {
             return Err(PackError::Foreign(at));
@@ -149,11 +149,11 @@ fn list(dir: &Path, options: &PackOptions) -> Result<Vec<Found>, PackError> {
         } else if kind.is_symlink() {
             let target = fs::read_link(&at).map_err(read)?;
             let target = target.to_str().ok_or_else(|| PackError::Name(at.clone()))?.to_owned();
-            if options.selection == Selection::Source && !stays_inside(&path, &target) {
+            if options.selection == FileSelection::Source && !link_stays_inside(&path, &target) {
                 return Err(PackError::LinkOut { path, target });
             }
             (Kind::Link, target)
-        } else if matches!(options.selection, Selection::Built { .. }) {
+        } else if matches!(options.selection, FileSelection::Built { .. }) {
             continue; // a leftover socket or pipe is useless without its process
         } else {
             let what = if kind.is_socket() {
@@ -165,29 +165,29 @@ fn list(dir: &Path, options: &PackOptions) -> Result<Vec<Found>, PackError> {
             };
             return Err(PackError::Special { path, what });
         };
-        found.push(Found { path, at, kind, target });
+        found.push(ListedEntry { path, at, kind, target });
     }
     found.sort_unstable_by(|a, b| a.path.cmp(&b.path));
     Ok(found)
 }
 
-fn sizes(found: &[Found]) -> impl Iterator<Item = (u64, &str)> {
+fn file_sizes(found: &[ListedEntry]) -> impl Iterator<Item = (u64, &str)> {
     found.iter().filter_map(|entry| if let Kind::File { size, .. } = entry.kind { Some((size, entry.path.as_str())) } else { None })
 }
 
 /// Formats the largest files for an error message.
-fn largest(found: &[Found]) -> Vec<String> {
-    let mut sizes: Vec<(u64, &str)> = sizes(found).collect();
+fn largest_files(found: &[ListedEntry]) -> Vec<String> {
+    let mut sizes: Vec<(u64, &str)> = file_sizes(found).collect();
     sizes.sort_unstable_by(|a, b| b.cmp(a));
-    sizes.iter().take(LARGEST_NAMED).map(|(size, path)| format!("{path} ({})", Bytes(*size).human())).collect()
+    sizes.iter().take(LARGEST_LISTED).map(|(size, path)| format!("{path} ({})", Bytes(*size).human())).collect()
 }
 
 /// Returns the total size of all files, or an error that lists the largest entries if a limit is exceeded.
-fn check_size(found: &[Found], options: &PackOptions) -> Result<Bytes, PackError> {
-    let total = Bytes(sizes(found).map(|(size, _)| size).sum());
+fn check_size(found: &[ListedEntry], options: &PackOptions) -> Result<Bytes, PackError> {
+    let total = Bytes(file_sizes(found).map(|(size, _)| size).sum());
     if total > options.bytes_max {
         let what = format!("the files take {}", total.human());
-        return Err(PackError::TooLarge { what, most: options.bytes_max.human(), largest: largest(found) });
+        return Err(PackError::TooLarge { what, most: options.bytes_max.human(), largest: largest_files(found) });
     }
     if found.len() > options.files_max {
         let mut counts = std::collections::BTreeMap::<&str, usize>::new();
@@ -196,7 +196,7 @@ fn check_size(found: &[Found], options: &PackOptions) -> Result<Bytes, PackError
         }
         let mut counts: Vec<(usize, &str)> = counts.into_iter().map(|(path, count)| (count, path)).collect();
         counts.sort_unstable_by(|a, b| b.cmp(a));
-        let largest = counts.iter().take(LARGEST_NAMED).map(|(count, path)| format!("{path} ({count} files)")).collect();
+        let largest = counts.iter().take(LARGEST_LISTED).map(|(count, path)| format!("{path} ({count} files)")).collect();
         return Err(PackError::TooLarge { what: format!("there are {} files", found.len()), most: options.files_max.to_string(), largest });
     }
     Ok(total)
@@ -223,13 +223,13 @@ fn copy(path: &Path, size: u64, out: &mut impl Write) -> Result<(), PackError> {
     Ok(())
 }
 
-struct Hashed<'a> {
+struct HashingWriter<'a> {
     out: &'a mut File,
     hash: sha2::Sha256,
     size: u64,
 }
 
-impl Write for Hashed<'_> {
+impl Write for HashingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let n = self.out.write(bytes)?;
         self.hash.update(&bytes[..n]);

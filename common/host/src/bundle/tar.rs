@@ -26,10 +26,10 @@ pub struct Entry {
 pub fn write_header(out: &mut impl Write, entry: &Entry) -> io::Result<()> {
     let mut records = String::new();
     if entry.path.len() > 100 {
-        record(&mut records, "path", &entry.path);
+        append_pax_record(&mut records, "path", &entry.path);
     }
     if entry.target.len() > 100 {
-        record(&mut records, "linkpath", &entry.target);
+        append_pax_record(&mut records, "linkpath", &entry.target);
     }
     if !records.is_empty() {
         out.write_all(&header("pax", "", b'x', 0o644, records.len() as u64))?;
@@ -45,7 +45,7 @@ pub fn write_header(out: &mut impl Write, entry: &Entry) -> io::Result<()> {
 }
 
 /// Appends a pax record, `LENGTH KEY=VALUE\n`. The length includes its own digits.
-fn record(records: &mut String, key: &str, value: &str) {
+fn append_pax_record(records: &mut String, key: &str, value: &str) {
     let rest = key.len() + value.len() + 3;
     let mut length = rest + 1;
     while length != rest + length.to_string().len() {
@@ -105,25 +105,25 @@ pub fn read_header(from: &mut impl Read) -> io::Result<Option<Entry>> {
     let (mut path, mut target) = (None, None);
     loop {
         let mut block = [0u8; BLOCK];
-        from.read_exact(&mut block).map_err(|e| cut_off(e, "the archive ends without an end"))?;
+        from.read_exact(&mut block).map_err(|e| eof_as_malformed(e, "the archive ends without an end"))?;
         if block == [0; BLOCK] {
             let mut rest = Vec::new();
             from.take(2 * BLOCK as u64).read_to_end(&mut rest)?;
             return if path.is_none() && rest == [0; BLOCK] { Ok(None) } else { Err(malformed("something follows its end")) };
         }
-        if octal(&block[148..154])? != u64::from(checksum(&block)) || &block[257..262] != b"ustar" {
+        if parse_octal(&block[148..154])? != u64::from(checksum(&block)) || &block[257..262] != b"ustar" {
             return Err(malformed("the header of an entry is damaged"));
         }
-        let (size, mode) = (octal(&block[124..135])?, octal(&block[100..107])?);
+        let (size, mode) = (parse_octal(&block[124..135])?, parse_octal(&block[100..107])?);
         let kind = match block[156] {
             b'x' if path.is_none() && target.is_none() => {
                 if size > 3 * PATH_MAX as u64 {
                     return Err(malformed("the path of an entry is too long"));
                 }
                 let mut records = vec![0; size as usize];
-                from.read_exact(&mut records).map_err(|e| cut_off(e, "cut off in a path"))?;
+                from.read_exact(&mut records).map_err(|e| eof_as_malformed(e, "cut off in a path"))?;
                 skip_padding(from, size)?;
-                (path, target) = read_records(&records)?;
+                (path, target) = parse_pax_records(&records)?;
                 continue;
             }
             b'0' if matches!(mode, 0o644 | 0o755) => Kind::File { size, executable: mode == 0o755 },
@@ -132,22 +132,22 @@ pub fn read_header(from: &mut impl Read) -> io::Result<Option<Entry>> {
             b'0' => return Err(malformed(format!("a file has the mode {mode:o}: only 644 and 755 are possible"))),
             other => return Err(malformed(format!("an entry is no file, directory or link (type {:?})", char::from(other)))),
         };
-        let path = path.map_or_else(|| text(&block[..100]), Ok)?;
-        let target = target.map_or_else(|| text(&block[157..257]), Ok)?;
+        let path = path.map_or_else(|| parse_text_field(&block[..100]), Ok)?;
+        let target = target.map_or_else(|| parse_text_field(&block[157..257]), Ok)?;
         return Ok(Some(Entry { path, target, kind }));
     }
 }
 
 pub fn skip_padding(from: &mut impl Read, size: u64) -> io::Result<()> {
     let mut rest = [0u8; BLOCK];
-    from.read_exact(&mut rest[..padding(size)]).map_err(|e| cut_off(e, "cut off after a file"))
+    from.read_exact(&mut rest[..padding(size)]).map_err(|e| eof_as_malformed(e, "cut off after a file"))
 }
 
-fn cut_off(error: io::Error, what: &str) -> io::Error {
+fn eof_as_malformed(error: io::Error, what: &str) -> io::Error {
     if error.kind() == io::ErrorKind::UnexpectedEof { malformed(what) } else { error }
 }
 
-fn read_records(bytes: &[u8]) -> io::Result<(Option<String>, Option<String>)> {
+fn parse_pax_records(bytes: &[u8]) -> io::Result<(Option<String>, Option<String>)> {
     let (mut path, mut target) = (None, None);
     let mut rest = std::str::from_utf8(bytes).map_err(|_| malformed("a path is no UTF-8 text"))?;
     while !rest.is_empty() {
@@ -170,13 +170,13 @@ fn read_records(bytes: &[u8]) -> io::Result<(Option<String>, Option<String>)> {
     Ok((path, target))
 }
 
-fn octal(field: &[u8]) -> io::Result<u64> {
+fn parse_octal(field: &[u8]) -> io::Result<u64> {
     let digits = field.iter().all(|c| matches!(c, b'0'..=b'7'));
     let text = std::str::from_utf8(field).ok().filter(|_| digits);
     text.and_then(|t| u64::from_str_radix(t, 8).ok()).ok_or_else(|| malformed("a number of a header is written wrongly"))
 }
 
-fn text(field: &[u8]) -> io::Result<String> {
+fn parse_text_field(field: &[u8]) -> io::Result<String> {
     let end = field.iter().position(|byte| *byte == 0).unwrap_or(field.len());
     let text = std::str::from_utf8(&field[..end]).map_err(|_| malformed("a path is no UTF-8 text"))?;
     Ok(text.to_owned())

@@ -12,11 +12,11 @@ use proptest::prelude::*;
 use super::tar::{Entry, Kind, finish, pad, write_header};
 use super::*;
 
-fn packed(dir: &Path, options: &PackOptions) -> Result<(Packed, File), PackError> {
+fn packed(dir: &Path, options: &PackOptions) -> Result<(PackedBundle, File), PackError> {
     let mut file = tempfile::tempfile().unwrap();
     let packed = pack(dir, &mut file, options)?;
     file.rewind().unwrap();
-    let (digest, size) = digest_of(&file).unwrap();
+    let (digest, size) = compute_digest(&file).unwrap();
     assert_eq!((digest, size), (packed.digest, packed.size));
     file.rewind().unwrap();
     Ok((packed, file))
@@ -51,7 +51,7 @@ fn write(dir: &Path, path: &str, text: &str) {
 }
 
 #[test]
-fn a_source_is_packed_without_what_is_ignored_and_comes_out_as_it_was() {
+fn source_round_trips_without_ignored_files() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (dir.path().join("from"), dir.path().join("to"));
     for (path, text) in [
@@ -103,7 +103,7 @@ fn a_source_is_packed_without_what_is_ignored_and_comes_out_as_it_was() {
 }
 
 #[test]
-fn one_text_is_changed_on_the_way_and_nothing_else() {
+fn write_tar_with_edit_changes_only_the_named_file() {
     let dir = tempfile::tempdir().unwrap();
     let from = dir.path().join("from");
     for (path, text) in [("Dockerfile", "FROM a"), ("sub/Dockerfile", "FROM a"), ("z", &*"z".repeat(513))] {
@@ -112,7 +112,7 @@ fn one_text_is_changed_on_the_way_and_nothing_else() {
     symlink("z", from.join("link")).unwrap();
     let (_, file) = packed(&from, &PackOptions::source()).unwrap();
     let mut tar = Vec::new();
-    write_changed(&file, &mut tar, "Dockerfile", |text| text.replace('a', &"b".repeat(600))).unwrap();
+    write_tar_with_edit(&file, &mut tar, "Dockerfile", |text| text.replace('a', &"b".repeat(600))).unwrap();
     let bundle = dir.path().join("changed");
     fs::write(&bundle, zstd::encode_all(&tar[..], 1).unwrap()).unwrap();
     let to = dir.path().join("to");
@@ -123,7 +123,7 @@ fn one_text_is_changed_on_the_way_and_nothing_else() {
 }
 
 #[test]
-fn what_cannot_be_packed_is_named() {
+fn pack_errors_name_the_offending_files() {
     let dir = tempfile::tempdir().unwrap();
     let from = dir.path().join("from");
     write(&from, "a", "x");
@@ -157,7 +157,7 @@ fn what_cannot_be_packed_is_named() {
 }
 
 #[test]
-fn what_a_build_leaves_may_link_to_the_programs_of_its_node() {
+fn build_output_may_link_outside_the_bundle() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (dir.path().join("from"), dir.path().join("to"));
     write(&from, "keep", "1");
@@ -201,7 +201,7 @@ fn bundle(entries: &[Entry]) -> File {
 }
 
 #[test]
-fn a_bundle_of_an_enemy_touches_nothing_outside_and_leaves_nothing() {
+fn malicious_bundle_writes_nothing_outside_and_is_cleaned_up() {
     let dir = tempfile::tempdir().unwrap();
     let (outside, to) = (dir.path().join("outside"), dir.path().join("to"));
     fs::create_dir(&outside).unwrap();
@@ -240,7 +240,7 @@ fn a_bundle_of_an_enemy_touches_nothing_outside_and_leaves_nothing() {
 }
 
 #[test]
-fn other_kinds_of_entries_and_rights_are_refused() {
+fn special_entry_types_and_modes_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     // Our writer never produces devices, hard links or setuid files, so patch the headers directly.
     for (at, bytes) in [(156, b"3".as_slice()), (156, b"1"), (156, b"L"), (100, b"0004755")] {
@@ -268,7 +268,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn what_is_packed_comes_out_again(files in some_tree()) {
+    fn packed_tree_round_trips(files in some_tree()) {
         let dir = tempfile::tempdir().unwrap();
         let (from, to) = (dir.path().join("from"), dir.path().join("to"));
         fs::create_dir(&from).unwrap();

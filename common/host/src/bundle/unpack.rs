@@ -15,31 +15,31 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
 use super::tar::{self, Entry, Kind, PATH_MAX};
-use super::{Links, UnpackError, stays_inside};
+use super::{LinkPolicy, UnpackError, link_stays_inside};
 
 /// Maximum directory depth.
 pub const DEPTH_MAX: usize = 100;
 /// Maximum compression ratio. It applies only once the content exceeds [`RATIO_THRESHOLD`] bytes.
 pub const RATIO_MAX: u64 = 100;
-const RATIO_FROM: u64 = 64 << 20;
+const RATIO_THRESHOLD: u64 = 64 << 20;
 /// Maximum zstd window size, as a power of two. Bundles that we pack use 2 MiB.
 pub(super) const WINDOW_LOG_MAX: u32 = 24;
 
 /// Returns the maximum uncompressed size allowed for a bundle of `packed` bytes.
 pub(super) fn content_max(packed: u64) -> u64 {
-    RATIO_FROM.max(packed.saturating_mul(RATIO_MAX))
+    RATIO_THRESHOLD.max(packed.saturating_mul(RATIO_MAX))
 }
 
 #[derive(Debug, Clone, Copy)]
 pub struct UnpackLimits {
-    pub links: Links,
+    pub links: LinkPolicy,
     pub bytes_max: Bytes,
     pub files_max: usize,
 }
 
 impl UnpackLimits {
-    pub const SOURCE: Self = UnpackLimits { links: Links::Inside, bytes_max: SOURCE_MAX, files_max: SOURCE_FILES_MAX };
-    pub const BUILT: Self = UnpackLimits { links: Links::Anywhere, bytes_max: BUILT_MAX, files_max: BUILT_FILES_MAX };
+    pub const SOURCE: Self = UnpackLimits { links: LinkPolicy::Inside, bytes_max: SOURCE_MAX, files_max: SOURCE_FILES_MAX };
+    pub const BUILT: Self = UnpackLimits { links: LinkPolicy::Anywhere, bytes_max: BUILT_MAX, files_max: BUILT_FILES_MAX };
 }
 
 /// Durably unpacks `bundle` into the new directory `dir` and returns the total size of its files. On error, the
@@ -50,7 +50,7 @@ pub fn unpack(bundle: &File, dir: &Path, limits: UnpackLimits) -> Result<Bytes, 
     let unpacked = (|| {
         let root = File::open(dir).map_err(io("open the directory"))?;
         let packed = bundle.metadata().map_err(io("read the bundle"))?.len();
-        let total = entries(bundle, packed, root.as_fd().try_clone_to_owned().map_err(io("open the directory"))?, limits)?;
+        let total = unpack_entries(bundle, packed, root.as_fd().try_clone_to_owned().map_err(io("open the directory"))?, limits)?;
         // Sync once: syncing each of tens of thousands of files takes minutes.
         // SAFETY: the descriptor is open.
         if unsafe { libc::syncfs(root.as_raw_fd()) } != 0 {
@@ -64,13 +64,13 @@ pub fn unpack(bundle: &File, dir: &Path, limits: UnpackLimits) -> Result<Bytes, 
     unpacked
 }
 
-fn entries(bundle: &File, packed: u64, root: OwnedFd, limits: UnpackLimits) -> Result<Bytes, UnpackError> {
+fn unpack_entries(bundle: &File, packed: u64, root: OwnedFd, limits: UnpackLimits) -> Result<Bytes, UnpackError> {
     let io = |step| move |source| UnpackError::Io { step, source };
     let mut from = zstd::Decoder::new(bundle).map_err(io("read the bundle"))?;
     from.window_log_max(WINDOW_LOG_MAX).map_err(io("read the bundle"))?;
     let ratio_max = content_max(packed);
     let (mut total, mut files) = (0u64, 0usize);
-    let mut parents = Parents { root, last: None };
+    let mut parents = ParentDirCache { root, last: None };
     // Disk errors carry an OS error code. Any other error comes from zstd or the tar reader and means a malformed
     // bundle.
     let read = |error: io::Error| match error.raw_os_error() {
@@ -96,7 +96,7 @@ fn entries(bundle: &File, packed: u64, root: OwnedFd, limits: UnpackLimits) -> R
         match kind {
             Kind::Directory => rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o755)).map_err(made)?,
             Kind::Link => {
-                if limits.links == Links::Inside && !stays_inside(&path, &target) {
+                if limits.links == LinkPolicy::Inside && !link_stays_inside(&path, &target) {
                     return Err(refuse("is a link that leads out of the bundle"));
                 }
                 if target.is_empty() || target.len() > PATH_MAX || target.contains('\0') {
@@ -160,12 +160,12 @@ fn check_path(path: &str) -> Result<(), &'static str> {
 }
 
 /// Opens directories beneath the root and caches the last one. Entries are sorted, so the cache usually hits.
-struct Parents {
+struct ParentDirCache {
     root: OwnedFd,
     last: Option<(String, OwnedFd)>,
 }
 
-impl Parents {
+impl ParentDirCache {
     fn open(&mut self, path: &str) -> Result<&OwnedFd, Errno> {
         if path.is_empty() {
             return Ok(&self.root);

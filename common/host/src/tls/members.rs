@@ -12,35 +12,35 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use super::{PeerIdentity, Roots, TlsError, peers, provider};
+use super::{PeerIdentity, TlsError, TrustRoots, peers, provider};
 
 /// Builds a server certificate verifier that trusts `roots`.
 pub(super) fn verifier(roots: Arc<RootCertStore>) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
     let inner = WebPkiServerVerifier::builder_with_provider(roots, provider()).build().map_err(|e| TlsError::Verifier(e.to_string()))?;
-    Ok(Arc::new(ClockBlind(inner)))
+    Ok(Arc::new(SkewTolerantVerifier(inner)))
 }
 
 /// Returns whether `ca` signed the agent certificate, ignoring its validity period. Both are DER.
 pub fn issued_by(certificate: &[u8], ca: &[u8]) -> bool {
-    Roots::new(&[ca]).is_ok_and(|roots| roots.vouch_for(certificate))
+    TrustRoots::new(&[ca]).is_ok_and(|roots| roots.has_issued(certificate))
 }
 
-impl Roots {
+impl TrustRoots {
     /// Returns whether one of these CAs signed the agent certificate (DER), ignoring its validity period.
-    pub fn vouch_for(&self, certificate: &[u8]) -> bool {
+    pub fn has_issued(&self, certificate: &[u8]) -> bool {
         let check = || {
-            let identity = PeerIdentity::of(certificate).ok()?;
+            let identity = PeerIdentity::from_certificate(certificate).ok()?;
             let verifier = WebPkiClientVerifier::builder_with_provider(self.current(), provider()).build().ok()?;
-            verifier.verify_client_cert(&CertificateDer::from(certificate), &[], peers::last_moment(&identity)).ok()
+            verifier.verify_client_cert(&CertificateDer::from(certificate), &[], peers::last_valid_time(&identity)).ok()
         };
         check().is_some()
     }
 }
 
 #[derive(Debug)]
-struct ClockBlind(Arc<WebPkiServerVerifier>);
+struct SkewTolerantVerifier(Arc<WebPkiServerVerifier>);
 
-impl ServerCertVerifier for ClockBlind {
+impl ServerCertVerifier for SkewTolerantVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -52,8 +52,8 @@ impl ServerCertVerifier for ClockBlind {
         let check = |at| self.0.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, at);
         match check(now) {
             Err(Error::InvalidCertificate(CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. })) => {
-                let identity = PeerIdentity::of(end_entity).map_err(|e| Error::General(e.to_string()))?;
-                check(peers::last_moment(&identity))
+                let identity = PeerIdentity::from_certificate(end_entity).map_err(|e| Error::General(e.to_string()))?;
+                check(peers::last_valid_time(&identity))
             }
             checked => checked,
         }

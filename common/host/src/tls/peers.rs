@@ -22,7 +22,7 @@ use rustls::client::{ResolvesClientCert, WebPkiServerVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use super::{PeerIdentity, Role, Roots, TlsError, client_builder, provider};
+use super::{PeerIdentity, Role, TlsError, TrustRoots, client_builder, provider};
 
 /// The registered public keys of the member servers.
 ///
@@ -31,11 +31,11 @@ use super::{PeerIdentity, Role, Roots, TlsError, client_builder, provider};
 /// the leader that is about to send it the state.
 pub trait PinnedKeys: Debug + Send + Sync + 'static {
     /// Returns the SHA-256 of the public key (SubjectPublicKeyInfo, DER) of `server`, or `None` if it is not a member.
-    fn key_of(&self, server: u64) -> Option<[u8; 32]>;
+    fn server_key(&self, server: u64) -> Option<[u8; 32]>;
 
     /// Returns the same hash for a node. A node with its registered key may renew its certificate even if the issuing
     /// CA was rotated out while the node was offline.
-    fn key_of_node(&self, _node: NodeId) -> Option<[u8; 32]> {
+    fn node_key(&self, _node: NodeId) -> Option<[u8; 32]> {
         None
     }
 }
@@ -45,7 +45,7 @@ pub trait PinnedKeys: Debug + Send + Sync + 'static {
 pub struct NoPins;
 
 impl PinnedKeys for NoPins {
-    fn key_of(&self, _: u64) -> Option<[u8; 32]> {
+    fn server_key(&self, _: u64) -> Option<[u8; 32]> {
         None
     }
 }
@@ -74,7 +74,7 @@ impl PinTable {
 }
 
 impl PinnedKeys for PinTable {
-    fn key_of(&self, server: u64) -> Option<[u8; 32]> {
+    fn server_key(&self, server: u64) -> Option<[u8; 32]> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).get(&server).copied()
     }
 }
@@ -89,7 +89,7 @@ pub struct ExpectedServer {
 /// Builds a client config for connecting to one specific server with this server's certificate. Dial with
 /// [`super::SERVER_NAME`].
 pub fn peer_client(
-    roots: &Arc<Roots>,
+    roots: &Arc<TrustRoots>,
     expected: ExpectedServer,
     certificate: Arc<dyn ResolvesClientCert>,
     pins: Arc<dyn PinnedKeys>,
@@ -105,27 +105,27 @@ pub fn peer_client(
 }
 
 /// Returns whether the error is that a certificate has expired or is not yet valid.
-pub(super) fn is_untimely(error: &Error) -> bool {
+pub(super) fn is_validity_period_error(error: &Error) -> bool {
     use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
     matches!(error, Error::InvalidCertificate(Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. }))
 }
 
 /// Returns the last time at which a certificate is valid. Verifying at that time checks everything except the validity
 /// period.
-pub(super) fn last_moment(identity: &PeerIdentity) -> UnixTime {
+pub(super) fn last_valid_time(identity: &PeerIdentity) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_millis(identity.not_after.0))
 }
 
 /// Checks a server certificate against the table in the module docs, given webpki's result in `checked`. Returns
 /// whether the certificate must be verified again as of its [`last_valid_time`].
-pub(super) fn judge(identity: &PeerIdentity, pins: &dyn PinnedKeys, checked: Result<(), Error>) -> Result<bool, Error> {
+pub(super) fn check_membership(identity: &PeerIdentity, pins: &dyn PinnedKeys, checked: Result<(), Error>) -> Result<bool, Error> {
     let Role::Server(server) = identity.role else { return Err(Error::General("the certificate is not that of a server".into())) };
     let expired = match &checked {
         Ok(()) => false,
-        Err(error) if is_untimely(error) => true,
+        Err(error) if is_validity_period_error(error) => true,
         Err(_) => return checked.map(|()| false),
     };
-    match pins.key_of(server) {
+    match pins.server_key(server) {
         None => Err(Error::InvalidCertificate(CertificateError::Revoked)),
         // A server never changes its key, so a different key means a different server.
         Some(key) if key != identity.key_fingerprint && expired => Err(Error::InvalidCertificate(CertificateError::Expired)),
@@ -136,7 +136,7 @@ pub(super) fn judge(identity: &PeerIdentity, pins: &dyn PinnedKeys, checked: Res
 
 #[derive(Debug)]
 struct ServerVerifier {
-    roots: Arc<Roots>,
+    roots: Arc<TrustRoots>,
     expected: ExpectedServer,
     pins: Arc<dyn PinnedKeys>,
 }
@@ -156,11 +156,11 @@ impl ServerCertVerifier for ServerVerifier {
         let check = |at| verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, at).map(drop);
         let checked = check(now);
         if let Err(error) = &checked
-            && !is_untimely(error)
+            && !is_validity_period_error(error)
         {
             return Err(error.clone());
         }
-        let identity = PeerIdentity::of(end_entity).map_err(|e| Error::General(e.to_string()))?;
+        let identity = PeerIdentity::from_certificate(end_entity).map_err(|e| Error::General(e.to_string()))?;
         let ExpectedServer { cluster, server } = self.expected;
         if identity.cluster != cluster || identity.role != Role::Server(server) {
             let (found, of) = (identity.role, identity.cluster);
@@ -168,8 +168,8 @@ impl ServerCertVerifier for ServerVerifier {
                 "the certificate is that of {found} in cluster {of}, expected server/{server} in {cluster}"
             )));
         }
-        if judge(&identity, &*self.pins, checked)? {
-            check(last_moment(&identity))?;
+        if check_membership(&identity, &*self.pins, checked)? {
+            check(last_valid_time(&identity))?;
         }
         Ok(ServerCertVerified::assertion())
     }

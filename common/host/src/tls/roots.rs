@@ -12,17 +12,17 @@ pub const ROOTS_MAX: usize = 4;
 
 /// The cluster's CA certificates, shared by all verifiers. A change takes effect at the next handshake.
 #[derive(Debug)]
-pub struct Roots(RwLock<Arc<RootCertStore>>);
+pub struct TrustRoots(RwLock<Arc<RootCertStore>>);
 
-impl Roots {
+impl TrustRoots {
     /// Creates the set from one or more DER certificates.
     pub fn new<T: AsRef<[u8]>>(certificates: &[T]) -> Result<Arc<Self>, TlsError> {
-        Ok(Arc::new(Roots(RwLock::new(store(certificates)?))))
+        Ok(Arc::new(TrustRoots(RwLock::new(build_store(certificates)?))))
     }
 
     /// Replaces the trusted CAs. On error, the set is unchanged.
     pub fn replace<T: AsRef<[u8]>>(&self, certificates: &[T]) -> Result<(), TlsError> {
-        let fresh = store(certificates)?;
+        let fresh = build_store(certificates)?;
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = fresh;
         Ok(())
     }
@@ -33,7 +33,7 @@ impl Roots {
     }
 }
 
-fn store<T: AsRef<[u8]>>(certificates: &[T]) -> Result<Arc<RootCertStore>, TlsError> {
+fn build_store<T: AsRef<[u8]>>(certificates: &[T]) -> Result<Arc<RootCertStore>, TlsError> {
     if certificates.is_empty() || certificates.len() > ROOTS_MAX {
         return Err(TlsError::Verifier(format!("{} CA certificates given, 1 to {ROOTS_MAX} can be trusted at once", certificates.len())));
     }
@@ -50,12 +50,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bad_set_of_authorities_changes_nothing() {
+    fn invalid_ca_set_leaves_roots_unchanged() {
         let certificate = |name: &str| {
             let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             rcgen::CertificateParams::new(vec![name.to_owned()]).unwrap().self_signed(&key).unwrap().der().to_vec()
         };
-        let roots = Roots::new(&[certificate("a"), certificate("b")]).unwrap();
+        let roots = TrustRoots::new(&[certificate("a"), certificate("b")]).unwrap();
         assert_eq!(roots.current().len(), 2);
         assert!(roots.replace::<Vec<u8>>(&[]).is_err());
         assert!(roots.replace(&[b"junk".to_vec()]).is_err());

@@ -13,16 +13,16 @@ use super::socket::Socket;
 
 /// Runs all of an endpoint's work on the runtime that opened it, wherever its connections are created or used.
 #[derive(Debug)]
-pub(super) struct OpenedOn(Handle);
+pub(super) struct PinnedRuntime(Handle);
 
-impl OpenedOn {
+impl PinnedRuntime {
     /// Pins to the caller's runtime.
     pub(super) fn current() -> io::Result<Arc<Self>> {
         Handle::try_current().map(|handle| Arc::new(Self(handle))).map_err(io::Error::other)
     }
 }
 
-impl Runtime for OpenedOn {
+impl Runtime for PinnedRuntime {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
         let _home = self.0.enter();
         TokioRuntime.new_timer(at)

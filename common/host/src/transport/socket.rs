@@ -28,18 +28,18 @@ impl Socket {
     /// Registers `socket` with the caller's runtime.
     pub(super) fn new(socket: UdpSocket) -> io::Result<Self> {
         let state = UdpSocketState::new((&socket).into())?; // makes the socket non-blocking
-        Ok(Self { io: watched(socket, Interest::READABLE)?, state, full: AtomicBool::new(false) })
+        Ok(Self { io: register(socket, Interest::READABLE)?, state, full: AtomicBool::new(false) })
     }
 }
 
-fn watched(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
+fn register(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
     // SAFETY: the socket is moved in, so its descriptor stays the same and nothing else closes it.
     unsafe { AsyncFd::register_with_interest(socket, interest) }.map_err(io::Error::from)
 }
 
 impl AsyncUdpSocket for Socket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Room { socket: self, waiting: None })
+        Box::pin(WritablePoller { socket: self, waiting: None })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -83,18 +83,18 @@ impl AsyncUdpSocket for Socket {
 
 /// Waits for the socket to become writable, on behalf of one connection.
 #[derive(Debug)]
-struct Room {
+struct WritablePoller {
     socket: Arc<Socket>,
     /// A duplicate descriptor that is registered for writability only while waiting.
     waiting: Option<AsyncFd<UdpSocket>>,
 }
 
-impl UdpPoller for Room {
+impl UdpPoller for WritablePoller {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.socket.full.load(Ordering::Acquire) {
             if self.waiting.is_none() {
                 // Registering also reports a socket that is already writable.
-                self.waiting = Some(watched(self.socket.io.get_ref().try_clone()?, Interest::WRITABLE)?);
+                self.waiting = Some(register(self.socket.io.get_ref().try_clone()?, Interest::WRITABLE)?);
             }
             if let Some(waiting) = &self.waiting {
                 ready!(waiting.poll_write_ready(cx))?.retain_ready();
@@ -154,12 +154,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn room_is_waited_for_only_when_a_packet_found_none() {
+    async fn waits_for_writability_only_after_send_would_block() {
         let socket = Arc::new(open().0);
-        let mut room = socket.clone().create_io_poller();
-        assert!(poll_fn(|cx| Poll::Ready(room.as_mut().poll_writable(cx))).await.is_ready());
+        let mut poller = socket.clone().create_io_poller();
+        assert!(poll_fn(|cx| Poll::Ready(poller.as_mut().poll_writable(cx))).await.is_ready());
         socket.full.store(true, Ordering::Release);
-        let waited = tokio::time::timeout(Duration::from_secs(20), poll_fn(|cx| room.as_mut().poll_writable(cx)));
+        let waited = tokio::time::timeout(Duration::from_secs(20), poll_fn(|cx| poller.as_mut().poll_writable(cx)));
         waited.await.expect("there is room").unwrap();
         assert!(!socket.full.load(Ordering::Acquire));
     }

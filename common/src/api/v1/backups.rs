@@ -4,14 +4,15 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 pub use super::operate::RunTrigger;
-use crate::backup::{Entry, Reached};
+use crate::backup::{SnapshotEntry, WalReplayEnd};
 use crate::ids::{Name, NodeId, WorkloadKey};
 use crate::spec::BackupPolicy;
 use crate::time::{Span, Timestamp};
 
 /// The backup status of a workload, which may have been removed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct Backups {
+#[schema(as = Backups)]
+pub struct WorkloadBackups {
     pub key: WorkloadKey,
     /// The backup policy of the current release. Unset if there is none or the workload was removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -30,7 +31,7 @@ pub struct Backups {
     pub copies: Vec<BackupCopies>,
     /// The newest backup that passed a restore drill, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub proved: Option<ProvedBackup>,
+    pub proved: Option<VerifiedBackup>,
     /// A description of the current problem, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concern: Option<String>,
@@ -74,7 +75,8 @@ pub struct BackupRepository {
 
 /// A backup that passed a restore drill: it was fully restored to a temporary location, which was then removed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct ProvedBackup {
+#[schema(as = ProvedBackup)]
+pub struct VerifiedBackup {
     pub id: String,
     /// The point in time of the backup.
     pub of: Timestamp,
@@ -188,7 +190,8 @@ pub struct BackupProgress {
 /// The body of `POST …/workloads/{workload}:backup`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct BackupRequest {
+#[schema(as = BackupRequest)]
+pub struct CreateBackupRequest {
     /// Absolute paths of host directories to back up, for data that belongs to no workload. The backups are stored
     /// under a name that no workload uses. The node's operator controls which directories a project may back up.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -237,7 +240,8 @@ pub struct DownloadBackupRequest {
 
 /// The backup operation that a request started.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct BackupAnswer {
+#[schema(as = BackupAnswer)]
+pub struct BackupRunResponse {
     pub index: u64,
     pub run: BackupRun,
     /// The backup being restored.
@@ -253,7 +257,7 @@ pub struct RestorePreview {
     pub bytes: u64,
     /// The point that WAL replay would reach.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reached: Option<Reached>,
+    pub reached: Option<WalReplayEnd>,
 }
 
 /// The body of `POST …/workloads/{workload}:check-backups`.
@@ -296,7 +300,8 @@ pub struct RemoveBackupsRequest {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct RemoveBackupsAnswer {
+#[schema(as = RemoveBackupsAnswer)]
+pub struct RemoveBackupsResponse {
     pub index: u64,
     /// False for a dry run.
     pub changed: bool,
@@ -311,7 +316,7 @@ pub struct RemoveBackupsAnswer {
 /// The contents of a directory in a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupFiles {
-    pub entries: Vec<Entry>,
+    pub entries: Vec<SnapshotEntry>,
     /// Whether the list was truncated.
     pub more: bool,
 }
@@ -328,7 +333,8 @@ pub struct BackupUsage {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct BackupKeyAnswer {
+#[schema(as = BackupKeyAnswer)]
+pub struct BackupKeyResponse {
     pub index: u64,
     /// When the repository password was created.
     pub created_at: Timestamp,

@@ -21,11 +21,11 @@ pub enum BuildPhase {
 }
 
 impl BuildPhase {
-    pub fn is_over(self) -> bool {
+    pub fn is_final(self) -> bool {
         self > BuildPhase::Working
     }
 
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             BuildPhase::Waiting => "waiting",
             BuildPhase::Working => "working",

@@ -58,7 +58,7 @@ impl DeploymentPhase {
     }
 
     /// Returns the human-readable name, such as `rolling back`.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         use DeploymentPhase::*;
         match self {
             Held => "held",
@@ -142,7 +142,7 @@ pub struct Deployment {
     pub traffic: Option<TrafficView>,
     /// The history of phase and traffic weight changes, oldest first. Only the first 64 are kept.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub way: Vec<DeploymentPassed>,
+    pub way: Vec<DeploymentTransition>,
 }
 
 /// Traffic statistics reported by routers since the current step began.
@@ -169,7 +169,7 @@ pub struct TrafficSide {
 
 impl Deployment {
     /// Returns whether the deployment will not progress automatically, because it has ended or is waiting for a user.
-    pub fn is_at_rest(&self) -> bool {
+    pub fn is_settled(&self) -> bool {
         self.phase.is_final() || self.paused || self.awaits_promotion() || self.is_held()
     }
 
@@ -187,7 +187,8 @@ impl Deployment {
 
 /// A change in a deployment's phase or traffic weight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct DeploymentPassed {
+#[schema(as = DeploymentPassed)]
+pub struct DeploymentTransition {
     pub at: Timestamp,
     pub phase: DeploymentPhase,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -216,7 +217,8 @@ pub struct DeploymentStepView {
 
 /// A preview of a deploy, from `POST /v1/plan`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct PlanAnswer {
+#[schema(as = PlanAnswer)]
+pub struct PlanResponse {
     /// The state index that the plan is based on.
     pub index: u64,
     /// Identifies the plan. A deploy that passes this as `if_plan` either follows the plan or is rejected.
@@ -286,7 +288,8 @@ pub struct PlannedMove {
 
 /// The body of `POST .../workloads/{name}:promote`, `:pause`, `:resume`, `:abort`, `:retry` and `:rollback`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct SteerRequest {
+#[schema(as = SteerRequest)]
+pub struct DeploymentActionRequest {
     /// A reason to record with the action: one line of at most 500 bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
@@ -329,12 +332,13 @@ pub struct EndpointAck {
     pub generation: u64,
     /// Traffic per replica since the router's previous report. At most 1000 entries.
     #[serde(default)]
-    pub traffic: Vec<CopyTraffic>,
+    pub traffic: Vec<ReplicaTraffic>,
 }
 
 /// Statistics of the requests that a router sent to one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct CopyTraffic {
+#[schema(as = CopyTraffic)]
+pub struct ReplicaTraffic {
     pub alloc: AllocId,
     pub requests: u64,
     /// Requests that got a status of 500 or above, or no response.

@@ -20,14 +20,15 @@ pub struct FleetSummary {
     pub nodes: BTreeMap<String, u32>,
     pub deployments_running: u32,
     /// The first 20 degraded workloads, sorted by name.
-    pub troubled: Vec<TroubledWorkload>,
+    pub troubled: Vec<DegradedWorkload>,
     /// The number of degraded workloads that are not listed.
     pub troubled_more: u32,
     pub index: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct TroubledWorkload {
+#[schema(as = TroubledWorkload)]
+pub struct DegradedWorkload {
     #[serde(flatten)]
     pub key: WorkloadKey,
     pub copies_wanted: u32,
@@ -49,7 +50,8 @@ pub enum GroupBy {
 
 /// Workload counts per group, from `GET /v1/workloads:summarize`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct WorkloadSummary {
+#[schema(as = WorkloadSummary)]
+pub struct WorkloadGroupSummary {
     pub groups: BTreeMap<String, WorkloadGroup>,
     pub index: u64,
 }

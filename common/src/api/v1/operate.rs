@@ -93,7 +93,8 @@ pub struct RunRequest {
 
 /// The response to starting or cancelling a run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct RunAnswer {
+#[schema(as = RunAnswer)]
+pub struct RunResponse {
     pub index: u64,
     pub run: JobRun,
     /// False if the run was already in the requested state.
@@ -137,11 +138,12 @@ pub struct DrainView {
     pub done_at: Option<Timestamp>,
     /// The remaining replicas, each with a reason. At most 100 are listed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub left: Vec<DrainLeft>,
+    pub left: Vec<DrainRemainingReplica>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct DrainLeft {
+#[schema(as = DrainLeft)]
+pub struct DrainRemainingReplica {
     /// The replica's full name, for example `shop/prod/web-0`.
     pub copy: String,
     pub why: String,
@@ -166,13 +168,14 @@ pub struct DrainRequest {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct DrainPreview {
     pub node: NodeId,
-    pub copies: Vec<DrainFate>,
+    pub copies: Vec<DrainPreviewEntry>,
     /// The largest number of waves that any workload needs.
     pub waves: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct DrainFate {
+#[schema(as = DrainFate)]
+pub struct DrainPreviewEntry {
     /// The replica's full name, for example `shop/prod/web-0`.
     pub copy: String,
     /// The predicted outcome: `moves`, `waits`, `finishes`, `stops_last` or `stays`.
@@ -222,7 +225,8 @@ pub struct RebalanceSettings {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct RebalanceAnswer {
+#[schema(as = RebalanceAnswer)]
+pub struct RebalanceResponse {
     pub index: u64,
     /// The replicas that are being moved, or would be in a dry run.
     pub moves: Vec<RebalanceMove>,

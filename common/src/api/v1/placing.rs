@@ -119,7 +119,8 @@ pub struct Volume {
 
 /// The response to removing a quota, a pool's settings or a volume.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct RemoveAnswer {
+#[schema(as = RemoveAnswer)]
+pub struct RemoveResponse {
     pub index: u64,
     /// False for a dry run.
     pub changed: bool,

@@ -52,7 +52,8 @@ pub struct SecretReader {
 
 /// The response to setting a secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct SecretAnswer {
+#[schema(as = SecretAnswer)]
+pub struct SecretResponse {
     pub index: u64,
     /// False if the newest version already had this value.
     pub changed: bool,

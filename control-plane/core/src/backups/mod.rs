@@ -4,14 +4,14 @@
 //! ID for its lifetime. An agent that receives the same request again only reports progress, so a new leader can simply
 //! resend it.
 
-mod copies;
-mod logs;
-mod places;
-mod proving;
+mod deletion;
+mod destinations;
+mod replication;
+mod restore_check;
 mod retention;
-mod starting;
-mod times;
-mod unwanted;
+mod schedule;
+mod verification;
+mod wal;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,76 +19,76 @@ use std::sync::Arc;
 use optimus_common::spec::{BackupPolicy, Consistency};
 use optimus_common::{DeploymentId, Name, Span, Timestamp, WorkloadKey};
 
-use crate::ahead::known;
+use crate::future_timestamps::zero_if_future;
 use crate::state::{
-    BackupOutcome, BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, POINTS_MAX, RecoveryPoint, Release, State, Trigger, VaultKey,
-    scheduled_run_id,
+    BackupOutcome, BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, POINTS_MAX, RecoveryPoint, Release, SecretScope, State,
+    Trigger, scheduled_run_id,
 };
 
-pub use copies::{Copies, copies, to_copy};
-pub use logs::{Log, is_cut_off, log_of, new_base};
-use places::is_in_reach;
-pub use places::{holder, keeper_for, node_named, reachable};
-pub use proving::{CHECK_PARTS, concern};
-pub use retention::forgettable;
-pub use starting::{has_started, was_disturbed};
-use times::Times;
-pub use unwanted::{HOLD, lost_with};
+pub use deletion::{PRUNE_GRACE_PERIOD, deletion_warnings};
+use destinations::can_forget_now;
+pub use destinations::{authorize_repository_access, node_for_repository, node_named, repository_host};
+pub use replication::{ReplicationStatus, replication_status, snapshots_to_copy};
+pub use restore_check::{restore_start_result, was_started_during_backup};
+pub use retention::expired_snapshots;
+use schedule::BackupSchedule;
+pub use verification::{CHECK_PARTS, backup_problem};
+pub use wal::{WalArchiveConfig, has_wal_gap, request_base_backup, wal_archive_config};
 
 /// A run fails after this long if its node is unreachable or its workload does not stop.
-pub const START_WITHIN: Span = Span::secs(3600);
+pub const START_TIMEOUT: Span = Span::secs(3600);
 const DAY: Span = Span::secs(24 * 3600);
 /// Minimum interval between removals of old backups, because a removal blocks all other writers.
-const FORGET_EVERY: Span = Span::secs(20 * 3600);
+const FORGET_INTERVAL: Span = Span::secs(20 * 3600);
 /// Above this many recovery points across all destinations, the oldest are removed regardless of the policy and at a
 /// shorter interval. The state cannot hold many more, and a point dropped from the state would stay in its repository
 /// forever.
-const CROWDED: usize = POINTS_MAX - 500;
-const FORGET_SOON: Span = Span::secs(3600);
+const POINTS_HIGH_WATER_MARK: usize = POINTS_MAX - 500;
+const URGENT_FORGET_INTERVAL: Span = Span::secs(3600);
 
 /// Result of one backup scheduling pass.
 #[derive(Debug, Default, PartialEq)]
-pub struct Decision {
+pub struct BackupDecision {
     pub steps: Vec<(WorkloadKey, BackupStep)>,
     /// Runs that an agent should be working on.
     pub work: Vec<(WorkloadKey, Arc<BackupRun>)>,
     pub wake_at: Option<Timestamp>,
 }
 
-impl Decision {
+impl BackupDecision {
     fn wake(&mut self, at: Timestamp) {
         self.wake_at = Some(self.wake_at.map_or(at, |before| before.min(at)));
     }
 }
 
 /// Computes the next steps for all backups. `new_id` must return deployment IDs that sort by creation time.
-pub fn decide(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> DeploymentId) -> Decision {
-    let mut decision = Decision::default();
+pub fn decide(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> DeploymentId) -> BackupDecision {
+    let mut decision = BackupDecision::default();
     let working = state.backups.iter().flat_map(|(key, row)| row.live().map(move |run| (key, row, run)));
     // Only one run at a time may use a repository.
-    let mut busy: BTreeSet<(String, VaultKey)> = working
+    let mut busy: BTreeSet<(String, SecretScope)> = working
         .filter(|(_, _, run)| !matches!(run.phase, BackupPhase::Waiting | BackupPhase::Starting))
-        .filter_map(|(key, row, run)| Some(places::repositories(state, key, row, &run.task, run.node?)))
+        .filter_map(|(key, row, run)| Some(destinations::locked_repositories(state, key, row, &run.task, run.node?)))
         .flatten()
         .collect();
     let mut repositories = BTreeSet::new();
     for (key, row) in &state.backups {
         // The first workload of each repository is responsible for its checks.
-        let mut first = |point: &RecoveryPoint| repositories.insert((VaultKey::of(key), point.repository()));
-        let wanted = policy(state, key).map(|(release, policy)| (release, Times::of(policy, now)));
-        let is_shut = wanted.as_ref().is_some_and(|(_, times)| times.shut_until.is_some());
+        let mut first = |point: &RecoveryPoint| repositories.insert((SecretScope::for_workload(key), point.repository()));
+        let wanted = policy(state, key).map(|(release, policy)| (release, BackupSchedule::new(policy, now)));
+        let outside_window = wanted.as_ref().is_some_and(|(_, times)| times.window_opens_at.is_some());
         let decided = decision.steps.len();
         schedule(state, key, row, wanted, now, &mut first, &mut decision);
         if decision.steps.len() == decided
-            && let Some(task) = unwanted::due(state, row, now, is_shut)
+            && let Some(task) = deletion::due(state, row, now, outside_window)
         {
             decision.steps.push((key.clone(), BackupStep::Ask { id: row.next_id(key), task, trigger: Trigger::Request }));
         }
         // A run that waits for its backup window does not block other runs.
         let under_way = row.live().find(|run| run.phase != BackupPhase::Waiting);
-        let next = || row.live().find(|run| !is_shut || run.trigger != Trigger::Schedule);
+        let next = || row.live().find(|run| !outside_window || run.trigger != Trigger::Schedule);
         if let Some(run) = under_way.or_else(next) {
-            turn(state, key, row, run, now, new_id, &mut busy, &mut decision);
+            advance_run(state, key, row, run, now, new_id, &mut busy, &mut decision);
         }
     }
     decision
@@ -106,10 +106,10 @@ fn schedule(
     state: &State,
     key: &WorkloadKey,
     row: &BackupRow,
-    wanted: Option<(&Arc<Release>, Times<'_>)>,
+    wanted: Option<(&Arc<Release>, BackupSchedule<'_>)>,
     now: Timestamp,
     is_first: &mut dyn FnMut(&RecoveryPoint) -> bool,
-    decision: &mut Decision,
+    decision: &mut BackupDecision,
 ) {
     let Some((release, times)) = wanted else {
         if row.next.is_some() {
@@ -125,24 +125,24 @@ fn schedule(
         decision.steps.push((key.clone(), BackupStep::Arm { release: release.number, decided, next: times.next(decided) }));
         return;
     }
-    if let Some(opens) = times.shut_until {
+    if let Some(opens) = times.window_opens_at {
         decision.wake(opens);
     }
     // A decision by a leader whose clock was far ahead cannot be undone. Until that time has passed, the run history
     // shows which scheduled times had a backup.
-    let is_ahead = known(row.decided, now) < row.decided;
+    let is_ahead = zero_if_future(row.decided, now) < row.decided;
     let (decided, next) = if is_ahead {
         let backups = row.runs.iter().filter(|run| run.task == BackupTask::Backup);
-        let last = backups.map(|run| known(run.created_at, now)).max().filter(|at| at.0 > 0).unwrap_or(now - DAY);
+        let last = backups.map(|run| zero_if_future(run.created_at, now)).max().filter(|at| at.0 > 0).unwrap_or(now - DAY);
         (last, times.next(last))
     } else {
         (row.decided, row.next)
     };
     if let Some(next) = next {
-        let begin = times.begin(key, next);
+        let begin = times.start_time(key, next);
         if now < begin {
             decision.wake(begin);
-        } else if times.shut_until.is_none() {
+        } else if times.window_opens_at.is_none() {
             // If several times were missed, at most the newest is caught up.
             let (at, is_missed) = times.due(key, decided, next, now);
             let (id, start) = (scheduled_run_id(key, at), !is_missed && !row.live().any(|run| run.task == BackupTask::Backup));
@@ -156,25 +156,25 @@ fn schedule(
             }
         }
     }
-    if row.live().next().is_none() && times.shut_until.is_none() {
-        let copy = match copies::due(row, policy, now) {
-            copies::Due::Now(to) => Some(BackupTask::Copy { to }),
-            copies::Due::At(at) => {
+    if row.live().next().is_none() && times.window_opens_at.is_none() {
+        let copy = match replication::due(row, policy, now) {
+            replication::ReplicationDue::Now(to) => Some(BackupTask::Copy { to }),
+            replication::ReplicationDue::At(at) => {
                 decision.wake(at);
                 None
             }
-            copies::Due::Never => None,
+            replication::ReplicationDue::Never => None,
         };
-        if let Some(task) = copy.or_else(|| outdated(state, row, policy, now)) {
+        if let Some(task) = copy.or_else(|| due_retention_task(state, row, policy, now)) {
             decision.steps.push((key.clone(), BackupStep::Ask { id: row.next_id(key), task, trigger: Trigger::Schedule }));
             return;
         }
     }
-    proving::look(state, key, row, &times, now, is_first, decision);
+    verification::schedule_verification(state, key, row, &times, now, is_first, decision);
 }
 
 /// Returns the retention task that is due, if any. One task covers a single repository.
-fn outdated(state: &State, row: &BackupRow, policy: &BackupPolicy, now: Timestamp) -> Option<BackupTask> {
+fn due_retention_task(state: &State, row: &BackupRow, policy: &BackupPolicy, now: Timestamp) -> Option<BackupTask> {
     // Retention is counted per destination, so a lagging destination keeps as many copies as the others.
     let mut places: Vec<Option<&String>> = vec![None];
     for copy in row.points.iter().filter(|point| point.copy_of.is_some()) {
@@ -182,8 +182,8 @@ fn outdated(state: &State, row: &BackupRow, policy: &BackupPolicy, now: Timestam
             places.push(copy.to.as_ref());
         }
     }
-    let over = row.points.len().saturating_sub(CROWDED);
-    let every = if over > 0 { FORGET_SOON } else { FORGET_EVERY };
+    let over = row.points.len().saturating_sub(POINTS_HIGH_WATER_MARK);
+    let every = if over > 0 { URGENT_FORGET_INTERVAL } else { FORGET_INTERVAL };
     places.into_iter().find_map(|place| {
         let there = |point: &&Arc<RecoveryPoint>| point.copy_of.as_ref().and(point.to.as_ref()) == place;
         let mut last = row.runs.iter().rev().filter(|run| match &run.task {
@@ -191,12 +191,12 @@ fn outdated(state: &State, row: &BackupRow, policy: &BackupPolicy, now: Timestam
             BackupTask::Forget { copies_in, .. } => run.trigger == Trigger::Schedule && copies_in.as_ref() == place,
             _ => false,
         });
-        if last.next().is_some_and(|run| now.since(known(run.created_at, now)) < every) {
+        if last.next().is_some_and(|run| now.since(zero_if_future(run.created_at, now)) < every) {
             return None;
         }
         let points: Vec<_> = row.points.iter().filter(there).cloned().collect();
         let proved = row.proof.as_ref().map(|proof| proof.snapshot.as_str());
-        let mut snapshots = forgettable(&points, &policy.keep, proved, now);
+        let mut snapshots = expired_snapshots(&points, &policy.keep, proved, now);
         if snapshots.is_empty() {
             let newest = points.last().map(|point| point.snapshot.as_str());
             let may_go = |id: &&str| Some(*id) != newest && Some(*id) != proved;
@@ -205,36 +205,36 @@ fn outdated(state: &State, row: &BackupRow, policy: &BackupPolicy, now: Timestam
         }
         let known = |id: &String| points.iter().find(|point| point.snapshot == *id);
         // A run that waits for a node would block the next backups.
-        let first = snapshots.iter().filter_map(known).find(|point| is_in_reach(state, point))?;
-        snapshots.retain(|id| known(id).is_some_and(|point| point.is_with(first)));
+        let first = snapshots.iter().filter_map(known).find(|point| can_forget_now(state, point))?;
+        snapshots.retain(|id| known(id).is_some_and(|point| point.same_repository(first)));
         Some(BackupTask::Forget { snapshots, copies_in: place.cloned() })
     })
 }
 
 /// Decides the next step of the oldest unfinished run.
 #[allow(clippy::too_many_arguments)] // The only caller has all of these at hand.
-fn turn(
+fn advance_run(
     state: &State,
     key: &WorkloadKey,
     row: &BackupRow,
     run: &Arc<BackupRun>,
     now: Timestamp,
     new_id: &mut dyn FnMut() -> DeploymentId,
-    busy: &mut BTreeSet<(String, VaultKey)>,
-    decision: &mut Decision,
+    busy: &mut BTreeSet<(String, SecretScope)>,
+    decision: &mut BackupDecision,
 ) {
-    let (number, until) = (run.number, known(run.since, now) + START_WITHIN);
+    let (number, until) = (run.number, zero_if_future(run.since, now) + START_TIMEOUT);
     // A workload that was stopped for the run is started again.
     let mut fail = |why: String| (key.clone(), BackupStep::End { number, outcome: Err(why), start: run.stopped.then(&mut *new_id) });
     match run.phase {
         BackupPhase::Waiting => {
-            let is_lost = |point: &Arc<RecoveryPoint>| places::is_lost(state, point);
+            let is_lost = |point: &Arc<RecoveryPoint>| destinations::is_lost(state, point);
             if matches!(run.task, BackupTask::Forget { .. }) && point_of(row, &run.task).is_some_and(is_lost) {
                 let said = "their node was removed from the cluster, and what it has of them is there".into();
                 let outcome = Ok(BackupOutcome { said, ..BackupOutcome::default() });
                 return decision.steps.push((key.clone(), BackupStep::End { number, outcome, start: None }));
             }
-            let node = match places::place(state, key, row, &run.task) {
+            let node = match destinations::select_node(state, key, row, &run.task) {
                 Ok(node) => node,
                 Err(why) => return decision.steps.push(fail(why)),
             };
@@ -246,13 +246,13 @@ fn turn(
                 }
                 return decision.wake(until);
             }
-            let repositories = places::repositories(state, key, row, &run.task, node);
+            let repositories = destinations::locked_repositories(state, key, row, &run.task, node);
             if repositories.iter().any(|repository| busy.contains(repository)) {
                 return; // The end of the other run triggers the next pass.
             }
             busy.extend(repositories);
             let runs = state.workload(key).is_some_and(|w| !w.stopped);
-            let phase = if runs && must_rest(state, key, &run.task) { BackupPhase::Stopping } else { BackupPhase::Working };
+            let phase = if runs && requires_stop(state, key, &run.task) { BackupPhase::Stopping } else { BackupPhase::Working };
             decision.steps.push((key.clone(), BackupStep::Enter { number, phase, node }));
         }
         BackupPhase::Stopping => {
@@ -264,9 +264,9 @@ fn turn(
                 decision.wake(until);
             }
         }
-        BackupPhase::Starting => match (has_started(state, key, run, now), run.node) {
-            (None, _) => decision.wake(run.since + START_WITHIN),
-            (Some(Err(_)), Some(node)) if starting::goes_back(state, key) => {
+        BackupPhase::Starting => match (restore_start_result(state, key, run, now), run.node) {
+            (None, _) => decision.wake(run.since + START_TIMEOUT),
+            (Some(Err(_)), Some(node)) if restore_check::auto_rollback_enabled(state, key) => {
                 decision.steps.push((key.clone(), BackupStep::Enter { number, phase: BackupPhase::Stopping, node }));
             }
             (Some(started), _) => {
@@ -280,31 +280,31 @@ fn turn(
 }
 
 /// Returns whether the workload must be stopped during the task.
-fn must_rest(state: &State, key: &WorkloadKey, task: &BackupTask) -> bool {
+fn requires_stop(state: &State, key: &WorkloadKey, task: &BackupTask) -> bool {
     match task {
         BackupTask::Backup => policy(state, key).is_some_and(|(_, policy)| policy.consistency == Consistency::Stopped),
         // A dump is restored by a command inside a running replica.
-        BackupTask::Restore { in_place, .. } => *in_place && !is_dumped(state, key),
+        BackupTask::Restore { in_place, .. } => *in_place && !uses_dump_command(state, key),
         _ => false,
     }
 }
 
 /// Returns whether the workload is backed up by capturing the output of a dump command.
-pub fn is_dumped(state: &State, key: &WorkloadKey) -> bool {
+pub fn uses_dump_command(state: &State, key: &WorkloadKey) -> bool {
     policy(state, key).is_some_and(|(_, policy)| policy.dump.is_some())
 }
 
 /// Returns the volumes included in the workload's backups.
 pub fn volumes_of(state: &State, key: &WorkloadKey) -> Vec<Name> {
     let chosen = policy(state, key).map(|(_, policy)| policy.volumes.clone()).unwrap_or_default();
-    if !chosen.is_empty() || is_dumped(state, key) {
+    if !chosen.is_empty() || uses_dump_command(state, key) {
         return chosen;
     }
     state.workload(key).and_then(|w| state.release(key, w.release)).map(|r| r.spec.placement.volumes.clone()).unwrap_or_default()
 }
 
 /// Returns the volumes and host directories that a task backs up.
-pub fn saved_by(state: &State, key: &WorkloadKey, task: &BackupTask) -> (Vec<Name>, Vec<String>) {
+pub fn backup_sources(state: &State, key: &WorkloadKey, task: &BackupTask) -> (Vec<Name>, Vec<String>) {
     match task {
         BackupTask::Save { directories, .. } => (vec![], directories.clone()),
         _ => (volumes_of(state, key), policy(state, key).map(|(_, policy)| policy.directories.clone()).unwrap_or_default()),
@@ -320,6 +320,6 @@ pub fn point_of<'a>(row: &'a BackupRow, task: &BackupTask) -> Option<&'a Arc<Rec
         BackupTask::Forget { snapshots, .. } => snapshots.first().and_then(by_id),
         BackupTask::Drill { snapshot } => by_id(snapshot),
         BackupTask::Check { copies_in, .. } => row.newest_in(copies_in.as_deref()),
-        BackupTask::Copy { to } => to_copy(row, to).first().and_then(by_id),
+        BackupTask::Copy { to } => snapshots_to_copy(row, to).first().and_then(by_id),
     }
 }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use optimus_common::spec::KeepBackups;
+use optimus_common::spec::RetentionPolicy;
 use optimus_common::spec::backup::month_of;
 use optimus_common::{Span, Timestamp};
 
@@ -15,16 +15,16 @@ const HOUR: u64 = 3_600_000;
 const DAY: u64 = 24 * HOUR;
 /// A backup this far in the future was recorded by a leader with a wrong clock. It is kept, but does not count toward
 /// the policy.
-const AHEAD_MAX: Span = Span::secs(300);
+const MAX_CLOCK_SKEW: Span = Span::secs(300);
 
 /// Maximum number of snapshots removed by one run. The request lists them, and its size is limited.
-pub(super) const AT_ONCE: usize = 500;
+pub(super) const MAX_FORGET_PER_RUN: usize = 500;
 
 /// Returns expired snapshots, oldest first. At most a third of all points expire at once, so that a mistake in the
 /// policy can be noticed. The last drilled snapshot (`proved`) is kept, because it is the only one known to be
 /// restorable.
-pub fn forgettable(points: &[Arc<RecoveryPoint>], keep: &KeepBackups, proved: Option<&str>, now: Timestamp) -> Vec<String> {
-    let KeepBackups { last, hourly, daily, weekly, monthly, yearly, within } = *keep;
+pub fn expired_snapshots(points: &[Arc<RecoveryPoint>], keep: &RetentionPolicy, proved: Option<&str>, now: Timestamp) -> Vec<String> {
+    let RetentionPolicy { last, hourly, daily, weekly, monthly, yearly, within } = *keep;
     let month = |at: Timestamp| {
         let (year, month) = month_of(at);
         i64::from(year) * 12 + i64::from(month)
@@ -37,7 +37,7 @@ pub fn forgettable(points: &[Arc<RecoveryPoint>], keep: &KeepBackups, proved: Op
         (monthly, &month),
         (yearly, &|at| i64::from(month_of(at).0)),
     ];
-    let known: Vec<&Arc<RecoveryPoint>> = points.iter().filter(|point| point.known_at <= now + AHEAD_MAX).collect();
+    let known: Vec<&Arc<RecoveryPoint>> = points.iter().filter(|point| point.known_at <= now + MAX_CLOCK_SKEW).collect();
     let mut kept = vec![false; known.len()];
     kept.iter_mut().rev().take(last.max(1) as usize).for_each(|kept| *kept = true);
     kept.iter_mut().zip(&known).for_each(|(kept, point)| *kept |= proved == Some(point.snapshot.as_str()));
@@ -53,7 +53,7 @@ pub fn forgettable(points: &[Arc<RecoveryPoint>], keep: &KeepBackups, proved: Op
             }
         }
     }
-    let most = (points.len() / 3).clamp(1, AT_ONCE);
+    let most = (points.len() / 3).clamp(1, MAX_FORGET_PER_RUN);
     kept.iter().zip(&known).filter(|(kept, _)| !**kept).map(|(_, point)| point.snapshot.clone()).take(most).collect()
 }
 
@@ -84,9 +84,9 @@ mod tests {
     }
 
     /// Applies retention until nothing more expires, and returns the hours of the remaining points.
-    fn settled(mut points: Vec<Arc<RecoveryPoint>>, keep: KeepBackups, now: Timestamp) -> Vec<u64> {
+    fn remaining_after_retention(mut points: Vec<Arc<RecoveryPoint>>, keep: RetentionPolicy, now: Timestamp) -> Vec<u64> {
         loop {
-            let gone = forgettable(&points, &keep, None, now);
+            let gone = expired_snapshots(&points, &keep, None, now);
             assert!(gone.len() <= (points.len() / 3).max(1));
             if gone.is_empty() {
                 return points.iter().map(|p| p.known_at.0 / HOUR).collect();
@@ -96,24 +96,28 @@ mod tests {
     }
 
     #[test]
-    fn the_last_of_each_hour_day_and_week_stays_as_often_as_asked() {
-        let keep = KeepBackups { last: 2, hourly: 0, daily: 3, weekly: 2, monthly: 0, yearly: 0, within: None };
+    fn keeps_newest_backup_of_each_period() {
+        let keep = RetentionPolicy { last: 2, hourly: 0, daily: 3, weekly: 2, monthly: 0, yearly: 0, within: None };
         // Every six hours for 30 days; day 29 is a Friday.
-        let left = settled(points((0..120).map(|n| n * 6)), keep, Timestamp(30 * DAY));
+        let left = remaining_after_retention(points((0..120).map(|n| n * 6)), keep, Timestamp(30 * DAY));
         assert_eq!(left, [24 * 24 + 18, 27 * 24 + 18, 28 * 24 + 18, 29 * 24 + 12, 29 * 24 + 18]);
-        let keep = KeepBackups { last: 1, daily: 0, weekly: 2, within: Some(Span(DAY)), ..keep };
-        let left = settled(points((0..120).map(|n| n * 6)), keep, Timestamp(30 * DAY));
+        let keep = RetentionPolicy { last: 1, daily: 0, weekly: 2, within: Some(Span(DAY)), ..keep };
+        let left = remaining_after_retention(points((0..120).map(|n| n * 6)), keep, Timestamp(30 * DAY));
         assert_eq!(left, [24 * 24 + 18, 29 * 24, 29 * 24 + 6, 29 * 24 + 12, 29 * 24 + 18], "and all of the last day");
     }
 
     #[test]
-    fn a_clock_that_jumped_ahead_costs_nothing() {
-        let keep = KeepBackups { last: 1, hourly: 0, daily: 2, weekly: 0, monthly: 0, yearly: 0, within: None };
+    fn clock_jump_does_not_expire_other_backups() {
+        let keep = RetentionPolicy { last: 1, hourly: 0, daily: 2, weekly: 0, monthly: 0, yearly: 0, within: None };
         let mut all = points([24, 48, 72].into_iter());
         all.extend(points([24 * 3650].into_iter()));
-        assert_eq!(settled(all, keep, Timestamp(73 * HOUR)), [48, 72, 24 * 3650]);
-        let nothing = KeepBackups { last: 0, hourly: 0, daily: 0, weekly: 0, monthly: 0, yearly: 0, within: None };
-        assert_eq!(settled(points([1, 2, 3].into_iter()), nothing, Timestamp(DAY)), [3], "the newest always stays");
-        assert_eq!(forgettable(&points([1, 2, 3].into_iter()), &nothing, Some("1"), Timestamp(DAY)), ["2"], "and so does the proved one");
+        assert_eq!(remaining_after_retention(all, keep, Timestamp(73 * HOUR)), [48, 72, 24 * 3650]);
+        let nothing = RetentionPolicy { last: 0, hourly: 0, daily: 0, weekly: 0, monthly: 0, yearly: 0, within: None };
+        assert_eq!(remaining_after_retention(points([1, 2, 3].into_iter()), nothing, Timestamp(DAY)), [3], "the newest always stays");
+        assert_eq!(
+            expired_snapshots(&points([1, 2, 3].into_iter()), &nothing, Some("1"), Timestamp(DAY)),
+            ["2"],
+            "and so does the proved one"
+        );
     }
 }

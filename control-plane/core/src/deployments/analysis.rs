@@ -12,12 +12,12 @@ use serde::{Deserialize, Serialize};
 pub const REQUESTS_MIN: u64 = 100;
 /// Required distance between the sides in standard deviations: p = 0.001, one-sided, because the test is repeated
 /// often.
-pub const DEVIATIONS: f64 = 3.09;
+pub const Z_THRESHOLD: f64 = 3.09;
 /// Minimum difference in error rate, as a fraction of all requests. A smaller one is ignored even if it is significant.
-pub const ERRORS_MATTER: f64 = 0.005;
+pub const MIN_ERROR_RATE_EFFECT: f64 = 0.005;
 /// Like [`MIN_ERROR_RATE_EFFECT`] for latency: the margin above 0.5 for the probability that a request to a new replica
 /// is the slower of a pair.
-pub const LATENCY_MATTERS: f64 = 0.1;
+pub const MIN_LATENCY_EFFECT: f64 = 0.1;
 
 /// Maximum number of latency buckets stored.
 pub const LATENCY_BUCKETS: usize = 32;
@@ -53,13 +53,13 @@ pub struct Traffic {
 }
 
 /// Returns a description of the regression if the new replicas perform worse.
-pub fn worse(traffic: &Traffic) -> Option<String> {
+pub fn find_regression(traffic: &Traffic) -> Option<String> {
     let Traffic { new, old } = traffic;
     if new.requests.min(old.requests) < REQUESTS_MIN {
         return None;
     }
     let share = |s: &Sample| s.errors.min(s.requests) as f64 / s.requests as f64;
-    if share(new) - share(old) > ERRORS_MATTER && errors_apart(new, old) > DEVIATIONS {
+    if share(new) - share(old) > MIN_ERROR_RATE_EFFECT && error_rate_z_score(new, old) > Z_THRESHOLD {
         let percent = |s: &Sample| share(s) * 100.0;
         return Some(format!(
             "{:.1} % of {} requests to the new copies failed, {:.1} % of {} to the old ones",
@@ -69,8 +69,8 @@ pub fn worse(traffic: &Traffic) -> Option<String> {
             old.requests
         ));
     }
-    let (slower, deviations) = latency_apart(&new.latency, &old.latency)?;
-    if slower - 0.5 > LATENCY_MATTERS && deviations > DEVIATIONS {
+    let (slower, deviations) = mann_whitney(&new.latency, &old.latency)?;
+    if slower - 0.5 > MIN_LATENCY_EFFECT && deviations > Z_THRESHOLD {
         return Some(format!(
             "the new copies are slower: of two requests, one to each side, theirs takes longer in {:.0} % of cases",
             slower * 100.0
@@ -80,10 +80,10 @@ pub fn worse(traffic: &Traffic) -> Option<String> {
 }
 
 /// Summarizes the analysis so far in one sentence.
-pub fn verdict(traffic: &Traffic) -> String {
+pub fn summarize(traffic: &Traffic) -> String {
     let Traffic { new, old } = traffic;
     let (fewest, side) = if new.requests <= old.requests { (new.requests, "new") } else { (old.requests, "old") };
-    match worse(traffic) {
+    match find_regression(traffic) {
         Some(against) => against,
         None if fewest < REQUESTS_MIN => format!("too few to judge: {fewest} of {REQUESTS_MIN} requests to the {side} copies"),
         None => "nothing speaks against the new copies".into(),
@@ -92,7 +92,7 @@ pub fn verdict(traffic: &Traffic) -> String {
 
 /// Returns the upper bound, in milliseconds, of the given latency percentile. Returns `None` if no request was
 /// answered.
-pub fn below_ms(sample: &Sample, percent: u64) -> Option<u32> {
+pub fn percentile_ms(sample: &Sample, percent: u64) -> Option<u32> {
     let total: u64 = sample.latency.iter().fold(0, |sum, count| sum.saturating_add(*count));
     let mut seen = 0_u64;
     let bucket = sample.latency.iter().position(|count| {
@@ -104,7 +104,7 @@ pub fn below_ms(sample: &Sample, percent: u64) -> Option<u32> {
 
 /// Two-proportion z-test with pooled variance. Returns how many standard deviations the new error rate is above the old
 /// one.
-pub fn errors_apart(new: &Sample, old: &Sample) -> f64 {
+pub fn error_rate_z_score(new: &Sample, old: &Sample) -> f64 {
     let (n, m) = (new.requests as f64, old.requests as f64);
     if n == 0.0 || m == 0.0 {
         return 0.0;
@@ -117,7 +117,7 @@ pub fn errors_apart(new: &Sample, old: &Sample) -> f64 {
 
 /// Mann-Whitney U test on bucketed values, with tie correction. Returns the probability that a `new` value exceeds an
 /// `old` one (ties count half), and how many standard deviations that is above 0.5. Returns `None` if a side is empty.
-pub fn latency_apart(new: &[u64], old: &[u64]) -> Option<(f64, f64)> {
+pub fn mann_whitney(new: &[u64], old: &[u64]) -> Option<(f64, f64)> {
     let total = |counts: &[u64]| counts.iter().map(|c| *c as f64).sum::<f64>();
     let (n, m) = (total(new), total(old));
     if n.partial_cmp(&0.0) != Some(Ordering::Greater) || m.partial_cmp(&0.0) != Some(Ordering::Greater) {
@@ -148,63 +148,63 @@ mod tests {
     }
 
     #[test]
-    fn few_requests_say_nothing() {
+    fn small_samples_are_inconclusive() {
         let traffic = Traffic { new: sample(99, 99), old: sample(10_000, 0) };
-        assert_eq!(worse(&traffic), None);
+        assert_eq!(find_regression(&traffic), None);
     }
 
     #[test]
-    fn a_verdict_says_what_is_missing_or_what_speaks_against_it() {
-        let said = |new, old| verdict(&Traffic { new, old });
-        assert_eq!(said(sample(57, 0), sample(900, 0)), "too few to judge: 57 of 100 requests to the new copies");
-        assert_eq!(said(sample(570, 0), sample(9, 0)), "too few to judge: 9 of 100 requests to the old copies");
-        assert_eq!(said(sample(570, 1), sample(900, 1)), "nothing speaks against the new copies");
-        assert!(said(sample(1000, 50), sample(9000, 45)).starts_with("5.0 % of 1000 requests"));
+    fn summary_reports_sample_size_or_regression() {
+        let summary = |new, old| summarize(&Traffic { new, old });
+        assert_eq!(summary(sample(57, 0), sample(900, 0)), "too few to judge: 57 of 100 requests to the new copies");
+        assert_eq!(summary(sample(570, 0), sample(9, 0)), "too few to judge: 9 of 100 requests to the old copies");
+        assert_eq!(summary(sample(570, 1), sample(900, 1)), "nothing speaks against the new copies");
+        assert!(summary(sample(1000, 50), sample(9000, 45)).starts_with("5.0 % of 1000 requests"));
     }
 
     #[test]
-    fn a_latency_is_the_bound_of_its_bucket() {
+    fn percentile_is_bucket_upper_bound() {
         let of = |latency: &[u64]| Sample { latency: latency.into(), ..sample(10, 0) };
-        assert_eq!((below_ms(&of(&[0, 6, 3, 1]), 50), below_ms(&of(&[0, 6, 3, 1]), 95)), (Some(2), Some(8)));
-        assert_eq!((below_ms(&of(&[]), 50), below_ms(&of(&[0, 0]), 50)), (None, None));
+        assert_eq!((percentile_ms(&of(&[0, 6, 3, 1]), 50), percentile_ms(&of(&[0, 6, 3, 1]), 95)), (Some(2), Some(8)));
+        assert_eq!((percentile_ms(&of(&[]), 50), percentile_ms(&of(&[0, 0]), 50)), (None, None));
     }
 
     #[test]
-    fn errors_that_chance_does_not_explain_are_told() {
+    fn significant_error_increase_is_a_regression() {
         let traffic = Traffic { new: sample(1000, 50), old: sample(9000, 45) };
-        assert_eq!(worse(&traffic).unwrap(), "5.0 % of 1000 requests to the new copies failed, 0.5 % of 9000 to the old ones");
+        assert_eq!(find_regression(&traffic).unwrap(), "5.0 % of 1000 requests to the new copies failed, 0.5 % of 9000 to the old ones");
         // A doubled rate in a small sample may be chance, and a significant but tiny difference is ignored.
-        assert_eq!(worse(&Traffic { new: sample(100, 2), old: sample(900, 9) }), None);
-        assert_eq!(worse(&Traffic { new: sample(10_000_000, 20_000), old: sample(10_000_000, 10_000) }), None);
+        assert_eq!(find_regression(&Traffic { new: sample(100, 2), old: sample(900, 9) }), None);
+        assert_eq!(find_regression(&Traffic { new: sample(10_000_000, 20_000), old: sample(10_000_000, 10_000) }), None);
         // A lower error rate is an improvement.
-        assert_eq!(worse(&Traffic { new: sample(9000, 45), old: sample(1000, 50) }), None);
+        assert_eq!(find_regression(&Traffic { new: sample(9000, 45), old: sample(1000, 50) }), None);
     }
 
     /// By hand: 60 of 200 against 30 of 200 is z = 3.592.
     #[test]
-    fn the_proportions_test_agrees_with_a_table() {
-        let z = errors_apart(&sample(200, 60), &sample(200, 30));
+    fn z_test_matches_known_value() {
+        let z = error_rate_z_score(&sample(200, 60), &sample(200, 30));
         assert!((z - 3.592).abs() < 0.001, "{z}");
-        assert_eq!(errors_apart(&sample(0, 0), &sample(5, 1)), 0.0);
+        assert_eq!(error_rate_z_score(&sample(0, 0), &sample(5, 1)), 0.0);
     }
 
     /// By hand: {1, 3} against {0, 2} wins 3 of 4 pairs; the variance is 2 * 2 * 5 / 12.
     #[test]
-    fn the_rank_test_agrees_with_counting_pairs() {
-        let (share, deviations) = latency_apart(&[0, 1, 0, 1], &[1, 0, 1, 0]).unwrap();
+    fn mann_whitney_matches_pair_count() {
+        let (share, deviations) = mann_whitney(&[0, 1, 0, 1], &[1, 0, 1, 0]).unwrap();
         assert_eq!(share, 0.75);
         assert!((deviations - 1.0 / (20.0f64 / 12.0).sqrt()).abs() < 1e-9, "{deviations}");
         // All in one bucket: no difference can be seen.
-        assert_eq!(latency_apart(&[5], &[7]), Some((0.5, 0.0)));
-        assert_eq!(latency_apart(&[], &[7]), None);
+        assert_eq!(mann_whitney(&[5], &[7]), Some((0.5, 0.0)));
+        assert_eq!(mann_whitney(&[], &[7]), None);
     }
 
     #[test]
-    fn slower_copies_are_told() {
+    fn slower_replicas_are_a_regression() {
         let with = |latency: Vec<u64>| Sample { requests: latency.iter().sum(), errors: 0, latency };
         let traffic = Traffic { new: with(vec![100, 300, 400]), old: with(vec![6000, 2000, 100]) };
-        assert!(worse(&traffic).unwrap().contains("slower"));
-        assert_eq!(worse(&Traffic { new: traffic.old.clone(), old: traffic.new }), None);
-        assert_eq!(worse(&Traffic { new: traffic.old.clone(), old: traffic.old }), None);
+        assert!(find_regression(&traffic).unwrap().contains("slower"));
+        assert_eq!(find_regression(&Traffic { new: traffic.old.clone(), old: traffic.new }), None);
+        assert_eq!(find_regression(&Traffic { new: traffic.old.clone(), old: traffic.old }), None);
     }
 }

@@ -17,18 +17,18 @@
 //! `max_unavailable` requires (rolling). A rollback is a phase of the same deployment and never a new release.
 
 pub mod analysis;
-pub(crate) mod held;
-mod judge;
+pub(crate) mod gates;
 mod plan;
 mod preflight;
 mod release_step;
+mod step;
 
-pub(crate) use judge::{Survey, Trouble, Verdict, judge};
-pub use plan::{Action, DeployPlan, LOOKS_MAX, Planned, Planning, What, plan_deploy};
-pub use preflight::{Fetch, Fetched, Findings, preflight};
-pub(crate) use preflight::{Fetching, fetching};
+pub use plan::{DeployPlan, MAX_SIMULATED_PASSES, PlannedAction, PlannedChange, PlannedChangeKind, WorkloadDryRun, plan_deploy};
+pub use preflight::{LeaderObservations, PrefetchResult, PrefetchTask, preflight};
+pub(crate) use preflight::{PrefetchStatus, prefetch_status};
 pub use release_step::RELEASE_STEP_MARGIN;
-pub(crate) use release_step::{Gate, gate, is_shut, is_wanted};
+pub(crate) use release_step::{ReleaseCommandGate, awaits_release_command, needs_release_command, release_command_gate};
+pub(crate) use step::{RolloutDiagnosis, RolloutObservation, StepDecision, next_step};
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ use optimus_common::protocol::{AllocStatus, Phase};
 use optimus_common::spec::{Driver, Strategy, WorkloadSpec};
 use optimus_common::{Span, Timestamp};
 
-use crate::reconciler::keeps_before;
+use crate::reconciler::keeps_previous_release;
 use crate::state::{Alloc, Deployment, Release, State, Workload};
 
 /// A deployment fails before its deadline if a new replica restarts this often without becoming ready, or if a slot
@@ -49,11 +49,11 @@ pub const RELAPSES_MAX: u32 = 3;
 pub const ROUTERS_MAX_WAIT: Span = Span::secs(2);
 
 /// Time allowed for nodes to fetch an artifact. Images use their `pull_timeout`.
-const ARTIFACT_TIME: Span = Span::secs(300);
+const ARTIFACT_FETCH_TIMEOUT: Span = Span::secs(300);
 
 /// Returns whether a slot's allocations have failed on [`RESTARTS_MAX`] nodes, most recently during this deployment.
 pub(crate) fn failed_too_often(state: &State, deployment: &Deployment, slot: u32) -> bool {
-    let failures = state.failures.get(&(deployment.key.clone(), slot)).and_then(|f| f.of(deployment.release));
+    let failures = state.failures.get(&(deployment.key.clone(), slot)).and_then(|f| f.for_release(deployment.release));
     failures.is_some_and(|f| f.count >= RESTARTS_MAX && f.last_at >= deployment.created_at)
 }
 
@@ -67,13 +67,13 @@ pub(crate) fn deadline_at(state: &State, deployment: &Deployment) -> Timestamp {
 fn fetch_time(state: &State, deployment: &Deployment) -> Span {
     // During a rollback, the replicas belong to the previous release.
     let release = state.workload(&deployment.key).and_then(|w| state.release(&w.key, w.release));
-    let Some((release, most)) = release.and_then(|release| Some((release, fetched_within(&release.spec)?))) else { return Span(0) };
+    let Some((release, most)) = release.and_then(|release| Some((release, fetch_timeout(&release.spec)?))) else { return Span(0) };
     if deployment.phase == DeploymentPhase::Preparing {
         return if deployment.lacks.is_some() { most } else { Span(0) };
     }
     let on_its_way =
         |a: &&Arc<Alloc>| a.run && a.release == release.number && a.created_at >= deployment.created_at && !a.phase().is_terminal();
-    let took = |status: &AllocStatus| match began(status) {
+    let took = |status: &AllocStatus| match first_started_at(status) {
         Some(at) => at.since(deployment.progress_at).min(most),
         None if status.phase == Phase::Starting => most,
         None => Span(0), // The replica could not start, and its status has the reason.
@@ -82,31 +82,31 @@ fn fetch_time(state: &State, deployment: &Deployment) -> Span {
 }
 
 /// Returns the time a node may take to fetch the image or artifact, or `None` if there is nothing to fetch.
-fn fetched_within(spec: &WorkloadSpec) -> Option<Span> {
+fn fetch_timeout(spec: &WorkloadSpec) -> Option<Span> {
     match &spec.driver {
         Driver::Container(container) => Some(container.pull_timeout),
-        Driver::Process => spec.artifact.map(|_| ARTIFACT_TIME),
+        Driver::Process => spec.artifact.map(|_| ARTIFACT_FETCH_TIMEOUT),
     }
 }
 
 /// Returns the earliest known start of an allocation's runs, by its node's clock, or `None` if it has not run yet.
-fn began(status: &AllocStatus) -> Option<Timestamp> {
+fn first_started_at(status: &AllocStatus) -> Option<Timestamp> {
     status.last_exit.as_ref().map(|exit| exit.at - exit.ran_for).or(status.started_at)
 }
 
 /// Returns how many replicas of a service should be serving. Replicas that wait for a promotion do not count as
 /// missing.
-pub(crate) fn serving_copies(state: &State, workload: &Workload) -> u32 {
+pub(crate) fn serving_replicas(state: &State, workload: &Workload) -> u32 {
     let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
-    let kept = newest.filter(|d| d.keeps_old() && keeps_before(workload, d)).and_then(|d| d.from_copies);
+    let kept = newest.filter(|d| d.keeps_old() && keeps_previous_release(workload, d)).and_then(|d| d.from_copies);
     kept.map_or(workload.copies, |before| before.min(workload.copies))
 }
 
 /// Returns whether a replica of release `from` can be updated in place to `to`, without a restart.
-pub fn may_adopt(state: &State, from: &Release, to: &Release) -> bool {
+pub fn can_update_in_place(state: &State, from: &Release, to: &Release) -> bool {
     let fresh = |number: u64| state.release(&to.key, number).is_none_or(|r| r.fresh);
     from.number != to.number
-        && !from.starts_otherwise(&to.spec, &to.secrets)
+        && !from.secrets_require_restart(&to.spec, &to.secrets)
         && !(from.number + 1..=to.number).any(fresh)
         && !from.spec.must_restart_for(&to.spec)
 }

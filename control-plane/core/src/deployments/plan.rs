@@ -10,22 +10,22 @@ use optimus_common::spec::Kind;
 use optimus_common::{AllocId, NodeId, Reason, Span, Timestamp, WorkloadKey};
 use uuid::Uuid;
 
-use super::{held, preflight};
+use super::{gates, preflight};
 use crate::reconciler::reconcile_some;
-use crate::state::{Applied, Command, DeployItem, DeploymentStep, Proposal, Refusal, State};
+use crate::state::{ApplyResult, Command, CommandError, DeployItem, DeploymentStep, Proposal, State};
 
 /// Maximum number of simulated reconcile passes. A plan that needs more is marked as truncated.
-pub const LOOKS_MAX: usize = 400;
+pub const MAX_SIMULATED_PASSES: usize = 400;
 
 /// The planned changes to one workload.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Planned {
+pub struct WorkloadDryRun {
     pub key: WorkloadKey,
-    pub action: Action,
+    pub action: PlannedAction,
     /// The release that would run.
     pub release: u64,
     /// Replica changes, in the order in which they would happen.
-    pub moves: Vec<Planning>,
+    pub moves: Vec<PlannedChange>,
     /// The precondition that the deployment would wait for before changing anything.
     pub waits: Option<Reason>,
     /// Slots that could not be placed, with the reasons.
@@ -33,7 +33,7 @@ pub struct Planned {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
+pub enum PlannedAction {
     Create,
     Update,
     /// Replicas are updated without a restart.
@@ -43,15 +43,15 @@ pub enum Action {
 
 /// A replica that would be added, stopped or updated.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Planning {
+pub struct PlannedChange {
     pub slot: u32,
     pub release: u64,
     pub node: NodeId,
-    pub what: What,
+    pub kind: PlannedChangeKind,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum What {
+pub enum PlannedChangeKind {
     Place,
     Stop(Reason),
     Adopt,
@@ -64,56 +64,57 @@ pub enum What {
 pub struct DeployPlan {
     /// Index of the state that the plan was computed from.
     pub index: u64,
-    pub workloads: Vec<Planned>,
+    pub workloads: Vec<WorkloadDryRun>,
     /// The simulation stopped before the end, so the plan is incomplete.
-    pub cut_short: bool,
+    pub truncated: bool,
 }
 
 /// Simulates a deploy and returns its plan.
 ///
 /// # Errors
 /// Returns the error that the real deploy would be rejected with.
-pub fn plan_deploy(state: &State, items: Vec<DeployItem>, now: Timestamp) -> Result<DeployPlan, Refusal> {
+pub fn plan_deploy(state: &State, items: Vec<DeployItem>, now: Timestamp) -> Result<DeployPlan, CommandError> {
     let keys: Vec<WorkloadKey> = items.iter().map(|i| i.key.clone()).collect();
     let index = state.index;
-    let mut play = Play { state: state.clone(), now, ids: 0, seen: BTreeMap::new() };
-    let unchanged: BTreeSet<WorkloadKey> = match play.apply(Command::Deploy { items }) {
-        Applied::Refused(refusal) => return Err(refusal),
-        Applied::Deployed { unchanged, .. } => unchanged.into_iter().collect(),
+    let mut simulation = Simulation { state: state.clone(), now, ids: 0, changes: BTreeMap::new() };
+    let unchanged: BTreeSet<WorkloadKey> = match simulation.apply(Command::Deploy { items }) {
+        ApplyResult::Refused(refusal) => return Err(refusal),
+        ApplyResult::Deployed { unchanged, .. } => unchanged.into_iter().collect(),
         _ => BTreeSet::new(),
     };
-    let held = play.let_in(&keys);
-    let mut waits: BTreeMap<WorkloadKey, Reason> = keys.iter().filter_map(|key| Some((key.clone(), play.waits(key, &keys)?))).collect();
+    let held = simulation.admit_held(&keys);
+    let mut waits: BTreeMap<WorkloadKey, Reason> =
+        keys.iter().filter_map(|key| Some((key.clone(), simulation.unmet_precondition(key, &keys)?))).collect();
     waits.extend(held);
-    let cut_short = !play.through(&keys);
-    let workloads = keys.iter().map(|key| play.planned(key, state, &unchanged, waits.get(key).cloned())).collect();
-    Ok(DeployPlan { index, workloads, cut_short })
+    let cut_short = !simulation.run_to_completion(&keys);
+    let workloads = keys.iter().map(|key| simulation.planned(key, state, &unchanged, waits.get(key).cloned())).collect();
+    Ok(DeployPlan { index, workloads, truncated: cut_short })
 }
 
-struct Play {
+struct Simulation {
     state: State,
     now: Timestamp,
     ids: u128,
-    seen: BTreeMap<WorkloadKey, Vec<Planning>>,
+    changes: BTreeMap<WorkloadKey, Vec<PlannedChange>>,
 }
 
-impl Play {
-    fn apply(&mut self, command: Command) -> Applied {
+impl Simulation {
+    fn apply(&mut self, command: Command) -> ApplyResult {
         let index = self.state.index + 1;
         self.state.apply(index, Proposal { at: self.now, request: None, command })
     }
 
     /// Admits held deployments so that the simulation can continue. Returns what each would have waited for.
-    fn let_in(&mut self, keys: &[WorkloadKey]) -> Vec<(WorkloadKey, Reason)> {
+    fn admit_held(&mut self, keys: &[WorkloadKey]) -> Vec<(WorkloadKey, Reason)> {
         let mut waits = Vec::new();
         for key in keys {
             let Some(held) = self.state.workload(key).and_then(|row| self.state.held_deployment(row)) else { continue };
-            let (id, step) = (held.id, held::look(&self.state, held, self.now).0);
+            let (id, step) = (held.id, gates::evaluate(&self.state, held, self.now).0);
             if let Some(DeploymentStep::Hold { reason, .. }) = step {
                 waits.push((key.clone(), reason));
             }
             let (key, release) = (held.key.clone(), held.release);
-            if let Some(reason) = self.state.awaited_build(held).and_then(|build| self.state.why(build)) {
+            if let Some(reason) = self.state.awaited_build(held).and_then(|build| self.state.build_reason(build)) {
                 waits.push((key.clone(), reason));
                 self.state.pretend_built(&key, release);
             }
@@ -124,7 +125,7 @@ impl Play {
     }
 
     /// Returns the workload's unmet precondition, ignoring dependencies that are part of this deploy.
-    fn waits(&self, key: &WorkloadKey, deployed: &[WorkloadKey]) -> Option<Reason> {
+    fn unmet_precondition(&self, key: &WorkloadKey, deployed: &[WorkloadKey]) -> Option<Reason> {
         let workload = self.state.workload(key)?;
         let release = self.state.release(key, workload.release)?;
         preflight(&self.state, workload, release, self.now).filter(|reason| match reason {
@@ -134,8 +135,8 @@ impl Play {
     }
 
     /// Runs the simulation. Returns `false` if it has not finished after [`MAX_SIMULATED_PASSES`].
-    fn through(&mut self, keys: &[WorkloadKey]) -> bool {
-        for _ in 0..LOOKS_MAX {
+    fn run_to_completion(&mut self, keys: &[WorkloadKey]) -> bool {
+        for _ in 0..MAX_SIMULATED_PASSES {
             let mut ids = self.ids;
             let outcome = reconcile_some(&self.state, keys, self.now, &mut || {
                 ids += 1;
@@ -143,12 +144,12 @@ impl Play {
                 AllocId(Uuid::from_u128(u128::MAX - (1 << 64) + ids))
             });
             self.ids = ids;
-            self.note(&outcome.plan);
+            self.record_changes(&outcome.plan);
             let mut decided = false;
             for command in outcome.commands.into_iter().chain((!outcome.plan.is_empty()).then_some(Command::Plan(outcome.plan))) {
-                decided |= !matches!(self.apply(command), Applied::Unchanged { .. });
+                decided |= !matches!(self.apply(command), ApplyResult::Unchanged { .. });
             }
-            if self.agents(keys) || decided {
+            if self.simulate_agents(keys) || decided {
                 continue;
             }
             // Skip over bake and hold times. The simulation ends at a deadline and never promotes manually.
@@ -160,7 +161,10 @@ impl Play {
                 use optimus_common::api::v1::DeploymentPhase::{Baking, Shifting};
                 matches!(d.phase, Baking | Shifting)
             });
-            match outcome.wake_at.filter(|at| *at > self.now && (waits || at.since(self.now) <= Span::secs(600) && self.ripens(keys))) {
+            match outcome
+                .wake_at
+                .filter(|at| *at > self.now && (waits || at.since(self.now) <= Span::secs(600) && self.awaits_min_ready(keys)))
+            {
                 Some(at) => self.now = at,
                 None => return true,
             }
@@ -169,7 +173,7 @@ impl Play {
     }
 
     /// Returns whether a replica is ready and only waits for `min_ready` to pass.
-    fn ripens(&self, keys: &[WorkloadKey]) -> bool {
+    fn awaits_min_ready(&self, keys: &[WorkloadKey]) -> bool {
         keys.iter().any(|key| {
             let Some(workload) = self.state.workload(key) else { return false };
             let min_ready = self.state.release(key, workload.release).map_or(Span(0), |r| r.spec.update.min_ready);
@@ -178,30 +182,36 @@ impl Play {
         })
     }
 
-    fn note(&mut self, plan: &crate::state::Plan) {
+    fn record_changes(&mut self, plan: &crate::state::Plan) {
         let of = |id: &AllocId| self.state.allocs.get(id).cloned();
-        let mut found: Vec<(WorkloadKey, Planning)> = Vec::new();
+        let mut found: Vec<(WorkloadKey, PlannedChange)> = Vec::new();
         for (id, reason) in &plan.stop {
             if let Some(a) = of(id).filter(|a| !a.is_release_step()) {
-                found.push((a.key.clone(), Planning { slot: a.index, release: a.release, node: a.node, what: What::Stop(reason.clone()) }));
+                found.push((
+                    a.key.clone(),
+                    PlannedChange { slot: a.index, release: a.release, node: a.node, kind: PlannedChangeKind::Stop(reason.clone()) },
+                ));
             }
         }
         for (id, release) in &plan.adopt {
             if let Some(a) = of(id) {
-                found.push((a.key.clone(), Planning { slot: a.index, release: *release, node: a.node, what: What::Adopt }));
+                found.push((
+                    a.key.clone(),
+                    PlannedChange { slot: a.index, release: *release, node: a.node, kind: PlannedChangeKind::Adopt },
+                ));
             }
         }
         for p in &plan.place {
-            let what = if p.index == RELEASE_SLOT { What::ReleaseCommand } else { What::Place };
-            found.push((p.key.clone(), Planning { slot: p.index, release: p.release, node: p.node, what }));
+            let what = if p.index == RELEASE_SLOT { PlannedChangeKind::ReleaseCommand } else { PlannedChangeKind::Place };
+            found.push((p.key.clone(), PlannedChange { slot: p.index, release: p.release, node: p.node, kind: what }));
         }
         for (key, planning) in found {
-            self.seen.entry(key).or_default().push(planning);
+            self.changes.entry(key).or_default().push(planning);
         }
     }
 
     /// Simulates agent reports: replicas start or stop immediately, and jobs and release commands succeed.
-    fn agents(&mut self, keys: &[WorkloadKey]) -> bool {
+    fn simulate_agents(&mut self, keys: &[WorkloadKey]) -> bool {
         let mut reports: BTreeMap<NodeId, Vec<AllocStatus>> = BTreeMap::new();
         for alloc in keys.iter().flat_map(|key| self.state.allocs_of(key)).filter(|a| !a.has_ended()) {
             let new = alloc.status.is_none();
@@ -228,19 +238,19 @@ impl Play {
         any
     }
 
-    fn planned(&mut self, key: &WorkloadKey, before: &State, unchanged: &BTreeSet<WorkloadKey>, waits: Option<Reason>) -> Planned {
-        let moves = self.seen.remove(key).unwrap_or_default();
+    fn planned(&mut self, key: &WorkloadKey, before: &State, unchanged: &BTreeSet<WorkloadKey>, waits: Option<Reason>) -> WorkloadDryRun {
+        let moves = self.changes.remove(key).unwrap_or_default();
         let row: Option<Arc<_>> = self.state.workload(key).cloned();
         let action = if before.workload(key).is_none() {
-            Action::Create
+            PlannedAction::Create
         } else if unchanged.contains(key) {
-            Action::Unchanged
-        } else if !moves.is_empty() && moves.iter().all(|m| matches!(m.what, What::Adopt)) {
-            Action::InPlace
+            PlannedAction::Unchanged
+        } else if !moves.is_empty() && moves.iter().all(|m| matches!(m.kind, PlannedChangeKind::Adopt)) {
+            PlannedAction::InPlace
         } else {
-            Action::Update
+            PlannedAction::Update
         };
         let unplaced = row.as_ref().map(|w| crate::reconciler::unplaced_slots(&self.state, w, self.now, 10)).unwrap_or_default();
-        Planned { key: key.clone(), action, release: row.map_or(0, |w| w.newest), moves, waits, unplaced }
+        WorkloadDryRun { key: key.clone(), action, release: row.map_or(0, |w| w.newest), moves, waits, unplaced }
     }
 }

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use optimus_common::spec::{Kind, RunOn};
 use optimus_common::{Bytes, DeploymentId, NodeId, Reason, Timestamp, WorkloadKey};
 
-use super::{fetched_within, serving_copies};
-use crate::reconciler::nodes_wanted;
-use crate::scheduler::{self, Taken};
+use super::{fetch_timeout, serving_replicas};
+use crate::reconciler::daemon_nodes;
+use crate::scheduler::{self, AllocatedResources};
 use crate::state::{Deployment, JobRun, Release, RunPhase, State, VolumeKey, Workload};
 
 /// Facts that the leader holds in memory, outside the replicated state.
 #[derive(Debug, Clone, Default)]
-pub struct Findings {
+pub struct LeaderObservations {
     /// Status of each [`PrefetchTask`]. `None` if agents cannot be queried; replicas then fetch when they start.
-    pub fetched: Option<BTreeMap<(DeploymentId, NodeId), Fetched>>,
+    pub fetched: Option<BTreeMap<(DeploymentId, NodeId), PrefetchResult>>,
     /// Nodes that have been down for [`FENCED_AFTER`](optimus_common::lease::FENCED_AFTER), so no exclusive replica
     /// still runs there.
     pub fenced: BTreeSet<NodeId>,
@@ -23,38 +23,38 @@ pub struct Findings {
 
 /// A request for a node to fetch a release's image or artifact before the deployment starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Fetch {
+pub struct PrefetchTask {
     pub deployment: DeploymentId,
     pub node: NodeId,
 }
 
 /// The result of a prefetch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Fetched {
+pub enum PrefetchResult {
     Done,
     /// The fetch failed and will be retried.
-    Not(String),
+    Retrying(String),
     /// The fetch failed and has no retries left.
-    Never(String),
+    Failed(String),
 }
 
 /// Prefetch status of a deployment across its nodes.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Fetching {
-    pub lacks: Option<Reason>,
-    pub hopeless: bool,
+pub(crate) struct PrefetchStatus {
+    pub blocked_by: Option<Reason>,
+    pub failed: bool,
     /// Prefetch requests to send.
-    pub ask: Vec<Fetch>,
+    pub requests: Vec<PrefetchTask>,
 }
 
 /// Checks whether the nodes that run the previous release have the new release's image or artifact.
 ///
 /// The new replicas will most likely be placed on those nodes. Where an old replica must stop first, nothing would run
 /// while an image is being pulled or turns out not to exist.
-pub(crate) fn fetching(state: &State, deployment: &Deployment, release: &Release, findings: &Findings) -> Fetching {
-    let Some(fetched) = findings.fetched.as_ref().filter(|_| deployment.from_release.is_some() && fetched_within(&release.spec).is_some())
+pub(crate) fn prefetch_status(state: &State, deployment: &Deployment, release: &Release, findings: &LeaderObservations) -> PrefetchStatus {
+    let Some(fetched) = findings.fetched.as_ref().filter(|_| deployment.from_release.is_some() && fetch_timeout(&release.spec).is_some())
     else {
-        return Fetching::default();
+        return PrefetchStatus::default();
     };
     let runs = state.allocs_of(&release.key).filter(|a| a.run && a.is_ready());
     let nodes: BTreeSet<NodeId> = runs.map(|a| a.node).filter(|id| state.nodes.get(id).is_some_and(|n| n.up)).collect();
@@ -63,12 +63,12 @@ pub(crate) fn fetching(state: &State, deployment: &Deployment, release: &Release
         let name = || state.nodes.get(&node).map_or_else(|| node.to_string(), |n| n.facts.name.clone());
         let not = |why: &String| Some(Reason::Missing { what: format!("{}: {why}", name()) });
         match fetched.get(&(deployment.id, node)) {
-            Some(Fetched::Done) => some = true,
-            Some(Fetched::Never(why)) => lacks = not(why),
+            Some(PrefetchResult::Done) => some = true,
+            Some(PrefetchResult::Failed(why)) => lacks = not(why),
             other => {
-                ask.push(Fetch { deployment: deployment.id, node });
+                ask.push(PrefetchTask { deployment: deployment.id, node });
                 lacks = lacks.or(match other {
-                    Some(Fetched::Not(why)) => not(why),
+                    Some(PrefetchResult::Retrying(why)) => not(why),
                     _ => Some(Reason::Fetching { done: Bytes(0), total: Bytes(0) }),
                 });
             }
@@ -76,8 +76,8 @@ pub(crate) fn fetching(state: &State, deployment: &Deployment, release: &Release
     }
     // A failed fetch blocks the deployment only if no node succeeded, because replicas can be placed elsewhere.
     match ask.is_empty() {
-        true if some => Fetching::default(),
-        hopeless => Fetching { hopeless: hopeless && lacks.is_some(), lacks, ask },
+        true if some => PrefetchStatus::default(),
+        hopeless => PrefetchStatus { failed: hopeless && lacks.is_some(), blocked_by: lacks, requests: ask },
     }
 }
 
@@ -116,13 +116,13 @@ pub fn preflight(state: &State, workload: &Workload, release: &Release, now: Tim
         Kind::Daemon => {
             // Eligible nodes may join at any time, but do not replace a running daemon with one that fits nowhere.
             let runs = state.allocs_of(key).any(|a| a.run && a.release != release.number);
-            let is_nowhere = runs && !state.nodes.values().any(|node| scheduler::suits(node, &release.spec).is_ok());
-            return is_nowhere.then(|| scheduler::why_nowhere(state, key, &release.spec, now)).flatten();
+            let is_nowhere = runs && !state.nodes.values().any(|node| scheduler::check_constraints(node, &release.spec).is_ok());
+            return is_nowhere.then(|| scheduler::unschedulable_reason(state, key, &release.spec, now)).flatten();
         }
     }
-    let could = |node: &crate::state::Node| scheduler::fits_with(node, &Taken::default(), &release.spec, None, now).is_ok();
+    let could = |node: &crate::state::Node| scheduler::fits_with(node, &AllocatedResources::default(), &release.spec, None, now).is_ok();
     if workload.copies > 0 && !state.nodes.values().any(|node| could(node)) {
-        return scheduler::why_nowhere(state, &workload.key, &release.spec, now);
+        return scheduler::unschedulable_reason(state, &workload.key, &release.spec, now);
     }
     None
 }
@@ -137,10 +137,10 @@ fn is_ready(state: &State, key: &WorkloadKey, now: Timestamp) -> bool {
             let up = |node| state.nodes.get(node).is_some_and(|n| n.up);
             let mut ready: Vec<u32> = state.allocs_of(key).filter(|a| a.run && a.is_ready() && up(&a.node)).map(|a| a.index).collect();
             ready.dedup(); // Allocations are ordered by slot.
-            ready.len() >= serving_copies(state, workload) as usize
+            ready.len() >= serving_replicas(state, workload) as usize
         }
         // A node without capacity for the daemon does not block dependents.
-        Kind::Daemon => nodes_wanted(state, workload, release).all(|node| {
+        Kind::Daemon => daemon_nodes(state, workload, release).all(|node| {
             let mut here = state.allocs_on(node.id).filter(|a| a.key == *key && !a.has_ended()).peekable();
             match here.peek().is_some() {
                 true => here.any(|a| a.run && a.is_ready()),

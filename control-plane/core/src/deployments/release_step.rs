@@ -9,7 +9,7 @@ use optimus_common::api::v1::DeploymentPhase;
 use optimus_common::protocol::RELEASE_SLOT;
 use optimus_common::{Reason, Span, Timestamp};
 
-use crate::reconciler::over_at;
+use crate::reconciler::wait_ends_at;
 use crate::state::{Alloc, Deployment, Release, State, Workload};
 
 /// Time allowed, in addition to the command's timeout, for a node to start the command and report its result.
@@ -17,7 +17,7 @@ pub const RELEASE_STEP_MARGIN: Span = Span::secs(60);
 
 /// Whether the release command allows a deployment to proceed.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Gate {
+pub(crate) enum ReleaseCommandGate {
     /// There is no command, or it has succeeded.
     Open,
     /// The command must be placed now.
@@ -32,46 +32,51 @@ pub(crate) enum Gate {
 
 /// Returns whether a deployment with this trigger runs the release command. A restart or scaling starts only a release
 /// that is already prepared, and a rollback must not run migrations again.
-pub(crate) fn is_wanted(workload: &Workload, release: &Release, trigger: &str) -> bool {
+pub(crate) fn needs_release_command(workload: &Workload, release: &Release, trigger: &str) -> bool {
     release.spec.update.release.is_some() && (matches!(trigger, "deploy" | "retry") || workload.stable.is_none())
 }
 
 /// Returns whether replicas of the newest deployment's release must wait because its release command has not succeeded.
-pub(crate) fn is_shut(state: &State, workload: &Workload, newest: &Deployment) -> bool {
+pub(crate) fn awaits_release_command(state: &State, workload: &Workload, newest: &Deployment) -> bool {
     let release = state.release(&workload.key, newest.release);
     // A deployment whose replicas are all in place succeeds as soon as its command does, without being marked as
     // prepared.
     let unproven = !newest.prepared && newest.phase != DeploymentPhase::Succeeded;
-    unproven && workload.release == newest.release && release.is_some_and(|r| is_wanted(workload, r, &newest.trigger))
+    unproven && workload.release == newest.release && release.is_some_and(|r| needs_release_command(workload, r, &newest.trigger))
 }
 
-pub(crate) fn gate(state: &State, workload: &Workload, deployment: &Deployment, now: Timestamp) -> Gate {
-    if !is_shut(state, workload, deployment) || !deployment.phase.is_forward() {
-        return Gate::Open;
+pub(crate) fn release_command_gate(state: &State, workload: &Workload, deployment: &Deployment, now: Timestamp) -> ReleaseCommandGate {
+    if !awaits_release_command(state, workload, deployment) || !deployment.phase.is_forward() {
+        return ReleaseCommandGate::Open;
     }
     let of = |number: u64| state.release(&workload.key, number).and_then(|r| r.spec.update.release.as_ref());
     let timeout = |number: u64| of(number).map_or(Span(0), |step| step.timeout);
-    let until = |alloc: &Alloc| over_at(alloc.created_at, Span(timeout(alloc.release).0 + RELEASE_STEP_MARGIN.0), now);
+    let until = |alloc: &Alloc| wait_ends_at(alloc.created_at, Span(timeout(alloc.release).0 + RELEASE_STEP_MARGIN.0), now);
     let on = |alloc: &Alloc| state.nodes.get(&alloc.node).map_or_else(|| alloc.node.to_string(), |n| n.facts.name.clone());
     let Some(id) = deployment.release_step else {
         // An earlier deployment's command may still be running, and two migrations must not run at once.
-        let other = state.allocs_in(&workload.key, RELEASE_SLOT).find(|a| !a.phase().is_terminal() && now < until(a));
+        let other = state.allocs_in_slot(&workload.key, RELEASE_SLOT).find(|a| !a.phase().is_terminal() && now < until(a));
         return match other {
-            Some(other) => Gate::Wait { why: Reason::ReleaseCommandRuns { node: on(other), release: other.release }, until: until(other) },
-            None => Gate::Place,
+            Some(other) => ReleaseCommandGate::Wait {
+                why: Reason::ReleaseCommandRuns { node: on(other), release: other.release },
+                until: until(other),
+            },
+            None => ReleaseCommandGate::Place,
         };
     };
-    let failed = |why: String| Gate::Failed(Reason::ReleaseCommand { why });
+    let failed = |why: String| ReleaseCommandGate::Failed(Reason::ReleaseCommand { why });
     let Some(alloc) = state.allocs.get(&id) else {
         return failed("the node it ran on was removed; how it ended is not known, and it is not run again".into());
     };
     let timeout = timeout(deployment.release);
     match alloc.phase().is_terminal() {
-        true if alloc.is_complete() => Gate::Open,
-        true => failed(alloc.status.as_ref().and_then(|s| s.trouble()).map_or_else(|| "it ended".into(), |reason| reason.to_string())),
+        true if alloc.is_complete() => ReleaseCommandGate::Open,
+        true => failed(alloc.status.as_ref().and_then(|s| s.diagnosis()).map_or_else(|| "it ended".into(), |reason| reason.to_string())),
         false if now >= until(alloc) => {
             failed(format!("{} did not say within {timeout} and {RELEASE_STEP_MARGIN} how it ended; it is not run again", on(alloc)))
         }
-        false => Gate::Wait { why: Reason::ReleaseCommandRuns { node: on(alloc), release: alloc.release }, until: until(alloc) },
+        false => {
+            ReleaseCommandGate::Wait { why: Reason::ReleaseCommandRuns { node: on(alloc), release: alloc.release }, until: until(alloc) }
+        }
     }
 }

@@ -17,18 +17,18 @@ use std::collections::BTreeMap;
 use optimus_common::spec::{Kind, WorkloadSpec};
 use optimus_common::{AllocId, NodeId, Reason, Timestamp, WorkloadKey};
 
-use crate::ahead::known;
+use crate::future_timestamps::zero_if_future;
 use crate::state::{Alloc, Command, Drain, Node, State, Workload};
 
-pub use preview::{Fate, Fated, Preview, preview};
-pub use rebalance::{Move, rebalance};
+pub use preview::{DrainEffect, DrainSimulation, PreviewedReplica, preview};
+pub use rebalance::{ProposedMove, rebalance};
 
 /// Maximum number of allocations marked or stopped in one batch.
 const BATCH_MAX: usize = 500;
 
 /// The changes that active drains need.
 #[derive(Debug, Default, PartialEq)]
-pub struct Outcome {
+pub struct DrainDecision {
     /// Allocations to replace on other nodes.
     pub migrate: Vec<AllocId>,
     /// Allocations to stop without waiting for a replacement.
@@ -38,35 +38,35 @@ pub struct Outcome {
 }
 
 /// Computes the next wave of every active drain.
-pub fn decide(state: &State, now: Timestamp) -> Outcome {
-    let mut outcome = Outcome::default();
-    let mut missing = Missing { state, may_move: BTreeMap::new() };
+pub fn decide(state: &State, now: Timestamp) -> DrainDecision {
+    let mut outcome = DrainDecision::default();
+    let mut budget = DisruptionBudget { state, remaining: BTreeMap::new() };
     for node in state.nodes.values() {
         let Some(drain) = node.drain.as_ref().filter(|d| d.done_at.is_none()) else { continue };
         if outcome.migrate.len() + outcome.stop.len() >= BATCH_MAX {
             outcome.wake_at = Some(now);
             break;
         }
-        node_wave(state, node, drain, now, &mut missing, &mut outcome);
+        node_wave(state, node, drain, now, &mut budget, &mut outcome);
     }
     outcome
 }
 
 /// Returns the automatic rebalancing command once per interval. A command with no moves also starts the next interval.
-pub fn by_itself(state: &State, now: Timestamp) -> Option<Command> {
-    let row = state.rebalance.filter(|row| row.automatic && now >= known(row.since, now) + row.every)?;
+pub fn auto_rebalance(state: &State, now: Timestamp) -> Option<Command> {
+    let row = state.rebalance.filter(|row| row.automatic && now >= zero_if_future(row.since, now) + row.every)?;
     let busy = state.nodes.values().any(|n| n.is_draining()) || state.allocs.values().any(|a| a.run && a.migrate);
     let moves = if busy { vec![] } else { rebalance(state, now, row.moves as usize) };
     Some(Command::Rebalance { moves: moves.into_iter().map(|m| m.alloc).collect() })
 }
 
 /// Returns whether an allocation keeps the drain from completing.
-fn holds(state: &State, drain: &Drain, alloc: &Alloc) -> bool {
+fn blocks_drain(state: &State, drain: &Drain, alloc: &Alloc) -> bool {
     !(alloc.has_ended() || drain.keep_daemons && kind_of(state, alloc) == Some(Kind::Daemon))
 }
 
-fn node_wave(state: &State, node: &Node, drain: &Drain, now: Timestamp, missing: &mut Missing<'_>, outcome: &mut Outcome) {
-    let left: Vec<&Alloc> = state.allocs_on(node.id).map(|a| &**a).filter(|a| holds(state, drain, a)).collect();
+fn node_wave(state: &State, node: &Node, drain: &Drain, now: Timestamp, budget: &mut DisruptionBudget<'_>, outcome: &mut DrainDecision) {
+    let left: Vec<&Alloc> = state.allocs_on(node.id).map(|a| &**a).filter(|a| blocks_drain(state, drain, a)).collect();
     // On an unreachable node, allocations that should not run are stopped when the node returns.
     if left.iter().all(|a| !node.up && !a.run) {
         return outcome.commands.push(Command::NodeDrained { node: node.id });
@@ -86,7 +86,7 @@ fn node_wave(state: &State, node: &Node, drain: &Drain, now: Timestamp, missing:
             return;
         }
         let goes = match kind_of(state, alloc) {
-            Some(Kind::Service) => missing.may_move(alloc),
+            Some(Kind::Service) => budget.try_take(alloc),
             Some(Kind::Daemon) => only_daemons,
             Some(Kind::Job) => false, // Jobs run to completion.
             None => true,
@@ -105,26 +105,26 @@ fn kind_of(state: &State, alloc: &Alloc) -> Option<Kind> {
 }
 
 /// Returns how many replicas of a service may be unavailable at once.
-fn wave(spec: &WorkloadSpec, copies: u32) -> u32 {
+fn wave_size(spec: &WorkloadSpec, copies: u32) -> u32 {
     let update = &spec.update;
     // If none may be unavailable, replicas are replaced one at a time before they stop.
-    update.max_unavailable.map_or(u32::MAX, |amount| amount.at_most(copies)).min(update.parallel).max(1)
+    update.max_unavailable.map_or(u32::MAX, |amount| amount.resolve_floor(copies)).min(update.parallel).max(1)
 }
 
 /// Tracks how many more replicas of each workload may be migrated.
-struct Missing<'a> {
+struct DisruptionBudget<'a> {
     state: &'a State,
-    may_move: BTreeMap<WorkloadKey, u32>,
+    remaining: BTreeMap<WorkloadKey, u32>,
 }
 
-impl Missing<'_> {
-    fn may_move(&mut self, alloc: &Alloc) -> bool {
+impl DisruptionBudget<'_> {
+    fn try_take(&mut self, alloc: &Alloc) -> bool {
         // A replica that is not serving can move without disruption.
         if !alloc.is_ready() {
             return true;
         }
         let Some(workload) = self.state.workload(&alloc.key) else { return true };
-        let left = self.may_move.entry(alloc.key.clone()).or_insert_with(|| Self::count(self.state, workload));
+        let left = self.remaining.entry(alloc.key.clone()).or_insert_with(|| Self::count(self.state, workload));
         if *left == 0 {
             return false;
         }
@@ -135,17 +135,17 @@ impl Missing<'_> {
     /// Counts the ready, non-migrating replicas in excess of the required minimum.
     fn count(state: &State, workload: &Workload) -> u32 {
         let Some(release) = state.release(&workload.key, workload.release) else { return 0 };
-        let copies = crate::deployments::serving_copies(state, workload);
-        let stays = |a: &&std::sync::Arc<Alloc>| a.run && !a.migrate && a.is_ready() && crate::reconciler::answers(state, a);
+        let copies = crate::deployments::serving_replicas(state, workload);
+        let stays = |a: &&std::sync::Arc<Alloc>| a.run && !a.migrate && a.is_ready() && crate::reconciler::is_node_reachable(state, a);
         let ready: std::collections::BTreeSet<u32> =
             state.allocs_of(&workload.key).filter(|a| a.index < copies).filter(stays).map(|a| a.index).collect();
-        let must = copies.saturating_sub(wave(&release.spec, copies));
+        let must = copies.saturating_sub(wave_size(&release.spec, copies));
         (ready.len() as u32).saturating_sub(must)
     }
 }
 
 /// Lists the allocations left on a draining node, each with the reason why it is still there.
-pub fn waiting(state: &State, node: NodeId) -> Vec<(String, String)> {
+pub fn remaining_allocs(state: &State, node: NodeId) -> Vec<(String, String)> {
     let Some((row, drain)) = state.nodes.get(&node).and_then(|n| Some((n, n.drain.as_ref()?))) else { return vec![] };
     let why = |alloc: &Alloc| match kind_of(state, alloc) {
         _ if !alloc.run => "is stopping".to_owned(),
@@ -153,16 +153,16 @@ pub fn waiting(state: &State, node: NodeId) -> Vec<(String, String)> {
         Some(Kind::Daemon) => "goes last".to_owned(),
         _ if alloc.migrate => match state.workload(&alloc.key).and_then(|w| state.release(&w.key, w.release)) {
             Some(release) if replacement(state, alloc).is_none() => {
-                crate::scheduler::why_nowhere(state, &alloc.key, &release.spec, row.changed_at)
+                crate::scheduler::unschedulable_reason(state, &alloc.key, &release.spec, row.changed_at)
                     .map_or("its replacement is placed next".into(), |r| r.to_string())
             }
             _ => "waits until its replacement is ready".to_owned(),
         },
         _ => "waits for its turn: as many copies of its workload as may are moving or not ready".to_owned(),
     };
-    state.allocs_on(node).filter(|a| holds(state, drain, a)).map(|a| (a.subject(), why(a))).collect()
+    state.allocs_on(node).filter(|a| blocks_drain(state, drain, a)).map(|a| (a.subject(), why(a))).collect()
 }
 
 fn replacement<'a>(state: &'a State, alloc: &'a Alloc) -> Option<&'a std::sync::Arc<Alloc>> {
-    state.allocs_in(&alloc.key, alloc.index).find(|a| a.run && !a.migrate && a.id != alloc.id)
+    state.allocs_in_slot(&alloc.key, alloc.index).find(|a| a.run && !a.migrate && a.id != alloc.id)
 }

@@ -5,21 +5,21 @@ use std::sync::Arc;
 use optimus_common::spec::Kind;
 use optimus_common::{NodeId, Reason, Timestamp, WorkloadKey};
 
-use super::{kind_of, wave};
-use crate::scheduler::{self, Ask, View};
+use super::{kind_of, wave_size};
+use crate::scheduler::{self, PlacementRequest, SchedulerView};
 use crate::state::{Node, State};
 
 /// The predicted effect of a drain on one replica.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Fated {
+pub struct PreviewedReplica {
     /// The replica's full name, such as `shop/prod/web-0`.
-    pub copy: String,
+    pub replica: String,
     pub key: WorkloadKey,
-    pub fate: Fate,
+    pub fate: DrainEffect,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum Fate {
+pub enum DrainEffect {
     /// A replacement starts on this node before the replica stops.
     Moves { to: NodeId, to_name: String },
     /// No node has capacity. The replica stays until one does, or until the deadline.
@@ -34,49 +34,52 @@ pub enum Fate {
 
 /// The predicted course of a drain, assuming that nothing else changes.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Preview {
-    pub copies: Vec<Fated>,
+pub struct DrainSimulation {
+    pub replicas: Vec<PreviewedReplica>,
     /// The largest number of waves that any workload needs.
     pub waves: u32,
 }
 
 /// Simulates a drain by placing each of the node's replicas elsewhere in turn, as the reconciler would.
-pub fn preview(state: &State, node: NodeId, keep_daemons: bool, now: Timestamp) -> Preview {
+pub fn preview(state: &State, node: NodeId, keep_daemons: bool, now: Timestamp) -> DrainSimulation {
     let mut cordoned = state.clone();
     cordoned.quotas = Default::default(); // A migrated replica keeps its share of the quota.
     if let Some(row) = state.nodes.get(&node) {
         cordoned.nodes.insert(node, Arc::new(Node { cordoned: true, ..Node::clone(row) }));
     }
-    let mut view = View::of(&cordoned, now);
+    let mut view = SchedulerView::new(&cordoned, now);
     let mut copies = Vec::new();
     let mut of_workload: std::collections::BTreeMap<&WorkloadKey, u32> = Default::default();
     for alloc in state.allocs_on(node).filter(|a| !a.has_ended() && a.run) {
         let fate = match kind_of(state, alloc) {
-            Some(Kind::Job) => Fate::Finishes,
-            Some(Kind::Daemon) if keep_daemons => Fate::Stays,
-            Some(Kind::Daemon) => Fate::StopsLast,
+            Some(Kind::Job) => DrainEffect::Finishes,
+            Some(Kind::Daemon) if keep_daemons => DrainEffect::Stays,
+            Some(Kind::Daemon) => DrainEffect::StopsLast,
             _ => {
                 *of_workload.entry(&alloc.key).or_default() += 1;
                 // The replacement uses the workload's current release.
                 let release = state.workload(&alloc.key).and_then(|w| state.release(&w.key, w.release));
                 let spec = release.map(|r| &*r.spec);
-                let place = spec.and_then(|spec| view.place(Ask { key: &alloc.key, spec, alloc: alloc.id, troubled: &[node] }));
+                let place =
+                    spec.and_then(|spec| view.place(PlacementRequest { key: &alloc.key, spec, alloc: alloc.id, avoid_nodes: &[node] }));
                 match place {
-                    Some((to, _)) => Fate::Moves { to, to_name: state.nodes.get(&to).map_or_else(String::new, |n| n.facts.name.clone()) },
+                    Some((to, _)) => {
+                        DrainEffect::Moves { to, to_name: state.nodes.get(&to).map_or_else(String::new, |n| n.facts.name.clone()) }
+                    }
                     // Earlier replicas of this drain also use capacity, so a node may be full only in the simulation.
-                    None => Fate::Waits {
+                    None => DrainEffect::Waits {
                         why: spec
-                            .and_then(|spec| scheduler::why_nowhere(&cordoned, &alloc.key, spec, now))
+                            .and_then(|spec| scheduler::unschedulable_reason(&cordoned, &alloc.key, spec, now))
                             .unwrap_or(Reason::NoNodeFits { nodes: vec![], counts: vec![] }),
                     },
                 }
             }
         };
-        copies.push(Fated { copy: alloc.subject(), key: alloc.key.clone(), fate });
+        copies.push(PreviewedReplica { replica: alloc.subject(), key: alloc.key.clone(), fate });
     }
     let waves_of = |(key, copies): (&&WorkloadKey, &u32)| {
-        let parallel = state.workload(key).and_then(|w| Some(wave(&state.release(&w.key, w.release)?.spec, w.copies))).unwrap_or(1);
+        let parallel = state.workload(key).and_then(|w| Some(wave_size(&state.release(&w.key, w.release)?.spec, w.copies))).unwrap_or(1);
         copies.div_ceil(parallel)
     };
-    Preview { waves: of_workload.iter().map(waves_of).max().unwrap_or(0), copies }
+    DrainSimulation { waves: of_workload.iter().map(waves_of).max().unwrap_or(0), replicas: copies }
 }

@@ -12,20 +12,20 @@ use optimus_common::spec::Kind;
 use optimus_common::{AllocId, NodeId, Timestamp, WorkloadKey};
 
 use super::kind_of;
-use crate::scheduler::{Taken, fits_with, liking, taken, value_of};
-use crate::state::{Alloc, Layout, Node, State};
+use crate::scheduler::{AllocatedResources, affinity_weight, allocated_resources, attribute_value, fits_with};
+use crate::state::{Alloc, Node, PlacementStrategy, State};
 
 /// Two nodes count as balanced if their utilization differs by at most this many thousandths.
-const EVEN_ENOUGH: u64 = 200;
+const BALANCE_TOLERANCE: u64 = 200;
 /// Number of a pool's fullest and emptiest nodes that are paired up, since not every replica fits on every node.
 const NODES_TRIED: usize = 20;
 
 /// One proposed migration and its reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Move {
+pub struct ProposedMove {
     pub alloc: AllocId,
     /// The replica's full name, such as `shop/prod/web-0`.
-    pub copy: String,
+    pub replica: String,
     pub from: NodeId,
     /// A node that has capacity now. The scheduler makes the final choice.
     pub to: NodeId,
@@ -33,53 +33,53 @@ pub struct Move {
 }
 
 /// Proposes at most `limit` moves, the most useful first.
-pub fn rebalance(state: &State, now: Timestamp, most: usize) -> Vec<Move> {
-    let mut paper = Paper::of(state, now);
+pub fn rebalance(state: &State, now: Timestamp, limit: usize) -> Vec<ProposedMove> {
+    let mut simulation = Simulation::new(state, now);
     let mut moves = Vec::new();
-    while moves.len() < most {
-        let Some(next) = paper.shared().or_else(|| paper.uneven()) else { break };
-        paper.take(&next);
+    while moves.len() < limit {
+        let Some(next) = simulation.find_colocated_move().or_else(|| simulation.find_balancing_move()) else { break };
+        simulation.apply_move(&next);
         moves.push(next);
     }
     moves
 }
 
 /// The nodes as they would be after the moves proposed so far.
-struct Paper<'a> {
+struct Simulation<'a> {
     state: &'a State,
     now: Timestamp,
-    nodes: BTreeMap<NodeId, (&'a Node, Taken)>,
+    nodes: BTreeMap<NodeId, (&'a Node, AllocatedResources)>,
     /// Replicas that may move, by node.
-    copies: BTreeMap<NodeId, Vec<&'a Alloc>>,
+    movable: BTreeMap<NodeId, Vec<&'a Alloc>>,
     /// Number of replicas of each service on each node.
-    of: BTreeMap<(&'a WorkloadKey, NodeId), u32>,
+    replica_counts: BTreeMap<(&'a WorkloadKey, NodeId), u32>,
 }
 
-impl<'a> Paper<'a> {
-    fn of(state: &'a State, now: Timestamp) -> Self {
+impl<'a> Simulation<'a> {
+    fn new(state: &'a State, now: Timestamp) -> Self {
         let takes = |node: &&Arc<Node>| node.up && !node.cordoned;
-        let nodes = state.nodes.values().filter(takes).map(|n| (n.id, (&**n, taken(state, n.id)))).collect();
-        let mut paper = Paper { state, now, nodes, copies: BTreeMap::new(), of: BTreeMap::new() };
+        let nodes = state.nodes.values().filter(takes).map(|n| (n.id, (&**n, allocated_resources(state, n.id)))).collect();
+        let mut simulation = Simulation { state, now, nodes, movable: BTreeMap::new(), replica_counts: BTreeMap::new() };
         for workload in state.workloads.values().filter(|w| !w.stopped && !w.removing) {
             let moving = workload.deployment.and_then(|id| state.deployments.get(&id)).is_some_and(|d| !d.phase.is_final());
             let whole = state.allocs_of(&workload.key).filter(|a| a.run).all(|a| a.is_ready() && !a.migrate);
             for alloc in state.allocs_of(&workload.key).filter(|a| a.run && kind_of(state, a) == Some(Kind::Service)) {
-                *paper.of.entry((&workload.key, alloc.node)).or_default() += 1;
+                *simulation.replica_counts.entry((&workload.key, alloc.node)).or_default() += 1;
                 // Skip workloads that are being deployed or are degraded. Replicas with volumes cannot move, and
                 // exclusive replicas would be unavailable while they move.
                 let placement = state.release(&alloc.key, alloc.release).map(|r| &r.spec.placement);
                 let bound = placement.is_some_and(|p| p.exclusive || !p.volumes.is_empty());
-                if !moving && whole && !bound && paper.nodes.contains_key(&alloc.node) {
-                    paper.copies.entry(alloc.node).or_default().push(alloc);
+                if !moving && whole && !bound && simulation.nodes.contains_key(&alloc.node) {
+                    simulation.movable.entry(alloc.node).or_default().push(alloc);
                 }
             }
         }
-        paper
+        simulation
     }
 
     /// Returns a node's utilization in thousandths, with `more` added and `less` removed. The busier of CPU and memory
     /// counts.
-    fn share(&self, node: NodeId, more: Option<&Alloc>, less: Option<&Alloc>) -> u64 {
+    fn utilization(&self, node: NodeId, more: Option<&Alloc>, less: Option<&Alloc>) -> u64 {
         let Some((row, taken)) = self.nodes.get(&node) else { return 0 };
         let ask = |alloc: Option<&Alloc>| {
             let release = alloc.and_then(|a| self.state.release(&a.key, a.release));
@@ -96,31 +96,31 @@ impl<'a> Paper<'a> {
     fn fits(&self, alloc: &Alloc, node: NodeId) -> bool {
         let (Some((to, taken)), Some((from, _))) = (self.nodes.get(&node), self.nodes.get(&alloc.node)) else { return false };
         let Some(release) = self.state.release(&alloc.key, alloc.release) else { return false };
-        let wishes = &release.spec.placement;
+        let preferences = &release.spec.placement;
         let avoided = |node| {
             let beside = |a: &&Arc<Alloc>| a.key.project == alloc.key.project && a.key.environment == alloc.key.environment;
-            let held = self.state.allocs_on(node).filter(|a| a.holds_room()).filter(beside);
-            held.filter(|a| wishes.anti_affinity.contains(&a.key.workload)).count()
+            let held = self.state.allocs_on(node).filter(|a| a.holds_resources()).filter(beside);
+            held.filter(|a| preferences.anti_affinity.contains(&a.key.workload)).count()
         };
         fits_with(to, taken, &release.spec, None, self.now).is_ok()
-            && liking(to, &wishes.affinity) >= liking(from, &wishes.affinity)
-            && wishes.spread.iter().all(|over| value_of(to, &over.attribute) == value_of(from, &over.attribute))
-            && (wishes.anti_affinity.is_empty() || avoided(node) <= avoided(alloc.node))
+            && affinity_weight(to, &preferences.affinity) >= affinity_weight(from, &preferences.affinity)
+            && preferences.spread.iter().all(|over| attribute_value(to, &over.attribute) == attribute_value(from, &over.attribute))
+            && (preferences.anti_affinity.is_empty() || avoided(node) <= avoided(alloc.node))
     }
 
     fn count(&self, alloc: &'a Alloc, node: NodeId) -> u32 {
-        self.of.get(&(&alloc.key, node)).copied().unwrap_or(0)
+        self.replica_counts.get(&(&alloc.key, node)).copied().unwrap_or(0)
     }
 
     /// Finds a replica that shares a node with another of its service while some other node has at least two fewer.
-    fn shared(&self) -> Option<Move> {
-        for (from, copies) in &self.copies {
+    fn find_colocated_move(&self) -> Option<ProposedMove> {
+        for (from, copies) in &self.movable {
             for alloc in copies.iter().filter(|a| self.count(a, *from) > 1) {
                 let better =
                     self.nodes.keys().filter(|to| self.count(alloc, **to) + 1 < self.count(alloc, *from) && self.fits(alloc, **to));
-                if let Some(to) = better.min_by_key(|to| (self.count(alloc, **to), self.share(**to, None, None), **to)) {
+                if let Some(to) = better.min_by_key(|to| (self.count(alloc, **to), self.utilization(**to, None, None), **to)) {
                     let why = format!("{} copies of its workload share the node", self.count(alloc, *from));
-                    return Some(self.moving(alloc, *to, why));
+                    return Some(self.make_move(alloc, *to, why));
                 }
             }
         }
@@ -128,42 +128,42 @@ impl<'a> Paper<'a> {
     }
 
     /// Finds a move from a busier to a less busy node of the same pool that narrows the gap.
-    fn uneven(&self) -> Option<Move> {
+    fn find_balancing_move(&self) -> Option<ProposedMove> {
         let mut pools: BTreeMap<&str, Vec<(u64, NodeId)>> = BTreeMap::new();
         for (id, (node, _)) in &self.nodes {
-            pools.entry(node.pool()).or_default().push((self.share(*id, None, None), *id));
+            pools.entry(node.pool()).or_default().push((self.utilization(*id, None, None), *id));
         }
-        let packed = self.state.pools.iter().filter(|(_, pool)| pool.layout == Layout::BinPack);
+        let packed = self.state.pools.iter().filter(|(_, pool)| pool.layout == PlacementStrategy::BinPack);
         packed.for_each(|(name, _)| drop(pools.remove(name.as_str())));
         pools.into_values().find_map(|mut nodes| {
             nodes.sort_unstable();
-            let mut fullest = nodes.iter().rev().filter(|(_, id)| self.copies.contains_key(id)).take(NODES_TRIED);
-            fullest.find_map(|from| nodes.iter().take(NODES_TRIED).find_map(|to| self.nearer(*from, *to)))
+            let mut fullest = nodes.iter().rev().filter(|(_, id)| self.movable.contains_key(id)).take(NODES_TRIED);
+            fullest.find_map(|from| nodes.iter().take(NODES_TRIED).find_map(|to| self.best_move_between(*from, *to)))
         })
     }
 
     /// Returns the best move between two nodes, whose utilizations are `high` and `low`.
-    fn nearer(&self, (high, from): (u64, NodeId), (low, to): (u64, NodeId)) -> Option<Move> {
-        if high.saturating_sub(low) <= EVEN_ENOUGH {
+    fn best_move_between(&self, (high, from): (u64, NodeId), (low, to): (u64, NodeId)) -> Option<ProposedMove> {
+        if high.saturating_sub(low) <= BALANCE_TOLERANCE {
             return None;
         }
-        let candidates = self.copies.get(&from)?.iter().filter(|a| self.fits(a, to) && self.count(a, to) < self.count(a, from));
+        let candidates = self.movable.get(&from)?.iter().filter(|a| self.fits(a, to) && self.count(a, to) < self.count(a, from));
         // Pick the move that minimizes the utilization of the fuller node. It must be lower than before.
-        let after = |a: &&&Alloc| self.share(from, None, Some(a)).max(self.share(to, Some(a), None));
+        let after = |a: &&&Alloc| self.utilization(from, None, Some(a)).max(self.utilization(to, Some(a), None));
         let best = candidates.min_by_key(|a| (after(a), a.id))?;
-        (after(&best) < high).then(|| self.moving(best, to, format!("its node is used to {}%, the other to {}%", high / 10, low / 10)))
+        (after(&best) < high).then(|| self.make_move(best, to, format!("its node is used to {}%, the other to {}%", high / 10, low / 10)))
     }
 
-    fn moving(&self, alloc: &Alloc, to: NodeId, why: String) -> Move {
-        Move { alloc: alloc.id, copy: alloc.subject(), from: alloc.node, to, why }
+    fn make_move(&self, alloc: &Alloc, to: NodeId, why: String) -> ProposedMove {
+        ProposedMove { alloc: alloc.id, replica: alloc.subject(), from: alloc.node, to, why }
     }
 
-    fn take(&mut self, done: &Move) {
-        let Some(copies) = self.copies.get_mut(&done.from) else { return };
+    fn apply_move(&mut self, done: &ProposedMove) {
+        let Some(copies) = self.movable.get_mut(&done.from) else { return };
         let Some(at) = copies.iter().position(|a| a.id == done.alloc) else { return };
         let alloc = copies.remove(at); // Each replica moves at most once.
         if copies.is_empty() {
-            self.copies.remove(&done.from);
+            self.movable.remove(&done.from);
         }
         let Some(release) = self.state.release(&alloc.key, alloc.release) else { return };
         if let Some((_, taken)) = self.nodes.get_mut(&done.from) {
@@ -172,7 +172,7 @@ impl<'a> Paper<'a> {
         if let Some((_, taken)) = self.nodes.get_mut(&done.to) {
             taken.add(&[], &[], &release.spec);
         }
-        *self.of.entry((&alloc.key, done.from)).or_default() -= 1;
-        *self.of.entry((&alloc.key, done.to)).or_default() += 1;
+        *self.replica_counts.entry((&alloc.key, done.from)).or_default() -= 1;
+        *self.replica_counts.entry((&alloc.key, done.to)).or_default() += 1;
     }
 }

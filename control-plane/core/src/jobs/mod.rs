@@ -9,15 +9,15 @@ mod schedule;
 use std::sync::Arc;
 
 use optimus_common::api::v1::DeploymentPhase;
-use optimus_common::spec::{RunOn, Runs};
+use optimus_common::spec::{RunOn, RunPolicy};
 use optimus_common::{Reason, RunId, Span, Timestamp};
 
-use crate::ahead::known;
 use crate::deployments::preflight;
+use crate::future_timestamps::zero_if_future;
 use crate::scheduler;
 use crate::state::{Alloc, JobRow, JobRun, Release, RunPhase, RunStep, State, Workload, scheduled_run_id};
 
-pub(crate) use schedule::decided_by;
+pub(crate) use schedule::decided_until;
 pub use schedule::next_due;
 
 /// Maximum number of steps in one batch.
@@ -25,22 +25,22 @@ pub const STEPS_MAX: usize = 1000;
 
 /// The steps to propose for one job, and when to check it again.
 #[derive(Debug, Default)]
-pub(crate) struct Decision {
+pub(crate) struct JobDecision {
     pub steps: Vec<RunStep>,
     pub wake_at: Option<Timestamp>,
     /// See [`unmet_precondition`].
-    pub lacks: Option<Reason>,
+    pub blocked_by: Option<Reason>,
 }
 
-impl Decision {
+impl JobDecision {
     fn wake(&mut self, at: Timestamp) {
         self.wake_at = Some(self.wake_at.map_or(at, |before| before.min(at)));
     }
 }
 
 /// Computes the next steps of a job.
-pub(crate) fn decide(state: &State, workload: &Workload, release: &Release, now: Timestamp) -> Decision {
-    let mut decision = Decision::default();
+pub(crate) fn decide(state: &State, workload: &Workload, release: &Release, now: Timestamp) -> JobDecision {
+    let mut decision = JobDecision::default();
     let key = &workload.key;
     if workload.stopped {
         for run in state.live_runs(key) {
@@ -52,8 +52,8 @@ pub(crate) fn decide(state: &State, workload: &Workload, release: &Release, now:
     let unknown = JobRow::default();
     let row = state.job(key).map_or(&unknown, |row| &**row);
     let rules = release.spec.job_runs();
-    decision.lacks = lacks(state, workload, release, now);
-    let may_begin = decision.lacks.is_none();
+    decision.blocked_by = unmet_precondition(state, workload, release, now);
+    let may_begin = decision.blocked_by.is_none();
     if may_begin {
         schedule::decide(state, workload, release, row, now, &mut decision);
     }
@@ -61,17 +61,17 @@ pub(crate) fn decide(state: &State, workload: &Workload, release: &Release, now:
         decision.steps.push(RunStep::Deploy { key: key.clone(), release: release.number, id: deploy_run_id(workload, release.number) });
     }
     for run in state.live_runs(key).filter(|r| r.phase == RunPhase::Active) {
-        active(state, run, &rules, release, now, &mut decision);
+        advance_active_run(state, run, &rules, release, now, &mut decision);
     }
     if may_begin {
-        begin(state, workload, &rules, &mut decision);
+        start_waiting_runs(state, workload, &rules, &mut decision);
     }
     decision
 }
 
 /// Returns why a job cannot start runs: its deployment has not started, or failed before starting, and a precondition
 /// of the release is not met.
-pub(crate) fn lacks(state: &State, workload: &Workload, release: &Release, now: Timestamp) -> Option<Reason> {
+pub(crate) fn unmet_precondition(state: &State, workload: &Workload, release: &Release, now: Timestamp) -> Option<Reason> {
     let newest = workload.deployment.and_then(|id| state.deployments.get(&id))?;
     if newest.prepared || !(newest.phase.is_forward() || newest.phase == DeploymentPhase::Failed) {
         return None;
@@ -87,11 +87,11 @@ fn deploy_run_id(workload: &Workload, release: u64) -> RunId {
 }
 
 /// Records the results of an active run's allocations, and enforces its start timeout.
-fn active(state: &State, run: &Arc<JobRun>, rules: &Runs, release: &Release, now: Timestamp, decision: &mut Decision) {
+fn advance_active_run(state: &State, run: &Arc<JobRun>, rules: &RunPolicy, release: &Release, now: Timestamp, decision: &mut JobDecision) {
     let (key, number) = (&run.job, run.number);
     let mut failures = run.failures;
     for slot in run.open_slots() {
-        let ended: Vec<&Arc<Alloc>> = state.allocs_in(key, slot).filter(|a| a.phase().is_terminal()).collect();
+        let ended: Vec<&Arc<Alloc>> = state.allocs_in_slot(key, slot).filter(|a| a.phase().is_terminal()).collect();
         if let Some(done) = ended.iter().find(|a| a.is_complete()) {
             decision.steps.push(RunStep::Done { key: key.clone(), number, alloc: done.id });
             continue;
@@ -99,16 +99,16 @@ fn active(state: &State, run: &Arc<JobRun>, rules: &Runs, release: &Release, now
         // An allocation that was stopped or migrated is not a failed attempt.
         for failed in ended.iter().filter(|a| a.run && !a.migrate) {
             failures += 1;
-            let retry_at = (failures <= rules.retries).then(|| now + pause(release, failures));
+            let retry_at = (failures <= rules.retries).then(|| now + retry_delay(release, failures));
             decision.steps.push(RunStep::Tried { key: key.clone(), number, alloc: failed.id, retry_at });
         }
     }
     if run.attempts == 0
         && let Some(since) = run.started_at
     {
-        let until = known(since, now) + rules.start_within;
+        let until = zero_if_future(since, now) + rules.start_within;
         if now >= until {
-            let reason = scheduler::why_nowhere(state, key, &release.spec, now);
+            let reason = scheduler::unschedulable_reason(state, key, &release.spec, now);
             decision.steps.push(RunStep::End { key: key.clone(), number, phase: RunPhase::Failed, reason });
         } else {
             decision.wake(until);
@@ -120,23 +120,25 @@ fn active(state: &State, run: &Arc<JobRun>, rules: &Runs, release: &Release, now
 }
 
 /// Returns the delay after `failures` failed attempts: the restart delay with exponential backoff.
-fn pause(release: &Release, failures: u32) -> Span {
+fn retry_delay(release: &Release, failures: u32) -> Span {
     let restart = &release.spec.restart;
     Span(restart.delay.0.saturating_mul(1 << failures.saturating_sub(1).min(20)).min(restart.delay_max.0))
 }
 
 /// Returns the time of a run's pending retry, if any. The delay never exceeds the release's maximum.
 pub(crate) fn retry_at(run: &JobRun, release: &Release, now: Timestamp) -> Option<Timestamp> {
-    run.retry_at.filter(|at| known(*at, now + release.spec.restart.delay_max) > now)
+    run.retry_at.filter(|at| zero_if_future(*at, now + release.spec.restart.delay_max) > now)
 }
 
 /// Starts waiting runs. A cancelled run counts as active until its allocations have ended.
-fn begin(state: &State, workload: &Workload, rules: &Runs, decision: &mut Decision) {
+fn start_waiting_runs(state: &State, workload: &Workload, rules: &RunPolicy, decision: &mut JobDecision) {
     let key = &workload.key;
     let lingers = |run: &&Arc<JobRun>| {
         run.phase.is_final()
             && run.started_at.is_some()
-            && run.slots().any(|slot| state.allocs_in(key, slot).any(|a| !a.has_ended() && crate::reconciler::answers(state, a)))
+            && run
+                .slots()
+                .any(|slot| state.allocs_in_slot(key, slot).any(|a| !a.has_ended() && crate::reconciler::is_node_reachable(state, a)))
     };
     let waiting: Vec<u64> = state.live_runs(key).filter(|r| r.phase == RunPhase::Waiting).map(|r| r.number).collect();
     if waiting.is_empty() {
@@ -150,18 +152,18 @@ fn begin(state: &State, workload: &Workload, rules: &Runs, decision: &mut Decisi
 }
 
 /// Returns why an unfinished run is not running yet.
-pub fn waits_for(state: &State, run: &JobRun, now: Timestamp) -> Option<Reason> {
+pub fn pending_reason(state: &State, run: &JobRun, now: Timestamp) -> Option<Reason> {
     let workload = state.workload(&run.job)?;
     let release = state.release(&run.job, workload.release)?;
     match run.phase {
-        RunPhase::Waiting => lacks(state, workload, release, now).or_else(|| {
+        RunPhase::Waiting => unmet_precondition(state, workload, release, now).or_else(|| {
             let first = state.live_runs(&run.job).find(|r| r.number != run.number)?;
             Some(Reason::RunActive { run: first.number })
         }),
         RunPhase::Active if retry_at(run, release, now).is_some() => run.reason.clone(),
         RunPhase::Active => {
-            let placed = |slot| state.allocs_in(&run.job, slot).any(|a| !a.has_ended());
-            if run.open_slots().all(placed) { None } else { scheduler::why_nowhere(state, &run.job, &release.spec, now) }
+            let placed = |slot| state.allocs_in_slot(&run.job, slot).any(|a| !a.has_ended());
+            if run.open_slots().all(placed) { None } else { scheduler::unschedulable_reason(state, &run.job, &release.spec, now) }
         }
         _ => None,
     }

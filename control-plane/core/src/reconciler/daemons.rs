@@ -10,17 +10,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use optimus_common::api::v1::DeploymentPhase;
-use optimus_common::reason::Refusal;
+use optimus_common::reason::InfeasibleReason;
 use optimus_common::{AllocId, NodeId, Reason, Timestamp};
 
-use super::{ENDED_KEPT, Pass, answers, keeps_before, over_at, retry_at};
-use crate::deployments::{RESTARTS_MAX, deadline_at, failed_too_often, may_adopt};
-use crate::scheduler::{self, Ask, suits};
+use super::{ENDED_ALLOCS_KEPT, ReconcilePass, is_node_reachable, keeps_previous_release, retry_at, wait_ends_at};
+use crate::deployments::{RESTARTS_MAX, can_update_in_place, deadline_at, failed_too_often};
+use crate::scheduler::{self, PlacementRequest, check_constraints};
 use crate::state::{Alloc, Deployment, DeploymentStep, Node, Placement, Release, State, Workload};
 
 /// Rollout progress of a daemon on one node.
 #[derive(Debug, Clone, PartialEq)]
-enum Place {
+enum NodeProgress {
     /// The replica of the target release has been ready for long enough.
     Settled,
     /// A replica is starting or stopping.
@@ -30,43 +30,43 @@ enum Place {
     /// The node has no replica.
     Empty,
     /// The target release does not fit. Another release may keep running there.
-    NoRoom,
+    NoCapacity,
 }
 
 /// Returns the nodes that should run a daemon: those that match and are up. A cordoned node keeps its replica but gets
 /// no new one.
-pub fn nodes_wanted<'a>(state: &'a State, workload: &'a Workload, release: &'a Release) -> impl Iterator<Item = &'a Arc<Node>> {
+pub fn daemon_nodes<'a>(state: &'a State, workload: &'a Workload, release: &'a Release) -> impl Iterator<Item = &'a Arc<Node>> {
     state.nodes.values().filter(move |node| {
         let holds = || state.allocs_on(node.id).any(|a| a.key == workload.key && a.run && !a.migrate);
-        node.up && suits(node, &release.spec).is_ok() && (!node.cordoned || holds())
+        node.up && check_constraints(node, &release.spec).is_ok() && (!node.cordoned || holds())
     })
 }
 
 /// Lists the nodes that lack their daemon replica, each with the reason.
-pub(super) fn unplaced(state: &State, workload: &Workload, now: Timestamp, most: usize) -> Vec<(u32, Reason)> {
+pub(super) fn unplaced(state: &State, workload: &Workload, now: Timestamp, limit: usize) -> Vec<(u32, Reason)> {
     let Some(release) = state.release(&workload.key, workload.release) else { return vec![] };
-    let slots = Slots::of(state, workload);
-    let missing = nodes_wanted(state, workload, release).filter_map(|node| {
+    let slots = NodeSlots::new(state, workload);
+    let missing = daemon_nodes(state, workload, release).filter_map(|node| {
         let why = match state.allocs_on(node.id).find(|a| a.key == workload.key && !a.has_ended()) {
             None => scheduler::fits(state, node.id, &workload.key, &release.spec, None, now).err(),
-            Some(copy) => Some(why_not_instead(state, node, copy, release, now)?),
+            Some(copy) => Some(replacement_blocker(state, node, copy, release, now)?),
         };
         let index = slots.of_node.get(&node.id).copied().unwrap_or(u32::MAX);
         Some((index, why.map_or(Reason::Starting, |why| Reason::NotForNode { node: node.facts.name.clone(), why })))
     });
-    missing.take(most).collect()
+    missing.take(limit).collect()
 }
 
 /// Returns why `release` cannot replace the allocation of another release. Returns `None` if the node only waits for
 /// its turn or already runs `release`.
-fn why_not_instead(state: &State, node: &Node, copy: &Alloc, release: &Release, now: Timestamp) -> Option<Refusal> {
+fn replacement_blocker(state: &State, node: &Node, copy: &Alloc, release: &Release, now: Timestamp) -> Option<InfeasibleReason> {
     let of = state.release(&copy.key, copy.release).filter(|of| of.number != release.number && !node.cordoned)?;
-    let left = scheduler::taken(state, node.id).without(copy, &of.spec);
+    let left = scheduler::allocated_resources(state, node.id).without(copy, &of.spec);
     scheduler::fits_with(node, &left, &release.spec, None, now).err()
 }
 
 /// Returns how many nodes are updated at once: a percentage of the matching nodes, rounded up, or a fixed number.
-pub fn moves_at_a_time(release: &Release, matching: usize) -> usize {
+pub fn daemon_parallelism(release: &Release, matching: usize) -> usize {
     let update = &release.spec.update;
     match update.percent {
         Some(percent) => (matching * percent as usize).div_ceil(100).max(1),
@@ -75,23 +75,23 @@ pub fn moves_at_a_time(release: &Release, matching: usize) -> usize {
 }
 
 /// The slots in use, by node.
-struct Slots {
+struct NodeSlots {
     of_node: BTreeMap<NodeId, u32>,
     used: BTreeSet<u32>,
 }
 
-impl Slots {
-    fn of(state: &State, workload: &Workload) -> Self {
+impl NodeSlots {
+    fn new(state: &State, workload: &Workload) -> Self {
         let (mut newest, mut used): (BTreeMap<NodeId, (AllocId, u32)>, _) = (BTreeMap::new(), BTreeSet::new());
         for alloc in state.allocs_of(&workload.key) {
             used.insert(alloc.index);
             let known = newest.entry(alloc.node).or_insert((alloc.id, alloc.index));
             *known = (*known).max((alloc.id, alloc.index));
         }
-        Slots { of_node: newest.into_iter().map(|(node, (_, index))| (node, index)).collect(), used }
+        NodeSlots { of_node: newest.into_iter().map(|(node, (_, index))| (node, index)).collect(), used }
     }
 
-    fn get(&mut self, node: NodeId) -> u32 {
+    fn get_or_assign(&mut self, node: NodeId) -> u32 {
         if let Some(index) = self.of_node.get(&node) {
             return *index;
         }
@@ -102,14 +102,14 @@ impl Slots {
     }
 }
 
-impl<'a> Pass<'a> {
-    pub(super) fn daemon(&mut self, workload: &'a Workload, release: &'a Arc<Release>) {
-        self.forget_daemon_copies(workload);
+impl<'a> ReconcilePass<'a> {
+    pub(super) fn reconcile_daemon(&mut self, workload: &'a Workload, release: &'a Arc<Release>) {
+        self.prune_daemon_allocs(workload);
         if workload.stopped {
             return self.stop_all(workload);
         }
         let state = self.state;
-        let mut slots = Slots::of(state, workload);
+        let mut slots = NodeSlots::new(state, workload);
         let mut copies: BTreeMap<NodeId, Vec<&Arc<Alloc>>> = BTreeMap::new();
         for alloc in state.allocs_of(&workload.key).filter(|a| !a.has_ended()) {
             copies.entry(alloc.node).or_default().push(alloc);
@@ -119,8 +119,8 @@ impl<'a> Pass<'a> {
         let begins = deployment.filter(|d| !d.prepared && d.phase.is_forward());
         let mut waits = begins.is_some();
         if let Some(deployment) = begins {
-            if let (Some(lacks), hopeless) = self.look_ahead(workload, release, deployment) {
-                self.hold_back(deployment, lacks, hopeless);
+            if let (Some(lacks), hopeless) = self.check_preconditions(workload, release, deployment) {
+                self.wait_for_precondition(deployment, lacks, hopeless);
             } else if deployment.paused.is_none() {
                 let Deployment { id, phase: from, step, weight, .. } = **deployment;
                 let begin = DeploymentStep::Enter { id, from, to: DeploymentPhase::Starting, step, weight, excused: false };
@@ -130,7 +130,7 @@ impl<'a> Pass<'a> {
         }
         // No replica is updated before the deployment starts, while it is paused, or after it failed without a
         // rollback. Missing replicas are then replaced with the previous release.
-        let kept = newest.filter(|d| keeps_before(workload, d));
+        let kept = newest.filter(|d| keeps_previous_release(workload, d));
         let stays = waits || newest.is_some_and(|d| d.paused.is_some()) || kept.is_some_and(|d| d.phase == DeploymentPhase::Failed);
         let before = kept.filter(|_| stays).and_then(|d| state.release(&workload.key, d.from_release?));
         for (node, here) in &copies {
@@ -139,7 +139,7 @@ impl<'a> Pass<'a> {
                 let of = if stays { state.release(&alloc.key, alloc.release) } else { Some(release) };
                 if alloc.migrate {
                     self.stop(alloc, Reason::Drained { node: row.facts.name.clone() });
-                } else if let Some(why) = of.and_then(|of| suits(row, &of.spec).err()) {
+                } else if let Some(why) = of.and_then(|of| check_constraints(row, &of.spec).err()) {
                     self.stop(alloc, Reason::NotForNode { node: row.facts.name.clone(), why });
                 }
             }
@@ -148,33 +148,33 @@ impl<'a> Pass<'a> {
             return; // A first release has nothing to run yet.
         }
         let filler = before.unwrap_or(release);
-        let goes_back = deployment.is_some_and(|d| d.phase == DeploymentPhase::RollingBack);
-        let (mut places, mut old) = (Vec::new(), Vec::new());
-        for node in nodes_wanted(state, workload, filler) {
+        let rolling_back = deployment.is_some_and(|d| d.phase == DeploymentPhase::RollingBack);
+        let (mut node_states, mut old) = (Vec::new(), Vec::new());
+        for node in daemon_nodes(state, workload, filler) {
             if self.is_full() {
                 return self.wake(self.now);
             }
             let here = copies.get(&node.id).map_or(&[][..], Vec::as_slice);
-            let mut place = self.look(release, here, stays);
-            if place == Place::Empty && !self.pauses(workload, filler, slots.of_node.get(&node.id).copied()) {
-                place = self.put(workload, filler, node.id, slots.get(node.id));
+            let mut node_state = self.node_progress(release, here, stays);
+            if node_state == NodeProgress::Empty && !self.is_in_backoff(workload, filler, slots.of_node.get(&node.id).copied()) {
+                node_state = self.place_on_node(workload, filler, node.id, slots.get_or_assign(node.id));
             }
-            if let Place::Old { serving } = place {
+            if let NodeProgress::Old { serving } = node_state {
                 // A cordoned node cannot get a replacement, so its replica keeps running and the update skips the node.
                 if node.cordoned {
                     continue;
                 }
                 // The old replica also keeps running where the release does not fit, unless it is being rolled back and
                 // is not serving.
-                match stays || goes_back && !serving || self.could_follow(here, release) {
+                match stays || rolling_back && !serving || self.fits_after_stop(here, release) {
                     true => old.push((serving, here)),
-                    false => place = Place::NoRoom,
+                    false => node_state = NodeProgress::NoCapacity,
                 }
             }
-            places.push(place);
+            node_states.push(node_state);
         }
-        let moving = places.iter().filter(|p| matches!(p, Place::Moving | Place::Empty)).count();
-        let may_move = if stays { 0 } else { moves_at_a_time(release, places.len()).saturating_sub(moving) };
+        let moving = node_states.iter().filter(|p| matches!(p, NodeProgress::Moving | NodeProgress::Empty)).count();
+        let may_move = if stays { 0 } else { daemon_parallelism(release, node_states.len()).saturating_sub(moving) };
         old.sort_by_key(|(serving, _)| *serving); // Replicas that are not serving go first.
         for (_, here) in old.into_iter().take(may_move) {
             for alloc in here.iter().filter(|a| a.run) {
@@ -182,12 +182,12 @@ impl<'a> Pass<'a> {
             }
         }
         if let Some(deployment) = deployment.filter(|_| !stays) {
-            self.daemon_deployment(workload, deployment, &places);
+            self.advance_daemon_deployment(workload, deployment, &node_states);
         }
     }
 
     /// Determines one node's progress and stops surplus allocations. If `stays` is set, no replica is updated in place.
-    fn look(&mut self, release: &Release, here: &[&Arc<Alloc>], stays: bool) -> Place {
+    fn node_progress(&mut self, release: &Release, here: &[&Arc<Alloc>], stays: bool) -> NodeProgress {
         let (mut wanted, mut old, mut leaving) = (Vec::new(), Vec::new(), false);
         for &alloc in here {
             if !alloc.run || alloc.migrate {
@@ -208,27 +208,27 @@ impl<'a> Pass<'a> {
             }
             let proven = keep.is_ready() && !keep.awaits_limits(&release.spec);
             return match keep.status.as_ref().filter(|_| proven).and_then(|s| s.ready_since) {
-                Some(since) => self.counts(over_at(since, release.spec.update.min_ready, self.now)),
-                None => Place::Moving,
+                Some(since) => self.settle_at(wait_ends_at(since, release.spec.update.min_ready, self.now)),
+                None => NodeProgress::Moving,
             };
         }
         if let Some((keep, surplus)) = old.split_last() {
             for alloc in surplus {
                 self.stop(alloc, Reason::Replaced { release: release.number });
             }
-            if !stays && may_go_on(self.state, keep, release) {
+            if !stays && can_adopt(self.state, keep, release) {
                 self.outcome.plan.adopt.push((keep.id, release.number));
-                return Place::Moving;
+                return NodeProgress::Moving;
             }
-            return Place::Old { serving: old.iter().any(|a| a.is_ready()) };
+            return NodeProgress::Old { serving: old.iter().any(|a| a.is_ready()) };
         }
-        if leaving { Place::Moving } else { Place::Empty }
+        if leaving { NodeProgress::Moving } else { NodeProgress::Empty }
     }
 
     /// Returns whether the slot is in backoff after recent failures.
-    fn pauses(&mut self, workload: &Workload, release: &Release, index: Option<u32>) -> bool {
+    fn is_in_backoff(&mut self, workload: &Workload, release: &Release, index: Option<u32>) -> bool {
         let failures = index.and_then(|index| self.state.failures.get(&(workload.key.clone(), index)));
-        let again = failures.and_then(|f| f.of(release.number)).map_or(Timestamp(0), |f| retry_at(f, self.now));
+        let again = failures.and_then(|f| f.for_release(release.number)).map_or(Timestamp(0), |f| retry_at(f, self.now));
         if again > self.now {
             self.wake(again);
         }
@@ -236,61 +236,61 @@ impl<'a> Pass<'a> {
     }
 
     /// Returns whether `release` would fit on the node once the old replica has stopped.
-    fn could_follow(&mut self, here: &[&Arc<Alloc>], release: &Release) -> bool {
+    fn fits_after_stop(&mut self, here: &[&Arc<Alloc>], release: &Release) -> bool {
         let state = self.state;
         let Some(old) = here.iter().find(|a| a.run) else { return true };
         let Some(of_old) = state.release(&old.key, old.release) else { return true };
-        let ask = Ask { key: &old.key, spec: &release.spec, alloc: old.id, troubled: &[] };
-        self.view().could_follow(old, of_old, ask)
+        let request = PlacementRequest { key: &old.key, spec: &release.spec, alloc: old.id, avoid_nodes: &[] };
+        self.view().fits_instead_with_preemption(old, of_old, request)
     }
 
-    fn counts(&mut self, at: Timestamp) -> Place {
+    fn settle_at(&mut self, at: Timestamp) -> NodeProgress {
         if self.now >= at {
-            return Place::Settled;
+            return NodeProgress::Settled;
         }
         self.wake(at);
-        Place::Moving
+        NodeProgress::Moving
     }
 
     /// Places a replica on an empty node, or preempts others to free capacity for it.
-    fn put(&mut self, workload: &Workload, release: &Release, node: NodeId, index: u32) -> Place {
+    fn place_on_node(&mut self, workload: &Workload, release: &Release, node: NodeId, index: u32) -> NodeProgress {
         let alloc = (self.new_id)();
-        let ask = Ask { key: &workload.key, spec: &release.spec, alloc, troubled: &[] };
+        let request = PlacementRequest { key: &workload.key, spec: &release.spec, alloc, avoid_nodes: &[] };
         let view = self.view();
-        let Ok(ports) = view.place_on(node, ask) else {
-            let room = view.make_room_on(node, ask);
-            return if self.displace(room, workload) { Place::Moving } else { Place::NoRoom };
+        let Ok(ports) = view.place_on(node, request) else {
+            let preemption = view.plan_preemption_on(node, request);
+            return if self.preempt(preemption, workload) { NodeProgress::Moving } else { NodeProgress::NoCapacity };
         };
         let placement = Placement { alloc, key: workload.key.clone(), index, release: release.number, node, ports };
         self.outcome.plan.place.push(placement);
-        Place::Moving
+        NodeProgress::Moving
     }
 
     /// Advances a daemon's deployment. It succeeds once every node has settled, except for nodes without capacity,
     /// which are shown as missing.
-    fn daemon_deployment(&mut self, workload: &Workload, deployment: &Deployment, places: &[Place]) {
+    fn advance_daemon_deployment(&mut self, workload: &Workload, deployment: &Deployment, node_states: &[NodeProgress]) {
         let id = deployment.id;
-        let settled = places.iter().filter(|p| **p == Place::Settled).count() as u32;
-        let open = places.iter().any(|p| !matches!(p, Place::Settled | Place::NoRoom));
+        let settled = node_states.iter().filter(|p| **p == NodeProgress::Settled).count() as u32;
+        let open = node_states.iter().any(|p| !matches!(p, NodeProgress::Settled | NodeProgress::NoCapacity));
         let deadline_at = deadline_at(self.state, deployment);
         let rolling_back = deployment.phase == DeploymentPhase::RollingBack;
-        let hopeless = !rolling_back && self.state.allocs_of(&workload.key).any(|a| gave_up(self.state, deployment, a));
-        let step = if !open && (settled > 0 || places.is_empty()) {
+        let hopeless = !rolling_back && self.state.allocs_of(&workload.key).any(|a| fails_deployment(self.state, deployment, a));
+        let step = if !open && (settled > 0 || node_states.is_empty()) {
             if rolling_back { DeploymentStep::RolledBack { id } } else { DeploymentStep::Succeed { id } }
         } else if settled > deployment.progress {
             DeploymentStep::Progress { id, ready: settled }
         } else if self.now >= deadline_at || hopeless {
-            DeploymentStep::Fail { id, reason: self.why_failed(workload, deployment, hopeless) }
+            DeploymentStep::Fail { id, reason: self.failure_reason(workload, deployment, hopeless) }
         } else {
             return self.wake(deadline_at);
         };
         self.outcome.plan.deployments.push(step);
     }
 
-    fn why_failed(&self, workload: &Workload, deployment: &Deployment, hopeless: bool) -> Reason {
+    fn failure_reason(&self, workload: &Workload, deployment: &Deployment, hopeless: bool) -> Reason {
         let of_this = |a: &&Arc<Alloc>| a.release == deployment.release && !a.is_ready();
-        let told = self.state.allocs_of(&workload.key).filter(of_this).filter_map(|a| Some((a, a.status.as_ref()?.trouble()?)));
-        let worst = told.filter(|(_, reason)| !reason.is_calm()).min_by_key(|(a, _)| !gave_up(self.state, deployment, a));
+        let reported = self.state.allocs_of(&workload.key).filter(of_this).filter_map(|a| Some((a, a.status.as_ref()?.diagnosis()?)));
+        let worst = reported.filter(|(_, reason)| !reason.is_benign()).min_by_key(|(a, _)| !fails_deployment(self.state, deployment, a));
         let (copy, last) = match worst {
             Some((copy, last)) => (Some(copy.name()), Some(last)),
             None => (None, unplaced(self.state, workload, self.now, 1).pop().map(|(_, reason)| reason)),
@@ -301,25 +301,25 @@ impl<'a> Pass<'a> {
         }
     }
 
-    fn forget_daemon_copies(&mut self, workload: &Workload) {
+    fn prune_daemon_allocs(&mut self, workload: &Workload) {
         let mut ended: BTreeMap<u32, Vec<AllocId>> = BTreeMap::new();
         for alloc in self.state.allocs_of(&workload.key).filter(|a| a.has_ended()) {
             ended.entry(alloc.index).or_default().push(alloc.id);
         }
         for oldest_first in ended.values() {
-            self.outcome.plan.forget.extend(oldest_first.iter().rev().skip(ENDED_KEPT));
+            self.outcome.plan.forget.extend(oldest_first.iter().rev().skip(ENDED_ALLOCS_KEPT));
         }
     }
 }
 
 /// Returns whether the allocation can switch to `release` without a restart and still fits on its node.
-fn may_go_on(state: &State, alloc: &Alloc, release: &Release) -> bool {
-    let of = state.release(&alloc.key, alloc.release).filter(|of| may_adopt(state, of, release));
+fn can_adopt(state: &State, alloc: &Alloc, release: &Release) -> bool {
+    let of = state.release(&alloc.key, alloc.release).filter(|of| can_update_in_place(state, of, release));
     of.is_some_and(|of| scheduler::fits_resized(state, alloc, &of.spec, &release.spec))
 }
 
-fn gave_up(state: &State, deployment: &Deployment, alloc: &Alloc) -> bool {
-    if alloc.release != deployment.release || alloc.created_at < deployment.created_at || !answers(state, alloc) {
+fn fails_deployment(state: &State, deployment: &Deployment, alloc: &Alloc) -> bool {
+    if alloc.release != deployment.release || alloc.created_at < deployment.created_at || !is_node_reachable(state, alloc) {
         return false;
     }
     let refused = matches!(alloc.status.as_ref().and_then(|s| s.reason.as_ref()), Some(Reason::LimitNotEnforceable { .. }));

@@ -4,25 +4,25 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-use optimus_common::planted::planted;
+use optimus_common::injected_bugs::is_injected;
 use optimus_common::protocol::{Blob, DesiredAlloc};
 use optimus_common::secret::SecretValue;
-use optimus_common::spec::placement::GivenDevice;
-use optimus_common::spec::{Kind, Placement, RunInput, Runs, WorkloadSpec};
+use optimus_common::spec::placement::AssignedDevice;
+use optimus_common::spec::{Kind, Placement, RunInput, RunPolicy, WorkloadSpec};
 use optimus_common::{NodeId, WorkloadKey};
 
 use crate::state::{Alloc, Release, SecretKey, SecretVersion, State};
 
 /// Returns the allocations in a node's desired set: all that have not ended, including those being stopped.
 pub fn desired_allocs(state: &State, node: NodeId) -> impl Iterator<Item = &Arc<Alloc>> {
-    let left_out = |a: &Alloc| planted("unready-left-out") && a.status.as_ref().is_some_and(|s| !s.ready);
+    let left_out = |a: &Alloc| is_injected("unready-left-out") && a.status.as_ref().is_some_and(|s| !s.ready);
     state.allocs_on(node).filter(move |a| !a.has_ended() && !left_out(a))
 }
 
 /// Encodes the spec for an allocation's agent. A job's spec includes the input of its run.
 fn spec_for(state: &State, alloc: &Alloc, spec: &WorkloadSpec) -> Blob {
     let run = (spec.kind == Kind::Job).then(|| state.run_of_slot(&alloc.key, alloc.index)).flatten();
-    let Some(run) = run else { return Blob::of(spec) };
+    let Some(run) = run else { return Blob::encode(spec) };
     let input = RunInput {
         run: run.id.to_string(),
         number: run.number,
@@ -30,8 +30,8 @@ fn spec_for(state: &State, alloc: &Alloc, spec: &WorkloadSpec) -> Blob {
         params: run.params.clone(),
         payload: run.payload.as_ref().map(|p| Vec::clone(p)),
     };
-    let runs = Runs { input: Some(Box::new(input)), ..spec.job_runs() };
-    Blob::of(&WorkloadSpec { runs: Some(runs), ..spec.clone() })
+    let runs = RunPolicy { input: Some(Box::new(input)), ..spec.job_runs() };
+    Blob::encode(&WorkloadSpec { runs: Some(runs), ..spec.clone() })
 }
 
 /// Returns whether the allocation's spec must be extended with its assigned devices.
@@ -41,7 +41,7 @@ fn has_devices(alloc: &Alloc, spec: &WorkloadSpec) -> bool {
 
 /// Returns the spec with exactly this allocation's devices.
 fn with_devices(alloc: &Alloc, spec: &WorkloadSpec) -> WorkloadSpec {
-    let given = alloc.devices.iter().map(|(kind, id)| GivenDevice { kind: kind.clone(), id: id.clone() }).collect();
+    let given = alloc.devices.iter().map(|(kind, id)| AssignedDevice { kind: kind.clone(), id: id.clone() }).collect();
     WorkloadSpec { placement: Placement { given, ..spec.placement.clone() }, ..spec.clone() }
 }
 
@@ -54,25 +54,29 @@ fn with_secrets(state: &State, release: &Release, open: OpenSecret<'_>) -> Optio
     if names.is_empty() {
         return Some(release.spec.clone());
     }
-    let found = names.into_iter().filter_map(|name| state.secret_of(release, name)).chain(planted_others(state));
+    let found = names.into_iter().filter_map(|name| state.secret_of(release, name)).chain(injected_secret_leak(state));
     let values = found.map(|(key, version)| Some((key.name.clone(), open(&key, version)?)));
     Some(Arc::new(WorkloadSpec { secret_values: values.collect::<Option<_>>()?, ..(*release.spec).clone() }))
 }
 
 /// Yields nothing, unless the injected bug `secrets-of-others` is enabled, which leaks all secrets.
-fn planted_others(state: &State) -> impl Iterator<Item = (SecretKey, &Arc<SecretVersion>)> {
-    let all = planted("secrets-of-others").then(|| state.secrets.iter()).into_iter().flatten();
+fn injected_secret_leak(state: &State) -> impl Iterator<Item = (SecretKey, &Arc<SecretVersion>)> {
+    let all = is_injected("secrets-of-others").then(|| state.secrets.iter()).into_iter().flatten();
     all.filter_map(|(key, secret)| Some((key.clone(), secret.versions.last()?)))
 }
 
 /// A release's spec with its secrets, and its lazily computed encoding.
-type Told = (Arc<WorkloadSpec>, Option<Blob>);
+type CachedSpec = (Arc<WorkloadSpec>, Option<Blob>);
 
 /// Converts some of the [`desired_allocs`] to their wire form. Returns `None` if a secret cannot be decrypted, because
 /// a partial set would stop the omitted allocations.
-pub fn desired_for<'s>(state: &'s State, allocs: impl Iterator<Item = &'s Arc<Alloc>>, open: OpenSecret<'_>) -> Option<Vec<DesiredAlloc>> {
+pub fn encode_desired<'s>(
+    state: &'s State,
+    allocs: impl Iterator<Item = &'s Arc<Alloc>>,
+    open: OpenSecret<'_>,
+) -> Option<Vec<DesiredAlloc>> {
     // A node has many allocations of few releases, and encoding the spec is the most expensive part.
-    let mut specs: BTreeMap<(&WorkloadKey, u64), Told> = BTreeMap::new();
+    let mut specs: BTreeMap<(&WorkloadKey, u64), CachedSpec> = BTreeMap::new();
     let mut desired = Vec::new();
     for a in allocs {
         let Some(release) = state.release(&a.key, a.release) else { continue };
@@ -81,12 +85,12 @@ pub fn desired_for<'s>(state: &'s State, allocs: impl Iterator<Item = &'s Arc<Al
             Entry::Vacant(fresh) => fresh.insert((with_secrets(state, release, open)?, None)),
         };
         let spec = match a.is_release_step().then(|| spec.release_step()) {
-            Some(Some(step)) => Blob::of(&with_devices(a, &step)),
+            Some(Some(step)) => Blob::encode(&with_devices(a, &step)),
             Some(None) => continue,
             // Each run has its own input, and each allocation its own devices.
             None if has_devices(a, spec) => spec_for(state, a, &with_devices(a, spec)),
             None if spec.kind == Kind::Job => spec_for(state, a, spec),
-            None => blob.get_or_insert_with(|| Blob::of(&**spec)).clone(),
+            None => blob.get_or_insert_with(|| Blob::encode(&**spec)).clone(),
         };
         let (id, key, ports) = (a.id, a.key.clone(), a.ports.clone());
         desired.push(DesiredAlloc { id, key, index: a.index, release: a.release, run: a.run, ports, spec });

@@ -13,21 +13,21 @@
 //!
 //! At most `update.parallel` slots are in transition at a time.
 
-mod aim;
 mod daemons;
 mod desired;
-mod job_copies;
-mod moves;
-mod rest;
+mod disconnected;
+mod job_allocs;
 mod rollout;
-mod silent;
 mod slot;
+mod slot_transitions;
+mod steady_state;
+mod target;
 
-pub(crate) use aim::{keeps_before, wanted_now};
-pub use daemons::{moves_at_a_time, nodes_wanted};
-pub use desired::{OpenSecret, desired_allocs, desired_for};
-pub use job_copies::JOB_ENDED_KEPT;
-pub use rest::Restless;
+pub use daemons::{daemon_nodes, daemon_parallelism};
+pub use desired::{OpenSecret, desired_allocs, encode_desired};
+pub use job_allocs::JOB_ENDED_ALLOCS_KEPT;
+pub use steady_state::WorkloadTracker;
+pub(crate) use target::{keeps_previous_release, replicas_for_step};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,106 +36,127 @@ use optimus_common::protocol::RELEASE_SLOT;
 use optimus_common::spec::Kind;
 use optimus_common::{AllocId, Reason, Span, Timestamp, WorkloadKey};
 
-use crate::ahead::is_ahead;
-use crate::deployments::{self, Fetch, Fetching, Findings, Gate, ROUTERS_MAX_WAIT, Verdict, fetching, gate, is_shut, preflight};
+use crate::deployments::{
+    self, LeaderObservations, PrefetchStatus, PrefetchTask, ROUTERS_MAX_WAIT, ReleaseCommandGate, StepDecision, awaits_release_command,
+    prefetch_status, preflight, release_command_gate,
+};
 use crate::drain;
 use crate::endpoints;
-use crate::scheduler::{self, Ask, Room, View};
+use crate::future_timestamps::is_far_future;
+use crate::scheduler::{self, PlacementRequest, PreemptionDecision, SchedulerView};
 use crate::state::{Alloc, Command, Deployment, DeploymentStep, Placement, Plan, Release, SlotFailures, State, Workload};
-use aim::Aim;
-use moves::Move;
 use rollout::Rollout;
-use slot::{Slot, Stage};
+use slot::{Slot, SlotStage};
+use slot_transitions::SlotReconciler;
+use target::RolloutTarget;
 
 /// Maximum number of placements in one batch. The rest follow in the next batch.
 pub const PLACEMENTS_MAX: usize = 500;
 /// Maximum total number of changes in one batch.
 pub const CHANGES_MAX: usize = 2000;
 /// Number of ended allocations kept per slot for users to inspect.
-pub const ENDED_KEPT: usize = 2;
+pub const ENDED_ALLOCS_KEPT: usize = 2;
 /// Delay before rescheduling a slot whose allocations keep failing. The first replacement is immediate, and the delay
 /// doubles after the second.
 const RETRY_DELAY: Span = Span::secs(1);
 const RETRY_DELAY_MAX: Span = Span::secs(60);
 /// A stored timestamp further ahead than this comes from a leader whose clock was wrong.
-const AHEAD_MAX: Span = Span::secs(30);
+const MAX_CLOCK_SKEW: Span = Span::secs(30);
 
 /// The changes to propose now, and when to reconcile again if the state does not change.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Outcome {
+pub struct ReconcileOutcome {
     pub plan: Plan,
     /// Other commands to propose before the plan.
     pub commands: Vec<Command>,
     pub wake_at: Option<Timestamp>,
     /// Prefetch requests for nodes. Each is repeated until [`LeaderObservations`] has its result.
-    pub fetch: Vec<Fetch>,
+    pub fetch: Vec<PrefetchTask>,
 }
 
 /// Computes the next batch of changes.
-pub fn reconcile(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> AllocId) -> Outcome {
-    reconcile_with(state, &Findings::default(), now, new_id)
+pub fn reconcile(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> AllocId) -> ReconcileOutcome {
+    reconcile_with(state, &LeaderObservations::default(), now, new_id)
 }
 
 /// Like [`reconcile`], but also uses the leader's in-memory observations.
-pub fn reconcile_with(state: &State, findings: &Findings, now: Timestamp, new_id: &mut dyn FnMut() -> AllocId) -> Outcome {
-    let restless = state.workloads.values().filter(|w| !rest::is_at_rest(state, w));
-    reconcile_those(state, restless, findings, now, new_id, None)
+pub fn reconcile_with(
+    state: &State,
+    findings: &LeaderObservations,
+    now: Timestamp,
+    new_id: &mut dyn FnMut() -> AllocId,
+) -> ReconcileOutcome {
+    let restless = state.workloads.values().filter(|w| !steady_state::is_steady(state, w));
+    reconcile_workloads(state, restless, findings, now, new_id, None)
 }
 
 /// Incremental form of [`reconcile_with`] for the leader's loop. `tracker` carries over from the previous pass and
 /// starts as `Default`.
-pub fn reconcile_next(
-    restless: &mut Restless,
+pub fn reconcile_incremental(
+    restless: &mut WorkloadTracker,
     state: &Arc<State>,
-    findings: &Findings,
+    findings: &LeaderObservations,
     now: Timestamp,
     new_id: &mut dyn FnMut() -> AllocId,
-) -> Outcome {
-    let looked_at = restless.look(state, now);
+) -> ReconcileOutcome {
+    let looked_at = restless.due_workloads(state, now);
     #[cfg(test)]
     for workload in restless.waiting().filter_map(|key| state.workload(key)) {
         let mut nobody = || AllocId(uuid::Uuid::nil());
-        let mut pass = Pass { state, findings, now, new_id: &mut nobody, view: None, wide: false, outcome: Outcome::default() };
-        assert!(pass.look_at(workload).is_some(), "{} was left alone and had something to do: {:?}", workload.key, pass.outcome);
+        let mut pass = ReconcilePass {
+            state,
+            findings,
+            now,
+            new_id: &mut nobody,
+            view: None,
+            uncacheable: false,
+            outcome: ReconcileOutcome::default(),
+        };
+        assert!(
+            pass.reconcile_and_check_idle(workload).is_some(),
+            "{} was left alone and had something to do: {:?}",
+            workload.key,
+            pass.outcome
+        );
     }
-    let mut outcome = reconcile_those(state, looked_at.into_iter(), findings, now, new_id, Some(&mut *restless));
+    let mut outcome = reconcile_workloads(state, looked_at.into_iter(), findings, now, new_id, Some(&mut *restless));
     outcome.wake_at = outcome.wake_at.into_iter().chain(restless.wake_at()).min();
     outcome
 }
 
-fn reconcile_those<'a>(
+fn reconcile_workloads<'a>(
     state: &'a State,
     restless: impl Iterator<Item = &'a Arc<Workload>>,
-    findings: &'a Findings,
+    findings: &'a LeaderObservations,
     now: Timestamp,
     new_id: &'a mut dyn FnMut() -> AllocId,
-    mut memory: Option<&mut Restless>,
-) -> Outcome {
-    let mut pass = Pass { state, findings, now, new_id, view: None, wide: false, outcome: Outcome::default() };
-    for workload in in_order(state, restless) {
+    mut tracker: Option<&mut WorkloadTracker>,
+) -> ReconcileOutcome {
+    let mut pass = ReconcilePass { state, findings, now, new_id, view: None, uncacheable: false, outcome: ReconcileOutcome::default() };
+    for workload in by_priority(state, restless) {
         if pass.is_full() {
             pass.wake(now);
             break;
         }
-        if let Some(memory) = &mut memory {
-            memory.begins(&workload.key);
+        if let Some(tracker) = &mut tracker {
+            tracker.begin_workload(&workload.key);
         }
-        let waits = pass.look_at(workload);
-        if let Some(memory) = &mut memory {
-            memory.ended(waits, now);
+        let waits = pass.reconcile_and_check_idle(workload);
+        if let Some(tracker) = &mut tracker {
+            tracker.end_workload(waits, now);
         }
     }
-    if memory.is_none_or(|memory| !memory.nodes_faulty) {
-        pass.nodes();
+    if tracker.is_none_or(|tracker| !tracker.nodes_faulty) {
+        pass.reconcile_nodes();
     }
     if let Some(cluster) = &state.cluster {
-        pass.outcome.plan.cut_to(cluster.version);
+        pass.outcome.plan.downgrade_to(cluster.version);
     }
     pass.outcome
 }
 
 /// Sorts workloads by descending priority, so that higher priorities are placed first.
-fn in_order<'a>(state: &State, workloads: impl Iterator<Item = &'a Arc<Workload>>) -> Vec<&'a Arc<Workload>> {
+fn by_priority<'a>(state: &State, workloads: impl Iterator<Item = &'a Arc<Workload>>) -> Vec<&'a Arc<Workload>> {
     let priority = |w: &Workload| state.release(&w.key, w.release).map_or(0, |r| r.spec.placement.priority);
     let mut workloads: Vec<_> = workloads.map(|w| (std::cmp::Reverse(priority(w)), w)).collect();
     workloads.sort_by_key(|(priority, _)| *priority); // The sort is stable, so equal priorities stay in key order.
@@ -143,130 +164,131 @@ fn in_order<'a>(state: &State, workloads: impl Iterator<Item = &'a Arc<Workload>
 }
 
 /// Like [`reconcile`], but only for the given workloads. Used for dry runs.
-pub fn reconcile_some(state: &State, keys: &[WorkloadKey], now: Timestamp, new_id: &mut dyn FnMut() -> AllocId) -> Outcome {
-    let findings = Findings::default();
-    let mut pass = Pass { state, findings: &findings, now, new_id, view: None, wide: false, outcome: Outcome::default() };
+pub fn reconcile_some(state: &State, keys: &[WorkloadKey], now: Timestamp, new_id: &mut dyn FnMut() -> AllocId) -> ReconcileOutcome {
+    let findings = LeaderObservations::default();
+    let mut pass =
+        ReconcilePass { state, findings: &findings, now, new_id, view: None, uncacheable: false, outcome: ReconcileOutcome::default() };
     for workload in keys.iter().filter_map(|key| state.workload(key)) {
         if pass.is_full() {
             break;
         }
-        pass.any(workload);
+        pass.reconcile_workload(workload);
     }
     pass.outcome
 }
 
 /// Computes on demand why a slot has no allocation. Returns `None` if it has one or should have none.
-pub fn unplaced(state: &State, workload: &Workload, index: u32, now: Timestamp) -> Option<Reason> {
-    if workload.stopped || index >= workload.copies || state.allocs_in(&workload.key, index).any(|a| a.run) {
+pub fn unplaced_reason(state: &State, workload: &Workload, index: u32, now: Timestamp) -> Option<Reason> {
+    if workload.stopped || index >= workload.copies || state.allocs_in_slot(&workload.key, index).any(|a| a.run) {
         return None;
     }
     let release = state.release(&workload.key, workload.release)?;
     let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
     let begins = newest.filter(|d| !d.prepared && d.phase.is_forward() && d.release_step.is_none());
-    if let Some(lacks) = begins.and_then(|_| preflight(state, workload, release, now)) {
-        return Some(lacks);
+    if let Some(blocked_by) = begins.and_then(|_| preflight(state, workload, release, now)) {
+        return Some(blocked_by);
     }
-    if let Some(shut) = newest.filter(|d| is_shut(state, workload, d) && d.reason.is_some()) {
+    if let Some(shut) = newest.filter(|d| awaits_release_command(state, workload, d) && d.reason.is_some()) {
         return shut.reason.clone();
     }
-    let failures = state.failures.get(&(workload.key.clone(), index)).and_then(|f| f.of(release.number));
+    let failures = state.failures.get(&(workload.key.clone(), index)).and_then(|f| f.for_release(release.number));
     if failures.is_some_and(|f| now < retry_at(f, now)) {
-        let last = state.allocs_in(&workload.key, index).filter(|a| a.has_ended()).last();
+        let last = state.allocs_in_slot(&workload.key, index).filter(|a| a.has_ended()).last();
         return Some(last.and_then(|a| a.status.as_ref()?.reason.clone()).unwrap_or(Reason::Starting));
     }
-    Some(scheduler::why_nowhere(state, &workload.key, &release.spec, now).unwrap_or(Reason::Starting))
+    Some(scheduler::unschedulable_reason(state, &workload.key, &release.spec, now).unwrap_or(Reason::Starting))
 }
 
 /// Lists up to `limit` unplaced slots of a workload in order, each with its reason.
-pub fn unplaced_slots(state: &State, workload: &Workload, now: Timestamp, most: usize) -> Vec<(u32, Reason)> {
+pub fn unplaced_slots(state: &State, workload: &Workload, now: Timestamp, limit: usize) -> Vec<(u32, Reason)> {
     match state.release(&workload.key, workload.release).map(|r| r.spec.kind) {
         _ if workload.stopped => return vec![],
-        Some(Kind::Daemon) => return daemons::unplaced(state, workload, now, most),
-        Some(Kind::Job) => return job_copies::unplaced(state, workload, now, most),
+        Some(Kind::Daemon) => return daemons::unplaced(state, workload, now, limit),
+        Some(Kind::Job) => return job_allocs::unplaced(state, workload, now, limit),
         _ => {}
     }
     let held: BTreeSet<u32> = state.allocs_of(&workload.key).filter(|a| a.run).map(|a| a.index).collect();
     let open = (0..workload.copies).filter(|index| !held.contains(index));
-    open.filter_map(|index| Some((index, unplaced(state, workload, index, now)?))).take(most).collect()
+    open.filter_map(|index| Some((index, unplaced_reason(state, workload, index, now)?))).take(limit).collect()
 }
 
 /// Returns when a wait that began at `since` ends. A start time from a wrong clock may be hours ahead; such a wait ends
 /// now.
-pub(crate) fn over_at(since: Timestamp, wait: Span, now: Timestamp) -> Timestamp {
-    if since > now + AHEAD_MAX { now } else { since + wait }
+pub(crate) fn wait_ends_at(since: Timestamp, wait: Span, now: Timestamp) -> Timestamp {
+    if since > now + MAX_CLOCK_SKEW { now } else { since + wait }
 }
 
 /// Returns the earliest time at which the slot may get another allocation.
 fn retry_at(failures: &SlotFailures, now: Timestamp) -> Timestamp {
     let doublings = failures.count.saturating_sub(2).min(16);
     let delay = if failures.count < 2 { Span(0) } else { Span((RETRY_DELAY.0 << doublings).min(RETRY_DELAY_MAX.0)) };
-    over_at(failures.last_at, delay, now)
+    wait_ends_at(failures.last_at, delay, now)
 }
 
 /// Returns whether the allocation's node is up.
-pub(crate) fn answers(state: &State, alloc: &Alloc) -> bool {
-    slot::answers(state, alloc)
+pub(crate) fn is_node_reachable(state: &State, alloc: &Alloc) -> bool {
+    slot::is_node_reachable(state, alloc)
 }
 
 /// Working state of one reconcile pass.
-struct Pass<'a> {
+struct ReconcilePass<'a> {
     state: &'a State,
-    findings: &'a Findings,
+    findings: &'a LeaderObservations,
     now: Timestamp,
     new_id: &'a mut dyn FnMut() -> AllocId,
     /// Built at the first placement, because most passes place nothing.
-    view: Option<View<'a>>,
+    view: Option<SchedulerView<'a>>,
     /// The decision depended on more than the workload's own rows, the nodes and the routers, so it cannot be cached.
-    wide: bool,
-    outcome: Outcome,
+    uncacheable: bool,
+    outcome: ReconcileOutcome,
 }
 
-impl<'a> Pass<'a> {
+impl<'a> ReconcilePass<'a> {
     /// Reconciles one workload. Returns `Some(until)` if nothing is to be done before `until`, unless the workload's
     /// rows, the nodes or the routers change.
-    fn look_at(&mut self, workload: &'a Workload) -> Option<Option<Timestamp>> {
-        let (before, others) = (self.told(), self.outcome.wake_at.take());
-        self.wide = false;
-        self.any(workload);
+    fn reconcile_and_check_idle(&mut self, workload: &'a Workload) -> Option<Option<Timestamp>> {
+        let (before, others) = (self.output_len(), self.outcome.wake_at.take());
+        self.uncacheable = false;
+        self.reconcile_workload(workload);
         let wake_at = self.outcome.wake_at;
         others.into_iter().for_each(|at| self.wake(at));
-        (!self.wide && self.told() == before).then_some(wake_at)
+        (!self.uncacheable && self.output_len() == before).then_some(wake_at)
     }
 
     /// Returns the scheduler's view of the nodes, including this pass's placements.
-    fn view(&mut self) -> &mut View<'a> {
-        self.wide = true;
+    fn view(&mut self) -> &mut SchedulerView<'a> {
+        self.uncacheable = true;
         let (state, now) = (self.state, self.now);
-        self.view.get_or_insert_with(|| View::of(state, now))
+        self.view.get_or_insert_with(|| SchedulerView::new(state, now))
     }
 
-    fn any(&mut self, workload: &'a Workload) {
+    fn reconcile_workload(&mut self, workload: &'a Workload) {
         if let Some(held) = self.state.held_deployment(workload) {
-            self.wide = true; // The deployment depends on a build or on the environment's rules.
-            let (step, again) = deployments::held::look(self.state, held, self.now);
+            self.uncacheable = true; // The deployment depends on a build or on the environment's rules.
+            let (step, again) = deployments::gates::evaluate(self.state, held, self.now);
             self.outcome.plan.deployments.extend(step);
             again.into_iter().for_each(|at| self.wake(at));
         }
         let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id)).filter(|d| !d.phase.is_final());
-        if let Some(deployment) = newest.filter(|d| is_ahead(d.progress_at, self.now)) {
+        if let Some(deployment) = newest.filter(|d| is_far_future(d.progress_at, self.now)) {
             let (id, ready) = (deployment.id, deployment.progress);
             self.outcome.plan.deployments.push(DeploymentStep::Progress { id, ready }); // Reset the progress time, or the deadline would never be reached.
         }
         match self.state.release(&workload.key, workload.release).map(|r| (r, r.spec.kind)) {
             Some((release, Kind::Daemon)) => {
-                self.wide = true;
-                self.daemon(workload, release);
+                self.uncacheable = true;
+                self.reconcile_daemon(workload, release);
             }
             Some((_, Kind::Job)) => {
-                self.wide = true;
-                self.job(workload);
+                self.uncacheable = true;
+                self.reconcile_job(workload);
             }
-            _ => self.service(workload),
+            _ => self.reconcile_service(workload),
         }
     }
 
-    fn service(&mut self, workload: &'a Workload) {
-        self.forget(workload);
+    fn reconcile_service(&mut self, workload: &'a Workload) {
+        self.prune_ended_allocs(workload);
         if workload.stopped {
             self.stop_all(workload);
             return;
@@ -277,71 +299,78 @@ impl<'a> Pass<'a> {
         let target = self.state.release(&workload.key, workload.release);
         // A deployment has started once its release command is placed.
         let (lacks, unfetchable) = match begins.zip(target).filter(|(d, _)| d.release_step.is_none()) {
-            Some((deployment, release)) => self.look_ahead(workload, release, deployment),
+            Some((deployment, release)) => self.check_preconditions(workload, release, deployment),
             None => (None, false),
         };
-        let gate = deployment.filter(|_| lacks.is_none()).map_or(Gate::Open, |d| gate(self.state, workload, d, self.now));
-        let Some(aim) = Aim::of(self.state, workload, newest.map(|d| &**d), lacks.is_some() || gate != Gate::Open) else { return };
-        let (slots, beyond) = slot::slots(self.state, workload, workload.copies.max(aim.before_slots));
-        let min_ready = aim.target.spec.update.min_ready;
-        let slots: Vec<(Slot, Stage)> = slots
+        let gate = deployment
+            .filter(|_| lacks.is_none())
+            .map_or(ReleaseCommandGate::Open, |d| release_command_gate(self.state, workload, d, self.now));
+        let Some(rollout_target) =
+            RolloutTarget::new(self.state, workload, newest.map(|d| &**d), lacks.is_some() || gate != ReleaseCommandGate::Open)
+        else {
+            return;
+        };
+        let (slots, beyond) = slot::group_by_slot(self.state, workload, workload.copies.max(rollout_target.previous_slots));
+        let min_ready = rollout_target.target.spec.update.min_ready;
+        let slots: Vec<(Slot, SlotStage)> = slots
             .into_iter()
             .map(|slot| {
                 let stage = slot.stage(self.state, self.now, min_ready);
                 (slot, stage)
             })
             .collect();
-        let told = self.outcome.plan.stop.len();
+        let stops_before = self.outcome.plan.stop.len();
         for alloc in beyond.iter().filter(|a| a.run) {
             self.stop(alloc, Reason::StopRequested); // The workload was scaled down.
         }
         for (slot, _) in &slots {
-            self.give_up_unknown(slot);
+            self.expire_unknown_allocs(slot);
         }
-        self.release_step(workload, deployment.map(|d| &**d), &gate);
-        let moves = Move {
+        self.reconcile_release_command(workload, deployment.map(|d| &**d), &gate);
+        let moves = SlotReconciler {
             pass: self,
             workload,
-            aim: &aim,
-            room: [true, true],
+            goal: &rollout_target,
+            has_capacity: [true, true],
             moving: 0,
             placed: 0,
-            told,
-            gone: BTreeSet::new(),
+            stops_scanned: stops_before,
+            stopped: BTreeSet::new(),
             running: 0,
-            bare: 0,
-            doubles: vec![],
-            missing: 0,
+            vacant: 0,
+            duplicates: vec![],
+            unavailable: 0,
         };
-        let placed = moves.slots(&slots, &beyond);
+        let placed = moves.reconcile_slots(&slots, &beyond);
         let Some(deployment) = deployment else { return };
         let (state, now) = (self.state, self.now);
         let rollout = Rollout {
             state,
             workload,
             deployment,
-            aim: &aim,
+            goal: &rollout_target,
             slots: &slots,
             beyond: &beyond,
             placed,
-            lacks,
+            blocked_by: lacks,
             unfetchable,
             gate: &gate,
             now,
         };
-        rollout.counts_at().into_iter().for_each(|at| self.wake(at));
-        match rollout.judge() {
-            Verdict::Steps(steps) => self.outcome.plan.deployments.extend(steps),
-            Verdict::Wait(Some(until)) => self.wake(until),
-            Verdict::Wait(None) => {}
+        rollout.next_healthy_at().into_iter().for_each(|at| self.wake(at));
+        match rollout.next_step() {
+            StepDecision::Steps(steps) => self.outcome.plan.deployments.extend(steps),
+            StepDecision::Wait(Some(until)) => self.wake(until),
+            StepDecision::Wait(None) => {}
         }
     }
 
     /// Runs the preflight checks and requests prefetches. Returns the unmet precondition, if any, and whether it has
     /// failed for good.
-    fn look_ahead(&mut self, workload: &Workload, release: &Release, deployment: &Deployment) -> (Option<Reason>, bool) {
-        self.wide = true;
-        let Fetching { lacks, hopeless, ask } = fetching(self.state, deployment, release, self.findings);
+    fn check_preconditions(&mut self, workload: &Workload, release: &Release, deployment: &Deployment) -> (Option<Reason>, bool) {
+        self.uncacheable = true;
+        let PrefetchStatus { blocked_by: lacks, failed: hopeless, requests: ask } =
+            prefetch_status(self.state, deployment, release, self.findings);
         self.outcome.fetch.extend(ask);
         if let Some(reason) = lacks.clone().filter(|reason| deployment.lacks.as_ref() != Some(reason)) {
             self.outcome.plan.deployments.push(DeploymentStep::Lack { id: deployment.id, reason });
@@ -353,28 +382,29 @@ impl<'a> Pass<'a> {
     }
 
     /// Keeps a blocked deployment waiting, and fails it at its deadline.
-    fn hold_back(&mut self, deployment: &Deployment, lacks: Reason, hopeless: bool) {
+    fn wait_for_precondition(&mut self, deployment: &Deployment, blocked_by: Reason, hopeless: bool) {
         let (id, deadline) = (deployment.id, deployment.deadline);
         match deployments::deadline_at(self.state, deployment) {
             _ if deployment.paused.is_some() => {}
             until if self.now < until && !hopeless => self.wake(until),
             _ => {
-                let reason = if hopeless { lacks } else { Reason::DeadlinePassed { deadline, copy: None, last: Some(Box::new(lacks)) } };
+                let reason =
+                    if hopeless { blocked_by } else { Reason::DeadlinePassed { deadline, copy: None, last: Some(Box::new(blocked_by)) } };
                 self.outcome.plan.deployments.push(DeploymentStep::Fail { id, reason });
             }
         }
     }
 
     /// Starts the release command, and stops release commands that no deployment waits for.
-    fn release_step(&mut self, workload: &'a Workload, deployment: Option<&'a Deployment>, gate: &Gate) {
+    fn reconcile_release_command(&mut self, workload: &'a Workload, deployment: Option<&'a Deployment>, gate: &ReleaseCommandGate) {
         let waited_for = deployment.filter(|d| d.phase.is_forward() && !d.prepared).and_then(|d| d.release_step);
-        for alloc in self.state.allocs_in(&workload.key, RELEASE_SLOT).filter(|a| a.run && Some(a.id) != waited_for) {
+        for alloc in self.state.allocs_in_slot(&workload.key, RELEASE_SLOT).filter(|a| a.run && Some(a.id) != waited_for) {
             self.outcome.plan.stop.push((alloc.id, Reason::StopRequested));
         }
-        let Some(deployment) = deployment.filter(|d| *gate == Gate::Place && d.paused.is_none()) else { return };
+        let Some(deployment) = deployment.filter(|d| *gate == ReleaseCommandGate::Place && d.paused.is_none()) else { return };
         let Some(spec) = self.state.release(&workload.key, deployment.release).and_then(|r| r.spec.release_step()) else { return };
         let alloc = (self.new_id)();
-        let ask = Ask { key: &workload.key, spec: &spec, alloc, troubled: &[] };
+        let ask = PlacementRequest { key: &workload.key, spec: &spec, alloc, avoid_nodes: &[] };
         if let Some((node, ports)) = self.view().place(ask) {
             let (key, release) = (workload.key.clone(), deployment.release);
             self.outcome.plan.place.push(Placement { alloc, key, index: RELEASE_SLOT, release, node, ports });
@@ -385,7 +415,7 @@ impl<'a> Pass<'a> {
         let mut left = false;
         for alloc in self.state.allocs_of(&workload.key).filter(|a| !a.has_ended()) {
             // An unreachable node does not block the removal. It stops the allocation when it returns.
-            left |= slot::answers(self.state, alloc) || self.lives_on(alloc);
+            left |= slot::is_node_reachable(self.state, alloc) || self.may_hold_lease(alloc);
             if alloc.run {
                 self.stop(alloc, Reason::StopRequested);
             }
@@ -397,28 +427,28 @@ impl<'a> Pass<'a> {
 
     /// Returns whether an exclusive allocation on an unreachable node may still hold its lease. If its record were
     /// dropped earlier, it could run alongside a replica of a new workload with the same name.
-    fn lives_on(&mut self, alloc: &Alloc) -> bool {
+    fn may_hold_lease(&mut self, alloc: &Alloc) -> bool {
         let is_exclusive = self.state.release(&alloc.key, alloc.release).is_some_and(|r| r.spec.placement.exclusive);
         let lives = is_exclusive && !self.findings.fenced.contains(&alloc.node);
-        self.wide |= lives; // Fencing a node does not change the state, so it would not invalidate the cache.
+        self.uncacheable |= lives; // Fencing a node does not change the state, so it would not invalidate the cache.
         lives
     }
 
     /// Drops the records of ended allocations, except for the newest few of each slot.
-    fn forget(&mut self, workload: &Workload) {
+    fn prune_ended_allocs(&mut self, workload: &Workload) {
         let mut ended: BTreeMap<u32, Vec<AllocId>> = BTreeMap::new();
         for alloc in self.state.allocs_of(&workload.key).filter(|a| a.has_ended()) {
             ended.entry(alloc.index).or_default().push(alloc.id);
         }
         for (index, oldest_first) in ended {
-            let kept = if index < workload.copies || index == RELEASE_SLOT { ENDED_KEPT } else { 0 };
+            let kept = if index < workload.copies || index == RELEASE_SLOT { ENDED_ALLOCS_KEPT } else { 0 };
             self.outcome.plan.forget.extend(oldest_first.iter().rev().skip(kept));
         }
     }
 
     /// Advances drains, and automatic rebalancing if it is enabled.
-    fn nodes(&mut self) {
-        let drain::Outcome { migrate, stop, commands, wake_at } = drain::decide(self.state, self.now);
+    fn reconcile_nodes(&mut self) {
+        let drain::DrainDecision { migrate, stop, commands, wake_at } = drain::decide(self.state, self.now);
         self.outcome.plan.migrate.extend(migrate);
         // The first reason given is kept, so put the drain's stops before all others.
         let (state, others) = (self.state, std::mem::take(&mut self.outcome.plan.stop));
@@ -429,18 +459,18 @@ impl<'a> Pass<'a> {
         }
         self.outcome.plan.stop.extend(others);
         self.outcome.commands.extend(commands);
-        self.outcome.commands.extend(drain::by_itself(self.state, self.now));
+        self.outcome.commands.extend(drain::auto_rebalance(self.state, self.now));
         if let Some(at) = wake_at {
             self.wake(at);
         }
     }
 
     /// Stops the allocations that `workload` preempts. Returns `false` if no capacity will be freed.
-    fn displace(&mut self, room: Room, workload: &Workload) -> bool {
-        let victims = match room {
-            Room::None => return false,
-            Room::Coming => return true,
-            Room::Displace(victims) => victims,
+    fn preempt(&mut self, preemption: PreemptionDecision, workload: &Workload) -> bool {
+        let victims = match preemption {
+            PreemptionDecision::None => return false,
+            PreemptionDecision::Pending => return true,
+            PreemptionDecision::Preempt(victims) => victims,
         };
         let reason = Reason::Preempted { by: workload.key.to_string() };
         for victim in victims.iter().filter_map(|id| self.state.allocs.get(id)) {
@@ -459,7 +489,7 @@ impl<'a> Pass<'a> {
     }
 
     /// Counts the changes, commands and prefetch requests produced so far.
-    fn told(&self) -> usize {
+    fn output_len(&self) -> usize {
         self.changes() + self.outcome.commands.len() + self.outcome.fetch.len()
     }
 
@@ -472,7 +502,8 @@ impl<'a> Pass<'a> {
         match alloc.draining_since {
             None if endpoints::is_routed(self.state, alloc, self.now) => self.outcome.plan.drain.push(alloc.id),
             Some(since)
-                if !endpoints::is_released(self.state, alloc, self.now) && self.now < over_at(since, ROUTERS_MAX_WAIT, self.now) =>
+                if !endpoints::is_removal_acknowledged(self.state, alloc, self.now)
+                    && self.now < wait_ends_at(since, ROUTERS_MAX_WAIT, self.now) =>
             {
                 self.wake(since + ROUTERS_MAX_WAIT);
             }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use optimus_common::{Reason, Span, Timestamp};
 
-use super::silent::{Returned, returned};
+use super::disconnected::{Reconnected, find_reconnected};
 use crate::state::{Alloc, Release, State, Workload};
 
 /// The allocations with one replica index. A slot holds one in steady state, and two while it moves to another release
@@ -26,11 +26,11 @@ pub(super) struct Slot {
 
 /// A slot's progress toward the target release.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Stage {
+pub(super) enum SlotStage {
     /// An allocation of the target release has been ready for long enough.
     Settled { keep: Arc<Alloc> },
     /// An allocation of the target release is starting. If it is ready, it settles at `settles_at`.
-    Starting { counts_at: Option<Timestamp> },
+    Starting { settles_at: Option<Timestamp> },
     /// The slot has only allocations of other releases. `serving` is set if one is ready on a reachable node.
     Old { serving: bool },
     /// The slot has no allocation that could become the target replica. `lost` is set if it has some on unreachable
@@ -40,7 +40,7 @@ pub(super) enum Stage {
 
 /// Groups a workload's allocations into its first `count` slots. Allocations beyond the last slot are returned
 /// separately.
-pub(super) fn slots(state: &State, workload: &Workload, count: u32) -> (Vec<Slot>, Vec<Arc<Alloc>>) {
+pub(super) fn group_by_slot(state: &State, workload: &Workload, count: u32) -> (Vec<Slot>, Vec<Arc<Alloc>>) {
     let mut slots: Vec<Slot> = (0..count).map(|index| Slot { index, ..Slot::default() }).collect();
     let mut beyond = Vec::new();
     for alloc in state.allocs_of(&workload.key).filter(|a| !a.has_ended() && !a.is_release_step()) {
@@ -50,7 +50,7 @@ pub(super) fn slots(state: &State, workload: &Workload, count: u32) -> (Vec<Slot
         };
         let list = match alloc {
             alloc if !alloc.run => &mut slot.stopping,
-            alloc if alloc.phase().is_terminal() || cleans_up(alloc) => &mut slot.broken,
+            alloc if alloc.phase().is_terminal() || runs_after_stop_hook(alloc) => &mut slot.broken,
             alloc if alloc.draining_since.is_some() => &mut slot.draining,
             alloc if alloc.release == workload.release && !alloc.migrate => &mut slot.next,
             _ => &mut slot.current,
@@ -61,41 +61,41 @@ pub(super) fn slots(state: &State, workload: &Workload, count: u32) -> (Vec<Slot
 }
 
 impl Slot {
-    pub fn stage(&self, state: &State, now: Timestamp, min_ready: Span) -> Stage {
-        match returned(state, &self.next, now) {
-            Returned::Stays(original) => return Stage::Settled { keep: original.clone() },
-            Returned::NotYet(at) => return Stage::Starting { counts_at: Some(at) },
-            Returned::No => {}
+    pub fn stage(&self, state: &State, now: Timestamp, min_ready: Span) -> SlotStage {
+        match find_reconnected(state, &self.next, now) {
+            Reconnected::Stays(original) => return SlotStage::Settled { keep: original.clone() },
+            Reconnected::NotYet(at) => return SlotStage::Starting { settles_at: Some(at) },
+            Reconnected::No => {}
         }
         let mut counts_at = None;
         let mut on_its_way = false;
         // Newest first, so that the replacement stays when a lost node returns.
-        for alloc in self.next.iter().rev().filter(|a| answers(state, a)) {
+        for alloc in self.next.iter().rev().filter(|a| is_node_reachable(state, a)) {
             on_its_way = true;
-            if let Some(at) = proven_at(state, alloc, now, min_ready) {
+            if let Some(at) = healthy_at(state, alloc, now, min_ready) {
                 if now >= at {
-                    return Stage::Settled { keep: alloc.clone() };
+                    return SlotStage::Settled { keep: alloc.clone() };
                 }
                 counts_at = Some(counts_at.map_or(at, |earlier: Timestamp| earlier.min(at)));
             }
         }
         match (on_its_way, self.current.is_empty()) {
-            (true, _) => Stage::Starting { counts_at },
-            (false, false) => Stage::Old { serving: self.current.iter().any(|a| a.is_ready() && answers(state, a)) },
-            (false, true) => Stage::Empty { lost: !self.next.is_empty() },
+            (true, _) => SlotStage::Starting { settles_at: counts_at },
+            (false, false) => SlotStage::Old { serving: self.current.iter().any(|a| a.is_ready() && is_node_reachable(state, a)) },
+            (false, true) => SlotStage::Empty { lost: !self.next.is_empty() },
         }
     }
 
     /// Returns a ready replica of `release` that is marked for migration and has no replacement yet, and the time at
     /// which it has been ready for long enough.
-    pub fn leaving(&self, state: &State, release: &Release, now: Timestamp) -> Option<(&Arc<Alloc>, Timestamp)> {
-        let of_it = self.current.iter().filter(|a| self.next.is_empty() && a.release == release.number && answers(state, a));
-        of_it.filter_map(|a| Some((a, proven_at(state, a, now, release.spec.update.min_ready)?))).min_by_key(|(_, at)| *at)
+    pub fn migrating_replica(&self, state: &State, release: &Release, now: Timestamp) -> Option<(&Arc<Alloc>, Timestamp)> {
+        let of_it = self.current.iter().filter(|a| self.next.is_empty() && a.release == release.number && is_node_reachable(state, a));
+        of_it.filter_map(|a| Some((a, healthy_at(state, a, now, release.spec.update.min_ready)?))).min_by_key(|(_, at)| *at)
     }
 
     /// Counts the running allocations in excess of one.
     pub fn extra(&self, state: &State) -> u32 {
-        let run = self.next.iter().chain(&self.current).filter(|a| answers(state, a)).count() as u32;
+        let run = self.next.iter().chain(&self.current).filter(|a| is_node_reachable(state, a)).count() as u32;
         run.saturating_sub(1)
     }
 
@@ -105,24 +105,24 @@ impl Slot {
     }
 
     /// Returns whether the slot has a ready replica on a reachable node.
-    pub fn serves(&self, state: &State) -> bool {
-        self.next.iter().chain(&self.current).any(|a| a.is_ready() && answers(state, a))
+    pub fn is_serving(&self, state: &State) -> bool {
+        self.next.iter().chain(&self.current).any(|a| a.is_ready() && is_node_reachable(state, a))
     }
 }
 
 /// Returns whether the allocation has failed on its node and only its `after_stop` hook is still running.
-pub(super) fn cleans_up(alloc: &Alloc) -> bool {
+pub(super) fn runs_after_stop_hook(alloc: &Alloc) -> bool {
     matches!(alloc.status.as_ref().and_then(|s| s.reason.as_ref()), Some(Reason::AfterStopRuns { .. }))
 }
 
 /// Returns whether the allocation's node is up.
-pub(super) fn answers(state: &State, alloc: &Alloc) -> bool {
+pub(super) fn is_node_reachable(state: &State, alloc: &Alloc) -> bool {
     state.nodes.get(&alloc.node).is_some_and(|n| n.up)
 }
 
 /// Returns when a ready allocation will have been ready for `min_ready`.
-fn proven_at(state: &State, alloc: &Alloc, now: Timestamp, min_ready: Span) -> Option<Timestamp> {
+fn healthy_at(state: &State, alloc: &Alloc, now: Timestamp, min_ready: Span) -> Option<Timestamp> {
     let resized = state.release(&alloc.key, alloc.release).is_none_or(|release| !alloc.awaits_limits(&release.spec));
     let since = alloc.status.as_ref().filter(|_| resized && alloc.is_ready())?.ready_since?;
-    Some(super::over_at(since, min_ready, now))
+    Some(super::wait_ends_at(since, min_ready, now))
 }

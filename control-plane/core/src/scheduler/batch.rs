@@ -6,23 +6,23 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use optimus_common::reason::Refusal;
+use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::{NodeId, Timestamp, WorkloadKey};
 
 use super::constraint;
 use super::fit;
-use super::score::{Score, Standing, TROUBLE, weight_of_even};
-use super::spread::{self, Counts, Values};
-use super::view::Row;
-use crate::deployments::may_adopt;
-use crate::state::{Alloc, Layout, Release, State};
+use super::score::{FAILURE_PENALTY, Score, ScoreInputs, spread_bonus};
+use super::spread::{self, SpreadCounts, SpreadValues};
+use super::view::NodeEntry;
+use crate::deployments::can_update_in_place;
+use crate::state::{Alloc, PlacementStrategy, Release, State};
 
 /// Results that all nodes of a class share for this release.
 #[derive(Debug, Clone)]
-struct Grade {
-    suits: Result<(), Refusal>,
-    liking: i32,
+struct ClassResult {
+    eligible: Result<(), InfeasibleReason>,
+    affinity: i32,
     bucket: u32,
 }
 
@@ -30,21 +30,21 @@ struct Grade {
 type Ranked = (u64, Reverse<u32>);
 
 /// Cached feasibility and scores of all nodes for one spec.
-pub(super) struct Batch {
+pub(super) struct PlacementBatch {
     pub key: WorkloadKey,
     pub spec: WorkloadSpec,
-    layout: Layout,
+    layout: PlacementStrategy,
     /// Indexed by class, or by node if the spec uses attributes that differ within a class.
-    grades: Vec<Option<Grade>>,
+    class_results: Vec<Option<ClassResult>>,
     by_node: bool,
     /// Per node, the workload's replicas that will stay alongside the next one. See [`StayingReplicas`].
     same: Vec<u32>,
     /// Per node, the workload's allocations that hold resources.
     held: Vec<u32>,
     /// Per node, the replicas of anti-affinity workloads. Empty if the spec names none.
-    unwanted: Vec<u32>,
-    buckets: Vec<Values>,
-    counts: Counts,
+    anti_affine: Vec<u32>,
+    buckets: Vec<SpreadValues>,
+    counts: SpreadCounts,
     /// Per node, the score without the spread term, plus one. Zero if the node cannot take a replica.
     scores: Vec<u64>,
     bucket_of: Vec<u32>,
@@ -55,30 +55,33 @@ pub(super) struct Batch {
     placed: u32,
 }
 
-impl Batch {
+impl PlacementBatch {
     /// `planned` lists the nodes that received placements since the state was read.
     pub fn new(
         state: &State,
         now: Timestamp,
-        rows: &[Row<'_>],
+        rows: &[NodeEntry<'_>],
         classes: usize,
         key: &WorkloadKey,
         spec: &WorkloadSpec,
         planned: &BTreeMap<WorkloadKey, Vec<usize>>,
-    ) -> Batch {
-        let by_node = constraint::looks_at_names(spec);
+    ) -> PlacementBatch {
+        let by_node = constraint::uses_unique_attributes(spec);
         let pool = spec.placement.pool.as_ref();
-        let mut batch = Batch {
+        let mut batch = PlacementBatch {
             key: key.clone(),
             spec: spec.clone(),
-            layout: pool.and_then(|p| state.pools.get(p)).or_else(|| default_pool(state, spec)).map_or(Layout::default(), |p| p.layout),
-            grades: vec![None; if by_node { rows.len() } else { classes }],
+            layout: pool
+                .and_then(|p| state.pools.get(p))
+                .or_else(|| default_pool(state, spec))
+                .map_or(PlacementStrategy::default(), |p| p.layout),
+            class_results: vec![None; if by_node { rows.len() } else { classes }],
             by_node,
             same: vec![0; rows.len()],
             held: vec![0; rows.len()],
-            unwanted: vec![],
+            anti_affine: vec![],
             buckets: vec![],
-            counts: Counts::new(&spec.placement.spread),
+            counts: SpreadCounts::new(&spec.placement.spread),
             scores: vec![0; rows.len()],
             bucket_of: vec![0; rows.len()],
             open: vec![],
@@ -86,11 +89,11 @@ impl Batch {
             placed: 0,
         };
         let at = |node: NodeId| rows.binary_search_by_key(&node, |row| row.id).ok();
-        let mut staying = Staying::beside(state, key, spec);
+        let mut staying = StayingReplicas::new(state, key, spec);
         for alloc in state.allocs_of(key) {
             let Some(at) = at(alloc.node) else { continue };
-            batch.held[at] += u32::from(alloc.holds_room());
-            if rows[at].node.up && staying.has(alloc) {
+            batch.held[at] += u32::from(alloc.holds_resources());
+            if rows[at].node.up && staying.contains(alloc) {
                 batch.count(rows, at);
             }
         }
@@ -99,32 +102,33 @@ impl Batch {
             batch.count(rows, at);
         }
         if !spec.placement.anti_affinity.is_empty() {
-            batch.unwanted = vec![0; rows.len()];
+            batch.anti_affine = vec![0; rows.len()];
             for name in spec.placement.anti_affinity.iter().filter(|name| **name != key.workload) {
                 let other = WorkloadKey { workload: name.clone(), ..key.clone() };
-                for alloc in state.allocs_of(&other).filter(|a| a.holds_room()) {
+                for alloc in state.allocs_of(&other).filter(|a| a.holds_resources()) {
                     if let Some(at) = at(alloc.node) {
-                        batch.unwanted[at] += 1;
+                        batch.anti_affine[at] += 1;
                     }
                 }
                 for &at in planned.get(&other).into_iter().flatten() {
-                    batch.unwanted[at] += 1;
+                    batch.anti_affine[at] += 1;
                 }
             }
         }
-        let mut known: BTreeMap<Values, u32> = BTreeMap::new();
+        let mut known: BTreeMap<SpreadValues, u32> = BTreeMap::new();
         for (at, row) in rows.iter().enumerate() {
             let slot = if by_node { at } else { row.class };
-            if batch.grades[slot].is_none() {
+            if batch.class_results[slot].is_none() {
                 let values = spread::values_of(row.node, &spec.placement.spread);
                 let bucket = *known.entry(values).or_insert_with_key(|values| {
                     batch.buckets.push(values.clone());
                     (batch.buckets.len() - 1) as u32
                 });
-                let liking = constraint::liking(row.node, &spec.placement.affinity);
-                batch.grades[slot] = Some(Grade { suits: constraint::suits(row.node, spec), liking, bucket });
+                let liking = constraint::affinity_weight(row.node, &spec.placement.affinity);
+                batch.class_results[slot] =
+                    Some(ClassResult { eligible: constraint::check_constraints(row.node, spec), affinity: liking, bucket });
             }
-            batch.bucket_of[at] = batch.grades[slot].as_ref().map_or(0, |g| g.bucket);
+            batch.bucket_of[at] = batch.class_results[slot].as_ref().map_or(0, |g| g.bucket);
         }
         batch.open = vec![0; batch.buckets.len()];
         for (at, row) in rows.iter().enumerate() {
@@ -134,60 +138,60 @@ impl Batch {
     }
 
     /// Counts a replica that stays on the node.
-    fn count(&mut self, rows: &[Row<'_>], at: usize) {
+    fn count(&mut self, rows: &[NodeEntry<'_>], at: usize) {
         self.same[at] += 1;
         if !self.spec.placement.spread.is_empty() {
             self.counts.add(&spread::values_of(rows[at].node, &self.spec.placement.spread));
         }
     }
 
-    fn grade(&self, row: &Row<'_>, at: usize) -> Option<&Grade> {
-        self.grades[if self.by_node { at } else { row.class }].as_ref()
+    fn class_result(&self, row: &NodeEntry<'_>, at: usize) -> Option<&ClassResult> {
+        self.class_results[if self.by_node { at } else { row.class }].as_ref()
     }
 
     /// Returns whether the node's class satisfies the static constraints.
-    pub fn suits(&self, row: &Row<'_>, at: usize) -> bool {
-        self.grade(row, at).is_some_and(|g| g.suits.is_ok())
+    pub fn is_eligible(&self, row: &NodeEntry<'_>, at: usize) -> bool {
+        self.class_result(row, at).is_some_and(|g| g.eligible.is_ok())
     }
 
     /// Checks whether a node can take one more replica. Matches [`fit::fits`], except that it ignores quotas and
     /// volumes claimed since the state was read.
-    pub fn judge(&self, state: &State, now: Timestamp, row: &Row<'_>, at: usize) -> Result<(), Refusal> {
-        fit::is_open(row.node)?;
-        if let Some(Grade { suits: Err(refusal), .. }) = self.grade(row, at) {
+    pub fn check(&self, state: &State, now: Timestamp, row: &NodeEntry<'_>, at: usize) -> Result<(), InfeasibleReason> {
+        fit::check_schedulable(row.node)?;
+        if let Some(ClassResult { eligible: Err(refusal), .. }) = self.class_result(row, at) {
             return Err(refusal.clone());
         }
-        self.judge_rest(state, now, row, at)
+        self.check_dynamic(state, now, row, at)
     }
 
-    fn judge_rest(&self, state: &State, now: Timestamp, row: &Row<'_>, at: usize) -> Result<(), Refusal> {
+    fn check_dynamic(&self, state: &State, now: Timestamp, row: &NodeEntry<'_>, at: usize) -> Result<(), InfeasibleReason> {
         if !self.spec.placement.volumes.is_empty() {
-            fit::volumes(state, row.id, &self.key, &self.spec, None)?;
+            fit::check_volumes(state, row.id, &self.key, &self.spec, None)?;
         }
         if self.spec.placement.distinct_hosts && self.held[at] > 0 {
-            return Err(Refusal::DistinctHosts);
+            return Err(InfeasibleReason::DistinctHosts);
         }
-        fit::has_room(row.node, &row.taken, &self.spec, None, now)?;
-        match &row.promised {
-            Some(promised) => fit::has_room(row.node, promised, &self.spec, None, now),
+        fit::check_resources(row.node, &row.allocated, &self.spec, None, now)?;
+        match &row.after_preemption {
+            Some(promised) => fit::check_resources(row.node, promised, &self.spec, None, now),
             None => Ok(()),
         }
     }
 
-    fn standing(&self, row: &Row<'_>, at: usize) -> Standing {
-        Standing {
-            liking: self.grade(row, at).map_or(0, |g| g.liking),
+    fn score_inputs(&self, row: &NodeEntry<'_>, at: usize) -> ScoreInputs {
+        ScoreInputs {
+            affinity: self.class_result(row, at).map_or(0, |g| g.affinity),
             same: self.same[at],
-            unwanted: self.unwanted.get(at).copied().unwrap_or(0),
+            anti_affine: self.anti_affine.get(at).copied().unwrap_or(0),
             layout: self.layout,
         }
     }
 
     /// Recomputes a node's score after a change on that node.
-    pub fn rescore(&mut self, state: &State, now: Timestamp, row: &Row<'_>, at: usize) {
-        let fits = self.suits(row, at) && fit::is_open(row.node).is_ok() && self.judge_rest(state, now, row, at).is_ok();
+    pub fn rescore(&mut self, state: &State, now: Timestamp, row: &NodeEntry<'_>, at: usize) {
+        let fits = self.is_eligible(row, at) && fit::check_schedulable(row.node).is_ok() && self.check_dynamic(state, now, row, at).is_ok();
         let score = match fits {
-            true => 1 + Score::of(row.node, &row.taken, &self.spec, &self.standing(row, at), 0, false).without_even(),
+            true => 1 + Score::compute(row.node, &row.allocated, &self.spec, &self.score_inputs(row, at), 0, false).without_spread(),
             false => 0,
         };
         let before = std::mem::replace(&mut self.scores[at], score);
@@ -206,7 +210,7 @@ impl Batch {
     }
 
     /// Records a placement on a node.
-    pub fn took(&mut self, state: &State, now: Timestamp, row: &Row<'_>, at: usize) {
+    pub fn record_placement(&mut self, state: &State, now: Timestamp, row: &NodeEntry<'_>, at: usize) {
         self.placed += 1;
         self.same[at] += 1;
         self.held[at] += 1;
@@ -216,31 +220,31 @@ impl Batch {
     }
 
     /// Returns whether any node can take one more replica.
-    pub fn has_room(&self) -> bool {
+    pub fn has_feasible_node(&self) -> bool {
         self.open.iter().any(|nodes| *nodes > 0)
     }
 
     /// Returns the buckets that have a feasible node, with the spread score of each.
-    fn live(&self) -> (Vec<usize>, Vec<u32>) {
+    fn live_buckets(&self) -> (Vec<usize>, Vec<u32>) {
         let live: Vec<usize> = (0..self.buckets.len()).filter(|&b| self.open[b] > 0).collect();
-        let values: Vec<&Values> = live.iter().map(|&b| &self.buckets[b]).collect();
-        let even = spread::evenness(&self.spec.placement.spread, &self.counts, &values);
+        let values: Vec<&SpreadValues> = live.iter().map(|&b| &self.buckets[b]).collect();
+        let even = spread::spread_scores(&self.spec.placement.spread, &self.counts, &values);
         (live, even)
     }
 
     /// Returns the best node for one more replica. Ties go to the lowest ID.
-    pub fn best(&mut self, rows: &[Row<'_>], troubled: &[NodeId]) -> Option<usize> {
-        let (live, even) = self.live();
-        if self.placed > 0 && troubled.is_empty() {
+    pub fn best(&mut self, rows: &[NodeEntry<'_>], avoid: &[NodeId]) -> Option<usize> {
+        let (live, even) = self.live_buckets();
+        if self.placed > 0 && avoid.is_empty() {
             return self.best_of_heaps(&live, &even);
         }
         let mut bonus = vec![0; self.buckets.len()];
         for (&bucket, even) in live.iter().zip(even) {
-            bonus[bucket] = weight_of_even(even);
+            bonus[bucket] = spread_bonus(even);
         }
         let mut best: Option<(u64, usize)> = None;
         for (at, &score) in self.scores.iter().enumerate().filter(|(_, score)| **score > 0) {
-            let lost = if troubled.contains(&rows[at].id) { TROUBLE } else { 0 };
+            let lost = if avoid.contains(&rows[at].id) { FAILURE_PENALTY } else { 0 };
             let total = score + bonus[self.bucket_of[at] as usize] - lost;
             if best.is_none_or(|(most, _)| total > most) {
                 best = Some((total, at));
@@ -250,7 +254,7 @@ impl Batch {
     }
 
     fn best_of_heaps(&mut self, live: &[usize], even: &[u32]) -> Option<usize> {
-        let Batch { heaps, scores, bucket_of, buckets, .. } = self;
+        let PlacementBatch { heaps, scores, bucket_of, buckets, .. } = self;
         let heaps = heaps.get_or_insert_with(|| {
             let mut nodes: Vec<Vec<Ranked>> = vec![vec![]; buckets.len()];
             for (at, &score) in scores.iter().enumerate().filter(|(_, score)| **score > 0) {
@@ -266,18 +270,25 @@ impl Batch {
                 heap.pop();
             }
             if let Some(&(score, at)) = heap.peek() {
-                best = best.max(Some((score + weight_of_even(even), at)));
+                best = best.max(Some((score + spread_bonus(even), at)));
             }
         }
         best.map(|(_, Reverse(at))| at as usize)
     }
 
     /// Returns a node's full score, or why it is infeasible. Used for explanations and to verify the fast path.
-    pub fn explain(&self, state: &State, now: Timestamp, row: &Row<'_>, at: usize, troubled: &[NodeId]) -> Result<Score, Refusal> {
-        self.judge(state, now, row, at)?;
-        let (live, even) = self.live();
+    pub fn explain(
+        &self,
+        state: &State,
+        now: Timestamp,
+        row: &NodeEntry<'_>,
+        at: usize,
+        avoid: &[NodeId],
+    ) -> Result<Score, InfeasibleReason> {
+        self.check(state, now, row, at)?;
+        let (live, even) = self.live_buckets();
         let even = live.iter().position(|&b| b == self.bucket_of[at] as usize).map_or(0, |n| even[n]);
-        Ok(Score::of(row.node, &row.taken, &self.spec, &self.standing(row, at), even, troubled.contains(&row.id)))
+        Ok(Score::compute(row.node, &row.allocated, &self.spec, &self.score_inputs(row, at), even, avoid.contains(&row.id)))
     }
 }
 
@@ -285,7 +296,7 @@ impl Batch {
 ///
 /// Replicas that are migrating, or that the requested release replaces, do not show where the replicas will end up.
 /// Counting them would leave a rollout less evenly spread than it began.
-struct Staying<'s> {
+struct StayingReplicas<'s> {
     state: &'s State,
     /// The requested release, if it is the workload's target.
     target: Option<&'s Release>,
@@ -293,19 +304,19 @@ struct Staying<'s> {
     known: BTreeMap<u64, bool>,
 }
 
-impl<'s> Staying<'s> {
-    fn beside(state: &'s State, key: &WorkloadKey, spec: &WorkloadSpec) -> Self {
+impl<'s> StayingReplicas<'s> {
+    fn new(state: &'s State, key: &WorkloadKey, spec: &WorkloadSpec) -> Self {
         let target = state.workload(key).and_then(|w| state.release(key, w.release)).filter(|release| *release.spec == *spec);
-        Staying { state, target: target.map(|release| &**release), known: BTreeMap::new() }
+        StayingReplicas { state, target: target.map(|release| &**release), known: BTreeMap::new() }
     }
 
-    fn has(&mut self, alloc: &Alloc) -> bool {
+    fn contains(&mut self, alloc: &Alloc) -> bool {
         if !alloc.run || alloc.is_leaving() {
             return false;
         }
         let Some(to) = self.target.filter(|to| to.number != alloc.release) else { return true };
         let state = self.state;
-        let goes_on = || state.release(&alloc.key, alloc.release).is_some_and(|of| may_adopt(state, of, to));
+        let goes_on = || state.release(&alloc.key, alloc.release).is_some_and(|of| can_update_in_place(state, of, to));
         *self.known.entry(alloc.release).or_insert_with(goes_on)
     }
 }

@@ -4,15 +4,15 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use optimus_common::codec;
-use optimus_common::protocol::NodeFacts;
-use optimus_common::reason::Refusal;
+use optimus_common::protocol::NodeFingerprint;
+use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::placement::architecture;
 use optimus_common::spec::{Affinity, Attribute, Constraint, Driver, NodeField, Placement, WorkloadSpec};
 
 use crate::state::{DEFAULT_POOL, Node};
 
 /// Returns a node's value for an attribute.
-pub fn value_of<'n>(node: &'n Node, attribute: &Attribute) -> Option<Cow<'n, str>> {
+pub fn attribute_value<'n>(node: &'n Node, attribute: &Attribute) -> Option<Cow<'n, str>> {
     let facts = &node.facts;
     let text = |text: &'n str| Some(Cow::Borrowed(text));
     match attribute {
@@ -40,55 +40,55 @@ pub fn value_of<'n>(node: &'n Node, attribute: &Attribute) -> Option<Cow<'n, str
 
 /// Returns whether a node satisfies a constraint.
 pub(crate) fn meets(node: &Node, rule: &Constraint) -> bool {
-    let value = value_of(node, &rule.attribute);
+    let value = attribute_value(node, &rule.attribute);
     match &rule.test {
         // `arch = x86_64` is equivalent to `arch = amd64`.
-        optimus_common::spec::placement::Test::Equal(wanted) if rule.attribute == Attribute::Node(NodeField::Arch) => {
+        optimus_common::spec::placement::ValuePredicate::Equal(wanted) if rule.attribute == Attribute::Node(NodeField::Arch) => {
             value.as_deref() == Some(architecture(wanted))
         }
-        test => test.holds(value.as_deref()),
+        test => test.evaluate(value.as_deref()),
     }
 }
 
 /// Checks the static constraints. The result is the same for all nodes of a class, unless [`uses_unique_attributes`] is
 /// true.
-pub fn suits(node: &Node, spec: &WorkloadSpec) -> Result<(), Refusal> {
+pub fn check_constraints(node: &Node, spec: &WorkloadSpec) -> Result<(), InfeasibleReason> {
     let driver = match &spec.driver {
         Driver::Process => "process",
         Driver::Container { .. } => "container",
     };
     if !node.facts.drivers.iter().any(|d| d == driver) {
-        return Err(Refusal::DriverMissing { driver: driver.into() });
+        return Err(InfeasibleReason::DriverMissing { driver: driver.into() });
     }
     let Placement { constraints, pool, arch, .. } = &spec.placement;
     let wanted = pool.as_ref().map_or(DEFAULT_POOL, |p| p.as_str());
     let found = node.pool();
     if wanted != found {
-        return Err(Refusal::Pool { wanted: wanted.into(), found: found.into() });
+        return Err(InfeasibleReason::Pool { wanted: wanted.into(), found: found.into() });
     }
     let found = architecture(&node.facts.arch);
     if !arch.is_empty() && !arch.iter().any(|a| a == found) {
-        return Err(Refusal::Architecture { wanted: arch.join(" or "), found: found.into() });
+        return Err(InfeasibleReason::Architecture { wanted: arch.join(" or "), found: found.into() });
     }
     let built = spec.build.as_ref().and_then(|plan| plan.made.as_ref()).map_or(&[][..], |made| &made.needs);
     match constraints.iter().chain(built).find(|rule| !meets(node, rule)) {
         Some(rule) => {
-            let found = value_of(node, &rule.attribute).map(Cow::into_owned);
-            Err(Refusal::Constraint { rule: rule.to_string(), found })
+            let found = attribute_value(node, &rule.attribute).map(Cow::into_owned);
+            Err(InfeasibleReason::Constraint { rule: rule.to_string(), found })
         }
         None => Ok(()),
     }
 }
 
 /// Returns the total weight of the affinities that a node satisfies.
-pub(crate) fn liking(node: &Node, wishes: &[Affinity]) -> i32 {
-    wishes.iter().filter(|wish| meets(node, &wish.rule)).map(|wish| i32::from(wish.weight)).sum()
+pub(crate) fn affinity_weight(node: &Node, affinities: &[Affinity]) -> i32 {
+    affinities.iter().filter(|affinity| meets(node, &affinity.rule)).map(|affinity| i32::from(affinity.weight)).sum()
 }
 
 /// Returns whether a spec uses attributes that differ between nodes of one class, such as the name.
-pub(crate) fn looks_at_names(spec: &WorkloadSpec) -> bool {
+pub(crate) fn uses_unique_attributes(spec: &WorkloadSpec) -> bool {
     let Placement { constraints, affinity, spread, .. } = &spec.placement;
-    let own = |attribute: &Attribute| attribute.is_own();
+    let own = |attribute: &Attribute| attribute.is_node_specific();
     constraints.iter().any(|c| own(&c.attribute))
         || affinity.iter().any(|a| own(&a.rule.attribute))
         || spread.iter().any(|s| own(&s.attribute))
@@ -97,10 +97,10 @@ pub(crate) fn looks_at_names(spec: &WorkloadSpec) -> bool {
 /// Hashes a node's attributes into a class. Nodes of one class get the same results in this module, except for their
 /// unique attributes.
 pub(crate) fn class_of(node: &Node) -> u128 {
-    let NodeFacts { cpu, memory, arch, kernel, cgroup, drivers, attributes, disk, .. } = &node.facts;
+    let NodeFingerprint { cpu, memory, arch, kernel, cgroup, drivers, attributes, disk, .. } = &node.facts;
     let attributes: BTreeMap<&String, &String> = attributes.iter().filter(|(name, _)| *name != "hostname").collect();
-    let told_apart_by = (cpu, memory, arch, kernel, cgroup, drivers, node.labels(), attributes, node.pool(), disk);
-    let hash = blake3::hash(&codec::to_msgpack(&told_apart_by));
+    let class_key = (cpu, memory, arch, kernel, cgroup, drivers, node.labels(), attributes, node.pool(), disk);
+    let hash = blake3::hash(&codec::to_msgpack(&class_key));
     let mut first = [0; 16];
     first.copy_from_slice(&hash.as_bytes()[..16]);
     u128::from_be_bytes(first)

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use optimus_common::planted::planted;
-use optimus_common::reason::Refusal;
+use optimus_common::injected_bugs::is_injected;
+use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::{Kind, WorkloadSpec};
 use optimus_common::{AllocId, Bytes, Millicores, Name, NodeId, Timestamp, WorkloadKey};
 
@@ -14,7 +14,7 @@ use crate::state::{Alloc, Node, QuotaKey, State, VolumeKey};
 
 /// The resources of a node that are held by allocations that have not stopped.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Taken {
+pub struct AllocatedResources {
     /// Millicores.
     pub cpu: u64,
     /// Bytes.
@@ -27,14 +27,14 @@ pub struct Taken {
     pub devices: BTreeMap<Device, u32>,
     /// Number of allocations at each priority.
     pub priorities: BTreeMap<u8, u32>,
-    pub copies: u32,
+    pub allocs: u32,
 }
 
-fn count<K: Ord>(held: &mut BTreeMap<K, u32>, key: K) {
+fn increment<K: Ord>(held: &mut BTreeMap<K, u32>, key: K) {
     *held.entry(key).or_default() += 1;
 }
 
-fn uncount<K: Ord>(held: &mut BTreeMap<K, u32>, key: &K) {
+fn decrement<K: Ord>(held: &mut BTreeMap<K, u32>, key: &K) {
     if let Some(n) = held.get_mut(key) {
         *n -= 1;
         if *n == 0 {
@@ -43,41 +43,41 @@ fn uncount<K: Ord>(held: &mut BTreeMap<K, u32>, key: &K) {
     }
 }
 
-impl Taken {
+impl AllocatedResources {
     pub(crate) fn add(&mut self, ports: &[(String, u16)], devices: &[Device], spec: &WorkloadSpec) {
-        self.copies += 1;
-        ports.iter().for_each(|(_, port)| count(&mut self.ports, *port));
-        devices.iter().for_each(|device| count(&mut self.devices, device.clone()));
-        count(&mut self.priorities, spec.placement.priority);
+        self.allocs += 1;
+        ports.iter().for_each(|(_, port)| increment(&mut self.ports, *port));
+        devices.iter().for_each(|device| increment(&mut self.devices, device.clone()));
+        increment(&mut self.priorities, spec.placement.priority);
         self.cpu += u64::from(spec.resources.cpu.0);
         self.memory += spec.resources.memory_request.0;
         self.disk += spec.placement.disk.0;
     }
 
     /// Adds an allocation. If its release is missing, which should not happen, only the count increases.
-    pub(crate) fn add_copy(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
+    pub(crate) fn add_alloc(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
         match spec {
             Some(spec) => self.add(&alloc.ports, &alloc.devices, spec),
-            None => self.copies += 1,
+            None => self.allocs += 1,
         }
     }
 
-    pub(crate) fn remove_copy(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
-        self.copies = self.copies.saturating_sub(1);
+    pub(crate) fn remove_alloc(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
+        self.allocs = self.allocs.saturating_sub(1);
         let Some(spec) = spec else { return };
-        alloc.ports.iter().for_each(|(_, port)| uncount(&mut self.ports, port));
-        alloc.devices.iter().for_each(|device| uncount(&mut self.devices, device));
-        uncount(&mut self.priorities, &spec.placement.priority);
+        alloc.ports.iter().for_each(|(_, port)| decrement(&mut self.ports, port));
+        alloc.devices.iter().for_each(|device| decrement(&mut self.devices, device));
+        decrement(&mut self.priorities, &spec.placement.priority);
         self.cpu = self.cpu.saturating_sub(u64::from(spec.resources.cpu.0));
         self.memory = self.memory.saturating_sub(spec.resources.memory_request.0);
         self.disk = self.disk.saturating_sub(spec.placement.disk.0);
     }
 
     /// Returns the totals without `alloc`.
-    pub(crate) fn without(&self, alloc: &Alloc, spec: &WorkloadSpec) -> Taken {
+    pub(crate) fn without(&self, alloc: &Alloc, spec: &WorkloadSpec) -> AllocatedResources {
         let mut rest = self.clone();
-        if alloc.holds_room() {
-            rest.remove_copy(alloc, Some(spec));
+        if alloc.holds_resources() {
+            rest.remove_alloc(alloc, Some(spec));
         }
         rest
     }
@@ -85,8 +85,8 @@ impl Taken {
 
 /// Returns the resources held on a node, from an index in the state. An allocation holds its resources until it is
 /// reported as ended.
-pub fn taken(state: &State, node: NodeId) -> Taken {
-    state.taken_of(node).map_or_else(Taken::default, |t| Taken::clone(t))
+pub fn allocated_resources(state: &State, node: NodeId) -> AllocatedResources {
+    state.allocated_on(node).map_or_else(AllocatedResources::default, |t| AllocatedResources::clone(t))
 }
 
 /// Returns a node's allocatable CPU, memory and disk, excluding what is reserved for the host.
@@ -109,28 +109,34 @@ pub fn fits(
     spec: &WorkloadSpec,
     ports: Option<&[(String, u16)]>,
     now: Timestamp,
-) -> Result<(), Refusal> {
-    let Some(row) = state.nodes.get(&node) else { return Err(Refusal::NodeDown) };
-    quota::within(state, key, spec, |scope| quota::usage(state, scope))?;
-    is_open(row)?;
-    constraint::suits(row, spec)?;
-    volumes(state, node, key, spec, None)?;
-    if spec.placement.distinct_hosts && state.allocs_on(node).any(|a| a.key == *key && a.holds_room()) {
-        return Err(Refusal::DistinctHosts);
+) -> Result<(), InfeasibleReason> {
+    let Some(row) = state.nodes.get(&node) else { return Err(InfeasibleReason::NodeDown) };
+    quota::check_quotas(state, key, spec, |scope| quota::usage(state, scope))?;
+    check_schedulable(row)?;
+    constraint::check_constraints(row, spec)?;
+    check_volumes(state, node, key, spec, None)?;
+    if spec.placement.distinct_hosts && state.allocs_on(node).any(|a| a.key == *key && a.holds_resources()) {
+        return Err(InfeasibleReason::DistinctHosts);
     }
-    let none = Arc::new(Taken::default());
-    has_room(row, state.taken_of(node).unwrap_or(&none), spec, ports, now)
+    let none = Arc::new(AllocatedResources::default());
+    check_resources(row, state.allocated_on(node).unwrap_or(&none), spec, ports, now)
 }
 
 /// Checks that the spec's volumes are on the node and not in exclusive use. The allocation `gone` is treated as ended.
-pub(crate) fn volumes(state: &State, node: NodeId, key: &WorkloadKey, spec: &WorkloadSpec, gone: Option<AllocId>) -> Result<(), Refusal> {
+pub(crate) fn check_volumes(
+    state: &State,
+    node: NodeId,
+    key: &WorkloadKey,
+    spec: &WorkloadSpec,
+    gone: Option<AllocId>,
+) -> Result<(), InfeasibleReason> {
     for name in &spec.placement.volumes {
         let volume = VolumeKey { project: key.project.clone(), environment: key.environment.clone(), name: name.clone() };
         match state.volumes.get(&volume) {
-            None => return Err(Refusal::VolumeMissing { volume: name.to_string() }),
+            None => return Err(InfeasibleReason::VolumeMissing { volume: name.to_string() }),
             Some(row) if row.node != node => {
                 let holder = state.nodes.get(&row.node).map_or_else(|| row.node.to_string(), |n| n.facts.name.clone());
-                return Err(Refusal::VolumeElsewhere { volume: name.to_string(), node: holder });
+                return Err(InfeasibleReason::VolumeElsewhere { volume: name.to_string(), node: holder });
             }
             Some(_) => {
                 // Jobs may use a volume alongside its holder.
@@ -142,7 +148,7 @@ pub(crate) fn volumes(state: &State, node: NodeId, key: &WorkloadKey, spec: &Wor
                 if spec.kind != Kind::Job
                     && let Some(holder) = state.volume_holders(&volume).find(has)
                 {
-                    return Err(Refusal::VolumeInUse { volume: name.to_string(), by: holder.subject() });
+                    return Err(InfeasibleReason::VolumeInUse { volume: name.to_string(), by: holder.subject() });
                 }
             }
         }
@@ -159,50 +165,56 @@ pub(crate) fn volumes_held<'s>(key: &'s WorkloadKey, spec: &'s WorkloadSpec) -> 
 }
 
 /// Runs the node-local checks of [`fits`] against the given resource totals.
-pub fn fits_with(node: &Node, taken: &Taken, spec: &WorkloadSpec, ports: Option<&[(String, u16)]>, now: Timestamp) -> Result<(), Refusal> {
-    is_open(node)?;
-    constraint::suits(node, spec)?;
-    has_room(node, taken, spec, ports, now)
+pub fn fits_with(
+    node: &Node,
+    taken: &AllocatedResources,
+    spec: &WorkloadSpec,
+    ports: Option<&[(String, u16)]>,
+    now: Timestamp,
+) -> Result<(), InfeasibleReason> {
+    check_schedulable(node)?;
+    constraint::check_constraints(node, spec)?;
+    check_resources(node, taken, spec, ports, now)
 }
 
 /// Checks that the node is up and not cordoned.
-pub(crate) fn is_open(node: &Node) -> Result<(), Refusal> {
+pub(crate) fn check_schedulable(node: &Node) -> Result<(), InfeasibleReason> {
     if !node.up {
-        return Err(Refusal::NodeDown);
+        return Err(InfeasibleReason::NodeDown);
     }
     if node.cordoned {
-        return Err(Refusal::Cordoned);
+        return Err(InfeasibleReason::Cordoned);
     }
     Ok(())
 }
 
 /// Checks the resources that each allocation uses up: CPU, memory, disk, devices and ports.
-pub(crate) fn has_room(
+pub(crate) fn check_resources(
     node: &Node,
-    taken: &Taken,
+    taken: &AllocatedResources,
     spec: &WorkloadSpec,
     ports: Option<&[(String, u16)]>,
     now: Timestamp,
-) -> Result<(), Refusal> {
+) -> Result<(), InfeasibleReason> {
     let (cpu, memory, disk) = capacity(node);
     let free_cpu = cpu.saturating_sub(taken.cpu);
     if u64::from(spec.resources.cpu.0) > free_cpu {
-        return Err(Refusal::Cpu { asked: spec.resources.cpu, free: Millicores(u32::try_from(free_cpu).unwrap_or(u32::MAX)) });
+        return Err(InfeasibleReason::Cpu { asked: spec.resources.cpu, free: Millicores(u32::try_from(free_cpu).unwrap_or(u32::MAX)) });
     }
     let free_memory = memory.saturating_sub(taken.memory);
     if spec.resources.memory_request.0 > free_memory {
-        return Err(Refusal::Memory { asked: spec.resources.memory_request, free: Bytes(free_memory) });
+        return Err(InfeasibleReason::Memory { asked: spec.resources.memory_request, free: Bytes(free_memory) });
     }
     let free_disk = disk.saturating_sub(taken.disk);
     if spec.placement.disk.0 > free_disk {
-        return Err(Refusal::Disk { asked: spec.placement.disk, free: Bytes(free_disk) });
+        return Err(InfeasibleReason::Disk { asked: spec.placement.disk, free: Bytes(free_disk) });
     }
     if !spec.placement.devices.is_empty() {
-        device::allot(node, &taken.devices, &spec.placement.devices)?;
+        device::select_devices(node, &taken.devices, &spec.placement.devices)?;
     }
     match ports {
-        None => dynamic_ports_left(node, taken, spec, now),
-        Some(chosen) => ports_stand(node, taken, spec, chosen, now),
+        None => check_ports_available(node, taken, spec, now),
+        Some(chosen) => check_chosen_ports(node, taken, spec, chosen, now),
     }
 }
 
@@ -210,29 +222,29 @@ pub(crate) fn has_room(
 /// quotas must allow the increase.
 pub fn fits_resized(state: &State, alloc: &Alloc, old: &WorkloadSpec, new: &WorkloadSpec) -> bool {
     let Some(node) = state.nodes.get(&alloc.node) else { return false };
-    let given_back = quota::Usage::of(Some(old));
+    let given_back = quota::ReservedResources::for_replica(Some(old));
     let used = |scope: &QuotaKey| {
         let mut used = quota::usage(state, scope);
         used.subtract(&given_back);
         used
     };
-    let rest = taken(state, alloc.node).without(alloc, old);
+    let rest = allocated_resources(state, alloc.node).without(alloc, old);
     let (cpu, memory, disk) = capacity(node);
-    constraint::suits(node, new).is_ok()
-        && quota::within(state, &alloc.key, new, used).is_ok()
+    constraint::check_constraints(node, new).is_ok()
+        && quota::check_quotas(state, &alloc.key, new, used).is_ok()
         && rest.cpu + u64::from(new.resources.cpu.0) <= cpu
         && rest.memory + new.resources.memory_request.0 <= memory
         && rest.disk + new.placement.disk.0 <= disk
 }
 
 /// Checks that the fixed ports are free and that enough dynamic ports remain.
-fn dynamic_ports_left(node: &Node, taken: &Taken, spec: &WorkloadSpec, now: Timestamp) -> Result<(), Refusal> {
+fn check_ports_available(node: &Node, taken: &AllocatedResources, spec: &WorkloadSpec, now: Timestamp) -> Result<(), InfeasibleReason> {
     let mut fixed = 0;
     for (at, port) in spec.ports.iter().enumerate() {
         let Some(number) = port.fixed else { continue };
         fixed += 1;
         if taken.ports.contains_key(&number) || spec.ports[..at].iter().any(|p| p.fixed == Some(number)) {
-            return Err(Refusal::PortReserved { port: number });
+            return Err(InfeasibleReason::PortReserved { port: number });
         }
     }
     let wanted = spec.ports.len() - fixed;
@@ -247,11 +259,17 @@ fn dynamic_ports_left(node: &Node, taken: &Taken, spec: &WorkloadSpec, now: Time
     }
     let is_fixed = |port: u16| spec.ports.iter().any(|p| p.fixed == Some(port));
     let free = (first..=last).filter(|p| is_free(node, taken, *p, now) && !is_fixed(*p)).take(wanted).count();
-    if free < wanted { Err(Refusal::NoFreePort) } else { Ok(()) }
+    if free < wanted { Err(InfeasibleReason::NoFreePort) } else { Ok(()) }
 }
 
 /// Checks that the ports chosen during planning match the spec and are still free.
-fn ports_stand(node: &Node, taken: &Taken, spec: &WorkloadSpec, chosen: &[(String, u16)], now: Timestamp) -> Result<(), Refusal> {
+fn check_chosen_ports(
+    node: &Node,
+    taken: &AllocatedResources,
+    spec: &WorkloadSpec,
+    chosen: &[(String, u16)],
+    now: Timestamp,
+) -> Result<(), InfeasibleReason> {
     let (first, last) = node.facts.ports;
     let mut used = std::collections::BTreeSet::new();
     for (name, number) in chosen {
@@ -261,19 +279,25 @@ fn ports_stand(node: &Node, taken: &Taken, spec: &WorkloadSpec, chosen: &[(Strin
             Some(None) => (first..=last).contains(number) && is_free(node, taken, *number, now),
         };
         if !stands || !used.insert(*number) {
-            return Err(Refusal::PortReserved { port: *number });
+            return Err(InfeasibleReason::PortReserved { port: *number });
         }
     }
     Ok(())
 }
 
-fn is_free(node: &Node, taken: &Taken, port: u16, now: Timestamp) -> bool {
-    (!taken.ports.contains_key(&port) || planted("ports-double-booked")) && !node.avoids(port, now)
+fn is_free(node: &Node, taken: &AllocatedResources, port: u16, now: Timestamp) -> bool {
+    (!taken.ports.contains_key(&port) || is_injected("ports-double-booked")) && !node.is_port_blocked(port, now)
 }
 
 /// Chooses an allocation's host ports. Fixed ports are used as requested. The search for dynamic ports starts at an
 /// offset derived from the allocation ID, so that a port that was just released is not reused immediately.
-pub(crate) fn choose_ports(node: &Node, taken: &Taken, spec: &WorkloadSpec, alloc: AllocId, now: Timestamp) -> Option<Vec<(String, u16)>> {
+pub(crate) fn choose_ports(
+    node: &Node,
+    taken: &AllocatedResources,
+    spec: &WorkloadSpec,
+    alloc: AllocId,
+    now: Timestamp,
+) -> Option<Vec<(String, u16)>> {
     let mut used: Vec<u16> = spec.ports.iter().filter_map(|p| p.fixed).collect();
     let mut chosen = Vec::with_capacity(spec.ports.len());
     for port in &spec.ports {

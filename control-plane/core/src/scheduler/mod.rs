@@ -23,14 +23,14 @@ mod spread;
 mod tests;
 mod view;
 
-pub use constraint::{suits, value_of};
-pub use device::{Device, allot_devices, kind_of as device_kind};
-pub use explain::{judge, why_nowhere};
-pub use fit::{Taken, fits, fits_resized, fits_with, taken};
-pub use preempt::{PREEMPTION_DISTANCE, Room};
-pub use quota::{Usage, usage};
+pub use constraint::{attribute_value, check_constraints};
+pub use device::{Device, assign_devices, kind_of as device_kind};
+pub use explain::{explain_placement, unschedulable_reason};
+pub use fit::{AllocatedResources, allocated_resources, fits, fits_resized, fits_with};
+pub use preempt::{PREEMPTION_DISTANCE, PreemptionDecision};
+pub use quota::{ReservedResources, usage};
 pub use score::Score;
-pub use view::{Ask, Judged, View};
+pub use view::{NodeEvaluation, PlacementRequest, SchedulerView};
 
-pub(crate) use constraint::{class_of, liking};
+pub(crate) use constraint::{affinity_weight, class_of};
 pub(crate) use fit::capacity;

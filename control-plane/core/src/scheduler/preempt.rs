@@ -4,31 +4,31 @@
 //! [`PREEMPTION_DISTANCE`] lower. Capacity is freed only when the victims have ended. Until then it is reserved, so
 //! that no further allocations are preempted for the same request and no others are placed in it.
 
-use optimus_common::reason::Refusal;
+use optimus_common::reason::InfeasibleReason;
 use optimus_common::{AllocId, NodeId, Timestamp};
 
 use super::device;
-use super::fit::{self, Taken};
-use super::view::{Ask, View};
+use super::fit::{self, AllocatedResources};
+use super::view::{PlacementRequest, SchedulerView};
 use crate::state::{Alloc, Node, Release, State};
 
 /// An allocation can be preempted only by a workload whose priority is at least this much higher.
 pub const PREEMPTION_DISTANCE: u8 = 10;
 /// Maximum number of nodes with preemptible allocations that are examined per request. The same limit applies to the
 /// other nodes, where allocations may be stopping. Eligible nodes are taken in ID order.
-const NODES_LOOKED_AT: usize = 500;
+const MAX_NODES_EXAMINED: usize = 500;
 /// Every pair of candidates is tried on nodes with at most this many candidates.
-const PAIRS_TRIED: usize = 64;
+const MAX_CANDIDATES_FOR_PAIRS: usize = 64;
 
 /// The result of a preemption search.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Room {
+pub enum PreemptionDecision {
     /// No allocation has a low enough priority, or no node is eligible.
     None,
     /// Allocations that are already stopping will free enough capacity.
-    Coming,
+    Pending,
     /// These allocations must be stopped.
-    Displace(Vec<AllocId>),
+    Preempt(Vec<AllocId>),
 }
 
 /// An allocation that could be preempted.
@@ -39,134 +39,141 @@ struct Candidate<'s> {
 }
 
 /// One way to free capacity on a node.
-struct Way {
+struct PreemptionOption {
     /// The number of victims, their highest priority and the sum of their priorities.
     cost: (usize, u8, u32),
     victims: Vec<AllocId>,
     /// The node's totals after the victims have ended.
-    left: Taken,
+    left: AllocatedResources,
 }
 
-impl View<'_> {
+impl SchedulerView<'_> {
     /// Searches for victims for a replica that does not fit. The freed capacity is reserved for the replica in this
     /// view.
-    pub fn make_room(&mut self, ask: Ask<'_>) -> Room {
-        self.make_room_among(ask, None)
+    pub fn plan_preemption(&mut self, request: PlacementRequest<'_>) -> PreemptionDecision {
+        self.plan_preemption_among(request, None)
     }
 
     /// Like [`plan_preemption`](Self::plan_preemption), but on one node. Used for daemons.
-    pub fn make_room_on(&mut self, node: NodeId, ask: Ask<'_>) -> Room {
-        self.make_room_among(ask, Some(node))
+    pub fn plan_preemption_on(&mut self, node: NodeId, request: PlacementRequest<'_>) -> PreemptionDecision {
+        self.plan_preemption_among(request, Some(node))
     }
 
     /// Returns whether a replica would fit on the node of `old` once `old` and any preemptible allocations have
     /// stopped.
-    pub fn could_follow(&self, old: &Alloc, old_release: &Release, ask: Ask<'_>) -> bool {
-        let Some(row) = self.instead(old, old_release, ask.spec) else { return false };
-        let left = row.promised.as_deref().unwrap_or(&row.taken).without(old, &old_release.spec);
-        self.fits_instead(old, old_release, ask.spec)
-            || on_node(self.state, self.now, row.node, &left, row.promised.is_some(), &ask).is_some()
+    pub fn fits_instead_with_preemption(&self, old: &Alloc, old_release: &Release, request: PlacementRequest<'_>) -> bool {
+        let Some(row) = self.replacement_node(old, old_release, request.spec) else { return false };
+        let left = row.after_preemption.as_deref().unwrap_or(&row.allocated).without(old, &old_release.spec);
+        self.fits_instead(old, old_release, request.spec)
+            || cheapest_option(self.state, self.now, row.node, &left, row.after_preemption.is_some(), &request).is_some()
     }
 
-    fn make_room_among(&mut self, ask: Ask<'_>, only: Option<NodeId>) -> Room {
+    fn plan_preemption_among(&mut self, request: PlacementRequest<'_>, only: Option<NodeId>) -> PreemptionDecision {
         let (state, now) = (self.state, self.now);
-        if state.lowest_priority().is_none_or(|low| low.saturating_add(PREEMPTION_DISTANCE) > ask.spec.placement.priority) {
-            return Room::None; // The common case: no priority in the cluster is low enough.
+        if state.lowest_priority().is_none_or(|low| low.saturating_add(PREEMPTION_DISTANCE) > request.spec.placement.priority) {
+            return PreemptionDecision::None; // The common case: no priority in the cluster is low enough.
         }
-        if self.allowed(ask.key, ask.spec).is_err() {
-            return Room::None; // Preemption does not free quota.
+        if self.check_quota_and_volumes(request.key, request.spec).is_err() {
+            return PreemptionDecision::None; // Preemption does not free quota.
         }
-        self.batch(ask.key, ask.spec);
-        let mut best: Option<(usize, Way)> = None;
+        self.batch(request.key, request.spec);
+        let mut best: Option<(usize, PreemptionOption)> = None;
         let mut looked_at = [0; 2];
         for (at, row) in self.rows.iter().enumerate() {
             if only.is_some_and(|node| node != row.id)
-                || fit::is_open(row.node).is_err()
-                || !self.current().is_some_and(|batch| batch.suits(row, at))
+                || fit::check_schedulable(row.node).is_err()
+                || !self.current_batch().is_some_and(|batch| batch.is_eligible(row, at))
             {
                 continue;
             }
-            let lowest = row.taken.priorities.first_key_value().map(|(priority, _)| priority.saturating_add(PREEMPTION_DISTANCE));
-            let looked_at = &mut looked_at[usize::from(lowest.is_some_and(|low| low <= ask.spec.placement.priority))];
-            if *looked_at >= NODES_LOOKED_AT {
+            let lowest = row.allocated.priorities.first_key_value().map(|(priority, _)| priority.saturating_add(PREEMPTION_DISTANCE));
+            let looked_at = &mut looked_at[usize::from(lowest.is_some_and(|low| low <= request.spec.placement.priority))];
+            if *looked_at >= MAX_NODES_EXAMINED {
                 continue;
             }
             *looked_at += 1;
-            let (taken, promised) = (row.promised.as_deref().unwrap_or(&row.taken), row.promised.is_some());
-            let Some(way) = on_node(state, now, row.node, taken, promised, &ask) else { continue };
-            if best.as_ref().is_none_or(|(_, least)| way.cost < least.cost) {
-                let nobody = way.victims.is_empty();
-                best = Some((at, way));
+            let (taken, promised) = (row.after_preemption.as_deref().unwrap_or(&row.allocated), row.after_preemption.is_some());
+            let Some(option) = cheapest_option(state, now, row.node, taken, promised, &request) else { continue };
+            if best.as_ref().is_none_or(|(_, least)| option.cost < least.cost) {
+                let nobody = option.victims.is_empty();
+                best = Some((at, option));
                 if nobody {
                     break;
                 }
             }
         }
-        let Some((at, Way { cost: _, victims, mut left })) = best else { return Room::None };
+        let Some((at, PreemptionOption { cost: _, victims, mut left })) = best else { return PreemptionDecision::None };
         // Reserve for the replica itself. Its dynamic ports are chosen later.
         let node = self.rows[at].node;
-        let ports: Vec<(String, u16)> = ask.spec.ports.iter().filter_map(|p| Some((p.name.to_string(), p.fixed?))).collect();
-        let devices = device::allot(node, &left.devices, &ask.spec.placement.devices).unwrap_or_default();
-        left.add(&ports, &devices, ask.spec);
-        self.promise(at, left);
-        self.reserve(&ask);
-        if victims.is_empty() { Room::Coming } else { Room::Displace(victims) }
+        let ports: Vec<(String, u16)> = request.spec.ports.iter().filter_map(|p| Some((p.name.to_string(), p.fixed?))).collect();
+        let devices = device::select_devices(node, &left.devices, &request.spec.placement.devices).unwrap_or_default();
+        left.add(&ports, &devices, request.spec);
+        self.reserve_after_preemption(at, left);
+        self.reserve(&request);
+        if victims.is_empty() { PreemptionDecision::Pending } else { PreemptionDecision::Preempt(victims) }
     }
 }
 
 /// Finds the cheapest way to free capacity on a node. If the requested allocation is already there, it is changing its
 /// release.
-fn on_node(state: &State, now: Timestamp, node: &Node, taken: &Taken, promised: bool, ask: &Ask<'_>) -> Option<Way> {
-    fit::volumes(state, node.id, ask.key, ask.spec, Some(ask.alloc)).ok()?;
-    let another = |a: &Alloc| a.id != ask.alloc && a.run && a.holds_room() && a.key == *ask.key;
-    if ask.spec.placement.distinct_hosts && state.allocs_on(node.id).any(|a| another(a)) {
+fn cheapest_option(
+    state: &State,
+    now: Timestamp,
+    node: &Node,
+    taken: &AllocatedResources,
+    promised: bool,
+    request: &PlacementRequest<'_>,
+) -> Option<PreemptionOption> {
+    fit::check_volumes(state, node.id, request.key, request.spec, Some(request.alloc)).ok()?;
+    let another = |a: &Alloc| a.id != request.alloc && a.run && a.holds_resources() && a.key == *request.key;
+    if request.spec.placement.distinct_hosts && state.allocs_on(node.id).any(|a| another(a)) {
         return None;
     }
-    let enough = |taken: &Taken| fit::has_room(node, taken, ask.spec, None, now).is_ok();
+    let enough = |taken: &AllocatedResources| fit::check_resources(node, taken, request.spec, None, now).is_ok();
     let mut left = taken.clone();
     let mut candidates = Vec::new();
-    for alloc in state.allocs_on(node.id).filter(|a| a.holds_room()) {
+    for alloc in state.allocs_on(node.id).filter(|a| a.holds_resources()) {
         let Some(release) = state.release(&alloc.key, alloc.release) else { continue };
         let priority = release.spec.placement.priority;
-        let is_lower = priority.saturating_add(PREEMPTION_DISTANCE) <= ask.spec.placement.priority;
+        let is_lower = priority.saturating_add(PREEMPTION_DISTANCE) <= request.spec.placement.priority;
         if !alloc.run {
             if !promised {
-                left.remove_copy(alloc, Some(&release.spec)); // Already stopping. An existing reservation has accounted for that.
+                left.remove_alloc(alloc, Some(&release.spec)); // Already stopping. An existing reservation has accounted for that.
             }
-        } else if is_lower && alloc.key != *ask.key && !alloc.is_release_step() {
+        } else if is_lower && alloc.key != *request.key && !alloc.is_release_step() {
             // A release command is never rerun, so it must not be interrupted.
             candidates.push(Candidate { alloc, priority, spec: &release.spec });
         }
     }
     if enough(&left) {
-        return Some(Way { cost: (0, 0, 0), victims: vec![], left });
+        return Some(PreemptionOption { cost: (0, 0, 0), victims: vec![], left });
     }
     if promised {
         return None; // Only one preemption per node at a time.
     }
     candidates.sort_by_key(|c| (c.priority, c.alloc.id));
-    let victims = fewest(&left, &candidates, &enough, node, ask, now)?;
+    let victims = select_victims(&left, &candidates, &enough, node, request, now)?;
     for &n in &victims {
-        left.remove_copy(candidates[n].alloc, Some(candidates[n].spec));
+        left.remove_alloc(candidates[n].alloc, Some(candidates[n].spec));
     }
     let highest = victims.iter().map(|&n| candidates[n].priority).max().unwrap_or(0);
     let sum = victims.iter().map(|&n| u32::from(candidates[n].priority)).sum();
     let cost = (victims.len(), highest, sum);
-    Some(Way { cost, victims: victims.iter().map(|&n| candidates[n].alloc.id).collect(), left })
+    Some(PreemptionOption { cost, victims: victims.iter().map(|&n| candidates[n].alloc.id).collect(), left })
 }
 
 /// Selects a minimal set of victims from `candidates`, which are sorted by ascending priority.
-fn fewest(
-    taken: &Taken,
+fn select_victims(
+    taken: &AllocatedResources,
     candidates: &[Candidate<'_>],
-    enough: &impl Fn(&Taken) -> bool,
+    enough: &impl Fn(&AllocatedResources) -> bool,
     node: &Node,
-    ask: &Ask<'_>,
+    request: &PlacementRequest<'_>,
     now: Timestamp,
 ) -> Option<Vec<usize>> {
     let without = |gone: &[usize]| {
         let mut left = taken.clone();
-        gone.iter().for_each(|&n| left.remove_copy(candidates[n].alloc, Some(candidates[n].spec)));
+        gone.iter().for_each(|&n| left.remove_alloc(candidates[n].alloc, Some(candidates[n].spec)));
         left
     };
     let all: Vec<usize> = (0..candidates.len()).collect();
@@ -176,7 +183,7 @@ fn fewest(
     if let Some(one) = all.iter().find(|&&n| enough(&without(&[n]))) {
         return Some(vec![*one]);
     }
-    if candidates.len() <= PAIRS_TRIED {
+    if candidates.len() <= MAX_CANDIDATES_FOR_PAIRS {
         let pairs = all.iter().flat_map(|&a| all[a + 1..].iter().map(move |&b| vec![a, b]));
         let cost = |pair: &Vec<usize>| (candidates[pair[1]].priority, candidates[pair[0]].priority);
         if let Some(pair) = pairs.filter(|pair| enough(&without(pair))).min_by_key(cost) {
@@ -186,9 +193,9 @@ fn fewest(
     // Greedily take the candidates that free most of the scarce resource. Then spare any that are not needed, highest
     // priority first.
     let mut gone: Vec<usize> = Vec::new();
-    while let Err(refusal) = fit::has_room(node, &without(&gone), ask.spec, None, now) {
+    while let Err(refusal) = fit::check_resources(node, &without(&gone), request.spec, None, now) {
         let staying = all.iter().filter(|n| !gone.contains(n));
-        let next = staying.max_by_key(|&&n| (gives(&candidates[n], &refusal), std::cmp::Reverse(n)))?;
+        let next = staying.max_by_key(|&&n| (amount_freed(&candidates[n], &refusal), std::cmp::Reverse(n)))?;
         gone.push(*next);
     }
     gone.sort_unstable();
@@ -202,15 +209,15 @@ fn fewest(
 }
 
 /// Returns how much of the scarce resource a candidate would free.
-fn gives(candidate: &Candidate<'_>, refusal: &Refusal) -> u64 {
+fn amount_freed(candidate: &Candidate<'_>, refusal: &InfeasibleReason) -> u64 {
     let Candidate { alloc, spec, .. } = candidate;
     match refusal {
-        Refusal::Cpu { .. } => u64::from(spec.resources.cpu.0),
-        Refusal::Memory { .. } => spec.resources.memory_request.0,
-        Refusal::Disk { .. } => spec.placement.disk.0,
-        Refusal::Devices { .. } => alloc.devices.len() as u64,
-        Refusal::PortReserved { port } => u64::from(alloc.ports.iter().any(|(_, held)| held == port)),
-        Refusal::NoFreePort => alloc.ports.len() as u64,
+        InfeasibleReason::Cpu { .. } => u64::from(spec.resources.cpu.0),
+        InfeasibleReason::Memory { .. } => spec.resources.memory_request.0,
+        InfeasibleReason::Disk { .. } => spec.placement.disk.0,
+        InfeasibleReason::Devices { .. } => alloc.devices.len() as u64,
+        InfeasibleReason::PortReserved { port } => u64::from(alloc.ports.iter().any(|(_, held)| held == port)),
+        InfeasibleReason::NoFreePort => alloc.ports.len() as u64,
         _ => 0,
     }
 }

@@ -1,14 +1,14 @@
 //! Enforces the resource quotas of projects and environments.
 
 use optimus_common::WorkloadKey;
-use optimus_common::reason::Refusal;
+use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::WorkloadSpec;
 
 use crate::state::{Quota, QuotaKey, State};
 
 /// The total resources reserved by a set of allocations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Usage {
+pub struct ReservedResources {
     /// Millicores.
     pub cpu: u64,
     /// Bytes.
@@ -19,11 +19,11 @@ pub struct Usage {
     pub devices: u64,
 }
 
-impl Usage {
+impl ReservedResources {
     /// Returns the reservation of one replica. If its release is gone, only the replica is counted.
-    pub fn of(spec: Option<&WorkloadSpec>) -> Usage {
-        let Some(spec) = spec else { return Usage { copies: 1, ..Usage::default() } };
-        Usage {
+    pub fn for_replica(spec: Option<&WorkloadSpec>) -> ReservedResources {
+        let Some(spec) = spec else { return ReservedResources { copies: 1, ..ReservedResources::default() } };
+        ReservedResources {
             cpu: u64::from(spec.resources.cpu.0),
             memory: spec.resources.memory_request.0,
             disk: spec.placement.disk.0,
@@ -32,8 +32,8 @@ impl Usage {
         }
     }
 
-    pub fn add(&mut self, other: &Usage) {
-        let Usage { cpu, memory, disk, copies, devices } = other;
+    pub fn add(&mut self, other: &ReservedResources) {
+        let ReservedResources { cpu, memory, disk, copies, devices } = other;
         self.cpu = self.cpu.saturating_add(*cpu);
         self.memory = self.memory.saturating_add(*memory);
         self.disk = self.disk.saturating_add(*disk);
@@ -41,8 +41,8 @@ impl Usage {
         self.devices = self.devices.saturating_add(*devices);
     }
 
-    pub fn subtract(&mut self, other: &Usage) {
-        let Usage { cpu, memory, disk, copies, devices } = other;
+    pub fn subtract(&mut self, other: &ReservedResources) {
+        let ReservedResources { cpu, memory, disk, copies, devices } = other;
         self.cpu = self.cpu.saturating_sub(*cpu);
         self.memory = self.memory.saturating_sub(*memory);
         self.disk = self.disk.saturating_sub(*disk);
@@ -52,9 +52,9 @@ impl Usage {
 }
 
 /// Returns the resources that a project or environment reserves on reachable nodes.
-pub fn usage(state: &State, key: &QuotaKey) -> Usage {
+pub fn usage(state: &State, key: &QuotaKey) -> ReservedResources {
     let all = state.usage_by_environment(&key.project);
-    let mut sum = Usage::default();
+    let mut sum = ReservedResources::default();
     for (environment, usage) in all {
         if key.environment.as_ref().is_none_or(|wanted| wanted == environment) {
             sum.add(usage);
@@ -74,11 +74,16 @@ fn quotas_of<'s>(state: &'s State, key: &WorkloadKey) -> impl Iterator<Item = (Q
 
 /// Checks that one more replica stays within all of the workload's quotas. `used` returns the usage under a quota:
 /// [`usage`] plus the changes of the plan in progress.
-pub fn within(state: &State, key: &WorkloadKey, spec: &WorkloadSpec, used: impl Fn(&QuotaKey) -> Usage) -> Result<(), Refusal> {
+pub fn check_quotas(
+    state: &State,
+    key: &WorkloadKey,
+    spec: &WorkloadSpec,
+    used: impl Fn(&QuotaKey) -> ReservedResources,
+) -> Result<(), InfeasibleReason> {
     if state.quotas.is_empty() {
         return Ok(());
     }
-    let asked = Usage::of(Some(spec));
+    let asked = ReservedResources::for_replica(Some(spec));
     for (key, quota) in quotas_of(state, key) {
         let used = used(&key);
         let limits = [
@@ -92,7 +97,7 @@ pub fn within(state: &State, key: &WorkloadKey, spec: &WorkloadSpec, used: impl 
             let Some(limit) = limit else { continue };
             let left = limit.saturating_sub(used);
             if asked > left {
-                return Err(Refusal::Quota { scope: key.to_string(), what: what.into(), asked, left });
+                return Err(InfeasibleReason::Quota { scope: key.to_string(), what: what.into(), asked, left });
             }
         }
     }

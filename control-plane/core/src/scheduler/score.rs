@@ -5,11 +5,11 @@
 
 use optimus_common::spec::WorkloadSpec;
 
-use super::fit::{Taken, capacity};
-use crate::state::{Layout, Node};
+use super::fit::{AllocatedResources, capacity};
+use crate::state::{Node, PlacementStrategy};
 
 /// The maximum value of a term.
-pub const FULL: u32 = 1000;
+pub const MAX_TERM: u32 = 1000;
 
 /// The terms of a node's score.
 ///
@@ -18,89 +18,97 @@ pub const FULL: u32 = 1000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Score {
     /// 1000, or 0 if an allocation of this slot recently failed on the node.
-    pub untroubled: u32,
+    pub no_failures: u32,
     /// How far the node's values of the spread attributes are below their share. The one furthest below gets 1000.
-    pub even: u32,
+    pub spread: u32,
     /// 500 if no `affinity` matches, rising to 1000 at a total weight of 100.
-    pub liked: u32,
+    pub affinity: u32,
     /// 1000 if the node has no replica of the same workload, and less for each one.
     pub alone: u32,
     /// 1000 if the node has no replica of the `anti_affinity` workloads, and less for each one.
-    pub apart: u32,
+    pub anti_affinity: u32,
     /// Free share of the scarcer of CPU and memory after the placement. In a bin-packed pool, the used share.
-    pub room: u32,
+    pub resource_fit: u32,
     /// Idle share of the CPUs in the agent's last report.
     pub idle: u32,
 }
 
-const LIKED: u32 = 6;
-const ALONE: u32 = 4;
-const APART: u32 = 2;
-const ROOM: u32 = 3;
-const IDLE: u32 = 1;
-const COMPANY: u64 = ((LIKED + ALONE + APART) * FULL + 1) as u64;
-const COMFORT: u64 = ((ROOM + IDLE) * FULL + 1) as u64;
-const EVEN: u64 = COMPANY * COMFORT;
-const UNTROUBLED: u64 = (FULL as u64 + 1) * EVEN;
+const AFFINITY_WEIGHT: u32 = 6;
+const ALONE_WEIGHT: u32 = 4;
+const ANTI_AFFINITY_WEIGHT: u32 = 2;
+const RESOURCE_FIT_WEIGHT: u32 = 3;
+const IDLE_WEIGHT: u32 = 1;
+const PREFERENCE_RANGE: u64 = ((AFFINITY_WEIGHT + ALONE_WEIGHT + ANTI_AFFINITY_WEIGHT) * MAX_TERM + 1) as u64;
+const UTILIZATION_RANGE: u64 = ((RESOURCE_FIT_WEIGHT + IDLE_WEIGHT) * MAX_TERM + 1) as u64;
+const SPREAD_WEIGHT: u64 = PREFERENCE_RANGE * UTILIZATION_RANGE;
+const NO_FAILURES_WEIGHT: u64 = (MAX_TERM as u64 + 1) * SPREAD_WEIGHT;
 
 impl Score {
     /// Combines the terms into one comparable number.
     pub fn total(self) -> u64 {
-        self.without_even() + u64::from(self.even) * EVEN
+        self.without_spread() + u64::from(self.spread) * SPREAD_WEIGHT
     }
 
     /// Returns [`Score::total`] without the spread term. Placements on other nodes do not change this part.
-    pub(crate) fn without_even(self) -> u64 {
-        let Score { untroubled, even: _, liked, alone, apart, room, idle } = self;
-        let company = u64::from(liked * LIKED + alone * ALONE + apart * APART);
-        let comfort = u64::from(room * ROOM + idle * IDLE);
-        u64::from(untroubled / FULL) * UNTROUBLED + company * COMFORT + comfort
+    pub(crate) fn without_spread(self) -> u64 {
+        let Score { no_failures: untroubled, spread: _, affinity: liked, alone, anti_affinity: apart, resource_fit: room, idle } = self;
+        let preference = u64::from(liked * AFFINITY_WEIGHT + alone * ALONE_WEIGHT + apart * ANTI_AFFINITY_WEIGHT);
+        let utilization = u64::from(room * RESOURCE_FIT_WEIGHT + idle * IDLE_WEIGHT);
+        u64::from(untroubled / MAX_TERM) * NO_FAILURES_WEIGHT + preference * UTILIZATION_RANGE + utilization
     }
 
     /// Returns the terms with their display names.
     pub fn terms(self) -> [(&'static str, u32); 7] {
-        let Score { untroubled, even, liked, alone, apart, room, idle } = self;
+        let Score { no_failures: untroubled, spread: even, affinity: liked, alone, anti_affinity: apart, resource_fit: room, idle } = self;
         [("untroubled", untroubled), ("even", even), ("liked", liked), ("alone", alone), ("apart", apart), ("room", room), ("idle", idle)]
     }
 }
 
 /// Returns a spread term's contribution to the total.
-pub(crate) fn weight_of_even(even: u32) -> u64 {
-    u64::from(even) * EVEN
+pub(crate) fn spread_bonus(even: u32) -> u64 {
+    u64::from(even) * SPREAD_WEIGHT
 }
 
 /// Penalty for a node on which an allocation of the slot has failed.
-pub(crate) const TROUBLE: u64 = UNTROUBLED;
+pub(crate) const FAILURE_PENALTY: u64 = NO_FAILURES_WEIGHT;
 
 /// The inputs of a score that do not depend on other nodes.
-pub(crate) struct Standing {
+pub(crate) struct ScoreInputs {
     /// See [`super::constraint::affinity_weight`].
-    pub liking: i32,
+    pub affinity: i32,
     /// Replicas of the workload on the node that should run.
     pub same: u32,
     /// Replicas of the `anti_affinity` workloads on the node.
-    pub unwanted: u32,
-    pub layout: Layout,
+    pub anti_affine: u32,
+    pub layout: PlacementStrategy,
 }
 
 impl Score {
-    pub(crate) fn of(node: &Node, taken: &Taken, spec: &WorkloadSpec, standing: &Standing, even: u32, troubled: bool) -> Score {
-        let share = |capacity: u64, used: u64| (capacity.saturating_sub(used) * u64::from(FULL)).checked_div(capacity).unwrap_or(0) as u32;
+    pub(crate) fn compute(
+        node: &Node,
+        taken: &AllocatedResources,
+        spec: &WorkloadSpec,
+        inputs: &ScoreInputs,
+        even: u32,
+        troubled: bool,
+    ) -> Score {
+        let share =
+            |capacity: u64, used: u64| (capacity.saturating_sub(used) * u64::from(MAX_TERM)).checked_div(capacity).unwrap_or(0) as u32;
         let (cpu, memory, _) = capacity(node);
         let cpu = share(cpu, taken.cpu + u64::from(spec.resources.cpu.0));
         let memory = share(memory, taken.memory + spec.resources.memory_request.0);
         let free = cpu.min(memory);
         Score {
-            untroubled: if troubled { 0 } else { FULL },
-            even,
-            liked: (500 + 5 * standing.liking.clamp(-100, 100)) as u32,
-            alone: FULL / (1 + standing.same),
-            apart: FULL / (1 + standing.unwanted),
-            room: match standing.layout {
-                Layout::Spread => free,
-                Layout::BinPack => FULL - free,
+            no_failures: if troubled { 0 } else { MAX_TERM },
+            spread: even,
+            affinity: (500 + 5 * inputs.affinity.clamp(-100, 100)) as u32,
+            alone: MAX_TERM / (1 + inputs.same),
+            anti_affinity: MAX_TERM / (1 + inputs.anti_affine),
+            resource_fit: match inputs.layout {
+                PlacementStrategy::Spread => free,
+                PlacementStrategy::BinPack => MAX_TERM - free,
             },
-            idle: FULL - u32::from(node.facts.load).min(FULL),
+            idle: MAX_TERM - u32::from(node.facts.load).min(MAX_TERM),
         }
     }
 }

@@ -7,27 +7,27 @@ use std::collections::BTreeMap;
 
 use optimus_common::spec::Spread;
 
-use super::constraint::value_of;
-use super::score::FULL;
+use super::constraint::attribute_value;
+use super::score::MAX_TERM;
 use crate::state::Node;
 
 /// A node's values for the spread attributes, in spec order.
-pub(crate) type Values = Vec<Option<String>>;
+pub(crate) type SpreadValues = Vec<Option<String>>;
 
-pub(crate) fn values_of(node: &Node, spreads: &[Spread]) -> Values {
-    spreads.iter().map(|s| value_of(node, &s.attribute).map(|v| v.into_owned())).collect()
+pub(crate) fn values_of(node: &Node, spreads: &[Spread]) -> SpreadValues {
+    spreads.iter().map(|s| attribute_value(node, &s.attribute).map(|v| v.into_owned())).collect()
 }
 
 /// Replica counts per attribute value, for each spread.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Counts(Vec<BTreeMap<String, u64>>);
+pub(crate) struct SpreadCounts(Vec<BTreeMap<String, u64>>);
 
-impl Counts {
+impl SpreadCounts {
     pub fn new(spreads: &[Spread]) -> Self {
-        Counts(vec![BTreeMap::new(); spreads.len()])
+        SpreadCounts(vec![BTreeMap::new(); spreads.len()])
     }
 
-    pub fn add(&mut self, values: &Values) {
+    pub fn add(&mut self, values: &SpreadValues) {
         for (counts, value) in self.0.iter_mut().zip(values) {
             if let Some(value) = value {
                 *counts.entry(value.clone()).or_default() += 1;
@@ -45,9 +45,9 @@ const NEVER: u64 = u64::MAX;
 ///
 /// For each spread, a value's load is its replica count divided by its share. The least loaded value scores 1000,
 /// others less, and a node without the attribute 0. Several spreads have equal weight.
-pub(crate) fn evenness(spreads: &[Spread], counts: &Counts, live: &[&Values]) -> Vec<u32> {
+pub(crate) fn spread_scores(spreads: &[Spread], counts: &SpreadCounts, live: &[&SpreadValues]) -> Vec<u32> {
     if spreads.is_empty() {
-        return vec![FULL; live.len()];
+        return vec![MAX_TERM; live.len()];
     }
     let mut sums = vec![0u32; live.len()];
     for (n, (spread, counts)) in spreads.iter().zip(&counts.0).enumerate() {
@@ -68,7 +68,7 @@ pub(crate) fn evenness(spreads: &[Spread], counts: &Counts, live: &[&Values]) ->
         let loads: Vec<Option<u64>> = live.iter().map(|values| values[n].as_deref().map(load).filter(|l| *l != NEVER)).collect();
         let least = loads.iter().flatten().min().copied().unwrap_or(0);
         for (sum, load) in sums.iter_mut().zip(loads) {
-            *sum += load.map_or(0, |load| (u64::from(FULL) * (SCALE + least) / (SCALE + load)) as u32);
+            *sum += load.map_or(0, |load| (u64::from(MAX_TERM) * (SCALE + least) / (SCALE + load)) as u32);
         }
     }
     sums.into_iter().map(|sum| sum / spreads.len() as u32).collect()

@@ -3,67 +3,67 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use optimus_common::reason::Refusal;
+use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::{AllocId, Name, NodeId, Timestamp, WorkloadKey};
 
-use super::batch::Batch;
-use super::fit::{self, Taken};
-use super::quota::{self, Usage};
+use super::batch::PlacementBatch;
+use super::fit::{self, AllocatedResources};
+use super::quota::{self, ReservedResources};
 use super::score::Score;
 use super::{constraint, device};
 use crate::state::{Alloc, Node, QuotaKey, Release, State, VolumeKey};
 
 /// A request to place one allocation.
 #[derive(Debug, Clone, Copy)]
-pub struct Ask<'a> {
+pub struct PlacementRequest<'a> {
     pub key: &'a WorkloadKey,
     pub spec: &'a WorkloadSpec,
     pub alloc: AllocId,
     /// Nodes to avoid because an allocation of the slot recently failed there.
-    pub troubled: &'a [NodeId],
+    pub avoid_nodes: &'a [NodeId],
 }
 
 /// One node's entry in a placement explanation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Judged {
+pub struct NodeEvaluation {
     pub node: NodeId,
     pub name: String,
-    pub verdict: Result<Score, Refusal>,
+    pub result: Result<Score, InfeasibleReason>,
 }
 
 /// One node in a view.
-pub(super) struct Row<'a> {
+pub(super) struct NodeEntry<'a> {
     pub id: NodeId,
     pub node: &'a Node,
-    pub taken: Arc<Taken>,
+    pub allocated: Arc<AllocatedResources>,
     /// Index of the node's class.
     pub class: usize,
     /// The totals after preempted allocations have ended and their preemptors are placed. `None` if no preemption is
     /// pending.
-    pub promised: Option<Box<Taken>>,
+    pub after_preemption: Option<Box<AllocatedResources>>,
 }
 
 /// The cluster's nodes with the placements made so far in one plan.
-pub struct View<'a> {
+pub struct SchedulerView<'a> {
     pub(super) state: &'a State,
     pub(super) now: Timestamp,
     /// Sorted by ID, so ties go to the lowest ID.
-    pub(super) rows: Vec<Row<'a>>,
+    pub(super) rows: Vec<NodeEntry<'a>>,
     classes: usize,
     /// Cached scores for the last workload, since most plans place many replicas of one workload.
-    batch: Option<Batch>,
+    batch: Option<PlacementBatch>,
     /// The nodes that received placements since the state was read.
     placed: BTreeMap<WorkloadKey, Vec<usize>>,
     /// Resources reserved by those placements and by pending preemptors, per project and environment.
-    reserved: BTreeMap<Name, BTreeMap<Name, Usage>>,
+    reserved: BTreeMap<Name, BTreeMap<Name, ReservedResources>>,
     /// The volumes they claim, each with its workload and whether it is shared.
     volumes: BTreeMap<VolumeKey, (WorkloadKey, bool)>,
 }
 
-impl<'a> View<'a> {
-    pub fn of(state: &'a State, now: Timestamp) -> Self {
-        let none = Arc::new(Taken::default());
+impl<'a> SchedulerView<'a> {
+    pub fn new(state: &'a State, now: Timestamp) -> Self {
+        let none = Arc::new(AllocatedResources::default());
         let mut known: BTreeMap<u128, usize> = BTreeMap::new();
         let rows = state
             .nodes
@@ -71,27 +71,27 @@ impl<'a> View<'a> {
             .map(|(id, node)| {
                 let next = known.len();
                 let class = *known.entry(state.class_of(node)).or_insert(next);
-                Row { id: *id, node, taken: state.taken_of(*id).unwrap_or(&none).clone(), class, promised: None }
+                NodeEntry { id: *id, node, allocated: state.allocated_on(*id).unwrap_or(&none).clone(), class, after_preemption: None }
             })
             .collect();
         let (placed, reserved, volumes) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        View { state, now, rows, classes: known.len(), batch: None, placed, reserved, volumes }
+        SchedulerView { state, now, rows, classes: known.len(), batch: None, placed, reserved, volumes }
     }
 
-    pub(super) fn batch(&mut self, key: &WorkloadKey, spec: &WorkloadSpec) -> &mut Batch {
+    pub(super) fn batch(&mut self, key: &WorkloadKey, spec: &WorkloadSpec) -> &mut PlacementBatch {
         let fresh = match self.batch.take().filter(|batch| batch.key == *key && batch.spec == *spec) {
             Some(batch) => batch,
-            None => Batch::new(self.state, self.now, &self.rows, self.classes, key, spec, &self.placed),
+            None => PlacementBatch::new(self.state, self.now, &self.rows, self.classes, key, spec, &self.placed),
         };
         self.batch.insert(fresh)
     }
 
-    pub(super) fn current(&self) -> Option<&Batch> {
+    pub(super) fn current_batch(&self) -> Option<&PlacementBatch> {
         self.batch.as_ref()
     }
 
     /// Returns the usage under a quota, including this view's placements.
-    fn used(&self, scope: &QuotaKey) -> Usage {
+    fn used(&self, scope: &QuotaKey) -> ReservedResources {
         let mut sum = quota::usage(self.state, scope);
         for (environment, usage) in self.reserved.get(&scope.project).into_iter().flatten() {
             if scope.environment.as_ref().is_none_or(|wanted| wanted == environment) {
@@ -103,72 +103,72 @@ impl<'a> View<'a> {
 
     /// Checks that the quotas allow one more replica, and that no placement in this view has claimed one of its
     /// volumes.
-    pub(super) fn allowed(&self, key: &WorkloadKey, spec: &WorkloadSpec) -> Result<(), Refusal> {
-        quota::within(self.state, key, spec, |scope| self.used(scope))?;
+    pub(super) fn check_quota_and_volumes(&self, key: &WorkloadKey, spec: &WorkloadSpec) -> Result<(), InfeasibleReason> {
+        quota::check_quotas(self.state, key, spec, |scope| self.used(scope))?;
         for (volume, shares) in fit::volumes_held(key, spec) {
             if let Some((by, _)) = self.volumes.get(&volume).filter(|(_, shared)| !(*shared && shares)) {
-                return Err(Refusal::VolumeInUse { volume: volume.name.to_string(), by: by.to_string() });
+                return Err(InfeasibleReason::VolumeInUse { volume: volume.name.to_string(), by: by.to_string() });
             }
         }
         Ok(())
     }
 
     /// Reserves quota and volumes for a replica that was placed or is preempting others.
-    pub(super) fn reserve(&mut self, ask: &Ask<'_>) {
+    pub(super) fn reserve(&mut self, request: &PlacementRequest<'_>) {
         if !self.state.quotas.is_empty() {
-            let of_project = self.reserved.entry(ask.key.project.clone()).or_default();
-            of_project.entry(ask.key.environment.clone()).or_default().add(&Usage::of(Some(ask.spec)));
+            let of_project = self.reserved.entry(request.key.project.clone()).or_default();
+            of_project.entry(request.key.environment.clone()).or_default().add(&ReservedResources::for_replica(Some(request.spec)));
         }
-        for (volume, shares) in fit::volumes_held(ask.key, ask.spec) {
-            self.volumes.entry(volume).or_insert_with(|| (ask.key.clone(), true)).1 &= shares;
+        for (volume, shares) in fit::volumes_held(request.key, request.spec) {
+            self.volumes.entry(volume).or_insert_with(|| (request.key.clone(), true)).1 &= shares;
         }
     }
 
     /// Chooses and reserves a node and ports for one more replica. Returns `None` if no node fits.
-    pub fn place(&mut self, ask: Ask<'_>) -> Option<(NodeId, Vec<(String, u16)>)> {
-        self.allowed(ask.key, ask.spec).ok()?;
-        self.batch(ask.key, ask.spec);
-        let at = self.batch.as_mut()?.best(&self.rows, ask.troubled)?;
-        let ports = self.take(&ask, at)?;
+    pub fn place(&mut self, request: PlacementRequest<'_>) -> Option<(NodeId, Vec<(String, u16)>)> {
+        self.check_quota_and_volumes(request.key, request.spec).ok()?;
+        self.batch(request.key, request.spec);
+        let at = self.batch.as_mut()?.best(&self.rows, request.avoid_nodes)?;
+        let ports = self.allocate_on(&request, at)?;
         Some((self.rows[at].id, ports))
     }
 
     /// Returns whether one more replica could be placed.
-    pub fn could_place(&mut self, ask: Ask<'_>) -> bool {
-        self.allowed(ask.key, ask.spec).is_ok() && self.batch(ask.key, ask.spec).has_room()
+    pub fn could_place(&mut self, request: PlacementRequest<'_>) -> bool {
+        self.check_quota_and_volumes(request.key, request.spec).is_ok() && self.batch(request.key, request.spec).has_feasible_node()
     }
 
     /// Places a replica on a specific node and returns its ports. Used for daemons.
-    pub fn place_on(&mut self, node: NodeId, ask: Ask<'_>) -> Result<Vec<(String, u16)>, Refusal> {
-        self.allowed(ask.key, ask.spec)?;
-        let at = self.rows.binary_search_by_key(&node, |row| row.id).map_err(|_| Refusal::NodeDown)?;
+    pub fn place_on(&mut self, node: NodeId, request: PlacementRequest<'_>) -> Result<Vec<(String, u16)>, InfeasibleReason> {
+        self.check_quota_and_volumes(request.key, request.spec)?;
+        let at = self.rows.binary_search_by_key(&node, |row| row.id).map_err(|_| InfeasibleReason::NodeDown)?;
         let (state, now) = (self.state, self.now);
-        self.batch(ask.key, ask.spec);
+        self.batch(request.key, request.spec);
         if let Some(batch) = &self.batch {
-            batch.judge(state, now, &self.rows[at], at)?;
+            batch.check(state, now, &self.rows[at], at)?;
         }
-        self.take(&ask, at).ok_or(Refusal::NoFreePort)
+        self.allocate_on(&request, at).ok_or(InfeasibleReason::NoFreePort)
     }
 
-    fn take(&mut self, ask: &Ask<'_>, at: usize) -> Option<Vec<(String, u16)>> {
+    fn allocate_on(&mut self, request: &PlacementRequest<'_>, at: usize) -> Option<Vec<(String, u16)>> {
         let row = &mut self.rows[at];
-        let ports = fit::choose_ports(row.node, &row.taken, ask.spec, ask.alloc, self.now)?;
-        let devices = device::allot(row.node, &row.taken.devices, &ask.spec.placement.devices).ok()?;
-        Arc::make_mut(&mut row.taken).add(&ports, &devices, ask.spec);
-        if let Some(promised) = &mut row.promised {
-            promised.add(&ports, &devices, ask.spec);
+        let ports = fit::choose_ports(row.node, &row.allocated, request.spec, request.alloc, self.now)?;
+        let devices = device::select_devices(row.node, &row.allocated.devices, &request.spec.placement.devices).ok()?;
+        Arc::make_mut(&mut row.allocated).add(&ports, &devices, request.spec);
+        if let Some(promised) = &mut row.after_preemption {
+            promised.add(&ports, &devices, request.spec);
         }
-        self.placed.entry(ask.key.clone()).or_default().push(at);
-        self.reserve(ask);
+        self.placed.entry(request.key.clone()).or_default().push(at);
+        self.reserve(request);
         if let Some(batch) = &mut self.batch {
-            batch.took(self.state, self.now, &self.rows[at], at);
+            batch.record_placement(self.state, self.now, &self.rows[at], at);
         }
         Some(ports)
     }
 
     /// Sets a node's totals after a pending preemption.
-    pub(super) fn promise(&mut self, at: usize, taken: Taken) {
-        self.rows[at].promised = Some(Box::new(taken));
+    pub(super) fn reserve_after_preemption(&mut self, at: usize, taken: AllocatedResources) {
+        self.rows[at].after_preemption = Some(Box::new(taken));
         if let Some(batch) = &mut self.batch {
             batch.rescore(self.state, self.now, &self.rows[at], at);
         }
@@ -177,57 +177,59 @@ impl<'a> View<'a> {
     /// Returns whether `spec` would fit once `old` has stopped. Normally this checks the node of `old`. If `old` is
     /// migrating and only a full quota blocks its replacement, it checks the other nodes.
     pub fn fits_instead(&self, old: &Alloc, old_release: &Release, spec: &WorkloadSpec) -> bool {
-        let has_room = |row: &Row<'_>, taken: &Taken| fit::has_room(row.node, taken, spec, None, self.now).is_ok();
-        if old.migrate && self.allowed(&old.key, spec).is_err() {
-            let elsewhere = |row: &Row<'_>| row.id != old.node && self.is_open(row, old, spec) && has_room(row, &row.taken);
-            return self.allowed_instead(old, old_release, spec) && self.rows.iter().any(elsewhere);
+        let has_room =
+            |row: &NodeEntry<'_>, taken: &AllocatedResources| fit::check_resources(row.node, taken, spec, None, self.now).is_ok();
+        if old.migrate && self.check_quota_and_volumes(&old.key, spec).is_err() {
+            let elsewhere =
+                |row: &NodeEntry<'_>| row.id != old.node && self.is_eligible_without(row, old, spec) && has_room(row, &row.allocated);
+            return self.quota_allows_replacement(old, old_release, spec) && self.rows.iter().any(elsewhere);
         }
-        self.instead(old, old_release, spec).is_some_and(|row| has_room(row, &row.taken.without(old, &old_release.spec)))
+        self.replacement_node(old, old_release, spec).is_some_and(|row| has_room(row, &row.allocated.without(old, &old_release.spec)))
     }
 
     /// Returns the node of `old` if `spec` passes every check there except capacity once `old` has stopped.
-    pub(super) fn instead(&self, old: &Alloc, old_release: &Release, spec: &WorkloadSpec) -> Option<&Row<'a>> {
+    pub(super) fn replacement_node(&self, old: &Alloc, old_release: &Release, spec: &WorkloadSpec) -> Option<&NodeEntry<'a>> {
         let row = &self.rows[self.rows.binary_search_by_key(&old.node, |row| row.id).ok()?];
-        (self.allowed_instead(old, old_release, spec) && self.is_open(row, old, spec)).then_some(row)
+        (self.quota_allows_replacement(old, old_release, spec) && self.is_eligible_without(row, old, spec)).then_some(row)
     }
 
     /// Returns whether the quotas allow `spec` once `old` has stopped.
-    fn allowed_instead(&self, old: &Alloc, old_release: &Release, spec: &WorkloadSpec) -> bool {
-        let given_back = Usage::of(Some(&old_release.spec));
+    fn quota_allows_replacement(&self, old: &Alloc, old_release: &Release, spec: &WorkloadSpec) -> bool {
+        let given_back = ReservedResources::for_replica(Some(&old_release.spec));
         let used = |scope: &QuotaKey| {
             let mut used = self.used(scope);
             used.subtract(&given_back);
             used
         };
-        quota::within(self.state, &old.key, spec, used).is_ok()
+        quota::check_quotas(self.state, &old.key, spec, used).is_ok()
     }
 
     /// Returns whether `spec` passes every check on a node except capacity, ignoring `old`.
-    fn is_open(&self, row: &Row<'_>, old: &Alloc, spec: &WorkloadSpec) -> bool {
-        let another = |a: &&Arc<Alloc>| a.key == old.key && a.id != old.id && a.holds_room();
-        fit::volumes(self.state, row.id, &old.key, spec, Some(old.id)).is_ok()
+    fn is_eligible_without(&self, row: &NodeEntry<'_>, old: &Alloc, spec: &WorkloadSpec) -> bool {
+        let another = |a: &&Arc<Alloc>| a.key == old.key && a.id != old.id && a.holds_resources();
+        fit::check_volumes(self.state, row.id, &old.key, spec, Some(old.id)).is_ok()
             && !(spec.placement.distinct_hosts && self.state.allocs_on(row.id).any(|a| another(&a)))
-            && fit::is_open(row.node).is_ok()
-            && constraint::suits(row.node, spec).is_ok()
+            && fit::check_schedulable(row.node).is_ok()
+            && constraint::check_constraints(row.node, spec).is_ok()
     }
 
     /// Returns every node with its score or the reason why it is infeasible, best first.
-    pub fn judge(&mut self, ask: Ask<'_>) -> Vec<Judged> {
-        let allowed = self.allowed(ask.key, ask.spec);
+    pub fn evaluate_nodes(&mut self, request: PlacementRequest<'_>) -> Vec<NodeEvaluation> {
+        let allowed = self.check_quota_and_volumes(request.key, request.spec);
         let (state, now) = (self.state, self.now);
-        self.batch(ask.key, ask.spec);
+        self.batch(request.key, request.spec);
         let Some(batch) = &self.batch else { return vec![] };
-        let verdict = |at: usize, row: &Row<'_>| {
+        let verdict = |at: usize, row: &NodeEntry<'_>| {
             allowed.clone()?;
-            batch.explain(state, now, row, at, ask.troubled)
+            batch.explain(state, now, row, at, request.avoid_nodes)
         };
-        let mut judged: Vec<Judged> = self
+        let mut evaluations: Vec<NodeEvaluation> = self
             .rows
             .iter()
             .enumerate()
-            .map(|(at, row)| Judged { node: row.id, name: row.node.facts.name.clone(), verdict: verdict(at, row) })
+            .map(|(at, row)| NodeEvaluation { node: row.id, name: row.node.facts.name.clone(), result: verdict(at, row) })
             .collect();
-        judged.sort_by_key(|j| std::cmp::Reverse(j.verdict.as_ref().ok().map(|score| score.total())));
-        judged
+        evaluations.sort_by_key(|j| std::cmp::Reverse(j.result.as_ref().ok().map(|score| score.total())));
+        evaluations
     }
 }

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::OrdMap;
-use optimus_common::{KeyId, Name, Network, SessionId, Span, Timestamp, UserName};
+use optimus_common::{Cidr, KeyId, Name, SessionId, Span, Timestamp, UserName};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-use super::{SecretKey, SecretVersion, Vault, VaultKey};
+use super::{SecretKey, SecretScope, SecretVersion, WrappedDataKey};
 use crate::access::Scope;
 
 pub const USERS_MAX: usize = 10_000;
@@ -23,22 +23,22 @@ pub const GROUPS_MAX: usize = 200;
 /// Maximum stored length of a label, group, address or client name.
 pub const TEXT_MAX: usize = 200;
 /// Maximum number of scopes that an API key can be restricted to.
-pub const KEY_PLACES_MAX: usize = 100;
+pub const KEY_SCOPES_MAX: usize = 100;
 /// Maximum number of networks that an API key can be restricted to.
 pub const KEY_NETWORKS_MAX: usize = 100;
 /// For this long, the previous refresh token is accepted again if the current one is unused, since the response may
 /// have been lost. A later reuse means that the token was stolen, and ends the session.
-pub const REFRESH_AGAIN: Span = Span::secs(30);
+pub const REFRESH_REUSE_WINDOW: Span = Span::secs(30);
 /// Maximum number of identity providers.
 pub const PROVIDERS_MAX: usize = 100;
 /// Maximum number of approved client logins whose session has not been claimed yet.
-pub const ADMISSIONS_MAX: usize = 1000;
+pub const PENDING_LOGINS_MAX: usize = 1000;
 /// Maximum number of pending logins per user. The oldest are evicted, so that one user cannot fill the table.
-pub const ADMISSIONS_PER_USER_MAX: usize = 10;
+pub const PENDING_LOGINS_PER_USER_MAX: usize = 10;
 /// Federated users must log in at their provider again after this long, so that users removed there lose access.
-pub const VOUCHED_FOR: Span = Span::secs(7 * 24 * 3600);
+pub const FEDERATED_SESSION_TTL: Span = Span::secs(7 * 24 * 3600);
 /// Time a client has to claim an approved login.
-pub const ADMISSION_TTL: Span = Span::secs(5 * 60);
+pub const PENDING_LOGIN_TTL: Span = Span::secs(5 * 60);
 /// Number of signing keys kept: the current one, and older ones whose tokens may still be valid.
 pub const SIGNING_KEYS_KEPT: usize = 3;
 
@@ -62,9 +62,9 @@ pub struct Access {
     #[serde(default)]
     pub issuer: Option<String>,
     /// External identity providers.
-    pub providers: OrdMap<Name, Arc<Provider>>,
+    pub providers: OrdMap<Name, Arc<IdentityProviderRow>>,
     /// Client logins that a user has approved, keyed by the hash of the secret that the client will present.
-    pub admissions: OrdMap<Vec<u8>, Admission>,
+    pub admissions: OrdMap<Vec<u8>, ApprovedLogin>,
     /// Index of the last change to any permission.
     pub changed: u64,
 }
@@ -165,7 +165,7 @@ pub struct ApiKey {
     pub places: Vec<Scope>,
     /// Networks from which the key is accepted. Empty means any network.
     #[serde(default)]
-    pub networks: Vec<Network>,
+    pub networks: Vec<Cidr>,
     pub created_at: Timestamp,
     #[serde(default)]
     pub expires_at: Option<Timestamp>,
@@ -214,7 +214,7 @@ pub struct SigningKey {
 
 /// An OpenID Connect identity provider and the mapping of its claims.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Provider {
+pub struct IdentityProviderRow {
     /// Display name.
     pub label: String,
     /// Issuer URL, such as `https://login.example.com/realms/staff`.
@@ -241,17 +241,17 @@ pub struct Provider {
     pub changed_at: Timestamp,
 }
 
-impl Provider {
+impl IdentityProviderRow {
     /// Returns the key under which the client secret is encrypted. It cannot collide with a workload's secret, whose
     /// name has no spaces.
     pub fn secret_key(name: &Name) -> SecretKey {
-        SecretKey { vault: VaultKey::of_the_cluster(), name: format!("identity provider {name}") }
+        SecretKey { vault: SecretScope::cluster(), name: format!("identity provider {name}") }
     }
 }
 
 /// A client login that a user has approved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Admission {
+pub struct ApprovedLogin {
     pub user: UserName,
     pub at: Timestamp,
 }
@@ -329,9 +329,9 @@ pub enum AccessChange {
     /// that it is never sent to another host.
     SetProvider {
         name: Name,
-        provider: Provider,
+        provider: IdentityProviderRow,
         /// The data key that encrypts the secret.
-        vault: Option<Vault>,
+        vault: Option<WrappedDataKey>,
     },
     RemoveProvider {
         name: Name,
@@ -361,7 +361,7 @@ pub enum AccessChange {
 
 /// The reason why an [`AccessChange`] was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum AccessRefusal {
+pub enum AccessChangeError {
     #[error("there is no user {0}")]
     NoSuchUser(UserName),
     #[error("there is no role {0}")]
@@ -386,10 +386,10 @@ pub enum AccessRefusal {
     Another(UserName),
 }
 
-impl AccessRefusal {
+impl AccessChangeError {
     /// Returns whether the error is about an object that does not exist.
-    pub fn is_missing(&self) -> bool {
-        use AccessRefusal::*;
+    pub fn is_not_found(&self) -> bool {
+        use AccessChangeError::*;
         matches!(self, NoSuchUser(_) | NoSuchRole(_) | NoSuchBinding(_) | NoSuchKey(_) | NoSuchSession(_) | NoSuchProvider(_))
     }
 }

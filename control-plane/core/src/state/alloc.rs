@@ -12,7 +12,7 @@ impl Alloc {
     }
     /// Returns whether the allocation still holds resources on its node. An agent never restarts an allocation that it
     /// has reported as terminal, even if no stop was requested.
-    pub fn holds_room(&self) -> bool {
+    pub fn holds_resources(&self) -> bool {
         !self.phase().is_terminal()
     }
     pub fn phase(&self) -> Phase {
@@ -29,8 +29,8 @@ impl Alloc {
     /// Returns whether the allocation runs with other limits than those of `spec`, because its agent has not applied
     /// them yet or cannot.
     pub fn awaits_limits(&self, spec: &WorkloadSpec) -> bool {
-        let told = self.status.as_ref().filter(|s| s.phase == Phase::Running).and_then(|s| s.limits);
-        told.is_some_and(|limits| limits != spec.resources)
+        let reported = self.status.as_ref().filter(|s| s.phase == Phase::Running).and_then(|s| s.limits);
+        reported.is_some_and(|limits| limits != spec.resources)
     }
     /// Returns whether the allocation is draining its traffic or is marked for migration.
     pub fn is_leaving(&self) -> bool {

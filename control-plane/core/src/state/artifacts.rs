@@ -11,15 +11,15 @@ use optimus_common::{Bytes, Span, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::State;
-use crate::ahead::is_ahead;
+use crate::future_timestamps::is_far_future;
 
 pub const ARTIFACTS_MAX: usize = 20_000;
 /// Minimum time for which an unreferenced artifact is kept, since it may be about to be deployed.
-pub const UNNAMED_FOR: Span = Span::secs(3600);
+pub const UNREFERENCED_MIN_AGE: Span = Span::secs(3600);
 /// Maximum time for which an unreferenced artifact is kept.
-pub const UNNAMED_FOR_MAX: Span = Span::secs(14 * 24 * 3600);
+pub const UNREFERENCED_MAX_AGE: Span = Span::secs(14 * 24 * 3600);
 /// Total size of the unreferenced artifacts that are kept as a cache for later builds.
-pub const UNNAMED_BYTES: Bytes = Bytes::mib(10 * 1024);
+pub const UNREFERENCED_BYTES_MAX: Bytes = Bytes::mib(10 * 1024);
 /// Maximum number of artifacts dropped by one command.
 pub const DROPPED_MAX: usize = 1000;
 
@@ -34,12 +34,12 @@ pub struct Artifact {
     pub used_at: Timestamp,
     /// The build that produced the artifact. `None` for a source archive uploaded by a client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub made_of: Option<MadeOf>,
+    pub made_of: Option<ArtifactProvenance>,
 }
 
 /// The inputs from which a build produced an artifact.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MadeOf {
+pub struct ArtifactProvenance {
     pub source: Digest,
     /// Digest of the plan.
     pub plan: Digest,
@@ -52,7 +52,7 @@ pub struct MadeOf {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ArtifactChange {
     /// A server has flushed the complete file to disk.
-    Held { digest: Digest, size: Bytes, server: u64, made_of: Option<MadeOf> },
+    Held { digest: Digest, size: Bytes, server: u64, made_of: Option<ArtifactProvenance> },
     /// A server no longer has the file.
     Lost { digest: Digest, server: u64 },
     /// Removes unused artifacts. They are checked again when the change is applied.
@@ -73,29 +73,29 @@ impl State {
     }
 
     /// Returns the digests that releases refer to.
-    fn named_artifacts(&self) -> BTreeSet<Digest> {
+    fn referenced_artifacts(&self) -> BTreeSet<Digest> {
         self.releases.values().filter_map(|release| release.spec.artifact).collect()
     }
 }
 
 /// Returns the unreferenced artifacts that are too old or exceed the size budget, least recently used first.
-pub fn garbage(state: &State, now: Timestamp) -> Vec<Digest> {
-    let named = state.named_artifacts();
-    let mut unnamed: Vec<_> = state.artifacts.iter().filter(|(digest, _)| !named.contains(digest)).collect();
+pub fn collectable_artifacts(state: &State, now: Timestamp) -> Vec<Digest> {
+    let referenced = state.referenced_artifacts();
+    let mut unreferenced: Vec<_> = state.artifacts.iter().filter(|(digest, _)| !referenced.contains(digest)).collect();
     // The age of an artifact with a far-future timestamp is unknown, so only the size budget can evict it.
-    let unused = |artifact: &Artifact| match is_ahead(artifact.used_at, now) {
-        true => UNNAMED_FOR,
+    let unused = |artifact: &Artifact| match is_far_future(artifact.used_at, now) {
+        true => UNREFERENCED_MIN_AGE,
         false => now.since(artifact.used_at),
     };
-    unnamed.sort_by_key(|(digest, artifact)| (unused(artifact), **digest));
+    unreferenced.sort_by_key(|(digest, artifact)| (unused(artifact), **digest));
     let mut kept = 0u64;
     let spare = |(digest, artifact): (&Digest, &std::sync::Arc<Artifact>)| {
         let unused = unused(artifact);
         kept = kept.saturating_add(artifact.size.0);
-        let over = kept > UNNAMED_BYTES.0 && unused >= UNNAMED_FOR;
-        (over || unused >= UNNAMED_FOR_MAX).then_some(*digest)
+        let over = kept > UNREFERENCED_BYTES_MAX.0 && unused >= UNREFERENCED_MIN_AGE;
+        (over || unused >= UNREFERENCED_MAX_AGE).then_some(*digest)
     };
-    let mut spare: Vec<Digest> = unnamed.into_iter().filter_map(spare).collect();
+    let mut spare: Vec<Digest> = unreferenced.into_iter().filter_map(spare).collect();
     spare.reverse();
     spare.truncate(DROPPED_MAX);
     spare

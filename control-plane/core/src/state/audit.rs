@@ -8,8 +8,8 @@ use imbl::OrdMap;
 use optimus_common::{Timestamp, codec};
 use serde::{Deserialize, Serialize};
 
-use super::Refusal;
-use super::told::{Named, Told};
+use super::CommandError;
+use super::audit_snapshot::{AuditSnapshot, AuditSubject};
 
 /// Number of rows kept in the state. Export them for longer retention; the chain continues across evicted rows.
 pub const AUDIT_KEPT: usize = 10_000;
@@ -51,11 +51,11 @@ pub struct AuditEntry {
     pub actor: Actor,
     /// The subject of the action, if the path does not identify it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub named: Option<Named>,
+    pub named: Option<AuditSubject>,
     pub result: AuditResult,
     /// The object before and after the action.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub change: Option<(Told, Told)>,
+    pub change: Option<(AuditSnapshot, AuditSnapshot)>,
     /// Number of consecutive occurrences. Denied attempts are counted together.
     pub times: u32,
 }
@@ -67,7 +67,7 @@ pub enum AuditResult {
     Done,
     Unchanged,
     /// The state machine rejected the command.
-    Refused(Refusal),
+    Refused(CommandError),
     /// The actor is not authenticated or lacks the permission.
     Denied(String),
     /// The request changed no replicated state, or was not committed. Holds the HTTP status.
@@ -94,7 +94,7 @@ pub struct AuditRow {
 }
 
 /// Computes a row's hash from the previous hash, the row's number and its entry.
-pub fn chain(before: &[u8], number: u64, entry: &AuditEntry) -> Vec<u8> {
+pub fn chain_hash(before: &[u8], number: u64, entry: &AuditEntry) -> Vec<u8> {
     let mut hasher = blake3::Hasher::new_derive_key("optimus 2026-12-17 audit row");
     // The length prefix keeps the boundaries between the parts unambiguous.
     hasher.update(&(before.len() as u64).to_be_bytes()).update(before).update(&number.to_be_bytes()).update(&codec::to_msgpack(entry));
@@ -109,13 +109,13 @@ impl Audit {
     pub(crate) fn push(&mut self, mut entry: AuditEntry) {
         let Actor { who, by, address, verb, object, request, trace } = &mut entry.actor;
         for text in [who, address, verb, object, request].into_iter().chain(by).chain(trace) {
-            cut(text, TEXT_MAX);
+            truncate_utf8(text, TEXT_MAX);
         }
         if let AuditResult::Denied(why) = &mut entry.result {
-            cut(why, TEXT_MAX);
+            truncate_utf8(why, TEXT_MAX);
         }
         self.newest += 1;
-        self.head = chain(&self.head, self.newest, &entry);
+        self.head = chain_hash(&self.head, self.newest, &entry);
         self.rows.insert(self.newest, Arc::new(AuditRow { entry, hash: self.head.clone() }));
         while self.rows.len() > AUDIT_KEPT {
             let Some(oldest) = self.rows.get_min().map(|(number, _)| *number) else { break };
@@ -128,7 +128,7 @@ impl Audit {
         let mut before: Option<(u64, &[u8])> = None;
         for (number, row) in &self.rows {
             if let Some((last, hash)) = before
-                && (*number != last + 1 || chain(hash, *number, &row.entry) != row.hash)
+                && (*number != last + 1 || chain_hash(hash, *number, &row.entry) != row.hash)
             {
                 return Some(*number);
             }
@@ -139,9 +139,9 @@ impl Audit {
 }
 
 /// Truncates a text to at most `max_bytes`, at a character boundary.
-pub(crate) fn cut(text: &mut String, most: usize) {
-    if text.len() > most {
-        let end = (0..=most).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
+pub(crate) fn truncate_utf8(text: &mut String, max_bytes: usize) {
+    if text.len() > max_bytes {
+        let end = (0..=max_bytes).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
         text.truncate(end);
     }
 }
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_that_was_changed_dropped_or_moved_is_found() {
+    fn tampered_row_breaks_the_chain() {
         let mut audit = Audit::default();
         for n in 0..AUDIT_KEPT as u64 + 20 {
             audit.push(entry(n));
@@ -189,9 +189,9 @@ mod tests {
     }
 
     #[test]
-    fn long_texts_are_cut_between_characters() {
+    fn truncation_respects_char_boundaries() {
         let mut text = "é".repeat(10);
-        cut(&mut text, 5);
+        truncate_utf8(&mut text, 5);
         assert_eq!(text, "éé");
     }
 }

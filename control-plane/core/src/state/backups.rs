@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use optimus_common::api::v1 as api;
-use optimus_common::backup::place::Place;
-use optimus_common::backup::{Unsaved, Usage};
+use optimus_common::backup::destination::BackupDestination;
+use optimus_common::backup::{RepositoryUsage, UnarchivedChanges};
 use optimus_common::{DeploymentId, Name, NodeId, RunId, Span, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +23,7 @@ pub const REPOSITORIES_MAX: usize = 8;
 /// recovery key.
 pub const FORMER_KEYS_MAX: usize = 8;
 /// Maximum length of a message from an agent.
-pub const SAID_MAX: usize = 512;
+pub const BACKUP_MESSAGE_MAX: usize = 512;
 
 /// The backup state of one workload.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -49,33 +49,33 @@ pub struct BackupRow {
     pub points: Vec<Arc<RecoveryPoint>>,
     /// Deleted backups whose data has not been freed yet; at most [`POINTS_MAX`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub let_go: Vec<LetGo>,
+    pub let_go: Vec<DeletedBackup>,
     /// The last known usage of each repository; at most [`REPOSITORIES_MAX`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub repositories: Vec<Arc<RepositoryUse>>,
+    pub repositories: Vec<Arc<RepositoryUsageRecord>>,
     /// In-place restores, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rewinds: Vec<Rewind>,
     /// The newest backup that passed a restore drill.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub proof: Option<Proof>,
+    pub proof: Option<DrillRecord>,
     /// The last restore drill in each destination, whatever its result.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub drilled: Vec<Seen>,
+    pub drilled: Vec<VerificationRecord>,
     /// The last part of the data that was checked in each destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub checked: Vec<Seen>,
+    pub checked: Vec<VerificationRecord>,
     /// The newest backup is older than the policy's RPO.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub late: bool,
     /// Set while more of the WAL is unarchived than the policy allows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unsaved: Option<Unsaved>,
+    pub unsaved: Option<UnarchivedChanges>,
 }
 
 /// A backup that a user has deleted.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct LetGo {
+pub struct DeletedBackup {
     pub point: Arc<RecoveryPoint>,
     /// Time at which the snapshot was removed from its repository, which still holds its data. `None` if it has not
     /// been removed yet.
@@ -85,11 +85,11 @@ pub struct LetGo {
 
 /// The usage of a repository at the workload's last write to it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct RepositoryUse {
+pub struct RepositoryUsageRecord {
     pub node: NodeId,
     #[serde(default)]
     pub to: Option<String>,
-    pub usage: Usage,
+    pub usage: RepositoryUsage,
     pub at: Timestamp,
 }
 
@@ -103,7 +103,7 @@ pub struct Rewind {
 
 /// The result of a successful restore drill.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Proof {
+pub struct DrillRecord {
     pub snapshot: String,
     /// The point in time that the backup captured.
     pub of: Timestamp,
@@ -116,7 +116,7 @@ pub struct Proof {
 
 /// The last drill or check in one destination.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seen {
+pub struct VerificationRecord {
     /// The secondary destination, or `None` for the primary one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copies_in: Option<String>,
@@ -166,7 +166,7 @@ fn is_none(files: &u64) -> bool {
 
 impl RecoveryPoint {
     /// Returns the destination if this point is a copy.
-    pub fn copies_in(&self) -> Option<&str> {
+    pub fn copy_destination(&self) -> Option<&str> {
         self.copy_of.as_ref().and(self.to.as_deref())
     }
     /// Returns the ID of the original snapshot, which is this point's own ID unless it is a copy.
@@ -175,10 +175,10 @@ impl RecoveryPoint {
     }
     /// Identifies the repository within an environment: its node, if it is on a local disk, and its destination.
     pub fn repository(&self) -> (Option<NodeId>, Option<String>) {
-        (Place::is_local(self.to.as_deref()).then_some(self.node), self.to.clone())
+        (BackupDestination::is_local(self.to.as_deref()).then_some(self.node), self.to.clone())
     }
     /// Returns whether both points are in the same repository.
-    pub fn is_with(&self, other: &RecoveryPoint) -> bool {
+    pub fn same_repository(&self, other: &RecoveryPoint) -> bool {
         self.repository() == other.repository()
     }
 }
@@ -309,7 +309,7 @@ impl BackupPhase {
 impl BackupRun {
     /// Returns whether the run can be cancelled. It cannot once the restored data is in place, or while the previous
     /// data is being put back.
-    pub fn may_be_called_off(&self) -> bool {
+    pub fn is_cancellable(&self) -> bool {
         matches!(self.phase, BackupPhase::Waiting | BackupPhase::Stopping | BackupPhase::Working) && self.undo.is_none()
     }
 }
@@ -335,7 +335,7 @@ pub enum BackupStep {
     /// Records whether the newest backup is older than the RPO.
     Late { late: bool },
     /// Records whether WAL archiving lags more than the policy allows.
-    Log { unsaved: Option<Unsaved> },
+    Log { unsaved: Option<UnarchivedChanges> },
     /// Deletes these backups and their copies.
     LetGo { snapshots: Vec<String> },
 }
@@ -349,9 +349,9 @@ pub struct BackupOutcome {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<RecoveryPoint>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub repository: Option<RepositoryUse>,
+    pub repository: Option<RepositoryUsageRecord>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub proof: Option<Proof>,
+    pub proof: Option<DrillRecord>,
 }
 
 /// An encrypted repository password.
@@ -401,10 +401,10 @@ impl BackupRow {
     }
     /// Returns the newest original, or the newest copy in the given destination.
     pub fn newest_in(&self, copies_in: Option<&str>) -> Option<&Arc<RecoveryPoint>> {
-        self.points.iter().rev().find(|point| point.copies_in() == copies_in)
+        self.points.iter().rev().find(|point| point.copy_destination() == copies_in)
     }
     /// Finds a point by a unique ID prefix of at least 6 characters.
-    pub fn point(&self, id: &str) -> Option<&Arc<RecoveryPoint>> {
+    pub fn point_by_prefix(&self, id: &str) -> Option<&Arc<RecoveryPoint>> {
         let mut found = self.points.iter().filter(|point| id.len() >= 6 && point.snapshot.starts_with(id));
         found.next().filter(|_| found.next().is_none())
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use optimus_common::api::v1::BuildPhase;
 use optimus_common::artifact::Digest;
-use optimus_common::build::{BuildPlan, Built};
+use optimus_common::build::{BuildPlan, BuildProvenance};
 use optimus_common::spec::{Driver, WorkloadSpec};
 use optimus_common::{BuildId, Name, NodeId, Reason, Timestamp, WorkloadKey, codec};
 use serde::{Deserialize, Serialize};
@@ -58,7 +58,7 @@ pub struct Build {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<Reason>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub made: Option<Made>,
+    pub made: Option<BuildOutputRecord>,
     /// Workloads whose newest deployment waits or waited for this build.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub wanted_by: BTreeSet<WorkloadKey>,
@@ -66,7 +66,7 @@ pub struct Build {
 
 /// The output of a successful build.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Made {
+pub struct BuildOutputRecord {
     pub artifact: Digest,
     /// ID of the container image in the artifact.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -129,10 +129,11 @@ pub fn plan_digest(project: &Name, dir: Option<&str>, plan: &BuildPlan) -> Diges
 impl Build {
     /// Returns `spec` updated to run this build's output, or `None` if the build has no output.
     pub fn applied_to(&self, spec: &WorkloadSpec) -> Option<WorkloadSpec> {
-        let Made { artifact, image, tools, arch } = self.made.as_ref()?;
+        let BuildOutputRecord { artifact, image, tools, arch } = self.made.as_ref()?;
         let mut spec = spec.clone();
         let plan = spec.build.as_mut()?;
-        plan.made = Some(Box::new(Built { source: self.source, tools: tools.clone(), needs: plan.needs(tools, arch) }));
+        plan.made =
+            Some(Box::new(BuildProvenance { source: self.source, tools: tools.clone(), needs: plan.runtime_constraints(tools, arch) }));
         spec.artifact = Some(*artifact);
         if let (Driver::Container(container), Some(image)) = (&mut spec.driver, image) {
             container.image = image.clone();
@@ -143,7 +144,7 @@ impl Build {
 
 impl State {
     /// Returns an earlier build of the same source and plan whose output is still stored.
-    pub(crate) fn built_before(&self, source: Digest, digest: Digest) -> Option<&Arc<Build>> {
+    pub(crate) fn cached_build(&self, source: Digest, digest: Digest) -> Option<&Arc<Build>> {
         let stored =
             |build: &Build| build.made.as_ref().and_then(|made| self.artifacts.get(&made.artifact)).is_some_and(|a| self.is_stored(a));
         self.builds.values().rev().find(|build| build.source == source && build.digest == digest && stored(build))
@@ -156,7 +157,7 @@ impl State {
     }
 
     /// Returns whether any deployment still waits for the build.
-    pub(crate) fn is_wanted(&self, build: &Build) -> bool {
+    pub(crate) fn is_build_awaited(&self, build: &Build) -> bool {
         let waits = |key: &WorkloadKey| {
             self.workload(key).and_then(|row| self.held_deployment(row)).is_some_and(|held| held.build == Some(build.id))
         };
@@ -170,13 +171,13 @@ impl State {
         let spec: &mut WorkloadSpec = Arc::make_mut(&mut release.spec);
         if let (Some(plan), Some(source)) = (&mut spec.build, spec.artifact) {
             let needs = plan.tools.iter().filter_map(|tool| tool.run_constraint("")).collect();
-            plan.made = Some(Box::new(Built { source, tools: BTreeMap::new(), needs }));
+            plan.made = Some(Box::new(BuildProvenance { source, tools: BTreeMap::new(), needs }));
         }
     }
 
     /// Returns why a build is unfinished or has failed.
-    pub fn why(&self, build: &Build) -> Option<Reason> {
-        let of = build.plan.steps_shown();
+    pub fn build_reason(&self, build: &Build) -> Option<Reason> {
+        let of = build.plan.display_steps();
         let working = |node: Option<NodeId>| Reason::Building {
             node: node.map(|id| self.nodes.get(&id).map_or_else(|| id.to_string(), |node| node.facts.name.clone())),
             step: build.step,

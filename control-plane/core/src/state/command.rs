@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use optimus_common::api::v1::DeploymentPhase;
-use optimus_common::environment::{Above, EnvironmentRules};
+use optimus_common::environment::{EnvironmentRules, MaximumExceeded};
 use optimus_common::ids::RequestId;
 use optimus_common::join_token::Role;
-use optimus_common::protocol::{AllocStatus, NodeFacts};
+use optimus_common::protocol::{AllocStatus, NodeFingerprint};
 use optimus_common::spec::job::{PARAM_MAX, PAYLOAD_MAX};
 use optimus_common::spec::{Kind, Resources, WorkloadSpec};
 use optimus_common::{
@@ -17,10 +17,10 @@ use optimus_common::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::authority::{Member, RotationPhase};
+use super::ca_rotation::{ClusterMember, RotationPhase};
 use crate::deployments::analysis::Sample;
 
-use super::operations::{Due, RunPhase, SkipReason};
+use super::operations::{RunPhase, ScheduledTime, SkipReason};
 
 /// A command with its timestamp and the data that makes a retry idempotent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ pub enum Command {
     /// A node's agent has connected, or its facts have changed.
     NodeUp {
         node: NodeId,
-        facts: NodeFacts,
+        facts: NodeFingerprint,
     },
     NodeDown {
         node: NodeId,
@@ -157,7 +157,7 @@ pub enum Command {
     },
     /// A member reports the newest CA that it trusts, and the CA that signed its certificate.
     MemberCa {
-        member: Member,
+        member: ClusterMember,
         trusted: u32,
         signer: u32,
     },
@@ -169,13 +169,13 @@ pub enum Command {
     },
     /// Records that a member's clock is significantly skewed (milliseconds ahead), or is back in sync (`None`).
     MemberClock {
-        member: Member,
+        member: ClusterMember,
         skew_ms: Option<i64>,
     },
     /// A user's action on a workload's newest deployment.
     Steer {
         key: WorkloadKey,
-        act: Steering,
+        act: DeploymentAction,
         #[serde(default)]
         why: Option<String>,
         /// ID for the new deployment, if the action starts one.
@@ -192,7 +192,7 @@ pub enum Command {
         generation: u64,
     },
     /// A user requests a run of a job.
-    StartRun(RunOrder),
+    StartRun(JobRunRequest),
     CancelRun {
         key: WorkloadKey,
         number: u64,
@@ -261,7 +261,7 @@ pub enum Command {
         key: super::SecretKey,
         sealed: Vec<u8>,
         /// The data key that encrypts the value: the environment's key, or a new one if it has none yet.
-        vault: super::Vault,
+        vault: super::WrappedDataKey,
     },
     RemoveSecret {
         key: super::SecretKey,
@@ -281,7 +281,7 @@ pub enum Command {
     Artifact(super::ArtifactChange),
     /// Applies `then` only if the object's ETag still equals `stamp`.
     If {
-        row: super::Row,
+        row: super::ObjectRef,
         /// `None` requires that the object does not exist.
         stamp: Option<u64>,
         then: Box<Command>,
@@ -294,10 +294,10 @@ pub enum Command {
     /// Sets an environment's repository key if it has none. Without an environment, sets the key derived from the
     /// recovery key.
     SetBackupKey {
-        environment: Option<super::VaultKey>,
+        environment: Option<super::SecretScope>,
         sealed: Vec<u8>,
         /// The data key that encrypts `sealed`.
-        vault: super::Vault,
+        vault: super::WrappedDataKey,
         /// Replace an existing key.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         replace: bool,
@@ -316,7 +316,7 @@ pub enum Command {
     Promote {
         items: Vec<DeployItem>,
         /// The source release of each workload.
-        origins: BTreeMap<Name, super::Origin>,
+        origins: BTreeMap<Name, super::ReleaseOriginRecord>,
         revision: u64,
     },
     /// Changes users, roles or credentials.
@@ -350,7 +350,7 @@ pub enum Command {
 
 /// An action that a user can take on a workload's newest deployment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Steering {
+pub enum DeploymentAction {
     /// Promotes the healthy new release.
     Promote,
     /// Stops the rollout. Failed replicas are still replaced.
@@ -384,7 +384,7 @@ pub struct NewLimits {
 impl NewLimits {
     /// Applies the limits to `now`. If only one of memory request and limit is given, the other is adjusted so that the
     /// request does not exceed the limit.
-    pub fn of(self, now: Resources) -> Resources {
+    pub fn applied_to(self, now: Resources) -> Resources {
         let cpu = self.cpu.unwrap_or(now.cpu);
         let (memory_request, memory_limit) = match (self.memory_request, self.memory_limit) {
             (None, Some(limit)) => (now.memory_request.min(limit), limit),
@@ -397,7 +397,7 @@ impl NewLimits {
 
 /// A user's request for a job run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct RunOrder {
+pub struct JobRunRequest {
     pub key: WorkloadKey,
     pub id: RunId,
     #[serde(default)]
@@ -410,9 +410,9 @@ pub struct RunOrder {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum RunStep {
     /// Activates the schedule of `release`. Scheduled times up to `decided` are ignored.
-    Arm { key: WorkloadKey, release: u64, decided: Timestamp, next: Option<Due> },
+    Arm { key: WorkloadKey, release: u64, decided: Timestamp, next: Option<ScheduledTime> },
     /// The scheduled time `due` has come.
-    Due { key: WorkloadKey, due: Due, start: Result<RunId, SkipReason>, next: Option<Due> },
+    Due { key: WorkloadKey, due: ScheduledTime, start: Result<RunId, SkipReason>, next: Option<ScheduledTime> },
     /// Creates the run that a new release triggers.
     Deploy { key: WorkloadKey, release: u64, id: RunId },
     /// Starts a queued run.
@@ -450,13 +450,13 @@ pub enum NodeChange {
 /// The highest [`Cluster::version`](super::Cluster::version) that this build supports.
 pub const LEVEL: u32 = 4;
 /// The cluster version from which commands carry their actor.
-pub const ACTED_SINCE: u32 = 4;
+pub const AUDIT_SINCE_VERSION: u32 = 4;
 
 impl Command {
     /// Returns whether the command is a user action that belongs in the audit log, rather than internal bookkeeping.
-    pub fn is_a_deed(&self) -> bool {
+    pub fn is_auditable(&self) -> bool {
         if let Command::If { then, .. } = self {
-            return then.is_a_deed();
+            return then.is_auditable();
         }
         use super::AccessChange::{AddSigningKey, Refresh, Used};
         !matches!(
@@ -489,9 +489,9 @@ impl Command {
             // An older server would drop the backup policy.
             Command::Deploy { items } | Command::DeployIf { items, .. } if items.iter().any(|item| item.spec.backup.is_some()) => 4,
             Command::SetEnvironment { .. } | Command::RemoveEnvironment { .. } | Command::Promote { .. } => 4,
-            Command::Steer { act: Steering::Approve { .. }, .. } => 4,
+            Command::Steer { act: DeploymentAction::Approve { .. }, .. } => 4,
             Command::Access(_) | Command::Audit(_) | Command::TakeSecrets { .. } | Command::Build { .. } | Command::Webhook(_) => 4,
-            Command::Acted { command, .. } => command.level().max(ACTED_SINCE),
+            Command::Acted { command, .. } => command.level().max(AUDIT_SINCE_VERSION),
             Command::Resize { .. } | Command::CountTraffic { .. } => 3,
             Command::Steer { .. } | Command::AckEndpoints { .. } | Command::DeployIf { .. } => 3,
             Command::Plan(plan) => plan.level(),
@@ -594,7 +594,7 @@ impl Plan {
     }
 
     /// Removes the steps that servers at `version` do not support. They are decided again after the upgrade.
-    pub fn cut_to(&mut self, version: u32) {
+    pub fn downgrade_to(&mut self, version: u32) {
         if version < 3 {
             self.adopt.clear();
             self.drain.clear();
@@ -690,7 +690,7 @@ pub enum DeploymentStep {
 
 /// The result of applying a command. A rejection is an ordinary value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Applied {
+pub enum ApplyResult {
     /// The command took effect at `index`.
     Done {
         index: u64,
@@ -705,12 +705,12 @@ pub enum Applied {
         unchanged: Vec<WorkloadKey>,
     },
     /// The command was rejected and had no effect.
-    Refused(Refusal),
+    Refused(CommandError),
 }
 
 /// The reason why a command was rejected. It is stored, so it holds values and is formatted only when read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Refusal {
+pub enum CommandError {
     #[error("there is no workload {0}")]
     NoSuchWorkload(WorkloadKey),
     #[error("there is no node {0}")]
@@ -729,7 +729,7 @@ pub enum Refusal {
     #[error("the request id was used before with another body")]
     RequestReused,
     #[error("{0} has changed since")]
-    NotAsSeen(super::Row),
+    NotAsSeen(super::ObjectRef),
     #[error("the cluster exists already")]
     ClusterExists,
     #[error("there is no server {0}")]
@@ -741,7 +741,7 @@ pub enum Refusal {
     #[error("server {0} is the last one; it cannot leave")]
     LastServer(u64),
     #[error("workload {key} has no deployment this could be done to: {why}")]
-    CannotSteer { key: WorkloadKey, why: Unfit },
+    CannotSteer { key: WorkloadKey, why: DeploymentActionError },
     #[error("workload {key} changed at revision {now}, after revision {expected}; plan again")]
     ChangedSince { key: WorkloadKey, expected: u64, now: u64 },
     #[error("workload {key} has no release {release}; releases are kept for a while only")]
@@ -751,15 +751,15 @@ pub enum Refusal {
     #[error("secret {key} is used by {by}")]
     SecretInUse { key: super::SecretKey, by: WorkloadKey },
     #[error("the key of {0}'s secrets is another one; try again")]
-    OtherVault(super::VaultKey),
+    OtherVault(super::SecretScope),
     #[error("there is no environment {0}")]
     NoSuchEnvironment(super::EnvironmentKey),
     #[error("environment {key} is in use: {by}")]
-    EnvironmentInUse { key: super::EnvironmentKey, by: Box<super::Row> },
+    EnvironmentInUse { key: super::EnvironmentKey, by: Box<super::ObjectRef> },
     #[error("environment {key} was last changed at revision {now}, not {expected}; read it again")]
     EnvironmentChanged { key: super::EnvironmentKey, expected: u64, now: u64 },
     #[error("{key} asks for more than its environment allows: {above}")]
-    AboveMaximum { key: WorkloadKey, above: Above },
+    AboveMaximum { key: WorkloadKey, above: MaximumExceeded },
     #[error("there is no quota of {0}")]
     NoSuchQuota(super::QuotaKey),
     #[error("there is no pool {0}")]
@@ -789,8 +789,8 @@ pub enum Refusal {
     #[error("{waiting} runs of {key} wait already, as many as may; try again when one has begun")]
     RunsFull { key: WorkloadKey, waiting: u32 },
     #[error("{0}")]
-    RunInput(BadInput),
-    #[error("{key} is a {}; remove it before another kind of workload takes its name", .is.word())]
+    RunInput(RunInputError),
+    #[error("{key} is a {}; remove it before another kind of workload takes its name", .is.as_str())]
     KindChanged { key: WorkloadKey, is: Kind },
     #[error("{0} runs on every matching node; it has no number of copies to set")]
     NoCopies(WorkloadKey),
@@ -805,7 +805,7 @@ pub enum Refusal {
     #[error("a run of {key}'s backups is under way: number {run}")]
     BackupUnderWay { key: WorkloadKey, run: u64 },
     #[error("{0}")]
-    Access(super::AccessRefusal),
+    Access(super::AccessChangeError),
     #[error("there is no webhook {0}")]
     NoSuchWebhook(Name),
     /// Results of requests with an idempotency key are kept for a day, and the limit has been reached.
@@ -815,7 +815,7 @@ pub enum Refusal {
 
 /// The reason why an action is not possible on a workload's newest deployment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Unfit {
+pub enum DeploymentActionError {
     #[error("you asked for it; somebody else must approve it")]
     OwnApproval,
     #[error("it was never deployed")]
@@ -836,7 +836,7 @@ pub enum Unfit {
     NothingToPromote,
     #[error("it is promoted already")]
     PromotedAlready,
-    #[error("it is {}; its copies have not proved themselves", .0.word())]
+    #[error("it is {}; its copies have not proved themselves", .0.as_str())]
     Unproved(DeploymentPhase),
     #[error("only {ready} of its {wanted} copies are ready")]
     NotReady { ready: u32, wanted: u32 },
@@ -848,7 +848,7 @@ pub enum Unfit {
 
 /// An error in the parameters or payload of a job run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum BadInput {
+pub enum RunInputError {
     #[error("the job needs the parameter {0}")]
     Missing(String),
     #[error("the job has no parameter {0:?}")]

@@ -6,12 +6,12 @@ use optimus_common::environment::EnvironmentRules;
 use optimus_common::{Name, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
-use super::{Deployment, State, VaultKey, Workload};
+use super::{Deployment, SecretScope, State, Workload};
 
 pub const ENVIRONMENTS_MAX: usize = 10_000;
 
 /// Identifies an environment. The same key selects the data key for its secrets.
-pub type EnvironmentKey = VaultKey;
+pub type EnvironmentKey = SecretScope;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Environment {
@@ -24,7 +24,7 @@ pub struct Environment {
 
 /// The release of another environment from which a release was promoted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Origin {
+pub struct ReleaseOriginRecord {
     pub environment: Name,
     pub release: u64,
 }
@@ -41,7 +41,7 @@ pub struct Approval {
 impl State {
     /// Returns the rules of the workload's environment.
     pub fn rules_of(&self, key: &WorkloadKey) -> Option<&EnvironmentRules> {
-        self.environments.get(&EnvironmentKey::of(key)).map(|row| &row.rules)
+        self.environments.get(&EnvironmentKey::for_workload(key)).map(|row| &row.rules)
     }
 
     /// Returns the most recently requested deployment, started or not. If none has ever started, returns the last

@@ -10,8 +10,8 @@ use optimus_common::{AllocId, DeploymentId, Name, NodeId, WorkloadKey};
 use uuid::Uuid;
 
 use super::tables::*;
-use super::{EnvironmentKey, answered};
-use crate::scheduler::{self, Taken, Usage};
+use super::{EnvironmentKey, idempotency};
+use crate::scheduler::{self, AllocatedResources, ReservedResources};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Indexes {
@@ -26,14 +26,14 @@ pub(crate) struct Indexes {
     /// Requests with an idempotency key, in the same order.
     pub keyed: OrdSet<(u64, RequestId)>,
     /// Total weight of the keyed results, by sender.
-    pub keyed_of: OrdMap<answered::Sender, u64>,
+    pub keyed_weight: OrdMap<idempotency::SenderPrefix, u64>,
     /// Queued and active job runs.
     pub live_runs: OrdSet<(WorkloadKey, u64)>,
     /// Allocated resources per node. Nodes without allocations have no entry.
-    pub taken: OrdMap<NodeId, Arc<Taken>>,
+    pub taken: OrdMap<NodeId, Arc<AllocatedResources>>,
     /// Quota usage by project and environment. Allocations on unreachable nodes are excluded, because they get
     /// replaced.
-    pub usage: OrdMap<Name, OrdMap<Name, Usage>>,
+    pub usage: OrdMap<Name, OrdMap<Name, ReservedResources>>,
     /// Number of resource-holding allocations at each priority.
     pub priorities: OrdMap<u8, u32>,
     /// Each node's class. Nodes of one class look the same to every constraint, except for their unique attributes.
@@ -41,11 +41,11 @@ pub(crate) struct Indexes {
 }
 
 impl Indexes {
-    pub fn hold_answer(&mut self, id: RequestId, row: &Answered) {
-        match answered::sender(id) {
+    pub fn index_result(&mut self, id: RequestId, row: &IdempotencyRecord) {
+        match idempotency::sender(id) {
             Some(sender) => {
                 self.keyed.insert((row.index, id));
-                *self.keyed_of.entry(sender).or_default() += answered::weight(&row.answer);
+                *self.keyed_weight.entry(sender).or_default() += idempotency::weight(&row.answer);
             }
             None => {
                 self.requests.insert((row.index, id));
@@ -53,32 +53,32 @@ impl Indexes {
         }
     }
 
-    pub fn drop_answer(&mut self, at: (u64, RequestId), row: Option<&Answered>) {
-        let Some(sender) = answered::sender(at.1) else {
+    pub fn unindex_result(&mut self, at: (u64, RequestId), row: Option<&IdempotencyRecord>) {
+        let Some(sender) = idempotency::sender(at.1) else {
             self.requests.remove(&at);
             return;
         };
         self.keyed.remove(&at);
-        if let (Some(row), Some(held)) = (row, self.keyed_of.get_mut(&sender)) {
-            *held = held.saturating_sub(answered::weight(&row.answer));
+        if let (Some(row), Some(held)) = (row, self.keyed_weight.get_mut(&sender)) {
+            *held = held.saturating_sub(idempotency::weight(&row.answer));
             if *held == 0 {
-                self.keyed_of.remove(&sender);
+                self.keyed_weight.remove(&sender);
             }
         }
     }
 
-    fn hold(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
-        Arc::make_mut(self.taken.entry(alloc.node).or_default()).add_copy(alloc, spec);
+    fn add_resources(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
+        Arc::make_mut(self.taken.entry(alloc.node).or_default()).add_alloc(alloc, spec);
         if let Some(spec) = spec {
             *self.priorities.entry(spec.placement.priority).or_default() += 1;
         }
     }
 
-    fn give_back(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
+    fn release_resources(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
         if let Some(taken) = self.taken.get_mut(&alloc.node) {
             let taken = Arc::make_mut(taken);
-            taken.remove_copy(alloc, spec);
-            if *taken == Taken::default() {
+            taken.remove_alloc(alloc, spec);
+            if *taken == AllocatedResources::default() {
                 self.taken.remove(&alloc.node);
             }
         }
@@ -93,16 +93,16 @@ impl Indexes {
     }
 
     /// Adds an allocation to the quota usage if `counts` is set, and removes it otherwise.
-    fn count(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>, counts: bool) {
+    fn update_usage(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>, counts: bool) {
         let (project, environment) = (&alloc.key.project, &alloc.key.environment);
         if counts {
             let of_project = self.usage.entry(project.clone()).or_default();
-            return of_project.entry(environment.clone()).or_default().add(&Usage::of(spec));
+            return of_project.entry(environment.clone()).or_default().add(&ReservedResources::for_replica(spec));
         }
         let Some(of_project) = self.usage.get_mut(project) else { return };
         if let Some(usage) = of_project.get_mut(environment) {
-            usage.subtract(&Usage::of(spec));
-            if *usage == Usage::default() {
+            usage.subtract(&ReservedResources::for_replica(spec));
+            if *usage == ReservedResources::default() {
                 of_project.remove(environment);
             }
         }
@@ -137,7 +137,7 @@ impl State {
     }
 
     /// Returns all allocations of one slot, including ended ones, oldest first.
-    pub fn allocs_in<'a>(&'a self, key: &WorkloadKey, index: u32) -> impl Iterator<Item = &'a Arc<Alloc>> + 'a {
+    pub fn allocs_in_slot<'a>(&'a self, key: &WorkloadKey, index: u32) -> impl Iterator<Item = &'a Arc<Alloc>> + 'a {
         let slot = (index, AllocId(Uuid::nil()))..=(index, AllocId(Uuid::max()));
         self.indexes.copies.get(key).into_iter().flat_map(move |set| set.range(slot.clone())).filter_map(|(_, id)| self.allocs.get(id))
     }
@@ -148,12 +148,12 @@ impl State {
     }
 
     /// Returns a node's allocated resources, or `None` if it has none.
-    pub(crate) fn taken_of(&self, node: NodeId) -> Option<&Arc<Taken>> {
+    pub(crate) fn allocated_on(&self, node: NodeId) -> Option<&Arc<AllocatedResources>> {
         self.indexes.taken.get(&node)
     }
 
     /// Returns a project's quota usage in each of its environments.
-    pub(crate) fn usage_by_environment<'s>(&'s self, project: &'s Name) -> impl Iterator<Item = (&'s Name, &'s Usage)> {
+    pub(crate) fn usage_by_environment<'s>(&'s self, project: &'s Name) -> impl Iterator<Item = (&'s Name, &'s ReservedResources)> {
         self.indexes.usage.get(project).into_iter().flatten()
     }
 
@@ -174,7 +174,7 @@ impl State {
     pub(crate) fn insert_workload(&mut self, workload: Workload) {
         let key = workload.key.clone();
         if self.workloads.insert(key.clone(), Arc::new(workload)).is_none() {
-            *self.indexes.workloads.entry(EnvironmentKey::of(&key)).or_default() += 1;
+            *self.indexes.workloads.entry(EnvironmentKey::for_workload(&key)).or_default() += 1;
         }
     }
 
@@ -182,7 +182,7 @@ impl State {
         if self.workloads.remove(key).is_none() {
             return;
         }
-        let environment = EnvironmentKey::of(key);
+        let environment = EnvironmentKey::for_workload(key);
         if let Some(count) = self.indexes.workloads.get_mut(&environment) {
             *count = count.saturating_sub(1);
             if *count == 0 {
@@ -196,7 +196,7 @@ impl State {
         insert(&mut self.indexes.on_node, alloc.node, alloc.id);
         let alloc = Arc::new(alloc);
         self.allocs.insert(alloc.id, alloc.clone());
-        self.hold(&alloc);
+        self.add_resources(&alloc);
     }
 
     /// Modifies an allocation. Every change must go through here to keep the resource indexes correct.
@@ -205,58 +205,58 @@ impl State {
         let before = row.clone();
         change(Arc::make_mut(row));
         let row = row.clone();
-        if before.holds_room() != row.holds_room() || before.release != row.release {
-            if before.holds_room() {
-                self.give_back(&before);
+        if before.holds_resources() != row.holds_resources() || before.release != row.release {
+            if before.holds_resources() {
+                self.release_resources(&before);
             }
-            self.hold(&row);
+            self.add_resources(&row);
         }
     }
 
-    fn hold(&mut self, alloc: &Alloc) {
-        if alloc.holds_room() {
+    fn add_resources(&mut self, alloc: &Alloc) {
+        if alloc.holds_resources() {
             let spec = self.release(&alloc.key, alloc.release).map(|r| r.spec.clone());
-            self.indexes.hold(alloc, spec.as_deref());
-            if self.answers(alloc.node) {
-                self.indexes.count(alloc, spec.as_deref(), true);
+            self.indexes.add_resources(alloc, spec.as_deref());
+            if self.is_node_up(alloc.node) {
+                self.indexes.update_usage(alloc, spec.as_deref(), true);
             }
         }
     }
 
-    fn give_back(&mut self, alloc: &Alloc) {
+    fn release_resources(&mut self, alloc: &Alloc) {
         let spec = self.release(&alloc.key, alloc.release).map(|r| r.spec.clone());
-        self.indexes.give_back(alloc, spec.as_deref());
-        if self.answers(alloc.node) {
-            self.indexes.count(alloc, spec.as_deref(), false);
+        self.indexes.release_resources(alloc, spec.as_deref());
+        if self.is_node_up(alloc.node) {
+            self.indexes.update_usage(alloc, spec.as_deref(), false);
         }
     }
 
-    fn answers(&self, node: NodeId) -> bool {
+    fn is_node_up(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|n| n.up)
     }
 
     /// Updates the quota usage after a node went up or down. `was_up` is its previous status.
-    pub(crate) fn recount(&mut self, id: NodeId, answered: bool) {
-        let answers = self.answers(id);
-        if answers == answered {
+    pub(crate) fn update_node_usage(&mut self, id: NodeId, was_up: bool) {
+        let is_up = self.is_node_up(id);
+        if is_up == was_up {
             return;
         }
-        let held: Vec<Arc<Alloc>> = self.allocs_on(id).filter(|a| a.holds_room()).cloned().collect();
+        let held: Vec<Arc<Alloc>> = self.allocs_on(id).filter(|a| a.holds_resources()).cloned().collect();
         for alloc in held {
             let spec = self.release(&alloc.key, alloc.release).map(|r| r.spec.clone());
-            self.indexes.count(&alloc, spec.as_deref(), answers);
+            self.indexes.update_usage(&alloc, spec.as_deref(), is_up);
         }
     }
 
     pub(crate) fn insert_node(&mut self, node: Node) {
-        let (id, answered) = (node.id, self.answers(node.id));
+        let (id, was_up) = (node.id, self.is_node_up(node.id));
         self.nodes.insert(id, Arc::new(node));
-        self.recount(id, answered);
-        self.reclass(id);
+        self.update_node_usage(id, was_up);
+        self.update_node_class(id);
     }
 
     /// Recomputes a node's class after its facts have changed.
-    pub(crate) fn reclass(&mut self, id: NodeId) {
+    pub(crate) fn update_node_class(&mut self, id: NodeId) {
         if let Some(class) = self.nodes.get(&id).map(|node| scheduler::class_of(node)) {
             self.indexes.classes.insert(id, class);
         }
@@ -264,16 +264,16 @@ impl State {
 
     pub(crate) fn remove_node(&mut self, id: NodeId) -> Option<Arc<Node>> {
         self.indexes.classes.remove(&id);
-        let answered = self.answers(id);
+        let was_up = self.is_node_up(id);
         let row = self.nodes.remove(&id);
-        self.recount(id, answered);
+        self.update_node_usage(id, was_up);
         row
     }
 
     pub(crate) fn remove_alloc(&mut self, id: AllocId) {
         if let Some(alloc) = self.allocs.remove(&id) {
-            if alloc.holds_room() {
-                self.give_back(&alloc);
+            if alloc.holds_resources() {
+                self.release_resources(&alloc);
             }
             remove(&mut self.indexes.copies, &alloc.key, &(alloc.index, id));
             remove(&mut self.indexes.on_node, &alloc.node, &id);
@@ -311,16 +311,16 @@ impl State {
     pub fn reindex(&mut self) {
         let mut fresh = Indexes::default();
         for key in self.workloads.keys() {
-            *fresh.workloads.entry(EnvironmentKey::of(key)).or_default() += 1;
+            *fresh.workloads.entry(EnvironmentKey::for_workload(key)).or_default() += 1;
         }
         for alloc in self.allocs.values() {
             insert(&mut fresh.copies, alloc.key.clone(), (alloc.index, alloc.id));
             insert(&mut fresh.on_node, alloc.node, alloc.id);
-            if alloc.holds_room() {
+            if alloc.holds_resources() {
                 let spec = self.release(&alloc.key, alloc.release).map(|r| &*r.spec);
-                fresh.hold(alloc, spec);
-                if self.answers(alloc.node) {
-                    fresh.count(alloc, spec, true);
+                fresh.add_resources(alloc, spec);
+                if self.is_node_up(alloc.node) {
+                    fresh.update_usage(alloc, spec, true);
                 }
             }
         }
@@ -329,7 +329,7 @@ impl State {
             insert(&mut fresh.deployments, deployment.key.clone(), deployment.id);
         }
         fresh.live_runs = self.runs.iter().filter(|(_, run)| !run.phase.is_final()).map(|(row, _)| row.clone()).collect();
-        self.requests.iter().for_each(|(id, row)| fresh.hold_answer(*id, row));
+        self.requests.iter().for_each(|(id, row)| fresh.index_result(*id, row));
         self.indexes = fresh;
     }
 }

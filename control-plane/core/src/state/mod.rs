@@ -2,48 +2,48 @@
 
 pub mod access;
 mod alloc;
-mod answered;
 pub mod apply;
 mod artifacts;
 pub mod audit;
-pub mod authority;
+pub mod audit_snapshot;
 mod backups;
 mod builds;
+pub mod ca_rotation;
 pub mod command;
 mod environments;
-mod happened;
+mod etag;
+mod event;
+mod idempotency;
 mod indexes;
 mod operations;
 mod placing;
 mod secrets;
 pub mod snapshot;
-mod stamp;
 mod subscribers;
 pub mod tables;
-pub mod told;
 mod webhooks;
 
-pub use access::{Access, AccessChange, AccessRefusal, Binding, Subject};
-pub use answered::*;
-pub use apply::entered;
+pub use access::{Access, AccessChange, AccessChangeError, Binding, Subject};
+pub use apply::attach_message;
 pub use artifacts::*;
 pub use audit::{Actor, Audit, AuditEntry, AuditResult, AuditRow};
-pub use authority::{
-    Authorities, Left, Member, OVERLAP, OVERLAP_DEFAULT, Rewrap, Rotation, RotationPhase, RotationVerdict, explain_rotation,
-    judge_rotation, rotation_waits_for,
-};
+pub use audit_snapshot::AuditSnapshot;
 pub use backups::*;
 pub use builds::*;
+pub use ca_rotation::{
+    CaRotationState, ClusterMember, OVERLAP_BOUNDS, OVERLAP_DEFAULT, PendingMembers, Rewrap, Rotation, RotationDecision, RotationPhase,
+    evaluate_rotation, explain_rotation, rotation_waits_for,
+};
 pub use command::{
-    Applied, Command, DeployItem, DeploymentStep, LEVEL, NewLimits, NodeChange, Placement, Plan, Proposal, Refusal, RunOrder, RunStep,
-    ServerFacts, Steering,
+    ApplyResult, Command, CommandError, DeployItem, DeploymentAction, DeploymentStep, JobRunRequest, LEVEL, NewLimits, NodeChange,
+    Placement, Plan, Proposal, RunStep, ServerFacts,
 };
 pub use environments::*;
-pub use happened::Happened;
+pub use etag::ObjectRef;
+pub use event::EventDetail;
+pub use idempotency::*;
 pub use placing::*;
 pub use secrets::*;
-pub use stamp::Row;
 pub use subscribers::*;
 pub use tables::*;
-pub use told::Told;
 pub use webhooks::*;

@@ -9,7 +9,7 @@ use optimus_common::{Reason, RunId, Span, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
 use super::{Alloc, State};
-use crate::ahead::known;
+use crate::future_timestamps::zero_if_future;
 
 /// The scheduling state of one job. It is created with the first release and removed with the workload.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -30,17 +30,17 @@ pub struct JobRow {
     pub decided: Timestamp,
     /// The next scheduled time.
     #[serde(default)]
-    pub next: Option<Due>,
+    pub next: Option<ScheduledTime>,
     /// Number of scheduled runs that were skipped. `last_skip` describes the last one.
     #[serde(default)]
     pub skipped: u64,
     #[serde(default)]
-    pub last_skip: Option<Skip>,
+    pub last_skip: Option<SkippedRun>,
 }
 
 /// A scheduled time of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Due {
+pub struct ScheduledTime {
     pub at: Timestamp,
     /// Local time with its zone, for display.
     pub local: String,
@@ -49,7 +49,7 @@ pub struct Due {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Skip {
+pub struct SkippedRun {
     pub at: Timestamp,
     pub why: SkipReason,
 }
@@ -228,8 +228,8 @@ impl super::Node {
         self.drain.as_ref().is_some_and(|d| d.done_at.is_none())
     }
     /// Returns whether the port is blocked because a foreign process recently held it.
-    pub(crate) fn avoids(&self, port: u16, now: Timestamp) -> bool {
-        self.blocked_ports.get(&port).is_some_and(|until| known(*until, now + super::PORT_BLOCKED_FOR) > now)
+    pub(crate) fn is_port_blocked(&self, port: u16, now: Timestamp) -> bool {
+        self.blocked_ports.get(&port).is_some_and(|until| zero_if_future(*until, now + super::PORT_BLOCKED_FOR) > now)
     }
 }
 

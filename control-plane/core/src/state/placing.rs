@@ -50,7 +50,7 @@ pub struct Quota {
 /// The strategy for distributing replicas over the nodes of a pool.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Layout {
+pub enum PlacementStrategy {
     /// Prefer the node with the most free capacity.
     #[default]
     Spread,
@@ -62,7 +62,7 @@ pub enum Layout {
 pub struct Pool {
     pub name: Name,
     #[serde(default)]
-    pub layout: Layout,
+    pub layout: PlacementStrategy,
 }
 
 /// Identifies a volume. Its name is unique within its environment.
@@ -110,7 +110,7 @@ impl State {
         rows.take_while(move |(key, _)| key.project == *project && key.environment == *environment).map(|(_, row)| row)
     }
 
-    fn workloads_beside<'s>(&'s self, key: &'s VolumeKey) -> impl Iterator<Item = &'s Arc<Workload>> + 's {
+    fn workloads_in_volume_environment<'s>(&'s self, key: &'s VolumeKey) -> impl Iterator<Item = &'s Arc<Workload>> + 's {
         self.workloads_in(&key.project, &key.environment)
     }
 
@@ -119,7 +119,7 @@ impl State {
         let uses = |alloc: &&Arc<Alloc>| {
             !alloc.has_ended() && self.release(&alloc.key, alloc.release).is_some_and(|r| r.spec.placement.volumes.contains(&key.name))
         };
-        self.workloads_beside(key).flat_map(|row| self.allocs_of(&row.key)).filter(uses)
+        self.workloads_in_volume_environment(key).flat_map(|row| self.allocs_of(&row.key)).filter(uses)
     }
 
     /// Returns the workloads whose current release uses a volume.
@@ -127,7 +127,7 @@ impl State {
         let asks = |row: &&Arc<Workload>| {
             !row.removing && self.release(&row.key, row.release).is_some_and(|r| r.spec.placement.volumes.contains(&key.name))
         };
-        self.workloads_beside(key).filter(asks)
+        self.workloads_in_volume_environment(key).filter(asks)
     }
 
     /// Names one user of a volume, preferring a live allocation over a workload that merely refers to it.

@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use optimus_common::api::v1::DeploymentPhase;
-use optimus_common::backup::place::Place;
+use optimus_common::backup::destination::BackupDestination;
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::{Name, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
@@ -21,26 +21,26 @@ pub const SEALED_MAX: usize = optimus_common::secret::SECRET_MAX + 64;
 
 /// One environment of a project. Each has its own data key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct VaultKey {
+pub struct SecretScope {
     pub project: Name,
     pub environment: Name,
 }
 
-impl VaultKey {
+impl SecretScope {
     /// Returns the scope of a workload's environment.
-    pub fn of(workload: &WorkloadKey) -> Self {
-        VaultKey { project: workload.project.clone(), environment: workload.environment.clone() }
+    pub fn for_workload(workload: &WorkloadKey) -> Self {
+        SecretScope { project: workload.project.clone(), environment: workload.environment.clone() }
     }
 
     /// Returns the scope for secrets that belong to no environment. A real environment with this name would share the
     /// data key, but nothing else.
-    pub fn of_the_cluster() -> Self {
+    pub fn cluster() -> Self {
         let name = |text: &str| Name::new(text).expect("it is a name");
-        VaultKey { project: name("optimus"), environment: name("cluster") }
+        SecretScope { project: name("optimus"), environment: name("cluster") }
     }
 }
 
-impl fmt::Display for VaultKey {
+impl fmt::Display for SecretScope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.project, self.environment)
     }
@@ -48,7 +48,7 @@ impl fmt::Display for VaultKey {
 
 /// The encrypted data key for an environment's secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Vault {
+pub struct WrappedDataKey {
     /// Identifies the key without revealing it.
     pub id: Vec<u8>,
     /// The data key, encrypted with the root key.
@@ -62,7 +62,7 @@ pub struct Vault {
 /// Identifies a secret. Its name is unique within its environment and is a valid variable name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SecretKey {
-    pub vault: VaultKey,
+    pub vault: SecretScope,
     pub name: String,
 }
 
@@ -74,8 +74,8 @@ impl fmt::Display for SecretKey {
 
 impl SecretKey {
     /// Returns the key of the secret that a workload's spec calls `name`.
-    pub fn of(workload: &WorkloadKey, name: &str) -> Self {
-        SecretKey { vault: VaultKey::of(workload), name: name.to_owned() }
+    pub fn for_workload(workload: &WorkloadKey, name: &str) -> Self {
+        SecretKey { vault: SecretScope::for_workload(workload), name: name.to_owned() }
     }
 }
 
@@ -98,30 +98,32 @@ pub struct SecretVersion {
 impl State {
     /// Returns the current version of each secret in `spec`. Missing secrets are omitted.
     pub(crate) fn secret_versions(&self, key: &WorkloadKey, spec: &WorkloadSpec) -> BTreeMap<String, u64> {
-        let newest = |name: &String| Some((name.clone(), self.secrets.get(&SecretKey::of(key, name))?.newest));
+        let newest = |name: &String| Some((name.clone(), self.secrets.get(&SecretKey::for_workload(key, name))?.newest));
         spec.all_secrets().into_iter().filter_map(newest).collect()
     }
 
     /// Returns an environment's secrets in name order, without scanning other secrets.
-    pub fn secrets_in<'s>(&'s self, vault: &'s VaultKey) -> impl Iterator<Item = (&'s String, &'s Arc<Secret>)> + 's {
+    pub fn secrets_in<'s>(&'s self, vault: &'s SecretScope) -> impl Iterator<Item = (&'s String, &'s Arc<Secret>)> + 's {
         let first = SecretKey { vault: vault.clone(), name: String::new() };
         self.secrets.range(first..).take_while(move |(key, _)| key.vault == *vault).map(|(key, row)| (&key.name, row))
     }
 
     /// Expands `secrets = "all"` to the secrets that the spec names and all others in the environment. Excluded are
     /// variables that the spec sets itself and the credentials of backup buckets, which workloads must not see.
-    pub fn all_secrets_for(&self, vault: &VaultKey, spec: &WorkloadSpec) -> Vec<String> {
-        let mut of_backups = opens_backups(spec);
+    pub fn all_secrets_for(&self, vault: &SecretScope, spec: &WorkloadSpec) -> Vec<String> {
+        let mut backup_credentials = backup_credential_names(spec);
         for row in self.workloads_in(&vault.project, &vault.environment) {
-            of_backups.extend(self.release(&row.key, row.release).into_iter().flat_map(|release| opens_backups(&release.spec)));
+            backup_credentials
+                .extend(self.release(&row.key, row.release).into_iter().flat_map(|release| backup_credential_names(&release.spec)));
         }
-        let is_fresh = |name: &&String| !spec.secrets.contains(name) && !spec.env.contains_key(*name) && !of_backups.contains(*name);
+        let is_fresh =
+            |name: &&String| !spec.secrets.contains(name) && !spec.env.contains_key(*name) && !backup_credentials.contains(*name);
         spec.secrets.iter().chain(self.secrets_in(vault).map(|(name, _)| name).filter(is_fresh)).cloned().collect()
     }
 
     /// Returns the version of a secret that a release's replicas receive.
     pub fn secret_of(&self, release: &Release, name: &str) -> Option<(SecretKey, &Arc<SecretVersion>)> {
-        let (key, number) = (SecretKey::of(&release.key, name), release.secrets.get(name)?);
+        let (key, number) = (SecretKey::for_workload(&release.key, name), release.secrets.get(name)?);
         let version = self.secrets.get(&key)?.versions.iter().find(|v| v.number == *number)?;
         Some((key, version))
     }
@@ -129,10 +131,10 @@ impl State {
     /// Returns the workloads whose current release uses the secret.
     pub fn secret_readers<'s>(&'s self, key: &'s SecretKey) -> impl Iterator<Item = &'s Arc<Workload>> + 's {
         let workloads = self.workloads_in(&key.vault.project, &key.vault.environment);
-        workloads.filter(move |row| !row.removing && self.asks_for(key, row, row.release))
+        workloads.filter(move |row| !row.removing && self.release_uses_secret(key, row, row.release))
     }
 
-    fn asks_for(&self, key: &SecretKey, row: &Workload, release: u64) -> bool {
+    fn release_uses_secret(&self, key: &SecretKey, row: &Workload, release: u64) -> bool {
         self.release(&row.key, release).is_some_and(|r| r.spec.all_secrets().contains(&key.name))
     }
 
@@ -142,16 +144,16 @@ impl State {
             let deployment = row.deployment.and_then(|id| self.deployments.get(&id)).filter(|d| d.phase != DeploymentPhase::Succeeded);
             let held = self.held_deployment(row).map(|d| d.release);
             let releases = [Some(row.release), row.stable, deployment.and_then(|d| d.from_release), held];
-            releases.into_iter().flatten().any(|release| self.asks_for(key, row, release))
+            releases.into_iter().flatten().any(|release| self.release_uses_secret(key, row, release))
         })
     }
 }
 
 /// Returns the names of the secrets that hold the credentials of a workload's backup buckets.
-fn opens_backups(spec: &WorkloadSpec) -> BTreeSet<String> {
+fn backup_credential_names(spec: &WorkloadSpec) -> BTreeSet<String> {
     let places = spec.backup.iter().flat_map(|policy| policy.to.iter().chain(&policy.copies_to));
-    let keys = places.filter_map(|to| match Place::read(to) {
-        Ok(Place::S3(bucket)) => Some(bucket.secrets()),
+    let keys = places.filter_map(|to| match BackupDestination::parse(to) {
+        Ok(BackupDestination::S3(bucket)) => Some(bucket.secret_names()),
         _ => None,
     });
     keys.flat_map(|(id, key)| [id, key]).collect()

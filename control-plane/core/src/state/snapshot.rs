@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use optimus_common::codec::{self, DecodeError};
-use optimus_common::planted::planted;
+use optimus_common::injected_bugs::is_injected;
 
-use super::{Event, Happened, State};
+use super::{Event, EventDetail, State};
 
 /// Envelope kind and version of a snapshot.
 const KIND: u16 = 1;
@@ -19,7 +19,7 @@ impl State {
 
     pub fn from_bytes(bytes: &[u8]) -> Result<State, DecodeError> {
         let mut state: State = codec::from_envelope(KIND, VERSION, bytes)?;
-        if planted("snapshot-forgets-requests") {
+        if is_injected("snapshot-forgets-requests") {
             state.requests.clear();
         }
         state.reindex();
@@ -33,9 +33,9 @@ impl State {
 
     /// Returns the state without the message texts of events. No decision depends on them, and versions may word them
     /// differently. The [`digest`](State::digest) of the result is therefore comparable across versions.
-    pub fn without_words(&self) -> State {
+    pub fn without_event_messages(&self) -> State {
         let wordless = |event: &Arc<Event>| {
-            let what = event.what.clone().filter(|what| !matches!(what, Happened::Words(_)));
+            let what = event.what.clone().filter(|what| !matches!(what, EventDetail::Words(_)));
             Arc::new(Event { message: String::new(), what, ..Event::clone(event) })
         };
         let events = self.events.iter().map(|(key, event)| (*key, wordless(event))).collect();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use optimus_common::api::v1::DeploymentPhase;
 use optimus_common::join_token::Role;
-use optimus_common::protocol::{AllocStatus, NodeFacts};
+use optimus_common::protocol::{AllocStatus, NodeFingerprint};
 use optimus_common::spec::{Strategy, WorkloadSpec};
 use optimus_common::{AllocId, ClusterId, DeploymentId, Name, NodeId, Reason, Span, Timestamp, TokenId, WorkloadId, WorkloadKey};
 use serde::{Deserialize, Serialize};
@@ -40,7 +40,7 @@ pub struct State {
     /// The newest [`EVENTS_KEPT`] events.
     pub events: OrdMap<(u64, u32), Arc<Event>>,
     /// Results of recent requests, so that a retry takes effect only once.
-    pub requests: OrdMap<optimus_common::ids::RequestId, Arc<Answered>>,
+    pub requests: OrdMap<optimus_common::ids::RequestId, Arc<IdempotencyRecord>>,
     /// Slots whose allocations have failed on their nodes. An entry is cleared when a replica becomes ready.
     #[serde(default)]
     pub failures: OrdMap<(WorkloadKey, u32), SlotFailures>,
@@ -69,7 +69,7 @@ pub struct State {
     pub secrets: OrdMap<super::SecretKey, Arc<super::Secret>>,
     /// The data key of each environment that has secrets.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub vaults: OrdMap<super::VaultKey, Arc<super::Vault>>,
+    pub vaults: OrdMap<super::SecretScope, Arc<super::WrappedDataKey>>,
     /// Environments and their rules.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub environments: OrdMap<super::EnvironmentKey, Arc<super::Environment>>,
@@ -90,7 +90,7 @@ pub struct State {
     pub backups: OrdMap<WorkloadKey, Arc<super::BackupRow>>,
     /// The repository password of each environment.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub backup_keys: OrdMap<super::VaultKey, Arc<super::BackupKey>>,
+    pub backup_keys: OrdMap<super::SecretScope, Arc<super::BackupKey>>,
     /// The key that gives the holder of the recovery key access to all repositories.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_key: Option<Arc<super::BackupKey>>,
@@ -129,7 +129,7 @@ pub const ROUTERS_MAX: usize = 256;
 pub const NODES_MAX: usize = 10_000;
 pub const WORKLOADS_MAX: usize = 100_000;
 /// Maximum number of replicas per workload.
-pub const COPIES_MAX: u32 = 10_000;
+pub const REPLICAS_MAX: u32 = 10_000;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Cluster {
@@ -143,15 +143,15 @@ pub struct Cluster {
     pub version: u32,
     /// The number of the signing CA, and any rotation in progress.
     #[serde(default)]
-    pub authorities: super::authority::Authorities,
+    pub authorities: super::ca_rotation::CaRotationState,
     /// Set after a restore, until an operator resumes the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rest: Option<Rest>,
+    pub rest: Option<RecoveryHold>,
 }
 
 /// Hold after a cluster restore: scheduling and desired-set updates pause, and workloads keep running.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Rest {
+pub struct RecoveryHold {
     pub since: Timestamp,
     /// Running allocations that are not in the restored state, with their nodes; at most [`UNKNOWN_ALLOCS_MAX`]. They
     /// will be stopped.
@@ -159,12 +159,12 @@ pub struct Rest {
     pub strangers: BTreeSet<(NodeId, AllocId)>,
 }
 
-pub const STRANGERS_MAX: usize = 10_000;
+pub const UNKNOWN_ALLOCS_MAX: usize = 10_000;
 
 impl Cluster {
     /// Returns the row without its recovery hold, for each server's local record. The hold can list thousands of
     /// allocations, and the record must stay small.
-    pub fn without_rest(&self) -> Cluster {
+    pub fn without_recovery_hold(&self) -> Cluster {
         let Cluster { id, created_at, ca_certificate, ca_key_sealed, version, authorities, rest: _ } = self;
         Cluster {
             id: *id,
@@ -179,7 +179,7 @@ impl Cluster {
 }
 
 impl State {
-    pub fn is_at_rest(&self) -> bool {
+    pub fn is_in_recovery_hold(&self) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| cluster.rest.is_some())
     }
 
@@ -187,9 +187,9 @@ impl State {
     ///
     /// # Errors
     /// Fails if the cluster version is newer than this build.
-    pub fn check_version(&self) -> Result<(), TooNew> {
+    pub fn check_version(&self) -> Result<(), ClusterVersionTooNew> {
         let cluster = self.cluster.as_ref().map_or(0, |cluster| cluster.version);
-        if cluster > LEVEL { Err(TooNew { cluster }) } else { Ok(()) }
+        if cluster > LEVEL { Err(ClusterVersionTooNew { cluster }) } else { Ok(()) }
     }
 }
 
@@ -197,7 +197,7 @@ impl State {
 /// servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the cluster is at version {cluster} and this build understands none above {LEVEL}: install the optimus that its servers run")]
-pub struct TooNew {
+pub struct ClusterVersionTooNew {
     cluster: u32,
 }
 
@@ -234,7 +234,7 @@ pub struct ServerRow {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     pub id: NodeId,
-    pub facts: NodeFacts,
+    pub facts: NodeFingerprint,
     pub joined_at: Timestamp,
     pub up: bool,
     /// Time at which `up` last changed.
@@ -334,18 +334,18 @@ pub struct Release {
     pub held: bool,
     /// The release of another environment from which this one was promoted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub origin: Option<super::Origin>,
+    pub origin: Option<super::ReleaseOriginRecord>,
 }
 
 impl Release {
     /// Returns whether both releases have the same spec and secret versions.
-    pub fn runs_as(&self, other: &Release) -> bool {
+    pub fn is_equivalent_to(&self, other: &Release) -> bool {
         self.spec == other.spec && self.secrets == other.secrets
     }
 
     /// Returns whether a replica of this release must restart to get the secret versions `secrets` of `spec`.
-    pub fn starts_otherwise(&self, spec: &WorkloadSpec, secrets: &BTreeMap<String, u64>) -> bool {
-        let needs = |name: &String| self.spec.starts_with_secret(name) || spec.starts_with_secret(name);
+    pub fn secrets_require_restart(&self, spec: &WorkloadSpec, secrets: &BTreeMap<String, u64>) -> bool {
+        let needs = |name: &String| self.spec.restarts_for_secret(name) || spec.restarts_for_secret(name);
         self.secrets.keys().chain(secrets.keys()).any(|name| self.secrets.get(name) != secrets.get(name) && needs(name))
     }
 }
@@ -406,7 +406,7 @@ pub struct SlotFailures {
 
 impl SlotFailures {
     /// Returns the record for one release.
-    pub fn of(&self, release: u64) -> Option<&SlotFailures> {
+    pub fn for_release(&self, release: u64) -> Option<&SlotFailures> {
         if self.release == release { Some(self) } else { self.other.as_deref().filter(|other| other.release == release) }
     }
 
@@ -480,7 +480,7 @@ pub struct Deployment {
     pub traffic: Traffic,
     /// History of phases and traffic weights. Empty if the deployment began before all servers supported it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub way: Vec<Passed>,
+    pub way: Vec<PhaseHistoryEntry>,
     /// The requester, as named in the audit log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asked_by: Option<String>,
@@ -491,7 +491,7 @@ pub struct Deployment {
 
 /// An entry in a deployment's history: a new phase or traffic weight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Passed {
+pub struct PhaseHistoryEntry {
     pub at: Timestamp,
     pub phase: DeploymentPhase,
     pub weight: Option<u32>,
@@ -501,19 +501,19 @@ pub struct Passed {
 }
 
 /// Maximum number of history entries per deployment. Later entries are dropped.
-const WAY_MAX: usize = 64;
+const PHASE_HISTORY_MAX: usize = 64;
 
 impl Deployment {
     /// Appends the current phase and weight to the history if they have changed.
-    pub(super) fn pass(&mut self, at: Timestamp) {
+    pub(super) fn record_phase(&mut self, at: Timestamp) {
         let now = (self.phase, self.weight);
-        if self.way.len() < WAY_MAX && self.way.last().is_none_or(|last| (last.phase, last.weight) != now) {
-            self.way.push(Passed { at, phase: now.0, weight: now.1, counted: None });
+        if self.way.len() < PHASE_HISTORY_MAX && self.way.last().is_none_or(|last| (last.phase, last.weight) != now) {
+            self.way.push(PhaseHistoryEntry { at, phase: now.0, weight: now.1, counted: None });
         }
     }
 
     /// Stores the measured traffic share in the history and resets the counts, before the weight changes.
-    pub(super) fn close_count(&mut self) {
+    pub(super) fn finish_traffic_sample(&mut self) {
         let (new, old) = (u128::from(self.traffic.new.requests), u128::from(self.traffic.old.requests));
         let weight = self.weight;
         if let Some(last) = self.way.last_mut().filter(|last| last.weight == weight && new + old > 0) {
@@ -560,7 +560,7 @@ pub struct Event {
     #[serde(default)]
     pub reason: Option<Reason>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub what: Option<super::Happened>,
+    pub what: Option<super::EventDetail>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -615,10 +615,10 @@ pub enum EventKind {
 
 /// The stored result of a request, returned for its retries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answered {
+pub struct IdempotencyRecord {
     pub at: Timestamp,
     pub index: u64,
     /// Digest of the request body, to detect a different body under the same key.
     pub digest: Vec<u8>,
-    pub answer: super::Applied,
+    pub answer: super::ApplyResult,
 }

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use optimus_common::api::webhooks::WebhookForm;
+use optimus_common::api::webhooks::WebhookFormat;
 use optimus_common::{Name, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{SecretKey, SecretVersion, Vault, VaultKey};
+use super::{SecretKey, SecretScope, SecretVersion, WrappedDataKey};
 
 pub const WEBHOOKS_MAX: usize = 50;
 /// Maximum stored length of a delivery error.
-pub const WEBHOOK_WHY_MAX: usize = 200;
+pub const WEBHOOK_ERROR_MAX: usize = 200;
 
 /// A webhook, which receives events over HTTP.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,7 +20,7 @@ pub struct Webhook {
     pub sealed: Arc<SecretVersion>,
     /// Host of the webhook URL, for display. The full URL is secret.
     pub host: String,
-    pub form: WebhookForm,
+    pub form: WebhookFormat,
     /// Event filter, in the syntax of list filters.
     pub filter: String,
     /// Index at which the webhook was configured. Delivery results for an earlier revision are ignored.
@@ -41,7 +41,7 @@ impl Webhook {
     /// Returns the key under which the URL is encrypted. It cannot collide with a workload's secret, whose name has no
     /// spaces.
     pub fn secret_key(name: &Name) -> SecretKey {
-        SecretKey { vault: VaultKey::of_the_cluster(), name: format!("webhook {name}") }
+        SecretKey { vault: SecretScope::cluster(), name: format!("webhook {name}") }
     }
 }
 
@@ -52,7 +52,7 @@ pub enum WebhookChange {
         name: Name,
         hook: Webhook,
         /// The data key that encrypts the URL.
-        vault: Option<Vault>,
+        vault: Option<WrappedDataKey>,
     },
     Remove {
         name: Name,

@@ -5,14 +5,16 @@ use optimus_common::spec::WorkloadSpec;
 use optimus_common::{Bytes, Span};
 
 use super::*;
-use crate::state::{ArtifactChange, Refusal, UNNAMED_BYTES, UNNAMED_FOR, UNNAMED_FOR_MAX, garbage};
+use crate::state::{
+    ArtifactChange, CommandError, UNREFERENCED_BYTES_MAX, UNREFERENCED_MAX_AGE, UNREFERENCED_MIN_AGE, collectable_artifacts,
+};
 
 fn held(n: u8, server: u64, size: Bytes) -> Command {
     Command::Artifact(ArtifactChange::Held { digest: Digest([n; 32]), size, server, made_of: None })
 }
 
 #[test]
-fn an_artifact_is_deployed_once_most_servers_hold_it() {
+fn artifact_is_deployable_once_majority_holds_it() {
     let mut world = World::new(1);
     let (token, expires_at) = (TokenId(id(3)), world.now + Span::secs(60));
     world.apply(Command::CreateToken { id: token, secret_hash: vec![], expires_at, uses: 2, role: Role::Server });
@@ -22,12 +24,12 @@ fn an_artifact_is_deployed_once_most_servers_hold_it() {
     }
     let servers: Vec<u64> = world.state.servers.keys().copied().collect();
     let spec = WorkloadSpec { artifact: Some(Digest([1; 32])), ..spec() };
-    let refused = Applied::Refused(Refusal::ArtifactNotStored(Digest([1; 32])));
+    let refused = ApplyResult::Refused(CommandError::ArtifactNotStored(Digest([1; 32])));
     assert_eq!(world.deploy("web", spec.clone()), refused, "nobody holds it");
     world.apply(held(1, servers[0], Bytes(5)));
     assert_eq!(world.deploy("web", spec.clone()), refused, "one of three holds it");
     world.apply(held(1, servers[1], Bytes(5)));
-    assert!(matches!(world.deploy("web", spec.clone()), Applied::Deployed { .. }));
+    assert!(matches!(world.deploy("web", spec.clone()), ApplyResult::Deployed { .. }));
 
     // A server that lost its disk or left the cluster is no longer a holder.
     world.apply(Command::Artifact(ArtifactChange::Lost { digest: Digest([1; 32]), server: servers[0] }));
@@ -37,36 +39,36 @@ fn an_artifact_is_deployed_once_most_servers_hold_it() {
 }
 
 #[test]
-fn what_nothing_names_goes_after_a_while_and_the_longest_unused_first() {
+fn unreferenced_artifacts_expire_least_recently_used_first() {
     let mut world = World::new(1);
     let server = *world.state.servers.keys().next().unwrap();
-    let half = Bytes(UNNAMED_BYTES.0 / 2 + 1);
+    let half = Bytes(UNREFERENCED_BYTES_MAX.0 / 2 + 1);
     for n in 1..=3 {
         world.apply(held(n, server, half));
         world.now = world.now + Span::secs(1);
     }
     let spec = WorkloadSpec { artifact: Some(Digest([1; 32])), ..spec() };
-    assert!(matches!(world.deploy("web", spec), Applied::Deployed { .. }));
-    let at = |after: Span| garbage(&world.state, world.now + after);
+    assert!(matches!(world.deploy("web", spec), ApplyResult::Deployed { .. }));
+    let at = |after: Span| collectable_artifacts(&world.state, world.now + after);
     assert_eq!(at(Span::secs(0)), [], "they may be about to be deployed");
-    assert_eq!(at(UNNAMED_FOR), [Digest([2; 32])], "the newest fits, the first is in use");
-    assert_eq!(at(UNNAMED_FOR_MAX), [Digest([2; 32]), Digest([3; 32])]);
+    assert_eq!(at(UNREFERENCED_MIN_AGE), [Digest([2; 32])], "the newest fits, the first is in use");
+    assert_eq!(at(UNREFERENCED_MAX_AGE), [Digest([2; 32]), Digest([3; 32])]);
 
     let all = Command::Artifact(ArtifactChange::Drop { digests: (1..=3).map(|n| Digest([n; 32])).collect() });
-    world.now = world.now + UNNAMED_FOR;
+    world.now = world.now + UNREFERENCED_MIN_AGE;
     world.apply(all);
     assert_eq!(world.state.artifacts.keys().copied().collect::<Vec<_>>(), [Digest([1; 32]), Digest([3; 32])]);
 }
 
 #[test]
-fn what_a_clock_far_ahead_has_dated_goes_first_where_there_is_no_room() {
+fn future_dated_artifact_is_evicted_first_when_over_budget() {
     let mut world = World::new(1);
     let server = *world.state.servers.keys().next().unwrap();
-    let (right, half) = (world.now, Bytes(UNNAMED_BYTES.0 / 2 + 1));
+    let (right, half) = (world.now, Bytes(UNREFERENCED_BYTES_MAX.0 / 2 + 1));
     world.now = right + Span::secs(10 * 365 * 86_400);
     world.apply(held(1, server, half));
-    assert_eq!(garbage(&world.state, right), [], "nothing needs its room");
+    assert_eq!(collectable_artifacts(&world.state, right), [], "nothing needs its room");
     world.now = right;
     world.apply(held(2, server, half));
-    assert_eq!(garbage(&world.state, right), [Digest([1; 32])]);
+    assert_eq!(collectable_artifacts(&world.state, right), [Digest([1; 32])]);
 }

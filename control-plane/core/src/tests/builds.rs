@@ -5,13 +5,13 @@ use optimus_common::artifact::Digest;
 use optimus_common::build::{AtRun, BuildPlan, Tool};
 
 use super::*;
-use crate::builds::{TRIES_MAX, UNABLE_FOR, decide};
+use crate::builds::{NO_ELIGIBLE_NODE_TIMEOUT, TRIES_MAX, decide};
 use crate::state::{ArtifactChange, Build, BuildStep};
 
 const SOURCE: Digest = Digest([1; 32]);
 const MADE: Digest = Digest([2; 32]);
 
-fn to_build(source: Digest) -> WorkloadSpec {
+fn unbuilt_spec(source: Digest) -> WorkloadSpec {
     let tool = Tool { name: "node".into(), version: Some(">= 20".into()), why: String::new(), at_run: AtRun::SameMajor };
     let plan = BuildPlan { tools: vec![tool], ..BuildPlan::default() };
     WorkloadSpec { artifact: Some(source), build: Some(plan), ..spec() }
@@ -26,7 +26,7 @@ fn world(nodes: usize) -> World {
     }
     for n in 0..nodes {
         let attributes = BTreeMap::from([("toolchain.node".to_owned(), "20.11.1".to_owned())]);
-        let facts = NodeFacts { attributes, arch: "x86_64".into(), ..facts(&format!("host-{n}")) };
+        let facts = NodeFingerprint { attributes, arch: "x86_64".into(), ..facts(&format!("host-{n}")) };
         world.apply(Command::NodeUp { node: NodeId(id(100 + n as u128)), facts });
     }
     world
@@ -34,7 +34,7 @@ fn world(nodes: usize) -> World {
 
 impl World {
     /// Runs build scheduling until idle. Returns the builds that agents should be working on.
-    fn build(&mut self) -> Vec<(NodeId, Arc<Build>)> {
+    fn schedule_builds(&mut self) -> Vec<(NodeId, Arc<Build>)> {
         loop {
             let decision = decide(&self.state, self.now);
             if decision.steps.is_empty() {
@@ -56,19 +56,19 @@ impl World {
 }
 
 #[test]
-fn a_deployment_waits_for_its_build_and_the_same_is_not_built_again() {
+fn deployment_waits_for_build_and_reuses_its_output() {
     let mut world = world(2);
     world.deploy("web", spec());
     world.run(3);
     assert_eq!(world.ready("web"), 3);
 
-    world.deploy("web", to_build(SOURCE));
+    world.deploy("web", unbuilt_spec(SOURCE));
     world.run(3);
     assert_eq!((world.newest("web").phase, world.ready("web")), (DeploymentPhase::Building, 3), "what ran before runs on");
-    assert!(world.copies("web").iter().all(|copy| copy.release == 1));
+    assert!(world.replicas("web").iter().all(|copy| copy.release == 1));
     // Another workload of the project with the same inputs shares the build.
-    world.deploy("worker", to_build(SOURCE));
-    let work = world.build();
+    world.deploy("worker", unbuilt_spec(SOURCE));
+    let work = world.schedule_builds();
     let [(node, build)] = work.as_slice() else { panic!("{work:?}") };
     let shown = view::deployment(&world.state, &world.newest("web"));
     assert!(shown.reason.unwrap().message.starts_with("building on host-"), "people are told");
@@ -84,25 +84,25 @@ fn a_deployment_waits_for_its_build_and_the_same_is_not_built_again() {
     let needs: Vec<String> = running.spec.build.as_ref().unwrap().made.as_ref().unwrap().needs.iter().map(ToString::to_string).collect();
     assert_eq!(needs, ["toolchain.node version >= 20, < 21", "arch = amd64"]);
 
-    let unchanged = world.deploy("web", to_build(SOURCE));
-    assert!(matches!(unchanged, Applied::Deployed { unchanged, .. } if unchanged == [key("web")]));
-    assert_eq!((world.state.builds.len(), world.build().len()), (1, 0), "the same source is built once");
+    let unchanged = world.deploy("web", unbuilt_spec(SOURCE));
+    assert!(matches!(unchanged, ApplyResult::Deployed { unchanged, .. } if unchanged == [key("web")]));
+    assert_eq!((world.state.builds.len(), world.schedule_builds().len()), (1, 0), "the same source is built once");
     // So does another environment.
     let elsewhere = WorkloadKey { environment: Name::new("prod").unwrap(), ..key("web") };
     let deployment = DeploymentId(world.next_id());
-    let items = vec![DeployItem { key: elsewhere.clone(), spec: Arc::new(to_build(SOURCE)), source: None, deployment }];
+    let items = vec![DeployItem { key: elsewhere.clone(), spec: Arc::new(unbuilt_spec(SOURCE)), source: None, deployment }];
     world.apply(Command::Deploy { items });
     assert_eq!(world.state.builds.len(), 1);
     assert_eq!(world.state.release(&elsewhere, 1).unwrap().spec.artifact, Some(MADE));
 }
 
 #[test]
-fn a_build_whose_node_dies_is_tried_elsewhere_and_not_for_ever() {
+fn lost_build_is_retried_a_limited_number_of_times() {
     let mut world = world(2);
-    world.deploy("web", to_build(SOURCE));
-    let first = world.build()[0].0;
+    world.deploy("web", unbuilt_spec(SOURCE));
+    let first = world.schedule_builds()[0].0;
     world.apply(Command::NodeDown { node: first });
-    let second = world.build()[0].0;
+    let second = world.schedule_builds()[0].0;
     assert_ne!(first, second);
     // The first node's result arrives too late.
     let id = world.newest_build().id;
@@ -110,7 +110,7 @@ fn a_build_whose_node_dies_is_tried_elsewhere_and_not_for_ever() {
     assert_eq!(world.newest_build().phase, BuildPhase::Working);
     for _ in 1..TRIES_MAX {
         world.apply(Command::Build { id, step: BuildStep::Lose { node: second, why: "the disk is full".into() } });
-        world.build();
+        world.schedule_builds();
     }
     world.run(2);
     let reason = world.newest("web").reason.unwrap().to_string();
@@ -123,67 +123,67 @@ fn a_failed_build_fails_its_deployment_and_touches_nothing() {
     let mut world = world(1);
     world.deploy("web", spec());
     world.run(3);
-    world.deploy("web", to_build(SOURCE));
-    world.build();
+    world.deploy("web", unbuilt_spec(SOURCE));
+    world.schedule_builds();
     let (id, last_lines) = (world.newest_build().id, vec!["no such module".to_owned()]);
     world.apply(Command::Build { id, step: BuildStep::Fail { reason: Reason::BuildFailed { why: "step 1 failed".into(), last_lines } } });
     world.run(3);
     assert_eq!(world.newest("web").phase, DeploymentPhase::Succeeded, "that of the release that runs");
     assert_eq!(world.state.deployments.values().next_back().unwrap().phase, DeploymentPhase::Failed);
-    assert!(world.copies("web").iter().all(|copy| copy.release == 1 && copy.is_ready()));
+    assert!(world.replicas("web").iter().all(|copy| copy.release == 1 && copy.is_ready()));
     // Deploying the same source again retries the build.
-    world.deploy("web", to_build(SOURCE));
-    assert_eq!(world.build().len(), 1);
+    world.deploy("web", unbuilt_spec(SOURCE));
+    assert_eq!(world.schedule_builds().len(), 1);
     // A build that no deployment waits for is cancelled.
-    world.deploy("web", to_build(Digest([3; 32])));
-    assert_eq!(world.build().len(), 1);
+    world.deploy("web", unbuilt_spec(Digest([3; 32])));
+    assert_eq!(world.schedule_builds().len(), 1);
     let phases: Vec<BuildPhase> = world.state.builds.values().map(|build| build.phase).collect();
     assert_eq!(phases, [BuildPhase::Failed, BuildPhase::Cancelled, BuildPhase::Working]);
 }
 
 #[test]
-fn a_deployment_called_off_while_it_is_built_touches_nothing_and_its_build_stops() {
+fn aborting_deployment_cancels_its_build() {
     let mut world = world(1);
     world.deploy("web", spec());
     world.run(3);
-    let before = world.copies("web");
-    world.deploy("web", to_build(SOURCE));
+    let before = world.replicas("web");
+    world.deploy("web", unbuilt_spec(SOURCE));
     world.run(1);
-    assert_eq!((world.newest("web").phase, world.build().len()), (DeploymentPhase::Building, 1));
-    assert!(matches!(world.steer("web", Steering::Abort), Applied::Done { .. }));
-    assert!(world.build().is_empty(), "nobody waits for it any more");
+    assert_eq!((world.newest("web").phase, world.schedule_builds().len()), (DeploymentPhase::Building, 1));
+    assert!(matches!(world.deployment_action("web", DeploymentAction::Abort), ApplyResult::Done { .. }));
+    assert!(world.schedule_builds().is_empty(), "nobody waits for it any more");
     world.run(3);
     assert_eq!(world.newest_build().phase, BuildPhase::Cancelled);
     assert_eq!(world.state.deployments.values().next_back().unwrap().phase, DeploymentPhase::Cancelled);
-    assert_eq!(world.copies("web"), before);
+    assert_eq!(world.replicas("web"), before);
 }
 
 #[test]
-fn a_build_that_no_node_can_do_fails_with_what_is_missing() {
+fn unschedulable_build_names_missing_tools() {
     let mut world = world(1);
     world.apply(Command::NodeUp { node: NodeId(id(100)), facts: facts("host-0") });
-    world.deploy("web", to_build(SOURCE));
-    assert!(world.build().is_empty());
+    world.deploy("web", unbuilt_spec(SOURCE));
+    assert!(world.schedule_builds().is_empty());
     assert_eq!(world.newest_build().phase, BuildPhase::Waiting, "its agent may still be looking");
-    world.now = world.now + UNABLE_FOR;
-    world.build();
+    world.now = world.now + NO_ELIGIBLE_NODE_TIMEOUT;
+    world.schedule_builds();
     let why = world.newest_build().reason.unwrap().to_string();
     assert!(why.contains("host-0: wants toolchain.node version >= 20; the node does not have it; install node >= 20 on a node"), "{why}");
 }
 
 #[test]
-fn an_image_is_built_where_an_engine_of_its_own_can_be_started() {
+fn image_build_requires_dockerd() {
     let mut world = world(2);
-    let containers = |host: &str, attributes| NodeFacts { attributes, drivers: vec!["container".into()], ..facts(host) };
+    let containers = |host: &str, attributes| NodeFingerprint { attributes, drivers: vec!["container".into()], ..facts(host) };
     world.apply(Command::NodeUp { node: NodeId(id(100)), facts: containers("host-0", BTreeMap::new()) });
     let plan = BuildPlan { dockerfile: Some("Dockerfile".into()), ..BuildPlan::default() };
     world.deploy("web", WorkloadSpec { artifact: Some(SOURCE), build: Some(plan), ..spec() });
-    assert!(world.build().is_empty());
+    assert!(world.schedule_builds().is_empty());
     let why = world.newest_build().reason.unwrap().to_string();
     assert!(why.contains("host-0: wants toolchain.dockerd exists; the node does not have it"), "{why}");
     assert!(why.contains("host-1: node has no container driver"), "{why}");
 
     let attributes = BTreeMap::from([("toolchain.dockerd".to_owned(), "20.10.24".to_owned())]);
     world.apply(Command::NodeUp { node: NodeId(id(101)), facts: containers("host-1", attributes) });
-    assert_eq!(world.build()[0].0, NodeId(id(101)));
+    assert_eq!(world.schedule_builds()[0].0, NodeId(id(101)));
 }

@@ -67,7 +67,7 @@ impl World {
         world
     }
 
-    fn apply(&mut self, command: Command) -> Applied {
+    fn apply(&mut self, command: Command) -> ApplyResult {
         self.index += 1;
         self.state.apply(self.index, Proposal { at: Timestamp(1_000), request: None, command })
     }
@@ -83,7 +83,7 @@ impl World {
     }
 
     /// A server applies the committed state. Its report may be lost.
-    fn server_follows(&mut self, n: usize, tells: bool) {
+    fn sync_server(&mut self, n: usize, tells: bool) {
         let cluster = self.state.cluster.clone().unwrap();
         let (id, held) = &mut self.servers[n];
         let id = *id;
@@ -92,13 +92,13 @@ impl World {
         }
         let (trusted, signer) = (held.trusted().1, held.authorities.signing);
         if tells {
-            self.apply(Command::MemberCa { member: Member::Server(id), trusted, signer });
+            self.apply(Command::MemberCa { member: ClusterMember::Server(id), trusted, signer });
         }
     }
 
     /// A node syncs with a server: it takes the trust bundle, renews its certificate and reports. The renewal and the
     /// report may each be lost.
-    fn node_talks(&mut self, n: usize, server: usize, renews: bool, tells: bool) {
+    fn sync_node(&mut self, n: usize, server: usize, renews: bool, tells: bool) {
         if !self.is_up(n) {
             return;
         }
@@ -111,7 +111,7 @@ impl World {
                 node.signer = cluster.authorities.signing;
             }
         }
-        let (member, trusted, signer) = (Member::Node(node.id), *node.roots.last().unwrap(), node.signer);
+        let (member, trusted, signer) = (ClusterMember::Node(node.id), *node.roots.last().unwrap(), node.signer);
         if tells {
             self.apply(Command::MemberCa { member, trusted, signer });
         }
@@ -128,7 +128,7 @@ impl World {
 
     fn leader_steps(&mut self) {
         let Some(Rotation { number, phase, .. }) = self.state.cluster.as_ref().unwrap().authorities.rotation.clone() else { return };
-        if let RotationVerdict::Advance(left) = judge_rotation(&self.state)
+        if let RotationDecision::Advance(left) = evaluate_rotation(&self.state)
             && phase == RotationPhase::Sign
         {
             let down = |id: &NodeId| !self.state.nodes[id].up;
@@ -199,16 +199,16 @@ fn act() -> impl Strategy<Value = Act> {
 
 proptest! {
     #[test]
-    fn at_no_moment_does_anyone_refuse_another_and_in_the_end_all_are_over(acts in proptest::collection::vec(act(), 0..120)) {
+    fn members_always_accept_each_other_and_rotation_completes(acts in proptest::collection::vec(act(), 0..120)) {
         let mut world = World::new();
         for act in acts {
             match act {
                 Act::Rotate => {
-                    let Authorities { newest, signing, .. } = world.state.cluster.as_ref().unwrap().authorities;
+                    let CaRotationState { newest, signing, .. } = world.state.cluster.as_ref().unwrap().authorities;
                     world.apply(rotate(newest + 1, signing));
                 }
-                Act::Server(n, tells) => world.server_follows(n, tells),
-                Act::Node { node, server, renews, tells } => world.node_talks(node, server, renews, tells),
+                Act::Server(n, tells) => world.sync_server(n, tells),
+                Act::Node { node, server, renews, tells } => world.sync_node(node, server, renews, tells),
                 Act::Up(n, up) => world.up(n, up),
                 Act::Leader => world.leader_steps(),
                 Act::Abort => {
@@ -230,127 +230,127 @@ proptest! {
         let nodes = world.nodes.len();
         (0..nodes).for_each(|n| world.up(n, true));
         for _ in 0..3 {
-            (0..SERVERS).for_each(|n| world.server_follows(n, true));
-            (0..nodes).for_each(|n| world.node_talks(n, n % SERVERS, true, true));
+            (0..SERVERS).for_each(|n| world.sync_server(n, true));
+            (0..nodes).for_each(|n| world.sync_node(n, n % SERVERS, true, true));
             world.leader_steps();
             world.check()?;
         }
-        prop_assert_eq!(judge_rotation(&world.state), RotationVerdict::Idle);
+        prop_assert_eq!(evaluate_rotation(&world.state), RotationDecision::Idle);
         let signing = world.state.cluster.as_ref().unwrap().authorities.signing;
         prop_assert!(world.nodes.iter().all(|n| n.signer == signing && n.roots.contains(&signing)));
     }
 }
 
 #[test]
-fn each_phase_waits_for_its_members_and_says_for_whom() {
+fn each_phase_waits_for_members_and_names_them() {
     let mut world = World::new();
     assert_eq!(explain_rotation(&world.state), None);
-    assert_eq!(world.apply(Command::ForceRotation), Applied::Refused(Refusal::NoRotation));
-    assert_eq!(world.apply(rotate(5, 0)), Applied::Refused(Refusal::RotationUnderWay), "made from an older view");
-    assert!(matches!(world.apply(rotate(1, 0)), Applied::Done { .. }));
-    assert!(matches!(world.apply(rotate(1, 0)), Applied::Unchanged { .. }), "proposed twice");
+    assert_eq!(world.apply(Command::ForceRotation), ApplyResult::Refused(CommandError::NoRotation));
+    assert_eq!(world.apply(rotate(5, 0)), ApplyResult::Refused(CommandError::RotationUnderWay), "made from an older view");
+    assert!(matches!(world.apply(rotate(1, 0)), ApplyResult::Done { .. }));
+    assert!(matches!(world.apply(rotate(1, 0)), ApplyResult::Unchanged { .. }), "proposed twice");
     world.up(3, false);
     let step = |world: &mut World, from| world.apply(Command::StepRotation { number: 1, from });
-    assert!(matches!(step(&mut world, RotationPhase::Announce), Applied::Unchanged { .. }), "nobody trusts it yet");
+    assert!(matches!(step(&mut world, RotationPhase::Announce), ApplyResult::Unchanged { .. }), "nobody trusts it yet");
 
-    (1..SERVERS).for_each(|n| world.server_follows(n, true));
-    (0..2).for_each(|n| world.node_talks(n, 1, false, true));
+    (1..SERVERS).for_each(|n| world.sync_server(n, true));
+    (0..2).for_each(|n| world.sync_node(n, 1, false, true));
     let why = explain_rotation(&world.state).unwrap();
     assert!(why.contains("; 1 server has not taken the new CA: 1 (s0); 1 node has not taken the new CA: host-2; given up in 1h"), "{why}");
     world.apply(Command::ForceRotation);
-    assert!(matches!(step(&mut world, RotationPhase::Announce), Applied::Unchanged { .. }), "force leaves no server out");
-    world.server_follows(0, true);
-    assert!(matches!(step(&mut world, RotationPhase::Sign), Applied::Unchanged { .. }), "that is not the phase");
-    assert!(matches!(step(&mut world, RotationPhase::Announce), Applied::Done { .. }), "host-2 was forced, host-3 is down");
+    assert!(matches!(step(&mut world, RotationPhase::Announce), ApplyResult::Unchanged { .. }), "force leaves no server out");
+    world.sync_server(0, true);
+    assert!(matches!(step(&mut world, RotationPhase::Sign), ApplyResult::Unchanged { .. }), "that is not the phase");
+    assert!(matches!(step(&mut world, RotationPhase::Announce), ApplyResult::Done { .. }), "host-2 was forced, host-3 is down");
     let cluster = world.state.cluster.clone().unwrap();
     assert_eq!((cluster.ca_certificate.clone(), cluster.ca_key_sealed.clone(), cluster.authorities.signing), (ca(1), vec![9], 1));
     assert_eq!(cluster.roots(), [ca(1), ca(0)]);
     assert_eq!((cluster.number_of(|c| c == ca(0)), cluster.number_of(|c| c == ca(1))), (Some(0), Some(1)));
 
-    (0..SERVERS).for_each(|n| world.server_follows(n, true));
-    (0..2).for_each(|n| world.node_talks(n, 1, true, true));
+    (0..SERVERS).for_each(|n| world.sync_server(n, true));
+    (0..2).for_each(|n| world.sync_node(n, 1, true, true));
     let why = explain_rotation(&world.state).unwrap();
     assert!(
         why.contains("; 2 nodes still hold certificates of the old CA: host-2, host-3; in 1d dropped without those who are away"),
         "{why}"
     );
-    assert!(matches!(step(&mut world, RotationPhase::Sign), Applied::Unchanged { .. }), "force was for the phase before");
+    assert!(matches!(step(&mut world, RotationPhase::Sign), ApplyResult::Unchanged { .. }), "force was for the phase before");
     world.apply(Command::ForceRotation);
-    assert!(matches!(step(&mut world, RotationPhase::Sign), Applied::Done { .. }));
+    assert!(matches!(step(&mut world, RotationPhase::Sign), ApplyResult::Done { .. }));
     assert_eq!(world.state.cluster.as_ref().unwrap().roots(), [ca(1)]);
-    let last = world.state.events.get_max().unwrap().1.words();
+    let last = world.state.events.get_max().unwrap().1.render_message();
     assert!(last.ends_with("2 nodes were left out and have to renew when they are back: host-2, host-3"), "{last}");
 }
 
 #[test]
-fn nobody_trusts_a_ca_that_does_not_exist() {
+fn member_cannot_report_unknown_ca() {
     let mut world = World::new();
     let node = world.nodes[0].id;
-    world.apply(Command::MemberCa { member: Member::Node(node), trusted: 40, signer: 40 });
+    world.apply(Command::MemberCa { member: ClusterMember::Node(node), trusted: 40, signer: 40 });
     let row = &world.state.nodes[&node];
     assert_eq!((row.ca_trusted, row.ca_signer), (0, 0));
-    let stranger = Command::MemberCa { member: Member::Server(77), trusted: 0, signer: 0 };
-    assert_eq!(world.apply(stranger), Applied::Refused(Refusal::NoSuchServer(77)));
-    world.apply(Command::MemberClock { member: Member::Node(node), skew_ms: Some(14_000) });
+    let stranger = Command::MemberCa { member: ClusterMember::Server(77), trusted: 0, signer: 0 };
+    assert_eq!(world.apply(stranger), ApplyResult::Refused(CommandError::NoSuchServer(77)));
+    world.apply(Command::MemberClock { member: ClusterMember::Node(node), skew_ms: Some(14_000) });
     assert_eq!(world.state.nodes[&node].clock_skew_ms, Some(14_000));
 }
 
 #[test]
-fn a_rotation_can_be_taken_back_until_the_new_ca_signs() {
+fn rotation_can_be_aborted_until_new_ca_signs() {
     let mut world = World::new();
     let abort = |world: &mut World, number| world.apply(Command::AbortRotation { number });
-    assert_eq!(abort(&mut world, 1), Applied::Refused(Refusal::NoRotation));
+    assert_eq!(abort(&mut world, 1), ApplyResult::Refused(CommandError::NoRotation));
     world.apply(rotate(1, 0));
-    (0..SERVERS).for_each(|n| world.server_follows(n, true));
-    (0..NODES).for_each(|n| world.node_talks(n, 0, true, true));
-    assert!(matches!(abort(&mut world, 1), Applied::Done { .. }));
-    assert!(matches!(abort(&mut world, 1), Applied::Unchanged { .. }), "proposed twice");
-    (0..SERVERS).for_each(|n| world.server_follows(n, true));
+    (0..SERVERS).for_each(|n| world.sync_server(n, true));
+    (0..NODES).for_each(|n| world.sync_node(n, 0, true, true));
+    assert!(matches!(abort(&mut world, 1), ApplyResult::Done { .. }));
+    assert!(matches!(abort(&mut world, 1), ApplyResult::Unchanged { .. }), "proposed twice");
+    (0..SERVERS).for_each(|n| world.sync_server(n, true));
     assert!(world.servers.iter().all(|(_, c)| c.roots() == [ca(0)]), "a server drops what was given up");
     // The aborted number is not reused, because a report about it may still be in flight.
-    assert_eq!(world.apply(rotate(1, 0)), Applied::Refused(Refusal::RotationUnderWay));
-    assert!(matches!(world.apply(rotate(2, 0)), Applied::Done { .. }));
-    let member = Member::Server(world.servers[0].0);
+    assert_eq!(world.apply(rotate(1, 0)), ApplyResult::Refused(CommandError::RotationUnderWay));
+    assert!(matches!(world.apply(rotate(2, 0)), ApplyResult::Done { .. }));
+    let member = ClusterMember::Server(world.servers[0].0);
     world.apply(Command::MemberCa { member, trusted: 1, signer: 0 });
     assert!(rotation_waits_for(&world.state)[0].starts_with("3 servers have not taken the new CA"));
-    (0..SERVERS).for_each(|n| world.server_follows(n, true));
-    (0..NODES).for_each(|n| world.node_talks(n, 0, true, true));
+    (0..SERVERS).for_each(|n| world.sync_server(n, true));
+    (0..NODES).for_each(|n| world.sync_node(n, 0, true, true));
     world.leader_steps();
-    assert_eq!(abort(&mut world, 2), Applied::Refused(Refusal::RotationPastAbort));
-    assert_eq!(abort(&mut world, 1), Applied::Refused(Refusal::NoRotation));
+    assert_eq!(abort(&mut world, 2), ApplyResult::Refused(CommandError::RotationPastAbort));
+    assert_eq!(abort(&mut world, 1), ApplyResult::Refused(CommandError::NoRotation));
 }
 
 #[test]
-fn an_announcement_that_is_not_heard_is_given_up_and_an_overlap_ends() {
+fn announcement_times_out_and_overlap_ends() {
     let mut world = World::new();
     world.apply(rotate(1, 0));
-    (1..SERVERS).for_each(|n| world.server_follows(n, true));
-    (0..NODES).for_each(|n| world.node_talks(n, 1, false, true));
+    (1..SERVERS).for_each(|n| world.sync_server(n, true));
+    (0..NODES).for_each(|n| world.sync_node(n, 1, false, true));
     world.wait(Span::secs(3599));
-    assert!(matches!(judge_rotation(&world.state), RotationVerdict::Wait(_)));
+    assert!(matches!(evaluate_rotation(&world.state), RotationDecision::Wait(_)));
     world.wait(Span::secs(1));
     world.leader_steps();
-    let last = |world: &World| world.state.events.get_max().unwrap().1.words();
+    let last = |world: &World| world.state.events.get_max().unwrap().1.render_message();
     assert_eq!(last(&world), "the rotation to CA 1 was given up after 1h: 1 server has not taken the new CA: 1 (s0); CA 0 signs as before");
 
     world.apply(rotate(2, 0));
-    (0..SERVERS).for_each(|n| world.server_follows(n, true));
-    (0..NODES).for_each(|n| world.node_talks(n, 1, false, true));
+    (0..SERVERS).for_each(|n| world.sync_server(n, true));
+    (0..NODES).for_each(|n| world.sync_node(n, 1, false, true));
     world.leader_steps();
-    (0..SERVERS).for_each(|n| world.server_follows(n, true));
-    (0..2).for_each(|n| world.node_talks(n, 1, true, true));
+    (0..SERVERS).for_each(|n| world.sync_server(n, true));
+    (0..2).for_each(|n| world.sync_node(n, 1, true, true));
     world.up(3, false);
     world.wait(OVERLAP);
     world.leader_steps();
     let why = explain_rotation(&world.state).unwrap();
     assert!(why.contains("; 1 node still holds a certificate of the old CA: host-2; overdue after 1d"), "{why}");
-    world.node_talks(2, 1, true, true);
+    world.sync_node(2, 1, true, true);
     world.leader_steps();
     assert_eq!(last(&world), "CA 0 is no longer trusted; 1 node was left out and has to renew when it is back: host-3");
 }
 
 #[test]
-fn another_root_key_comes_into_use_when_every_server_holds_it() {
+fn root_key_is_replaced_once_every_server_holds_it() {
     let mut world = World::new();
     let authorities = |world: &World| world.state.cluster.as_ref().unwrap().authorities.clone();
     let steps = authorities(&world).steps;
@@ -358,19 +358,19 @@ fn another_root_key_comes_into_use_when_every_server_holds_it() {
     let rewrap = |steps, holders: &[u64]| {
         Command::Rewrap(Rewrap { steps, root_key: vec![7; 16], ca_key_sealed: vec![8; 40], holders: holders.to_vec(), vaults: vec![] })
     };
-    assert_eq!(world.apply(rewrap(steps, &servers[1..])), Applied::Refused(Refusal::RootKeyNotHeld(servers[0])));
-    assert_eq!(world.apply(rewrap(steps + 1, &servers)), Applied::Refused(Refusal::RotationUnderWay), "made from another view");
-    assert!(matches!(world.apply(rotate(1, 0)), Applied::Done { .. }));
+    assert_eq!(world.apply(rewrap(steps, &servers[1..])), ApplyResult::Refused(CommandError::RootKeyNotHeld(servers[0])));
+    assert_eq!(world.apply(rewrap(steps + 1, &servers)), ApplyResult::Refused(CommandError::RotationUnderWay), "made from another view");
+    assert!(matches!(world.apply(rotate(1, 0)), ApplyResult::Done { .. }));
     let announced = authorities(&world).steps;
-    assert_eq!(world.apply(rewrap(announced, &servers)), Applied::Refused(Refusal::RotationUnderWay), "its key is sealed, too");
+    assert_eq!(world.apply(rewrap(announced, &servers)), ApplyResult::Refused(CommandError::RotationUnderWay), "its key is sealed, too");
     world.apply(Command::AbortRotation { number: 1 });
     let steps = authorities(&world).steps;
-    assert!(matches!(world.apply(rewrap(steps, &servers)), Applied::Done { .. }));
+    assert!(matches!(world.apply(rewrap(steps, &servers)), ApplyResult::Done { .. }));
     assert_eq!((authorities(&world).steps, authorities(&world).root_key), (steps + 1, vec![7; 16]));
     assert_eq!(world.state.cluster.as_ref().unwrap().ca_key_sealed, [8; 40]);
-    assert!(matches!(world.apply(rewrap(steps, &servers)), Applied::Unchanged { .. }), "proposed twice");
-    assert_eq!(world.apply(rotate(2, 0)), Applied::Refused(Refusal::RotationUnderWay), "its key is sealed with the old one");
-    assert!(matches!(world.apply(rotate(3, 0)), Applied::Done { .. }));
+    assert!(matches!(world.apply(rewrap(steps, &servers)), ApplyResult::Unchanged { .. }), "proposed twice");
+    assert_eq!(world.apply(rotate(2, 0)), ApplyResult::Refused(CommandError::RotationUnderWay), "its key is sealed with the old one");
+    assert!(matches!(world.apply(rotate(3, 0)), ApplyResult::Done { .. }));
 }
 
 /// Replaces the first root key with key 7.
@@ -378,29 +378,29 @@ fn replace_root_key(world: &mut World) {
     let steps = world.state.cluster.as_ref().unwrap().authorities.steps;
     let holders = world.state.servers.keys().copied().collect();
     let rewrap = Rewrap { steps, root_key: vec![7; 16], ca_key_sealed: vec![8; 40], holders, vaults: vec![] };
-    assert!(matches!(world.apply(Command::Rewrap(rewrap)), Applied::Done { .. }));
+    assert!(matches!(world.apply(Command::Rewrap(rewrap)), ApplyResult::Done { .. }));
 }
 
 #[test]
-fn while_older_servers_are_there_another_root_key_takes_no_number() {
+fn root_key_replacement_skips_no_ca_number_before_version_4() {
     let mut world = World::new();
     world.state.cluster.as_mut().unwrap().version = 3;
     replace_root_key(&mut world);
-    assert!(matches!(world.apply(rotate(1, 0)), Applied::Done { .. }), "as it is for them");
+    assert!(matches!(world.apply(rotate(1, 0)), ApplyResult::Done { .. }), "as it is for them");
 }
 
 /// The environment had no data key, and the new one is encrypted with the previous root key.
 #[test]
-fn a_first_secret_that_another_root_key_has_overtaken_is_refused() {
+fn data_key_under_replaced_root_key_is_rejected() {
     let mut world = World::new();
-    let at = VaultKey::of_the_cluster();
+    let at = SecretScope::cluster();
     let set = |root_key: &[u8]| {
-        let vault = Vault { id: vec![1; 16], key_sealed: vec![2; 73], root_key: root_key.to_vec() };
+        let vault = WrappedDataKey { id: vec![1; 16], key_sealed: vec![2; 73], root_key: root_key.to_vec() };
         Command::SetSecret { key: SecretKey { vault: at.clone(), name: "URL".into() }, sealed: vec![3; 60], vault }
     };
     replace_root_key(&mut world);
-    assert_eq!(world.apply(set(&[])), Applied::Refused(Refusal::OtherVault(at.clone())));
-    assert!(matches!(world.apply(set(&[7; 16])), Applied::Done { .. }));
+    assert_eq!(world.apply(set(&[])), ApplyResult::Refused(CommandError::OtherVault(at.clone())));
+    assert!(matches!(world.apply(set(&[7; 16])), ApplyResult::Done { .. }));
     assert!(world.state.vaults[&at].root_key.is_empty(), "the state knows its root key");
-    assert!(matches!(world.apply(set(&[])), Applied::Done { .. }), "there is a key by now");
+    assert!(matches!(world.apply(set(&[])), ApplyResult::Done { .. }), "there is a key by now");
 }

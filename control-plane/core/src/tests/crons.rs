@@ -1,6 +1,6 @@
 //! Cron schedules: which runs start, across daylight saving changes and leader outages.
 
-use optimus_common::spec::{Missed, Overlap, Timetable};
+use optimus_common::spec::{CronSchedule, MissedRunPolicy, OverlapPolicy};
 use proptest::prelude::*;
 
 use super::fleet::*;
@@ -12,9 +12,9 @@ fn at(text: &str) -> Timestamp {
 }
 
 fn scheduled(line: &str, set: impl FnOnce(&mut Schedule)) -> WorkloadSpec {
-    let mut schedule = Schedule::of(line);
+    let mut schedule = Schedule::from_cron(line);
     set(&mut schedule);
-    WorkloadSpec { runs: Some(Runs { keep: 200, ..Runs::of(Some(&schedule)) }), schedule: Some(schedule), ..job() }
+    WorkloadSpec { runs: Some(RunPolicy { keep: 200, ..RunPolicy::default_for(Some(&schedule)) }), schedule: Some(schedule), ..job() }
 }
 
 fn due(fleet: &Fleet, name: &str) -> Vec<Timestamp> {
@@ -22,76 +22,80 @@ fn due(fleet: &Fleet, name: &str) -> Vec<Timestamp> {
 }
 
 #[test]
-fn a_run_starts_each_minute_and_has_the_id_of_its_instant() {
+fn run_starts_each_minute_with_deterministic_id() {
     let mut fleet = Fleet::new(1);
     let began = fleet.now;
     fleet.deploy("tick", scheduled("* * * * *", |_| {}));
-    fleet.pass(185);
+    fleet.advance(185);
     assert_eq!(due(&fleet, "tick"), [60, 120, 180].map(|s| began + Span::secs(s)));
     let run = &fleet.runs("tick")[0];
     assert_eq!((run.id, run.phase), (scheduled_run_id(&key("tick"), began + Span::secs(60)), RunPhase::Succeeded));
     assert_eq!(run.local.as_deref(), Some("2026-01-01T00:01:00+00:00[UTC]"));
-    fleet.replays();
+    fleet.assert_replays();
 }
 
 #[test]
-fn a_run_that_is_due_while_another_is_active_follows_the_policy() {
+fn overlapping_run_follows_overlap_policy() {
     for (overlap, expected) in [
-        (Overlap::Forbid, vec![RunPhase::Active]),
-        (Overlap::Replace, vec![RunPhase::Cancelled, RunPhase::Cancelled, RunPhase::Active]),
-        (Overlap::Allow, vec![RunPhase::Active; 3]),
+        (OverlapPolicy::Forbid, vec![RunPhase::Active]),
+        (OverlapPolicy::Replace, vec![RunPhase::Cancelled, RunPhase::Cancelled, RunPhase::Active]),
+        (OverlapPolicy::Allow, vec![RunPhase::Active; 3]),
     ] {
         let mut fleet = Fleet::new(3);
-        fleet.work("slow", Work { takes: Span::secs(1000), ..Work::default() });
+        fleet.set_script("slow", Script { takes: Span::secs(1000), ..Script::default() });
         fleet.deploy("slow", scheduled("* * * * *", |s| s.overlap = overlap));
-        fleet.pass(185);
+        fleet.advance(185);
         assert_eq!(fleet.phases("slow"), expected, "{overlap:?}");
         let live = fleet.state.allocs_of(&key("slow")).filter(|a| a.run && !a.phase().is_terminal()).count();
-        assert_eq!(live, if overlap == Overlap::Allow { 3 } else { 1 });
+        assert_eq!(live, if overlap == OverlapPolicy::Allow { 3 } else { 1 });
         let skipped = fleet.state.job(&key("slow")).unwrap().skipped;
-        assert_eq!(skipped, if overlap == Overlap::Forbid { 2 } else { 0 });
+        assert_eq!(skipped, if overlap == OverlapPolicy::Forbid { 2 } else { 0 });
     }
 }
 
 #[test]
-fn what_was_missed_without_a_leader_is_made_up_for_as_the_schedule_says() {
+fn missed_runs_follow_missed_policy() {
     let hours = |list: &[u64], began: Timestamp| list.iter().map(|h| began + Span::secs(h * 3600)).collect::<Vec<_>>();
-    for (missed, expected) in [(Missed::Skip, vec![1, 7]), (Missed::RunOnce, vec![1, 6, 7]), (Missed::RunAll, vec![1, 2, 3, 4, 5, 6, 7])] {
+    for (missed, expected) in [
+        (MissedRunPolicy::Skip, vec![1, 7]),
+        (MissedRunPolicy::RunOnce, vec![1, 6, 7]),
+        (MissedRunPolicy::RunAll, vec![1, 2, 3, 4, 5, 6, 7]),
+    ] {
         let mut fleet = Fleet::new(1);
         let began = fleet.now;
         fleet.deploy("hourly", scheduled("0 * * * *", |s| s.missed = missed));
-        fleet.pass_by(3600 + 600, 60);
+        fleet.advance_by(3600 + 600, 60);
         fleet.leader = false;
         fleet.now = began + Span::secs(6 * 3600 + 1800);
         fleet.leader = true;
-        fleet.pass_by(3600, 5);
+        fleet.advance_by(3600, 5);
         assert_eq!(due(&fleet, "hourly"), hours(&expected, began), "{missed:?}");
         assert!(fleet.phases("hourly").iter().all(|p| *p == RunPhase::Succeeded));
-        fleet.replays();
+        fleet.assert_replays();
     }
 }
 
 #[test]
 fn a_missed_run_does_not_start_beside_one_that_is_active() {
     let mut fleet = Fleet::new(1);
-    fleet.work("hourly", Work { takes: Span::secs(20_000), ..Work::default() });
+    fleet.set_script("hourly", Script { takes: Span::secs(20_000), ..Script::default() });
     fleet.deploy("hourly", scheduled("0 * * * *", |_| {}));
-    fleet.pass_by(3660, 60);
+    fleet.advance_by(3660, 60);
     fleet.now = fleet.now + Span::secs(3 * 3600);
-    fleet.pass(5);
+    fleet.advance(5);
     assert_eq!(fleet.phases("hourly"), [RunPhase::Active]);
 }
 
 #[test]
 fn a_stopped_job_misses_nothing() {
     let mut fleet = Fleet::new(1);
-    fleet.deploy("hourly", scheduled("0 * * * *", |s| s.missed = Missed::RunAll));
-    fleet.pass(5);
+    fleet.deploy("hourly", scheduled("0 * * * *", |s| s.missed = MissedRunPolicy::RunAll));
+    fleet.advance(5);
     fleet.apply(Command::StopWorkload { key: key("hourly") });
-    fleet.pass_by(5 * 3600, 600);
+    fleet.advance_by(5 * 3600, 600);
     let deployment = DeploymentId(id(99));
     fleet.apply(Command::Restart { key: key("hourly"), deployment });
-    fleet.pass(5);
+    fleet.advance(5);
     assert!(fleet.runs("hourly").is_empty());
 }
 
@@ -101,35 +105,35 @@ fn a_new_release_at_the_very_second_loses_no_run() {
     let spec = scheduled("* * * * *", |_| {});
     let began = fleet.now;
     fleet.deploy("tick", spec.clone());
-    fleet.pass(59);
+    fleet.advance(59);
     fleet.leader = false;
     fleet.now = fleet.now + Span::secs(2);
-    fleet.deploy("tick", again(spec, 2));
+    fleet.deploy("tick", with_version(spec, 2));
     fleet.leader = true;
-    fleet.pass(3);
+    fleet.advance(3);
     assert_eq!(due(&fleet, "tick"), [began + Span::secs(60)]);
 }
 
 #[test]
-fn an_instant_has_one_run_however_often_it_is_proposed() {
+fn repeated_proposal_creates_one_run() {
     let mut fleet = Fleet::new(1);
-    fleet.deploy("tick", scheduled("* * * * *", |s| s.overlap = Overlap::Allow));
-    fleet.pass(5);
+    fleet.deploy("tick", scheduled("* * * * *", |s| s.overlap = OverlapPolicy::Allow));
+    fleet.advance(5);
     fleet.now = fleet.now + Span::secs(58);
     let outcome = reconciler::reconcile(&fleet.state, fleet.now, &mut || AllocId(id(5)));
     for _ in 0..3 {
         // A later leader repeats an earlier leader's proposal.
         outcome.commands.iter().for_each(|command| drop(fleet.apply(command.clone())));
     }
-    fleet.pass(5);
+    fleet.advance(5);
     assert_eq!(fleet.runs("tick").len(), 1);
 }
 
 #[test]
-fn jitter_is_the_same_for_everyone_and_within_its_bound() {
-    let mut schedule = Schedule::of("0 * * * *");
+fn jitter_is_deterministic_and_bounded() {
+    let mut schedule = Schedule::from_cron("0 * * * *");
     schedule.jitter = Span::secs(300);
-    let dues: Vec<Due> = std::iter::successors(crate::jobs::next_due(&key("j"), &schedule, at("2026-01-01T00:00:00Z")), |d| {
+    let dues: Vec<ScheduledTime> = std::iter::successors(crate::jobs::next_due(&key("j"), &schedule, at("2026-01-01T00:00:00Z")), |d| {
         crate::jobs::next_due(&key("j"), &schedule, d.at)
     })
     .take(50)
@@ -155,24 +159,24 @@ proptest! {
         outages in prop::collection::vec((1u64..8, 1u64..10), 1..8), all in any::<bool>(),
     ) {
         let mut fleet = Fleet::at(2, at(BEGINS[begin]));
-        fleet.work("j", Work { takes: Span::secs(1), ..Work::default() });
+        fleet.set_script("j", Script { takes: Span::secs(1), ..Script::default() });
         let spec = scheduled(LINES[line], |s| {
             s.timezone = ZONES[zone].into();
-            s.overlap = Overlap::Allow;
-            s.missed = if all { Missed::RunAll } else { Missed::Skip };
+            s.overlap = OverlapPolicy::Allow;
+            s.missed = if all { MissedRunPolicy::RunAll } else { MissedRunPolicy::Skip };
         });
-        let table = Timetable::of(spec.schedule.as_ref().unwrap()).unwrap();
+        let table = CronSchedule::parse(spec.schedule.as_ref().unwrap()).unwrap();
         let began = fleet.now;
         fleet.deploy("j", spec);
-        fleet.pass_by(30, 10);
+        fleet.advance_by(30, 10);
         let mut led: Vec<(Timestamp, Timestamp)> = vec![];
         for (with, without) in outages {
             let from = fleet.now;
-            fleet.pass_by(with * 3600, 30);
+            fleet.advance_by(with * 3600, 30);
             led.push((from, fleet.now));
             fleet.now = fleet.now + Span::secs(without * 3600 + 17);
         }
-        fleet.pass_by(120, 10);
+        fleet.advance_by(120, 10);
         let (due, _) = table.between(began, fleet.now, 10_000);
         let runs = due_all(&fleet);
         let unique: std::collections::BTreeSet<Timestamp> = runs.iter().copied().collect();
@@ -184,7 +188,7 @@ proptest! {
                 prop_assert!(unique.contains(&instance.at), "{} has no run", instance.local);
             }
         }
-        fleet.replays();
+        fleet.assert_replays();
     }
 }
 

@@ -2,11 +2,11 @@
 //! leader that may be absent.
 
 use super::*;
-use crate::reconciler::Outcome;
+use crate::reconciler::ReconcileOutcome;
 
 /// The scripted behaviour of a workload's replicas.
 #[derive(Debug, Clone)]
-pub struct Work {
+pub struct Script {
     /// Time from start to readiness. `None` means never ready.
     pub ready_after: Option<Span>,
     /// Run time of a job's replica.
@@ -15,9 +15,9 @@ pub struct Work {
     pub exits: Vec<i32>,
 }
 
-impl Default for Work {
+impl Default for Script {
     fn default() -> Self {
-        Work { ready_after: Some(Span(0)), takes: Span::secs(10), exits: vec![0] }
+        Script { ready_after: Some(Span(0)), takes: Span::secs(10), exits: vec![0] }
     }
 }
 
@@ -25,7 +25,7 @@ pub struct Fleet {
     pub state: State,
     pub now: Timestamp,
     pub leader: bool,
-    pub work: BTreeMap<String, Work>,
+    pub work: BTreeMap<String, Script>,
     pub log: Vec<(u64, Proposal)>,
     began: BTreeMap<AllocId, Timestamp>,
     tries: BTreeMap<String, usize>,
@@ -78,7 +78,7 @@ impl Fleet {
         self.apply(Command::NodeUp { node, facts: facts(&name) });
     }
 
-    pub fn apply(&mut self, command: Command) -> Applied {
+    pub fn apply(&mut self, command: Command) -> ApplyResult {
         let proposal = Proposal { at: self.now, request: None, command };
         let index = self.state.index + 1;
         self.log.push((index, proposal.clone()));
@@ -90,17 +90,17 @@ impl Fleet {
         id(1_000_000 + self.ids)
     }
 
-    pub fn deploy(&mut self, name: &str, spec: WorkloadSpec) -> Applied {
+    pub fn deploy(&mut self, name: &str, spec: WorkloadSpec) -> ApplyResult {
         let deployment = DeploymentId(self.id());
         self.apply(Command::Deploy { items: vec![DeployItem { key: key(name), spec: Arc::new(spec), source: None, deployment }] })
     }
 
-    pub fn run_job(&mut self, name: &str) -> Applied {
+    pub fn run_job(&mut self, name: &str) -> ApplyResult {
         let id = optimus_common::RunId(self.id());
-        self.apply(Command::StartRun(RunOrder { key: key(name), id, params: BTreeMap::new(), payload: None }))
+        self.apply(Command::StartRun(JobRunRequest { key: key(name), id, params: BTreeMap::new(), payload: None }))
     }
 
-    pub fn change(&mut self, n: usize, change: NodeChange) -> Applied {
+    pub fn change(&mut self, n: usize, change: NodeChange) -> ApplyResult {
         self.apply(Command::ChangeNode { node: node(n), change })
     }
 
@@ -110,19 +110,19 @@ impl Fleet {
     }
 
     /// Runs one reconcile pass. Returns whether it changed the state.
-    pub fn look(&mut self) -> bool {
+    pub fn reconcile(&mut self) -> bool {
         let mut ids = self.ids;
-        let Outcome { plan, commands, .. } = reconciler::reconcile(&self.state, self.now, &mut || {
+        let ReconcileOutcome { plan, commands, .. } = reconciler::reconcile(&self.state, self.now, &mut || {
             ids += 1;
             AllocId(id(1_000_000 + ids))
         });
         self.ids = ids;
         let mut acted = false;
         for command in commands {
-            acted |= matches!(self.apply(command), Applied::Done { .. });
+            acted |= matches!(self.apply(command), ApplyResult::Done { .. });
         }
         if !plan.is_empty() {
-            acted |= matches!(self.apply(Command::Plan(plan)), Applied::Done { .. });
+            acted |= matches!(self.apply(Command::Plan(plan)), ApplyResult::Done { .. });
         }
         acted
     }
@@ -130,8 +130,8 @@ impl Fleet {
     /// Runs the agents and the leader in turn until neither has anything to do at the current time.
     pub fn settle(&mut self) {
         for _ in 0..2000 {
-            let reported = self.agents();
-            let acted = self.leader && self.look();
+            let reported = self.step_agents();
+            let acted = self.leader && self.reconcile();
             if !reported && !acted {
                 return;
             }
@@ -139,12 +139,12 @@ impl Fleet {
         panic!("does not come to rest at {:?}: {:#?}", self.now, self.state.events.values().rev().take(5).collect::<Vec<_>>());
     }
 
-    pub fn pass(&mut self, seconds: u64) {
-        self.pass_by(seconds, 1);
+    pub fn advance(&mut self, seconds: u64) {
+        self.advance_by(seconds, 1);
     }
 
     /// Advances the clock by `seconds`, settling every `step` seconds.
-    pub fn pass_by(&mut self, seconds: u64, step: u64) {
+    pub fn advance_by(&mut self, seconds: u64, step: u64) {
         self.settle();
         for _ in 0..seconds / step {
             self.now = self.now + Span::secs(step);
@@ -152,20 +152,20 @@ impl Fleet {
         }
     }
 
-    fn agents(&mut self) -> bool {
+    fn step_agents(&mut self) -> bool {
         let up: Vec<NodeId> = self.state.nodes.values().filter(|n| n.up).map(|n| n.id).collect();
         let mut any = false;
         for node in up {
             let allocs: Vec<Arc<Alloc>> = self.state.allocs_on(node).filter(|a| !a.has_ended()).cloned().collect();
-            let statuses: Vec<AllocStatus> = allocs.iter().filter_map(|a| self.obey(a)).collect();
+            let statuses: Vec<AllocStatus> = allocs.iter().filter_map(|a| self.next_status(a)).collect();
             if !statuses.is_empty() {
-                any |= matches!(self.apply(Command::Report { node, statuses, gone: vec![] }), Applied::Done { .. });
+                any |= matches!(self.apply(Command::Report { node, statuses, gone: vec![] }), ApplyResult::Done { .. });
             }
         }
         any
     }
 
-    fn obey(&mut self, alloc: &Alloc) -> Option<AllocStatus> {
+    fn next_status(&mut self, alloc: &Alloc) -> Option<AllocStatus> {
         let name = alloc.key.workload.to_string();
         let work = self.work.get(&name).cloned().unwrap_or_default();
         let began = *self.began.entry(alloc.id).or_insert(self.now);
@@ -204,11 +204,11 @@ impl Fleet {
         Some(new)
     }
 
-    pub fn hold(&mut self, copies: &[AllocId]) {
+    pub fn freeze(&mut self, copies: &[AllocId]) {
         self.held.extend(copies);
     }
 
-    pub fn work(&mut self, name: &str, work: Work) {
+    pub fn set_script(&mut self, name: &str, work: Script) {
         self.work.insert(name.into(), work);
     }
 
@@ -230,18 +230,18 @@ impl Fleet {
     }
 
     /// Replays the log, calling `inspect` with the states before and after each command.
-    pub fn replay(&self, mut look: impl FnMut(&State, &State)) -> State {
+    pub fn replay(&self, mut inspect: impl FnMut(&State, &State)) -> State {
         let mut state = State::default();
         for (index, proposal) in &self.log {
             let before = state.clone();
             state.apply(*index, proposal.clone());
-            look(&before, &state);
+            inspect(&before, &state);
         }
         state
     }
 
     /// Asserts that replaying the log and loading a snapshot both reproduce the state.
-    pub fn replays(&self) {
+    pub fn assert_replays(&self) {
         assert_eq!(self.replay(|_, _| {}).digest(), self.state.digest());
         assert_eq!(State::from_bytes(&self.state.to_bytes()).unwrap(), self.state);
     }
@@ -256,12 +256,12 @@ pub fn daemon() -> WorkloadSpec {
 }
 
 pub fn job() -> WorkloadSpec {
-    WorkloadSpec { kind: Kind::Job, copies: None, ports: vec![], runs: Some(Runs::of(None)), ..spec() }
+    WorkloadSpec { kind: Kind::Job, copies: None, ports: vec![], runs: Some(RunPolicy::default_for(None)), ..spec() }
 }
 
 pub fn cron(line: &str) -> WorkloadSpec {
-    let schedule = Schedule::of(line);
-    WorkloadSpec { runs: Some(Runs::of(Some(&schedule))), schedule: Some(schedule), ..job() }
+    let schedule = Schedule::from_cron(line);
+    WorkloadSpec { runs: Some(RunPolicy::default_for(Some(&schedule))), schedule: Some(schedule), ..job() }
 }
 
 pub fn service(copies: u32) -> WorkloadSpec {
@@ -269,6 +269,6 @@ pub fn service(copies: u32) -> WorkloadSpec {
 }
 
 /// Returns the spec with a different command, so that it becomes another release.
-pub fn again(spec: WorkloadSpec, n: u32) -> WorkloadSpec {
-    WorkloadSpec { run: Run::Argv(vec!["app".into(), n.to_string()]), ..spec }
+pub fn with_version(spec: WorkloadSpec, n: u32) -> WorkloadSpec {
+    WorkloadSpec { run: CommandLine::Argv(vec!["app".into(), n.to_string()]), ..spec }
 }

@@ -2,12 +2,12 @@
 
 use proptest::prelude::{Strategy as Generates, *};
 
-use super::{Behaviour, World, changed, facts, id, key};
+use super::{Behaviour, World, facts, id, key, spec_version};
 use crate::state::*;
-use crate::twins::Twins;
-use crate::view::Glances;
-use crate::{changes, reconciler, scheduler};
-use optimus_common::spec::{Amount, CanaryStep, Disconnect, Keep, ReleaseStep, Run, Strategy, Update};
+use crate::state_compare::StateComparator;
+use crate::view::SummaryCache;
+use crate::{reconciler, scheduler, state_diff};
+use optimus_common::spec::{CanaryStep, CommandLine, CountOrPercent, DisconnectPolicy, ReconnectKeep, ReleaseStep, Strategy, UpdatePolicy};
 use optimus_common::{AllocId, DeploymentId, Millicores, NodeId, Span};
 
 /// A user action or an external event.
@@ -82,7 +82,7 @@ pub(super) fn perform(world: &mut World, act: &Act) {
     let name = |n: &u8| format!("w{n}");
     match act {
         Act::Deploy { workload, copies, cpu, version, fixed, way } => {
-            let mut spec = changed(u32::from(*version));
+            let mut spec = spec_version(u32::from(*version));
             spec.copies = Some(u32::from(*copies));
             spec.resources.cpu = Millicores(u32::from(*cpu));
             spec.update.deadline = Span::secs(8);
@@ -90,23 +90,23 @@ pub(super) fn perform(world: &mut World, act: &Act) {
             if *fixed {
                 spec.ports[0].fixed = Some(80);
             }
-            set_way(&mut spec.update, *way);
-            let keep = if *way % 2 == 0 { Keep::Original } else { Keep::Newest };
-            let step = ReleaseStep { run: Run::Argv(vec!["migrate".into()]), timeout: Span::secs(4) };
+            set_rollout_variant(&mut spec.update, *way);
+            let keep = if *way % 2 == 0 { ReconnectKeep::Original } else { ReconnectKeep::Newest };
+            let step = ReleaseStep { run: CommandLine::Argv(vec!["migrate".into()]), timeout: Span::secs(4) };
             spec.update.release = (*way > 12).then_some(step);
-            spec.disconnect = (*way > 7).then_some(Disconnect { lost_after: Span::secs(10), keep });
+            spec.disconnect = (*way > 7).then_some(DisconnectPolicy { lost_after: Span::secs(10), keep });
             world.deploy(&name(workload), spec);
         }
         Act::Steer { workload, how } => {
             let deployment = DeploymentId(world.next_id());
             let act = match how {
-                0 => Steering::Promote,
-                1 => Steering::Pause,
-                2 => Steering::Resume,
-                3 => Steering::Abort,
-                4 => Steering::Retry,
-                5 => Steering::RollBack { to: None },
-                _ => Steering::RollBack { to: Some(1) },
+                0 => DeploymentAction::Promote,
+                1 => DeploymentAction::Pause,
+                2 => DeploymentAction::Resume,
+                3 => DeploymentAction::Abort,
+                4 => DeploymentAction::Retry,
+                5 => DeploymentAction::RollBack { to: None },
+                _ => DeploymentAction::RollBack { to: Some(1) },
             };
             world.apply(Command::Steer { key: key(&name(workload)), act, why: None, deployment });
         }
@@ -135,10 +135,10 @@ pub(super) fn perform(world: &mut World, act: &Act) {
         }
         Act::Turn => {
             world.reconcile();
-            world.agents();
+            world.step_agents();
         }
         Act::Pass(seconds) => world.run(u64::from(*seconds)),
-        Act::CommandsEnd(how) => world.command_ends = [Some(0), Some(1), None][usize::from(*how)],
+        Act::CommandsEnd(how) => world.release_command_exit = [Some(0), Some(1), None][usize::from(*how)],
         Act::Tend { node, how } => {
             let drain = NodeChange::Drain { deadline: None, keep_daemons: false };
             let change = [NodeChange::Cordon, NodeChange::Uncordon, drain][usize::from(*how)].clone();
@@ -153,28 +153,28 @@ pub(super) fn perform(world: &mut World, act: &Act) {
 }
 
 /// Applies one of several rollout configurations.
-fn set_way(update: &mut Update, way: u8) {
+fn set_rollout_variant(update: &mut UpdatePolicy, way: u8) {
     update.strategy = [Strategy::Rolling, Strategy::Canary, Strategy::BlueGreen][usize::from(way % 3)];
-    update.canary = if way < 6 { Amount::Count(1) } else { Amount::Percent(50) };
+    update.canary = if way < 6 { CountOrPercent::Count(1) } else { CountOrPercent::Percent(50) };
     update.steps = vec![CanaryStep { weight: 10, bake: Span::secs(2) }, CanaryStep { weight: 50, bake: Span::secs(1) }];
     update.hold = Span::secs(2);
     update.min_ready = Span::secs(u64::from(way % 5 / 3));
     (update.max_surge, update.max_unavailable) = match way % 4 {
         0 => (None, None),
-        1 => (Some(Amount::Count(0)), Some(Amount::Count(1))),
-        2 => (Some(Amount::Percent(50)), Some(Amount::Count(0))),
-        _ => (Some(Amount::Count(1)), Some(Amount::Percent(50))),
+        1 => (Some(CountOrPercent::Count(0)), Some(CountOrPercent::Count(1))),
+        2 => (Some(CountOrPercent::Percent(50)), Some(CountOrPercent::Count(0))),
+        _ => (Some(CountOrPercent::Count(1)), Some(CountOrPercent::Percent(50))),
     };
     update.auto_promote = way != 4;
     update.auto_rollback = way != 6;
 }
 
 /// Resumes and promotes all deployments that wait for a user.
-fn let_go(world: &mut World) {
+fn resume_and_promote_all(world: &mut World) {
     for _ in 0..4 {
         let keys: Vec<_> = world.state.workloads.keys().cloned().collect();
         for key in keys {
-            for act in [Steering::Resume, Steering::Promote] {
+            for act in [DeploymentAction::Resume, DeploymentAction::Promote] {
                 let deployment = DeploymentId(world.next_id());
                 world.apply(Command::Steer { key: key.clone(), act, why: None, deployment });
             }
@@ -185,15 +185,15 @@ fn let_go(world: &mut World) {
 
 /// Removes all faults and asserts convergence: every deployment ends, every slot has one replica or a reason why not,
 /// and the reconciler is idle.
-pub(super) fn comes_to_rest(world: &mut World) {
+pub(super) fn assert_converges(world: &mut World) {
     world.behaviour.clear();
-    world.command_ends = Some(0);
+    world.release_command_exit = Some(0);
     for n in 0..3 {
         perform(world, &Act::Tend { node: n, how: 1 });
         perform(world, &Act::NodeUp(n));
     }
     world.run(60);
-    let_go(world);
+    resume_and_promote_all(world);
     for deployment in world.state.deployments.values() {
         assert!(deployment.phase.is_final(), "{deployment:?} never ended");
     }
@@ -201,36 +201,36 @@ pub(super) fn comes_to_rest(world: &mut World) {
     for workload in world.state.workloads.values().filter(|w| !w.stopped) {
         for index in 0..workload.copies {
             let copies = world.state.allocs_of(&workload.key).filter(|a| a.run && a.index == index).count();
-            let unplaced = reconciler::unplaced(&world.state, workload, index, world.now);
+            let unplaced = reconciler::unplaced_reason(&world.state, workload, index, world.now);
             assert!(copies == 1 || unplaced.is_some(), "{}-{index} has {copies} copies", workload.key);
         }
     }
 }
 
 /// Asserts that no node is overcommitted and no port is assigned twice.
-fn check_room(state: &State) {
+fn assert_no_overcommit(state: &State) {
     for (id, node) in &state.nodes {
-        let taken = scheduler::taken(state, *id);
+        let taken = scheduler::allocated_resources(state, *id);
         assert!(taken.cpu <= u64::from(node.facts.cpu.0) && taken.memory <= node.facts.memory.0, "{} is overcommitted", node.facts.name);
-        let ports: Vec<u16> = state.allocs_on(*id).filter(|a| a.holds_room()).flat_map(|a| a.ports.iter().map(|p| p.1)).collect();
+        let ports: Vec<u16> = state.allocs_on(*id).filter(|a| a.holds_resources()).flat_map(|a| a.ports.iter().map(|p| p.1)).collect();
         assert_eq!(ports.len(), taken.ports.len(), "a port of {} is there twice", node.facts.name);
     }
 }
 
 proptest! {
     #[test]
-    fn property_whatever_happens_room_is_kept_and_replay_agrees(acts in proptest::collection::vec(act(), 1..25)) {
+    fn property_no_overcommit_and_replay_agrees(acts in proptest::collection::vec(act(), 1..25)) {
         let mut world = World::new(3);
-        let (mut seen, mut glances) = (world.state.clone(), Glances::of(&world.state));
+        let (mut seen, mut glances) = (world.state.clone(), SummaryCache::new(&world.state));
         for act in &acts {
             perform(&mut world, act);
             for _ in 0..6 {
                 let decided = world.reconcile();
-                check_room(&world.state);
-                glances.follow(&world.state, &changes::between(&seen, &world.state));
+                assert_no_overcommit(&world.state);
+                glances.update(&world.state, &state_diff::between(&seen, &world.state));
                 seen = world.state.clone();
-                prop_assert!(glances.all(&seen).eq(Glances::default().all(&seen)), "a workload is doing something else than is remembered");
-                if !(world.agents() | decided) {
+                prop_assert!(glances.all(&seen).eq(SummaryCache::default().all(&seen)), "a workload is doing something else than is remembered");
+                if !(world.step_agents() | decided) {
                     break;
                 }
             }
@@ -250,13 +250,13 @@ proptest! {
 
     /// The second server misses one entry, and periodically restarts from a snapshot.
     #[test]
-    fn property_twins_are_told_apart_as_by_reading_all(acts in proptest::collection::vec(act(), 1..8), lost: prop::sample::Index) {
+    fn property_incremental_comparison_matches_full_comparison(acts in proptest::collection::vec(act(), 1..8), lost: prop::sample::Index) {
         let mut world = World::new(3);
         for act in &acts {
             perform(&mut world, act);
         }
         let lost = lost.index(world.log.len());
-        let (mut one, mut other, mut twins) = (State::default(), State::default(), Twins::default());
+        let (mut one, mut other, mut twins) = (State::default(), State::default(), StateComparator::default());
         for (n, (index, proposal)) in world.log.iter().enumerate() {
             one.apply(*index, proposal.clone());
             if n == lost {
@@ -272,16 +272,16 @@ proptest! {
     }
 
     #[test]
-    fn property_it_settles_and_then_rests(acts in proptest::collection::vec(act(), 1..15)) {
+    fn property_cluster_converges(acts in proptest::collection::vec(act(), 1..15)) {
         let mut world = World::new(3);
         for act in &acts {
             perform(&mut world, act);
         }
-        comes_to_rest(&mut world);
+        assert_converges(&mut world);
     }
 
     #[test]
-    fn property_a_plan_twice_changes_nothing_more(acts in proptest::collection::vec(act(), 1..12)) {
+    fn property_plans_are_idempotent(acts in proptest::collection::vec(act(), 1..12)) {
         let mut world = World::new(2);
         for act in &acts {
             perform(&mut world, act);
@@ -292,7 +292,7 @@ proptest! {
                 world.apply(Command::Plan(outcome.plan.clone()));
                 let before = world.state.clone();
                 let again = world.apply(Command::Plan(outcome.plan));
-                let unchanged = matches!(again, Applied::Unchanged { .. });
+                let unchanged = matches!(again, ApplyResult::Unchanged { .. });
                 prop_assert!(unchanged);
                 prop_assert_eq!(State { index: before.index, ..world.state.clone() }, before);
             }
@@ -300,7 +300,7 @@ proptest! {
     }
 
     #[test]
-    fn property_without_news_the_leader_soon_rests(acts in proptest::collection::vec(act(), 1..15)) {
+    fn property_reconciler_soon_idles_without_reports(acts in proptest::collection::vec(act(), 1..15)) {
         let mut world = World::new(3);
         for act in &acts {
             perform(&mut world, act);
@@ -312,11 +312,11 @@ proptest! {
     }
 
     #[test]
-    fn property_an_update_takes_no_more_than_two_looks_a_copy(copies in 1u32..12, parallel in 1u32..5, nodes in 1usize..4, fixed: bool) {
+    fn property_update_takes_at_most_two_passes_per_replica(copies in 1u32..12, parallel in 1u32..5, nodes in 1usize..4, fixed: bool) {
         let mut world = World::new(nodes);
         let copies = if fixed { copies.min(nodes as u32) } else { copies };
         let spec = |version| {
-            let mut spec = changed(version);
+            let mut spec = spec_version(version);
             spec.copies = Some(copies);
             spec.update.parallel = parallel;
             spec.resources.cpu = Millicores(300);
@@ -330,18 +330,18 @@ proptest! {
         loop {
             let decided = world.reconcile();
             looks += u32::from(decided);
-            prop_assert!(world.copies("web").iter().filter(|a| a.is_ready()).count() as u32 + parallel >= copies, "too few are left ready");
-            if !(world.agents() | decided) {
+            prop_assert!(world.replicas("web").iter().filter(|a| a.is_ready()).count() as u32 + parallel >= copies, "too few are left ready");
+            if !(world.step_agents() | decided) {
                 break;
             }
         }
-        prop_assert!(world.copies("web").len() as u32 == copies && world.copies("web").iter().all(|a| a.release == 2));
+        prop_assert!(world.replicas("web").len() as u32 == copies && world.replicas("web").iter().all(|a| a.release == 2));
         // One or two more passes finish the deployment.
         prop_assert!(looks <= 2 * copies + 2, "{looks} looks for {copies} copies");
     }
 
     #[test]
-    fn property_the_planner_and_the_judge_agree(acts in proptest::collection::vec(act(), 0..12), cpu in 10u32..4000, fixed: bool, ports in 0u16..4) {
+    fn property_planner_agrees_with_feasibility_check(acts in proptest::collection::vec(act(), 0..12), cpu in 10u32..4000, fixed: bool, ports in 0u16..4) {
         let mut world = World::new(3);
         for (_, node) in world.state.nodes.clone() {
             let mut few = node.facts.clone();
@@ -351,19 +351,19 @@ proptest! {
         for act in acts.iter().filter(|act| !matches!(act, Act::NodeUp(_))) {
             perform(&mut world, act);
         }
-        let mut spec = changed(7);
+        let mut spec = spec_version(7);
         spec.resources.cpu = Millicores(cpu);
         spec.ports[0].fixed = fixed.then_some(80);
         let (state, now) = (&world.state, world.now);
         let alloc = AllocId(id(77));
-        let ask = scheduler::Ask { key: &key("new"), spec: &spec, alloc, troubled: &[] };
+        let ask = scheduler::PlacementRequest { key: &key("new"), spec: &spec, alloc, avoid_nodes: &[] };
         let anywhere = state.nodes.keys().any(|node| scheduler::fits(state, *node, &key("new"), &spec, None, now).is_ok());
-        let planned = scheduler::View::of(state, now).place(ask);
+        let planned = scheduler::SchedulerView::new(state, now).place(ask);
         prop_assert_eq!(planned.is_some(), anywhere);
-        prop_assert_eq!(scheduler::why_nowhere(state, &key("new"), &spec, now).is_none(), anywhere);
+        prop_assert_eq!(scheduler::unschedulable_reason(state, &key("new"), &spec, now).is_none(), anywhere);
         if let Some((node, ports)) = planned {
             prop_assert_eq!(scheduler::fits(state, node, &key("new"), &spec, Some(&ports), now), Ok(()));
-            prop_assert_eq!(scheduler::judge(state, &key("new"), &spec, now)[0].node, node);
+            prop_assert_eq!(scheduler::explain_placement(state, &key("new"), &spec, now)[0].node, node);
         }
     }
 }

@@ -6,39 +6,39 @@ use crate::scheduler;
 use optimus_common::protocol::RELEASE_SLOT;
 
 fn migrating(n: u32) -> WorkloadSpec {
-    let release = ReleaseStep { run: Run::Argv(vec!["migrate".into()]), timeout: Span::secs(30) };
-    let update = Update { deadline: Span::secs(8), release: Some(release), ..Update::default() };
-    WorkloadSpec { run: Run::Argv(vec!["app".into(), n.to_string()]), copies: Some(2), update, ..spec() }
+    let release = ReleaseStep { run: CommandLine::Argv(vec!["migrate".into()]), timeout: Span::secs(30) };
+    let update = UpdatePolicy { deadline: Span::secs(8), release: Some(release), ..UpdatePolicy::default() };
+    WorkloadSpec { run: CommandLine::Argv(vec!["app".into(), n.to_string()]), copies: Some(2), update, ..spec() }
 }
 
 impl World {
     /// Returns the allocations that ran release commands, oldest first.
     fn commands(&self) -> Vec<Arc<Alloc>> {
-        self.state.allocs_in(&key("web"), RELEASE_SLOT).cloned().collect()
+        self.state.allocs_in_slot(&key("web"), RELEASE_SLOT).cloned().collect()
     }
 }
 
 #[test]
-fn copies_start_when_the_command_has_ended_well() {
+fn replicas_start_after_command_succeeds() {
     let mut world = World::new(2);
-    world.command_ends = None;
+    world.release_command_exit = None;
     world.deploy("web", migrating(1));
     world.run(20);
     let shown = view::deployment(&world.state, &world.deployment("web"));
     assert_eq!(shown.phase, DeploymentPhase::Preparing, "longer than the deadline: the command has its own");
     assert!(shown.reason.unwrap().message.starts_with("the release command of release 1 runs on host-"));
-    let copies = world.copies("web");
+    let copies = world.replicas("web");
     assert_eq!(copies.iter().map(|a| a.name()).collect::<Vec<_>>(), ["web-release"]);
     assert_eq!(shown.release_step, Some(copies[0].id));
     let allocs = reconciler::desired_allocs(&world.state, copies[0].node);
-    let desired = reconciler::desired_for(&world.state, allocs, &|_, _| None).unwrap();
+    let desired = reconciler::encode_desired(&world.state, allocs, &|_, _| None).unwrap();
     let as_told = desired[0].spec().unwrap();
     assert_eq!((as_told.kind, as_told.timeout, as_told.run.argv()), (Kind::Job, Some(Span::secs(30)), vec!["migrate".to_owned()]));
 
-    world.command_ends = Some(0);
+    world.release_command_exit = Some(0);
     world.run(3);
     assert_eq!((world.deployment("web").phase, world.ready("web")), (DeploymentPhase::Succeeded, 2));
-    assert_eq!((world.commands().len(), world.copies("web").len()), (1, 2), "its record is kept, and it is no copy");
+    assert_eq!((world.commands().len(), world.replicas("web").len()), (1, 2), "its record is kept, and it is no copy");
     assert!(!world.reconcile(), "at rest");
 
     // The next release runs the command again. A restart and a scale do not.
@@ -55,44 +55,44 @@ fn copies_start_when_the_command_has_ended_well() {
 }
 
 #[test]
-fn a_command_that_has_ended_holds_no_room_though_nobody_told_it_to_stop() {
+fn finished_command_releases_resources_without_stop() {
     let mut world = World::new(1);
-    world.command_ends = None;
+    world.release_command_exit = None;
     world.deploy("web", migrating(1));
     world.run(1);
     let command = world.commands()[0].clone();
-    assert_eq!(scheduler::taken(&world.state, command.node).copies, 1);
-    world.command_ends = Some(0);
-    world.agents();
+    assert_eq!(scheduler::allocated_resources(&world.state, command.node).allocs, 1);
+    world.release_command_exit = Some(0);
+    world.step_agents();
     assert!(world.commands()[0].run);
-    assert_eq!(scheduler::taken(&world.state, command.node), scheduler::Taken::default());
+    assert_eq!(scheduler::allocated_resources(&world.state, command.node), scheduler::AllocatedResources::default());
 }
 
 #[test]
-fn a_command_that_fails_ends_the_deployment_and_says_why() {
+fn failed_command_fails_deployment_with_reason() {
     let mut world = World::new(2);
     world.deploy("web", migrating(1));
     world.run(3);
-    let before = world.copies("web");
-    world.command_ends = Some(3);
+    let before = world.replicas("web");
+    world.release_command_exit = Some(3);
     world.deploy("web", migrating(2));
     world.run(5);
     let deployment = world.deployment("web");
     assert_eq!(deployment.phase, DeploymentPhase::RolledBack);
     let why = deployment.reason.unwrap().to_string();
     assert_eq!(why, "the release command failed: exited with status 3 after 5ms; its last line: no such table");
-    assert_eq!(world.copies("web").iter().map(|a| a.id).collect::<Vec<_>>(), before.iter().map(|a| a.id).collect::<Vec<_>>());
+    assert_eq!(world.replicas("web").iter().map(|a| a.id).collect::<Vec<_>>(), before.iter().map(|a| a.id).collect::<Vec<_>>());
 
     // A retry is a new deployment and runs the command again.
-    world.command_ends = Some(0);
+    world.release_command_exit = Some(0);
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Steer { key: key("web"), act: Steering::Retry, why: None, deployment });
+    world.apply(Command::Steer { key: key("web"), act: DeploymentAction::Retry, why: None, deployment });
     world.run(5);
-    assert_eq!((world.deployment("web").phase, world.copies("web")[0].release), (DeploymentPhase::Succeeded, 2));
+    assert_eq!((world.deployment("web").phase, world.replicas("web")[0].release), (DeploymentPhase::Succeeded, 2));
 }
 
 #[test]
-fn what_is_lost_after_a_retry_that_had_nothing_to_run_but_the_command_is_replaced() {
+fn lost_replica_is_replaced_after_command_only_retry() {
     let mut world = World::new(2);
     world.behaviour.insert(1, Behaviour::NeverReady);
     world.deploy("web", migrating(1));
@@ -101,29 +101,29 @@ fn what_is_lost_after_a_retry_that_had_nothing_to_run_but_the_command_is_replace
     world.behaviour.clear();
     world.run(1);
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Steer { key: key("web"), act: Steering::Retry, why: None, deployment });
+    world.apply(Command::Steer { key: key("web"), act: DeploymentAction::Retry, why: None, deployment });
     world.run(3);
     assert_eq!((world.deployment("web").phase, world.commands().len()), (DeploymentPhase::Succeeded, 2));
-    let node = world.copies("web")[0].node;
+    let node = world.replicas("web")[0].node;
     world.apply(Command::NodeDown { node });
     world.run(3);
-    assert!(world.copies("web").iter().filter(|a| a.node != node && a.is_ready()).count() == 2);
+    assert!(world.replicas("web").iter().filter(|a| a.node != node && a.is_ready()).count() == 2);
 }
 
 #[test]
-fn a_first_release_whose_command_failed_starts_no_copy_whatever_is_asked() {
+fn first_release_with_failed_command_starts_no_replica() {
     let mut world = World::new(1);
-    world.command_ends = Some(1);
+    world.release_command_exit = Some(1);
     world.deploy("web", migrating(1));
     world.run(5);
-    assert_eq!((world.deployment("web").phase, world.copies("web").len()), (DeploymentPhase::Failed, 0));
+    assert_eq!((world.deployment("web").phase, world.replicas("web").len()), (DeploymentPhase::Failed, 0));
     let why = view::explain_workload(&world.state, world.state.workload(&key("web")).unwrap(), world.now).summary;
     assert!(why.contains("release command") && why.contains("exited with status 1"), "{why}");
     let deployment = DeploymentId(world.next_id());
     world.apply(Command::Scale { key: key("web"), copies: 3, deployment });
     world.run(5);
-    assert_eq!((world.deployment("web").phase, world.copies("web").len()), (DeploymentPhase::Failed, 0));
-    world.command_ends = Some(0);
+    assert_eq!((world.deployment("web").phase, world.replicas("web").len()), (DeploymentPhase::Failed, 0));
+    world.release_command_exit = Some(0);
     let deployment = DeploymentId(world.next_id());
     world.apply(Command::Restart { key: key("web"), deployment });
     world.run(5);
@@ -131,9 +131,9 @@ fn a_first_release_whose_command_failed_starts_no_copy_whatever_is_asked() {
 }
 
 #[test]
-fn whatever_becomes_of_its_node_it_is_not_run_again() {
+fn command_is_not_rerun_after_node_loss() {
     let mut world = World::new(2);
-    world.command_ends = None;
+    world.release_command_exit = None;
     world.deploy("web", migrating(1));
     world.run(2);
     let command = world.commands()[0].clone();
@@ -147,7 +147,7 @@ fn whatever_becomes_of_its_node_it_is_not_run_again() {
         ports: vec![],
     };
     let plan = Plan { place: vec![again], ..Plan::default() };
-    assert!(matches!(world.apply(Command::Plan(plan)), Applied::Unchanged { .. }));
+    assert!(matches!(world.apply(Command::Plan(plan)), ApplyResult::Unchanged { .. }));
     world.apply(Command::NodeDown { node: command.node });
     world.run(30);
     assert_eq!((world.deployment("web").phase, world.commands().len()), (DeploymentPhase::Preparing, 1), "it may still be at work");
@@ -158,9 +158,9 @@ fn whatever_becomes_of_its_node_it_is_not_run_again() {
 }
 
 #[test]
-fn a_newer_deployment_waits_until_the_command_of_the_one_before_has_ended() {
+fn newer_deployment_waits_for_previous_command() {
     let mut world = World::new(2);
-    world.command_ends = None;
+    world.release_command_exit = None;
     world.deploy("web", migrating(1));
     world.run(2);
     world.deploy("web", migrating(2));
@@ -174,22 +174,22 @@ fn a_newer_deployment_waits_until_the_command_of_the_one_before_has_ended() {
     assert_eq!((commands.len(), commands[1].release, commands[1].run), (2, 2, true));
     // An abort also stops the command, and no replica has run.
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Steer { key: key("web"), act: Steering::Abort, why: None, deployment });
+    world.apply(Command::Steer { key: key("web"), act: DeploymentAction::Abort, why: None, deployment });
     world.run(3);
-    assert_eq!((world.deployment("web").phase, world.copies("web").len()), (DeploymentPhase::Cancelled, 0));
+    assert_eq!((world.deployment("web").phase, world.replicas("web").len()), (DeploymentPhase::Cancelled, 0));
     assert!(world.commands().iter().all(|a| a.has_ended()));
 }
 
 #[test]
-fn a_deployment_called_off_is_over_when_its_command_has_stopped() {
+fn aborted_deployment_ends_after_command_stops() {
     let mut world = World::new(1);
     world.deploy("web", migrating(1));
     world.run(3);
-    world.command_ends = None;
+    world.release_command_exit = None;
     world.deploy("web", migrating(2));
     world.run(2);
     let deployment = DeploymentId(world.next_id());
-    world.apply(Command::Steer { key: key("web"), act: Steering::Abort, why: None, deployment });
+    world.apply(Command::Steer { key: key("web"), act: DeploymentAction::Abort, why: None, deployment });
     for _ in 0..3 {
         world.reconcile();
     }

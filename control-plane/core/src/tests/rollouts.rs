@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::{Strategy as Generates, *};
 
-use super::properties::{Act, act, comes_to_rest, perform};
-use super::{World, changed, key};
+use super::properties::{Act, act, assert_converges, perform};
+use super::{World, key, spec_version};
 use crate::deployments::{RELAPSES_MAX, RELEASE_STEP_MARGIN, ROUTERS_MAX_WAIT};
 use crate::state::*;
 use crate::{scheduler, view};
 use optimus_common::api::v1::DeploymentPhase;
-use optimus_common::spec::{Amount, CanaryStep, Strategy as Way, Update};
+use optimus_common::spec::{CanaryStep, CountOrPercent, Strategy as Way, UpdatePolicy};
 use optimus_common::{AllocId, DeploymentId, Millicores, Span, Timestamp, WorkloadKey};
 
 /// Returns whether the allocation is a replica that should run and whose node is up.
@@ -28,11 +28,11 @@ fn serving(state: &State, key: &WorkloadKey, copies: u32) -> u32 {
     state.allocs_of(key).filter(serves).map(|a| a.index).collect::<BTreeSet<_>>().len() as u32
 }
 
-fn update_of(state: &State, key: &WorkloadKey, release: u64) -> Update {
-    state.release(key, release).map_or_else(Update::default, |r| r.spec.update.clone())
+fn update_of(state: &State, key: &WorkloadKey, release: u64) -> UpdatePolicy {
+    state.release(key, release).map_or_else(UpdatePolicy::default, |r| r.spec.update.clone())
 }
 
-fn under_way(state: &State) -> impl Iterator<Item = &std::sync::Arc<Deployment>> {
+fn active_deployments(state: &State) -> impl Iterator<Item = &std::sync::Arc<Deployment>> {
     state.deployments.values().filter(|d| !d.phase.is_final())
 }
 
@@ -40,24 +40,24 @@ fn under_way(state: &State) -> impl Iterator<Item = &std::sync::Arc<Deployment>>
 /// number of serving slots.
 fn bounds(state: &State, workload: &Workload) -> (u32, u32, u32) {
     let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
-    let deployment = newest.filter(|d| !d.phase.is_final() || crate::reconciler::keeps_before(workload, d));
+    let deployment = newest.filter(|d| !d.phase.is_final() || crate::reconciler::keeps_previous_release(workload, d));
     let own = update_of(state, &workload.key, workload.release);
     let copies = workload.copies;
     let slots = deployment.and_then(|d| d.from_copies).unwrap_or(copies).max(copies);
-    let surge = own.max_surge.map_or(own.parallel, |a| a.of(copies));
+    let surge = own.max_surge.map_or(own.parallel, |a| a.resolve_ceil(copies));
     let moves = state.allocs_of(&workload.key).any(|a| a.run && a.migrate);
     let extra = match deployment {
         Some(d) if d.phase.is_forward() && d.keeps_old() => {
             let beside = match d.strategy {
                 Way::BlueGreen => copies,
-                _ => own.canary.of(copies),
+                _ => own.canary.resolve_ceil(copies),
             };
             // During a drain, both sets migrate with the usual surge.
             beside + if moves { surge } else { 0 }
         }
         _ => surge,
     };
-    (slots, extra, copies.saturating_sub(own.max_unavailable.map_or(own.parallel, |a| a.at_most(copies))))
+    (slots, extra, copies.saturating_sub(own.max_unavailable.map_or(own.parallel, |a| a.resolve_floor(copies))))
 }
 
 /// Asserts that a plan applied at `now` neither exceeded the replica limit nor stopped a replica that had to keep
@@ -80,7 +80,7 @@ fn check_plan(before: &State, after: &State, workload: &Workload, lost: &BTreeSe
     // Also, no replica stops first if its replacement could start beside it.
     let unsaid = own.max_unavailable.is_none() && own.max_surge.is_none();
     let release = before.release(key, workload.release).filter(|_| unsaid && is < was);
-    let full = release.is_none_or(|r| scheduler::why_nowhere(after, key, &r.spec, now).is_some());
+    let full = release.is_none_or(|r| scheduler::unschedulable_reason(after, key, &r.spec, now).is_some());
     assert!(full, "{key}: {is} serve where {was} did, with room for a successor beside them");
 }
 
@@ -108,7 +108,7 @@ fn check_every_plan(world: &World) {
 
 /// Returns an upper bound for an unhindered deployment: one deadline for each wait for a replica, plus the timeouts of
 /// the other waits.
-fn longest(state: &State, deployment: &Deployment) -> Span {
+fn max_duration(state: &State, deployment: &Deployment) -> Span {
     let copies = state.workload(&deployment.key).map_or(0, |w| w.copies).max(deployment.from_copies.unwrap_or(0));
     let update = update_of(state, &deployment.key, deployment.release);
     // One wait for the first replica, and one after each ready replica until the last old one has stopped.
@@ -128,17 +128,17 @@ fn longest(state: &State, deployment: &Deployment) -> Span {
 }
 
 /// Immediately resumes or promotes every deployment that waits for a user.
-fn attend(world: &mut World) {
+fn unblock_deployments(world: &mut World) {
     let waits = |d: &&std::sync::Arc<Deployment>| d.paused.is_some() || d.phase == DeploymentPhase::Promoting && d.keeps_old();
-    let waiting: Vec<_> = under_way(&world.state).filter(waits).map(|d| (d.key.clone(), d.paused.is_some())).collect();
+    let waiting: Vec<_> = active_deployments(&world.state).filter(waits).map(|d| (d.key.clone(), d.paused.is_some())).collect();
     for (key, paused) in waiting {
-        let (act, deployment) = (if paused { Steering::Resume } else { Steering::Promote }, DeploymentId(world.next_id()));
+        let (act, deployment) = (if paused { DeploymentAction::Resume } else { DeploymentAction::Promote }, DeploymentId(world.next_id()));
         world.apply(Command::Steer { key, act, why: None, deployment });
     }
 }
 
 /// Generates actions on `w0` during a rollout, weighted toward single steps of progress.
-fn meanwhile() -> impl Generates<Value = Act> {
+fn action_during_rollout() -> impl Generates<Value = Act> {
     prop_oneof![
         6 => Just(Act::Turn),
         3 => (1u8..4).prop_map(Act::Pass),
@@ -153,7 +153,7 @@ fn meanwhile() -> impl Generates<Value = Act> {
 }
 
 /// Like [`action_during_rollout`], but the old release stays healthy and two of the three nodes are always available.
-fn harmless() -> impl Generates<Value = Act> {
+fn benign_action() -> impl Generates<Value = Act> {
     prop_oneof![
         4 => Just(Act::Turn),
         2 => (1u8..4).prop_map(Act::Pass),
@@ -175,7 +175,7 @@ fn updated(copies: u8, cpu: u16, version: u8, fixed: bool, way: u8) -> World {
 
 proptest! {
     #[test]
-    fn property_never_too_many_and_never_too_few(acts in proptest::collection::vec(act(), 1..20)) {
+    fn property_replica_count_stays_within_bounds(acts in proptest::collection::vec(act(), 1..20)) {
         let mut world = World::new(3);
         for act in &acts {
             perform(&mut world, act);
@@ -184,24 +184,24 @@ proptest! {
     }
 
     #[test]
-    fn property_whatever_happens_while_a_release_takes_over(
+    fn property_rollout_is_safe_under_any_actions(
         copies in 1u8..6, cpu in 10u16..1500, version in 1u8..3, fixed: bool, way in 0u8..16,
-        acts in proptest::collection::vec(meanwhile(), 1..25),
+        acts in proptest::collection::vec(action_during_rollout(), 1..25),
     ) {
         let mut world = updated(copies, cpu, version, fixed, way);
         for act in &acts {
             perform(&mut world, act);
         }
-        comes_to_rest(&mut world);
+        assert_converges(&mut world);
         check_every_plan(&world);
     }
 
     #[test]
-    fn property_called_off_at_any_moment_the_old_release_is_whole(
-        copies in 1u8..5, version in 1u8..3, way in 0u8..16, acts in proptest::collection::vec(harmless(), 0..20),
+    fn property_abort_at_any_time_restores_old_release(
+        copies in 1u8..5, version in 1u8..3, way in 0u8..16, acts in proptest::collection::vec(benign_action(), 0..20),
     ) {
         let mut world = updated(copies, 100, version, false, way);
-        let old = world.of("w0", 1);
+        let old = world.replicas_of("w0", 1);
         prop_assert_eq!(old.len(), usize::from(copies));
         for act in &acts {
             perform(&mut world, act);
@@ -212,13 +212,13 @@ proptest! {
         }
         let kept = deployment.keeps_old() && !acts.iter().any(|act| matches!(act, Act::Tend { .. }));
         let by_itself = deployment.phase == DeploymentPhase::RollingBack;
-        let answer = world.steer("w0", Steering::Abort);
-        prop_assert!(by_itself || matches!(answer, Applied::Done { .. }), "{answer:?}");
-        world.run(longest(&world.state, &deployment).0 / 1000);
+        let answer = world.deployment_action("w0", DeploymentAction::Abort);
+        prop_assert!(by_itself || matches!(answer, ApplyResult::Done { .. }), "{answer:?}");
+        world.run(max_duration(&world.state, &deployment).0 / 1000);
 
         let ended = if by_itself { DeploymentPhase::RolledBack } else { DeploymentPhase::Cancelled };
         prop_assert_eq!(world.phase("w0"), ended);
-        let whole = world.copies("w0");
+        let whole = world.replicas("w0");
         prop_assert!(whole.iter().all(|a| a.release == 1 && a.is_ready()), "{whole:?}");
         prop_assert!(whole.iter().map(|a| a.index).eq(0..u32::from(copies)), "{whole:?}");
         prop_assert!(!kept || whole.iter().map(|a| a.id).eq(old), "none of them had to be replaced");
@@ -232,12 +232,12 @@ proptest! {
         for act in &acts {
             perform(&mut world, act);
         }
-        attend(&mut world);
-        let ends: Vec<(DeploymentId, Timestamp)> = under_way(&world.state).map(|d| (d.id, world.now + longest(&world.state, d))).collect();
-        while under_way(&world.state).any(|d| ends.iter().any(|(id, by)| d.id == *id && world.now <= *by)) {
-            attend(&mut world);
+        unblock_deployments(&mut world);
+        let ends: Vec<(DeploymentId, Timestamp)> = active_deployments(&world.state).map(|d| (d.id, world.now + max_duration(&world.state, d))).collect();
+        while active_deployments(&world.state).any(|d| ends.iter().any(|(id, by)| d.id == *id && world.now <= *by)) {
+            unblock_deployments(&mut world);
             world.run(1);
-            for deployment in under_way(&world.state) {
+            for deployment in active_deployments(&world.state) {
                 // A running release command has its own timeout.
                 let begun = deployment.prepared || update_of(&world.state, &deployment.key, deployment.release).release.is_none();
                 let until = view::deployment(&world.state, deployment).deadline_at;
@@ -253,20 +253,20 @@ proptest! {
 
     /// A rollout takes one pass per `parallel` replicas, plus a fixed number for the traffic steps.
     #[test]
-    fn property_each_strategy_converges_as_fast_as_it_may(copies in 1u32..12, parallel in 1u32..5, way in 0u8..3, nodes in 1usize..4) {
-        let canary = Amount::Percent(30);
+    fn property_each_strategy_converges_in_minimal_passes(copies in 1u32..12, parallel in 1u32..5, way in 0u8..3, nodes in 1usize..4) {
+        let canary = CountOrPercent::Percent(30);
         let spec = |version| {
-            let mut spec = changed(version);
+            let mut spec = spec_version(version);
             spec.copies = Some(copies);
             spec.resources.cpu = Millicores(100);
-            spec.update = Update {
+            spec.update = UpdatePolicy {
                 strategy: [Way::Rolling, Way::Canary, Way::BlueGreen][usize::from(way)],
                 parallel,
                 canary,
                 steps: vec![CanaryStep { weight: 10, bake: Span(0) }, CanaryStep { weight: 50, bake: Span(0) }],
                 hold: Span(0),
                 deadline: Span::secs(30),
-                ..Update::default()
+                ..UpdatePolicy::default()
             };
             spec
         };
@@ -279,12 +279,12 @@ proptest! {
             let decided = world.reconcile();
             prop_assert_eq!(serving(&world.state, &key("web"), copies), copies, "with room for both, nothing is ever missing");
             looks += u32::from(decided);
-            if !(world.agents() | decided) {
+            if !(world.step_agents() | decided) {
                 break;
             }
         }
-        prop_assert!(world.copies("web").len() as u32 == copies && world.copies("web").iter().all(|a| a.release == 2));
-        let (one_by_one, steps) = [(copies, 2), (copies - canary.of(copies), 8), (0, 6)][usize::from(way)];
+        prop_assert!(world.replicas("web").len() as u32 == copies && world.replicas("web").iter().all(|a| a.release == 2));
+        let (one_by_one, steps) = [(copies, 2), (copies - canary.resolve_ceil(copies), 8), (0, 6)][usize::from(way)];
         prop_assert!(looks <= one_by_one.div_ceil(parallel) + steps, "{looks} looks for {copies} copies");
         check_every_plan(&world);
     }

@@ -1,8 +1,8 @@
 //! Traffic routing, disconnected and migrating replicas, and dry-run plans.
 
-use super::deployments::{blue_green, canary, rolling, updated, v};
+use super::deployments::{blue_green, canary, rolling, updated, versioned_spec};
 use super::*;
-use optimus_common::spec::{Disconnect, Keep};
+use optimus_common::spec::{DisconnectPolicy, ReconnectKeep};
 
 impl World {
     fn ack(&mut self, router: &str) {
@@ -12,23 +12,23 @@ impl World {
 
     /// Returns the replicas that receive requests, with their weights.
     fn routed(&self, name: &str) -> Vec<(AllocId, u32)> {
-        crate::endpoints::set(&self.state, &key(name)).unwrap().endpoints.iter().map(|e| (e.alloc, e.weight)).collect()
+        crate::endpoints::endpoint_set(&self.state, &key(name)).unwrap().endpoints.iter().map(|e| (e.alloc, e.weight)).collect()
     }
 
     fn generation(&self, name: &str) -> u64 {
-        crate::endpoints::set(&self.state, &key(name)).unwrap().generation
+        crate::endpoints::endpoint_set(&self.state, &key(name)).unwrap().generation
     }
 }
 
 #[test]
-fn a_copy_stops_only_when_routers_know_or_take_too_long() {
+fn replica_stops_after_router_ack_or_timeout() {
     let mut world = updated(2, &rolling(1));
     world.ack("edge-1");
     world.ack("edge-2");
     world.reconcile();
-    world.agents();
+    world.step_agents();
     // The first new replica is ready, so its predecessor gets no more requests but keeps running.
-    let old = world.of("web", 1)[0];
+    let old = world.replicas_of("web", 1)[0];
     let before = world.generation("web");
     world.reconcile();
     assert!(world.generation("web") > before);
@@ -40,12 +40,12 @@ fn a_copy_stops_only_when_routers_know_or_take_too_long() {
     world.ack("edge-2");
     world.reconcile();
     assert!(!world.state.allocs[&old].run);
-    world.agents();
+    world.step_agents();
     // The second router goes silent. The wait ends after exactly two seconds.
     world.reconcile();
-    world.agents();
+    world.step_agents();
     world.reconcile();
-    let old = world.of("web", 1)[0];
+    let old = world.replicas_of("web", 1)[0];
     assert!(world.state.allocs[&old].draining_since.is_some());
     world.now = world.now + Span(1999);
     world.ack("edge-1");
@@ -63,7 +63,7 @@ fn a_copy_stops_only_when_routers_know_or_take_too_long() {
 }
 
 #[test]
-fn the_traffic_follows_the_steps() {
+fn traffic_follows_canary_steps() {
     let mut world = updated(4, &canary());
     let share = |world: &World| {
         let all: u32 = world.routed("web").iter().map(|(_, weight)| weight).sum();
@@ -71,24 +71,24 @@ fn the_traffic_follows_the_steps() {
         new * 100 / all
     };
     world.reconcile();
-    world.agents();
+    world.step_agents();
     assert_eq!((world.routed("web").len(), share(&world)), (6, 0), "ready, and not asked yet");
     world.run(2);
     assert_eq!(share(&world), 10);
     world.run(6);
     assert_eq!(share(&world), 50);
-    world.steer("web", Steering::Abort);
+    world.deployment_action("web", DeploymentAction::Abort);
     assert_eq!(share(&world), 0, "at once");
     world.run(3);
     assert_eq!((world.routed("web").len(), share(&world)), (4, 0));
 }
 
 #[test]
-fn a_switch_waits_for_every_router_and_copies_of_a_silent_node_get_nothing() {
+fn switch_waits_for_routers_and_skips_down_nodes() {
     let mut world = updated(2, &blue_green());
     world.ack("edge");
     world.reconcile();
-    world.agents();
+    world.step_agents();
     world.reconcile();
     assert_eq!(world.phase("web"), DeploymentPhase::Shifting);
     world.reconcile();
@@ -96,7 +96,7 @@ fn a_switch_waits_for_every_router_and_copies_of_a_silent_node_get_nothing() {
     world.ack("edge");
     world.reconcile();
     assert_eq!(world.phase("web"), DeploymentPhase::Baking);
-    let node = world.copies("web")[0].node;
+    let node = world.replicas("web")[0].node;
     let before = world.generation("web");
     world.apply(Command::NodeDown { node });
     assert!(world.generation("web") > before);
@@ -104,13 +104,13 @@ fn a_switch_waits_for_every_router_and_copies_of_a_silent_node_get_nothing() {
 }
 
 #[test]
-fn a_switch_that_a_clock_far_ahead_began_waits_no_longer_for_a_slow_router() {
+fn future_dated_switch_does_not_wait_for_slow_router() {
     let mut world = updated(2, &blue_green());
     let right = world.now;
     world.now = right + Span::secs(36_000);
     world.ack("edge");
     world.reconcile();
-    world.agents();
+    world.step_agents();
     world.reconcile();
     assert_eq!(world.phase("web"), DeploymentPhase::Shifting);
     world.now = right;
@@ -120,66 +120,68 @@ fn a_switch_that_a_clock_far_ahead_began_waits_no_longer_for_a_slow_router() {
 }
 
 /// Disconnects a replica's node and lets it be replaced. Returns the node, the original and the replacement.
-fn cut_off(disconnect: Option<Disconnect>) -> (World, NodeId, AllocId, AllocId) {
+fn disconnect_replica(disconnect: Option<DisconnectPolicy>) -> (World, NodeId, AllocId, AllocId) {
     let mut world = World::new(2);
-    world.deploy("web", WorkloadSpec { disconnect, ..v(1, 1, rolling(1)) });
+    world.deploy("web", WorkloadSpec { disconnect, ..versioned_spec(1, 1, rolling(1)) });
     world.run(2);
-    let original = world.copies("web")[0].clone();
+    let original = world.replicas("web")[0].clone();
     world.apply(Command::NodeDown { node: original.node });
     world.run(2);
-    let replacement = world.copies("web").iter().find(|a| a.id != original.id).unwrap().id;
-    let unknown = disconnect.is_some_and(|d| d.keep == Keep::Original);
+    let replacement = world.replicas("web").iter().find(|a| a.id != original.id).unwrap().id;
+    let unknown = disconnect.is_some_and(|d| d.keep == ReconnectKeep::Original);
     assert_eq!(world.state.allocs[&original.id].run, unknown, "it is unknown, not lost");
     (world, original.node, original.id, replacement)
 }
 
-fn back(world: &mut World, node: NodeId) {
+fn reconnect(world: &mut World, node: NodeId) {
     let facts = world.state.nodes[&node].facts.clone();
     world.apply(Command::NodeUp { node, facts });
 }
 
 #[test]
-fn a_copy_that_was_cut_off_takes_up_its_place_again_if_that_is_wanted() {
+fn reconnected_replica_follows_keep_policy() {
     let lost_after = Span::secs(60);
     for (disconnect, original_stays) in [
-        (Some(Disconnect { lost_after, keep: Keep::Original }), true),
-        (Some(Disconnect { lost_after, keep: Keep::Newest }), false),
+        (Some(DisconnectPolicy { lost_after, keep: ReconnectKeep::Original }), true),
+        (Some(DisconnectPolicy { lost_after, keep: ReconnectKeep::Newest }), false),
         (None, false),
     ] {
-        let (mut world, node, original, replacement) = cut_off(disconnect);
-        back(&mut world, node);
+        let (mut world, node, original, replacement) = disconnect_replica(disconnect);
+        reconnect(&mut world, node);
         world.run(6);
         let stays = if original_stays { original } else { replacement };
-        assert_eq!(world.copies("web").iter().map(|a| a.id).collect::<Vec<_>>(), [stays], "{disconnect:?}");
+        assert_eq!(world.replicas("web").iter().map(|a| a.id).collect::<Vec<_>>(), [stays], "{disconnect:?}");
     }
 }
 
 #[test]
-fn a_copy_that_failed_while_it_was_cut_off_gives_way() {
-    let (mut world, node, original, replacement) = cut_off(Some(Disconnect { lost_after: Span::secs(60), keep: Keep::Original }));
-    back(&mut world, node);
+fn replica_that_failed_while_disconnected_is_replaced() {
+    let (mut world, node, original, replacement) =
+        disconnect_replica(Some(DisconnectPolicy { lost_after: Span::secs(60), keep: ReconnectKeep::Original }));
+    reconnect(&mut world, node);
     world.kill(original);
     world.run(6);
-    assert_eq!(world.copies("web").iter().map(|a| a.id).collect::<Vec<_>>(), [replacement]);
+    assert_eq!(world.replicas("web").iter().map(|a| a.id).collect::<Vec<_>>(), [replacement]);
 }
 
 #[test]
-fn a_copy_that_is_away_for_too_long_is_lost() {
-    let (mut world, node, original, replacement) = cut_off(Some(Disconnect { lost_after: Span::secs(60), keep: Keep::Original }));
+fn replica_disconnected_too_long_is_lost() {
+    let (mut world, node, original, replacement) =
+        disconnect_replica(Some(DisconnectPolicy { lost_after: Span::secs(60), keep: ReconnectKeep::Original }));
     world.run(61);
     assert!(!world.state.allocs[&original].run);
-    back(&mut world, node);
+    reconnect(&mut world, node);
     world.run(6);
-    assert_eq!(world.copies("web").iter().map(|a| a.id).collect::<Vec<_>>(), [replacement]);
+    assert_eq!(world.replicas("web").iter().map(|a| a.id).collect::<Vec<_>>(), [replacement]);
 }
 
 #[test]
-fn a_copy_that_had_never_started_is_lost_at_once() {
+fn never_started_replica_is_lost_immediately() {
     let mut world = World::new(2);
-    let disconnect = Some(Disconnect { lost_after: Span::secs(60), keep: Keep::Original });
-    world.deploy("web", WorkloadSpec { disconnect, ..v(1, 1, rolling(1)) });
+    let disconnect = Some(DisconnectPolicy { lost_after: Span::secs(60), keep: ReconnectKeep::Original });
+    world.deploy("web", WorkloadSpec { disconnect, ..versioned_spec(1, 1, rolling(1)) });
     world.reconcile();
-    let original = world.copies("web")[0].clone();
+    let original = world.replicas("web")[0].clone();
     world.apply(Command::NodeDown { node: original.node });
     world.reconcile();
     world.reconcile();
@@ -187,94 +189,95 @@ fn a_copy_that_had_never_started_is_lost_at_once() {
 }
 
 #[test]
-fn an_original_of_an_older_release_gives_way_to_a_newer_one() {
-    let (mut world, node, original, _) = cut_off(Some(Disconnect { lost_after: Span::secs(600), keep: Keep::Original }));
-    world.deploy("web", v(2, 1, rolling(1)));
+fn reconnected_replica_of_old_release_is_replaced() {
+    let (mut world, node, original, _) =
+        disconnect_replica(Some(DisconnectPolicy { lost_after: Span::secs(600), keep: ReconnectKeep::Original }));
+    world.deploy("web", versioned_spec(2, 1, rolling(1)));
     world.run(5);
-    back(&mut world, node);
+    reconnect(&mut world, node);
     world.run(6);
-    assert_eq!(world.copies("web").iter().map(|a| (a.release, a.id != original)).collect::<Vec<_>>(), [(2, true)]);
+    assert_eq!(world.replicas("web").iter().map(|a| (a.release, a.id != original)).collect::<Vec<_>>(), [(2, true)]);
 }
 
 #[test]
-fn a_flagged_copy_moves_after_its_replacement_is_ready() {
+fn migrating_replica_stops_after_replacement_is_ready() {
     let mut world = World::new(2);
-    world.deploy("web", v(1, 2, rolling(1)));
+    world.deploy("web", versioned_spec(1, 2, rolling(1)));
     world.run(2);
-    let moved = world.copies("web")[0].clone();
+    let moved = world.replicas("web")[0].clone();
     world.apply(Command::Rebalance { moves: vec![moved.id] });
     world.reconcile();
-    assert_eq!((world.copies("web").len(), world.ready("web")), (3, 2), "first the new one");
+    assert_eq!((world.replicas("web").len(), world.ready("web")), (3, 2), "first the new one");
     world.run(3);
-    let copies = world.copies("web");
+    let copies = world.replicas("web");
     assert_eq!((copies.len(), world.ready("web")), (2, 2));
     assert!(copies.iter().all(|a| a.id != moved.id) && copies[0].node != moved.node);
     assert!(world.state.failures.is_empty(), "it is no failure");
 }
 
 #[test]
-fn a_plan_tells_what_a_deploy_then_does() {
-    use crate::deployments::{Action, What, plan_deploy};
-    for update in [rolling(1), rolling(3), canary(), blue_green(), Update { auto_promote: true, ..canary() }] {
+fn dry_run_matches_real_deploy() {
+    use crate::deployments::{PlannedAction, PlannedChangeKind, plan_deploy};
+    for update in [rolling(1), rolling(3), canary(), blue_green(), UpdatePolicy { auto_promote: true, ..canary() }] {
         let mut world = World::new(2);
-        world.deploy("web", v(1, 4, update.clone()));
+        world.deploy("web", versioned_spec(1, 4, update.clone()));
         world.run(3);
         let item = |spec| DeployItem { key: key("web"), spec: Arc::new(spec), source: None, deployment: DeploymentId(id(5)) };
         let before = world.state.clone();
-        let plan = plan_deploy(&world.state, vec![item(v(2, 4, update.clone()))], world.now).unwrap();
+        let plan = plan_deploy(&world.state, vec![item(versioned_spec(2, 4, update.clone()))], world.now).unwrap();
         assert_eq!(before, world.state, "nothing happened");
         let planned = &plan.workloads[0];
-        assert_eq!((plan.cut_short, planned.action, planned.release), (false, Action::Update, 2));
-        world.deploy("web", v(2, 4, update.clone()));
+        assert_eq!((plan.truncated, planned.action, planned.release), (false, PlannedAction::Update, 2));
+        world.deploy("web", versioned_spec(2, 4, update.clone()));
         world.run(30);
         let placed: Vec<(u32, NodeId)> =
-            planned.moves.iter().filter(|m| m.what == What::Place && m.release == 2).map(|m| (m.slot, m.node)).collect();
-        let mut found: Vec<(u32, NodeId)> = world.copies("web").iter().filter(|a| a.release == 2).map(|a| (a.index, a.node)).collect();
+            planned.moves.iter().filter(|m| m.kind == PlannedChangeKind::Place && m.release == 2).map(|m| (m.slot, m.node)).collect();
+        let mut found: Vec<(u32, NodeId)> = world.replicas("web").iter().filter(|a| a.release == 2).map(|a| (a.index, a.node)).collect();
         found.sort();
         let mut expected = placed;
         expected.sort();
         assert_eq!(found, expected, "{update:?}");
         // Deploying the same spec changes nothing, and a label change needs no new replica.
         let item = |spec| DeployItem { key: key("web"), spec: Arc::new(spec), source: None, deployment: DeploymentId(id(6)) };
-        world.steer("web", Steering::Promote);
+        world.deployment_action("web", DeploymentAction::Promote);
         world.run(30);
-        let plan = plan_deploy(&world.state, vec![item(v(2, 4, update.clone()))], world.now).unwrap();
-        assert_eq!((plan.workloads[0].action, plan.workloads[0].moves.len()), (Action::Unchanged, 0));
-        let mut labelled = v(2, 4, update.clone());
+        let plan = plan_deploy(&world.state, vec![item(versioned_spec(2, 4, update.clone()))], world.now).unwrap();
+        assert_eq!((plan.workloads[0].action, plan.workloads[0].moves.len()), (PlannedAction::Unchanged, 0));
+        let mut labelled = versioned_spec(2, 4, update.clone());
         labelled.labels.insert("a".into(), "b".into());
         let plan = plan_deploy(&world.state, vec![item(labelled)], world.now).unwrap();
-        assert_eq!((plan.workloads[0].action, plan.workloads[0].moves.len()), (Action::InPlace, 4));
+        assert_eq!((plan.workloads[0].action, plan.workloads[0].moves.len()), (PlannedAction::InPlace, 4));
     }
 }
 
 #[test]
-fn a_deploy_bound_to_a_revision_refuses_when_the_workload_moved_on() {
+fn conditional_deploy_rejects_stale_revision() {
     let mut world = World::new(1);
-    world.deploy("web", v(1, 1, rolling(1)));
+    world.deploy("web", versioned_spec(1, 1, rolling(1)));
     world.run(3);
     let revision = world.state.workload(&key("web")).unwrap().revision;
     let bound = |world: &mut World, n, revision| {
         let deployment = DeploymentId(world.next_id());
-        let items = vec![DeployItem { key: key("web"), spec: Arc::new(v(n, 1, rolling(1))), source: None, deployment }];
+        let items = vec![DeployItem { key: key("web"), spec: Arc::new(versioned_spec(n, 1, rolling(1))), source: None, deployment }];
         world.apply(Command::DeployIf { items, revision })
     };
-    assert!(matches!(bound(&mut world, 2, revision - 1), Applied::Refused(Refusal::ChangedSince { .. })));
-    assert!(matches!(bound(&mut world, 2, revision), Applied::Deployed { .. }));
-    assert!(matches!(bound(&mut world, 3, revision), Applied::Refused(Refusal::ChangedSince { .. })));
+    assert!(matches!(bound(&mut world, 2, revision - 1), ApplyResult::Refused(CommandError::ChangedSince { .. })));
+    assert!(matches!(bound(&mut world, 2, revision), ApplyResult::Deployed { .. }));
+    assert!(matches!(bound(&mut world, 3, revision), ApplyResult::Refused(CommandError::ChangedSince { .. })));
 }
 
 #[test]
-fn what_routers_count_while_a_step_bakes_decides_and_nothing_before_counts() {
+fn canary_analysis_uses_only_current_step_counts() {
     use crate::deployments::analysis::Sample;
     let step = |weight| optimus_common::spec::CanaryStep { weight, bake: Span::secs(60) };
-    let update = Update { strategy: Strategy::Canary, steps: vec![step(10), step(50)], ..Update::default() };
+    let update = UpdatePolicy { strategy: Strategy::Canary, steps: vec![step(10), step(50)], ..UpdatePolicy::default() };
     let mut world = World::new(2);
-    world.deploy("web", WorkloadSpec { update: update.clone(), ..changed(1) });
+    world.deploy("web", WorkloadSpec { update: update.clone(), ..spec_version(1) });
     world.run(2);
-    world.deploy("web", WorkloadSpec { update, ..changed(2) });
+    world.deploy("web", WorkloadSpec { update, ..spec_version(2) });
     let count = |world: &mut World, errors: u64| {
         let sample = |release: u64| Sample { requests: 1000, errors: if release == 2 { errors } else { 0 }, latency: vec![1000] };
-        let counts = world.copies("web").iter().map(|a| (a.id, sample(a.release))).collect();
+        let counts = world.replicas("web").iter().map(|a| (a.id, sample(a.release))).collect();
         let generation = world.state.index;
         world.apply(Command::CountTraffic { router: "edge".into(), generation, counts })
     };

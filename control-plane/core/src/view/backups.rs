@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use optimus_common::api::v1 as api;
-use optimus_common::backup::Usage;
-use optimus_common::backup::place::Place;
+use optimus_common::backup::RepositoryUsage;
+use optimus_common::backup::destination::BackupDestination;
 use optimus_common::spec::BackupPolicy;
 use optimus_common::{Reason, Timestamp, WorkloadKey};
 
 use super::whole_seconds;
-use crate::backups::{self, Copies, concern, policy};
-use crate::state::{BackupPhase, BackupRow, BackupRun, Proof, RecoveryPoint, RepositoryUse, State, Trigger};
+use crate::backups::{self, ReplicationStatus, backup_problem, policy};
+use crate::state::{BackupPhase, BackupRow, BackupRun, DrillRecord, RecoveryPoint, RepositoryUsageRecord, State, Trigger};
 
 fn node_name(state: &State, node: optimus_common::NodeId) -> String {
     state.nodes.get(&node).map_or_else(|| node.to_string(), |host| host.facts.name.clone())
@@ -52,13 +52,13 @@ pub fn recovery_point(state: &State, row: &RecoveryPoint) -> api::RecoveryPoint 
 }
 
 /// Returns the replication status of each secondary destination in the policy.
-fn copies(row: &BackupRow, policy: Option<&BackupPolicy>) -> Vec<api::BackupCopies> {
+fn replication_statuses(row: &BackupRow, policy: Option<&BackupPolicy>) -> Vec<api::BackupCopies> {
     let places = policy.map(|policy| policy.copies_to.as_slice()).unwrap_or_default();
-    let shown = |to: &String| {
-        let Copies { newest, missing, failed } = backups::copies(row, to);
+    let to_api = |to: &String| {
+        let ReplicationStatus { newest, missing, failed } = backups::replication_status(row, to);
         api::BackupCopies { to: to.clone(), newest, missing: missing as u32, failed } // Bounded by `POINTS_MAX`.
     };
-    places.iter().map(shown).collect()
+    places.iter().map(to_api).collect()
 }
 
 /// Lists the repositories of all environments, each with its usage at its last write.
@@ -66,9 +66,9 @@ pub fn repositories(state: &State) -> BTreeMap<String, api::BackupRepository> {
     let mut found: BTreeMap<String, api::BackupRepository> = BTreeMap::new();
     for (key, row) in &state.backups {
         for seen in &row.repositories {
-            let RepositoryUse { node, to, usage, at } = &**seen;
-            let Usage { stored_bytes, snapshots, restored_bytes, unique_bytes } = *usage;
-            let local = Place::is_local(to.as_deref());
+            let RepositoryUsageRecord { node, to, usage, at } = &**seen;
+            let RepositoryUsage { stored_bytes, snapshots, restored_bytes, unique_bytes } = *usage;
+            let local = BackupDestination::is_local(to.as_deref());
             let node_name = local.then(|| node_name(state, *node));
             let place = [node_name.as_deref(), to.as_deref()].into_iter().flatten().collect::<Vec<_>>().join(" ");
             let id = format!("{}/{} {place}", key.project, key.environment);
@@ -135,31 +135,31 @@ pub fn backup_run(state: &State, key: &WorkloadKey, row: &BackupRun) -> api::Bac
 }
 
 /// Describes the newest backup and the last restore drill in one sentence. Returns `None` if there are no backups.
-pub(super) fn backups_in_words(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<String> {
+pub(super) fn describe_backups(state: &State, key: &WorkloadKey, now: Timestamp) -> Option<String> {
     let row = state.backups.get(key)?;
     let newest = row.originals().next_back()?.at;
     let proved = row.proof.as_ref().map_or_else(
         || "none was restored on trial yet".to_owned(),
-        |Proof { of, at, took, .. }| format!("that of {of} was restored on trial {} ago, in {took}", whole_seconds(now.since(*at))),
+        |DrillRecord { of, at, took, .. }| format!("that of {of} was restored on trial {} ago, in {took}", whole_seconds(now.since(*at))),
     );
     Some(format!("its newest backup is of {newest}; {proved}"))
 }
 
-pub fn backups(state: &State, key: &WorkloadKey, row: &BackupRow) -> api::Backups {
+pub fn backups(state: &State, key: &WorkloadKey, row: &BackupRow) -> api::WorkloadBackups {
     let policy = policy(state, key).map(|(_, policy)| policy);
-    api::Backups {
+    api::WorkloadBackups {
         key: key.clone(),
         policy: policy.cloned(),
-        copies: copies(row, policy),
+        copies: replication_statuses(row, policy),
         next_at: row.next,
         count: row.originals().count() as u32, // Bounded by `POINTS_MAX`.
         newest: row.points.last().map(|point| recovery_point(state, point)),
         last_run: row.runs.last().map(|run| backup_run(state, key, run)),
         proved: row.proof.as_ref().map(|proof| {
-            let Proof { snapshot, of, at, took, checked } = proof;
-            api::ProvedBackup { id: snapshot.clone(), of: *of, at: *at, took: *took, checked: *checked }
+            let DrillRecord { snapshot, of, at, took, checked } = proof;
+            api::VerifiedBackup { id: snapshot.clone(), of: *of, at: *at, took: *took, checked: *checked }
         }),
-        concern: concern(state, key).map(|reason| match reason {
+        concern: backup_problem(state, key).map(|reason| match reason {
             Reason::Backups { what } => what,
             other => other.to_string(),
         }),

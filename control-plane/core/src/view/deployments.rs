@@ -6,9 +6,9 @@ use optimus_common::api::v1::{DeploymentPhase, DeploymentStepView, ReasonView};
 use optimus_common::spec::{Kind, Strategy};
 
 use crate::deployments::analysis::{self, Sample};
-use crate::deployments::{self, Gate, gate, preflight};
+use crate::deployments::{self, ReleaseCommandGate, preflight, release_command_gate};
 use crate::reconciler;
-use crate::state::{Deployment, Passed, State};
+use crate::state::{Deployment, PhaseHistoryEntry, State};
 
 pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
     let Deployment {
@@ -52,8 +52,8 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
     let wanted = workload.map_or(0, |w| match counted_release {
         // A job is deployed once it may run. It has replicas only while runs are active.
         Some(release) if release.spec.kind == Kind::Job => 0,
-        Some(release) if release.spec.kind == Kind::Daemon => reconciler::nodes_wanted(state, w, release).count() as u32,
-        _ if phase.is_forward() => reconciler::wanted_now(state, w, row),
+        Some(release) if release.spec.kind == Kind::Daemon => reconciler::daemon_nodes(state, w, release).count() as u32,
+        _ if phase.is_forward() => reconciler::replicas_for_step(state, w, row),
         _ => w.copies,
     });
     api::Deployment {
@@ -68,38 +68,38 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
         created_at: *created_at,
         ended_at: *ended_at,
         deadline_at: deadline_at(state, row),
-        reason: why(state, row).as_ref().map(ReasonView::from),
+        reason: deployment_reason(state, row).as_ref().map(ReasonView::from),
         trigger: trigger.clone(),
-        strategy: strategy.word().into(),
+        strategy: strategy.as_str().into(),
         weight: *weight,
         steps: if *strategy == Strategy::Canary { steps(state, row, *step) } else { vec![] },
         paused: paused.is_some(),
         promoted: *promoted || !row.keeps_old(),
         release_step: *release_step,
-        way: way.iter().map(passed).collect(),
+        way: way.iter().map(history_entry).collect(),
         build: *build,
         asked_by: asked_by.clone(),
         approved_by: approval.as_ref().map(|approval| approval.by.clone()),
         promoted_from: own.and_then(|r| r.origin.as_ref()).map(super::origin),
         traffic: (*traffic != Default::default()).then(|| api::TrafficView {
-            new: side(&traffic.new),
-            old: side(&traffic.old),
-            verdict: analysis::verdict(traffic),
+            new: traffic_side(&traffic.new),
+            old: traffic_side(&traffic.old),
+            verdict: analysis::summarize(traffic),
         }),
     }
 }
 
-fn passed(row: &Passed) -> api::DeploymentPassed {
-    let Passed { at, phase, weight, counted } = *row;
-    api::DeploymentPassed { at, phase, weight, counted_permille: counted }
+fn history_entry(row: &PhaseHistoryEntry) -> api::DeploymentTransition {
+    let PhaseHistoryEntry { at, phase, weight, counted } = *row;
+    api::DeploymentTransition { at, phase, weight, counted_permille: counted }
 }
 
-fn side(sample: &Sample) -> api::TrafficSide {
+fn traffic_side(sample: &Sample) -> api::TrafficSide {
     api::TrafficSide {
         requests: sample.requests,
         errors: sample.errors,
-        half_within_ms: analysis::below_ms(sample, 50),
-        most_within_ms: analysis::below_ms(sample, 95),
+        half_within_ms: analysis::percentile_ms(sample, 50),
+        most_within_ms: analysis::percentile_ms(sample, 95),
     }
 }
 
@@ -112,12 +112,12 @@ fn steps(state: &State, row: &Deployment, current: u32) -> Vec<DeploymentStepVie
         std::cmp::Ordering::Equal if forward => "current",
         _ => "waiting",
     };
-    let shown = |(n, step): (usize, &optimus_common::spec::CanaryStep)| DeploymentStepView {
+    let to_api = |(n, step): (usize, &optimus_common::spec::CanaryStep)| DeploymentStepView {
         weight: step.weight,
         bake: step.bake,
         status: status(n as u32).into(),
     };
-    release.spec.update.canary_steps().iter().enumerate().map(shown).collect()
+    release.spec.update.canary_steps().iter().enumerate().map(to_api).collect()
 }
 
 /// Returns when the deployment times out without progress, or when its bake time ends. Returns `None` if it is not
@@ -132,17 +132,19 @@ fn deadline_at(state: &State, row: &Deployment) -> Option<optimus_common::Timest
             _ => None,
         },
         DeploymentPhase::Building => None,
-        DeploymentPhase::Baking => baked_at(state, row),
+        DeploymentPhase::Baking => bake_ends_at(state, row),
         DeploymentPhase::Promoting if row.keeps_old() => None,
-        DeploymentPhase::Preparing if row.release_step.is_some() => match gate(state, state.workload(&row.key)?, row, row.progress_at) {
-            Gate::Wait { until, .. } => Some(until),
-            _ => None,
-        },
+        DeploymentPhase::Preparing if row.release_step.is_some() => {
+            match release_command_gate(state, state.workload(&row.key)?, row, row.progress_at) {
+                ReleaseCommandGate::Wait { until, .. } => Some(until),
+                _ => None,
+            }
+        }
         _ => Some(deployments::deadline_at(state, row)),
     }
 }
 
-fn baked_at(state: &State, row: &Deployment) -> Option<optimus_common::Timestamp> {
+fn bake_ends_at(state: &State, row: &Deployment) -> Option<optimus_common::Timestamp> {
     let update = &state.release(&row.key, row.release)?.spec.update;
     let bake = match row.strategy {
         Strategy::Canary => update.canary_steps().get(row.step as usize)?.bake,
@@ -152,10 +154,11 @@ fn baked_at(state: &State, row: &Deployment) -> Option<optimus_common::Timestamp
 }
 
 /// Returns why the deployment ended as it did, or what it is waiting for.
-pub(super) fn why(state: &State, row: &Deployment) -> Option<Reason> {
+pub(super) fn deployment_reason(state: &State, row: &Deployment) -> Option<Reason> {
     let is_held = matches!(row.phase, DeploymentPhase::Held | DeploymentPhase::Building);
     let own = row.reason.clone().filter(|_| is_held || !row.phase.is_forward());
-    own.or_else(|| state.awaited_build(row).filter(|_| is_held).and_then(|build| state.why(build))).or_else(|| waiting_for(state, row))
+    own.or_else(|| state.awaited_build(row).filter(|_| is_held).and_then(|build| state.build_reason(build)))
+        .or_else(|| waiting_for(state, row))
 }
 
 /// Returns what an active deployment is waiting for, other than its own replicas.
@@ -168,15 +171,15 @@ fn waiting_for(state: &State, row: &Deployment) -> Option<Reason> {
         return Some(Reason::Paused { since: pause.since, why: pause.why.clone() });
     }
     match row.phase {
-        DeploymentPhase::Preparing if row.release_step.is_some() => match gate(state, workload, row, row.progress_at) {
-            Gate::Wait { why, .. } => Some(why),
+        DeploymentPhase::Preparing if row.release_step.is_some() => match release_command_gate(state, workload, row, row.progress_at) {
+            ReleaseCommandGate::Wait { why, .. } => Some(why),
             _ => None,
         },
         DeploymentPhase::Preparing => {
             let lacks = preflight(state, workload, &**state.release(&row.key, row.release)?, row.progress_at);
             lacks.or_else(|| row.lacks.clone())
         }
-        DeploymentPhase::Baking => baked_at(state, row).map(|until| Reason::Baking { until }),
+        DeploymentPhase::Baking => bake_ends_at(state, row).map(|until| Reason::Baking { until }),
         DeploymentPhase::Promoting if row.keeps_old() => Some(Reason::AwaitingPromotion),
         _ => reconciler::unplaced_slots(state, workload, row.progress_at, 1).pop().map(|(_, reason)| reason),
     }

@@ -6,16 +6,16 @@ use optimus_common::api::environments as api;
 use optimus_common::api::v1::{ReasonView, ReleaseOrigin};
 use optimus_common::{Name, Reason, Timestamp};
 
-use super::{live, wanted_and_ready};
-use crate::state::{Environment, EnvironmentKey, Origin, State, Workload};
+use super::{live_allocs, wanted_and_ready};
+use crate::state::{Environment, EnvironmentKey, ReleaseOriginRecord, State, Workload};
 
 /// Number of workloads listed with an environment.
 const WORKLOADS_SHOWN: usize = 100;
 
 /// Returns the visible environments, grouped by project.
-pub fn projects(state: &State, sees: impl Fn(&EnvironmentKey) -> bool) -> BTreeMap<&Name, Vec<&EnvironmentKey>> {
+pub fn projects(state: &State, is_visible: impl Fn(&EnvironmentKey) -> bool) -> BTreeMap<&Name, Vec<&EnvironmentKey>> {
     let mut projects: BTreeMap<&Name, Vec<&EnvironmentKey>> = BTreeMap::new();
-    for key in state.environments.keys().filter(|key| sees(key)) {
+    for key in state.environments.keys().filter(|key| is_visible(key)) {
         projects.entry(&key.project).or_default().push(key);
     }
     projects
@@ -33,7 +33,7 @@ pub fn project(state: &State, name: &Name, environments: &[&EnvironmentKey]) -> 
         copies_ready: 0,
     };
     for row in environments.iter().flat_map(|key| state.workloads_in(&key.project, &key.environment)) {
-        let (wanted, ready) = wanted_and_ready(state, row, state.release(&row.key, row.release), &live(state, row));
+        let (wanted, ready) = wanted_and_ready(state, row, state.release(&row.key, row.release), &live_allocs(state, row));
         project.workloads += 1;
         project.copies_wanted += wanted;
         project.copies_ready += ready.min(wanted);
@@ -41,7 +41,7 @@ pub fn project(state: &State, name: &Name, environments: &[&EnvironmentKey]) -> 
     project
 }
 
-pub fn origin(row: &Origin) -> ReleaseOrigin {
+pub fn origin(row: &ReleaseOriginRecord) -> ReleaseOrigin {
     ReleaseOrigin { environment: row.environment.clone(), release: row.release }
 }
 
@@ -63,7 +63,7 @@ pub fn environment(state: &State, key: &EnvironmentKey, row: &Environment, now: 
 }
 
 fn workload(state: &State, row: &Workload) -> api::EnvironmentWorkload {
-    let (copies_wanted, copies_ready) = wanted_and_ready(state, row, state.release(&row.key, row.release), &live(state, row));
+    let (copies_wanted, copies_ready) = wanted_and_ready(state, row, state.release(&row.key, row.release), &live_allocs(state, row));
     api::EnvironmentWorkload {
         name: row.key.workload.clone(),
         release: row.release,

@@ -8,19 +8,19 @@ use optimus_common::api::v1::WorkloadPhase;
 use optimus_common::protocol::Phase;
 use optimus_common::{Timestamp, WorkloadKey};
 
-use super::glance::Glances;
+use super::summary::SummaryCache;
 use super::wanted_and_ready;
 use crate::state::{Alloc, Release, State, Workload};
 
 /// Number of degraded workloads listed by name.
-const TROUBLED_SHOWN: usize = 20;
+const DEGRADED_SHOWN: usize = 20;
 
 /// Returns a workload's phase and its desired and ready replica counts, without computing reasons. `release` is the
 /// target release.
 pub(super) fn phase(state: &State, row: &Workload, release: Option<&Arc<Release>>, live: &[&Arc<Alloc>]) -> (WorkloadPhase, u32, u32) {
     let (wanted, ready) = wanted_and_ready(state, row, release, live);
     let under_way = row.deployment.and_then(|id| state.deployments.get(&id)).is_some_and(|d| !d.phase.is_final());
-    let failing = super::operate::job_trouble(state, row, release).is_some();
+    let failing = super::operate::job_problem(state, row, release).is_some();
     let phase = match (row.stopped, under_way, ready >= wanted && !failing) {
         (true, ..) => WorkloadPhase::Stopped,
         (_, true, _) => WorkloadPhase::Deploying,
@@ -30,7 +30,7 @@ pub(super) fn phase(state: &State, row: &Workload, release: Option<&Arc<Release>
     (phase, wanted, ready)
 }
 
-fn word(phase: WorkloadPhase) -> &'static str {
+fn phase_name(phase: WorkloadPhase) -> &'static str {
     match phase {
         WorkloadPhase::Ready => "ready",
         WorkloadPhase::Deploying => "deploying",
@@ -40,20 +40,20 @@ fn word(phase: WorkloadPhase) -> &'static str {
 }
 
 /// Summarizes the visible workloads and all nodes.
-pub fn fleet(state: &State, now: Timestamp, glances: &Glances, sees: impl Fn(&WorkloadKey) -> bool) -> api::FleetSummary {
+pub fn fleet(state: &State, now: Timestamp, summaries: &SummaryCache, is_visible: impl Fn(&WorkloadKey) -> bool) -> api::FleetSummary {
     let mut summary = api::FleetSummary { index: state.index, ..api::FleetSummary::default() };
     let mut copies = [0; Phase::ALL.len()];
-    for (row, glance) in glances.all(state).filter(|(row, _)| sees(&row.key)) {
-        let (wanted, ready) = (glance.copies_wanted, glance.copies_ready);
-        copies.iter_mut().zip(glance.copies).for_each(|(sum, count)| *sum += count);
-        *summary.workloads.entry(word(glance.phase).into()).or_default() += 1;
+    for (row, workload_summary) in summaries.all(state).filter(|(row, _)| is_visible(&row.key)) {
+        let (wanted, ready) = (workload_summary.copies_wanted, workload_summary.copies_ready);
+        copies.iter_mut().zip(workload_summary.copies).for_each(|(sum, count)| *sum += count);
+        *summary.workloads.entry(phase_name(workload_summary.phase).into()).or_default() += 1;
         summary.copies_wanted += wanted;
         summary.copies_ready += ready.min(wanted);
-        summary.deployments_running += glance.deployments;
-        if glance.phase == WorkloadPhase::Degraded {
-            if summary.troubled.len() < TROUBLED_SHOWN {
+        summary.deployments_running += workload_summary.deployments;
+        if workload_summary.phase == WorkloadPhase::Degraded {
+            if summary.troubled.len() < DEGRADED_SHOWN {
                 let reason = super::workload(state, row, now).reason.map(|reason| reason.title);
-                summary.troubled.push(api::TroubledWorkload { key: row.key.clone(), copies_wanted: wanted, copies_ready: ready, reason });
+                summary.troubled.push(api::DegradedWorkload { key: row.key.clone(), copies_wanted: wanted, copies_ready: ready, reason });
             } else {
                 summary.troubled_more += 1;
             }
@@ -77,21 +77,21 @@ pub fn fleet(state: &State, now: Timestamp, glances: &Glances, sees: impl Fn(&Wo
 pub fn summarize(
     state: &State,
     by: api::GroupBy,
-    glances: &Glances,
-    sees: impl Fn(&WorkloadKey) -> bool,
+    summaries: &SummaryCache,
+    is_visible: impl Fn(&WorkloadKey) -> bool,
 ) -> BTreeMap<String, api::WorkloadGroup> {
     let mut groups: BTreeMap<String, api::WorkloadGroup> = BTreeMap::new();
-    for (row, glance) in glances.all(state).filter(|(row, _)| sees(&row.key)) {
+    for (row, workload_summary) in summaries.all(state).filter(|(row, _)| is_visible(&row.key)) {
         let name = match by {
-            api::GroupBy::Phase => word(glance.phase).to_owned(),
+            api::GroupBy::Phase => phase_name(workload_summary.phase).to_owned(),
             api::GroupBy::Project => row.key.project.to_string(),
             api::GroupBy::Environment => row.key.environment.to_string(),
-            api::GroupBy::Kind => state.release(&row.key, row.release).map_or("unknown", |release| release.spec.kind.word()).to_owned(),
+            api::GroupBy::Kind => state.release(&row.key, row.release).map_or("unknown", |release| release.spec.kind.as_str()).to_owned(),
         };
         let group = groups.entry(name).or_default();
         group.workloads += 1;
-        group.copies_wanted += glance.copies_wanted;
-        group.copies_ready += glance.copies_ready.min(glance.copies_wanted);
+        group.copies_wanted += workload_summary.copies_wanted;
+        group.copies_ready += workload_summary.copies_ready.min(workload_summary.copies_wanted);
     }
     groups
 }

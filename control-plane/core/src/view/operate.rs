@@ -12,7 +12,7 @@ use crate::jobs;
 use crate::state::{Alloc, JobRow, JobRun, Node, RebalanceRow, Release, RunPhase, SkipReason, State, Trigger, Workload};
 
 /// Number of replicas listed with a run or as remaining in a drain.
-const COPIES_SHOWN: usize = 100;
+const REPLICAS_SHOWN: usize = 100;
 
 fn run_phase(phase: RunPhase) -> api::RunPhase {
     match phase {
@@ -48,8 +48,8 @@ pub fn job_run(state: &State, row: &JobRun, now: Timestamp) -> api::JobRun {
         params,
         payload: _,
     } = row;
-    let reason = if phase.is_final() { reason.clone() } else { jobs::waits_for(state, row, now).or_else(|| reason.clone()) };
-    let named = row.slots().take(COPIES_SHOWN).flat_map(|slot| state.allocs_in(job, slot)).map(|a| a.name());
+    let reason = if phase.is_final() { reason.clone() } else { jobs::pending_reason(state, row, now).or_else(|| reason.clone()) };
+    let named = row.slots().take(REPLICAS_SHOWN).flat_map(|slot| state.allocs_in_slot(job, slot)).map(|a| a.name());
     let mut names: Vec<String> = named.collect();
     names.dedup();
     api::JobRun {
@@ -108,16 +108,16 @@ pub fn job(state: &State, row: &Workload, now: Timestamp) -> Option<api::Job> {
 }
 
 /// Returns how many replicas a job currently needs, and how many are running.
-pub(super) fn job_copies(state: &State, row: &Workload) -> (u32, u32) {
+pub(super) fn job_replica_counts(state: &State, row: &Workload) -> (u32, u32) {
     let wanted = state.live_runs(&row.key).filter(|r| r.phase == RunPhase::Active).map(|r| r.open_slots().count() as u32).sum();
     let runs = |a: &&Arc<Alloc>| a.run && a.is_ready();
     (wanted, state.allocs_of(&row.key).filter(runs).count() as u32)
 }
 
 /// Returns what blocks a job, or why its last run failed, until a run succeeds. `release` is the target release.
-pub(super) fn job_trouble(state: &State, row: &Workload, release: Option<&Arc<Release>>) -> Option<optimus_common::Reason> {
+pub(super) fn job_problem(state: &State, row: &Workload, release: Option<&Arc<Release>>) -> Option<optimus_common::Reason> {
     let release = release.filter(|r| r.spec.kind == Kind::Job)?;
-    if let Some(lacks) = jobs::lacks(state, row, release, row.updated_at) {
+    if let Some(lacks) = jobs::unmet_precondition(state, row, release, row.updated_at) {
         return Some(lacks);
     }
     let last = state.runs_of(&row.key).rev().find(|r| r.phase.is_final() && r.phase != RunPhase::Cancelled)?;
@@ -126,8 +126,8 @@ pub(super) fn job_trouble(state: &State, row: &Workload, release: Option<&Arc<Re
 
 pub(super) fn drain(state: &State, row: &Node) -> Option<api::DrainView> {
     let drain = row.drain.as_ref()?;
-    let left = if drain.done_at.is_some() { vec![] } else { drain::waiting(state, row.id) };
-    let left = left.into_iter().take(COPIES_SHOWN).map(|(copy, why)| api::DrainLeft { copy, why }).collect();
+    let left = if drain.done_at.is_some() { vec![] } else { drain::remaining_allocs(state, row.id) };
+    let left = left.into_iter().take(REPLICAS_SHOWN).map(|(copy, why)| api::DrainRemainingReplica { copy, why }).collect();
     Some(api::DrainView {
         started_at: drain.started_at,
         deadline: drain.deadline,
@@ -138,16 +138,16 @@ pub(super) fn drain(state: &State, row: &Node) -> Option<api::DrainView> {
 }
 
 pub fn drain_preview(state: &State, node: NodeId, keep_daemons: bool, now: Timestamp) -> api::DrainPreview {
-    let drain::Preview { copies, waves } = drain::preview(state, node, keep_daemons, now);
-    let fate = |drain::Fated { copy, key: _, fate }| {
+    let drain::DrainSimulation { replicas: copies, waves } = drain::preview(state, node, keep_daemons, now);
+    let fate = |drain::PreviewedReplica { replica: copy, key: _, fate }| {
         let (fate, to, reason) = match fate {
-            drain::Fate::Moves { to: _, to_name } => ("moves", Some(to_name), None),
-            drain::Fate::Waits { why } => ("waits", None, Some(ReasonView::from(&why))),
-            drain::Fate::Finishes => ("finishes", None, None),
-            drain::Fate::StopsLast => ("stops_last", None, None),
-            drain::Fate::Stays => ("stays", None, None),
+            drain::DrainEffect::Moves { to: _, to_name } => ("moves", Some(to_name), None),
+            drain::DrainEffect::Waits { why } => ("waits", None, Some(ReasonView::from(&why))),
+            drain::DrainEffect::Finishes => ("finishes", None, None),
+            drain::DrainEffect::StopsLast => ("stops_last", None, None),
+            drain::DrainEffect::Stays => ("stays", None, None),
         };
-        api::DrainFate { copy, fate: fate.into(), to, reason }
+        api::DrainPreviewEntry { copy, fate: fate.into(), to, reason }
     };
     api::DrainPreview { node, copies: copies.into_iter().map(fate).collect(), waves }
 }
@@ -157,14 +157,14 @@ pub fn rebalance_settings(state: &State) -> api::RebalanceSettings {
     api::RebalanceSettings { automatic, moves, every }
 }
 
-pub fn rebalance_moves(state: &State, moves: &[drain::Move]) -> Vec<api::RebalanceMove> {
+pub fn rebalance_moves(state: &State, moves: &[drain::ProposedMove]) -> Vec<api::RebalanceMove> {
     let name = |node: &NodeId| state.nodes.get(node).map_or_else(|| node.to_string(), |n| n.facts.name.clone());
-    let shown = |m: &drain::Move| api::RebalanceMove {
+    let to_api = |m: &drain::ProposedMove| api::RebalanceMove {
         allocation: m.alloc,
-        copy: m.copy.clone(),
+        copy: m.replica.clone(),
         from: name(&m.from),
         to: name(&m.to),
         why: m.why.clone(),
     };
-    moves.iter().map(shown).collect()
+    moves.iter().map(to_api).collect()
 }

@@ -8,35 +8,38 @@ use crate::state::{BackupPhase, BackupRun, Build, Deployment, JobRun, RunPhase, 
 
 /// A state row that represents a long-running operation.
 #[derive(Debug, Clone, Copy)]
-pub enum Work<'a> {
+pub enum OperationRow<'a> {
     Deployment(&'a Deployment),
     Build(&'a Build),
     Run(&'a JobRun),
     Backup(&'a WorkloadKey, &'a BackupRun),
 }
 
-impl<'a> Work<'a> {
+impl<'a> OperationRow<'a> {
     /// Returns all operations, in no particular order.
     pub fn all(state: &'a State) -> impl Iterator<Item = Self> {
-        let deployments = state.deployments.values().map(|row| Work::Deployment(row));
-        let builds = state.builds.values().map(|row| Work::Build(row));
-        let runs = state.backups.iter().flat_map(|(key, row)| row.runs.iter().map(move |run| Work::Backup(key, run)));
-        deployments.chain(builds).chain(runs).chain(state.runs.values().map(|row| Work::Run(row)))
+        let deployments = state.deployments.values().map(|row| OperationRow::Deployment(row));
+        let builds = state.builds.values().map(|row| OperationRow::Build(row));
+        let runs = state.backups.iter().flat_map(|(key, row)| row.runs.iter().map(move |run| OperationRow::Backup(key, run)));
+        deployments.chain(builds).chain(runs).chain(state.runs.values().map(|row| OperationRow::Run(row)))
     }
 
     /// Finds an operation by its [`OperationRow::id`].
     pub fn find(state: &'a State, id: &str) -> Option<Self> {
         let (kind, id) = id.split_once('-')?;
         match kind {
-            "deployment" => state.deployments.get(&id.parse::<DeploymentId>().ok()?).map(|row| Work::Deployment(row)),
-            "build" => state.builds.get(&id.parse::<BuildId>().ok()?).map(|row| Work::Build(row)),
+            "deployment" => state.deployments.get(&id.parse::<DeploymentId>().ok()?).map(|row| OperationRow::Deployment(row)),
+            "build" => state.builds.get(&id.parse::<BuildId>().ok()?).map(|row| OperationRow::Build(row)),
             "run" => {
                 let id = id.parse().ok()?;
-                state.runs.values().find(|run| run.id == id).map(|run| Work::Run(run))
+                state.runs.values().find(|run| run.id == id).map(|run| OperationRow::Run(run))
             }
             _ => {
                 let id = id.parse().ok().filter(|_| kind == "backup")?;
-                state.backups.iter().find_map(|(key, row)| row.runs.iter().find(|run| run.id == id).map(|run| Work::Backup(key, run)))
+                state
+                    .backups
+                    .iter()
+                    .find_map(|(key, row)| row.runs.iter().find(|run| run.id == id).map(|run| OperationRow::Backup(key, run)))
             }
         }
     }
@@ -44,28 +47,28 @@ impl<'a> Work<'a> {
     /// Returns the ID, prefixed with the kind because a deployment and its build share a UUID.
     pub fn id(&self) -> String {
         match self {
-            Work::Deployment(row) => format!("deployment-{}", row.id),
-            Work::Build(row) => format!("build-{}", row.id),
-            Work::Run(row) => format!("run-{}", row.id),
-            Work::Backup(_, row) => format!("backup-{}", row.id),
+            OperationRow::Deployment(row) => format!("deployment-{}", row.id),
+            OperationRow::Build(row) => format!("build-{}", row.id),
+            OperationRow::Run(row) => format!("run-{}", row.id),
+            OperationRow::Backup(_, row) => format!("backup-{}", row.id),
         }
     }
 
     pub fn created_at(&self) -> Timestamp {
         match self {
-            Work::Deployment(row) => row.created_at,
-            Work::Build(row) => row.created_at,
-            Work::Run(row) => row.created_at,
-            Work::Backup(_, row) => row.created_at,
+            OperationRow::Deployment(row) => row.created_at,
+            OperationRow::Build(row) => row.created_at,
+            OperationRow::Run(row) => row.created_at,
+            OperationRow::Backup(_, row) => row.created_at,
         }
     }
 
     pub fn key(&self) -> &'a WorkloadKey {
         match self {
-            Work::Deployment(row) => &row.key,
-            Work::Build(row) => &row.key,
-            Work::Run(row) => &row.job,
-            Work::Backup(key, _) => key,
+            OperationRow::Deployment(row) => &row.key,
+            OperationRow::Build(row) => &row.key,
+            OperationRow::Run(row) => &row.job,
+            OperationRow::Backup(key, _) => key,
         }
     }
 }
@@ -75,10 +78,10 @@ fn percent(part: u32, whole: u32) -> Option<u8> {
     (whole > 0).then(|| (u64::from(part) * 100 / u64::from(whole)).min(99) as u8)
 }
 
-pub fn operation(state: &State, work: Work<'_>) -> Operation {
+pub fn operation(state: &State, work: OperationRow<'_>) -> Operation {
     let (id, created_at, key) = (work.id(), work.created_at(), work.key().clone());
     let mut made = match work {
-        Work::Deployment(row) => {
+        OperationRow::Deployment(row) => {
             let (path, row) = (format!("/v1/deployments/{}", row.id), deployment(state, row));
             use DeploymentPhase::{Building, Cancelled, Failed, Held, RolledBack, Succeeded, Superseded};
             let at = match row.phase {
@@ -93,7 +96,7 @@ pub fn operation(state: &State, work: Work<'_>) -> Operation {
                 kind: OperationKind::Deployment,
                 key,
                 state: at,
-                stage: row.phase.word().into(),
+                stage: row.phase.as_str().into(),
                 percent: percent(row.ready, row.wanted),
                 created_at,
                 ended_at: row.ended_at,
@@ -101,7 +104,7 @@ pub fn operation(state: &State, work: Work<'_>) -> Operation {
                 path,
             }
         }
-        Work::Build(row) => {
+        OperationRow::Build(row) => {
             let (path, row) = (format!("/v1/builds/{}", row.id), build(state, row));
             let steps = row.steps.len() as u32; // Bounded by the plan.
             Operation {
@@ -117,7 +120,7 @@ pub fn operation(state: &State, work: Work<'_>) -> Operation {
                 },
                 stage: match (row.phase, row.step) {
                     (BuildPhase::Working, 1..) => format!("step {} of {steps}", row.step),
-                    (phase, _) => phase.word().into(),
+                    (phase, _) => phase.as_str().into(),
                 },
                 percent: percent(row.step.saturating_sub(1), steps),
                 created_at,
@@ -126,7 +129,7 @@ pub fn operation(state: &State, work: Work<'_>) -> Operation {
                 path,
             }
         }
-        Work::Run(row) => {
+        OperationRow::Run(row) => {
             let WorkloadKey { project, environment, workload } = &key;
             let (at, stage) = match row.phase {
                 RunPhase::Waiting => (OperationState::Waiting, "waiting"),
@@ -148,7 +151,7 @@ pub fn operation(state: &State, work: Work<'_>) -> Operation {
                 key,
             }
         }
-        Work::Backup(_, run) => {
+        OperationRow::Backup(_, run) => {
             let row = backup_run(state, &key, run);
             let WorkloadKey { project, environment, workload } = &key;
             Operation {

@@ -9,7 +9,7 @@ use optimus_common::protocol::HostReserve;
 use optimus_common::{Bytes, Millicores};
 
 use crate::scheduler;
-use crate::state::{Alloc, DEFAULT_POOL, Layout, Node, Pool, Quota, QuotaKey, Secret, SecretKey, State, Volume};
+use crate::state::{Alloc, DEFAULT_POOL, Node, PlacementStrategy, Pool, Quota, QuotaKey, Secret, SecretKey, State, Volume};
 
 /// Number of names listed with a pool, volume or node.
 const NAMES_SHOWN: usize = 100;
@@ -22,7 +22,7 @@ fn cores(thousandths: u64) -> Millicores {
 
 pub fn quota(state: &State, key: &QuotaKey, row: &Quota) -> api::Quota {
     let Quota { cpu, memory, disk, copies, devices } = *row;
-    let scheduler::Usage { cpu: used_cpu, memory: used_memory, disk: used_disk, copies: used_copies, devices: used_devices } =
+    let scheduler::ReservedResources { cpu: used_cpu, memory: used_memory, disk: used_disk, copies: used_copies, devices: used_devices } =
         scheduler::usage(state, key);
     api::Quota {
         project: key.project.clone(),
@@ -50,8 +50,8 @@ pub fn pool(state: &State, name: &str) -> Option<api::Pool> {
     let mut shown = api::Pool {
         name: name.to_owned(),
         layout: match row.map(|row| row.layout).unwrap_or_default() {
-            Layout::Spread => api::PoolLayout::Spread,
-            Layout::BinPack => api::PoolLayout::BinPack,
+            PlacementStrategy::Spread => api::PoolLayout::Spread,
+            PlacementStrategy::BinPack => api::PoolLayout::BinPack,
         },
         set: row.is_some(),
         nodes: 0,
@@ -71,11 +71,11 @@ pub fn pool(state: &State, name: &str) -> Option<api::Pool> {
             shown.node_names.push(node.facts.name.clone());
         }
         let (node_cpu, node_memory, _) = scheduler::capacity(node);
-        let taken = scheduler::taken(state, node.id);
+        let taken = scheduler::allocated_resources(state, node.id);
         (cpu, cpu_reserved) = (cpu + node_cpu, cpu_reserved + taken.cpu);
         shown.memory.0 += node_memory;
         shown.memory_reserved.0 += taken.memory;
-        shown.copies += taken.copies;
+        shown.copies += taken.allocs;
     }
     (shown.cpu, shown.cpu_reserved) = (cores(cpu), cores(cpu_reserved));
     (shown.set || shown.nodes > 0 || name == DEFAULT_POOL).then_some(shown)
@@ -84,8 +84,8 @@ pub fn pool(state: &State, name: &str) -> Option<api::Pool> {
 /// Builds the stored row for a request's pool settings.
 pub fn pool_row(name: optimus_common::Name, settings: api::PoolSettings) -> Pool {
     let layout = match settings.layout {
-        api::PoolLayout::Spread => Layout::Spread,
-        api::PoolLayout::BinPack => Layout::BinPack,
+        api::PoolLayout::Spread => PlacementStrategy::Spread,
+        api::PoolLayout::BinPack => PlacementStrategy::BinPack,
     };
     Pool { name, layout }
 }
@@ -95,12 +95,12 @@ pub fn volume(state: &State, row: &Volume) -> api::Volume {
     let host = state.nodes.get(node);
     let holders: Vec<String> = state.volume_holders(key).take(NAMES_SHOWN).map(|alloc| alloc.subject()).collect();
     let workloads: Vec<_> = state.volume_workloads(key).take(NAMES_SHOWN).map(|row| row.key.clone()).collect();
-    let told = |alloc: &Arc<Alloc>| alloc.status.as_ref()?.volumes.iter().find(|used| used.name == key.name).cloned();
-    let told = state.volume_holders(key).find_map(told);
+    let reported = |alloc: &Arc<Alloc>| alloc.status.as_ref()?.volumes.iter().find(|used| used.name == key.name).cloned();
+    let reported = state.volume_holders(key).find_map(reported);
     api::Volume {
-        used: told.as_ref().map(|told| told.used),
-        size: told.as_ref().and_then(|told| told.size),
-        enforced: told.is_some_and(|told| told.enforced),
+        used: reported.as_ref().map(|reported| reported.used),
+        size: reported.as_ref().and_then(|reported| reported.size),
+        enforced: reported.is_some_and(|reported| reported.enforced),
         project: key.project.clone(),
         environment: key.environment.clone(),
         name: key.name.clone(),
@@ -123,7 +123,7 @@ pub(super) fn devices(state: &State, node: &Node) -> Vec<api::NodeDevice> {
     if node.facts.devices.is_empty() {
         return vec![];
     }
-    let holds = |alloc: &Alloc, kind: &str, id: &str| alloc.holds_room() && alloc.devices.iter().any(|(k, i)| k == kind && i == id);
+    let holds = |alloc: &Alloc, kind: &str, id: &str| alloc.holds_resources() && alloc.devices.iter().any(|(k, i)| k == kind && i == id);
     let mut shown = Vec::new();
     for group in &node.facts.devices {
         let kind = scheduler::device_kind(group);

@@ -4,8 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use optimus_common::{DeploymentId, Name, WorkloadKey};
-use optimus_core::changes::Changed;
 use optimus_core::state::State;
+use optimus_core::state_diff::ChangedObject;
 
 use crate::api::problem::ApiError;
 use crate::auth::{Permission, Scope};
@@ -49,37 +49,37 @@ impl Channel {
     }
 
     /// Returns the scope in which the permission is required. Cluster-wide channels require cluster-wide permission.
-    pub fn place(&self, state: &State) -> Option<Scope> {
+    pub fn scope(&self, state: &State) -> Option<Scope> {
         Some(match self {
             Channel::Fleet | Channel::Nodes | Channel::NodeMetrics | Channel::Events => Scope::Everything,
             Channel::Services { project, environment } => Scope::new(project.clone(), environment.clone())?,
-            Channel::Service(key) | Channel::Metrics(key) | Channel::Logs(key) => Scope::of(key),
-            Channel::Deployment(id) => Scope::of(&state.deployments.get(id)?.key),
+            Channel::Service(key) | Channel::Metrics(key) | Channel::Logs(key) => Scope::for_workload(key),
+            Channel::Deployment(id) => Scope::for_workload(&state.deployments.get(id)?.key),
         })
     }
 
     /// Returns whether this is a metrics channel. Only its latest frame matters, and missed frames are not replayed.
-    pub fn is_measured(&self) -> bool {
+    pub fn is_metrics(&self) -> bool {
         matches!(self, Channel::NodeMetrics | Channel::Metrics(_))
     }
 
     /// Returns whether the change is visible on this channel.
-    pub fn shows(&self, changed: &Changed) -> bool {
+    pub fn includes(&self, changed: &ChangedObject) -> bool {
         match (self, changed) {
-            (Channel::Services { project, environment }, Changed::Workload(key)) => {
+            (Channel::Services { project, environment }, ChangedObject::Workload(key)) => {
                 project.as_ref().is_none_or(|name| *name == key.project) && environment.as_ref().is_none_or(|name| *name == key.environment)
             }
-            (Channel::Service(ours), Changed::Workload(key) | Changed::Copy(key, _)) => ours == key,
-            (Channel::Deployment(ours), Changed::Deployment(id)) => ours == id,
-            (Channel::Nodes, Changed::Node(_)) => true,
+            (Channel::Service(ours), ChangedObject::Workload(key) | ChangedObject::Replica(key, _)) => ours == key,
+            (Channel::Deployment(ours), ChangedObject::Deployment(id)) => ours == id,
+            (Channel::Nodes, ChangedObject::Node(_)) => true,
             _ => false,
         }
     }
 
     /// Returns the channels on which the change is visible.
-    pub fn showing(changed: &Changed) -> Vec<Channel> {
+    pub fn affected_by(changed: &ChangedObject) -> Vec<Channel> {
         match changed {
-            Changed::Workload(key) => {
+            ChangedObject::Workload(key) => {
                 let project = Some(key.project.clone());
                 vec![
                     Channel::Services { project: None, environment: None },
@@ -88,9 +88,9 @@ impl Channel {
                     Channel::Service(key.clone()),
                 ]
             }
-            Changed::Copy(key, _) => vec![Channel::Service(key.clone())],
-            Changed::Deployment(id) => vec![Channel::Deployment(*id)],
-            Changed::Node(_) => vec![Channel::Nodes],
+            ChangedObject::Replica(key, _) => vec![Channel::Service(key.clone())],
+            ChangedObject::Deployment(id) => vec![Channel::Deployment(*id)],
+            ChangedObject::Node(_) => vec![Channel::Nodes],
         }
     }
 }
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_as_they_are_written() {
+    fn channel_names_round_trip() {
         for text in [
             "fleet",
             "services",
@@ -178,12 +178,12 @@ mod tests {
     }
 
     #[test]
-    fn a_channel_shows_what_is_sent_to_it() {
+    fn affected_channels_include_the_change() {
         let name = |text: &str| Name::new(text).unwrap();
         let key = WorkloadKey { project: name("shop"), environment: name("prod"), workload: name("web") };
-        for changed in [Changed::Workload(key.clone()), Changed::Copy(key, optimus_common::AllocId(uuid::Uuid::nil()))] {
-            let showing = Channel::showing(&changed);
-            assert!(!showing.is_empty() && showing.iter().all(|channel| channel.shows(&changed)));
+        for changed in [ChangedObject::Workload(key.clone()), ChangedObject::Replica(key, optimus_common::AllocId(uuid::Uuid::nil()))] {
+            let showing = Channel::affected_by(&changed);
+            assert!(!showing.is_empty() && showing.iter().all(|channel| channel.includes(&changed)));
         }
     }
 }

@@ -15,7 +15,7 @@ const STEPS_KEPT: usize = 64;
 const BYTES_KEPT: usize = 1 << 20;
 
 /// A channel's encoded frames for one state change, shared by all subscribers.
-pub(super) type Texts = Arc<[Utf8Bytes]>;
+pub(super) type Frames = Arc<[Utf8Bytes]>;
 
 pub(super) struct Feed {
     pub channel: Channel,
@@ -25,17 +25,17 @@ pub(super) struct Feed {
 }
 
 struct Inner {
-    steps: VecDeque<(u64, Texts)>,
+    steps: VecDeque<(u64, Frames)>,
     bytes: usize,
     /// Steps up to this sequence number have been dropped.
     base: u64,
     readers: BTreeMap<u64, Arc<Notify>>,
     /// The most recently rendered snapshot.
-    snapshot: Option<(u64, Texts)>,
+    snapshot: Option<(u64, Frames)>,
 }
 
 /// Error returned when the steps that a subscriber needs have been dropped.
-pub(super) struct Behind;
+pub(super) struct Lagged;
 
 impl Feed {
     pub fn new(channel: Channel, base: u64) -> Self {
@@ -47,27 +47,27 @@ impl Feed {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn add(&self, reader: u64, wake: Arc<Notify>) {
+    pub fn add_reader(&self, reader: u64, wake: Arc<Notify>) {
         self.inner().readers.insert(reader, wake);
     }
 
     /// Removes a subscriber and returns whether none is left.
-    pub fn remove(&self, reader: u64) -> bool {
+    pub fn remove_reader(&self, reader: u64) -> bool {
         let mut inner = self.inner();
         inner.readers.remove(&reader);
         inner.readers.is_empty()
     }
 
     /// Publishes the frames of one step and wakes all subscribers.
-    pub fn tell(&self, seq: u64, texts: Texts) {
+    pub fn publish(&self, seq: u64, frames: Frames) {
         let mut inner = self.inner();
-        inner.bytes += texts.iter().map(|text| text.len()).sum::<usize>();
-        inner.steps.push_back((seq, texts));
+        inner.bytes += frames.iter().map(|text| text.len()).sum::<usize>();
+        inner.steps.push_back((seq, frames));
         // Metrics channels keep only the latest step.
-        let kept = if self.channel.is_measured() { 1 } else { STEPS_KEPT };
+        let kept = if self.channel.is_metrics() { 1 } else { STEPS_KEPT };
         while inner.steps.len() > kept || (inner.bytes > BYTES_KEPT && inner.steps.len() > 1) {
-            let Some((seq, texts)) = inner.steps.pop_front() else { break };
-            inner.bytes -= texts.iter().map(|text| text.len()).sum::<usize>();
+            let Some((seq, frames)) = inner.steps.pop_front() else { break };
+            inner.bytes -= frames.iter().map(|text| text.len()).sum::<usize>();
             inner.base = seq;
         }
         inner.snapshot = None;
@@ -79,7 +79,7 @@ impl Feed {
 
     /// Discards all steps, because some up to `seq` may not have been published. Subscribers before `seq` then count as
     /// lagged.
-    pub fn lose(&self, seq: u64) {
+    pub fn invalidate(&self, seq: u64) {
         let mut inner = self.inner();
         inner.steps.clear();
         (inner.bytes, inner.base, inner.snapshot) = (0, seq, None);
@@ -90,27 +90,27 @@ impl Feed {
     }
 
     /// Returns the frames published after `seq`, and the sequence number that they reach.
-    pub fn after(&self, seq: u64) -> Result<(Vec<Texts>, u64), Behind> {
+    pub fn frames_after(&self, seq: u64) -> Result<(Vec<Frames>, u64), Lagged> {
         let newest = self.newest.load(Ordering::Acquire);
         if newest <= seq {
             return Ok((vec![], seq));
         }
         let inner = self.inner();
-        if inner.base > seq && !self.channel.is_measured() {
-            return Err(Behind);
+        if inner.base > seq && !self.channel.is_metrics() {
+            return Err(Lagged);
         }
         let first = inner.steps.partition_point(|(at, _)| *at <= seq);
-        let texts = inner.steps.range(first..).map(|(_, texts)| texts.clone()).collect();
-        Ok((texts, inner.steps.back().map_or(newest, |(seq, _)| *seq)))
+        let frames = inner.steps.range(first..).map(|(_, frames)| frames.clone()).collect();
+        Ok((frames, inner.steps.back().map_or(newest, |(seq, _)| *seq)))
     }
 
     /// Returns a full snapshot, calling `render` if the cached one is outdated. With concurrent callers, the first
     /// renders and the others wait for its result.
-    pub fn snapshot(&self, render: impl FnOnce() -> (u64, Texts)) -> (u64, Texts) {
+    pub fn snapshot(&self, render: impl FnOnce() -> (u64, Frames)) -> (u64, Frames) {
         let mut inner = self.inner();
         let newest = self.newest.load(Ordering::Acquire);
-        if let Some((seq, texts)) = inner.snapshot.as_ref().filter(|(seq, _)| *seq >= newest) {
-            return (*seq, texts.clone());
+        if let Some((seq, frames)) = inner.snapshot.as_ref().filter(|(seq, _)| *seq >= newest) {
+            return (*seq, frames.clone());
         }
         let made = render();
         inner.snapshot = Some(made.clone());
@@ -122,16 +122,17 @@ impl Feed {
 mod tests {
     use super::*;
 
-    fn texts(text: &str) -> Texts {
+    fn make_frames(text: &str) -> Frames {
         Arc::new([Utf8Bytes::from(text)])
     }
 
     #[test]
     fn a_reader_gets_each_step_once() {
         let feed = Feed::new(Channel::Nodes, 10);
-        feed.tell(12, texts("a"));
-        feed.tell(15, texts("b"));
-        let read = |seq| feed.after(seq).ok().map(|(texts, seq)| (texts.iter().map(|t| t[0].to_string()).collect::<String>(), seq));
+        feed.publish(12, make_frames("a"));
+        feed.publish(15, make_frames("b"));
+        let read =
+            |seq| feed.frames_after(seq).ok().map(|(frames, seq)| (frames.iter().map(|t| t[0].to_string()).collect::<String>(), seq));
         assert_eq!(read(10), Some(("ab".into(), 15)));
         assert_eq!(read(12), Some(("b".into(), 15)));
         assert_eq!(read(13), Some(("b".into(), 15)));
@@ -140,16 +141,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_bounded() {
+    fn retained_steps_are_bounded() {
         let feed = Feed::new(Channel::Nodes, 0);
         for seq in 1..=1000 {
-            feed.tell(seq, texts(&"x".repeat(100_000)));
+            feed.publish(seq, make_frames(&"x".repeat(100_000)));
         }
         assert!(feed.inner().bytes <= BYTES_KEPT && feed.inner().steps.len() <= STEPS_KEPT);
-        assert!(feed.after(1).is_err());
-        assert!(feed.after(999).is_ok_and(|(texts, seq)| texts.len() == 1 && seq == 1000));
+        assert!(feed.frames_after(1).is_err());
+        assert!(feed.frames_after(999).is_ok_and(|(frames, seq)| frames.len() == 1 && seq == 1000));
         let figures = Feed::new(Channel::NodeMetrics, 0);
-        (1..=3).for_each(|seq| figures.tell(seq, texts("x")));
-        assert!(figures.after(0).is_ok_and(|(texts, _)| texts.len() == 1), "of figures only the newest");
+        (1..=3).for_each(|seq| figures.publish(seq, make_frames("x")));
+        assert!(figures.frames_after(0).is_ok_and(|(frames, _)| frames.len() == 1), "of figures only the newest");
     }
 }

@@ -6,18 +6,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use optimus_common::api::stream::{GapReason, Mode, Since, epoch_of};
-use optimus_core::changes::{self, Changed};
 use optimus_core::state::State;
-use optimus_core::view::Glances;
+use optimus_core::state_diff::{self, ChangedObject};
+use optimus_core::view::SummaryCache;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 use tokio::sync::{Notify, watch};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::channel::Channel;
-use super::feed::{Feed, Texts};
-use super::measures;
-use super::render::{self, Moment};
+use super::feed::{Feed, Frames};
+use super::metrics;
+use super::render::{self, RenderContext};
 use crate::agent_calls::AgentCalls;
 use crate::api::problem::ApiError;
 use crate::api::watch::is_before_window;
@@ -35,33 +35,33 @@ pub(crate) struct Hub {
     agents: Arc<dyn AgentCalls>,
     inner: Mutex<Inner>,
     /// The index up to which all changes have been published.
-    told: watch::Sender<u64>,
-    pub figures: Figures,
+    published: watch::Sender<u64>,
+    pub metrics: StreamMetrics,
 }
 
 struct Inner {
     state: Arc<State>,
     /// Cached summaries of the workloads in `state`.
-    glances: Glances,
+    summaries: SummaryCache,
     /// The changes of each log entry, oldest first.
-    log: VecDeque<(u64, BTreeSet<Changed>)>,
+    log: VecDeque<(u64, BTreeSet<ChangedObject>)>,
     logged: usize,
     /// Every change after this index is in `log`.
     since: u64,
     feeds: BTreeMap<Channel, Arc<Feed>>,
     /// Whether something has changed since the fleet summary was computed.
-    fleet_is_old: bool,
+    fleet_is_stale: bool,
 }
 
 /// Prometheus metrics for streams.
-pub(crate) struct Figures {
+pub(crate) struct StreamMetrics {
     pub open: IntGauge,
     pub frames: IntCounter,
     /// Closed streams, by reason.
     pub ended: IntCounterVec,
 }
 
-impl Figures {
+impl StreamMetrics {
     fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
         let open = IntGauge::new("optimus_streams", "WebSockets open.")?;
         let frames = IntCounter::new("optimus_stream_frames_total", "Frames sent to WebSockets.")?;
@@ -69,18 +69,18 @@ impl Figures {
         registry.register(Box::new(open.clone()))?;
         registry.register(Box::new(frames.clone()))?;
         registry.register(Box::new(ended.clone()))?;
-        Ok(Figures { open, frames, ended })
+        Ok(StreamMetrics { open, frames, ended })
     }
 }
 
 /// The initial state of a subscription.
-pub(super) struct Start {
+pub(super) struct SubscriptionStart {
     pub feed: Arc<Feed>,
     pub seq: u64,
     pub mode: Mode,
     /// The range of indexes that the client missed, and the reason.
     pub gap: Option<(u64, u64, GapReason)>,
-    pub texts: Texts,
+    pub frames: Frames,
 }
 
 impl Hub {
@@ -88,9 +88,10 @@ impl Hub {
         let state = store.state();
         let told = watch::Sender::new(state.index);
         let since = state.index;
-        let glances = Glances::of(&state);
-        let inner = Inner { state, glances, log: VecDeque::new(), logged: 0, since, feeds: BTreeMap::new(), fleet_is_old: false };
-        Ok(Hub { store, agents, inner: Mutex::new(inner), told, figures: Figures::register(registry)? })
+        let glances = SummaryCache::new(&state);
+        let inner =
+            Inner { state, summaries: glances, log: VecDeque::new(), logged: 0, since, feeds: BTreeMap::new(), fleet_is_stale: false };
+        Ok(Hub { store, agents, inner: Mutex::new(inner), published: told, metrics: StreamMetrics::register(registry)? })
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
@@ -99,7 +100,7 @@ impl Hub {
 
     pub async fn run(&self, shutdown: CancellationToken) {
         let mut applied = self.store.applied();
-        self.take_up();
+        self.recover_from_panic();
         // Changes applied since the hub was created will not trigger a wakeup.
         self.step();
         let mut tick = tokio::time::interval(TICK);
@@ -121,18 +122,18 @@ impl Hub {
 
     /// Recovers from a previous run that panicked after adopting a state but before publishing it. Subscribers are made
     /// to catch up on their own.
-    fn take_up(&self) {
+    fn recover_from_panic(&self) {
         let mut inner = self.inner();
         let index = inner.state.index;
-        if self.told() == index {
+        if self.published_index() == index {
             return;
         }
         // Missing summaries are computed on demand.
-        inner.glances = Glances::default();
-        inner.fleet_is_old = true;
-        inner.feeds.values().for_each(|feed| feed.lose(index));
+        inner.summaries = SummaryCache::default();
+        inner.fleet_is_stale = true;
+        inner.feeds.values().for_each(|feed| feed.invalidate(index));
         drop(inner);
-        self.told.send_replace(index);
+        self.published.send_replace(index);
     }
 
     /// Publishes the changes since the last step.
@@ -142,30 +143,30 @@ impl Hub {
             let mut inner = self.inner();
             let from = inner.state.index;
             let mut changed = BTreeSet::new();
-            for next in self.store.steps(from) {
-                let of_entry = changes::between(&inner.state, &next);
+            for next in self.store.states_after(from) {
+                let of_entry = state_diff::between(&inner.state, &next);
                 changed.extend(of_entry.iter().cloned());
-                inner.remember(next.index, of_entry);
+                inner.record_changes(next.index, of_entry);
                 inner.state = next;
             }
             if inner.state.index == from {
                 return;
             }
-            inner.fleet_is_old = true;
+            inner.fleet_is_stale = true;
             let state = inner.state.clone();
-            inner.glances.follow(&state, &changed);
-            let feeds = inner.concerned(from, &changed);
-            (state, inner.glances.clone(), from, changed, feeds)
+            inner.summaries.update(&state, &changed);
+            let feeds = inner.affected_feeds(from, &changed);
+            (state, inner.summaries.clone(), from, changed, feeds)
         };
         if !feeds.is_empty() {
             let consensus = self.store.status();
-            let moment = Moment { state: &state, glances: &glances, now, consensus: &consensus };
+            let view = RenderContext { state: &state, summaries: &glances, now, consensus: &consensus };
             for feed in feeds {
-                let items = moment.since(&feed.channel, from, &changed);
-                feed.tell(state.index, render::changes(&feed.channel, from, state.index, &items));
+                let items = view.changed_items(&feed.channel, from, &changed);
+                feed.publish(state.index, render::changes(&feed.channel, from, state.index, &items));
             }
         }
-        self.told.send_replace(state.index);
+        self.published.send_replace(state.index);
     }
 
     /// Publishes the channels that update on a timer: the fleet summary and metrics.
@@ -173,87 +174,93 @@ impl Hub {
         let now = self.store.env.clock.now();
         let (state, glances, fleet, measured) = {
             let mut inner = self.inner();
-            let fleet = std::mem::take(&mut inner.fleet_is_old).then(|| inner.feeds.get(&Channel::Fleet).cloned()).flatten();
-            let measured: Vec<_> = inner.feeds.values().filter(|feed| feed.channel.is_measured()).cloned().collect();
-            (inner.state.clone(), inner.glances.clone(), fleet, measured)
+            let fleet = std::mem::take(&mut inner.fleet_is_stale).then(|| inner.feeds.get(&Channel::Fleet).cloned()).flatten();
+            let measured: Vec<_> = inner.feeds.values().filter(|feed| feed.channel.is_metrics()).cloned().collect();
+            (inner.state.clone(), inner.summaries.clone(), fleet, measured)
         };
         if let Some(feed) = fleet {
             let consensus = self.store.status();
-            let moment = Moment { state: &state, glances: &glances, now, consensus: &consensus };
-            let items = moment.since(&Channel::Fleet, 0, &BTreeSet::new());
-            feed.tell(state.index, render::changes(&Channel::Fleet, 0, state.index, &items));
+            let view = RenderContext { state: &state, summaries: &glances, now, consensus: &consensus };
+            let items = view.changed_items(&Channel::Fleet, 0, &BTreeSet::new());
+            feed.publish(state.index, render::changes(&Channel::Fleet, 0, state.index, &items));
         }
         if !measured.is_empty() {
-            measures::tell(&measured, &state, &self.agents.usages_here(true), self.store.env.clock.monotonic(), now);
+            metrics::publish(&measured, &state, &self.agents.local_usages(true), self.store.env.clock.monotonic(), now);
         }
     }
 
     /// Returns the workload summaries for `state`. The cost is proportional to its difference from the hub's latest
     /// state.
-    pub fn glances(&self, state: &State) -> Glances {
-        let (followed, mut glances) = {
+    pub fn workload_summaries(&self, state: &State) -> SummaryCache {
+        let (followed, mut summaries) = {
             let inner = self.inner();
-            (inner.state.clone(), inner.glances.clone())
+            (inner.state.clone(), inner.summaries.clone())
         };
-        glances.follow(state, &changes::between(&followed, state));
-        glances
+        summaries.update(state, &state_diff::between(&followed, state));
+        summaries
     }
 
     /// Waits until this server has published up to `seq`, a position that may come from another server.
-    pub async fn reach(&self, seq: u64) {
+    pub async fn wait_for_index(&self, seq: u64) {
         // Cannot fail: the sender lives as long as the hub.
-        let _ = self.told.subscribe().wait_for(|told| *told >= seq).await;
+        let _ = self.published.subscribe().wait_for(|told| *told >= seq).await;
     }
 
     /// Returns the published index. A subscriber that has read all its feeds is complete up to here.
-    pub fn told(&self) -> u64 {
-        *self.told.borrow()
+    pub fn published_index(&self) -> u64 {
+        *self.published.borrow()
     }
 
     /// Subscribes a client to a channel. The client is woken for changes after [`SubscriptionStart::seq`].
-    pub(super) fn subscribe(&self, channel: &Channel, since: Since, reader: u64, wake: &Arc<Notify>) -> Result<Start, ApiError> {
+    pub(super) fn subscribe(
+        &self,
+        channel: &Channel,
+        since: Since,
+        reader: u64,
+        wake: &Arc<Notify>,
+    ) -> Result<SubscriptionStart, ApiError> {
         let now = self.store.env.clock.now();
         let consensus = self.store.status();
         let (state, glances, feed, changed) = {
             let mut inner = self.inner();
             let base = inner.state.index;
             let feed = inner.feeds.entry(channel.clone()).or_insert_with(|| Arc::new(Feed::new(channel.clone(), base))).clone();
-            feed.add(reader, wake.clone());
+            feed.add_reader(reader, wake.clone());
             let changed = match since {
                 Since::After { epoch, seq } if epoch == epoch_of(base) => inner.changed_after(channel, seq),
                 _ => None,
             };
-            (inner.state.clone(), inner.glances.clone(), feed, changed)
+            (inner.state.clone(), inner.summaries.clone(), feed, changed)
         };
-        let moment = Moment { state: &state, glances: &glances, now, consensus: &consensus };
+        let view = RenderContext { state: &state, summaries: &glances, now, consensus: &consensus };
         let (index, epoch) = (state.index, epoch_of(state.index));
-        let start = |seq, mode, gap, texts| Start { feed: feed.clone(), seq, mode, gap, texts };
+        let start = |seq, mode, gap, texts| SubscriptionStart { feed: feed.clone(), seq, mode, gap, frames: texts };
         let whole = |gap| {
             // Existence is only checked when the snapshot is rendered; a cached one may have been made for another
             // client.
             let mut exists = true;
             let (seq, texts) = feed.snapshot(|| {
-                let items = moment.all(channel);
+                let items = view.all_items(channel);
                 exists = items.is_some();
                 (index, render::snapshot(channel, index, &items.unwrap_or_default()))
             });
             exists.then(|| start(seq, Mode::Snapshot, gap, texts))
         };
         let started = match since {
-            _ if channel.is_measured() => moment.all(channel).map(|_| start(0, Mode::Live, None, Arc::new([]))),
-            Since::Now => moment.all(channel).map(|_| start(index, Mode::Live, None, Arc::new([]))),
+            _ if channel.is_metrics() => view.all_items(channel).map(|_| start(0, Mode::Live, None, Arc::new([]))),
+            Since::Now => view.all_items(channel).map(|_| start(index, Mode::Live, None, Arc::new([]))),
             // The caller has already resolved `Acked` to an index, unless nothing was acknowledged.
             Since::Snapshot | Since::Acked => whole(None),
             Since::After { seq, .. } => match changed {
                 Some(changed) => {
-                    let items = moment.since(channel, seq, &changed);
+                    let items = view.changed_items(channel, seq, &changed);
                     Some(start(index, Mode::Replayed, None, render::changes(channel, seq, index, &items)))
                 }
                 None => {
                     let reason = if epoch_of(seq) == epoch { GapReason::Expired } else { GapReason::EpochChanged };
                     if *channel == Channel::Events {
                         // Replay from the oldest retained event, which loses less than a snapshot of the latest few.
-                        let items = moment.since(channel, 0, &BTreeSet::new());
+                        let items = view.changed_items(channel, 0, &BTreeSet::new());
                         let first = state.events.get_min().map_or(index, |((first, _), _)| *first);
                         Some(start(index, Mode::Replayed, Some((seq, first, reason)), render::changes(channel, seq, index, &items)))
                     } else {
@@ -271,35 +278,35 @@ impl Hub {
     pub(super) fn unsubscribe(&self, feed: &Feed, reader: u64) {
         // Hold the lock, so that no client joins the feed between its last subscriber leaving and its removal.
         let mut inner = self.inner();
-        if feed.remove(reader) && inner.feeds.get(&feed.channel).is_some_and(|held| std::ptr::eq(&**held, feed)) {
+        if feed.remove_reader(reader) && inner.feeds.get(&feed.channel).is_some_and(|held| std::ptr::eq(&**held, feed)) {
             inner.feeds.remove(&feed.channel);
         }
     }
 
     /// Returns any gap, the next frames for a subscriber at `seq`, and its new position. With `coalesce`, each object
     /// is sent only in its current state.
-    pub(super) fn next(&self, feed: &Feed, seq: u64, once: bool) -> (Option<(u64, u64, GapReason)>, Vec<Texts>, u64) {
-        let told = feed.after(seq).ok();
-        if let Some((texts, seq)) = told.as_ref().filter(|(texts, _)| !once || texts.len() < 2) {
+    pub(super) fn next_frames(&self, feed: &Feed, seq: u64, coalesce: bool) -> (Option<(u64, u64, GapReason)>, Vec<Frames>, u64) {
+        let told = feed.frames_after(seq).ok();
+        if let Some((texts, seq)) = told.as_ref().filter(|(texts, _)| !coalesce || texts.len() < 2) {
             return (None, texts.clone(), *seq);
         }
         let now = self.store.env.clock.now();
         let (state, glances, changed) = {
             let inner = self.inner();
-            (inner.state.clone(), inner.glances.clone(), inner.changed_after(&feed.channel, seq))
+            (inner.state.clone(), inner.summaries.clone(), inner.changed_after(&feed.channel, seq))
         };
         let consensus = self.store.status();
-        let (index, moment) = (state.index, Moment { state: &state, glances: &glances, now, consensus: &consensus });
+        let (index, view) = (state.index, RenderContext { state: &state, summaries: &glances, now, consensus: &consensus });
         match changed {
             Some(changed) => {
-                let items = moment.since(&feed.channel, seq, &changed);
+                let items = view.changed_items(&feed.channel, seq, &changed);
                 (None, vec![render::changes(&feed.channel, seq, index, &items)], index)
             }
             None => {
                 if let Some((texts, seq)) = told {
                     return (None, texts, seq);
                 }
-                let items = moment.all(&feed.channel).unwrap_or_default();
+                let items = view.all_items(&feed.channel).unwrap_or_default();
                 (Some((seq, index, GapReason::SlowConsumer)), vec![render::snapshot(&feed.channel, index, &items)], index)
             }
         }
@@ -307,7 +314,7 @@ impl Hub {
 }
 
 impl Inner {
-    fn remember(&mut self, index: u64, changed: BTreeSet<Changed>) {
+    fn record_changes(&mut self, index: u64, changed: BTreeSet<ChangedObject>) {
         self.logged += changed.len();
         if !changed.is_empty() {
             self.log.push_back((index, changed));
@@ -320,11 +327,11 @@ impl Inner {
     }
 
     /// Returns the feeds affected by a step.
-    fn concerned(&self, from: u64, changed: &BTreeSet<Changed>) -> Vec<Arc<Feed>> {
+    fn affected_feeds(&self, from: u64, changed: &BTreeSet<ChangedObject>) -> Vec<Arc<Feed>> {
         if self.feeds.is_empty() {
             return vec![];
         }
-        let mut channels: BTreeSet<Channel> = changed.iter().flat_map(Channel::showing).collect();
+        let mut channels: BTreeSet<Channel> = changed.iter().flat_map(Channel::affected_by).collect();
         if self.state.events.get_max().is_some_and(|((index, _), _)| *index > from) {
             channels.insert(Channel::Events);
         }
@@ -332,7 +339,7 @@ impl Inner {
     }
 
     /// Returns the channel's changes after `seq`, or `None` if they are older than the retained history.
-    fn changed_after(&self, channel: &Channel, seq: u64) -> Option<BTreeSet<Changed>> {
+    fn changed_after(&self, channel: &Channel, seq: u64) -> Option<BTreeSet<ChangedObject>> {
         if *channel == Channel::Events {
             // Events are retained in the state itself.
             return (!is_before_window(&self.state, seq)).then(BTreeSet::new);
@@ -342,7 +349,7 @@ impl Inner {
         }
         let first = self.log.partition_point(|(index, _)| *index <= seq);
         let changed = self.log.range(first..).flat_map(|(_, changed)| changed);
-        Some(changed.filter(|changed| channel.shows(changed)).cloned().collect())
+        Some(changed.filter(|changed| channel.includes(changed)).cloned().collect())
     }
 }
 
@@ -355,13 +362,13 @@ mod tests {
     use optimus_host::env::HostEnv;
 
     use super::*;
-    use crate::agent_calls::LogAnswer;
+    use crate::agent_calls::LogCall;
     use crate::memory_store::memory_store;
 
     struct NoAgents;
 
     impl AgentCalls for NoAgents {
-        fn logs(&self, _: NodeId, _: LogRequest) -> LogAnswer<'_> {
+        fn logs(&self, _: NodeId, _: LogRequest) -> LogCall<'_> {
             unreachable!("nobody asks for output")
         }
     }
@@ -369,19 +376,19 @@ mod tests {
     /// A restarted server applies missed entries during startup. A client that resumes from another server waits for
     /// them to be published.
     #[tokio::test]
-    async fn what_was_applied_before_the_loop_began_is_told() {
+    async fn entries_applied_before_the_loop_starts_are_published() {
         let store = memory_store(HostEnv::new());
         let hub = Hub::new(store.clone(), Arc::new(NoAgents), &Registry::new()).unwrap();
         store.propose(Command::AckEvents { subscriber: "root/test".to_owned(), seq: 0 }).await.unwrap();
         let index = store.state().index;
         tokio::select! {
             () = hub.run(CancellationToken::new()) => unreachable!("it runs until it is told to stop"),
-            reached = tokio::time::timeout(Duration::from_secs(10), hub.reach(index)) => reached.unwrap(),
+            reached = tokio::time::timeout(Duration::from_secs(10), hub.wait_for_index(index)) => reached.unwrap(),
         }
     }
 
     #[tokio::test]
-    async fn what_a_step_that_panicked_has_not_told_is_not_lost() {
+    async fn changes_are_not_lost_when_a_step_panics() {
         let store = memory_store(HostEnv::new());
         let hub = Hub::new(store.clone(), Arc::new(NoAgents), &Registry::new()).unwrap();
         let wake = Arc::new(Notify::new());
@@ -392,7 +399,7 @@ mod tests {
             () = hub.run(CancellationToken::new()) => unreachable!("it runs until it is told to stop"),
             woken = tokio::time::timeout(Duration::from_secs(10), wake.notified()) => woken.unwrap(),
         }
-        let (_, told, seq) = hub.next(&start.feed, start.seq, false);
+        let (_, told, seq) = hub.next_frames(&start.feed, start.seq, false);
         assert_eq!((told.iter().map(|texts| texts.len()).sum::<usize>(), seq), (1, store.state().index));
     }
 }

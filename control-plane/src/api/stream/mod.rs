@@ -12,7 +12,7 @@
 mod channel;
 mod feed;
 mod hub;
-mod measures;
+mod metrics;
 mod render;
 mod socket;
 mod tickets;
@@ -33,8 +33,8 @@ use utoipa::IntoParams;
 pub(crate) use hub::Hub;
 pub(crate) use tickets::Tickets;
 
+use super::concurrency_limit::ConcurrencyLimiter;
 use super::context::Ctx;
-use super::places::Places;
 use super::problem::ApiError;
 
 /// Maximum number of open streams; further ones get 503.
@@ -55,12 +55,17 @@ pub(crate) struct Streams {
     pub hub: Arc<Hub>,
     pub tickets: Tickets,
     pub tasks: TaskTracker,
-    places: Places,
+    limiter: ConcurrencyLimiter,
 }
 
 impl Streams {
     pub fn new(hub: Arc<Hub>, streams: usize, per_user: usize) -> Self {
-        Streams { hub, tickets: Tickets::default(), tasks: TaskTracker::new(), places: Places::new("streams", streams, per_user) }
+        Streams {
+            hub,
+            tickets: Tickets::default(),
+            tasks: TaskTracker::new(),
+            limiter: ConcurrencyLimiter::new("streams", streams, per_user),
+        }
     }
 }
 
@@ -87,33 +92,33 @@ pub(crate) async fn stream(mut ctx: Ctx) -> Result<Response, ApiError> {
     // identifies the site, so it is required.
     let by_cookie = !ctx.parts.headers.contains_key(AUTHORIZATION) && ctx.trace.root.is_none();
     if by_cookie && !ctx.parts.headers.contains_key(ORIGIN) {
-        return Err(crate::auth::AuthError::ForeignPage.into());
+        return Err(crate::auth::AuthError::MissingOrigin.into());
     }
-    let upgrade = WebSocketUpgrade::from_request_parts(&mut ctx.parts, &()).await.map_err(|why| not_a_socket(why.body_text()))?;
+    let upgrade = WebSocketUpgrade::from_request_parts(&mut ctx.parts, &()).await.map_err(|reason| upgrade_required(reason.body_text()))?;
     let upgrade = upgrade.protocols([PROTOCOL]);
     if upgrade.selected_protocol().is_none() {
-        return Err(not_a_socket(format!("Sec-WebSocket-Protocol does not name `{PROTOCOL}`")));
+        return Err(upgrade_required(format!("Sec-WebSocket-Protocol does not name `{PROTOCOL}`")));
     }
-    let place = ctx.shared.streams.places.take_for(ctx.principal().name())?;
+    let permit = ctx.shared.streams.limiter.try_acquire_for(ctx.principal().name())?;
     let tasks = ctx.shared.streams.tasks.clone();
-    let reader = socket::Reader::new(&ctx, credential(&ctx.parts.headers));
+    let reader = socket::StreamClient::new(&ctx, credential_headers(&ctx.parts.headers));
     let upgrade = upgrade.read_buffer_size(READ_BUFFER).write_buffer_size(0).max_message_size(MESSAGE_MAX).max_frame_size(MESSAGE_MAX);
     Ok(upgrade.on_upgrade(move |socket| {
         tasks.track_future(async move {
-            let _place = place;
+            let _permit = permit;
             reader.run(socket).await;
         })
     }))
 }
 
-fn not_a_socket(why: String) -> ApiError {
-    let mut error = ApiError::new(StatusCode::UPGRADE_REQUIRED, code::BAD_REQUEST, why.trim_end_matches(['.', '\n']).to_owned());
+fn upgrade_required(reason: String) -> ApiError {
+    let mut error = ApiError::new(StatusCode::UPGRADE_REQUIRED, code::BAD_REQUEST, reason.trim_end_matches(['.', '\n']).to_owned());
     error.upgrade = Some("websocket");
     error.hint("open a WebSocket with the subprotocol `optimus.v1+json`; GET /v1/events streams events without one")
 }
 
 /// Returns the request's authentication headers.
-fn credential(headers: &HeaderMap) -> HeaderMap {
+fn credential_headers(headers: &HeaderMap) -> HeaderMap {
     let mut kept = HeaderMap::new();
     for name in [AUTHORIZATION, COOKIE] {
         for value in headers.get_all(&name) {
@@ -127,9 +132,9 @@ fn credential(headers: &HeaderMap) -> HeaderMap {
 #[utoipa::path(post, path = "/v1/stream-tickets", tag = "events", operation_id = "create_stream_ticket",
     responses((status = 201, body = StreamTicket)))]
 pub(crate) async fn create_stream_ticket(mut ctx: Ctx) -> Result<Response, ApiError> {
-    super::v1::actions::no_body(&mut ctx).await?;
+    super::v1::actions::read_empty_body(&mut ctx).await?;
     let env = &ctx.store().env;
-    let ticket = ctx.shared.streams.tickets.issue(credential(&ctx.parts.headers), env.clock.now(), &*env.entropy);
+    let ticket = ctx.shared.streams.tickets.issue(credential_headers(&ctx.parts.headers), env.clock.now(), &*env.entropy);
     let mut response = ctx.json(ctx.store().state().index, &ticket)?;
     *response.status_mut() = StatusCode::CREATED;
     Ok(response)
@@ -138,7 +143,7 @@ pub(crate) async fn create_stream_ticket(mut ctx: Ctx) -> Result<Response, ApiEr
 /// If a stream request carries a ticket, replaces the request's credential with the one that the ticket stands for.
 ///
 /// An unknown, used or expired ticket is replaced by an invalid credential, so that authentication fails.
-pub(crate) fn redeem(
+pub(crate) fn redeem_ticket(
     streams: &Streams,
     request: &mut http::Request<axum::body::Body>,
     now: optimus_common::Timestamp,

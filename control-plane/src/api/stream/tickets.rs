@@ -55,16 +55,16 @@ impl Tickets {
 mod tests {
     use super::*;
 
-    struct Dice(std::sync::atomic::AtomicU8);
-    impl Entropy for Dice {
+    struct CountingEntropy(std::sync::atomic::AtomicU8);
+    impl Entropy for CountingEntropy {
         fn fill(&self, bytes: &mut [u8]) {
             bytes.fill(self.0.fetch_add(1, std::sync::atomic::Ordering::Relaxed));
         }
     }
 
     #[test]
-    fn a_ticket_is_good_once_and_not_for_long() {
-        let (tickets, dice) = (Tickets::default(), Dice(Default::default()));
+    fn ticket_is_single_use_and_expires() {
+        let (tickets, dice) = (Tickets::default(), CountingEntropy(Default::default()));
         let credential = HeaderMap::from_iter([(http::header::AUTHORIZATION, "Bearer x".parse().unwrap())]);
         let now = Timestamp(1_000_000);
         let ticket = tickets.issue(credential.clone(), now, &dice);

@@ -1,48 +1,48 @@
 //! Actions on an existing workload: scale, restart, stop and remove.
 
 use axum::response::Response;
-use optimus_common::api::v1::{ActionAnswer, FieldError, ScaleRequest};
+use optimus_common::api::v1::{ActionResponse, FieldError, ScaleRequest};
 use optimus_common::reason::code;
 use optimus_common::spec::{self, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, WorkloadKey};
-use optimus_core::state::{COPIES_MAX, Command, NewLimits, State};
-use optimus_core::view::{self, Work};
+use optimus_core::state::{Command, NewLimits, REPLICAS_MAX, State};
+use optimus_core::view::{self, OperationRow};
 
 use crate::api::context::Ctx;
-use crate::api::idempotency::{self, ChangeQuery, Identity};
+use crate::api::idempotency::{self, ChangeQuery, RequestFingerprint};
 use crate::api::json;
 use crate::api::problem::ApiError;
 
 /// Set a workload's replica count or resource limits. New limits apply to running replicas without a restart.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:scale", tag = "workloads",
-    operation_id = "scale_workload", params(ChangeQuery), request_body = ScaleRequest, responses((status = 200, body = ActionAnswer)))]
+    operation_id = "scale_workload", params(ChangeQuery), request_body = ScaleRequest, responses((status = 200, body = ActionResponse)))]
 pub(crate) async fn scale_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
     let ScaleRequest { copies, cpu, memory_request, memory_limit } = json::parse(&bytes)?;
-    if let Some(copies) = copies.filter(|copies| *copies > COPIES_MAX) {
-        let error = FieldError { pointer: "/copies".into(), message: format!("at most {COPIES_MAX}") };
-        return Err(ApiError::invalid(code::INVALID_SPEC, format!("{copies} copies are more than {COPIES_MAX}"), vec![error]));
+    if let Some(copies) = copies.filter(|copies| *copies > REPLICAS_MAX) {
+        let error = FieldError { pointer: "/copies".into(), message: format!("at most {REPLICAS_MAX}") };
+        return Err(ApiError::invalid(code::INVALID_SPEC, format!("{copies} copies are more than {REPLICAS_MAX}"), vec![error]));
     }
     let deployment = DeploymentId(ctx.store().env.new_id());
     let limits = NewLimits { cpu, memory_request, memory_limit };
     if limits != NewLimits::default() {
         let (follows, command) = (Some((key.clone(), None)), Command::Resize { key, limits, copies, deployment });
-        return commit(ctx, &bytes, follows, |state| resized(state, command)).await;
+        return commit(ctx, &bytes, follows, |state| validate_resize(state, command)).await;
     }
     let Some(copies) = copies else {
         let error = FieldError { pointer: "/copies".into(), message: "say copies, cpu or memory".into() };
         return Err(ApiError::invalid(code::INVALID_SPEC, "nothing to change was given", vec![error]));
     };
-    act(ctx, &bytes, Command::Scale { key, copies, deployment }).await
+    commit_action(ctx, &bytes, Command::Scale { key, copies, deployment }).await
 }
 
 /// Returns the command if the resized spec is valid.
-fn resized(state: &State, command: Command) -> Result<Command, ApiError> {
+fn validate_resize(state: &State, command: Command) -> Result<Command, ApiError> {
     let Command::Resize { key, limits, .. } = &command else { return Ok(command) };
     let Some(release) = state.workload(key).and_then(|w| state.release(key, w.release)) else { return Ok(command) };
-    let spec = WorkloadSpec { resources: limits.of(release.spec.resources), ..(*release.spec).clone() };
+    let spec = WorkloadSpec { resources: limits.applied_to(release.spec.resources), ..(*release.spec).clone() };
     let (project, environment) = (key.project.clone(), key.environment.clone());
     let errors = spec::check(&ProjectSpec { project, environment, workloads: [(key.workload.clone(), spec)].into() });
     match errors.first() {
@@ -53,34 +53,34 @@ fn resized(state: &State, command: Command) -> Result<Command, ApiError> {
 
 /// Restart all replicas of a workload, a few at a time.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:restart", tag = "workloads",
-    operation_id = "restart_workload", params(ChangeQuery), responses((status = 200, body = ActionAnswer)))]
+    operation_id = "restart_workload", params(ChangeQuery), responses((status = 200, body = ActionResponse)))]
 pub(crate) async fn restart_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
-    let bytes = no_body(&mut ctx).await?;
+    let bytes = read_empty_body(&mut ctx).await?;
     let deployment = DeploymentId(ctx.store().env.new_id());
-    act(ctx, &bytes, Command::Restart { key, deployment }).await
+    commit_action(ctx, &bytes, Command::Restart { key, deployment }).await
 }
 
 /// Stop all replicas of a workload. A deploy or restart starts them again.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:stop", tag = "workloads",
-    operation_id = "stop_workload", params(ChangeQuery), responses((status = 200, body = ActionAnswer)))]
+    operation_id = "stop_workload", params(ChangeQuery), responses((status = 200, body = ActionResponse)))]
 pub(crate) async fn stop_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
-    let bytes = no_body(&mut ctx).await?;
-    act(ctx, &bytes, Command::StopWorkload { key }).await
+    let bytes = read_empty_body(&mut ctx).await?;
+    commit_action(ctx, &bytes, Command::StopWorkload { key }).await
 }
 
 /// Stop a workload and remove it once its last replica has ended.
 #[utoipa::path(delete, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}", tag = "workloads",
-    operation_id = "remove_workload", params(ChangeQuery), responses((status = 200, body = ActionAnswer)))]
+    operation_id = "remove_workload", params(ChangeQuery), responses((status = 200, body = ActionResponse)))]
 pub(crate) async fn remove_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
-    let bytes = no_body(&mut ctx).await?;
-    act(ctx, &bytes, Command::RemoveWorkload { key }).await
+    let bytes = read_empty_body(&mut ctx).await?;
+    commit_action(ctx, &bytes, Command::RemoveWorkload { key }).await
 }
 
 /// Reads the body of an action that takes no parameters. Accepts only `{}` or an empty body.
-pub(crate) async fn no_body(ctx: &mut Ctx) -> Result<Vec<u8>, ApiError> {
+pub(crate) async fn read_empty_body(ctx: &mut Ctx) -> Result<Vec<u8>, ApiError> {
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
     if !bytes.is_empty() {
@@ -93,7 +93,7 @@ pub(crate) async fn no_body(ctx: &mut Ctx) -> Result<Vec<u8>, ApiError> {
 }
 
 /// Commits a workload command and responds with the deployment that it started or changed, if any.
-pub(crate) async fn act(ctx: Ctx, body: &[u8], command: Command) -> Result<Response, ApiError> {
+pub(crate) async fn commit_action(ctx: Ctx, body: &[u8], command: Command) -> Result<Response, ApiError> {
     let follows = match &command {
         Command::Restart { key, .. } | Command::Steer { key, .. } => Some((key.clone(), None)),
         // Scaling starts no deployment if a failed release was left in place.
@@ -104,7 +104,11 @@ pub(crate) async fn act(ctx: Ctx, body: &[u8], command: Command) -> Result<Respo
 }
 
 /// Like [`commit_action`], for a command that depends on the state.
-pub(crate) async fn act_on(ctx: Ctx, body: &[u8], command: impl FnOnce(&State) -> Result<Command, ApiError>) -> Result<Response, ApiError> {
+pub(crate) async fn commit_action_with(
+    ctx: Ctx,
+    body: &[u8],
+    command: impl FnOnce(&State) -> Result<Command, ApiError>,
+) -> Result<Response, ApiError> {
     commit(ctx, body, None, command).await
 }
 
@@ -117,7 +121,7 @@ async fn commit(
     command: impl FnOnce(&State) -> Result<Command, ApiError>,
 ) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
-    let identity = Identity::of(&ctx, body)?;
+    let identity = RequestFingerprint::from_request(&ctx, body)?;
     let committed = idempotency::commit(&ctx, identity, &query, command).await?;
     let state = &committed.state;
     let (index, changed) = (committed.index(), committed.has_changed());
@@ -125,6 +129,6 @@ async fn commit(
         let row = state.deployments.get(&state.workload(&key)?.deployment?)?;
         (!row.phase.is_final() || started.is_none_or(|id| id == row.id)).then_some(row)
     });
-    let answer = committed.answer(&ctx, &ActionAnswer { index, deployment: row.map(|row| view::deployment(state, row)), changed })?;
-    Ok(committed.began(&ctx, answer, row.map(|row| Work::Deployment(row))))
+    let answer = committed.respond(&ctx, &ActionResponse { index, deployment: row.map(|row| view::deployment(state, row)), changed })?;
+    Ok(committed.with_operation_location(&ctx, answer, row.map(|row| OperationRow::Deployment(row))))
 }

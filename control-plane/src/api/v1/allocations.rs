@@ -39,7 +39,7 @@ reads! {
 }
 
 /// Returns a workload's allocations, sorted by slot and age.
-pub(crate) fn of_workload(state: &State, key: &WorkloadKey) -> Vec<Arc<Alloc>> {
+pub(crate) fn for_workload(state: &State, key: &WorkloadKey) -> Vec<Arc<Alloc>> {
     let mut allocs: Vec<Arc<Alloc>> = state.allocs_of(key).cloned().collect();
     allocs.sort_by_key(|alloc| (alloc.index, alloc.id));
     allocs
@@ -53,17 +53,17 @@ pub(crate) async fn list_workload_allocations(ctx: Ctx) -> Result<Response, ApiE
     let key = ctx.workload_key()?;
     let scope = format!("allocations {key} {}", query.all);
     let request = query.page_of(&ctx, scope)?;
-    let after = request.after.as_deref().map(parse_place).transpose()?;
+    let after = request.after.as_deref().map(parse_cursor).transpose()?;
     let state = ctx.read(query.fresh()).await?;
-    workloads::row(&state, &key)?;
-    let rows = of_workload(&state, &key).into_iter();
+    workloads::find_workload(&state, &key)?;
+    let rows = for_workload(&state, &key).into_iter();
     let rows = rows.filter(|alloc| (query.all || !alloc.has_ended()) && after.is_none_or(|after| (alloc.index, alloc.id) > after));
     let page =
         request.list(state.index, rows, |alloc| format!("{}/{}", alloc.index, alloc.id), |alloc| Some(view::allocation(&state, &alloc)))?;
     ctx.page(&page)
 }
 
-fn parse_place(text: &str) -> Result<(u32, AllocId), ApiError> {
+fn parse_cursor(text: &str) -> Result<(u32, AllocId), ApiError> {
     let parsed = text.split_once('/').and_then(|(index, id)| Some((index.parse().ok()?, id.parse().ok()?)));
     parsed.ok_or_else(|| ApiError::bad_request("query: page_token is not one of ours"))
 }
@@ -86,7 +86,7 @@ pub(crate) async fn list_allocations(ctx: Ctx) -> Result<Response, ApiError> {
             && workload.as_ref().is_none_or(|name| *name == alloc.key.workload)
             && node.is_none_or(|node| node == alloc.node)
             && (*all || !alloc.has_ended())
-            && ctx.sees(&alloc.key)
+            && ctx.can_see(&alloc.key)
     });
     let page =
         request.list(state.index, rows, |alloc: &&Arc<Alloc>| alloc.id.to_string(), |alloc| Some(view::allocation(&state, alloc)))?;
@@ -96,7 +96,7 @@ pub(crate) async fn list_allocations(ctx: Ctx) -> Result<Response, ApiError> {
 /// Finds an allocation by id or name (`web-0`). If a slot has several, prefers the one that should be running, then the
 /// newest.
 pub(crate) fn find(state: &State, key: &WorkloadKey, wanted: &str) -> Result<Arc<Alloc>, ApiError> {
-    workloads::row(state, key)?;
+    workloads::find_workload(state, key)?;
     if let Ok(id) = wanted.parse::<AllocId>()
         && let Some(alloc) = state.allocs.get(&id).filter(|alloc| alloc.key == *key)
     {

@@ -3,7 +3,7 @@
 use axum::response::Response;
 use optimus_common::api::analytics::{Analytics, BreakerView};
 
-use crate::api::analytics::Found;
+use crate::api::analytics::AnalyticsSummary;
 use crate::api::context::Ctx;
 use crate::api::problem::ApiError;
 
@@ -11,10 +11,10 @@ use crate::api::problem::ApiError;
 /// requests and the busiest clients.
 #[utoipa::path(get, path = "/v1/analytics", tag = "server", operation_id = "get_analytics", responses((status = 200, body = Analytics)))]
 pub(crate) async fn get_analytics(ctx: Ctx) -> Result<Response, ApiError> {
-    let Found { since, requests, errors, routes, slowest, clients } = ctx.shared.analytics.look(ctx.store().env.clock.now());
+    let AnalyticsSummary { since, requests, errors, routes, slowest, clients } = ctx.shared.analytics.summary(ctx.store().env.clock.now());
     let breakers = ctx.shared.deps.breakers.open();
-    let breakers = breakers.into_iter().map(|(of, stand)| BreakerView { of: of.to_string(), state: stand.word().into() }).collect();
-    let streams = u64::try_from(ctx.shared.streams.hub.figures.open.get()).unwrap_or(0);
+    let breakers = breakers.into_iter().map(|(of, stand)| BreakerView { of: of.to_string(), state: stand.as_str().into() }).collect();
+    let streams = u64::try_from(ctx.shared.streams.hub.metrics.open.get()).unwrap_or(0);
     let server = ctx.store().status().server;
     let answer = Analytics { server, since, requests, errors, routes, slowest, clients, streams, breakers };
     ctx.json(ctx.store().state().index, &answer)

@@ -10,14 +10,14 @@ use optimus_common::api::v1::{Artifact, Page, UPLOAD_PART_MAX};
 use optimus_common::artifact::Digest;
 use optimus_common::reason::code;
 use optimus_core::state::State;
-use optimus_host::telemetry::Chain;
+use optimus_host::telemetry::ErrorChain;
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
 
 use super::ListQuery;
 use crate::api::context::Ctx;
 use crate::api::problem::ApiError;
-use crate::artifacts::{Artifacts, ReceiveError, TellError};
+use crate::artifacts::{Artifacts, ReceiveError, RegisterError};
 
 #[derive(Debug, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -29,11 +29,11 @@ pub(crate) struct PartQuery {
     size: u64,
 }
 
-fn digest(ctx: &Ctx) -> Result<Digest, ApiError> {
-    ctx.param("digest")?.parse().map_err(|error: optimus_common::artifact::BadDigest| ApiError::bad_request(error.to_string()))
+fn digest_param(ctx: &Ctx) -> Result<Digest, ApiError> {
+    ctx.param("digest")?.parse().map_err(|error: optimus_common::artifact::ParseDigestError| ApiError::bad_request(error.to_string()))
 }
 
-fn shown(artifacts: &Artifacts, state: &State, digest: Digest) -> Artifact {
+fn to_api(artifacts: &Artifacts, state: &State, digest: Digest) -> Artifact {
     let row = state.artifacts.get(&digest);
     Artifact {
         digest,
@@ -56,7 +56,7 @@ pub(crate) async fn list_artifacts(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(query.fresh()).await?;
     let rows = state.artifacts.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
     let artifacts = &ctx.shared.deps.artifacts;
-    ctx.page(&request.list(state.index, rows, |(digest, _)| digest.to_string(), |(digest, _)| Some(shown(artifacts, &state, *digest)))?)
+    ctx.page(&request.list(state.index, rows, |(digest, _)| digest.to_string(), |(digest, _)| Some(to_api(artifacts, &state, *digest)))?)
 }
 
 /// Get an artifact's status: the offset at which an upload to this server resumes, and whether a majority of servers
@@ -64,9 +64,9 @@ pub(crate) async fn list_artifacts(ctx: Ctx) -> Result<Response, ApiError> {
 #[utoipa::path(get, path = "/v1/artifacts/{digest}", tag = "artifacts", operation_id = "get_artifact",
     responses((status = 200, body = Artifact)))]
 pub(crate) async fn get_artifact(ctx: Ctx) -> Result<Response, ApiError> {
-    let digest = digest(&ctx)?;
+    let digest = digest_param(&ctx)?;
     let state = ctx.store().state();
-    ctx.json(state.index, &shown(&ctx.shared.deps.artifacts, &state, digest))
+    ctx.json(state.index, &to_api(&ctx.shared.deps.artifacts, &state, digest))
 }
 
 /// Upload one part of an artifact, at most 8 MiB.
@@ -77,13 +77,13 @@ pub(crate) async fn get_artifact(ctx: Ctx) -> Result<Response, ApiError> {
     request_body(content = Vec<u8>, content_type = "application/octet-stream"), responses((status = 200, body = Artifact)))]
 pub(crate) async fn put_artifact(mut ctx: Ctx) -> Result<Response, ApiError> {
     let PartQuery { offset, size } = ctx.query()?;
-    let (digest, size) = (digest(&ctx)?, Bytes(size));
+    let (digest, size) = (digest_param(&ctx)?, Bytes(size));
     let mut body = ctx.take_body();
     let artifacts = ctx.shared.deps.artifacts.clone();
-    let whole = if artifacts.files.held(digest) == Some(size) {
+    let whole = if artifacts.files.complete_size(digest) == Some(size) {
         true // already uploaded
     } else {
-        let mut receiving = artifacts.files.receive(digest, size, offset).await.map_err(refused)?;
+        let mut receiving = artifacts.files.receive(digest, size, offset).await.map_err(upload_error)?;
         let mut taken = 0;
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| ApiError::bad_request(format!("the body could not be read: {error}")))?;
@@ -92,28 +92,28 @@ pub(crate) async fn put_artifact(mut ctx: Ctx) -> Result<Response, ApiError> {
             if taken > UPLOAD_PART_MAX {
                 return Err(ApiError::too_large(UPLOAD_PART_MAX));
             }
-            receiving.write(&bytes).await.map_err(refused)?;
+            receiving.write(&bytes).await.map_err(upload_error)?;
         }
-        receiving.finish().await.map_err(refused)?
+        receiving.finish().await.map_err(upload_error)?
     };
     if whole {
-        artifacts.tell_held(digest, size, None).await.map_err(|error| match error {
-            TellError::Propose(error) => ApiError::from(error),
-            TellError::Refused(refusal) => ApiError::from(refusal),
+        artifacts.register_held(digest, size, None).await.map_err(|error| match error {
+            RegisterError::Propose(error) => ApiError::from(error),
+            RegisterError::Refused(refusal) => ApiError::from(refusal),
         })?;
     }
     let state = ctx.store().state();
-    ctx.json(state.index, &shown(&artifacts, &state, digest))
+    ctx.json(state.index, &to_api(&artifacts, &state, digest))
 }
 
-fn refused(error: ReceiveError) -> ApiError {
+fn upload_error(error: ReceiveError) -> ApiError {
     let detail = error.to_string();
     match error {
         ReceiveError::Busy(_) => ApiError::conflict(detail).hint("wait for the other upload; what it sends counts for yours too"),
         ReceiveError::Offset { .. } => ApiError::conflict(detail).hint("GET the artifact: an upload goes on at `received`"),
         ReceiveError::Corrupt(_) => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::BAD_REQUEST, detail),
         ReceiveError::Size(_) => ApiError::bad_request(detail),
-        ReceiveError::NoRoom { .. } => ApiError::new(StatusCode::INSUFFICIENT_STORAGE, code::NO_ROOM, detail),
-        ReceiveError::Io(_) => ApiError::internal(Chain(&error)),
+        ReceiveError::NoSpace { .. } => ApiError::new(StatusCode::INSUFFICIENT_STORAGE, code::NO_ROOM, detail),
+        ReceiveError::Io(_) => ApiError::internal(ErrorChain(&error)),
     }
 }

@@ -14,7 +14,7 @@ use optimus_core::state::{AuditEntry, AuditRow};
 use tokio_util::sync::CancellationToken;
 
 use super::reads;
-use crate::api::Shared;
+use crate::api::ApiState;
 use crate::api::context::Ctx;
 use crate::api::problem::ApiError;
 use crate::auth::signing;
@@ -33,7 +33,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// Converts an audit row to its human-readable form, including the bytes that were hashed.
-pub(crate) fn record(number: u64, row: &AuditRow) -> AuditRecord {
+pub(crate) fn to_api(number: u64, row: &AuditRow) -> AuditRecord {
     let AuditRow { entry, hash } = row;
     let AuditEntry { at, actor, named, result, change, times } = entry;
     let (before, after) = change.as_ref().map(|(before, after)| (before.to_string(), after.to_string())).unzip();
@@ -75,7 +75,7 @@ pub(crate) async fn list_audit(ctx: Ctx) -> Result<Response, ApiError> {
     };
     let rows = &state.audit.rows;
     let key = |(number, _): &(&u64, &Arc<AuditRow>)| number.to_string();
-    let shown = |(number, row): (&u64, &Arc<AuditRow>)| Some(record(*number, row));
+    let shown = |(number, row): (&u64, &Arc<AuditRow>)| Some(to_api(*number, row));
     let page = match after {
         Some(after) => {
             let found = rows.range((Bound::Excluded(seen.unwrap_or(*after)), Bound::Unbounded)).filter(wanted);
@@ -100,25 +100,25 @@ pub(crate) async fn get_audit_head(ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 /// Interval for logging the head of the audit log.
-const TOLD_EVERY: Duration = Duration::from_secs(60);
+const HEAD_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// While this server is the leader, writes the signed audit log head to the server log. Once shipped elsewhere, that
 /// log is evidence against tampering.
-pub(crate) async fn tell_head(shared: Arc<Shared>, shutdown: CancellationToken) {
+pub(crate) async fn log_head_periodically(shared: Arc<ApiState>, shutdown: CancellationToken) {
     let store = &shared.deps.store;
-    let mut told = store.state().audit.newest;
+    let mut last_logged = store.state().audit.newest;
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = store.env.clock.sleep(TOLD_EVERY) => {}
+            () = store.env.clock.sleep(HEAD_LOG_INTERVAL) => {}
         }
-        if store.state().audit.newest == told || !store.status().is_leader {
+        if store.state().audit.newest == last_logged || !store.status().is_leader {
             continue;
         }
         match signing::audit_head(shared.deps.auth.tokens(), store).await {
             Ok((number, signed)) => {
                 tracing::info!(target: "optimus::audit", number, signed, "the audit log's newest row");
-                told = number;
+                last_logged = number;
             }
             Err(error) => tracing::debug!(%error, "the end of the audit log is not signed this time"),
         }
@@ -127,20 +127,20 @@ pub(crate) async fn tell_head(shared: Arc<Shared>, shutdown: CancellationToken) 
 
 /// Verifies the hash chain of exported audit records.
 #[derive(Debug, Default)]
-pub struct Chain {
+pub struct AuditChainVerifier {
     before: Option<(u64, Vec<u8>)>,
 }
 
 /// A break in the audit hash chain.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Broken {
+pub enum AuditChainError {
     #[error("rows {from} to {to} are missing")]
     Missing { from: u64, to: u64 },
     #[error("row {0} is not what it was when it was written")]
     Changed(u64),
 }
 
-impl Chain {
+impl AuditChainVerifier {
     /// Returns the number and hex-encoded hash of the last verified record.
     pub fn last(&self) -> Option<(u64, String)> {
         self.before.as_ref().map(|(number, hash)| (*number, hex(hash)))
@@ -150,12 +150,12 @@ impl Chain {
     ///
     /// # Errors
     /// [`AuditChainError`] if records are missing or were altered.
-    pub fn follow(&mut self, row: &AuditRecord) -> Result<(), Broken> {
-        let changed = || Broken::Changed(row.number);
+    pub fn verify_next(&mut self, row: &AuditRecord) -> Result<(), AuditChainError> {
+        let changed = || AuditChainError::Changed(row.number);
         let sealed = STANDARD.decode(&row.sealed).map_err(|_| changed())?;
         let entry: AuditEntry = codec::from_msgpack(&sealed).map_err(|_| changed())?;
         let before = match &self.before {
-            Some((last, _)) if last + 1 < row.number => return Err(Broken::Missing { from: last + 1, to: row.number - 1 }),
+            Some((last, _)) if last + 1 < row.number => return Err(AuditChainError::Missing { from: last + 1, to: row.number - 1 }),
             Some((last, _)) if last + 1 > row.number => return Err(changed()),
             Some((_, hash)) => Some(hash.as_slice()),
             None if row.number == 1 => Some(&[][..]),
@@ -163,9 +163,9 @@ impl Chain {
         };
         let hash = (0..row.hash.len()).step_by(2).map(|at| u8::from_str_radix(row.hash.get(at..at + 2)?, 16).ok());
         let hash = hash.collect::<Option<Vec<u8>>>().ok_or_else(changed)?;
-        let hashed = before.is_none_or(|before| optimus_core::state::audit::chain(before, row.number, &entry) == hash);
+        let hashed = before.is_none_or(|before| optimus_core::state::audit::chain_hash(before, row.number, &entry) == hash);
         // The human-readable fields must match the hashed bytes.
-        if !hashed || record(row.number, &AuditRow { entry, hash: hash.clone() }) != *row {
+        if !hashed || to_api(row.number, &AuditRow { entry, hash: hash.clone() }) != *row {
             return Err(changed());
         }
         self.before = Some((row.number, hash));

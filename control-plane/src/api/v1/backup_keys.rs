@@ -1,40 +1,40 @@
 //! Handlers for backup keys: repository passwords and the recovery key.
 
 use axum::response::Response;
-use optimus_common::api::v1::{BackupKeyAnswer, RecoveryKey, RecoveryKeyRequest};
-use optimus_common::backup::RecoveryAccess;
-use optimus_core::state::{State, VaultKey};
+use optimus_common::api::v1::{BackupKeyResponse, RecoveryKey, RecoveryKeyRequest};
+use optimus_common::backup::DerivedRecoveryKey;
+use optimus_core::state::{SecretScope, State};
 use sha2::{Digest as _, Sha256};
 
 use super::{ReadQuery, actions};
 use crate::api::context::Ctx;
-use crate::api::idempotency::{self, ChangeQuery, Identity};
+use crate::api::idempotency::{self, ChangeQuery, RequestFingerprint};
 use crate::api::json;
 use crate::api::problem::ApiError;
-use crate::backups::Keys;
+use crate::backups::BackupKeys;
 
 /// Rotate the password of an environment's backup repositories. Each repository adopts the new password at its next
 /// write. The old password stays valid until the repository is next pruned.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}:rotate-backup-key", tag = "backups", operation_id = "rotate_backup_key",
-    params(ChangeQuery), responses((status = 200, body = BackupKeyAnswer)))]
+    params(ChangeQuery), responses((status = 200, body = BackupKeyResponse)))]
 pub(crate) async fn rotate_backup_key(mut ctx: Ctx) -> Result<Response, ApiError> {
     let name = |param: &str| optimus_common::Name::new(ctx.param(param)?).map_err(|error| ApiError::bad_request(error.to_string()));
-    let environment = VaultKey { project: name("project")?, environment: name("env")? };
-    let bytes = actions::no_body(&mut ctx).await?;
+    let environment = SecretScope { project: name("project")?, environment: name("env")? };
+    let bytes = actions::read_empty_body(&mut ctx).await?;
     let query: ChangeQuery = ctx.query()?;
-    let identity = Identity::of(&ctx, &bytes)?;
-    let keys = Keys(ctx.shared.deps.secrets.clone());
+    let identity = RequestFingerprint::from_request(&ctx, &bytes)?;
+    let keys = BackupKeys(ctx.shared.deps.secrets.clone());
     let entropy = ctx.store().env.entropy.clone();
     let command = |state: &State| {
         if !state.backup_keys.contains_key(&environment) {
             return Err(ApiError::not_found(format!("{environment} has no backups yet")));
         }
-        keys.replace(state, environment.clone(), &*entropy).map_err(ApiError::conflict)
+        keys.rotate_password(state, environment.clone(), &*entropy).map_err(ApiError::conflict)
     };
     let committed = idempotency::commit(&ctx, identity, &query, command).await?;
     let state = &committed.state;
     let key = state.backup_keys.get(&environment).ok_or_else(|| ApiError::not_found(format!("{environment} has no backups")))?;
-    committed.answer(&ctx, &BackupKeyAnswer { index: committed.index(), created_at: key.created_at })
+    committed.respond(&ctx, &BackupKeyResponse { index: committed.index(), created_at: key.created_at })
 }
 
 /// Get the recovery key's creation time and the data needed to verify a copy of the key.
@@ -43,13 +43,13 @@ pub(crate) async fn rotate_backup_key(mut ctx: Ctx) -> Result<Response, ApiError
 pub(crate) async fn get_recovery_key(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let state = ctx.read(query.fresh()).await?;
-    ctx.object(&state, &shown_key(&ctx, &state)?)
+    ctx.object(&state, &recovery_key_to_api(&ctx, &state)?)
 }
 
-fn shown_key(ctx: &Ctx, state: &State) -> Result<RecoveryKey, ApiError> {
+fn recovery_key_to_api(ctx: &Ctx, state: &State) -> Result<RecoveryKey, ApiError> {
     let none = || ApiError::not_found("there is no recovery key yet").hint("`optimus backup keys create` makes one and prints it once");
     let created_at = state.recovery_key.as_ref().ok_or_else(none)?.created_at;
-    let access = Keys(ctx.shared.deps.secrets.clone()).recovery(state).map_err(ApiError::conflict)?.ok_or_else(none)?;
+    let access = BackupKeys(ctx.shared.deps.secrets.clone()).recovery_access(state).map_err(ApiError::conflict)?.ok_or_else(none)?;
     let check = Sha256::digest(access.derived.reveal()).iter().map(|byte| format!("{byte:02x}")).collect();
     Ok(RecoveryKey { created_at, salt: access.salt, check })
 }
@@ -65,9 +65,9 @@ pub(crate) async fn set_recovery_key(mut ctx: Ctx) -> Result<Response, ApiError>
     let RecoveryKeyRequest { salt, derived } =
         serde_json::from_slice(&bytes).map_err(|_| ApiError::bad_request("the body is {\"salt\": BASE64, \"derived\": BASE64}"))?;
     let secrets = ctx.shared.deps.secrets.clone();
-    let identity = Identity::of(&ctx, &secrets.blind(&bytes))?;
-    let access = RecoveryAccess { salt, derived };
-    let command = |state: &State| Keys(secrets).set_recovery(state, &access).map_err(ApiError::conflict);
+    let identity = RequestFingerprint::from_request(&ctx, &secrets.keyed_digest(&bytes))?;
+    let access = DerivedRecoveryKey { salt, derived };
+    let command = |state: &State| BackupKeys(secrets).set_recovery(state, &access).map_err(ApiError::conflict);
     let committed = idempotency::commit(&ctx, identity, &query, command).await?;
-    committed.shown(&ctx, &shown_key(&ctx, &committed.state)?)
+    committed.respond_with_object(&ctx, &recovery_key_to_api(&ctx, &committed.state)?)
 }

@@ -17,7 +17,7 @@ use utoipa::IntoParams;
 use super::{ScopedQuery, WatchQuery, actions};
 use crate::agent_calls::AgentCallError;
 use crate::api::context::{Ctx, Freshness, to_json};
-use crate::api::idempotency::{self, ChangeQuery, Identity};
+use crate::api::idempotency::{self, ChangeQuery, RequestFingerprint};
 use crate::api::logs::TAIL_MAX;
 use crate::api::ndjson::{self, HEARTBEAT};
 use crate::api::problem::ApiError;
@@ -48,17 +48,17 @@ pub(crate) async fn list_builds(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(query.fresh()).await?;
     let until = after.map_or(Bound::Unbounded, Bound::Excluded);
     let rows = state.builds.range((Bound::Unbounded, until)).rev().map(|(_, row)| row);
-    let rows = rows.filter(|row| query.takes(&row.key.project, &row.key.environment) && ctx.sees(&row.key));
+    let rows = rows.filter(|row| query.matches_environment(&row.key.project, &row.key.environment) && ctx.can_see(&row.key));
     let page = request.list(state.index, rows, |row: &&Arc<state::Build>| row.id.to_string(), |row| Some(view::build(&state, row)))?;
     ctx.page(&page)
 }
 
-fn id(ctx: &Ctx) -> Result<BuildId, ApiError> {
+fn build_id_param(ctx: &Ctx) -> Result<BuildId, ApiError> {
     ctx.param("id")?.parse().map_err(|_| ApiError::bad_request("a build's id is a UUID, such as those of GET /v1/builds"))
 }
 
-fn the_build<'a>(ctx: &Ctx, state: &'a State, id: BuildId) -> Result<&'a Arc<state::Build>, ApiError> {
-    let row = state.builds.get(&id).filter(|row| ctx.sees(&row.key));
+fn find_build<'a>(ctx: &Ctx, state: &'a State, id: BuildId) -> Result<&'a Arc<state::Build>, ApiError> {
+    let row = state.builds.get(&id).filter(|row| ctx.can_see(&row.key));
     row.ok_or_else(|| ApiError::not_found(format!("there is no build {id}; ended ones are kept for a while only")))
 }
 
@@ -67,14 +67,14 @@ fn the_build<'a>(ctx: &Ctx, state: &'a State, id: BuildId) -> Result<&'a Arc<sta
     responses((status = 200, body = Build)))]
 pub(crate) async fn get_build(ctx: Ctx) -> Result<Response, ApiError> {
     let query: WatchQuery = ctx.query()?;
-    let id = id(&ctx)?;
+    let id = build_id_param(&ctx)?;
     let mut state = ctx.read(query.fresh()).await?;
-    if let Some(wait) = watch::wanted(query.index, query.wait, &ctx.parts.headers)? {
-        let key = the_build(&ctx, &state, id)?.key.clone();
-        let render = |state: &State| to_json(&view::build(state, the_build(&ctx, state, id)?));
-        state = watch::changed(&ctx, state, wait, |subject| watch::is_about(subject, &key), render).await?;
+    if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
+        let key = find_build(&ctx, &state, id)?.key.clone();
+        let render = |state: &State| to_json(&view::build(state, find_build(&ctx, state, id)?));
+        state = watch::wait_for_change(&ctx, state, wait, |subject| watch::is_about(subject, &key), render).await?;
     }
-    ctx.object(&state, &view::build(&state, the_build(&ctx, &state, id)?))
+    ctx.object(&state, &view::build(&state, find_build(&ctx, &state, id)?))
 }
 
 /// Cancel a build. Deployments that wait for it are cancelled too. Running replicas are not affected.
@@ -82,14 +82,14 @@ pub(crate) async fn get_build(ctx: Ctx) -> Result<Response, ApiError> {
     responses((status = 200, body = Build)))]
 pub(crate) async fn cancel_build(mut ctx: Ctx) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
-    let id = id(&ctx)?;
-    let bytes = actions::no_body(&mut ctx).await?;
-    let key = the_build(&ctx, &ctx.store().state(), id)?.key.clone();
-    ctx.allow(Permission::Deploy, &Scope::Environment(key.project, key.environment))?;
-    let identity = Identity::of(&ctx, &bytes)?;
+    let id = build_id_param(&ctx)?;
+    let bytes = actions::read_empty_body(&mut ctx).await?;
+    let key = find_build(&ctx, &ctx.store().state(), id)?.key.clone();
+    ctx.require(Permission::Deploy, &Scope::Environment(key.project, key.environment))?;
+    let identity = RequestFingerprint::from_request(&ctx, &bytes)?;
     let command = Command::Build { id, step: BuildStep::Cancel { reason: Reason::CalledOff { why: None } } };
-    let committed = idempotency::commit(&ctx, identity, &query, |state| the_build(&ctx, state, id).map(|_| command)).await?;
-    committed.answer(&ctx, &view::build(&committed.state, the_build(&ctx, &committed.state, id)?))
+    let committed = idempotency::commit(&ctx, identity, &query, |state| find_build(&ctx, state, id).map(|_| command)).await?;
+    committed.respond(&ctx, &view::build(&committed.state, find_build(&ctx, &committed.state, id)?))
 }
 
 /// Stream a build's logs as NDJSON. The node that ran the build retains them for a limited time.
@@ -102,17 +102,17 @@ pub(crate) async fn build_logs(ctx: Ctx) -> Result<Response, ApiError> {
     if tail.is_some_and(|tail| tail > TAIL_MAX) {
         return Err(ApiError::bad_request(format!("query: tail is at most {TAIL_MAX}")));
     }
-    let id = id(&ctx)?;
+    let id = build_id_param(&ctx)?;
     let state = ctx.read(Freshness::default()).await?;
-    let build = the_build(&ctx, &state, id)?;
-    ctx.allow(Permission::Logs, &Scope::Environment(build.key.project.clone(), build.key.environment.clone()))?;
+    let build = find_build(&ctx, &state, id)?;
+    ctx.require(Permission::Logs, &Scope::Environment(build.key.project.clone(), build.key.environment.clone()))?;
     let Some(node) = build.node else {
         return Err(ApiError::conflict("no node has begun with the build yet").hint("GET the build with `wait`"));
     };
-    let place = ctx.begin_wait()?;
+    let permit = ctx.begin_wait()?;
     let asked = ctx.shared.deps.agents.build_log(node, BuildLogRequest { build: id, tail, follow });
     let mut chunks = tokio::time::timeout(OPEN_TIMEOUT, asked).await.unwrap_or(Err(AgentCallError::TimedOut))?;
-    Ok(ndjson::respond(&ctx, state.index, place, move |lines| async move {
+    Ok(ndjson::respond(&ctx, state.index, permit, move |lines| async move {
         let mut last_sent = Instant::now();
         loop {
             tokio::select! {

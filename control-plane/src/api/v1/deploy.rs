@@ -5,21 +5,21 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use http::StatusCode;
-use optimus_common::api::v1::{DeployAnswer, DeployRequest, FieldError, Workload};
-use optimus_common::environment::Unsaid;
+use optimus_common::api::v1::{DeployRequest, DeployResponse, FieldError, Workload};
+use optimus_common::environment::InheritedFields;
 use optimus_common::reason::{Code, code};
 use optimus_common::spec::{self, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, WorkloadKey};
 use optimus_core::state::command::DeployItem;
-use optimus_core::state::{Applied, Command, Deployment, EnvironmentKey, SecretKey, State, VaultKey, VolumeKey};
-use optimus_core::view::{self, Work};
+use optimus_core::state::{ApplyResult, Command, Deployment, EnvironmentKey, SecretKey, SecretScope, State, VolumeKey};
+use optimus_core::view::{self, OperationRow};
 use serde::{Deserialize, Serialize};
 
 use super::patch;
-use super::plan::{check_planned, differences, planned};
-use super::workloads::row;
+use super::plan::{build_plan, check_planned, differences};
+use super::workloads::find_workload;
 use crate::api::context::Ctx;
-use crate::api::idempotency::{self, ChangeQuery, Identity};
+use crate::api::idempotency::{self, ChangeQuery, RequestFingerprint};
 use crate::api::json;
 use crate::api::problem::ApiError;
 use crate::auth::{Permission, Scope};
@@ -34,26 +34,26 @@ pub const WORKLOADS_PER_DEPLOY_MAX: usize = 500;
 /// The change is atomic. A retry with the same Idempotency-Key and body takes effect once and returns the same
 /// deployments.
 #[utoipa::path(post, path = "/v1/deploy", tag = "workloads", operation_id = "deploy", params(ChangeQuery),
-    request_body = DeployRequest, responses((status = 200, body = DeployAnswer)))]
+    request_body = DeployRequest, responses((status = 200, body = DeployResponse)))]
 pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
     let request: DeployRequest = json::parse(&bytes)?;
-    check(&request)?;
-    ctx.allow(Permission::Deploy, &Scope::Environment(request.spec.project.clone(), request.spec.environment.clone()))?;
-    let identity = Identity::of(&ctx, &bytes)?;
+    validate_request(&request)?;
+    ctx.require(Permission::Deploy, &Scope::Environment(request.spec.project.clone(), request.spec.environment.clone()))?;
+    let identity = RequestFingerprint::from_request(&ctx, &bytes)?;
     let DeployRequest { spec, source, if_revision, if_plan, unsaid } = request;
     let source: Option<Arc<str>> = source.map(Into::into);
     let env = ctx.store().env.clone();
     let now = env.clock.now();
     let committed = idempotency::commit(&ctx, identity, &query, |state| {
-        let spec = fill(state, spec, &unsaid)?;
-        check_needs(state, &spec)?;
+        let spec = apply_environment_defaults(state, spec, &unsaid)?;
+        check_dependencies(state, &spec)?;
         // With `if_plan`, the plan must still be the same, and nothing may change between this check and the commit.
         let mut revision = if_revision;
         if let Some(digest) = &if_plan {
-            check_planned(&planned(state, &spec, source.as_deref(), now)?, digest)?;
+            check_planned(&build_plan(state, &spec, source.as_deref(), now)?, digest)?;
             revision = Some(revision.map_or(state.index, |asked| asked.min(state.index)));
         }
         let ProjectSpec { project, environment, workloads } = spec;
@@ -70,7 +70,7 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
         })
     })
     .await?;
-    let Applied::Deployed { index, deployments, unchanged } = committed.applied.clone() else {
+    let ApplyResult::Deployed { index, deployments, unchanged } = committed.applied.clone() else {
         return Err(ApiError::internal("a deploy was answered with something else"));
     };
     // For a retry, the deployments may have progressed or been removed. Return each in its current state.
@@ -81,13 +81,13 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
         Some((row.key.workload.clone(), differences(spec(row.release.checked_sub(1)?)?, spec(row.release)?)))
     });
     let deployments = rows.iter().map(|row| view::deployment(state, row)).collect();
-    let answer = committed.answer(&ctx, &DeployAnswer { deployments, unchanged, changes: changes.collect(), index })?;
+    let answer = committed.respond(&ctx, &DeployResponse { deployments, unchanged, changes: changes.collect(), index })?;
     // With several deployments there is no single operation to link to.
     let only = match rows.as_slice() {
-        [row] => Some(Work::Deployment(row)),
+        [row] => Some(OperationRow::Deployment(row)),
         _ => None,
     };
-    Ok(committed.began(&ctx, answer, only))
+    Ok(committed.with_operation_location(&ctx, answer, only))
 }
 
 /// The settable fields of a workload.
@@ -104,27 +104,27 @@ pub(super) struct WorkloadSettings {
 pub(crate) async fn patch_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
     let key = ctx.workload_key()?;
-    patch::lay_over(&mut ctx).await?;
+    patch::expand_merge_patch(&mut ctx).await?;
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
     let WorkloadSettings { spec } = json::parse(&bytes)?;
     let (project, environment) = (key.project.clone(), key.environment.clone());
     let changed = ProjectSpec { project, environment, workloads: [(key.workload.clone(), spec.clone())].into() };
     check_spec(&changed)?;
-    let identity = Identity::of(&ctx, &bytes)?;
+    let identity = RequestFingerprint::from_request(&ctx, &bytes)?;
     let deployment = DeploymentId(ctx.store().env.new_id());
     let item = DeployItem { key: key.clone(), spec: Arc::new(spec), source: None, deployment };
     let committed = idempotency::commit(&ctx, identity, &query, |state| {
-        check_needs(state, &changed)?;
+        check_dependencies(state, &changed)?;
         Ok(Command::Deploy { items: vec![item] })
     })
     .await?;
     let state = &committed.state;
-    committed.shown(&ctx, &view::workload(state, row(state, &key)?, ctx.store().env.clock.now()))
+    committed.respond_with_object(&ctx, &view::workload(state, find_workload(state, &key)?, ctx.store().env.clock.now()))
 }
 
 /// Validates a deploy request before anything is proposed.
-pub(crate) fn check(request: &DeployRequest) -> Result<(), ApiError> {
+pub(crate) fn validate_request(request: &DeployRequest) -> Result<(), ApiError> {
     if request.source.as_ref().is_some_and(|source| source.len() > SOURCE_MAX) {
         let error = FieldError { pointer: "/source".into(), message: format!("longer than {SOURCE_MAX} bytes") };
         return Err(ApiError::invalid(code::INVALID_SPEC, "the project file is too long", vec![error]));
@@ -140,29 +140,29 @@ pub(crate) fn check(request: &DeployRequest) -> Result<(), ApiError> {
 
 /// Validates a spec, regardless of where it came from.
 pub(crate) fn check_spec(spec: &ProjectSpec) -> Result<(), ApiError> {
-    refuse(code::INVALID_SPEC, "breaks a rule", spec::check(spec))?;
-    refuse(code::NOT_AVAILABLE_YET, "not available yet", spec::not_available(spec))
+    reject_field_errors(code::INVALID_SPEC, "breaks a rule", spec::check(spec))?;
+    reject_field_errors(code::NOT_AVAILABLE_YET, "not available yet", spec::unimplemented_fields(spec))
 }
 
 /// Rejects a deploy that refers to a missing secret or volume. Otherwise the failure would only show after a build and
 /// a missed deadline. A plan reports this next to its other results instead.
-pub(crate) fn check_needs(state: &State, spec: &ProjectSpec) -> Result<(), ApiError> {
+pub(crate) fn check_dependencies(state: &State, spec: &ProjectSpec) -> Result<(), ApiError> {
     let ProjectSpec { project, environment, workloads } = spec;
-    let vault = VaultKey { project: project.clone(), environment: environment.clone() };
+    let vault = SecretScope { project: project.clone(), environment: environment.clone() };
     let is_secret = |name: &str| state.secrets.contains_key(&SecretKey { vault: vault.clone(), name: name.to_owned() });
     let secrets = workloads.values().flat_map(WorkloadSpec::all_secrets).map(String::as_str).filter(|name| !is_secret(name));
-    refuse_without("secret", &secrets.collect(), &vault, |name| {
+    reject_missing("secret", &secrets.collect(), &vault, |name| {
         format!("set it first: `optimus secret set {name} --project {project} --env {environment}`")
     })?;
     let volume = |name: &Name| VolumeKey { project: project.clone(), environment: environment.clone(), name: name.clone() };
     let volumes =
         workloads.values().flat_map(|workload| &workload.placement.volumes).filter(|name| !state.volumes.contains_key(&volume(name)));
-    refuse_without("volume", &volumes.map(Name::as_str).collect(), &vault, |name| {
+    reject_missing("volume", &volumes.map(Name::as_str).collect(), &vault, |name| {
         format!("say first where it is to be: `optimus volume create {project}/{environment}/{name} --node HOST`")
     })
 }
 
-fn refuse_without(what: &str, missing: &BTreeSet<&str>, at: &VaultKey, hint: impl Fn(&str) -> String) -> Result<(), ApiError> {
+fn reject_missing(what: &str, missing: &BTreeSet<&str>, at: &SecretScope, hint: impl Fn(&str) -> String) -> Result<(), ApiError> {
     let Some(first) = missing.first() else { return Ok(()) };
     let names: Vec<&str> = missing.iter().copied().collect();
     let detail = match names.as_slice() {
@@ -173,10 +173,14 @@ fn refuse_without(what: &str, missing: &BTreeSet<&str>, at: &VaultKey, hint: imp
 }
 
 /// Fills in the fields that each workload inherits from its environment.
-pub(crate) fn fill(state: &State, mut spec: ProjectSpec, unsaid: &BTreeMap<Name, Unsaid>) -> Result<ProjectSpec, ApiError> {
+pub(crate) fn apply_environment_defaults(
+    state: &State,
+    mut spec: ProjectSpec,
+    unsaid: &BTreeMap<Name, InheritedFields>,
+) -> Result<ProjectSpec, ApiError> {
     let key = EnvironmentKey { project: spec.project.clone(), environment: spec.environment.clone() };
     for (name, workload) in &mut spec.workloads {
-        fill_one(state, &key, workload, unsaid.get(name).copied().unwrap_or_default());
+        apply_defaults_to_workload(state, &key, workload, unsaid.get(name).copied().unwrap_or_default());
     }
     // Inherited secrets may exceed the limit per workload.
     if unsaid.values().any(|left| left.secrets) {
@@ -185,17 +189,17 @@ pub(crate) fn fill(state: &State, mut spec: ProjectSpec, unsaid: &BTreeMap<Name,
     Ok(spec)
 }
 
-pub(crate) fn fill_one(state: &State, at: &EnvironmentKey, spec: &mut WorkloadSpec, unsaid: Unsaid) {
+pub(crate) fn apply_defaults_to_workload(state: &State, at: &EnvironmentKey, spec: &mut WorkloadSpec, unsaid: InheritedFields) {
     if let Some(row) = state.environments.get(at) {
-        row.rules.fill(spec, unsaid);
+        row.rules.apply_defaults(spec, unsaid);
     }
     if unsaid.secrets {
-        let vault = VaultKey { project: at.project.clone(), environment: at.environment.clone() };
+        let vault = SecretScope { project: at.project.clone(), environment: at.environment.clone() };
         spec.secrets = state.all_secrets_for(&vault, spec);
     }
 }
 
-fn refuse(code: Code, what: &str, errors: Vec<FieldError>) -> Result<(), ApiError> {
+fn reject_field_errors(code: Code, what: &str, errors: Vec<FieldError>) -> Result<(), ApiError> {
     let detail = match errors.as_slice() {
         [] => return Ok(()),
         [one] => format!("`{}`: {}", one.pointer, one.message),

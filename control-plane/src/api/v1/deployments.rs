@@ -41,11 +41,13 @@ pub(crate) async fn list_deployments(ctx: Ctx) -> Result<Response, ApiError> {
         project.as_ref().is_none_or(|name| *name == row.key.project)
             && environment.as_ref().is_none_or(|name| *name == row.key.environment)
             && workload.as_ref().is_none_or(|name| *name == row.key.workload)
-            && ctx.sees(&row.key)
+            && ctx.can_see(&row.key)
     });
     let key = |row: &&Arc<state::Deployment>| row.id.to_string();
-    let page = match request.is_chosen_by(&Outline::FIELDS) {
-        true => request.list_by(state.index, rows, key, |&row| Outline::of(row), |row| view::deployment(&state, row)),
+    let page = match request.is_filtered_or_sorted_by(&DeploymentOutline::FIELDS) {
+        true => {
+            request.list_by_summary(state.index, rows, key, |&row| DeploymentOutline::from_row(row), |row| view::deployment(&state, row))
+        }
         false => request.list(state.index, rows, key, |row| Some(view::deployment(&state, row))),
     };
     ctx.page(&page?)
@@ -53,7 +55,7 @@ pub(crate) async fn list_deployments(ctx: Ctx) -> Result<Response, ApiError> {
 
 /// The fields of a [`Deployment`] that are cheap to compute. Most lists filter and sort only by these.
 #[derive(Serialize)]
-pub(super) struct Outline<'a> {
+pub(super) struct DeploymentOutline<'a> {
     project: &'a Name,
     environment: &'a Name,
     workload: &'a Name,
@@ -68,15 +70,15 @@ pub(super) struct Outline<'a> {
     asked_by: Option<&'a str>,
 }
 
-impl<'a> Outline<'a> {
+impl<'a> DeploymentOutline<'a> {
     const FIELDS: [&'static str; 10] =
         ["project", "environment", "workload", "release", "phase", "created_at", "ended_at", "paused", "promoted", "asked_by"];
 
-    pub fn of(row: &'a state::Deployment) -> Self {
+    pub fn from_row(row: &'a state::Deployment) -> Self {
         let WorkloadKey { project, environment, workload } = &row.key;
         let (release, phase, created_at, ended_at) = (row.release, row.phase, row.created_at, row.ended_at);
         let (paused, promoted) = (row.paused.is_some(), row.promoted || !row.keeps_old());
-        Outline {
+        DeploymentOutline {
             project,
             environment,
             workload,
@@ -100,24 +102,25 @@ pub(crate) async fn get_deployment(ctx: Ctx) -> Result<Response, ApiError> {
     let id: DeploymentId =
         wanted.parse().map_err(|_| ApiError::bad_request("a deployment's id is a UUID, such as those of GET /v1/deployments"))?;
     let row = |state: &State| {
-        let row = state.deployments.get(&id).filter(|row| ctx.sees(&row.key)).cloned();
+        let row = state.deployments.get(&id).filter(|row| ctx.can_see(&row.key)).cloned();
         row.ok_or_else(|| ApiError::not_found(format!("there is no deployment {id}; ended ones are kept for a while only")))
     };
     let mut state = ctx.read(query.fresh()).await?;
-    if let Some(wait) = watch::wanted(query.index, query.wait, &ctx.parts.headers)? {
+    if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
         let key = row(&state)?.key.clone();
         // Replica status is not part of the deployment, but it is the reason users watch one.
         let render = |state: &State| {
-            let copies: Vec<_> = super::allocations::of_workload(state, &key).iter().map(|alloc| view::allocation(state, alloc)).collect();
-            to_json(&(view::deployment(state, &*row(state)?), copies))
+            let replicas: Vec<_> =
+                super::allocations::for_workload(state, &key).iter().map(|alloc| view::allocation(state, alloc)).collect();
+            to_json(&(view::deployment(state, &*row(state)?), replicas))
         };
         state = match ctx.if_none_match() {
             // The client's ETag covers only the deployment.
             Some(_) => {
                 let render = |state: &State| to_json(&view::deployment(state, &*row(state)?));
-                watch::changed(&ctx, state, wait, |subject| watch::is_about(subject, &key), render).await?
+                watch::wait_for_change(&ctx, state, wait, |subject| watch::is_about(subject, &key), render).await?
             }
-            None => watch::changed(&ctx, state, wait, |subject| watch::is_about(subject, &key), render).await?,
+            None => watch::wait_for_change(&ctx, state, wait, |subject| watch::is_about(subject, &key), render).await?,
         };
     }
     ctx.object(&state, &view::deployment(&state, &*row(&state)?))

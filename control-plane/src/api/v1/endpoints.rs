@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use axum::response::Response;
-use optimus_common::api::v1::{ActionAnswer, CopyTraffic, EndpointAck, EndpointSet, FieldError, Page};
+use optimus_common::api::v1::{ActionResponse, EndpointAck, EndpointSet, FieldError, Page, ReplicaTraffic};
 use optimus_common::reason::code;
 use optimus_core::deployments::analysis::{LATENCY_BUCKETS, Sample};
 use optimus_core::endpoints;
 use optimus_core::state::{self, Command, State};
 
-use super::actions::act;
+use super::actions::commit_action;
 use super::workloads::{WorkloadsQuery, parse_key};
 use crate::api::context::Ctx;
 use crate::api::idempotency::ChangeQuery;
@@ -21,7 +21,7 @@ use crate::api::watch;
 /// Maximum length of a router name.
 const ROUTER_NAME_MAX: usize = 100;
 /// Maximum number of replicas with traffic counts in one acknowledgement.
-const COPIES_COUNTED_MAX: usize = 1000;
+const TRAFFIC_REPLICAS_MAX: usize = 1000;
 
 /// List the endpoints of all workloads, by name. To wait for a change, pass `index` and `wait`.
 #[utoipa::path(get, path = "/v1/endpoints", tag = "endpoints", operation_id = "list_endpoints", params(WorkloadsQuery),
@@ -36,11 +36,11 @@ pub(crate) async fn list_endpoints(ctx: Ctx) -> Result<Response, ApiError> {
             state.index,
             query.rows(&ctx, state, after.clone()),
             |row: &&Arc<state::Workload>| row.key.to_string(),
-            |row| endpoints::set(state, &row.key),
+            |row| endpoints::endpoint_set(state, &row.key),
         )
     };
     let mut state = ctx.read(query.fresh()).await?;
-    if let Some(mut wait) = watch::wanted(query.index, query.wait, &ctx.parts.headers)? {
+    if let Some(mut wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
         let newer = |state: &State| {
             query.index.is_some_and(|index| state.routes.iter().any(|(key, generation)| query.matches(key) && *generation > index))
         };
@@ -48,8 +48,8 @@ pub(crate) async fn list_endpoints(ctx: Ctx) -> Result<Response, ApiError> {
         // none.
         if !newer(&state) {
             wait.index = wait.index.map(|_| state.index);
-            let render = |state: &State| page(state)?.shown();
-            state = watch::changed(&ctx, state, wait, |_| false, render).await?;
+            let render = |state: &State| page(state)?.content_bytes();
+            state = watch::wait_for_change(&ctx, state, wait, |_| false, render).await?;
         }
     }
     ctx.page(&page(&state)?)
@@ -58,7 +58,7 @@ pub(crate) async fn list_endpoints(ctx: Ctx) -> Result<Response, ApiError> {
 /// Acknowledge that a router has applied all endpoints up to a generation. A router must do this at least once a minute
 /// for rollouts to wait for it.
 #[utoipa::path(post, path = "/v1/endpoints/acks", tag = "endpoints", operation_id = "ack_endpoints", params(ChangeQuery),
-    request_body = EndpointAck, responses((status = 200, body = ActionAnswer)))]
+    request_body = EndpointAck, responses((status = 200, body = ActionResponse)))]
 pub(crate) async fn ack_endpoints(mut ctx: Ctx) -> Result<Response, ApiError> {
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
@@ -68,18 +68,18 @@ pub(crate) async fn ack_endpoints(mut ctx: Ctx) -> Result<Response, ApiError> {
         let error = FieldError { pointer: "/router".into(), message: message.clone() };
         return Err(ApiError::invalid(code::INVALID_SPEC, message, vec![error]));
     }
-    if traffic.len() > COPIES_COUNTED_MAX || traffic.iter().any(|copy| copy.latency.len() > LATENCY_BUCKETS) {
-        let message = format!("at most {COPIES_COUNTED_MAX} copies are counted at once, with {LATENCY_BUCKETS} numbers each");
+    if traffic.len() > TRAFFIC_REPLICAS_MAX || traffic.iter().any(|copy| copy.latency.len() > LATENCY_BUCKETS) {
+        let message = format!("at most {TRAFFIC_REPLICAS_MAX} copies are counted at once, with {LATENCY_BUCKETS} numbers each");
         let error = FieldError { pointer: "/traffic".into(), message: message.clone() };
         return Err(ApiError::invalid(code::INVALID_SPEC, message, vec![error]));
     }
     let counts: Vec<_> = traffic
         .into_iter()
-        .map(|CopyTraffic { alloc, requests, errors, latency }| (alloc, Sample { requests, errors: errors.min(requests), latency }))
+        .map(|ReplicaTraffic { alloc, requests, errors, latency }| (alloc, Sample { requests, errors: errors.min(requests), latency }))
         .collect();
     let command = match counts.is_empty() {
         true => Command::AckEndpoints { router, generation },
         false => Command::CountTraffic { router, generation, counts },
     };
-    act(ctx, &bytes, command).await
+    commit_action(ctx, &bytes, command).await
 }

@@ -13,7 +13,7 @@ use optimus_core::view;
 use super::reads;
 use crate::api::Filter;
 use crate::api::context::Ctx;
-use crate::api::ndjson::{self, HEARTBEAT, Lines, NDJSON};
+use crate::api::ndjson::{self, HEARTBEAT, NDJSON, NdjsonWriter};
 use crate::api::problem::ApiError;
 use crate::api::watch::is_before_window;
 use crate::auth::{Permission, Principal, Scope};
@@ -36,7 +36,7 @@ reads! {
 }
 
 /// Position of an event: its state index and its number within that log entry.
-type Place = (u64, u32);
+type EventPosition = (u64, u32);
 
 /// List events, oldest first. Returns pages, or a stream with `follow` or `Accept: application/x-ndjson`.
 ///
@@ -48,7 +48,7 @@ pub(crate) async fn list_events(ctx: Ctx) -> Result<Response, ApiError> {
     let query: EventsQuery = ctx.query()?;
     let scope = format!("events {:?}", query.since);
     let request = query.page_of(&ctx, scope)?;
-    let after = request.after.as_deref().map(parse_place).transpose()?;
+    let after = request.after.as_deref().map(parse_position).transpose()?;
     let state = ctx.read(query.fresh()).await?;
     let gap = match (after, query.since) {
         (Some(place), _) => is_evicted_after(&state, place).then_some(place.0),
@@ -56,18 +56,18 @@ pub(crate) async fn list_events(ctx: Ctx) -> Result<Response, ApiError> {
         (None, None) => None,
     };
     if let Some(since) = gap {
-        return Err(lost(&state, since));
+        return Err(events_gone_error(&state, since));
     }
     let reader = ctx.principal().clone();
     let streamed = query.follow || ctx.parts.headers.get(ACCEPT).and_then(|value| value.to_str().ok()).is_some_and(|v| v.contains(NDJSON));
     let start = match (after, query.since) {
         (Some(place), _) => place,
         (None, Some(since)) => (since, u32::MAX),
-        (None, None) if request.is_chosen() => (0, 0),
+        (None, None) if request.is_filtered_or_sorted() => (0, 0),
         (None, None) => before_newest(&state, &reader, request.size),
     };
     if !streamed {
-        let rows = after_place(&state, &reader, start);
+        let rows = visible_events_after(&state, &reader, start);
         let page = request.list(state.index, rows, |event| format!("{}/{}", event.index, event.n), |event| Some(view::event(event)))?;
         return ctx.page(&page);
     }
@@ -77,45 +77,45 @@ pub(crate) async fn list_events(ctx: Ctx) -> Result<Response, ApiError> {
     let place = ctx.begin_wait()?;
     let store = ctx.store().clone();
     let (follow, index, request_id) = (query.follow, state.index, ctx.trace.request_id.clone());
-    Ok(ndjson::respond(&ctx, index, place, move |lines| stream(lines, store, state, (reader, filter), start, follow, request_id)))
+    Ok(ndjson::respond(&ctx, index, place, move |lines| stream_events(lines, store, state, (reader, filter), start, follow, request_id)))
 }
 
 /// Returns whether events after this position may have been evicted.
-fn is_evicted_after(state: &State, place: Place) -> bool {
+fn is_evicted_after(state: &State, place: EventPosition) -> bool {
     state.events.len() >= EVENTS_KEPT && state.events.get_min().is_some_and(|(first, _)| *first > place)
 }
 
-fn lost(state: &State, since: u64) -> ApiError {
+fn events_gone_error(state: &State, since: u64) -> ApiError {
     let first = state.events.get_min().map_or(state.index, |((index, _), _)| *index);
     ApiError::gone(format!("events after index {since} are no longer all kept; the oldest kept is of index {first}"))
 }
 
-fn parse_place(text: &str) -> Result<Place, ApiError> {
+fn parse_position(text: &str) -> Result<EventPosition, ApiError> {
     let parsed = text.split_once('/').and_then(|(index, n)| Some((index.parse().ok()?, n.parse().ok()?)));
     parsed.ok_or_else(|| ApiError::bad_request("query: page_token is not one of ours"))
 }
 
-fn is_shown(event: &state::Event, reader: &Principal) -> bool {
-    reader.may(Permission::Events, &Scope::Everything) || reader.may(Permission::Events, &access::place_of(event))
+fn is_visible(event: &state::Event, reader: &Principal) -> bool {
+    reader.may(Permission::Events, &Scope::Everything) || reader.may(Permission::Events, &access::event_scope(event))
 }
 
 /// Returns the position just before the newest `count` events that `reader` may see.
-fn before_newest(state: &State, reader: &Principal, count: usize) -> Place {
-    let shown = state.events.iter().rev().filter(|(_, event)| is_shown(event, reader));
+fn before_newest(state: &State, reader: &Principal, count: usize) -> EventPosition {
+    let shown = state.events.iter().rev().filter(|(_, event)| is_visible(event, reader));
     shown.map(|(place, _)| *place).nth(count).unwrap_or((0, 0))
 }
 
-fn after_place<'a>(state: &'a State, reader: &'a Principal, place: Place) -> impl Iterator<Item = &'a state::Event> {
+fn visible_events_after<'a>(state: &'a State, reader: &'a Principal, place: EventPosition) -> impl Iterator<Item = &'a state::Event> {
     let rows = state.events.range((std::ops::Bound::Excluded(place), std::ops::Bound::Unbounded)).map(|(_, event)| &**event);
-    rows.filter(|event| is_shown(event, reader))
+    rows.filter(|event| is_visible(event, reader))
 }
 
-async fn stream(
-    lines: Lines,
+async fn stream_events(
+    lines: NdjsonWriter,
     store: Store,
     mut state: Arc<State>,
     (reader, filter): (Principal, Option<Filter>),
-    mut at: Place,
+    mut at: EventPosition,
     follow: bool,
     request_id: String,
 ) {
@@ -128,7 +128,7 @@ async fn stream(
     let mut last_sent = tokio::time::Instant::now();
     loop {
         loop {
-            let mut batch: Vec<Event> = after_place(&state, &reader, at).take(BATCH).map(view::event).collect();
+            let mut batch: Vec<Event> = visible_events_after(&state, &reader, at).take(BATCH).map(view::event).collect();
             let Some(last) = batch.last() else {
                 // The remaining events are not visible to this reader.
                 at = state.events.get_max().map_or(at, |(newest, _)| at.max(*newest));
@@ -165,7 +165,7 @@ async fn stream(
         state = store.state();
         // The reader fell behind the retained window. Report the gap instead of skipping events silently.
         if is_evicted_after(&state, at) {
-            let problem = lost(&state, at.0).problem(&request_id);
+            let problem = events_gone_error(&state, at.0).problem(&request_id);
             lines.send([&problem]).await;
             return;
         }

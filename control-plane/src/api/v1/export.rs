@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use crate::api::context::{Ctx, Freshness};
 use crate::api::problem::ApiError;
 use crate::api::{access, json};
-use crate::rescue::{ExportHead, Lock, export};
+use crate::recovery::{EncryptionKey, ExportHeader, export};
 
 /// Number of export chunks (64 KiB each) buffered for a slow reader before the writer blocks.
 const QUEUE: usize = 16;
@@ -30,35 +30,35 @@ pub(crate) async fn snapshot(mut ctx: Ctx) -> Result<Response, ApiError> {
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
     let SnapshotRequest { recipients, passphrase } = json::parse(&bytes)?;
-    let lock = Lock::of(&recipients, passphrase).map_err(|e| ApiError::bad_request(e.to_string()))?;
-    let place = ctx.shared.exports.clone().try_acquire_owned();
-    let place = place.map_err(|_| ApiError::overloaded("another export is under way"))?;
+    let lock = EncryptionKey::new(&recipients, passphrase).map_err(|e| ApiError::bad_request(e.to_string()))?;
+    let permit = ctx.shared.exports.clone().try_acquire_owned();
+    let permit = permit.map_err(|_| ApiError::overloaded("another export is under way"))?;
     ctx.read(Freshness::default()).await?;
-    let (head, state) = ExportHead::now(ctx.store()).ok_or_else(|| ApiError::conflict("there is no cluster yet"))?;
+    let (head, state) = ExportHeader::capture(ctx.store()).ok_or_else(|| ApiError::conflict("there is no cluster yet"))?;
     tracing::info!(index = head.index, recipients = recipients.len(), "exporting the state");
 
     let index = head.index;
     let (queue, pieces) = mpsc::channel(QUEUE);
     let work = tokio::task::spawn_blocking(move || {
-        let out = Pieces(queue);
+        let out = ChunkWriter(queue);
         export::write(out, &lock, &head, &state).map(drop).map_err(io::Error::other)
     });
-    let body = stream::unfold(Some(Running { pieces, work, _place: place }), next);
-    let revoked = access::revoked(ctx.shared.clone(), ctx.admitted.clone());
+    let body = stream::unfold(Some(RunningExport { pieces, work, _permit: permit }), next_chunk);
+    let revoked = access::wait_until_revoked(ctx.shared.clone(), ctx.authorized.clone());
     let mut response = Response::new(Body::from_stream(access::while_allowed(body, revoked)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-    ctx.mark(&mut response, index);
+    ctx.add_state_headers(&mut response, index);
     Ok(response)
 }
 
 /// A running export. Dropping it closes the queue, which stops the worker at its next chunk.
-struct Running {
+struct RunningExport {
     pieces: mpsc::Receiver<Bytes>,
     work: JoinHandle<io::Result<()>>,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-async fn next(running: Option<Running>) -> Option<(io::Result<Bytes>, Option<Running>)> {
+async fn next_chunk(running: Option<RunningExport>) -> Option<(io::Result<Bytes>, Option<RunningExport>)> {
     let mut running = running?;
     if let Some(piece) = running.pieces.recv().await {
         return Some((Ok(piece), Some(running)));
@@ -77,9 +77,9 @@ async fn next(running: Option<Running>) -> Option<(io::Result<Bytes>, Option<Run
     }
 }
 
-struct Pieces(mpsc::Sender<Bytes>);
+struct ChunkWriter(mpsc::Sender<Bytes>);
 
-impl Write for Pieces {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let sent = self.0.blocking_send(Bytes::copy_from_slice(bytes));
         sent.map(|()| bytes.len()).map_err(|_| io::Error::new(io::ErrorKind::BrokenPipe, "the reader has gone"))

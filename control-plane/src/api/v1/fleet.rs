@@ -2,12 +2,12 @@
 
 use axum::response::Response;
 use optimus_common::api::usage::MetricHistory;
-use optimus_common::api::v1::{FleetSummary, GroupBy, WorkloadSummary};
+use optimus_common::api::v1::{FleetSummary, GroupBy, WorkloadGroupSummary};
 use optimus_core::view;
 
 use super::{ReadQuery, reads};
 use crate::api::context::Ctx;
-use crate::api::paging::at_length;
+use crate::api::paging::run_blocking;
 use crate::api::problem::ApiError;
 
 /// Get fleet totals and the unhealthy workloads, limited to the workloads you may see.
@@ -16,8 +16,8 @@ use crate::api::problem::ApiError;
 pub(crate) async fn get_fleet_summary(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let state = ctx.read(query.fresh()).await?;
-    let (now, glances) = (ctx.store().env.clock.now(), ctx.shared.streams.hub.glances(&state));
-    ctx.object(&state, &at_length(|| view::fleet(&state, now, &glances, |key| ctx.sees(key))))
+    let (now, summaries) = (ctx.store().env.clock.now(), ctx.shared.streams.hub.workload_summaries(&state));
+    ctx.object(&state, &run_blocking(|| view::fleet(&state, now, &summaries, |key| ctx.can_see(key))))
 }
 
 /// Get the combined `cpu` and `memory_working` usage of all nodes for the last hour, sampled every 10 s since this
@@ -26,7 +26,7 @@ pub(crate) async fn get_fleet_summary(ctx: Ctx) -> Result<Response, ApiError> {
     responses((status = 200, body = MetricHistory)))]
 pub(crate) async fn fleet_metrics(ctx: Ctx) -> Result<Response, ApiError> {
     let now = ctx.store().env.clock.now();
-    ctx.json(ctx.store().state().index, &ctx.shared.deps.agents.totals().history(now))
+    ctx.json(ctx.store().state().index, &ctx.shared.deps.agents.cluster_usage().history(now))
 }
 
 reads! {
@@ -39,11 +39,11 @@ reads! {
 
 /// Count the workloads you may see, and their replicas, by phase, project, environment or kind.
 #[utoipa::path(get, path = "/v1/workloads:summarize", tag = "workloads", operation_id = "summarize_workloads", params(SummaryQuery),
-    responses((status = 200, body = WorkloadSummary)))]
+    responses((status = 200, body = WorkloadGroupSummary)))]
 pub(crate) async fn summarize_workloads(ctx: Ctx) -> Result<Response, ApiError> {
     let query: SummaryQuery = ctx.query()?;
     let state = ctx.read(query.fresh()).await?;
-    let glances = ctx.shared.streams.hub.glances(&state);
-    let groups = at_length(|| view::summarize(&state, query.group_by, &glances, |key| ctx.sees(key)));
-    ctx.object(&state, &WorkloadSummary { groups, index: state.index })
+    let summaries = ctx.shared.streams.hub.workload_summaries(&state);
+    let groups = run_blocking(|| view::summarize(&state, query.group_by, &summaries, |key| ctx.can_see(key)));
+    ctx.object(&state, &WorkloadGroupSummary { groups, index: state.index })
 }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use base64::Engine as _;
-use optimus_common::api::v1::{Job, JobRun, Page, RunAnswer, RunRequest};
+use optimus_common::api::v1::{Job, JobRun, Page, RunRequest, RunResponse};
 use optimus_common::{RunId, WorkloadKey};
-use optimus_core::state::{self, Command, RunOrder, State};
+use optimus_core::state::{self, Command, JobRunRequest, State};
 use optimus_core::view;
 
 use super::workloads::parse_key;
 use super::{ListQuery, ReadQuery, ScopedQuery, WatchQuery, actions};
 use crate::api::context::{Ctx, to_json};
-use crate::api::idempotency::{self, ChangeQuery, Identity};
+use crate::api::idempotency::{self, ChangeQuery, RequestFingerprint};
 use crate::api::problem::ApiError;
 use crate::api::{json, watch};
 
@@ -29,12 +29,12 @@ pub(crate) async fn list_jobs(ctx: Ctx) -> Result<Response, ApiError> {
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
     // Every job has a row from its first reconcile pass on. Each job that is filtered out costs one comparison.
     let rows = state.jobs.range((from, Bound::Unbounded)).filter_map(|(key, _)| state.workload(key));
-    let rows = rows.filter(|row| query.takes(&row.key.project, &row.key.environment) && ctx.sees(&row.key));
+    let rows = rows.filter(|row| query.matches_environment(&row.key.project, &row.key.environment) && ctx.can_see(&row.key));
     let page = request.list(state.index, rows, |row: &&Arc<state::Workload>| row.key.to_string(), |row| view::job(&state, row, now))?;
     ctx.page(&page)
 }
 
-fn the_job<'a>(state: &'a State, key: &WorkloadKey) -> Result<&'a Arc<state::Workload>, ApiError> {
+fn find_job<'a>(state: &'a State, key: &WorkloadKey) -> Result<&'a Arc<state::Workload>, ApiError> {
     let row = state.workload(key).ok_or_else(|| ApiError::not_found(format!("there is no workload {key}")))?;
     let is_job = state.release(key, row.release).is_some_and(|r| r.spec.kind == optimus_common::spec::Kind::Job);
     if is_job { Ok(row) } else { Err(ApiError::conflict(format!("{key} is no job")).hint("`optimus jobs` lists the jobs")) }
@@ -49,7 +49,7 @@ pub(crate) async fn list_runs(ctx: Ctx) -> Result<Response, ApiError> {
     let request = query.page(&ctx, format!("runs {key}"))?;
     let after: Option<u64> = request.after()?;
     let state = ctx.read(query.fresh()).await?;
-    the_job(&state, &key)?;
+    find_job(&state, &key)?;
     let now = ctx.store().env.clock.now();
     let rows = state.runs_of(&key).rev().filter(|run| after.is_none_or(|after| run.number < after));
     let page =
@@ -57,12 +57,12 @@ pub(crate) async fn list_runs(ctx: Ctx) -> Result<Response, ApiError> {
     ctx.page(&page)
 }
 
-fn number(ctx: &Ctx) -> Result<u64, ApiError> {
+fn run_number_param(ctx: &Ctx) -> Result<u64, ApiError> {
     ctx.param("number")?.parse().map_err(|_| ApiError::bad_request("a run is named by its number, such as 12"))
 }
 
-fn the_run<'a>(state: &'a State, key: &WorkloadKey, number: u64) -> Result<&'a Arc<state::JobRun>, ApiError> {
-    the_job(state, key)?;
+fn find_run<'a>(state: &'a State, key: &WorkloadKey, number: u64) -> Result<&'a Arc<state::JobRun>, ApiError> {
+    find_job(state, key)?;
     state.run(key, number).ok_or_else(|| {
         ApiError::not_found(format!("there is no run {number} of {key}; ended ones are kept for a while only"))
             .hint(format!("`optimus runs {key}` lists those that are kept"))
@@ -74,20 +74,20 @@ fn the_run<'a>(state: &'a State, key: &WorkloadKey, number: u64) -> Result<&'a A
     operation_id = "get_run", params(WatchQuery), responses((status = 200, body = JobRun)))]
 pub(crate) async fn get_run(ctx: Ctx) -> Result<Response, ApiError> {
     let query: WatchQuery = ctx.query()?;
-    let (key, number) = (ctx.workload_key()?, number(&ctx)?);
+    let (key, number) = (ctx.workload_key()?, run_number_param(&ctx)?);
     let mut state = ctx.read(query.fresh()).await?;
     let now = ctx.store().env.clock.now();
-    if let Some(wait) = watch::wanted(query.index, query.wait, &ctx.parts.headers)? {
-        let render = |state: &State| to_json(&view::job_run(state, the_run(state, &key, number)?, now));
-        state = watch::changed(&ctx, state, wait, |subject| watch::is_about(subject, &key), render).await?;
+    if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
+        let render = |state: &State| to_json(&view::job_run(state, find_run(state, &key, number)?, now));
+        state = watch::wait_for_change(&ctx, state, wait, |subject| watch::is_about(subject, &key), render).await?;
     }
-    ctx.object(&state, &view::job_run(&state, the_run(&state, &key, number)?, now))
+    ctx.object(&state, &view::job_run(&state, find_run(&state, &key, number)?, now))
 }
 
 /// Start a run of a job. The run is queued if the concurrency limit is reached, and rejected (429) if the queue is
 /// full.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:run", tag = "jobs", operation_id = "start_run",
-    params(ChangeQuery), request_body = Option<RunRequest>, responses((status = 200, body = RunAnswer)))]
+    params(ChangeQuery), request_body = Option<RunRequest>, responses((status = 200, body = RunResponse)))]
 pub(crate) async fn start_run(mut ctx: Ctx) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
     let key = ctx.workload_key()?;
@@ -101,35 +101,35 @@ pub(crate) async fn start_run(mut ctx: Ctx) -> Result<Response, ApiError> {
         }
         None => None,
     };
-    let identity = Identity::of(&ctx, &bytes)?;
+    let identity = RequestFingerprint::from_request(&ctx, &bytes)?;
     // A retry requests the same run.
     let id = RunId(identity.id().0);
-    let order = RunOrder { key: key.clone(), id, params, payload };
+    let order = JobRunRequest { key: key.clone(), id, params, payload };
     let committed = idempotency::commit(&ctx, identity, &query, |_| Ok(Command::StartRun(order))).await?;
     let state = &committed.state;
     let Some(run) = state.runs_of(&key).rev().find(|run| run.id == id) else {
         return Err(ApiError::not_found(format!("the run of {key} this request started is no longer kept")));
     };
-    let answer = answer(&ctx, &committed, run)?;
-    Ok(committed.began(&ctx, answer, Some(view::Work::Run(run))))
+    let answer = run_response(&ctx, &committed, run)?;
+    Ok(committed.with_operation_location(&ctx, answer, Some(view::OperationRow::Run(run))))
 }
 
 /// Cancel a queued or active run and stop its replicas.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/runs/{number}:cancel", tag = "jobs",
-    operation_id = "cancel_run", params(ChangeQuery), responses((status = 200, body = RunAnswer)))]
+    operation_id = "cancel_run", params(ChangeQuery), responses((status = 200, body = RunResponse)))]
 pub(crate) async fn cancel_run(mut ctx: Ctx) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
-    let (key, number) = (ctx.workload_key()?, number(&ctx)?);
-    let bytes = actions::no_body(&mut ctx).await?;
-    let identity = Identity::of(&ctx, &bytes)?;
+    let (key, number) = (ctx.workload_key()?, run_number_param(&ctx)?);
+    let bytes = actions::read_empty_body(&mut ctx).await?;
+    let identity = RequestFingerprint::from_request(&ctx, &bytes)?;
     let command = Command::CancelRun { key: key.clone(), number };
-    let committed = idempotency::commit(&ctx, identity, &query, |state| the_run(state, &key, number).map(|_| command)).await?;
-    answer(&ctx, &committed, the_run(&committed.state, &key, number)?)
+    let committed = idempotency::commit(&ctx, identity, &query, |state| find_run(state, &key, number).map(|_| command)).await?;
+    run_response(&ctx, &committed, find_run(&committed.state, &key, number)?)
 }
 
-fn answer(ctx: &Ctx, committed: &idempotency::Committed, run: &state::JobRun) -> Result<Response, ApiError> {
+fn run_response(ctx: &Ctx, committed: &idempotency::Committed, run: &state::JobRun) -> Result<Response, ApiError> {
     let run = view::job_run(&committed.state, run, ctx.store().env.clock.now());
-    committed.answer(ctx, &RunAnswer { index: committed.index(), run, changed: committed.has_changed() })
+    committed.respond(ctx, &RunResponse { index: committed.index(), run, changed: committed.has_changed() })
 }
 
 /// Get a job.
@@ -139,6 +139,6 @@ pub(crate) async fn get_job(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let key = ctx.workload_key()?;
     let state = ctx.read(query.fresh()).await?;
-    let job = view::job(&state, the_job(&state, &key)?, ctx.store().env.clock.now());
+    let job = view::job(&state, find_job(&state, &key)?, ctx.store().env.clock.now());
     ctx.object(&state, &job.ok_or_else(|| ApiError::conflict(format!("{key} is no job")))?)
 }

@@ -5,21 +5,21 @@ use std::ops::Bound;
 use axum::response::Response;
 use http::StatusCode;
 use optimus_common::KeyId;
-use optimus_common::api::access::{ApiKey, KeyAnswer, KeyRequest};
-use optimus_common::api::v1::{Page, RemoveAnswer};
+use optimus_common::api::access::{ApiKey, CreateKeyResponse, KeyRequest};
+use optimus_common::api::v1::{Page, RemoveResponse};
 use optimus_common::secret::SecretValue;
-use optimus_core::state::access::{ApiKey as Row, KEY_NETWORKS_MAX, KEY_PLACES_MAX, TEXT_MAX};
-use optimus_core::state::{AccessChange, Applied, Command, State};
+use optimus_core::state::access::{ApiKey as Row, KEY_NETWORKS_MAX, KEY_SCOPES_MAX, TEXT_MAX};
+use optimus_core::state::{AccessChange, ApplyResult, Command, State};
 
-use super::access::{body, change_what_is, over, scope, shown as place};
+use super::access::{commit_change_with, parse_scope, read_body, require_authority_over, scope_to_api as place};
 use super::{ListQuery, ReadQuery, actions};
 use crate::api::context::{Ctx, Freshness};
 use crate::api::idempotency::ChangeQuery;
 use crate::api::problem::ApiError;
-use crate::auth::credential::{Credential, Kind};
-use crate::auth::{By, Permission, Scope, Who};
+use crate::auth::credential::{Credential, CredentialKind};
+use crate::auth::{AuthMethod, Permission, PrincipalKind, Scope};
 
-pub(crate) fn shown(id: KeyId, row: &Row) -> ApiKey {
+pub(crate) fn to_api(id: KeyId, row: &Row) -> ApiKey {
     let Row { user, label, secret_hash: _, permissions, places, networks, created_at, expires_at, used_at } = row;
     ApiKey {
         id,
@@ -45,7 +45,7 @@ pub(crate) async fn list_keys(ctx: Ctx) -> Result<Response, ApiError> {
     let all = ctx.principal().may(Permission::Access, &Scope::Everything);
     let rows = state.access.keys.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
     let rows = rows.filter(|(_, row)| all || ctx.principal().user() == Some(&row.user));
-    ctx.page(&request.list(state.index, rows, |(id, _)| id.to_string(), |(id, row)| Some(shown(*id, row)))?)
+    ctx.page(&request.list(state.index, rows, |(id, _)| id.to_string(), |(id, row)| Some(to_api(*id, row)))?)
 }
 
 /// Get one of your API keys. With the `access` permission, gets any user's key.
@@ -53,12 +53,12 @@ pub(crate) async fn list_keys(ctx: Ctx) -> Result<Response, ApiError> {
     responses((status = 200, body = ApiKey)))]
 pub(crate) async fn get_key(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
-    let id = named(&ctx)?;
+    let id = key_id_param(&ctx)?;
     let state = ctx.read(query.fresh()).await?;
-    ctx.object(&state, &shown(id, find(&ctx, &state, id)?))
+    ctx.object(&state, &to_api(id, find(&ctx, &state, id)?))
 }
 
-fn named(ctx: &Ctx) -> Result<KeyId, ApiError> {
+fn key_id_param(ctx: &Ctx) -> Result<KeyId, ApiError> {
     ctx.param("key")?.parse().map_err(|_| ApiError::bad_request("a key is named by its id, a UUID"))
 }
 
@@ -73,14 +73,14 @@ fn find<'s>(ctx: &Ctx, state: &'s State, id: KeyId) -> Result<&'s Row, ApiError>
 ///
 /// A repeated request creates another key, because the secret is not stored and cannot be returned again.
 #[utoipa::path(post, path = "/v1/keys", tag = "access", operation_id = "create_key", request_body = KeyRequest,
-    responses((status = 201, body = KeyAnswer)))]
+    responses((status = 201, body = CreateKeyResponse)))]
 pub(crate) async fn create_key(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let (_, KeyRequest { label, user, permissions, places, networks, ttl }) = body(&mut ctx).await?;
+    let (_, KeyRequest { label, user, permissions, places, networks, ttl }) = read_body(&mut ctx).await?;
     if label.is_empty() || label.len() > TEXT_MAX || label.contains(char::is_control) {
         return Err(ApiError::bad_request(format!("a key's label has 1 to {TEXT_MAX} bytes and no control characters")));
     }
-    if places.len() > KEY_PLACES_MAX {
-        return Err(ApiError::bad_request(format!("a key is limited to at most {KEY_PLACES_MAX} places")));
+    if places.len() > KEY_SCOPES_MAX {
+        return Err(ApiError::bad_request(format!("a key is limited to at most {KEY_SCOPES_MAX} places")));
     }
     if networks.len() > KEY_NETWORKS_MAX {
         return Err(ApiError::bad_request(format!("a key is limited to at most {KEY_NETWORKS_MAX} networks")));
@@ -88,16 +88,18 @@ pub(crate) async fn create_key(mut ctx: Ctx) -> Result<Response, ApiError> {
     if let Some(error) = permissions.iter().flatten().find_map(|name| name.parse::<Permission>().err()) {
         return Err(ApiError::bad_request(error.to_string()));
     }
-    let places = places.into_iter().map(|p| scope(p.project, p.environment)).collect::<Result<Vec<_>, _>>()?;
+    let places = places.into_iter().map(|p| parse_scope(p.project, p.environment)).collect::<Result<Vec<_>, _>>()?;
     let state = ctx.read(Freshness::default()).await?;
-    let user = match (user, ctx.principal().who()) {
+    let user = match (user, ctx.principal().kind()) {
         // A key that could create keys would survive its own revocation.
-        (_, Who::User(_, By::Key(_))) => return Err(ApiError::forbidden("an API key makes no others", "log in, and make it then")),
-        (None, Who::User(name, _)) => name.clone(),
-        (Some(user), Who::User(name, _)) if user == *name => user,
+        (_, PrincipalKind::User(_, AuthMethod::Key(_))) => {
+            return Err(ApiError::forbidden("an API key makes no others", "log in, and make it then"));
+        }
+        (None, PrincipalKind::User(name, _)) => name.clone(),
+        (Some(user), PrincipalKind::User(name, _)) if user == *name => user,
         (Some(user), _) => {
-            ctx.allow(Permission::Access, &Scope::Everything)?;
-            over(&ctx, &state, &user)?;
+            ctx.require(Permission::Access, &Scope::Everything)?;
+            require_authority_over(&ctx, &state, &user)?;
             user
         }
         (None, _) => {
@@ -118,22 +120,22 @@ pub(crate) async fn create_key(mut ctx: Ctx) -> Result<Response, ApiError> {
         expires_at: ttl.map(|ttl| now + ttl),
         used_at: None,
     };
-    let of = shown(KeyId(id), &row);
-    if let Applied::Refused(refusal) = ctx.store().propose(Command::Access(AccessChange::AddKey { id: KeyId(id), key: row })).await? {
+    let of = to_api(KeyId(id), &row);
+    if let ApplyResult::Refused(refusal) = ctx.store().propose(Command::Access(AccessChange::AddKey { id: KeyId(id), key: row })).await? {
         return Err(refusal.into());
     }
-    let key = SecretValue::new(credential.expose(Kind::Key)).map_err(ApiError::internal)?;
-    let mut response = ctx.json(ctx.store().state().index, &KeyAnswer { key, of })?;
+    let key = SecretValue::new(credential.expose(CredentialKind::Key)).map_err(ApiError::internal)?;
+    let mut response = ctx.json(ctx.store().state().index, &CreateKeyResponse { key, of })?;
     *response.status_mut() = StatusCode::CREATED;
     Ok(response)
 }
 
 /// Revoke an API key. All servers reject it within five seconds.
 #[utoipa::path(delete, path = "/v1/keys/{key}", tag = "access", operation_id = "revoke_key", params(ChangeQuery),
-    responses((status = 200, body = RemoveAnswer)))]
+    responses((status = 200, body = RemoveResponse)))]
 pub(crate) async fn revoke_key(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let id = named(&ctx)?;
-    let bytes = actions::no_body(&mut ctx).await?;
+    let id = key_id_param(&ctx)?;
+    let bytes = actions::read_empty_body(&mut ctx).await?;
     let end = |state: &State| find(&ctx, state, id).map(|_| AccessChange::RemoveKey { id });
-    change_what_is(&ctx, &bytes, end).await?.removed(&ctx)
+    commit_change_with(&ctx, &bytes, end).await?.respond_removed(&ctx)
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use optimus_common::NodeId;
-use optimus_common::api::v1::{ActionAnswer, Node, Page};
+use optimus_common::api::v1::{ActionResponse, Node, Page};
 use optimus_core::state::{self, Command, State};
 use optimus_core::view;
 
@@ -24,8 +24,12 @@ pub(crate) async fn list_nodes(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(query.fresh()).await?;
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
     let rows = state.nodes.range((from, Bound::Unbounded)).map(|(_, row)| row);
-    let page =
-        request.list(state.index, rows, |row: &&Arc<state::Node>| row.id.to_string(), |row| Some(view::node(&state, row, ctx.came_at)))?;
+    let page = request.list(
+        state.index,
+        rows,
+        |row: &&Arc<state::Node>| row.id.to_string(),
+        |row| Some(view::node(&state, row, ctx.received_at)),
+    )?;
     ctx.page(&page)
 }
 
@@ -51,9 +55,9 @@ pub(crate) async fn get_node(ctx: Ctx) -> Result<Response, ApiError> {
 
 /// Remove a node permanently. Its certificate is revoked, its sessions end, and its replicas start on other nodes.
 #[utoipa::path(delete, path = "/v1/nodes/{node}", tag = "nodes", operation_id = "remove_node", params(ChangeQuery),
-    responses((status = 200, body = ActionAnswer)))]
+    responses((status = 200, body = ActionResponse)))]
 pub(crate) async fn remove_node(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let bytes = actions::no_body(&mut ctx).await?;
+    let bytes = actions::read_empty_body(&mut ctx).await?;
     let wanted = ctx.param("node")?.to_owned();
     let remove = |state: &State| {
         let node = find(state, &wanted)?;
@@ -68,7 +72,7 @@ pub(crate) async fn remove_node(mut ctx: Ctx) -> Result<Response, ApiError> {
         }
         Ok(Command::RemoveNode { node: node.id })
     };
-    actions::act_on(ctx, &bytes, remove).await
+    actions::commit_action_with(ctx, &bytes, remove).await
 }
 
 fn is_exclusive(state: &State, alloc: &state::Alloc) -> bool {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use optimus_common::api::v1::{
-    DrainPreview, DrainRequest, FieldError, LabelRequest, Node, PoolRequest, RebalanceAnswer, RebalanceRequest, RebalanceSettings,
+    DrainPreview, DrainRequest, FieldError, LabelRequest, Node, PoolRequest, RebalanceRequest, RebalanceResponse, RebalanceSettings,
 };
 use optimus_common::reason::code;
 use optimus_common::{Name, NodeId, Span};
@@ -15,14 +15,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{ReadQuery, actions, nodes, patch, reads};
 use crate::api::context::{Ctx, Freshness};
-use crate::api::idempotency::{self, ChangeQuery, Identity};
+use crate::api::idempotency::{self, ChangeQuery, RequestFingerprint};
 use crate::api::json;
-use crate::api::paging::at_length;
+use crate::api::paging::run_blocking;
 use crate::api::problem::ApiError;
 
 /// Maximum length of a label value, the same as for workload labels.
 const LABEL_MAX: usize = 255;
-const EVERY: (Span, Span) = (Span::secs(60), Span::secs(30 * 86_400));
+const REBALANCE_INTERVAL_RANGE: (Span, Span) = (Span::secs(60), Span::secs(30 * 86_400));
 const MOVES_MAX: u32 = 1000;
 
 reads! {
@@ -33,24 +33,24 @@ reads! {
     }
 }
 
-async fn body<T: DeserializeOwned + Serialize>(ctx: &mut Ctx) -> Result<(Vec<u8>, T), ApiError> {
+async fn read_optional_body<T: DeserializeOwned + Serialize>(ctx: &mut Ctx) -> Result<(Vec<u8>, T), ApiError> {
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
     let value = if bytes.is_empty() { json::parse(b"{}")? } else { json::parse(&bytes)? };
     Ok((bytes, value))
 }
 
-async fn change(ctx: Ctx, bytes: &[u8], change: NodeChange) -> Result<Response, ApiError> {
+async fn commit_node_change(ctx: Ctx, bytes: &[u8], change: NodeChange) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
-    let node = found(&ctx, &*ctx.read(Freshness::default()).await?)?;
-    let identity = Identity::of(&ctx, bytes)?;
+    let node = node_id_param(&ctx, &*ctx.read(Freshness::default()).await?)?;
+    let identity = RequestFingerprint::from_request(&ctx, bytes)?;
     let committed = idempotency::commit(&ctx, identity, &query, |_| Ok(Command::ChangeNode { node, change })).await?;
     let state = &committed.state;
     let row = state.nodes.get(&node).ok_or_else(|| ApiError::not_found(format!("there is no node {node}")))?;
-    committed.shown(&ctx, &view::node(state, row, ctx.store().env.clock.now()))
+    committed.respond_with_object(&ctx, &view::node(state, row, ctx.store().env.clock.now()))
 }
 
-fn found(ctx: &Ctx, state: &State) -> Result<NodeId, ApiError> {
+fn node_id_param(ctx: &Ctx, state: &State) -> Result<NodeId, ApiError> {
     Ok(nodes::find(state, ctx.param("node")?)?.id)
 }
 
@@ -69,10 +69,10 @@ pub(super) struct NodeSettings {
 #[utoipa::path(patch, path = "/v1/nodes/{node}", tag = "nodes", operation_id = "patch_node", params(ChangeQuery),
     responses((status = 200, body = Node)))]
 pub(crate) async fn patch_node(mut ctx: Ctx) -> Result<Response, ApiError> {
-    patch::lay_over(&mut ctx).await?;
-    let (bytes, NodeSettings { labels, pool, cordoned }) = body(&mut ctx).await?;
+    patch::expand_merge_patch(&mut ctx).await?;
+    let (bytes, NodeSettings { labels, pool, cordoned }) = read_optional_body(&mut ctx).await?;
     check_labels(labels.iter().map(|(key, value)| (key, Some(value))))?;
-    change(ctx, &bytes, NodeChange::Set { labels, pool, cordoned }).await
+    commit_node_change(ctx, &bytes, NodeChange::Set { labels, pool, cordoned }).await
 }
 
 fn check_labels<'a>(labels: impl ExactSizeIterator<Item = (&'a String, Option<&'a String>)>) -> Result<(), ApiError> {
@@ -98,51 +98,51 @@ fn check_labels<'a>(labels: impl ExactSizeIterator<Item = (&'a String, Option<&'
 #[utoipa::path(post, path = "/v1/nodes/{node}:label", tag = "nodes", operation_id = "label_node", params(ChangeQuery),
     request_body = LabelRequest, responses((status = 200, body = Node)))]
 pub(crate) async fn label_node(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let (bytes, LabelRequest { labels }) = body(&mut ctx).await?;
+    let (bytes, LabelRequest { labels }) = read_optional_body(&mut ctx).await?;
     check_labels(labels.iter().map(|(key, value)| (key, value.as_ref())))?;
-    change(ctx, &bytes, NodeChange::Labels(labels)).await
+    commit_node_change(ctx, &bytes, NodeChange::Labels(labels)).await
 }
 
 /// Assign a node to a pool.
 #[utoipa::path(post, path = "/v1/nodes/{node}:pool", tag = "nodes", operation_id = "set_node_pool", params(ChangeQuery),
     request_body = Option<PoolRequest>, responses((status = 200, body = Node)))]
 pub(crate) async fn set_node_pool(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let (bytes, PoolRequest { pool }) = body(&mut ctx).await?;
-    change(ctx, &bytes, NodeChange::Pool(pool)).await
+    let (bytes, PoolRequest { pool }) = read_optional_body(&mut ctx).await?;
+    commit_node_change(ctx, &bytes, NodeChange::Pool(pool)).await
 }
 
 /// Cordon a node: no new replicas are placed on it, and existing ones keep running.
 #[utoipa::path(post, path = "/v1/nodes/{node}:cordon", tag = "nodes", operation_id = "cordon_node", params(ChangeQuery),
     responses((status = 200, body = Node)))]
 pub(crate) async fn cordon_node(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let bytes = actions::no_body(&mut ctx).await?;
-    change(ctx, &bytes, NodeChange::Cordon).await
+    let bytes = actions::read_empty_body(&mut ctx).await?;
+    commit_node_change(ctx, &bytes, NodeChange::Cordon).await
 }
 
 /// Uncordon a node so that it accepts replicas again. This also ends a drain.
 #[utoipa::path(post, path = "/v1/nodes/{node}:uncordon", tag = "nodes", operation_id = "uncordon_node", params(ChangeQuery),
     responses((status = 200, body = Node)))]
 pub(crate) async fn uncordon_node(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let bytes = actions::no_body(&mut ctx).await?;
-    change(ctx, &bytes, NodeChange::Uncordon).await
+    let bytes = actions::read_empty_body(&mut ctx).await?;
+    commit_node_change(ctx, &bytes, NodeChange::Uncordon).await
 }
 
 /// Drain a node: its replicas are replaced on other nodes, as many at a time as each workload allows to be unavailable.
 #[utoipa::path(post, path = "/v1/nodes/{node}:drain", tag = "nodes", operation_id = "drain_node", params(ChangeQuery),
     request_body = Option<DrainRequest>, responses((status = 200, body = Node)))]
 pub(crate) async fn drain_node(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let (bytes, DrainRequest { deadline, force, keep_daemons }) = body(&mut ctx).await?;
+    let (bytes, DrainRequest { deadline, force, keep_daemons }) = read_optional_body(&mut ctx).await?;
     let now = ctx.store().env.clock.now();
     let deadline = if force { Some(now) } else { deadline.map(|after| now + after) };
-    change(ctx, &bytes, NodeChange::Drain { deadline, keep_daemons }).await
+    commit_node_change(ctx, &bytes, NodeChange::Drain { deadline, keep_daemons }).await
 }
 
 /// Cancel a drain. Remaining replicas stay on the node, which stays cordoned only if it was cordoned before.
 #[utoipa::path(post, path = "/v1/nodes/{node}:cancel-drain", tag = "nodes", operation_id = "cancel_drain", params(ChangeQuery),
     responses((status = 200, body = Node)))]
 pub(crate) async fn cancel_drain(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let bytes = actions::no_body(&mut ctx).await?;
-    change(ctx, &bytes, NodeChange::CancelDrain).await
+    let bytes = actions::read_empty_body(&mut ctx).await?;
+    commit_node_change(ctx, &bytes, NodeChange::CancelDrain).await
 }
 
 /// Preview a drain: where each replica would move, and which would have to wait and why.
@@ -151,68 +151,70 @@ pub(crate) async fn cancel_drain(mut ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn preview_drain(ctx: Ctx) -> Result<Response, ApiError> {
     let query: PreviewQuery = ctx.query()?;
     let state = ctx.read(query.fresh()).await?;
-    let node = found(&ctx, &state)?;
+    let node = node_id_param(&ctx, &state)?;
     let now = ctx.store().env.clock.now();
-    ctx.json(state.index, &at_length(|| view::drain_preview(&state, node, query.keep_daemons, now)))
+    ctx.json(state.index, &run_blocking(|| view::drain_preview(&state, node, query.keep_daemons, now)))
 }
 
 /// Get the rebalancing settings and the moves that rebalancing would make now.
 #[utoipa::path(get, path = "/v1/rebalance", tag = "nodes", operation_id = "get_rebalance", params(ReadQuery),
-    responses((status = 200, body = RebalanceAnswer)))]
+    responses((status = 200, body = RebalanceResponse)))]
 pub(crate) async fn get_rebalance(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let state = ctx.read(query.fresh()).await?;
-    ctx.object(&state, &proposed(&ctx, &state))
+    ctx.object(&state, &rebalance_preview(&ctx, &state))
 }
 
-fn proposed(ctx: &Ctx, state: &State) -> RebalanceAnswer {
+fn rebalance_preview(ctx: &Ctx, state: &State) -> RebalanceResponse {
     let settings = view::rebalance_settings(state);
-    let moves = at_length(|| drain::rebalance(state, ctx.store().env.clock.now(), settings.moves as usize));
-    RebalanceAnswer { index: state.index, moves: view::rebalance_moves(state, &moves), changed: false, settings }
+    let moves = run_blocking(|| drain::rebalance(state, ctx.store().env.clock.now(), settings.moves as usize));
+    RebalanceResponse { index: state.index, moves: view::rebalance_moves(state, &moves), changed: false, settings }
 }
 
 /// Set how many replicas rebalancing may move per interval, and whether it runs automatically.
 #[utoipa::path(put, path = "/v1/rebalance", tag = "nodes", operation_id = "set_rebalance", params(ChangeQuery),
-    request_body = RebalanceSettings, responses((status = 200, body = RebalanceAnswer)))]
+    request_body = RebalanceSettings, responses((status = 200, body = RebalanceResponse)))]
 pub(crate) async fn set_rebalance(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let (bytes, RebalanceSettings { automatic, moves, every }) = body(&mut ctx).await?;
-    if !(1..=MOVES_MAX).contains(&moves) || every < EVERY.0 || every > EVERY.1 {
-        let message = format!("`moves` is from 1 to {MOVES_MAX}, `every` from {} to {}", EVERY.0, EVERY.1);
+    let (bytes, RebalanceSettings { automatic, moves, every }) = read_optional_body(&mut ctx).await?;
+    if !(1..=MOVES_MAX).contains(&moves) || every < REBALANCE_INTERVAL_RANGE.0 || every > REBALANCE_INTERVAL_RANGE.1 {
+        let message =
+            format!("`moves` is from 1 to {MOVES_MAX}, `every` from {} to {}", REBALANCE_INTERVAL_RANGE.0, REBALANCE_INTERVAL_RANGE.1);
         return Err(ApiError::bad_request(message));
     }
     let query: ChangeQuery = ctx.query()?;
-    let identity = Identity::of(&ctx, &bytes)?;
+    let identity = RequestFingerprint::from_request(&ctx, &bytes)?;
     let command = Command::SetRebalance { automatic, moves, every };
     let committed = idempotency::commit(&ctx, identity, &query, |_| Ok(command)).await?;
-    committed.shown(&ctx, &RebalanceAnswer { changed: committed.has_changed(), ..proposed(&ctx, &committed.state) })
+    committed
+        .respond_with_object(&ctx, &RebalanceResponse { changed: committed.has_changed(), ..rebalance_preview(&ctx, &committed.state) })
 }
 
 /// Move replicas to balance the nodes, within the move budget. With `dry_run`, only list the moves.
 #[utoipa::path(post, path = "/v1/rebalance", tag = "nodes", operation_id = "rebalance", params(ChangeQuery),
-    request_body = Option<RebalanceRequest>, responses((status = 200, body = RebalanceAnswer)))]
+    request_body = Option<RebalanceRequest>, responses((status = 200, body = RebalanceResponse)))]
 pub(crate) async fn rebalance(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let (bytes, RebalanceRequest { dry_run }) = body(&mut ctx).await?;
+    let (bytes, RebalanceRequest { dry_run }) = read_optional_body(&mut ctx).await?;
     let query: ChangeQuery = ctx.query()?;
     if dry_run || query.dry_run {
         let state = ctx.read(Freshness::default()).await?;
-        return ctx.json(state.index, &proposed(&ctx, &state));
+        return ctx.json(state.index, &rebalance_preview(&ctx, &state));
     }
-    let identity = Identity::of(&ctx, &bytes)?;
+    let identity = RequestFingerprint::from_request(&ctx, &bytes)?;
     let now = ctx.store().env.clock.now();
     let mut planned = Vec::new();
     let committed = idempotency::commit(&ctx, identity, &query, |state| {
-        planned = at_length(|| drain::rebalance(state, now, view::rebalance_settings(state).moves as usize));
+        planned = run_blocking(|| drain::rebalance(state, now, view::rebalance_settings(state).moves as usize));
         Ok(Command::Rebalance { moves: planned.iter().map(|m| m.alloc).collect() })
     })
     .await?;
     let state = &committed.state;
     // Moves beyond the budget were not flagged for migration.
     planned.retain(|m| state.allocs.get(&m.alloc).is_some_and(|a| a.migrate));
-    let answer = RebalanceAnswer {
+    let answer = RebalanceResponse {
         index: state.index,
         moves: view::rebalance_moves(state, &planned),
         changed: committed.has_changed(),
         settings: view::rebalance_settings(state),
     };
-    committed.answer(&ctx, &answer)
+    committed.respond(&ctx, &answer)
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use axum::response::Response;
 use optimus_common::Name;
-use optimus_common::api::v1::{Page, Pool, PoolSettings, Quota, QuotaLimits, RemoveAnswer, Volume, VolumeRequest};
-use optimus_common::protocol::VolumeErase;
+use optimus_common::api::v1::{Page, Pool, PoolSettings, Quota, QuotaLimits, RemoveResponse, Volume, VolumeRequest};
+use optimus_common::protocol::VolumeDeleteRequest;
 use optimus_core::state::{self, Command, QuotaKey, VolumeKey};
 use optimus_core::view;
 use serde::Deserialize;
@@ -16,39 +16,39 @@ use utoipa::IntoParams;
 use super::{ListQuery, ReadQuery, ScopedQuery, actions, nodes};
 use crate::agent_calls::AgentCallError;
 use crate::api::context::{Ctx, Freshness};
-use crate::api::idempotency::{self, ChangeQuery, Identity};
+use crate::api::idempotency::{self, ChangeQuery, RequestFingerprint};
 use crate::api::json;
 use crate::api::problem::ApiError;
 use crate::auth::{Permission, Scope};
 
 /// Maximum wait for an agent to delete a volume; the deletion continues afterwards. Shorter than the request timeout,
 /// so that the response can explain what happened.
-const ERASED_WITHIN: Duration = Duration::from_secs(20);
+const ERASE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Commits a removal.
-async fn remove(mut ctx: Ctx, command: Command) -> Result<Response, ApiError> {
-    let bytes = actions::no_body(&mut ctx).await?;
+async fn commit_removal(mut ctx: Ctx, command: Command) -> Result<Response, ApiError> {
+    let bytes = actions::read_empty_body(&mut ctx).await?;
     let query: ChangeQuery = ctx.query()?;
-    let identity = Identity::of(&ctx, &bytes)?;
-    idempotency::commit(&ctx, identity, &query, |_| Ok(command)).await?.removed(&ctx)
+    let identity = RequestFingerprint::from_request(&ctx, &bytes)?;
+    idempotency::commit(&ctx, identity, &query, |_| Ok(command)).await?.respond_removed(&ctx)
 }
 
 /// Commits a change and responds with the resulting object.
-async fn set<T: serde::Serialize>(
+async fn commit_update<T: serde::Serialize>(
     ctx: Ctx,
     bytes: &[u8],
     command: Command,
     show: impl FnOnce(&state::State) -> Option<T>,
 ) -> Result<Response, ApiError> {
     let query: ChangeQuery = ctx.query()?;
-    let identity = Identity::of(&ctx, bytes)?;
+    let identity = RequestFingerprint::from_request(&ctx, bytes)?;
     let committed = idempotency::commit(&ctx, identity, &query, |_| Ok(command)).await?;
     // Another request may have removed the object in the meantime.
     let shown = show(&committed.state).ok_or_else(|| ApiError::conflict("it was removed by another request meanwhile"))?;
-    committed.shown(&ctx, &shown)
+    committed.respond_with_object(&ctx, &shown)
 }
 
-async fn body<T: serde::de::DeserializeOwned + serde::Serialize>(ctx: &mut Ctx) -> Result<(Vec<u8>, T), ApiError> {
+async fn read_body<T: serde::de::DeserializeOwned + serde::Serialize>(ctx: &mut Ctx) -> Result<(Vec<u8>, T), ApiError> {
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
     let value = json::parse(&bytes)?;
@@ -95,24 +95,24 @@ async fn show_quota(ctx: Ctx, environment: bool) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let key = quota_key(&ctx, environment)?;
     let state = ctx.read(query.fresh()).await?;
-    let row = state.quotas.get(&key).ok_or_else(|| ApiError::from(state::Refusal::NoSuchQuota(key.clone())))?;
+    let row = state.quotas.get(&key).ok_or_else(|| ApiError::from(state::CommandError::NoSuchQuota(key.clone())))?;
     ctx.object(&state, &view::quota(&state, &key, row))
 }
 
 async fn put_quota(mut ctx: Ctx, environment: bool) -> Result<Response, ApiError> {
     let key = quota_key(&ctx, environment)?;
-    let (bytes, QuotaLimits { cpu, memory, disk, copies, devices }) = body(&mut ctx).await?;
+    let (bytes, QuotaLimits { cpu, memory, disk, copies, devices }) = read_body(&mut ctx).await?;
     let quota = state::Quota { cpu, memory, disk, copies, devices };
     if quota == state::Quota::default() {
         return Err(ApiError::bad_request("the quota limits nothing").hint("give one of cpu, memory, disk, copies, devices, or delete it"));
     }
     let command = Command::SetQuota { key: key.clone(), quota };
-    set(ctx, &bytes, command, |state| state.quotas.get(&key).map(|row| view::quota(state, &key, row))).await
+    commit_update(ctx, &bytes, command, |state| state.quotas.get(&key).map(|row| view::quota(state, &key, row))).await
 }
 
 async fn delete_quota(ctx: Ctx, environment: bool) -> Result<Response, ApiError> {
     let key = quota_key(&ctx, environment)?;
-    remove(ctx, Command::RemoveQuota { key }).await
+    commit_removal(ctx, Command::RemoveQuota { key }).await
 }
 
 /// Get a project's quota and its usage.
@@ -131,7 +131,7 @@ pub(crate) async fn set_project_quota(ctx: Ctx) -> Result<Response, ApiError> {
 
 /// Remove a project's quota.
 #[utoipa::path(delete, path = "/v1/projects/{project}/quota", tag = "placement", operation_id = "remove_project_quota",
-    params(ChangeQuery), responses((status = 200, body = RemoveAnswer)))]
+    params(ChangeQuery), responses((status = 200, body = RemoveResponse)))]
 pub(crate) async fn remove_project_quota(ctx: Ctx) -> Result<Response, ApiError> {
     delete_quota(ctx, false).await
 }
@@ -152,7 +152,7 @@ pub(crate) async fn set_environment_quota(ctx: Ctx) -> Result<Response, ApiError
 
 /// Remove an environment's quota.
 #[utoipa::path(delete, path = "/v1/projects/{project}/envs/{env}/quota", tag = "placement", operation_id = "remove_environment_quota",
-    params(ChangeQuery), responses((status = 200, body = RemoveAnswer)))]
+    params(ChangeQuery), responses((status = 200, body = RemoveResponse)))]
 pub(crate) async fn remove_environment_quota(ctx: Ctx) -> Result<Response, ApiError> {
     delete_quota(ctx, true).await
 }
@@ -179,7 +179,7 @@ pub(crate) async fn get_pool(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let name = ctx.name("pool")?;
     let state = ctx.read(query.fresh()).await?;
-    let pool = view::pool(&state, name.as_str()).ok_or_else(|| ApiError::from(state::Refusal::NoSuchPool(name)))?;
+    let pool = view::pool(&state, name.as_str()).ok_or_else(|| ApiError::from(state::CommandError::NoSuchPool(name)))?;
     ctx.object(&state, &pool)
 }
 
@@ -188,17 +188,17 @@ pub(crate) async fn get_pool(ctx: Ctx) -> Result<Response, ApiError> {
     request_body = PoolSettings, responses((status = 200, body = Pool)))]
 pub(crate) async fn set_pool(mut ctx: Ctx) -> Result<Response, ApiError> {
     let name = ctx.name("pool")?;
-    let (bytes, settings) = body(&mut ctx).await?;
+    let (bytes, settings) = read_body(&mut ctx).await?;
     let command = Command::SetPool { pool: view::pool_row(name.clone(), settings) };
-    set(ctx, &bytes, command, |state| view::pool(state, name.as_str())).await
+    commit_update(ctx, &bytes, command, |state| view::pool(state, name.as_str())).await
 }
 
 /// Remove a pool's settings. Its nodes stay in the pool.
 #[utoipa::path(delete, path = "/v1/pools/{pool}", tag = "placement", operation_id = "remove_pool", params(ChangeQuery),
-    responses((status = 200, body = RemoveAnswer)))]
+    responses((status = 200, body = RemoveResponse)))]
 pub(crate) async fn remove_pool(ctx: Ctx) -> Result<Response, ApiError> {
     let name = ctx.name("pool")?;
-    remove(ctx, Command::RemovePool { name }).await
+    commit_removal(ctx, Command::RemovePool { name }).await
 }
 
 // ---- volumes ----
@@ -225,7 +225,9 @@ pub(crate) async fn list_volumes(ctx: Ctx) -> Result<Response, ApiError> {
     let after = request.after.as_deref().map(parse_volume).transpose()?;
     let state = ctx.read(query.fresh()).await?;
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-    let wanted = |key: &VolumeKey| query.takes(&key.project, &key.environment) && ctx.principal().sees(&key.project, &key.environment);
+    let wanted = |key: &VolumeKey| {
+        query.matches_environment(&key.project, &key.environment) && ctx.principal().can_see(&key.project, &key.environment)
+    };
     let rows = state.volumes.range((from, Bound::Unbounded)).filter(|(key, _)| wanted(key)).map(|(_, row)| row);
     let page = request.list(state.index, rows, |row: &&Arc<state::Volume>| row.key.to_string(), |row| Some(view::volume(&state, row)))?;
     ctx.page(&page)
@@ -238,7 +240,7 @@ pub(crate) async fn get_volume(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let key = volume_key(&ctx)?;
     let state = ctx.read(query.fresh()).await?;
-    let row = state.volumes.get(&key).ok_or_else(|| ApiError::from(state::Refusal::NoSuchVolume(key.clone())))?;
+    let row = state.volumes.get(&key).ok_or_else(|| ApiError::from(state::CommandError::NoSuchVolume(key.clone())))?;
     ctx.object(&state, &view::volume(&state, row))
 }
 
@@ -247,10 +249,10 @@ pub(crate) async fn get_volume(ctx: Ctx) -> Result<Response, ApiError> {
     params(ChangeQuery), request_body = VolumeRequest, responses((status = 200, body = Volume)))]
 pub(crate) async fn set_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = volume_key(&ctx)?;
-    let (bytes, VolumeRequest { node }) = body(&mut ctx).await?;
+    let (bytes, VolumeRequest { node }) = read_body(&mut ctx).await?;
     let node = nodes::find(&*ctx.read(Freshness::default()).await?, &node)?.id;
     let command = Command::SetVolume { volume: state::Volume { key: key.clone(), node } };
-    set(ctx, &bytes, command, |state| state.volumes.get(&key).map(|row| view::volume(state, row))).await
+    commit_update(ctx, &bytes, command, |state| state.volumes.get(&key).map(|row| view::volume(state, row))).await
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -268,10 +270,10 @@ pub(crate) struct RemoveVolumeQuery {
 /// Remove a volume. Fails while a replica holds it or a workload requests it. The files stay on the node unless `files`
 /// is set.
 #[utoipa::path(delete, path = "/v1/projects/{project}/envs/{env}/volumes/{volume}", tag = "placement", operation_id = "remove_volume",
-    params(RemoveVolumeQuery), responses((status = 200, body = RemoveAnswer)))]
+    params(RemoveVolumeQuery), responses((status = 200, body = RemoveResponse)))]
 pub(crate) async fn remove_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = volume_key(&ctx)?;
-    let bytes = actions::no_body(&mut ctx).await?;
+    let bytes = actions::read_empty_body(&mut ctx).await?;
     let RemoveVolumeQuery { dry_run, files } = ctx.query()?;
     let state = ctx.read(Freshness::default()).await?;
     let volume = state.volumes.get(&key).filter(|_| files).map(|row| view::volume(&state, row));
@@ -279,11 +281,11 @@ pub(crate) async fn remove_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
         let away = format!("{} does not answer, so the files cannot be deleted", volume.node_name);
         return Err(ApiError::conflict(away).hint("leave out `files`, and they stay there"));
     }
-    let identity = Identity::of(&ctx, &bytes)?;
+    let identity = RequestFingerprint::from_request(&ctx, &bytes)?;
     let command = Command::RemoveVolume { key: key.clone() };
     let committed = idempotency::commit(&ctx, identity, &ChangeQuery { dry_run }, |_| Ok(command)).await?;
     if !files || dry_run {
-        return committed.removed(&ctx);
+        return committed.respond_removed(&ctx);
     }
     // Use a status that clients do not retry: a retry would find no volume and report success.
     let left = |what: String| ApiError::conflict(what).hint("make the volume again on the same node, and remove it with its files");
@@ -292,8 +294,8 @@ pub(crate) async fn remove_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
     };
     // Delete the files last, when the volume can no longer be assigned to a replica.
     let VolumeKey { project, environment, name } = key;
-    let erased = ctx.shared.deps.agents.erase(volume.node, VolumeErase { project, environment, name });
-    let erased = tokio::time::timeout(ERASED_WITHIN, erased).await.unwrap_or(Err(AgentCallError::TimedOut));
+    let erased = ctx.shared.deps.agents.erase_volume(volume.node, VolumeDeleteRequest { project, environment, name });
+    let erased = tokio::time::timeout(ERASE_TIMEOUT, erased).await.unwrap_or(Err(AgentCallError::TimedOut));
     erased.map_err(|why| left(format!("the volume is removed, but not all of its files on {}: {why}", volume.node_name)))?;
-    committed.removed(&ctx)
+    committed.respond_removed(&ctx)
 }

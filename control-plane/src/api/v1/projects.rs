@@ -17,7 +17,7 @@ pub(crate) async fn list_projects(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ListQuery = ctx.query()?;
     let request = query.page(&ctx, "projects")?;
     let state = ctx.read(query.fresh()).await?;
-    let all = view::projects(&state, |key| sees(&ctx, key)).into_iter();
+    let all = view::projects(&state, |key| is_visible(&ctx, key)).into_iter();
     let rows = all.filter(|(name, _)| request.after.as_deref().is_none_or(|after| name.as_str() > after));
     ctx.page(&request.list(state.index, rows, |(name, _)| name.to_string(), |(name, of)| Some(view::project(&state, name, &of)))?)
 }
@@ -29,11 +29,11 @@ pub(crate) async fn get_project(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let name = ctx.name("project")?;
     let state = ctx.read(query.fresh()).await?;
-    let of = view::projects(&state, |key| key.project == name && sees(&ctx, key)).remove(&name);
+    let of = view::projects(&state, |key| key.project == name && is_visible(&ctx, key)).remove(&name);
     let missing = || ApiError::not_found(format!("there is no project {name}")).hint("`optimus projects` lists those you may see");
     ctx.object(&state, &view::project(&state, &name, &of.ok_or_else(missing)?))
 }
 
-fn sees(ctx: &Ctx, key: &EnvironmentKey) -> bool {
-    ctx.principal().sees(&key.project, &key.environment)
+fn is_visible(ctx: &Ctx, key: &EnvironmentKey) -> bool {
+    ctx.principal().can_see(&key.project, &key.environment)
 }

@@ -101,7 +101,7 @@ impl ScopedQuery {
     }
 
     /// Returns whether this environment matches the query's filters.
-    pub fn takes(&self, project: &Name, environment: &Name) -> bool {
+    pub fn matches_environment(&self, project: &Name, environment: &Name) -> bool {
         self.project.as_ref().is_none_or(|name| name == project) && self.environment.as_ref().is_none_or(|name| name == environment)
     }
 }

@@ -3,7 +3,7 @@
 use axum::response::Response;
 use optimus_common::api::releases::Release;
 use optimus_common::api::v1::{Page, SpecChange};
-use optimus_common::spec::{self, Carried, WorkloadSpec};
+use optimus_common::spec::{self, PromotedSpec, WorkloadSpec};
 use optimus_core::state::EnvironmentKey;
 use optimus_core::{state, view};
 
@@ -21,7 +21,7 @@ pub(crate) async fn list_releases(ctx: Ctx) -> Result<Response, ApiError> {
     let request = query.page(&ctx, format!("releases {key}"))?;
     let before: Option<u64> = request.after()?;
     let state = ctx.read(query.fresh()).await?;
-    workloads::row(&state, &key)?;
+    workloads::find_workload(&state, &key)?;
     let mut rows: Vec<_> = state.releases_of(&key).filter(|row| before.is_none_or(|before| row.number < before)).collect();
     rows.reverse();
     let number = |row: &&std::sync::Arc<state::Release>| row.number.to_string();
@@ -37,7 +37,7 @@ pub(crate) async fn get_release(ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let number: u64 = ctx.param("number")?.parse().map_err(|_| ApiError::bad_request("a release has a number, such as 3"))?;
     let state = ctx.read(query.fresh()).await?;
-    workloads::row(&state, &key)?;
+    workloads::find_workload(&state, &key)?;
     let row = state
         .release(&key, number)
         .ok_or_else(|| ApiError::not_found(format!("{key} has no release {number}; the newest {} are kept", state::RELEASES_KEPT)))?;
@@ -50,9 +50,14 @@ fn drift(state: &state::State, current: &state::Release) -> Option<Vec<SpecChang
     let workload = state.workload(key).filter(|workload| workload.release == current.number)?;
     // A release created by patching the spec has no file, so use the latest earlier release that has one.
     let written = state.releases_of(key).filter(|release| release.number <= current.number && release.source.is_some()).last()?;
-    let read = spec::carry_over(&written.spec, key, written.source.as_deref(), &key.environment);
-    let Carried { spec: mut file, unsaid, .. } = read.ok()?;
-    deploy::fill_one(state, &EnvironmentKey { project: key.project.clone(), environment: key.environment.clone() }, &mut file, unsaid);
+    let read = spec::promote_spec(&written.spec, key, written.source.as_deref(), &key.environment);
+    let PromotedSpec { spec: mut file, inherited: unsaid, .. } = read.ok()?;
+    deploy::apply_defaults_to_workload(
+        state,
+        &EnvironmentKey { project: key.project.clone(), environment: key.environment.clone() },
+        &mut file,
+        unsaid,
+    );
     // A file without `copies` keeps the current replica count.
     file.copies = file.copies.or(Some(workload.copies));
     Some(differences(&file, &WorkloadSpec { copies: Some(workload.copies), ..(*current.spec).clone() }))

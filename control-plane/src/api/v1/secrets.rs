@@ -1,31 +1,31 @@
 //! Handlers for setting, listing and removing secrets. Values are never returned.
 
 use axum::response::Response;
-use optimus_common::api::v1::{self, Page, RemoveAnswer, SecretAnswer, SecretRequest};
+use optimus_common::api::v1::{self, Page, RemoveResponse, SecretRequest, SecretResponse};
 use optimus_common::secret::SecretValue;
 use optimus_common::{DeploymentId, Name};
-use optimus_core::state::{Applied, Command, Refusal, SecretKey, State, VaultKey};
+use optimus_core::state::{ApplyResult, Command, CommandError, SecretKey, SecretScope, State};
 use optimus_core::view;
 use zeroize::Zeroizing;
 
 use super::{ReadQuery, ScopedQuery, actions};
 use crate::api::context::Ctx;
-use crate::api::idempotency::{self, ChangeQuery, Identity};
+use crate::api::idempotency::{self, ChangeQuery, RequestFingerprint};
 use crate::api::json;
 use crate::api::problem::ApiError;
 use crate::auth::{Permission, Scope};
 
-fn key(ctx: &Ctx) -> Result<SecretKey, ApiError> {
-    let vault = VaultKey { project: ctx.name("project")?, environment: ctx.name("env")? };
+fn secret_key(ctx: &Ctx) -> Result<SecretKey, ApiError> {
+    let vault = SecretScope { project: ctx.name("project")?, environment: ctx.name("env")? };
     let name = ctx.param("secret")?.to_owned();
-    match optimus_common::spec::bad_secret_name(&name) {
+    match optimus_common::spec::secret_name_error(&name) {
         None => Ok(SecretKey { vault, name }),
         Some(why) => Err(ApiError::bad_request(why)),
     }
 }
 
-fn shown(state: &State, key: &SecretKey) -> Result<v1::Secret, ApiError> {
-    let row = state.secrets.get(key).ok_or_else(|| ApiError::from(Refusal::NoSuchSecret(key.clone())))?;
+fn to_api(state: &State, key: &SecretKey) -> Result<v1::Secret, ApiError> {
+    let row = state.secrets.get(key).ok_or_else(|| ApiError::from(CommandError::NoSuchSecret(key.clone())))?;
     Ok(view::secret(state, key, row))
 }
 
@@ -40,14 +40,14 @@ pub(crate) async fn list_secrets(ctx: Ctx) -> Result<Response, ApiError> {
     let parse = |text: &str| {
         let mut parts = text.splitn(3, '/');
         let mut name = || parts.next().and_then(|part| Name::new(part).ok()).ok_or_else(bad);
-        let vault = VaultKey { project: name()?, environment: name()? };
+        let vault = SecretScope { project: name()?, environment: name()? };
         Ok::<_, ApiError>(SecretKey { vault, name: parts.next().ok_or_else(bad)?.to_owned() })
     };
     let after = request.after.as_deref().map(parse).transpose()?;
     let state = ctx.read(query.fresh()).await?;
     let from = after.map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
-    let wanted = |SecretKey { vault: VaultKey { project, environment }, .. }: &SecretKey| {
-        query.takes(project, environment) && ctx.principal().sees(project, environment)
+    let wanted = |SecretKey { vault: SecretScope { project, environment }, .. }: &SecretKey| {
+        query.matches_environment(project, environment) && ctx.principal().can_see(project, environment)
     };
     let rows = state.secrets.range((from, std::ops::Bound::Unbounded)).filter(|(key, _)| wanted(key));
     let page = request.list(
@@ -64,13 +64,13 @@ pub(crate) async fn list_secrets(ctx: Ctx) -> Result<Response, ApiError> {
     params(ReadQuery), responses((status = 200, body = v1::Secret)))]
 pub(crate) async fn get_secret(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
-    let key = key(&ctx)?;
+    let key = secret_key(&ctx)?;
     let state = ctx.read(query.fresh()).await?;
-    ctx.object(&state, &shown(&state, &key)?)
+    ctx.object(&state, &to_api(&state, &key)?)
 }
 
 /// Parses the body. Error messages never quote its contents.
-fn parsed(bytes: &[u8]) -> Result<SecretRequest, ApiError> {
+fn parse_request(bytes: &[u8]) -> Result<SecretRequest, ApiError> {
     serde_json::from_slice(bytes).map_err(|_| {
         let value = serde_json::from_slice::<serde_json::Value>(bytes).ok().and_then(|body| body.get("value")?.as_str().map(str::to_owned));
         match value.map(SecretValue::new) {
@@ -83,19 +83,19 @@ fn parsed(bytes: &[u8]) -> Result<SecretRequest, ApiError> {
 /// Set a secret. Setting the same value again creates no new version. A running workload keeps its version until it is
 /// deployed or restarted.
 #[utoipa::path(put, path = "/v1/projects/{project}/envs/{env}/secrets/{secret}", tag = "secrets", operation_id = "set_secret",
-    params(ChangeQuery), request_body = SecretRequest, responses((status = 200, body = SecretAnswer)))]
+    params(ChangeQuery), request_body = SecretRequest, responses((status = 200, body = SecretResponse)))]
 pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let key = key(&ctx)?;
+    let key = secret_key(&ctx)?;
     let body = ctx.take_body();
     let bytes = Zeroizing::new(json::body_bytes(&ctx.parts.headers, body, false).await?);
-    let SecretRequest { value, restart } = parsed(&bytes)?;
+    let SecretRequest { value, restart } = parse_request(&bytes)?;
     if restart {
-        ctx.allow(Permission::Restart, &Scope::Environment(key.vault.project.clone(), key.vault.environment.clone()))?;
+        ctx.require(Permission::Restart, &Scope::Environment(key.vault.project.clone(), key.vault.environment.clone()))?;
     }
     let query: ChangeQuery = ctx.query()?;
     let secrets = ctx.shared.deps.secrets.clone();
     // The stored request fingerprint must reveal nothing about the value.
-    let identity = Identity::of(&ctx, &secrets.blind(&bytes))?;
+    let identity = RequestFingerprint::from_request(&ctx, &secrets.keyed_digest(&bytes))?;
     let committed = idempotency::commit(&ctx, identity, &query, |state| {
         let newest = state.secrets.get(&key).and_then(|row| row.versions.last());
         if newest.is_some_and(|version| secrets.open(state, &key, version).is_ok_and(|held| held == value)) {
@@ -105,7 +105,7 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
         Ok(Some(Command::SetSecret { key: key.clone(), sealed, vault }))
     })
     .await?;
-    let secret = shown(&committed.state, &key)?;
+    let secret = to_api(&committed.state, &key)?;
     let (mut restarted, mut refreshed) = (Vec::new(), Vec::new());
     let behind = secret.readers.iter().filter(|reader| restart && !query.dry_run && reader.version.is_some_and(|v| v < secret.version));
     for reader in behind {
@@ -115,28 +115,28 @@ pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
         // A workload that reads the secret from an updatable file needs no restart.
         let state = &committed.state;
         let release = state.workload(&workload).and_then(|row| state.release(&workload, row.release));
-        let (command, told) = match release.is_some_and(|release| release.spec.starts_with_secret(&key.name)) {
+        let (command, updated) = match release.is_some_and(|release| release.spec.restarts_for_secret(&key.name)) {
             true => (Command::Restart { key: workload, deployment }, &mut restarted),
             false => (Command::TakeSecrets { key: workload, deployment }, &mut refreshed),
         };
         match ctx.store().propose(command).await? {
             // The workload was stopped or removed in the meantime, or it is a job, whose next run gets the new version
             // anyway.
-            Applied::Refused(_) => {}
-            _ => told.push(reader.workload.clone()),
+            ApplyResult::Refused(_) => {}
+            _ => updated.push(reader.workload.clone()),
         }
     }
     let (index, changed) = (committed.index(), committed.has_changed());
-    committed.answer(&ctx, &SecretAnswer { index, changed, secret, restarted, refreshed })
+    committed.respond(&ctx, &SecretResponse { index, changed, secret, restarted, refreshed })
 }
 
 /// Remove an unused secret and all its versions.
 #[utoipa::path(delete, path = "/v1/projects/{project}/envs/{env}/secrets/{secret}", tag = "secrets", operation_id = "remove_secret",
-    params(ChangeQuery), responses((status = 200, body = RemoveAnswer)))]
+    params(ChangeQuery), responses((status = 200, body = RemoveResponse)))]
 pub(crate) async fn remove_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let key = key(&ctx)?;
-    let bytes = actions::no_body(&mut ctx).await?;
+    let key = secret_key(&ctx)?;
+    let bytes = actions::read_empty_body(&mut ctx).await?;
     let query: ChangeQuery = ctx.query()?;
-    let identity = Identity::of(&ctx, &bytes)?;
-    idempotency::commit(&ctx, identity, &query, |_| Ok(Command::RemoveSecret { key })).await?.removed(&ctx)
+    let identity = RequestFingerprint::from_request(&ctx, &bytes)?;
+    idempotency::commit(&ctx, identity, &query, |_| Ok(Command::RemoveSecret { key })).await?.respond_removed(&ctx)
 }

@@ -8,25 +8,25 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::header::{SET_COOKIE, USER_AGENT};
 use http::{HeaderValue, StatusCode};
-use optimus_common::api::access::{Session, TokenAnswer, TokenRequest};
-use optimus_common::api::v1::{LoginCodeAnswer, LoginRequest, Page, RemoveAnswer, SessionAnswer};
+use optimus_common::api::access::{AccessTokenResponse, Session, TokenRequest};
+use optimus_common::api::v1::{LoginCodeResponse, LoginRequest, Page, RemoveResponse, SessionResponse};
 use optimus_common::secret::SecretValue;
 use optimus_common::{SessionId, Span, UserName};
 use optimus_core::state::access::Session as Row;
 use optimus_core::state::{AccessChange, Actor, State};
 use zeroize::Zeroizing;
 
-use super::access::{attempt, body, change_what_is};
+use super::access::{auth_attempt, commit_change_with, read_body};
 use super::{ListQuery, ReadQuery, actions, providers};
 use crate::api::access::actor;
 use crate::api::context::Ctx;
 use crate::api::idempotency::ChangeQuery;
 use crate::api::problem::ApiError;
-use crate::auth::oidc::Returned;
+use crate::auth::oidc::CallbackParams;
 use crate::auth::session::{COOKIE_NAME, SESSION_TTL};
-use crate::auth::{AuthError, By, LoginError, Opened, PROGRAM_TTL, Permission, Scope, Tokens, Who};
+use crate::auth::{AuthError, AuthMethod, LoginError, NewSession, PROGRAM_TTL, Permission, PrincipalKind, Scope, TokenPair};
 use crate::identity::pem;
-use crate::store::Acting;
+use crate::store::AuditContext;
 
 /// Minimum length of a device secret, so that it cannot be guessed.
 const DEVICE_SECRET_MIN: usize = 32;
@@ -34,45 +34,45 @@ const DEVICE_SECRET_MIN: usize = 32;
 /// Create a code that opens one browser session on this server. The code is valid for five minutes and appears only in
 /// this response.
 #[utoipa::path(post, path = "/v1/login-codes", tag = "access", operation_id = "create_login_code",
-    responses((status = 201, body = LoginCodeAnswer)))]
+    responses((status = 201, body = LoginCodeResponse)))]
 pub(crate) async fn create_login_code(ctx: Ctx) -> Result<Response, ApiError> {
     // The session has the admin token's privileges, so no role is enough to create one. Root is allowed because it
     // could read the token.
-    if !ctx.principal().holds_the_host() {
+    if !ctx.principal().is_host_admin() {
         return Err(ApiError::forbidden("a link is made with the admin token", "open the console and log in with name and password"));
     }
     let env = &ctx.store().env;
     let (code, expires_at) = ctx.shared.deps.auth.login_code(env.clock.now(), &*env.entropy);
-    let mut response = ctx.json(ctx.store().state().index, &LoginCodeAnswer { code, expires_at })?;
+    let mut response = ctx.json(ctx.store().state().index, &LoginCodeResponse { code, expires_at })?;
     *response.status_mut() = StatusCode::CREATED;
     Ok(response)
 }
 
 /// Builds the audit actor for a request whose credential is in the body.
-fn named(ctx: &Ctx, who: String) -> Actor {
+fn login_actor(ctx: &Ctx, who: String) -> Actor {
     Actor { who, ..actor(&ctx.trace, None, ctx.route, ctx.parts.uri.path()) }
 }
 
 /// Opens a session for an authenticated user.
-async fn open(ctx: &Ctx, name: &UserName, browser: bool, device: Option<&str>, ttl: Option<Span>) -> Result<Opened, ApiError> {
+async fn open_session(ctx: &Ctx, name: &UserName, browser: bool, device: Option<&str>, ttl: Option<Span>) -> Result<NewSession, ApiError> {
     let client = ctx.parts.headers.get(USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
     let from = (ctx.trace.client.to_string(), client);
-    let acting = Arc::new(Acting::new(named(ctx, format!("user {name}"))));
+    let acting = Arc::new(AuditContext::new(login_actor(ctx, format!("user {name}"))));
     let opening = ctx.shared.deps.auth.open_session(ctx.store(), name.clone(), browser, from, device, ttl);
-    Ok(acting.answers_for(opening).await?)
+    Ok(acting.scope(opening).await?)
 }
 
 /// Checks a password and opens a session for its user.
-async fn by_password(ctx: &Ctx, user: String, password: &SecretValue, browser: bool) -> Result<(UserName, Opened), ApiError> {
+async fn log_in_with_password(ctx: &Ctx, user: String, password: &SecretValue, browser: bool) -> Result<(UserName, NewSession), ApiError> {
     let typed = Zeroizing::new(password.reveal().to_owned());
-    match ctx.shared.deps.auth.check_password(ctx.store(), &user, typed, attempt(ctx)).await {
-        Ok(name) => Ok((name.clone(), open(ctx, &name, browser, None, None).await?)),
+    match ctx.shared.deps.auth.check_password(ctx.store(), &user, typed, auth_attempt(ctx)).await {
+        Ok(name) => Ok((name.clone(), open_session(ctx, &name, browser, None, None).await?)),
         Err(error) => {
-            if matches!(error, LoginError::Wrong | LoginError::Auth(AuthError::Throttled { .. })) {
+            if matches!(error, LoginError::WrongCredentials | LoginError::Auth(AuthError::Throttled { .. })) {
                 // Only log known user names, because the user may have typed a password into the name field.
                 let known = UserName::new(&user).ok().filter(|name| ctx.store().state().access.users.contains_key(name));
                 let who = known.map_or_else(|| "nobody known".to_owned(), |name| format!("somebody as {name}"));
-                ctx.shared.notes.denied(ctx.store(), named(ctx, who), error.to_string());
+                ctx.shared.audit_buffer.record_denial(ctx.store(), login_actor(ctx, who), error.to_string());
             }
             Err(error.into())
         }
@@ -80,32 +80,32 @@ async fn by_password(ctx: &Ctx, user: String, password: &SecretValue, browser: b
 }
 
 /// Records a denied login in the audit log.
-fn note_denied(ctx: &Ctx, error: &ApiError) {
+fn audit_denial(ctx: &Ctx, error: &ApiError) {
     if !error.status.is_server_error() {
-        ctx.shared.notes.denied(ctx.store(), named(ctx, "nobody known".into()), error.detail.clone());
+        ctx.shared.audit_buffer.record_denial(ctx.store(), login_actor(ctx, "nobody known".into()), error.detail.clone());
     }
 }
 
 /// Opens a session for a browser that has returned from an identity provider.
-async fn by_provider(ctx: &Ctx, returned: Returned<'_>) -> Result<Opened, ApiError> {
-    let denied = |error: &ApiError| note_denied(ctx, error);
-    let vouched = providers::vouched(ctx, returned).await.inspect_err(denied)?;
-    let acting = Arc::new(Acting::new(named(ctx, format!("identity provider {}", vouched.issuer))));
-    let taken = acting.answers_for(ctx.shared.deps.auth.take_in(ctx.store(), vouched)).await;
+async fn log_in_with_provider(ctx: &Ctx, returned: CallbackParams<'_>) -> Result<NewSession, ApiError> {
+    let denied = |error: &ApiError| audit_denial(ctx, error);
+    let vouched = providers::complete_login(ctx, returned).await.inspect_err(denied)?;
+    let acting = Arc::new(AuditContext::new(login_actor(ctx, format!("identity provider {}", vouched.issuer))));
+    let taken = acting.scope(ctx.shared.deps.auth.provision_user(ctx.store(), vouched)).await;
     let name = taken.map_err(ApiError::from).inspect_err(denied)?;
-    open(ctx, &name, true, None, None).await
+    open_session(ctx, &name, true, None, None).await
 }
 
 /// Log in from a browser with a name and password, a login link's code, or an identity provider's code. The session is
 /// an HttpOnly cookie that every server in the cluster accepts.
 #[utoipa::path(post, path = "/v1/sessions", tag = "access", operation_id = "log_in", request_body = LoginRequest,
-    responses((status = 201, body = SessionAnswer)))]
+    responses((status = 201, body = SessionResponse)))]
 pub(crate) async fn log_in(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let (_, LoginRequest { code, user, password, state, iss }) = body(&mut ctx).await?;
-    let elsewhere = state.is_some();
+    let (_, LoginRequest { code, user, password, state, iss }) = read_body(&mut ctx).await?;
+    let via_provider = state.is_some();
     let (cookie, expires_at) = match (code, user, password, state) {
         (Some(code), None, None, None) => {
-            let opened = ctx.shared.deps.auth.log_in(&code, attempt(&ctx), &*ctx.store().env.entropy);
+            let opened = ctx.shared.deps.auth.log_in(&code, auth_attempt(&ctx), &*ctx.store().env.entropy);
             let (cookie, expires_at) = opened.map_err(|error| match error {
                 AuthError::Invalid => {
                     let detail = "the link's code is not valid, or no longer";
@@ -116,19 +116,19 @@ pub(crate) async fn log_in(mut ctx: Ctx) -> Result<Response, ApiError> {
             (Zeroizing::new(cookie), expires_at)
         }
         (None, Some(user), Some(password), None) => {
-            let (_, opened) = by_password(&ctx, user, &password, true).await?;
+            let (_, opened) = log_in_with_password(&ctx, user, &password, true).await?;
             (opened.credential, opened.expires_at)
         }
         (Some(code), None, None, Some(state)) => {
-            let opened = by_provider(&ctx, Returned { code: &code, state: &state, issuer: iss.as_deref() }).await?;
+            let opened = log_in_with_provider(&ctx, CallbackParams { code: &code, state: &state, issuer: iss.as_deref() }).await?;
             (opened.credential, opened.expires_at)
         }
         _ => return Err(ApiError::bad_request("give a code, a user and a password, or a code and a state")),
     };
-    let mut response = ctx.json(ctx.store().state().index, &SessionAnswer { expires_at })?;
+    let mut response = ctx.json(ctx.store().state().index, &SessionResponse { expires_at })?;
     *response.status_mut() = StatusCode::CREATED;
     set_cookie(&mut response, &cookie, SESSION_TTL.as_secs());
-    if elsewhere {
+    if via_provider {
         providers::set_cookie(&mut response, "", 0);
     }
     Ok(response)
@@ -138,8 +138,8 @@ pub(crate) async fn log_in(mut ctx: Ctx) -> Result<Response, ApiError> {
 #[utoipa::path(delete, path = "/v1/sessions", tag = "access", operation_id = "log_out",
     responses((status = 204, description = "The session is over, and its cookie taken back.")))]
 pub(crate) async fn log_out(ctx: Ctx) -> Result<Response, ApiError> {
-    match ctx.principal().who() {
-        Who::User(_, By::Session(id)) => {
+    match ctx.principal().kind() {
+        PrincipalKind::User(_, AuthMethod::Session(id)) => {
             // A session that has already ended is not an error.
             ctx.store().propose(optimus_core::state::Command::Access(AccessChange::EndSession { id: *id })).await?;
         }
@@ -158,9 +158,9 @@ fn set_cookie(response: &mut Response, value: &str, max_age: u64) {
 
 /// Log in as a program, or refresh its tokens.
 #[utoipa::path(post, path = "/v1/tokens", tag = "access", operation_id = "create_tokens", request_body = TokenRequest,
-    responses((status = 201, body = TokenAnswer)))]
+    responses((status = 201, body = AccessTokenResponse)))]
 pub(crate) async fn create_tokens(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let (_, TokenRequest { user, password, refresh_token, device_secret, provider, identity_token }) = body(&mut ctx).await?;
+    let (_, TokenRequest { user, password, refresh_token, device_secret, provider, identity_token }) = read_body(&mut ctx).await?;
     let auth = ctx.shared.deps.auth.clone();
     let vouched = match (provider, identity_token) {
         (None, None) => None,
@@ -169,27 +169,27 @@ pub(crate) async fn create_tokens(mut ctx: Ctx) -> Result<Response, ApiError> {
     };
     let (user, tokens) = match (user, password, refresh_token, device_secret, vouched) {
         (Some(user), Some(password), None, None, None) => {
-            let (user, opened) = by_password(&ctx, user, &password, false).await?;
-            let tokens = auth.first_tokens(ctx.store(), &user, opened).await?;
+            let (user, opened) = log_in_with_password(&ctx, user, &password, false).await?;
+            let tokens = auth.issue_tokens(ctx.store(), &user, opened).await?;
             (user, tokens)
         }
         (None, None, None, Some(secret), None) if secret.reveal().len() >= DEVICE_SECRET_MIN => {
-            let user = auth.admitted_by(ctx.store(), secret.reveal())?;
-            let opened = open(&ctx, &user, false, Some(secret.reveal()), None).await?;
-            let tokens = auth.first_tokens(ctx.store(), &user, opened).await?;
+            let user = auth.device_approver(ctx.store(), secret.reveal())?;
+            let opened = open_session(&ctx, &user, false, Some(secret.reveal()), None).await?;
+            let tokens = auth.issue_tokens(ctx.store(), &user, opened).await?;
             (user, tokens)
         }
         (None, None, None, None, Some((provider, token))) => {
-            let user = providers::program(&ctx, &provider, &token).await.inspect_err(|error| note_denied(&ctx, error))?;
-            let opened = open(&ctx, &user, false, None, Some(PROGRAM_TTL)).await?;
-            let tokens = auth.first_tokens(ctx.store(), &user, opened).await?;
+            let user = providers::authenticate_program(&ctx, &provider, &token).await.inspect_err(|error| audit_denial(&ctx, error))?;
+            let opened = open_session(&ctx, &user, false, None, Some(PROGRAM_TTL)).await?;
+            let tokens = auth.issue_tokens(ctx.store(), &user, opened).await?;
             (user, tokens)
         }
-        (None, None, Some(token), None, None) => match auth.refresh(ctx.store(), token.reveal(), attempt(&ctx)).await {
+        (None, None, Some(token), None, None) => match auth.refresh(ctx.store(), token.reveal(), auth_attempt(&ctx)).await {
             Ok(fresh) => fresh,
             Err(error) => {
-                if matches!(error, LoginError::Over) {
-                    ctx.shared.notes.denied(ctx.store(), named(&ctx, "nobody known".into()), error.to_string());
+                if matches!(error, LoginError::InvalidRefreshToken) {
+                    ctx.shared.audit_buffer.record_denial(ctx.store(), login_actor(&ctx, "nobody known".into()), error.to_string());
                 }
                 return Err(error.into());
             }
@@ -200,10 +200,10 @@ pub(crate) async fn create_tokens(mut ctx: Ctx) -> Result<Response, ApiError> {
             return Err(ApiError::bad_request(format!("give {ways}")));
         }
     };
-    let Tokens { access, access_expires_at, refresh, refresh_expires_at } = tokens;
+    let TokenPair { access, access_expires_at, refresh, refresh_expires_at } = tokens;
     let state = ctx.store().state();
     let ca_pem = state.cluster.iter().flat_map(|cluster| cluster.roots()).filter(|der| !der.is_empty()).map(pem).collect();
-    let answer = TokenAnswer {
+    let answer = AccessTokenResponse {
         user,
         access_token: SecretValue::new(access).map_err(ApiError::internal)?,
         expires_at: access_expires_at,
@@ -225,13 +225,13 @@ pub(crate) async fn jwks(ctx: Ctx) -> Result<Response, ApiError> {
         let x = URL_SAFE_NO_PAD.encode(&key.public);
         serde_json::json!({ "kty": "OKP", "crv": "Ed25519", "use": "sig", "alg": "EdDSA", "kid": key.id, "x": x })
     });
-    let of_copies = state.access.vouching.iter().filter_map(|key| {
+    let workload_keys = state.access.vouching.iter().filter_map(|key| {
         // An uncompressed point: the byte 4, then x and y.
         let (x, y) = key.public.get(1..65)?.split_at(32);
         let (x, y) = (URL_SAFE_NO_PAD.encode(x), URL_SAFE_NO_PAD.encode(y));
         Some(serde_json::json!({ "kty": "EC", "crv": "P-256", "use": "sig", "alg": "ES256", "kid": key.id, "x": x, "y": y }))
     });
-    ctx.json(state.index, &serde_json::json!({ "keys": of_copies.chain(ours).collect::<Vec<_>>() }))
+    ctx.json(state.index, &serde_json::json!({ "keys": workload_keys.chain(ours).collect::<Vec<_>>() }))
 }
 
 /// Get the OpenID Connect discovery document for verifying workload identity tokens. Returns 404 until an issuer is
@@ -265,8 +265,8 @@ pub(crate) async fn list_sessions(ctx: Ctx) -> Result<Response, ApiError> {
     let after: Option<SessionId> = request.after()?;
     let state = ctx.read(query.fresh()).await?;
     let rows = state.access.sessions.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-    let rows = rows.filter(|(_, row)| row.expires_at > ctx.came_at && is_theirs(&ctx, row));
-    ctx.page(&request.list(state.index, rows, |(id, _)| id.to_string(), |(id, row)| Some(shown(&ctx, *id, row)))?)
+    let rows = rows.filter(|(_, row)| row.expires_at > ctx.received_at && is_visible(&ctx, row));
+    ctx.page(&request.list(state.index, rows, |(id, _)| id.to_string(), |(id, row)| Some(to_api(&ctx, *id, row)))?)
 }
 
 /// Get one of your sessions. With the `access` permission, gets any user's session.
@@ -274,12 +274,12 @@ pub(crate) async fn list_sessions(ctx: Ctx) -> Result<Response, ApiError> {
     responses((status = 200, body = Session)))]
 pub(crate) async fn get_session(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
-    let id = named_session(&ctx)?;
+    let id = session_id_param(&ctx)?;
     let state = ctx.read(query.fresh()).await?;
-    ctx.object(&state, &shown(&ctx, id, find(&ctx, &state, id)?))
+    ctx.object(&state, &to_api(&ctx, id, find(&ctx, &state, id)?))
 }
 
-fn shown(ctx: &Ctx, id: SessionId, row: &Row) -> Session {
+fn to_api(ctx: &Ctx, id: SessionId, row: &Row) -> Session {
     Session {
         id,
         user: row.user.clone(),
@@ -289,30 +289,30 @@ fn shown(ctx: &Ctx, id: SessionId, row: &Row) -> Session {
         expires_at: row.expires_at,
         address: row.address.clone(),
         client: row.client.clone(),
-        current: matches!(ctx.principal().who(), Who::User(_, By::Session(current)) if *current == id),
+        current: matches!(ctx.principal().kind(), PrincipalKind::User(_, AuthMethod::Session(current)) if *current == id),
     }
 }
 
-fn is_theirs(ctx: &Ctx, row: &Row) -> bool {
+fn is_visible(ctx: &Ctx, row: &Row) -> bool {
     ctx.principal().user() == Some(&row.user) || ctx.principal().may(Permission::Access, &Scope::Everything)
 }
 
-fn named_session(ctx: &Ctx) -> Result<SessionId, ApiError> {
+fn session_id_param(ctx: &Ctx) -> Result<SessionId, ApiError> {
     ctx.param("session")?.parse().map_err(|_| ApiError::bad_request("a session is named by its id, a UUID"))
 }
 
 fn find<'s>(ctx: &Ctx, state: &'s State, id: SessionId) -> Result<&'s Row, ApiError> {
-    let row = state.access.sessions.get(&id).filter(|row| is_theirs(ctx, row));
+    let row = state.access.sessions.get(&id).filter(|row| is_visible(ctx, row));
     row.map(|row| &**row)
         .ok_or_else(|| ApiError::not_found(format!("there is no session {id}")).hint("`optimus access sessions` lists them"))
 }
 
 /// Revoke a session. All servers reject it within five seconds.
 #[utoipa::path(delete, path = "/v1/sessions/{session}", tag = "access", operation_id = "revoke_session", params(ChangeQuery),
-    responses((status = 200, body = RemoveAnswer)))]
+    responses((status = 200, body = RemoveResponse)))]
 pub(crate) async fn revoke_session(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let id = named_session(&ctx)?;
-    let bytes = actions::no_body(&mut ctx).await?;
+    let id = session_id_param(&ctx)?;
+    let bytes = actions::read_empty_body(&mut ctx).await?;
     let end = |state: &State| find(&ctx, state, id).map(|_| AccessChange::EndSession { id });
-    change_what_is(&ctx, &bytes, end).await?.removed(&ctx)
+    commit_change_with(&ctx, &bytes, end).await?.respond_removed(&ctx)
 }

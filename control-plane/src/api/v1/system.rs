@@ -9,13 +9,13 @@ use optimus_core::view;
 
 use super::ReadQuery;
 use crate::api::context::Ctx;
-use crate::api::openapi::{self, NEWEST};
+use crate::api::openapi::{self, LATEST_VERSION};
 use crate::api::problem::{ApiError, RETRY_DEFAULT};
 
 /// The oldest supported client version.
 const MIN_CLIENT: &str = "0.1.0";
 
-fn text(kind: &'static str, body: impl Into<Body>) -> Response {
+fn text_response(kind: &'static str, body: impl Into<Body>) -> Response {
     let mut response = Response::new(body.into());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     response
@@ -25,7 +25,7 @@ fn text(kind: &'static str, body: impl Into<Body>) -> Response {
 #[utoipa::path(get, path = "/healthz", tag = "server", operation_id = "healthz",
     responses((status = 200, description = "The process answers.", body = String, content_type = "text/plain")))]
 pub(crate) async fn healthz(_ctx: Ctx) -> Result<Response, ApiError> {
-    Ok(text("text/plain; charset=utf-8", "ok\n"))
+    Ok(text_response("text/plain; charset=utf-8", "ok\n"))
 }
 
 /// Check that this server can accept writes, which requires a known leader.
@@ -33,7 +33,7 @@ pub(crate) async fn healthz(_ctx: Ctx) -> Result<Response, ApiError> {
     responses((status = 200, description = "The control plane has a leader.", body = String, content_type = "text/plain")))]
 pub(crate) async fn readyz(ctx: Ctx) -> Result<Response, ApiError> {
     match ctx.store().leader() {
-        Some(_) => Ok(text("text/plain; charset=utf-8", "ready\n")),
+        Some(_) => Ok(text_response("text/plain; charset=utf-8", "ready\n")),
         None => Err(crate::store::ProposeError::NoLeader { retry_after: RETRY_DEFAULT.into() }.into()),
     }
 }
@@ -44,7 +44,7 @@ pub(crate) async fn version(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.store().state();
     let version = Version {
         version: env!("CARGO_PKG_VERSION").into(),
-        api: (1..=NEWEST).map(|version| format!("v{version}")).collect(),
+        api: (1..=LATEST_VERSION).map(|version| format!("v{version}")).collect(),
         min_client: MIN_CLIENT.into(),
         cluster: state.cluster.as_ref().map(|cluster| cluster.id),
     };
@@ -56,14 +56,14 @@ pub(crate) async fn version(ctx: Ctx) -> Result<Response, ApiError> {
     responses((status = 200, description = "Prometheus text format.", body = String, content_type = "text/plain")))]
 pub(crate) async fn metrics(ctx: Ctx) -> Result<Response, ApiError> {
     let body = ctx.shared.deps.metrics.render(ctx.store()).map_err(ApiError::internal)?;
-    Ok(text(prometheus::TEXT_FORMAT, body))
+    Ok(text_response(prometheus::TEXT_FORMAT, body))
 }
 
 /// Get this OpenAPI document.
 #[utoipa::path(get, path = "/v1/openapi.json", tag = "server", operation_id = "openapi",
     responses((status = 200, description = "OpenAPI 3.1.", body = serde_json::Value)))]
 pub(crate) async fn openapi(ctx: Ctx) -> Result<Response, ApiError> {
-    Ok(text("application/json", openapi::served(ctx.version)))
+    Ok(text_response("application/json", openapi::cached_document(ctx.version)))
 }
 
 /// Get a summary of the cluster's status.
@@ -73,8 +73,8 @@ pub(crate) async fn status(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let state = ctx.read(query.fresh()).await?;
     let consensus = ctx.store().status();
-    let glances = ctx.shared.streams.hub.glances(&state);
-    let Some(status) = view::status(&state, consensus.leader, consensus.term, consensus.voters, &glances, |key| ctx.sees(key)) else {
+    let summaries = ctx.shared.streams.hub.workload_summaries(&state);
+    let Some(status) = view::status(&state, consensus.leader, consensus.term, consensus.voters, &summaries, |key| ctx.can_see(key)) else {
         return Err(ApiError::not_found("the cluster has not been created yet").retry(RETRY_DEFAULT));
     };
     ctx.object(&state, &status)

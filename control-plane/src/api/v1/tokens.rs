@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use http::StatusCode;
-use optimus_common::api::v1::{FieldError, JoinTokenAnswer, JoinTokenRequest, LiveJoinToken, Page, RemoveAnswer};
+use optimus_common::api::v1::{ActiveJoinToken, FieldError, JoinTokenRequest, JoinTokenResponse, Page, RemoveResponse};
 use optimus_common::join_token::Role;
 use optimus_common::reason::code;
 use optimus_common::{Span, TokenId};
@@ -13,7 +13,7 @@ use optimus_core::state::{Command, JoinToken, State};
 
 use super::{ListQuery, actions};
 use crate::api::context::Ctx;
-use crate::api::idempotency::{self, ChangeQuery, Identity};
+use crate::api::idempotency::{self, ChangeQuery, RequestFingerprint};
 use crate::api::json;
 use crate::api::problem::ApiError;
 use crate::auth::{Permission, Scope};
@@ -28,7 +28,7 @@ pub const USES_MAX: u32 = 10_000;
 ///
 /// A repeated request creates another token, because the token is not stored and cannot be returned again.
 #[utoipa::path(post, path = "/v1/join-tokens", tag = "nodes", operation_id = "create_join_token", request_body = Option<JoinTokenRequest>,
-    responses((status = 201, body = JoinTokenAnswer)))]
+    responses((status = 201, body = JoinTokenResponse)))]
 pub(crate) async fn create_join_token(mut ctx: Ctx) -> Result<Response, ApiError> {
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
@@ -38,7 +38,7 @@ pub(crate) async fn create_join_token(mut ctx: Ctx) -> Result<Response, ApiError
     };
     if request.role == Role::Server {
         // A joining server receives the root key, which decrypts everything.
-        ctx.allow(Permission::Admin, &Scope::Everything)?;
+        ctx.require(Permission::Admin, &Scope::Everything)?;
     }
     let ttl = request.ttl.unwrap_or(TTL_DEFAULT);
     let uses = request.uses.unwrap_or(1);
@@ -64,7 +64,7 @@ pub(crate) async fn create_join_token(mut ctx: Ctx) -> Result<Response, ApiError
 
 /// List the join tokens that are still valid, oldest first.
 #[utoipa::path(get, path = "/v1/join-tokens", tag = "nodes", operation_id = "list_join_tokens", params(ListQuery),
-    responses((status = 200, body = Page<LiveJoinToken>)))]
+    responses((status = 200, body = Page<ActiveJoinToken>)))]
 pub(crate) async fn list_join_tokens(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ListQuery = ctx.query()?;
     let request = query.page(&ctx, "join tokens")?;
@@ -75,21 +75,21 @@ pub(crate) async fn list_join_tokens(ctx: Ctx) -> Result<Response, ApiError> {
     let rows = rows.filter(|row| row.expires_at > now && row.uses_left > 0);
     let shown = |row: &Arc<JoinToken>| {
         let JoinToken { id, secret_hash: _, created_at, expires_at, uses_left, role } = &**row;
-        Some(LiveJoinToken { id: *id, role: *role, uses_left: *uses_left, created_at: *created_at, expires_at: *expires_at })
+        Some(ActiveJoinToken { id: *id, role: *role, uses_left: *uses_left, created_at: *created_at, expires_at: *expires_at })
     };
     ctx.page(&request.list(state.index, rows, |row| row.id.to_string(), shown)?)
 }
 
 /// Revoke a join token. Hosts that have already joined with it are not affected.
 #[utoipa::path(delete, path = "/v1/join-tokens/{token}", tag = "nodes", operation_id = "revoke_join_token", params(ChangeQuery),
-    responses((status = 200, body = RemoveAnswer)))]
+    responses((status = 200, body = RemoveResponse)))]
 pub(crate) async fn revoke_join_token(mut ctx: Ctx) -> Result<Response, ApiError> {
     let id: TokenId = ctx.param("token")?.parse().map_err(|_| ApiError::bad_request("a join token is named by its id, a UUID"))?;
-    let bytes = actions::no_body(&mut ctx).await?;
-    let (query, identity): (ChangeQuery, _) = (ctx.query()?, Identity::of(&ctx, &bytes)?);
+    let bytes = actions::read_empty_body(&mut ctx).await?;
+    let (query, identity): (ChangeQuery, _) = (ctx.query()?, RequestFingerprint::from_request(&ctx, &bytes)?);
     let revoke = |state: &State| match state.tokens.contains_key(&id) {
         true => Ok(Command::RevokeToken { id }),
         false => Err(ApiError::not_found(format!("there is no join token {id}")).hint("`optimus nodes join-token ls` lists them")),
     };
-    idempotency::commit(&ctx, identity, &query, revoke).await?.removed(&ctx)
+    idempotency::commit(&ctx, identity, &query, revoke).await?.respond_removed(&ctx)
 }

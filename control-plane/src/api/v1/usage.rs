@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::response::Response;
 use http::HeaderValue;
 use http::header::CONTENT_TYPE;
-use optimus_common::api::usage::{MetricHistory, MetricSeries, UsageCopy, UsageList, UsageRow};
+use optimus_common::api::usage::{MetricHistory, MetricSeries, UsageAllocation, UsageList, UsageRow};
 use optimus_common::api::v1::{PAGE_DEFAULT, PAGE_MAX};
 use optimus_common::usage::{HistoryRequest, POINTS_MAX};
 use optimus_common::{AllocId, Bytes, Metric, Millicores, Name, NodeId, Span, Timestamp, WorkloadKey};
@@ -16,7 +16,7 @@ use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
 use super::{allocations, nodes};
-use crate::agent_calls::{Measured, NodeUsage};
+use crate::agent_calls::{NodeUsage, UsageSample};
 use crate::api::context::{Consistency, Ctx, Freshness};
 use crate::api::problem::ApiError;
 use crate::auth::{Permission, Scope};
@@ -25,7 +25,7 @@ use crate::federation::{self, Selector};
 /// Number of points per series if no step is given.
 const POINTS_DEFAULT: u64 = 180;
 /// Length of the time range if no start is given.
-const BACK_DEFAULT: Span = Span::secs(15 * 60);
+const RANGE_DEFAULT: Span = Span::secs(15 * 60);
 /// Agents sample once a second.
 const STEP_MIN: Span = Span::secs(1);
 /// Maximum number of selectors per request.
@@ -52,7 +52,7 @@ impl HistoryQuery {
         let mut metrics = Vec::new();
         for name in names.split(',') {
             let metric: Metric = name.trim().parse().map_err(|error| {
-                let known: Vec<_> = Metric::ALL.iter().map(|m| m.word()).collect();
+                let known: Vec<_> = Metric::ALL.iter().map(|m| m.as_str()).collect();
                 bad("metrics", format!("{error}")).hint(format!("known are {}", known.join(", ")))
             })?;
             if metrics.contains(&metric) {
@@ -69,7 +69,7 @@ impl HistoryQuery {
                 }
             },
         };
-        let (from, to) = (time("from", self.from, now - BACK_DEFAULT)?, time("to", self.to, now)?);
+        let (from, to) = (time("from", self.from, now - RANGE_DEFAULT)?, time("to", self.to, now)?);
         if from >= to {
             return Err(bad("from", "it is not before `to`".into()));
         }
@@ -92,7 +92,7 @@ pub(crate) async fn node_metrics(ctx: Ctx) -> Result<Response, ApiError> {
     let query: HistoryQuery = ctx.query()?;
     let state = ctx.read(Freshness::default()).await?;
     let node = nodes::find(&state, ctx.param("node")?)?.id;
-    answer(ctx, state.index, node, None, query).await
+    history_response(ctx, state.index, node, None, query).await
 }
 
 /// Get a replica's usage history. Its node's agent retains a few hours, even after the replica has ended.
@@ -103,10 +103,10 @@ pub(crate) async fn allocation_metrics(ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let state = ctx.read(Freshness::default()).await?;
     let alloc = allocations::find(&state, &key, ctx.param("allocation")?)?;
-    answer(ctx, state.index, alloc.node, Some(alloc.id), query).await
+    history_response(ctx, state.index, alloc.node, Some(alloc.id), query).await
 }
 
-async fn answer(ctx: Ctx, index: u64, node: NodeId, alloc: Option<AllocId>, query: HistoryQuery) -> Result<Response, ApiError> {
+async fn history_response(ctx: Ctx, index: u64, node: NodeId, alloc: Option<AllocId>, query: HistoryQuery) -> Result<Response, ApiError> {
     let (request, metrics) = query.request(alloc, ctx.store().env.clock.now())?;
     let HistoryRequest { from, to, step, .. } = request;
     let answer = ctx.shared.deps.agents.history(node, request).await?;
@@ -122,7 +122,8 @@ async fn answer(ctx: Ctx, index: u64, node: NodeId, alloc: Option<AllocId>, quer
 /// The kind of object to list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Of {
+#[schema(as = Of)]
+pub(crate) enum UsageSubject {
     #[default]
     Allocations,
     Nodes,
@@ -131,7 +132,8 @@ pub(crate) enum Of {
 /// The value to sort by, highest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum By {
+#[schema(as = By)]
+pub(crate) enum UsageOrder {
     #[default]
     Cpu,
     Memory,
@@ -145,10 +147,10 @@ pub(crate) enum By {
 pub(crate) struct UsageQuery {
     #[serde(default)]
     #[param(inline)]
-    pub of: Of,
+    pub of: UsageSubject,
     #[serde(default)]
     #[param(inline)]
-    pub by: By,
+    pub by: UsageOrder,
     /// Only replicas of this project.
     pub project: Option<Name>,
     /// Only replicas in environments with this name.
@@ -175,34 +177,34 @@ pub(crate) async fn get_usage(ctx: Ctx) -> Result<Response, ApiError> {
     if !(1..=PAGE_MAX).contains(&limit) {
         return Err(ApiError::bad_request(format!("query: limit is 1 to {PAGE_MAX}")));
     }
-    if query.of == Of::Nodes {
-        ctx.allow(Permission::Nodes, &Scope::Everything)?;
+    if query.of == UsageSubject::Nodes {
+        ctx.require(Permission::Nodes, &Scope::Everything)?;
     }
     let state = ctx.read(Freshness { consistency: Some(Consistency::Stale), ..Freshness::default() }).await?;
     let only = query.node.as_deref().map(|node| nodes::find(&state, node)).transpose()?.map(|node| node.id);
     let now = ctx.store().env.clock.monotonic();
     // Closeness to a limit changes slowly. Polling for it, as an open overview page does, should not make agents report
     // more often.
-    let watch = query.by != By::Tight;
+    let watch = query.by != UsageOrder::Tight;
     let usages: BTreeMap<NodeId, NodeUsage> = ctx.shared.deps.agents.usages(watch).await.into_iter().collect();
     let (mut items, mut missing) = (Vec::new(), Vec::new());
     // A principal without the nodes permission only learns of nodes that run its replicas.
     let all_hosts = ctx.principal().may(Permission::Nodes, &Scope::Everything);
     for node in state.nodes.values().filter(|node| only.is_none_or(|only| only == node.id)) {
-        let fresh = usages.get(&node.id).filter(|usage| now.saturating_sub(usage.came) <= federation::FRESH);
+        let fresh = usages.get(&node.id).filter(|usage| now.saturating_sub(usage.received_at) <= federation::MAX_SAMPLE_AGE);
         let Some(usage) = fresh else {
-            if all_hosts || state.allocs_on(node.id).any(|alloc| ctx.sees(&alloc.key)) {
+            if all_hosts || state.allocs_on(node.id).any(|alloc| ctx.can_see(&alloc.key)) {
                 missing.push(node.facts.name.clone());
             }
             continue;
         };
-        items.extend(rows(&state, node.id, usage, now, query.of, &|key| query.wants(key) && ctx.sees(key)));
+        items.extend(usage_rows(&state, node.id, usage, now, query.of, &|key| query.matches(key) && ctx.can_see(key)));
     }
     items.sort_by_key(|row: &UsageRow| {
         std::cmp::Reverse(match query.by {
-            By::Cpu => (row.cpu.map_or(0, |cpu| u64::from(cpu.0)), row.memory),
-            By::Memory => (row.memory.map_or(0, |memory| memory.0), None),
-            By::Tight => (fullness(row), None),
+            UsageOrder::Cpu => (row.cpu.map_or(0, |cpu| u64::from(cpu.0)), row.memory),
+            UsageOrder::Memory => (row.memory.map_or(0, |memory| memory.0), None),
+            UsageOrder::Tight => (limit_utilization(row), None),
         })
     });
     let total = items.len() as u64;
@@ -214,49 +216,49 @@ pub(crate) async fn get_usage(ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 /// Returns the usage of the nearest limit, in thousandths.
-fn fullness(row: &UsageRow) -> u64 {
+fn limit_utilization(row: &UsageRow) -> u64 {
     let of = |used: u64, limit: u64| used.saturating_mul(1000) / limit.max(1);
     let cpu = row.cpu.map_or(0, |cpu| of(cpu.0.into(), row.cpu_limit.0.into()));
     cpu.max(row.memory.map_or(0, |memory| of(memory.0, row.memory_limit.0)))
 }
 
 /// Returns the last reported usage of a node, or of the selected replicas on it. `now` is this server's monotonic time.
-pub(crate) fn rows(
+pub(crate) fn usage_rows(
     state: &State,
     node: NodeId,
     usage: &NodeUsage,
     now: Duration,
-    of: Of,
+    of: UsageSubject,
     wants: &dyn Fn(&WorkloadKey) -> bool,
 ) -> Vec<UsageRow> {
     let Some(node) = state.nodes.get(&node) else { return vec![] };
-    let row = |measured: &Measured, allocation, cpu_limit, memory_limit| UsageRow {
+    let row = |measured: &UsageSample, allocation, cpu_limit, memory_limit| UsageRow {
         node: node.id,
         node_name: node.facts.name.clone(),
         allocation,
-        age: now.saturating_sub(usage.came).into(),
+        age: now.saturating_sub(usage.received_at).into(),
         cpu: measured.cpu,
         cpu_limit,
-        memory: measured.figures.memory_working().map(Bytes),
+        memory: measured.stats.memory_working().map(Bytes),
         memory_limit,
-        pids: measured.figures.pids,
+        pids: measured.stats.pids,
     };
     let copies = || {
         usage.allocs.iter().filter_map(|(id, measured)| {
             let alloc = state.allocs.get(id).filter(|alloc| wants(&alloc.key))?;
             let limits = state.release(&alloc.key, alloc.release)?.spec.resources;
-            let copy = UsageCopy { id: *id, name: alloc.name(), key: alloc.key.clone() };
+            let copy = UsageAllocation { id: *id, name: alloc.name(), key: alloc.key.clone() };
             Some(row(measured, Some(copy), limits.cpu, limits.memory_limit))
         })
     };
     match of {
-        Of::Nodes => vec![row(&usage.host, None, node.facts.cpu, node.facts.memory)],
-        Of::Allocations => copies().collect(),
+        UsageSubject::Nodes => vec![row(&usage.host, None, node.facts.cpu, node.facts.memory)],
+        UsageSubject::Allocations => copies().collect(),
     }
 }
 
 impl UsageQuery {
-    fn wants(&self, key: &WorkloadKey) -> bool {
+    fn matches(&self, key: &WorkloadKey) -> bool {
         self.project.as_ref().is_none_or(|name| *name == key.project)
             && self.environment.as_ref().is_none_or(|name| *name == key.environment)
             && self.workload.as_ref().is_none_or(|name| *name == key.workload)
@@ -316,16 +318,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_said_has_a_default() {
+    fn omitted_parameters_use_defaults() {
         let (request, metrics) = query(None, None, None).request(None, NOW).unwrap();
         assert_eq!(metrics, [Metric::Cpu, Metric::MemoryWorking]);
-        assert_eq!((request.from, request.to, request.step), (NOW - BACK_DEFAULT, NOW, Span::secs(5)));
+        assert_eq!((request.from, request.to, request.step), (NOW - RANGE_DEFAULT, NOW, Span::secs(5)));
         let (request, _) = query(Some("fds"), Some("10s"), None).request(None, NOW).unwrap();
         assert_eq!(request.step, Span::secs(1), "never finer than is measured");
     }
 
     #[test]
-    fn a_bad_question_says_what_is_wrong() {
+    fn invalid_query_names_the_problem() {
         for (query, why) in [
             (query(Some("cpu,cpux"), None, None), "there is no metric `cpux`"),
             (query(Some("cpu,cpu"), None, None), "named twice"),

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use axum::response::Response;
 use optimus_common::api::v1::{Explanation, Page, Workload, WorkloadPhase};
 use optimus_common::{Name, Span, Timestamp, WorkloadId, WorkloadKey};
-use optimus_core::state::{self, EnvironmentKey, Row, State};
-use optimus_core::view::{self, Glance};
+use optimus_core::state::{self, EnvironmentKey, ObjectRef, State};
+use optimus_core::view::{self, WorkloadSummary};
 use serde::{Serialize, Serializer};
 
 use super::{ReadQuery, WatchQuery, deployments, reads};
 use crate::api::context::{Ctx, to_json};
-use crate::api::paging::Counted;
+use crate::api::paging::CountedRows;
 use crate::api::problem::ApiError;
 use crate::api::watch;
 
@@ -38,21 +38,27 @@ pub(crate) async fn list_workloads(ctx: Ctx) -> Result<Response, ApiError> {
     let request = query.page_of(&ctx, scope)?;
     let after = request.after.as_deref().map(parse_key).transpose()?;
     let now = ctx.store().env.clock.now();
-    let lines = request.names("usage").then(|| ctx.shared.deps.agents.lines());
+    let lines = request.requests_field("usage").then(|| ctx.shared.deps.agents.workload_usage());
     let show = |state: &State, row: &state::Workload| {
-        let usage = lines.as_ref().and_then(|lines| lines.of(&row.key));
+        let usage = lines.as_ref().and_then(|lines| lines.get(&row.key));
         Workload { usage, ..view::workload(state, row, now) }
     };
     let page = |state: &State| {
-        if request.is_chosen_by(&Outline::FIELDS) {
-            let glances = ctx.shared.streams.hub.glances(state);
-            let rows = glances.after(state, after.as_ref()).filter(|(row, _)| query.matches(&row.key) && ctx.sees(&row.key));
+        if request.is_filtered_or_sorted_by(&WorkloadOutline::FIELDS) {
+            let summaries = ctx.shared.streams.hub.workload_summaries(state);
+            let rows = summaries.after(state, after.as_ref()).filter(|(row, _)| query.matches(&row.key) && ctx.can_see(&row.key));
             // Same text as the key's `Display`, but built with one allocation, because this runs for every workload.
-            let key = |(row, _): &(&Arc<state::Workload>, Glance)| {
+            let key = |(row, _): &(&Arc<state::Workload>, WorkloadSummary)| {
                 let WorkloadKey { project, environment, workload } = &row.key;
                 [project.as_str(), environment.as_str(), workload.as_str()].join("/")
             };
-            return request.list_by(state.index, rows, key, |&(row, glance)| Outline::of(state, row, glance), |(row, _)| show(state, row));
+            return request.list_by_summary(
+                state.index,
+                rows,
+                key,
+                |&(row, summary)| WorkloadOutline::new(state, row, summary),
+                |(row, _)| show(state, row),
+            );
         }
         request.list(
             state.index,
@@ -62,17 +68,17 @@ pub(crate) async fn list_workloads(ctx: Ctx) -> Result<Response, ApiError> {
         )
     };
     let mut state = ctx.read(query.fresh()).await?;
-    if let Some(wait) = watch::wanted(query.index, query.wait, &ctx.parts.headers)? {
+    if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
         // The page includes the index, which always grows, so compare only its contents.
-        let render = |state: &State| page(state)?.shown();
-        state = watch::changed(&ctx, state, wait, |subject| query.matches_subject(subject), render).await?;
+        let render = |state: &State| page(state)?.content_bytes();
+        state = watch::wait_for_change(&ctx, state, wait, |subject| query.matches_subject(subject), render).await?;
     }
     ctx.page(&page(&state)?)
 }
 
 /// The fields of a [`Workload`] that are cheap to compute. Most lists filter and sort only by these.
 #[derive(Serialize)]
-struct Outline<'a> {
+struct WorkloadOutline<'a> {
     project: &'a Name,
     environment: &'a Name,
     workload: &'a Name,
@@ -83,20 +89,20 @@ struct Outline<'a> {
     created_at: Timestamp,
     updated_at: Timestamp,
     revision: u64,
-    deployment: Newest<'a>,
+    deployment: LatestDeployment<'a>,
 }
 
 /// A workload's latest deployment, looked up only if it is serialized.
-struct Newest<'a>(&'a State, &'a state::Workload);
+struct LatestDeployment<'a>(&'a State, &'a state::Workload);
 
-impl Serialize for Newest<'_> {
+impl Serialize for LatestDeployment<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Newest(state, row) = self;
-        state.newest_deployment(row).map(|row| deployments::Outline::of(row)).serialize(serializer)
+        let LatestDeployment(state, row) = self;
+        state.newest_deployment(row).map(|row| deployments::DeploymentOutline::from_row(row)).serialize(serializer)
     }
 }
 
-impl<'a> Outline<'a> {
+impl<'a> WorkloadOutline<'a> {
     const FIELDS: [&'static str; 12] = [
         "project",
         "environment",
@@ -112,12 +118,12 @@ impl<'a> Outline<'a> {
         "deployment.ended_at",
     ];
 
-    fn of(state: &'a State, row: &'a state::Workload, glance: Glance) -> Self {
-        let Glance { phase, copies_wanted, copies_ready, .. } = glance;
+    fn new(state: &'a State, row: &'a state::Workload, summary: WorkloadSummary) -> Self {
+        let WorkloadSummary { phase, copies_wanted, copies_ready, .. } = summary;
         let WorkloadKey { project, environment, workload } = &row.key;
         let (release, created_at, updated_at, revision) = (row.release, row.created_at, row.updated_at, row.revision);
-        let deployment = Newest(state, row);
-        Outline {
+        let deployment = LatestDeployment(state, row);
+        WorkloadOutline {
             project,
             environment,
             workload,
@@ -135,10 +141,10 @@ impl<'a> Outline<'a> {
 
 impl WorkloadsQuery {
     pub(crate) fn matches(&self, key: &WorkloadKey) -> bool {
-        self.takes(&key.project, &key.environment)
+        self.matches_environment(&key.project, &key.environment)
     }
 
-    fn takes(&self, project: &Name, environment: &Name) -> bool {
+    fn matches_environment(&self, project: &Name, environment: &Name) -> bool {
         self.project.as_ref().is_none_or(|name| name == project) && self.environment.as_ref().is_none_or(|name| name == environment)
     }
 
@@ -149,12 +155,14 @@ impl WorkloadsQuery {
         ctx: &Ctx,
         state: &'s State,
         after: Option<WorkloadKey>,
-    ) -> Counted<impl Iterator<Item = &'s Arc<state::Workload>> + use<'s>> {
-        let from = after.as_ref().map(EnvironmentKey::of);
-        let shown = |of: &EnvironmentKey| self.takes(&of.project, &of.environment) && ctx.principal().sees(&of.project, &of.environment);
+    ) -> CountedRows<impl Iterator<Item = &'s Arc<state::Workload>> + use<'s>> {
+        let from = after.as_ref().map(EnvironmentKey::for_workload);
+        let shown = |of: &EnvironmentKey| {
+            self.matches_environment(&of.project, &of.environment) && ctx.principal().can_see(&of.project, &of.environment)
+        };
         let environments = state.workloads_by_environment().filter(|&(of, _)| from.as_ref().is_none_or(|from| of >= from) && shown(of));
         let environments: Vec<_> = environments.collect();
-        Counted {
+        CountedRows {
             left: environments.iter().map(|(_, count)| *count as usize).sum(),
             rows: environments.into_iter().flat_map(move |(of, _)| state.workloads_after(&of.project, &of.environment, after.as_ref())),
         }
@@ -177,7 +185,7 @@ pub(crate) fn parse_key(text: &str) -> Result<WorkloadKey, ApiError> {
 }
 
 /// Returns a workload's row, or 404.
-pub(crate) fn row<'a>(state: &'a State, key: &WorkloadKey) -> Result<&'a Arc<state::Workload>, ApiError> {
+pub(crate) fn find_workload<'a>(state: &'a State, key: &WorkloadKey) -> Result<&'a Arc<state::Workload>, ApiError> {
     state.workloads.get(key).ok_or_else(|| {
         ApiError::not_found(format!("there is no workload {key}"))
             .hint("`optimus ps` lists the workloads; names are project/environment/workload")
@@ -185,7 +193,7 @@ pub(crate) fn row<'a>(state: &'a State, key: &WorkloadKey) -> Result<&'a Arc<sta
 }
 
 /// Resolves the workload in the path, given by name or id.
-fn named(ctx: &Ctx, state: &State) -> Result<WorkloadKey, ApiError> {
+fn resolve_key(ctx: &Ctx, state: &State) -> Result<WorkloadKey, ApiError> {
     let key = ctx.workload_key();
     if key.as_ref().is_ok_and(|key| state.workload(key).is_some()) {
         return key;
@@ -204,13 +212,13 @@ pub(crate) async fn get_workload(ctx: Ctx) -> Result<Response, ApiError> {
     let query: WatchQuery = ctx.query()?;
     let now = ctx.store().env.clock.now();
     let mut state = ctx.read(query.fresh()).await?;
-    let key = named(&ctx, &state)?;
-    let show = |state: &State| Ok::<_, ApiError>(view::workload(state, row(state, &key)?, now));
-    if let Some(wait) = watch::wanted(query.index, query.wait, &ctx.parts.headers)? {
+    let key = resolve_key(&ctx, &state)?;
+    let show = |state: &State| Ok::<_, ApiError>(view::workload(state, find_workload(state, &key)?, now));
+    if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
         let render = |state: &State| to_json(&show(state)?);
-        state = watch::changed(&ctx, state, wait, |subject| watch::is_about(subject, &key), render).await?;
+        state = watch::wait_for_change(&ctx, state, wait, |subject| watch::is_about(subject, &key), render).await?;
     }
-    ctx.object_of(&state, Some(&Row::Workload(key.clone())), &show(&state)?)
+    ctx.object_for_row(&state, Some(&ObjectRef::Workload(key.clone())), &show(&state)?)
 }
 
 /// Explain a workload's current state.
@@ -220,6 +228,6 @@ pub(crate) async fn explain_workload(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let key = ctx.workload_key()?;
     let state = ctx.read(query.fresh()).await?;
-    let workload = row(&state, &key)?;
+    let workload = find_workload(&state, &key)?;
     ctx.object(&state, &view::explain_workload(&state, workload, ctx.store().env.clock.now()))
 }

@@ -8,18 +8,18 @@ use reqwest::{Certificate, Client, RequestBuilder, redirect};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::word::Key;
-use crate::outbound::{self, Guarded};
+use super::id_token::Jwk;
+use crate::egress_policy::{self, FilteringResolver};
 
 /// Time limit for one request.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a response.
-const ANSWER_MAX: usize = 512 << 10;
+const RESPONSE_MAX: usize = 512 << 10;
 
 /// A provider's metadata (OpenID Connect Discovery).
 #[derive(Debug, Clone, Deserialize)]
-pub struct Discovered {
+pub struct DiscoveryDocument {
     pub issuer: String,
     /// Providers that only issue tokens to programs have no authorization or token endpoint.
     #[serde(default)]
@@ -39,7 +39,7 @@ pub struct Discovered {
 
 /// The token endpoint's response to an authorization code.
 #[derive(Deserialize)]
-pub struct Given {
+pub struct TokenResponse {
     pub id_token: String,
     #[serde(default)]
     pub access_token: Option<String>,
@@ -47,7 +47,7 @@ pub struct Given {
 
 /// OAuth 2.0 error response (RFC 6749, section 5.2).
 #[derive(Deserialize)]
-struct Refused {
+struct OAuthErrorResponse {
     error: String,
     #[serde(default)]
     error_description: Option<String>,
@@ -55,83 +55,87 @@ struct Refused {
 
 /// The reason a request to a provider failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Failure {
+pub enum FetchError {
     /// The provider was unreachable or sent an invalid response.
-    Away(String),
+    Unavailable(String),
     /// The provider returned an OAuth error.
     Refused(String),
 }
 
-pub fn client(ca_pem: Option<&str>) -> Result<Client, Failure> {
+pub fn client(ca_pem: Option<&str>) -> Result<Client, FetchError> {
     let mut builder = Client::builder()
         .https_only(true)
         .redirect(redirect::Policy::none())
-        .dns_resolver(Arc::new(Guarded { local: true }))
+        .dns_resolver(Arc::new(FilteringResolver { local: true }))
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(TIMEOUT)
         .user_agent(concat!("optimus/", env!("CARGO_PKG_VERSION")));
     if let Some(pem) = ca_pem {
-        builder = builder.tls_certs_only(certificates(pem).map_err(Failure::Away)?);
+        builder = builder.tls_certs_only(parse_certificates(pem).map_err(FetchError::Unavailable)?);
     }
-    builder.build().map_err(|error| Failure::Away(cause(&error)))
+    builder.build().map_err(|error| FetchError::Unavailable(root_cause(&error)))
 }
 
 /// Parses a PEM bundle, which must contain at least one certificate.
-pub fn certificates(pem: &str) -> Result<Vec<Certificate>, String> {
-    let found = Certificate::from_pem_bundle(pem.as_bytes()).map_err(|error| cause(&error))?;
+pub fn parse_certificates(pem: &str) -> Result<Vec<Certificate>, String> {
+    let found = Certificate::from_pem_bundle(pem.as_bytes()).map_err(|error| root_cause(&error))?;
     if found.is_empty() { Err("there is no certificate in it".into()) } else { Ok(found) }
 }
 
-pub async fn discover(client: &Client, issuer: &str) -> Result<Discovered, Failure> {
+pub async fn discover(client: &Client, issuer: &str) -> Result<DiscoveryDocument, FetchError> {
     let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
-    let found: Discovered = ask(client.get(url)).await?;
+    let found: DiscoveryDocument = send_json(client.get(url)).await?;
     if found.issuer != issuer {
         // Otherwise the provider could impersonate another issuer.
-        return Err(Failure::Away(format!("it calls itself `{}`, not `{issuer}`", found.issuer.chars().take(200).collect::<String>())));
+        return Err(FetchError::Unavailable(format!(
+            "it calls itself `{}`, not `{issuer}`",
+            found.issuer.chars().take(200).collect::<String>()
+        )));
     }
     Ok(found)
 }
 
-pub async fn keys(client: &Client, found: &Discovered) -> Result<Vec<Key>, Failure> {
+pub async fn keys(client: &Client, found: &DiscoveryDocument) -> Result<Vec<Jwk>, FetchError> {
     #[derive(Deserialize)]
     struct Set {
         keys: Vec<serde_json::Value>,
     }
-    let set: Set = ask(client.get(&found.jwks_uri)).await?;
+    let set: Set = send_json(client.get(&found.jwks_uri)).await?;
     // Skip keys of unknown types, which may appear next to supported ones.
     Ok(set.keys.into_iter().filter_map(|key| serde_json::from_value(key).ok()).collect())
 }
 
 /// Sends a request and parses the JSON response.
-pub async fn ask<T: DeserializeOwned>(request: RequestBuilder) -> Result<T, Failure> {
-    let away = |error: reqwest::Error| Failure::Away(cause(&error));
+pub async fn send_json<T: DeserializeOwned>(request: RequestBuilder) -> Result<T, FetchError> {
+    let unavailable = |error: reqwest::Error| FetchError::Unavailable(root_cause(&error));
     let (client, request) = request.header(ACCEPT, "application/json").build_split();
-    let request = request.map_err(away)?;
+    let request = request.map_err(unavailable)?;
     // SSRF protection: URLs from the discovery document must not reach this host's cloud metadata service.
-    outbound::checked(request.url().as_str(), true).map_err(Failure::Away)?;
-    let mut response = client.execute(request).await.map_err(away)?;
+    egress_policy::check_url(request.url().as_str(), true).map_err(FetchError::Unavailable)?;
+    let mut response = client.execute(request).await.map_err(unavailable)?;
     let status = response.status();
     let mut body = Vec::new();
-    while let Some(piece) = response.chunk().await.map_err(away)? {
-        if body.len() + piece.len() > ANSWER_MAX {
-            return Err(Failure::Away(format!("its answer is larger than {} KiB", ANSWER_MAX >> 10)));
+    while let Some(piece) = response.chunk().await.map_err(unavailable)? {
+        if body.len() + piece.len() > RESPONSE_MAX {
+            return Err(FetchError::Unavailable(format!("its answer is larger than {} KiB", RESPONSE_MAX >> 10)));
         }
         body.extend_from_slice(&piece);
     }
     if status.is_success() {
-        return serde_json::from_slice(&body).map_err(|error| Failure::Away(format!("its answer is not what a provider says: {error}")));
+        return serde_json::from_slice(&body)
+            .map_err(|error| FetchError::Unavailable(format!("its answer is not what a provider says: {error}")));
     }
-    match serde_json::from_slice::<Refused>(&body) {
-        Ok(Refused { error, error_description }) if status.is_client_error() => {
-            let said = error_description.map_or(error.clone(), |more| format!("{error}: {more}"));
-            Err(Failure::Refused(said.chars().filter(|c| !c.is_control()).take(300).collect()))
+    match serde_json::from_slice::<OAuthErrorResponse>(&body) {
+        Ok(OAuthErrorResponse { error, error_description }) if status.is_client_error() => {
+            let message = error_description.map_or(error.clone(), |more| format!("{error}: {more}"));
+            Err(FetchError::Refused(message.chars().filter(|c| !c.is_control()).take(300).collect()))
         }
-        _ => Err(Failure::Away(format!("it answered {status}"))),
+        _ => Err(FetchError::Unavailable(format!("it answered {status}"))),
     }
 }
 
 /// Returns the innermost error's message, which is more specific than its wrappers.
-fn cause(error: &dyn std::error::Error) -> String {
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
         error = source;

@@ -4,7 +4,7 @@
 
 use futures_util::FutureExt as _;
 use optimus_common::ClusterId;
-use optimus_common::breaker::{FAILURES, PAUSE};
+use optimus_common::breaker::{FAILURE_THRESHOLD, PAUSE};
 use optimus_core::state::access::SigningKey;
 use optimus_host::env::HostEnv;
 use serde_json::json;
@@ -13,8 +13,8 @@ use zeroize::Zeroizing;
 use super::*;
 use crate::identity::{Ca, pem};
 
-struct Keyed(u8);
-impl TokenBox for Keyed {
+struct KeyedTokenBox(u8);
+impl TokenBox for KeyedTokenBox {
     fn seal_seed(&self, _: &str, seed: &[u8]) -> Vec<u8> {
         seed.to_vec()
     }
@@ -36,30 +36,31 @@ fn headers(cookie: &str) -> HeaderMap {
 }
 
 #[test]
-fn a_log_in_comes_back_to_the_browser_it_was_begun_in_at_any_server_and_soon() {
+fn login_finishes_on_any_server_but_only_in_its_browser_and_in_time() {
     let (name, other) = (Name::new("okta").unwrap(), Name::new("keycloak").unwrap());
-    let (here, there, stranger) = (Keyed(1), Keyed(1), Keyed(2));
-    let cookie = cookie(&here, &name, NOW + BEGUN_TTL, &[7; 32]);
-    let flow = Flow::of(&here, &name, &[7; 32]);
-    let ask = |tokens: &Keyed, cookie: &str, state: &str, now| Providers::returned(tokens, &headers(cookie), state, now);
-    assert_eq!(ask(&there, &cookie, &flow.state, NOW), Ok(name.clone()));
+    let (here, there, stranger) = (KeyedTokenBox(1), KeyedTokenBox(1), KeyedTokenBox(2));
+    let cookie = encode_cookie(&here, &name, NOW + PENDING_LOGIN_TTL, &[7; 32]);
+    let flow = LoginSecrets::derive(&here, &name, &[7; 32]);
+    let check =
+        |tokens: &KeyedTokenBox, cookie: &str, state: &str, now| OidcClient::callback_provider(tokens, &headers(cookie), state, now);
+    assert_eq!(check(&there, &cookie, &flow.state, NOW), Ok(name.clone()));
     for (tokens, cookie, state, now) in [
         (&stranger, cookie.as_str(), flow.state.as_str(), NOW),
         (&here, &cookie, &flow.nonce, NOW),
         (&here, &cookie, "", NOW),
-        (&here, &cookie, &flow.state, NOW + BEGUN_TTL),
+        (&here, &cookie, &flow.state, NOW + PENDING_LOGIN_TTL),
         (&here, &cookie.replace("okta", "keycloak"), &flow.state, NOW),
         (&here, "", &flow.state, NOW),
         (&here, "a.b.c.d", &flow.state, NOW),
     ] {
-        assert_eq!(ask(tokens, cookie, state, now), Err(ProviderError::NotBegun), "{cookie} {state}");
+        assert_eq!(check(tokens, cookie, state, now), Err(ProviderError::NotStarted), "{cookie} {state}");
     }
-    assert_ne!(flow.state, Flow::of(&here, &other, &[7; 32]).state, "a code of one provider is not taken to another");
+    assert_ne!(flow.state, LoginSecrets::derive(&here, &other, &[7; 32]).state, "a code of one provider is not taken to another");
     assert!(!cookie.contains(&flow.verifier) && !cookie.contains(&flow.state));
 }
 
-fn provider() -> Provider {
-    Provider {
+fn provider() -> IdentityProviderRow {
+    IdentityProviderRow {
         label: "Staff".into(),
         issuer: "https://id.example".into(),
         client_id: "optimus".into(),
@@ -75,8 +76,8 @@ fn provider() -> Provider {
 }
 
 /// A clock frozen at the given monotonic time.
-struct Still(Duration);
-impl Clock for Still {
+struct FrozenClock(Duration);
+impl Clock for FrozenClock {
     fn now(&self) -> Timestamp {
         NOW
     }
@@ -89,49 +90,49 @@ impl Clock for Still {
 }
 
 #[tokio::test]
-async fn a_log_in_that_is_given_up_shuts_out_nobody_after_it() {
+async fn abandoned_login_does_not_block_later_ones() {
     let _ = rustls::crypto::ring::default_provider().install_default();
     // Accepts connections but never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let (ca, _) = Ca::create(ClusterId(uuid::Uuid::from_u128(1)), &HostEnv::new()).unwrap();
     let issuer = format!("https://{}", silent.local_addr().unwrap());
-    let of = Arc::new(Provider { issuer, ca_pem: Some(pem(ca.certificate())), ..provider() });
-    let (name, providers) = (Name::new("okta").unwrap(), Providers::default());
+    let of = Arc::new(IdentityProviderRow { issuer, ca_pem: Some(pem(ca.certificate())), ..provider() });
+    let (name, providers) = (Name::new("okta").unwrap(), OidcClient::default());
     let mut failed = Breaker::default();
-    (0..FAILURES).for_each(|_| failed.tell(false, Duration::ZERO));
+    (0..FAILURE_THRESHOLD).for_each(|_| failed.record(false, Duration::ZERO));
     providers.breakers.lock().unwrap().insert(name.clone(), failed);
-    let early = providers.known(&name, &of, &Still(Duration::ZERO)).await.err().unwrap();
+    let early = providers.discover(&name, &of, &FrozenClock(Duration::ZERO)).await.err().unwrap();
     assert!(early.to_string().contains("is asked again in"), "{early}");
     for _ in 0..3 {
-        assert!(providers.known(&name, &of, &Still(PAUSE)).now_or_never().is_none(), "refused, and nobody is asking");
+        assert!(providers.discover(&name, &of, &FrozenClock(PAUSE)).now_or_never().is_none(), "refused, and nobody is asking");
     }
 }
 
 #[test]
-fn claims_become_a_user_and_groups_or_the_reason_why_not() {
-    let ask = |of: &Provider, claims: Value| {
+fn claims_map_to_a_user_and_groups_or_an_error() {
+    let check = |of: &IdentityProviderRow, claims: Value| {
         let Value::Object(claims) = claims else { unreachable!() };
-        vouched(of, &claims)
+        identity_from_claims(of, &claims)
     };
-    let said = json!({"sub": "7", "preferred_username": "Ana", "groups": ["dev", 3, "ops"], "hd": "example.com"});
-    let ana = ask(&provider(), said.clone()).unwrap();
+    let asserted = json!({"sub": "7", "preferred_username": "Ana", "groups": ["dev", 3, "ops"], "hd": "example.com"});
+    let ana = check(&provider(), asserted.clone()).unwrap();
     assert_eq!((ana.name.as_str(), ana.subject.as_str()), ("ana", "7"));
     assert_eq!(ana.groups, BTreeSet::from(["dev".to_owned(), "ops".to_owned()]));
-    let require = |name: &str, value: &str| Provider { require: [(name.to_owned(), value.to_owned())].into(), ..provider() };
-    assert!(ask(&require("hd", "example.com"), said.clone()).is_ok());
-    assert!(ask(&require("groups", "ops"), said.clone()).is_ok());
+    let require = |name: &str, value: &str| IdentityProviderRow { require: [(name.to_owned(), value.to_owned())].into(), ..provider() };
+    assert!(check(&require("hd", "example.com"), asserted.clone()).is_ok());
+    assert!(check(&require("groups", "ops"), asserted.clone()).is_ok());
     for (of, claims, why) in [
-        (require("hd", "other.example"), said.clone(), "`hd` is not `other.example`"),
-        (require("email_verified", "true"), said, "`email_verified` is not `true`"),
+        (require("hd", "other.example"), asserted.clone(), "`hd` is not `other.example`"),
+        (require("email_verified", "true"), asserted, "`email_verified` is not `true`"),
         (provider(), json!({"sub": "7"}), "there is no `preferred_username`"),
         (provider(), json!({"sub": "7", "preferred_username": "ana b"}), "`ana b`, and a user's name is"),
         (
-            Provider { name_claim: "email".into(), ..provider() },
+            IdentityProviderRow { name_claim: "email".into(), ..provider() },
             json!({"sub": "7", "email": "boss@example.com", "email_verified": false}),
             "has not been verified",
         ),
     ] {
-        let error = ask(&of, claims).unwrap_err().to_string();
+        let error = check(&of, claims).unwrap_err().to_string();
         assert!(error.contains(why), "{error}");
     }
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use optimus_common::NodeId;
 
-use super::FRESH;
-use super::wire::{Content, LeaseAnswer, LeaseReport, hash_of};
+use super::FRESH_WINDOW;
+use super::wire::{LeaseReport, LeaseResponse, ReportContent, hash_of};
 
 /// A node that this server hears from, or heard from recently. Times are on this server's monotonic clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Hearing {
+pub struct NodeContact {
     pub heard: Duration,
     /// The start of the node's session, or `None` if the session has ended.
     pub session: Option<Duration>,
@@ -18,7 +18,7 @@ pub struct Hearing {
 
 /// The set of sessions that the leader has acknowledged.
 #[derive(Debug, Clone)]
-struct Acked {
+struct AckedSet {
     version: u64,
     nodes: BTreeMap<NodeId, Duration>,
     /// When the set was captured.
@@ -33,8 +33,8 @@ pub struct Reporter {
     incarnation: u64,
     seq: u64,
     version: u64,
-    acked: Option<Acked>,
-    in_flight: Option<Acked>,
+    acked: Option<AckedSet>,
+    in_flight: Option<AckedSet>,
 }
 
 impl Reporter {
@@ -46,39 +46,39 @@ impl Reporter {
     /// Builds the next report. `contacts` lists every node that is connected or was heard recently. `serving_since` is
     /// when this server started accepting sessions; earlier contacts are omitted, because the server has not listened
     /// continuously since then.
-    pub fn report(&mut self, now: Duration, serving_since: Duration, hearings: &BTreeMap<NodeId, Hearing>) -> LeaseReport {
+    pub fn report(&mut self, now: Duration, serving_since: Duration, contacts: &BTreeMap<NodeId, NodeContact>) -> LeaseReport {
         let age = |at: Duration| u32::try_from(now.saturating_sub(at).as_millis()).unwrap_or(u32::MAX);
         let mut nodes = BTreeMap::new();
         let (mut silent, mut within, mut hash) = (Vec::new(), 0, 0);
-        for (&node, hearing) in hearings {
-            let Some(began) = hearing.session else { continue };
+        for (&node, contact) in contacts {
+            let Some(began) = contact.session else { continue };
             nodes.insert(node, began);
             hash ^= hash_of(node);
-            let age = age(hearing.heard);
-            if u128::from(age) > FRESH.as_millis() {
+            let age = age(contact.heard);
+            if u128::from(age) > FRESH_WINDOW.as_millis() {
                 silent.push((node, age));
             } else {
                 within = age.max(within);
             }
         }
-        let last_words = |node: &NodeId| {
-            let hearing = hearings.get(node).filter(|h| h.session.is_none() && h.heard >= serving_since)?;
-            Some((*node, age(hearing.heard)))
+        let last_contact = |node: &NodeId| {
+            let contact = contacts.get(node).filter(|h| h.session.is_none() && h.heard >= serving_since)?;
+            Some((*node, age(contact.heard)))
         };
         let content = match &self.acked {
-            None => Content::Full {
+            None => ReportContent::Full {
                 nodes: nodes.iter().map(|(&node, &began)| (node, age(began))).collect(),
-                left: hearings.keys().filter_map(last_words).collect(),
+                left: contacts.keys().filter_map(last_contact).collect(),
             },
             Some(acked) => {
                 let joined = nodes.iter().filter(|(node, began)| acked.nodes.get(*node) != Some(*began));
                 // A node that was not heard recently is reported with the maximum age.
                 let gone = acked.nodes.keys().filter(|node| !nodes.contains_key(*node));
-                let gone = gone.map(|node| last_words(node).unwrap_or((*node, u32::MAX)));
+                let gone = gone.map(|node| last_contact(node).unwrap_or((*node, u32::MAX)));
                 // Nodes that connected and disconnected since the acknowledged report.
-                let passed = hearings.iter().filter(|(node, h)| h.heard >= acked.at && !acked.nodes.contains_key(*node));
-                let passed = passed.filter_map(|(node, _)| last_words(node));
-                Content::Changes {
+                let passed = contacts.iter().filter(|(node, h)| h.heard >= acked.at && !acked.nodes.contains_key(*node));
+                let passed = passed.filter_map(|(node, _)| last_contact(node));
+                ReportContent::Changes {
                     base: acked.version,
                     joined: joined.map(|(&node, &began)| (node, age(began))).collect(),
                     left: gone.chain(passed).collect(),
@@ -86,8 +86,8 @@ impl Reporter {
             }
         };
         let changed = match &content {
-            Content::Full { .. } => true,
-            Content::Changes { joined, left, .. } => !joined.is_empty() || !left.is_empty(),
+            ReportContent::Full { .. } => true,
+            ReportContent::Changes { joined, left, .. } => !joined.is_empty() || !left.is_empty(),
         };
         if changed {
             self.version += 1; // even if the report is lost, so that a version never identifies two sets
@@ -95,7 +95,7 @@ impl Reporter {
         let version = if changed { self.version } else { self.acked.as_ref().map_or(self.version, |acked| acked.version) };
         self.seq += 1;
         let count = u32::try_from(nodes.len()).unwrap_or(u32::MAX);
-        self.in_flight = Some(Acked { version, nodes, at: now });
+        self.in_flight = Some(AckedSet { version, nodes, at: now });
         LeaseReport {
             server: self.server,
             incarnation: self.incarnation,
@@ -111,18 +111,18 @@ impl Reporter {
     }
 
     /// Processes the leader's response. Returns true if the next report is due immediately.
-    pub fn answered(&mut self, answer: &LeaseAnswer) -> bool {
+    pub fn on_response(&mut self, answer: &LeaseResponse) -> bool {
         let sent = self.in_flight.take();
         match answer {
-            LeaseAnswer::Taken { version, .. } => {
+            LeaseResponse::Taken { version, .. } => {
                 self.acked = sent.filter(|sent| sent.version == *version);
                 self.acked.is_none()
             }
-            LeaseAnswer::SendFull => {
+            LeaseResponse::SendFull => {
                 self.acked = None;
                 true
             }
-            LeaseAnswer::NotLeading => {
+            LeaseResponse::NotLeading => {
                 self.acked = None;
                 false
             }
@@ -130,12 +130,12 @@ impl Reporter {
     }
 
     /// Records that no response arrived. The leader may or may not have the report, and detects which from the version.
-    pub fn lost(&mut self) {
+    pub fn on_failure(&mut self) {
         self.in_flight = None;
     }
 
     /// Makes the next report a full one, because the leader may have changed.
-    pub fn start_over(&mut self) {
+    pub fn reset(&mut self) {
         self.acked = None;
     }
 }

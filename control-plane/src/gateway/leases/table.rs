@@ -18,18 +18,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use optimus_common::NodeId;
-use optimus_common::planted::planted;
+use optimus_common::injected_bugs::is_injected;
 
 use super::super::{GRACE, LEASE};
-use super::wire::{Content, LeaseAnswer, LeaseReport, hash_of};
-use super::{MOVE, RECENT, SILENT_SERVER};
+use super::wire::{LeaseReport, LeaseResponse, ReportContent, hash_of};
+use super::{RECENT_WINDOW, RECONNECT_GRACE, SERVER_SILENCE_THRESHOLD};
 
 /// Returns when this server itself last heard a node, for [`LeaseTable::find_expired`].
-pub type OwnHeard<'a> = &'a dyn Fn(NodeId) -> Option<Duration>;
+pub type LocalLastHeard<'a> = &'a dyn Fn(NodeId) -> Option<Duration>;
 
 /// The reported state of one other server. Times are on the leader's monotonic clock.
 #[derive(Debug)]
-struct Reported {
+struct ServerReport {
     incarnation: u64,
     seq: u64,
     version: u64,
@@ -46,8 +46,8 @@ struct Reported {
     replaced: BTreeMap<NodeId, Duration>,
 }
 
-impl Reported {
-    fn heard(&self, node: NodeId) -> Option<Duration> {
+impl ServerReport {
+    fn last_heard(&self, node: NodeId) -> Option<Duration> {
         self.nodes.get(&node)?;
         Some(self.silent.get(&node).copied().unwrap_or(self.all_heard))
     }
@@ -55,51 +55,51 @@ impl Reported {
 
 /// The leases tracked during one period of leadership.
 #[derive(Debug)]
-pub struct Table {
+pub struct LeaseTable {
     /// When this server became the leader or resumed after a suspension.
     since: Duration,
     /// Since when this server itself has been accepting sessions.
     own_serving_since: Duration,
-    servers: BTreeMap<u64, Reported>,
+    servers: BTreeMap<u64, ServerReport>,
     /// Last contact with nodes that disconnected from a server or recently came up.
-    last: BTreeMap<NodeId, Duration>,
+    last_contact: BTreeMap<NodeId, Duration>,
 }
 
 /// The result of an expiry check.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Verdict {
+pub struct ExpiryCheck {
     pub down: Vec<NodeId>,
     /// No other lease can expire before this time.
-    pub look_at: Duration,
+    pub next_check: Duration,
 }
 
-impl Table {
+impl LeaseTable {
     pub fn new(since: Duration, own_serving_since: Duration) -> Self {
-        Table { since, own_serving_since: own_serving_since.min(since), servers: BTreeMap::new(), last: BTreeMap::new() }
+        LeaseTable { since, own_serving_since: own_serving_since.min(since), servers: BTreeMap::new(), last_contact: BTreeMap::new() }
     }
 
     /// Applies a report. No time derived from it can be in the future.
-    pub fn take(&mut self, now: Duration, report: LeaseReport) -> LeaseAnswer {
+    pub fn apply_report(&mut self, now: Duration, report: LeaseReport) -> LeaseResponse {
         let LeaseReport { server, incarnation, seq, serving, version, count, hash, within, silent, content } = report;
         let at = |age: u32| now.saturating_sub(Duration::from_millis(age.into()));
         let known = self.servers.get_mut(&server);
         if known.as_ref().is_some_and(|k| k.incarnation == incarnation && seq <= k.seq) {
-            return LeaseAnswer::SendFull; // superseded by a later report; a sender that is still waiting starts over
+            return LeaseResponse::SendFull; // superseded by a later report; a sender that is still waiting starts over
         }
         let mut joined = Vec::new();
         match content {
-            Content::Full { nodes, left } => {
+            ReportContent::Full { nodes, left } => {
                 if let Some(before) = self.servers.remove(&server) {
-                    self.fold(before, now, |reported| reported.incarnation != incarnation);
+                    self.retire_report(before, now, |reported| reported.incarnation != incarnation);
                 }
                 for (node, age) in left {
-                    heard_at(&mut self.last, node, at(age));
+                    record_contact(&mut self.last_contact, node, at(age));
                 }
                 let nodes: BTreeMap<NodeId, Duration> = nodes.into_iter().map(|(node, age)| (node, at(age))).collect();
                 joined.extend(nodes.iter().map(|(&node, &began)| (node, began)));
                 let digest = nodes.keys().fold(0, |hash, &node| hash ^ hash_of(node));
                 let serving_since = now.saturating_sub(Duration::from_millis(serving));
-                let reported = Reported {
+                let reported = ServerReport {
                     incarnation,
                     seq,
                     version,
@@ -113,9 +113,9 @@ impl Table {
                 };
                 self.servers.insert(server, reported);
             }
-            Content::Changes { base, joined: new, left } => {
+            ReportContent::Changes { base, joined: new, left } => {
                 let Some(known) = known.filter(|k| k.incarnation == incarnation && k.version == base) else {
-                    return LeaseAnswer::SendFull;
+                    return LeaseResponse::SendFull;
                 };
                 for (node, age) in new {
                     if known.nodes.insert(node, at(age)).is_none() {
@@ -124,20 +124,20 @@ impl Table {
                     joined.push((node, at(age)));
                 }
                 for (node, age) in left {
-                    let reported = known.heard(node);
+                    let reported = known.last_heard(node);
                     if known.nodes.remove(&node).is_some() {
                         known.hash ^= hash_of(node);
                     }
                     known.replaced.remove(&node);
-                    heard_at(&mut self.last, node, at(age).max(reported.unwrap_or_default()));
+                    record_contact(&mut self.last_contact, node, at(age).max(reported.unwrap_or_default()));
                 }
             }
         }
-        let Some(known) = self.servers.get_mut(&server) else { return LeaseAnswer::SendFull };
+        let Some(known) = self.servers.get_mut(&server) else { return LeaseResponse::SendFull };
         if known.hash != hash || known.nodes.len() != count as usize {
             // The stored set for this server is out of sync. Its nodes keep their last contact times.
             known.version = u64::MAX;
-            return LeaseAnswer::SendFull;
+            return LeaseResponse::SendFull;
         }
         known.seq = seq;
         known.version = version;
@@ -150,7 +150,7 @@ impl Table {
             self.session_began(Some(server), node, began);
         }
         let age = |began: Duration| u32::try_from(now.saturating_sub(began).as_millis()).unwrap_or(u32::MAX);
-        LeaseAnswer::Taken { version, replaced: replaced.into_iter().map(|(node, began)| (node, age(began))).collect() }
+        LeaseResponse::Taken { version, replaced: replaced.into_iter().map(|(node, began)| (node, age(began))).collect() }
     }
 
     /// Records that a session began on server `at` (`None` for this server). If a node has two sessions, the older one
@@ -180,17 +180,17 @@ impl Table {
 
     /// Moves the last contact times of a server's nodes into `last_contact`. `vanished` means that the server stopped,
     /// so its nodes must find another.
-    fn fold(&mut self, reported: Reported, now: Duration, vanished: impl Fn(&Reported) -> bool) {
-        let extra = if vanished(&reported) { (reported.last_report + MOVE).min(now) } else { Duration::ZERO };
+    fn retire_report(&mut self, reported: ServerReport, now: Duration, vanished: impl Fn(&ServerReport) -> bool) {
+        let extra = if vanished(&reported) { (reported.last_report + RECONNECT_GRACE).min(now) } else { Duration::ZERO };
         for &node in reported.nodes.keys() {
             let silent = reported.silent.get(&node).copied();
-            heard_at(&mut self.last, node, silent.unwrap_or_else(|| reported.all_heard.max(extra)));
+            record_contact(&mut self.last_contact, node, silent.unwrap_or_else(|| reported.all_heard.max(extra)));
         }
     }
 
     /// Records that a node was just marked up, which implies that a server heard from it.
-    pub fn came_up(&mut self, node: NodeId, now: Duration) {
-        heard_at(&mut self.last, node, now);
+    pub fn record_up(&mut self, node: NodeId, now: Duration) {
+        record_contact(&mut self.last_contact, node, now);
     }
 
     /// Forgets servers that left the cluster and nodes that were removed.
@@ -198,31 +198,37 @@ impl Table {
         let gone: Vec<u64> = self.servers.keys().filter(|id| !members.contains(id)).copied().collect();
         for id in gone {
             if let Some(reported) = self.servers.remove(&id) {
-                self.fold(reported, now, |_| true);
+                self.retire_report(reported, now, |_| true);
             }
         }
-        self.last.retain(|&node, _| is_node(node));
+        self.last_contact.retain(|&node, _| is_node(node));
     }
 
     /// Finds the nodes to declare down. `up` lists the nodes that are up in the state, `others` the other servers, and
     /// `own` returns when this server last heard a node.
-    pub fn judge(&self, now: Duration, up: impl Iterator<Item = NodeId>, others: &BTreeSet<u64>, own: OwnHeard<'_>) -> Verdict {
+    pub fn find_expired(
+        &self,
+        now: Duration,
+        up: impl Iterator<Item = NodeId>,
+        others: &BTreeSet<u64>,
+        own: LocalLastHeard<'_>,
+    ) -> ExpiryCheck {
         // A server that started serving shortly before this leadership began may have held any node's session until it
         // stopped. That includes this server.
         let watched = |server: u64| self.servers.get(&server).is_some_and(|s| s.serving_since + LEASE <= self.since);
         let complete = self.own_serving_since + LEASE <= self.since && others.iter().all(|&server| watched(server));
         let cluster_since = self.servers.values().map(|s| s.serving_since).fold(self.own_serving_since, Duration::min);
         let nobody_heard = (self.since + LEASE).max(cluster_since + GRACE);
-        let own_from = self.own_serving_since.max(self.since.saturating_sub(RECENT));
-        let mut verdict = Verdict { down: Vec::new(), look_at: now + LEASE };
+        let own_from = self.own_serving_since.max(self.since.saturating_sub(RECENT_WINDOW));
+        let mut verdict = ExpiryCheck { down: Vec::new(), next_check: now + LEASE };
         for node in up {
-            let mut heard = self.last.get(&node).copied().max(own(node).filter(|at| *at >= own_from));
+            let mut heard = self.last_contact.get(&node).copied().max(own(node).filter(|at| *at >= own_from));
             let mut moving = Duration::ZERO;
-            for server in self.servers.values().filter(|_| !planted("followers-unheard")) {
-                let Some(at) = server.heard(node) else { continue };
+            for server in self.servers.values().filter(|_| !is_injected("followers-unheard")) {
+                let Some(at) = server.last_heard(node) else { continue };
                 heard = heard.max(Some(at));
-                if now.saturating_sub(server.last_report) > SILENT_SERVER && !server.silent.contains_key(&node) {
-                    moving = moving.max(server.last_report + LEASE + MOVE);
+                if now.saturating_sub(server.last_report) > SERVER_SILENCE_THRESHOLD && !server.silent.contains_key(&node) {
+                    moving = moving.max(server.last_report + LEASE + RECONNECT_GRACE);
                 }
             }
             let deadline = match heard {
@@ -234,14 +240,14 @@ impl Table {
             if now > deadline {
                 verdict.down.push(node);
             } else {
-                verdict.look_at = verdict.look_at.min(deadline);
+                verdict.next_check = verdict.next_check.min(deadline);
             }
         }
         verdict
     }
 }
 
-fn heard_at(last: &mut BTreeMap<NodeId, Duration>, node: NodeId, at: Duration) {
+fn record_contact(last: &mut BTreeMap<NodeId, Duration>, node: NodeId, at: Duration) {
     let held = last.entry(node).or_default();
     *held = at.max(*held);
 }

@@ -34,12 +34,12 @@ pub struct LeaseReport {
     pub within: u32,
     /// The remaining nodes of the set, each with the time since it was last heard.
     pub silent: Vec<(NodeId, u32)>,
-    pub content: Content,
+    pub content: ReportContent,
 }
 
 /// The set of connected nodes, in full or as a delta.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Content {
+pub enum ReportContent {
     /// The whole set with each session's age, and the recently disconnected nodes with the time since they were last
     /// heard.
     Full { nodes: Vec<(NodeId, u32)>, left: Vec<(NodeId, u32)> },
@@ -49,7 +49,7 @@ pub enum Content {
 
 /// The leader's response to a [`LeaseReport`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LeaseAnswer {
+pub enum LeaseResponse {
     /// The report was accepted. `replaced` lists nodes with the age in milliseconds of their session on another server;
     /// older local sessions must end.
     Taken { version: u64, replaced: Vec<(NodeId, u32)> },
@@ -79,8 +79,8 @@ impl LeaseReport {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let report: Self = open(REPORT, bytes)?;
-        let (Content::Full { nodes: a, left: b } | Content::Changes { base: _, joined: a, left: b }) = &report.content;
+        let report: Self = decode_frame(REPORT, bytes)?;
+        let (ReportContent::Full { nodes: a, left: b } | ReportContent::Changes { base: _, joined: a, left: b }) = &report.content;
         let longest = report.silent.len().max(a.len()).max(b.len());
         if longest > NODES_MAX {
             return Err(DecodeError::TooLong { length: longest });
@@ -89,17 +89,17 @@ impl LeaseReport {
     }
 }
 
-impl LeaseAnswer {
+impl LeaseResponse {
     pub fn encode(&self) -> Vec<u8> {
         codec::frame(ANSWER.0, ANSWER.1, self)
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        open(ANSWER, bytes)
+        decode_frame(ANSWER, bytes)
     }
 }
 
-fn open<T: DeserializeOwned>(wanted: (u16, u16), bytes: &[u8]) -> Result<T, DecodeError> {
+fn decode_frame<T: DeserializeOwned>(wanted: (u16, u16), bytes: &[u8]) -> Result<T, DecodeError> {
     let head: [u8; FRAME_HEAD] = bytes
         .get(..FRAME_HEAD)
         .and_then(|head| head.try_into().ok())
@@ -132,12 +132,12 @@ mod tests {
             hash: u64::MAX,
             within: 1400,
             silent: vec![],
-            content: Content::Full { nodes, left: vec![] },
+            content: ReportContent::Full { nodes, left: vec![] },
         }
     }
 
     #[test]
-    fn a_node_costs_at_most_24_bytes_and_a_beat_next_to_nothing() {
+    fn report_takes_at_most_24_bytes_per_node() {
         assert!(report(0).encode().len() <= 64, "{}", report(0).encode().len());
         let ten_thousand = report(10_000);
         assert!(ten_thousand.encode().len() <= 64 + 24 * 10_000);
@@ -145,14 +145,14 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_an_error_and_no_panic() {
+    fn corrupt_messages_fail_without_panicking() {
         let bytes = report(2).encode();
         for cut in 0..bytes.len() {
             assert!(LeaseReport::decode(&bytes[..cut]).is_err(), "cut at {cut}");
         }
-        assert!(LeaseAnswer::decode(&bytes).is_err(), "a report is no answer");
-        for answer in [LeaseAnswer::SendFull, LeaseAnswer::NotLeading, LeaseAnswer::Taken { version: 7, replaced: vec![] }] {
-            assert_eq!(LeaseAnswer::decode(&answer.encode()).unwrap(), answer);
+        assert!(LeaseResponse::decode(&bytes).is_err(), "a report is no answer");
+        for answer in [LeaseResponse::SendFull, LeaseResponse::NotLeading, LeaseResponse::Taken { version: 7, replaced: vec![] }] {
+            assert_eq!(LeaseResponse::decode(&answer.encode()).unwrap(), answer);
         }
     }
 
@@ -169,7 +169,7 @@ mod tests {
             hash: 8,
             within: 900,
             silent: vec![],
-            content: Content::Changes { base: 4, joined: vec![], left: vec![] },
+            content: ReportContent::Changes { base: 4, joined: vec![], left: vec![] },
         };
         let bytes = [23, 0, 0, 0, 89, 2, 1, 0, 2, 9, 5, 251, 44, 1, 4, 1, 8, 251, 132, 3, 0, 1, 4, 0, 0];
         assert_eq!(beat.encode()[4..], bytes[4..]);

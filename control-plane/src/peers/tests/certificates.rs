@@ -4,11 +4,11 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_is_not_taken_for_another_one() {
-    let world = World::new();
+    let world = Fixture::new();
     let echo = Arc::new(Echo::default());
     let (three, one) = (world.start(3, echo.clone()), world.caller(1));
     world.server(2);
-    let reason = refused(&one, &Peer { id: 2, addr: three.addr.to_string() }).await;
+    let reason = expect_refusal(&one, &Peer { id: 2, addr: three.addr.to_string() }).await;
     assert!(reason.contains("server/3") && reason.contains("expected server/2"), "{reason}");
     assert_eq!(echo.calls(), 0);
     append(&one, &three.peer(), "the right one").await.unwrap();
@@ -16,17 +16,17 @@ async fn a_server_is_not_taken_for_another_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_cannot_call_as_a_server() {
-    let world = World::new();
+    let world = Fixture::new();
     let echo = Arc::new(Echo::default());
     let two = world.start(2, echo.clone());
     let agent = QuicPeers::new(world.settings(1, world.agent())).unwrap();
-    let reason = refused(&agent, &two.peer()).await;
+    let reason = expect_refusal(&agent, &two.peer()).await;
     assert!(reason.contains("not of a server"), "{reason}");
     assert_eq!(echo.calls(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_calls_without_a_certificate_or_as_the_called_server_itself() {
+async fn caller_without_a_certificate_or_with_the_callees_is_refused() {
     #[derive(Debug)]
     struct Nothing;
     impl ResolvesClientCert for Nothing {
@@ -37,21 +37,21 @@ async fn nobody_calls_without_a_certificate_or_as_the_called_server_itself() {
             false
         }
     }
-    let world = World::new();
+    let world = Fixture::new();
     let echo = Arc::new(Echo::default());
     let two = world.start(2, echo.clone());
     let nameless = QuicPeers::new(PeerSettings { certificate: Arc::new(Nothing), ..world.settings(1, world.server(1)) }).unwrap();
-    let reason = refused(&nameless, &two.peer()).await;
+    let reason = expect_refusal(&nameless, &two.peer()).await;
     assert!(reason.contains("must show a certificate"), "{reason}");
     let itself = QuicPeers::new(two.settings.clone()).unwrap();
-    let reason = refused(&itself, &two.peer()).await;
+    let reason = expect_refusal(&itself, &two.peer()).await;
     assert!(reason.contains("which is this one"), "{reason}");
     assert_eq!(echo.calls(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn servers_of_another_cluster_are_refused_by_both_ends() {
-    let (world, other) = (World::new(), World::new());
+    let (world, other) = (Fixture::new(), Fixture::new());
     let echo = Arc::new(Echo::default());
     let (two, one) = (world.start(2, echo.clone()), world.caller(1));
     append(&one, &two.peer(), "of this cluster").await.unwrap();
@@ -59,13 +59,13 @@ async fn servers_of_another_cluster_are_refused_by_both_ends() {
     // The caller refuses a foreign server's certificate.
     let foreign = other.server(2);
     let settings = PeerSettings { roots: other.roots.clone(), ..world.settings(2, foreign) };
-    let impostor = Listening::start(settings, echo.clone(), None);
+    let impostor = TestServer::start(settings, echo.clone(), None);
     let fresh = world.caller(3);
-    let reason = refused(&fresh, &impostor.peer()).await;
+    let reason = expect_refusal(&fresh, &impostor.peer()).await;
     println!("{reason}");
     // The callee refuses a foreign caller, even one that trusts this cluster's CA.
     let foreigner = QuicPeers::new(world.settings(1, other.server(1))).unwrap();
-    let reason = refused(&foreigner, &two.peer()).await;
+    let reason = expect_refusal(&foreigner, &two.peer()).await;
     assert!(reason.contains("another cluster"), "{reason}");
 
     // A certificate from this cluster's CA that names another cluster.
@@ -81,29 +81,29 @@ async fn servers_of_another_cluster_are_refused_by_both_ends() {
     };
     let twin = Ca::open(twin_cluster, &self_signed, Key::from_pkcs8(&ca_key).unwrap()).unwrap();
     world.ca = Ca::open(world.cluster, &self_signed, Key::from_pkcs8(&ca_key).unwrap()).unwrap();
-    world.roots = Roots::new(&[&self_signed]).unwrap();
+    world.roots = TrustRoots::new(&[&self_signed]).unwrap();
     let two = world.start(2, echo.clone());
     append(&world.caller(1), &two.peer(), "under the same authority").await.unwrap();
-    let certificate = shown(twin.issue_server(&key, 1, &[], &world.env).unwrap().certificate, &key);
+    let certificate = fixed_certificate(twin.issue_server(&key, 1, &[], &world.env).unwrap().certificate, &key);
     world.pins.set(1, key.fingerprint());
-    let reason = refused(&QuicPeers::new(world.settings(1, certificate)).unwrap(), &two.peer()).await;
+    let reason = expect_refusal(&QuicPeers::new(world.settings(1, certificate)).unwrap(), &two.peer()).await;
     assert!(reason.contains("is for cluster"), "{reason}");
     assert_eq!(echo.calls(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_a_hundred_days_off_members_still_find_each_other() {
-    let world = World::new();
+async fn members_connect_after_a_hundred_days_offline() {
+    let world = Fixture::new();
     let (two, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
-    world.days_later(100);
+    world.advance_days(100);
     append(&one, &two.peer(), "both certificates have expired").await.unwrap();
 }
 
 /// One host's clock is hours ahead, and the host issues its own certificate with that time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_from_the_future_counts_only_with_the_key_on_record() {
-    let world = World::new();
-    world.days_later(1);
+async fn not_yet_valid_certificate_is_accepted_only_with_a_pinned_key() {
+    let world = Fixture::new();
+    world.advance_days(1);
     let (two, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
     world.clock.0.store(0, Ordering::Relaxed);
     append(&one, &two.peer(), "both certificates are not valid yet").await.unwrap();
@@ -113,30 +113,30 @@ async fn a_certificate_from_the_future_counts_only_with_the_key_on_record() {
 }
 
 /// Calls with expired certificates, while the verifying end has `key` pinned for the caller (`ours`) or the callee.
-async fn expired(ours: bool, key: Option<[u8; 32]>) -> Result<Bytes, PeerError> {
-    let world = World::new();
+async fn call_with_expired_certificates(ours: bool, key: Option<[u8; 32]>) -> Result<Bytes, PeerError> {
+    let world = Fixture::new();
     let (first, second) = (world.server(1), world.server(2));
     let pins = |server: u64| {
         let table = PinTable::new([]);
         for n in 1..=2 {
             use optimus_host::tls::PinnedKeys as _;
-            let held = if n == server { key } else { world.pins.key_of(n) };
+            let held = if n == server { key } else { world.pins.server_key(n) };
             held.into_iter().for_each(|key| table.set(n, key));
         }
         table
     };
     let (their_pins, our_pins) = if ours { (pins(1), world.pins.clone()) } else { (world.pins.clone(), pins(2)) };
-    let two = Listening::start(PeerSettings { pins: their_pins, ..world.settings(2, second) }, Arc::new(Echo::default()), None);
+    let two = TestServer::start(PeerSettings { pins: their_pins, ..world.settings(2, second) }, Arc::new(Echo::default()), None);
     let one = QuicPeers::new(PeerSettings { pins: our_pins, ..world.settings(1, first) }).unwrap();
-    world.days_later(100);
+    world.advance_days(100);
     append(&one, &two.peer(), "?").await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_expired_certificate_counts_only_with_the_key_on_record() {
+async fn expired_certificate_is_accepted_only_with_a_pinned_key() {
     for ours in [true, false] {
         for key in [Some([0; 32]), None] {
-            let refused = expired(ours, key).await;
+            let refused = call_with_expired_certificates(ours, key).await;
             assert!(
                 matches!(refused, Err(PeerError::Unreachable(_) | PeerError::NotSent(_))),
                 "ours: {ours}, record: {key:?}: {refused:?}"
@@ -146,8 +146,8 @@ async fn an_expired_certificate_counts_only_with_the_key_on_record() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_key_is_another_server() {
-    let world = World::new();
+async fn key_that_differs_from_the_pin_is_refused() {
+    let world = Fixture::new();
     let (two, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
     for server in 1..=2 {
         world.pins.set(server, [0; 32]);
@@ -157,31 +157,31 @@ async fn another_key_is_another_server() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_server_is_out_at_its_next_call_and_stays_out() {
-    let world = World::new();
+async fn removed_server_is_refused_from_its_next_call_on() {
+    let world = Fixture::new();
     let echo = Arc::new(Echo::default());
     let (two, one) = (world.start(2, echo.clone()), world.caller(1));
     append(&one, &two.peer(), "a member").await.unwrap();
     world.pins.remove(1);
     let before = echo.calls();
-    let reason = refused(&one, &two.peer()).await;
+    let reason = expect_refusal(&one, &two.peer()).await;
     println!("{reason}");
     assert_eq!(echo.calls(), before, "its request was not even read");
     let again = QuicPeers::new(one.settings.clone()).unwrap();
-    let reason = refused(&again, &two.peer()).await;
+    let reason = expect_refusal(&again, &two.peer()).await;
     assert!(reason.contains("revoked"), "{reason}");
     // In the other direction, no server calls a removed one.
     world.pins.set(1, [1; 32]);
     world.pins.remove(2);
     let fresh = world.caller(3);
-    let reason = refused(&fresh, &two.peer()).await;
+    let reason = expect_refusal(&fresh, &two.peer()).await;
     println!("{reason}");
     assert_eq!(echo.calls(), before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_authority_is_replaced_without_a_gap() {
-    let mut world = World::new();
+async fn ca_is_rotated_without_downtime() {
+    let mut world = Fixture::new();
     let old = world.ca.certificate().to_vec();
     let echo = Arc::new(Echo::default());
     let (two, one) = (world.start(2, echo.clone()), world.caller(1));
@@ -198,7 +198,7 @@ async fn an_authority_is_replaced_without_a_gap() {
     world.roots.replace(&[&next_der]).unwrap();
     append(&one, &two.peer(), "what is connected stays").await.unwrap();
     let late = QuicPeers::new(one.settings.clone()).unwrap();
-    let reason = refused(&late, &three.peer()).await;
+    let reason = expect_refusal(&late, &three.peer()).await;
     assert!(reason.contains("another cluster"), "{reason}");
     append(&four, &three.peer(), "under the new one").await.unwrap();
 }

@@ -11,7 +11,7 @@ use crate::raft::{Capture, Machine, ProposeError, RaftConfig, RaftNode, Role, Tu
 
 /// A key-value state machine.
 #[derive(Default)]
-pub(super) struct Table {
+pub(super) struct KvMachine {
     values: BTreeMap<String, u64>,
     seen: Arc<Mutex<BTreeMap<String, u64>>>,
 }
@@ -19,9 +19,9 @@ pub(super) struct Table {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Set(pub String, pub u64);
 
-impl Machine for Table {
+impl Machine for KvMachine {
     type Command = Set;
-    type Answer = ();
+    type Response = ();
 
     fn apply(&mut self, _: u64, Set(name, value): Set) {
         self.values.insert(name, value);
@@ -41,9 +41,9 @@ impl Machine for Table {
 
 /// Forwards requests to the node once it has started. The port must be bound before that.
 #[derive(Default)]
-struct Late(OnceLock<RaftNode<Table>>);
+struct LateHandler(OnceLock<RaftNode<KvMachine>>);
 
-impl PeerHandler for Late {
+impl PeerHandler for LateHandler {
     fn handle(&self, from: u64, kind: PeerRpc, body: Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         match self.0.get() {
             Some(node) => node.handle(from, kind, body),
@@ -53,21 +53,21 @@ impl PeerHandler for Late {
 }
 
 pub(super) struct Member {
-    pub node: RaftNode<Table>,
+    pub node: RaftNode<KvMachine>,
     pub peers: Arc<QuicPeers>,
     seen: Arc<Mutex<BTreeMap<String, u64>>>,
-    listening: Listening,
+    listening: TestServer,
     disk: MemDisk,
 }
 
 impl Member {
     async fn start(settings: PeerSettings, at: Option<SocketAddr>, disk: MemDisk, tuning: Tuning) -> Self {
         let peers = QuicPeers::new(settings.clone()).unwrap();
-        let late = Arc::new(Late::default());
+        let late = Arc::new(LateHandler::default());
         let server = PeerServer::new(&settings, late.clone(), Some(peers.clone()));
         let node_id = settings.server;
-        let listening = Listening::serve(settings, server, at);
-        let machine = Table::default();
+        let listening = TestServer::serve(settings, server, at);
+        let machine = KvMachine::default();
         let seen = machine.seen.clone();
         let config = RaftConfig { node_id, disk: Arc::new(disk.clone()), machine, tuning, network: peers.clone() };
         let node = RaftNode::start(config).await.unwrap();
@@ -85,14 +85,14 @@ impl Member {
     }
 }
 
-pub(super) struct Three {
+pub(super) struct ThreeServers {
     pub members: BTreeMap<u64, Member>,
     tuning: Tuning,
 }
 
-impl Three {
-    pub async fn found(tuning: Tuning) -> Self {
-        let world = World::new();
+impl ThreeServers {
+    pub async fn bootstrap(tuning: Tuning) -> Self {
+        let world = Fixture::new();
         let mut members = BTreeMap::new();
         for number in 1..=3 {
             let settings = world.settings(number, world.server(number));
@@ -100,7 +100,7 @@ impl Three {
         }
         let addresses = members.iter().map(|(n, m)| (*n, m.listening.addr.to_string())).collect();
         members[&1].node.initialize(addresses).await.unwrap();
-        Three { members, tuning }
+        ThreeServers { members, tuning }
     }
 
     pub async fn leader(&self) -> u64 {
@@ -134,7 +134,7 @@ impl Three {
         self.members.insert(number, member);
     }
 
-    async fn all_hold(&self, count: usize) {
+    async fn wait_for_keys(&self, count: usize) {
         eventually("all servers hold the same", || self.members.values().all(|m| m.seen.lock().unwrap().len() == count)).await;
     }
 
@@ -146,26 +146,26 @@ impl Three {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_servers_elect_replicate_and_take_a_restarted_one_back() {
-    let mut three = Three::found(Tuning::fast()).await;
+async fn three_servers_elect_replicate_and_survive_restarts() {
+    let mut three = ThreeServers::bootstrap(Tuning::fast()).await;
     let leader = three.leader().await;
     for n in 0..20 {
         three.write(&format!("a{n}"), n).await;
     }
-    three.all_hold(20).await;
+    three.wait_for_keys(20).await;
 
     let follower = (1..=3).find(|n| *n != leader).unwrap();
     three.restart(follower).await;
     for n in 0..20 {
         three.write(&format!("b{n}"), n).await;
     }
-    three.all_hold(40).await;
+    three.wait_for_keys(40).await;
 
     let leader = three.leader().await;
     three.restart(leader).await;
     for n in 0..20 {
         three.write(&format!("c{n}"), n).await;
     }
-    three.all_hold(60).await;
+    three.wait_for_keys(60).await;
     three.stop().await;
 }

@@ -10,13 +10,13 @@ use crate::memory_store::memory_store;
 use crate::peers::PeerServe;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn servers_reach_each_other_on_the_port_of_agents() {
+async fn servers_reach_each_other_on_the_agent_port() {
     let (dir, second, env) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), HostEnv::new());
     let store = memory_store(env.clone());
     let names = |server| ServerNames { server, names: vec![] };
-    let one = Identity::found(dir.path(), &store, &names(1)).await.unwrap();
+    let one = Identity::bootstrap(dir.path(), &store, &names(1)).await.unwrap();
     std::fs::copy(dir.path().join(root_key::FILE), second.path().join(root_key::FILE)).unwrap();
-    let two = Identity::found(second.path(), &store, &names(2)).await.unwrap();
+    let two = Identity::bootstrap(second.path(), &store, &names(2)).await.unwrap();
     assert_ne!(one.reset_secret(), two.reset_secret());
     let pins = PinTable::new([(1, one.key_fingerprint()), (2, two.key_fingerprint())]);
 
@@ -42,7 +42,7 @@ async fn servers_reach_each_other_on_the_port_of_agents() {
     assert_eq!(*echo.calls.lock().unwrap(), [(1, PeerRpc::Append)]);
 
     let other = QuicPeers::new(one.peer_settings(pins)).unwrap();
-    let reason = refused(&other, &peer(&alone)).await;
+    let reason = expect_refusal(&other, &peer(&alone)).await;
     assert!(reason.contains("no common protocol"), "a gateway without peers offers them nothing: {reason}");
 
     stop.cancel();

@@ -7,7 +7,7 @@ use super::*;
 use crate::peers::BODY_MAX;
 
 /// Opens a raw connection with the credentials of server `number`.
-async fn raw(world: &World, number: u64, to: &Listening) -> (Endpoint, Connection) {
+async fn connect_raw(world: &Fixture, number: u64, to: &TestServer) -> (Endpoint, Connection) {
     let settings = world.settings(number, world.server(number));
     let expected = ExpectedServer { cluster: world.cluster, server: to.settings.server };
     let tls = peer_client(&world.roots, expected, settings.certificate, settings.pins, ALPN_RAFT, &world.env.clock).unwrap();
@@ -30,8 +30,8 @@ async fn close_code(connection: &Connection) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_closes_its_connection_and_harms_nobody_else() {
-    let world = World::new();
+async fn garbage_closes_only_its_own_connection() {
+    let world = Fixture::new();
     let echo = Arc::new(Echo::default());
     let (two, one) = (world.start(2, echo.clone()), world.caller(1));
     append(&one, &two.peer(), "before").await.unwrap();
@@ -49,7 +49,7 @@ async fn garbage_closes_its_connection_and_harms_nobody_else() {
         vec![0xff; 5000],
     ];
     for bytes in &garbage {
-        let (_endpoint, connection) = raw(&world, 3, &two).await;
+        let (_endpoint, connection) = connect_raw(&world, 3, &two).await;
         let (mut send, _receive) = connection.open_bi().await.unwrap();
         send.write_all(bytes).await.unwrap();
         let _ = send.finish();
@@ -61,10 +61,10 @@ async fn garbage_closes_its_connection_and_harms_nobody_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_kind_of_a_later_release_is_answered_not_punished() {
-    let world = World::new();
+async fn unknown_request_kind_gets_an_error_response() {
+    let world = Fixture::new();
     let two = world.start(2, Arc::new(Echo::default()));
-    let (_endpoint, connection) = raw(&world, 3, &two).await;
+    let (_endpoint, connection) = connect_raw(&world, 3, &two).await;
     for (bytes, status) in [([head(99, 3), b"new".to_vec()].concat(), 1), ([head(1, 3), b"old".to_vec()].concat(), 0)] {
         let (mut send, mut receive) = connection.open_bi().await.unwrap();
         send.write_all(&bytes).await.unwrap();
@@ -76,11 +76,11 @@ async fn a_kind_of_a_later_release_is_answered_not_punished() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_holds_a_bounded_number_of_connections() {
-    let world = World::new();
+    let world = Fixture::new();
     let two = world.start(2, Arc::new(Echo::default()));
     let mut held = Vec::new();
     for _ in 0..6 {
-        held.push(raw(&world, 3, &two).await);
+        held.push(connect_raw(&world, 3, &two).await);
         eventually("served", || two.accepted() == held.len()).await;
     }
     for (_, connection) in &held[..2] {
@@ -92,11 +92,11 @@ async fn a_peer_holds_a_bounded_number_of_connections() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_taken_back_request_is_not_handled_and_costs_no_connection() {
-    let world = World::new();
+async fn cancelled_request_is_not_handled_and_keeps_the_connection() {
+    let world = Fixture::new();
     let echo = Arc::new(Echo::default());
     let two = world.start(2, echo.clone());
-    let (_endpoint, connection) = raw(&world, 3, &two).await;
+    let (_endpoint, connection) = connect_raw(&world, 3, &two).await;
     // Far more streams than may be open at once.
     for _ in 0..500 {
         let (mut send, _receive) = connection.open_bi().await.unwrap();

@@ -6,8 +6,8 @@ use crate::peers::{BODY_MAX, PART_MAX};
 type Calls = Vec<tokio::task::JoinHandle<Result<Bytes, PeerError>>>;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_carries_any_body_there_and_back_over_one_connection() {
-    let world = World::new();
+async fn bodies_of_any_size_round_trip_over_one_connection() {
+    let world = Fixture::new();
     let echo = Arc::new(Echo::default());
     let (two, one) = (world.start(2, echo.clone()), world.caller(1));
     for length in [0, 1, 4, 5, 1200, 70_000, (256 << 10) + 1, 5 << 20] {
@@ -24,7 +24,7 @@ async fn a_call_carries_any_body_there_and_back_over_one_connection() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_body_that_is_too_long_is_refused_before_it_is_sent() {
-    let world = World::new();
+    let world = Fixture::new();
     let echo = Arc::new(Echo::default());
     let (two, one) = (world.start(2, echo.clone()), world.caller(1));
     for (kind, length) in [(PeerRpc::Append, BODY_MAX + 1), (PeerRpc::Snapshot, PART_MAX + 1)] {
@@ -37,7 +37,7 @@ async fn a_body_that_is_too_long_is_refused_before_it_is_sent() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_calls_at_once_share_one_dial() {
-    let world = World::new();
+    let world = Fixture::new();
     let (two, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
     let calls: Calls = (0..300)
         .map(|_| {
@@ -52,7 +52,7 @@ async fn many_calls_at_once_share_one_dial() {
 }
 
 /// Reads a stream's next request, whose body is a short string.
-async fn asked(receive: &mut quinn::RecvStream) -> String {
+async fn read_request(receive: &mut quinn::RecvStream) -> String {
     let mut head = [0; 5];
     receive.read_exact(&mut head).await.unwrap();
     let mut body = vec![0; usize::from(head[1])];
@@ -61,8 +61,8 @@ async fn asked(receive: &mut quinn::RecvStream) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn appends_share_a_stream_and_an_answer_that_comes_late_is_taken_for_none_of_them() {
-    let world = World::new();
+async fn appends_reuse_a_stream_and_late_responses_are_discarded() {
+    let world = Fixture::new();
     let (runtime, endpoint) = listen(&world.settings(2, world.server(2)), None, &[2; 32]);
     let peer = Peer { id: 2, addr: endpoint.local_addr().unwrap().to_string() };
     let one = world.caller(1);
@@ -73,26 +73,26 @@ async fn appends_share_a_stream_and_an_answer_that_comes_late_is_taken_for_none_
     let first = call("first", TTL);
     let connection = endpoint.accept().await.unwrap().await.unwrap();
     let (mut send, mut receive) = connection.accept_bi().await.unwrap();
-    assert_eq!(asked(&mut receive).await, "first");
+    assert_eq!(read_request(&mut receive).await, "first");
     send.write_all(&[0, 1, 0, 0, 0, b'1']).await.unwrap();
     assert_eq!(first.await.unwrap().unwrap(), "1");
 
     let second = call("second", Duration::from_secs(1));
-    assert_eq!(asked(&mut receive).await, "second");
+    assert_eq!(read_request(&mut receive).await, "second");
     assert_eq!(second.await.unwrap(), Err(PeerError::Timeout));
     let _ = send.write_all(&[0, 1, 0, 0, 0, b'2']).await; // the caller may have stopped it already
 
     let third = call("third", TTL);
     let (mut send, mut receive) = connection.accept_bi().await.unwrap();
-    assert_eq!(asked(&mut receive).await, "third");
+    assert_eq!(read_request(&mut receive).await, "third");
     send.write_all(&[0, 1, 0, 0, 0, b'3']).await.unwrap();
     assert_eq!(third.await.unwrap().unwrap(), "3");
     runtime.shutdown_background();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_answers_are_no_reason_to_dial_anew() {
-    let world = World::new();
+async fn slow_responses_do_not_trigger_a_redial() {
+    let world = Fixture::new();
     let (two, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
     append(&one, &two.peer(), "first").await.unwrap();
     for _ in 0..6 {
@@ -113,7 +113,7 @@ async fn until_answered(from: &Arc<QuicPeers>, to: &Peer) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_server_is_reached_again_soon_after_it_is_back() {
-    let world = World::new();
+    let world = Fixture::new();
     let (mut two, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
     let mut took = Vec::new();
     for away in [0, 30, 150, 400, 1500] {
@@ -125,7 +125,7 @@ async fn a_killed_server_is_reached_again_soon_after_it_is_back() {
         while Instant::now() < back {
             let _ = one.call(peer.clone(), PeerRpc::Append, Bytes::new(), Duration::from_millis(100).min(back - Instant::now())).await;
         }
-        two = Listening::start(settings, Arc::new(Echo::default()), Some(addr));
+        two = TestServer::start(settings, Arc::new(Echo::default()), Some(addr));
         let up = Instant::now();
         until_answered(&one, &peer).await;
         took.push((away, up.elapsed().as_millis()));
@@ -135,14 +135,14 @@ async fn a_killed_server_is_reached_again_soon_after_it_is_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_that_fell_silent_is_dialled_anew_long_before_it_times_out() {
-    let world = World::new();
+async fn silent_connection_is_redialed_before_the_idle_timeout() {
+    let world = Fixture::new();
     let (two, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
     let peer = two.peer();
     until_answered(&one, &peer).await;
     let (settings, addr) = two.kill();
     let server = PeerServer::new(&settings, Arc::new(Echo::default()), None);
-    let _two = Listening::serve_with(settings, server, Some(addr), &[99; 32]);
+    let _two = TestServer::serve_with(settings, server, Some(addr), &[99; 32]);
     let up = Instant::now();
     until_answered(&one, &peer).await;
     println!("noticed the silence and reached it after {:?}", up.elapsed());
@@ -151,7 +151,7 @@ async fn a_connection_that_fell_silent_is_dialled_anew_long_before_it_times_out(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_waits_for_a_server_that_is_about_to_start() {
-    let world = World::new();
+    let world = Fixture::new();
     let (settings, addr) = world.start(2, Arc::new(Echo::default())).kill();
     let one = world.caller(1);
     let peer = Peer { id: 2, addr: addr.to_string() };
@@ -159,17 +159,17 @@ async fn a_call_waits_for_a_server_that_is_about_to_start() {
     assert_eq!(early, Err(PeerError::Timeout));
     let (caller, to) = (one.clone(), peer.clone());
     let call = tokio::spawn(async move { append(&caller, &to, "patient").await });
-    let _two = Listening::start(settings, Arc::new(Echo::default()), Some(addr));
+    let _two = TestServer::start(settings, Arc::new(Echo::default()), Some(addr));
     assert_eq!(call.await.unwrap().unwrap(), "patient");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_moved_is_called_at_its_new_address() {
-    let world = World::new();
+    let world = Fixture::new();
     let echo = Arc::new(Echo::default());
     let (old, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
     append(&one, &old.peer(), "here").await.unwrap();
-    let moved = Listening::start(old.settings.clone(), echo.clone(), None);
+    let moved = TestServer::start(old.settings.clone(), echo.clone(), None);
     // Calls go to the old address until the new one answers; then all go there.
     eventually("the new address is used", || {
         moved.accepted() > 0 || {
@@ -185,19 +185,19 @@ async fn a_server_that_moved_is_called_at_its_new_address() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_the_end_calls_fail_at_once() {
-    let world = World::new();
+async fn calls_fail_immediately_after_close() {
+    let world = Fixture::new();
     let (two, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
     append(&one, &two.peer(), "first").await.unwrap();
     one.close_endpoint().await;
-    assert!(refused(&one, &two.peer()).await.contains("stopping"));
+    assert!(expect_refusal(&one, &two.peer()).await.contains("stopping"));
     assert!(two.server.close(TTL).await);
 }
 
 /// Sends 32 MiB in chunks, `at_once` at a time, with concurrent appends. Returns the total time and each append's
 /// latency.
 async fn appends_beside_a_snapshot(at_once: usize) -> (Duration, Vec<Duration>) {
-    let world = World::new();
+    let world = Fixture::new();
     let (two, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
     append(&one, &two.peer(), "warm").await.unwrap();
     let part = Bytes::from(vec![7u8; 4 << 20]);
@@ -231,7 +231,7 @@ async fn appends_beside_a_snapshot(at_once: usize) -> (Duration, Vec<Duration>) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn parts_of_a_snapshot_do_not_hold_up_appends() {
+async fn snapshot_chunks_do_not_delay_appends() {
     for at_once in [1, 8] {
         let (all, waits) = appends_beside_a_snapshot(at_once).await;
         assert!(waits.len() > 3, "no append was answered while the snapshot was under way ({all:?})");

@@ -20,7 +20,7 @@ use optimus_common::protocol::{ALPN_AGENT, ALPN_RAFT};
 use optimus_common::{ClusterId, NodeId, Span, Timestamp};
 use optimus_host::clock::HostClock;
 use optimus_host::env::HostEnv;
-use optimus_host::tls::{self, Key, PinTable, Roots};
+use optimus_host::tls::{self, Key, PinTable, TrustRoots};
 use optimus_host::transport;
 use quinn::Endpoint;
 use rustls::client::ResolvesClientCert;
@@ -29,14 +29,14 @@ use rustls::sign::CertifiedKey;
 use tokio::runtime::Runtime;
 
 use super::{PeerServe as _, PeerServer, PeerSettings, QuicPeers};
-use crate::identity::{Ca, CheckedRequest};
+use crate::identity::{Ca, VerifiedCsr};
 use crate::raft::{Peer, PeerError, PeerHandler, PeerRpc, PeerTransport as _};
 
 /// The host's clock plus an adjustable offset.
 #[derive(Default)]
-struct Shifted(AtomicU64);
+struct ShiftedClock(AtomicU64);
 
-impl Clock for Shifted {
+impl Clock for ShiftedClock {
     fn now(&self) -> Timestamp {
         HostClock.now() + Span(self.0.load(Ordering::Relaxed))
     }
@@ -50,14 +50,14 @@ impl Clock for Shifted {
 
 /// Presents one certificate as both client and server.
 #[derive(Debug)]
-struct Shown(Arc<CertifiedKey>);
+struct FixedCertificate(Arc<CertifiedKey>);
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for FixedCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.0.clone())
     }
 }
-impl ResolvesClientCert for Shown {
+impl ResolvesClientCert for FixedCertificate {
     fn resolve(&self, _: &[&[u8]], _: &[rustls::SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.0.clone())
     }
@@ -66,52 +66,52 @@ impl ResolvesClientCert for Shown {
     }
 }
 
-fn shown(certificate: Vec<u8>, key: &Key) -> Arc<Shown> {
-    Arc::new(Shown(Arc::new(CertifiedKey::from_der(vec![certificate.into()], key.private_der(), &tls::provider()).unwrap())))
+fn fixed_certificate(certificate: Vec<u8>, key: &Key) -> Arc<FixedCertificate> {
+    Arc::new(FixedCertificate(Arc::new(CertifiedKey::from_der(vec![certificate.into()], key.private_der(), &tls::provider()).unwrap())))
 }
 
 /// A test cluster's CA and clock.
-struct World {
+struct Fixture {
     env: Env,
-    clock: Arc<Shifted>,
+    clock: Arc<ShiftedClock>,
     cluster: ClusterId,
     ca: Ca,
-    roots: Arc<Roots>,
+    roots: Arc<TrustRoots>,
     /// The pinned keys that every server uses by default.
     pins: Arc<PinTable>,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
-        let clock = Arc::new(Shifted::default());
+        let clock = Arc::new(ShiftedClock::default());
         let env = Env { clock: clock.clone(), ..HostEnv::new() };
         let cluster = ClusterId(env.new_id());
         let (ca, _) = Ca::create(cluster, &env).unwrap();
-        let roots = Roots::new(&[ca.certificate()]).unwrap();
-        World { env, clock, cluster, ca, roots, pins: PinTable::new([]) }
+        let roots = TrustRoots::new(&[ca.certificate()]).unwrap();
+        Fixture { env, clock, cluster, ca, roots, pins: PinTable::new([]) }
     }
 
     /// Issues a certificate for server `number` and pins its key.
-    fn server(&self, number: u64) -> Arc<Shown> {
+    fn server(&self, number: u64) -> Arc<FixedCertificate> {
         let key = Key::generate().unwrap();
         self.pins.set(number, key.fingerprint());
-        shown(self.ca.issue_server(&key, number, &[], &self.env).unwrap().certificate, &key)
+        fixed_certificate(self.ca.issue_server(&key, number, &[], &self.env).unwrap().certificate, &key)
     }
 
-    fn agent(&self) -> Arc<Shown> {
+    fn agent(&self) -> Arc<FixedCertificate> {
         let key = Key::generate().unwrap();
-        let request = CheckedRequest::parse(&key.request().unwrap()).unwrap();
-        shown(self.ca.issue_agent(&request, NodeId(self.env.new_id()), &self.env).unwrap().certificate, &key)
+        let request = VerifiedCsr::parse(&key.signing_request().unwrap()).unwrap();
+        fixed_certificate(self.ca.issue_agent(&request, NodeId(self.env.new_id()), &self.env).unwrap().certificate, &key)
     }
 
-    fn settings(&self, number: u64, certificate: Arc<Shown>) -> PeerSettings {
+    fn settings(&self, number: u64, certificate: Arc<FixedCertificate>) -> PeerSettings {
         let (roots, pins, env) = (self.roots.clone(), self.pins.clone(), self.env.clone());
         PeerSettings { cluster: self.cluster, server: number, roots, certificate, pins, env }
     }
 
     /// Starts server `number` with `handler`.
-    fn start(&self, number: u64, handler: Arc<dyn PeerHandler>) -> Listening {
-        Listening::start(self.settings(number, self.server(number)), handler, None)
+    fn start(&self, number: u64, handler: Arc<dyn PeerHandler>) -> TestServer {
+        TestServer::start(self.settings(number, self.server(number)), handler, None)
     }
 
     /// Creates the client transport of server `number`.
@@ -119,7 +119,7 @@ impl World {
         QuicPeers::new(self.settings(number, self.server(number))).unwrap()
     }
 
-    fn days_later(&self, days: u64) {
+    fn advance_days(&self, days: u64) {
         self.clock.0.fetch_add(days * 24 * 3_600_000, Ordering::Relaxed);
     }
 }
@@ -127,7 +127,7 @@ impl World {
 /// Creates an endpoint with the certificate in `settings`, on its own runtime.
 fn listen(settings: &PeerSettings, at: Option<SocketAddr>, secret: &[u8; 32]) -> (Runtime, Endpoint) {
     // The same certificate serves both ends, but is accessible only through the client trait.
-    let certificate = Shown(settings.certificate.resolve(&[], &[]).unwrap());
+    let certificate = FixedCertificate(settings.certificate.resolve(&[], &[]).unwrap());
     let alpn = [ALPN_AGENT, ALPN_RAFT];
     let tls = tls::machine_server(&settings.roots, Arc::new(certificate), settings.pins.clone(), &alpn, &settings.env.clock).unwrap();
     let config = transport::server_config(tls).unwrap();
@@ -147,7 +147,7 @@ fn listen(settings: &PeerSettings, at: Option<SocketAddr>, secret: &[u8; 32]) ->
 }
 
 /// A listening test server.
-struct Listening {
+struct TestServer {
     settings: PeerSettings,
     addr: SocketAddr,
     accepted: Arc<AtomicUsize>,
@@ -156,7 +156,7 @@ struct Listening {
     runtime: Option<Runtime>,
 }
 
-impl Listening {
+impl TestServer {
     fn start(settings: PeerSettings, handler: Arc<dyn PeerHandler>, at: Option<SocketAddr>) -> Self {
         let server = PeerServer::new(&settings, handler, None);
         Self::serve(settings, server, at)
@@ -187,7 +187,7 @@ impl Listening {
                 });
             }
         });
-        Listening { settings, addr, accepted, overtaken, server, runtime: Some(runtime) }
+        TestServer { settings, addr, accepted, overtaken, server, runtime: Some(runtime) }
     }
 
     fn peer(&self) -> Peer {
@@ -212,7 +212,7 @@ impl Listening {
     }
 }
 
-impl Drop for Listening {
+impl Drop for TestServer {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -252,7 +252,7 @@ async fn append(from: &Arc<QuicPeers>, to: &Peer, body: &'static str) -> Result<
 }
 
 /// Makes a call that must fail, and returns the reason.
-async fn refused(from: &Arc<QuicPeers>, to: &Peer) -> String {
+async fn expect_refusal(from: &Arc<QuicPeers>, to: &Peer) -> String {
     match append(from, to, "let me in").await {
         Err(PeerError::Unreachable(reason) | PeerError::NotSent(reason)) => reason,
         other => panic!("{other:?}"),

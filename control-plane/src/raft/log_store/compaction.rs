@@ -17,17 +17,17 @@ use crate::raft::error::StoreError;
 use crate::raft::record::{self, Damage, Kind};
 
 /// Smaller files are not compacted.
-pub(crate) const ABOVE: u64 = 32 << 20;
+pub(crate) const MIN_FILE_SIZE: u64 = 32 << 20;
 /// A file is compacted when it is this many times larger than its entries. redb rounds large values up to twice their
 /// size, so a ratio near 2 could never be reached.
 const RATIO: u64 = 3;
 /// Bytes copied per step. A write waits for at most one step.
-const STEP: usize = 512 << 10;
+const STEP_BYTES: usize = 512 << 10;
 
 /// Decides when to compact, and holds the compaction in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Compactor {
-    running: Option<Running>,
+    running: Option<Compaction>,
     /// Whether entries were deleted since the last check.
     consider: bool,
     /// Do not compact until the file reaches this size, because an earlier attempt ran out of space or freed little.
@@ -40,7 +40,7 @@ pub(crate) struct Compactor {
 
 /// A compaction in progress and its new file.
 #[derive(Debug)]
-struct Running {
+struct Compaction {
     db: Database,
     /// Entries in `first..next` have been copied.
     first: u64,
@@ -50,7 +50,7 @@ struct Running {
 }
 
 /// The result of a compaction step.
-pub(crate) enum Stepped {
+pub(crate) enum StepOutcome {
     /// There is nothing to do.
     Idle,
     More,
@@ -86,59 +86,59 @@ impl Compactor {
     ///
     /// # Errors
     /// Returns disk errors. A full disk is not an error: the compaction is abandoned and the old file remains valid.
-    pub(crate) fn step(&mut self, disk: &dyn Disk, old: &Database, live: u64, purged: Option<u64>) -> Result<Stepped, StoreError> {
+    pub(crate) fn step(&mut self, disk: &dyn Disk, old: &Database, live: u64, purged: Option<u64>) -> Result<StepOutcome, StoreError> {
         if self.running.is_none() && !std::mem::take(&mut self.consider) {
-            return Ok(Stepped::Idle);
+            return Ok(StepOutcome::Idle);
         }
         let stepped = self.copy(disk, old, live, purged);
         match stepped {
             Err(StoreError::Full { .. }) => {
                 tracing::warn!(file = FILE, "no space left to compact the log, it stays as large as it is");
-                self.not_below = size(disk)?.saturating_mul(5) / 4;
+                self.not_below = file_size(disk)?.saturating_mul(5) / 4;
                 self.running = None;
                 // The new file may be using space that is needed elsewhere.
-                tables::remove_if_there(disk, COMPACTING)?;
-                Ok(Stepped::Idle)
+                tables::remove_if_exists(disk, COMPACTING)?;
+                Ok(StepOutcome::Idle)
             }
             stepped => stepped,
         }
     }
 
-    fn copy(&mut self, disk: &dyn Disk, old: &Database, live: u64, purged: Option<u64>) -> Result<Stepped, StoreError> {
+    fn copy(&mut self, disk: &dyn Disk, old: &Database, live: u64, purged: Option<u64>) -> Result<StepOutcome, StoreError> {
         let running = match &mut self.running {
             Some(running) => running,
             none => {
-                let size = size(disk)?;
-                if self.forced.is_none() && (size < ABOVE.max(self.not_below) || size / RATIO < live) {
-                    return Ok(Stepped::Idle);
+                let size = file_size(disk)?;
+                if self.forced.is_none() && (size < MIN_FILE_SIZE.max(self.not_below) || size / RATIO < live) {
+                    return Ok(StepOutcome::Idle);
                 }
                 tracing::info!(file = FILE, size, live, "compacting the log");
-                tables::remove_if_there(disk, COMPACTING)?;
+                tables::remove_if_exists(disk, COMPACTING)?;
                 self.grown = 0;
-                none.insert(Running { db: tables::database(disk, COMPACTING)?, first: 0, next: 0, cut: None })
+                none.insert(Compaction { db: tables::open_database(disk, COMPACTING)?, first: 0, next: 0, cut: None })
             }
         };
-        let budget = self.forced.unwrap_or(STEP).saturating_add(std::mem::take(&mut self.grown));
+        let budget = self.forced.unwrap_or(STEP_BYTES).saturating_add(std::mem::take(&mut self.grown));
         if !running.copy(old, purged, budget)? {
-            return Ok(Stepped::More);
+            return Ok(StepOutcome::More);
         }
         failpoint::hit("compact.before_rename");
         disk.rename(COMPACTING, FILE).map_err(|e| StoreError::io("rename", COMPACTING, e))?;
         failpoint::hit("compact.after_rename");
         disk.sync_dir().map_err(|e| StoreError::io("flush the directory of", FILE, e))?;
         failpoint::hit("compact.durable");
-        let size = size(disk)?;
+        let size = file_size(disk)?;
         tracing::info!(file = FILE, size, live, "the log is compacted");
         self.not_below = size.saturating_mul(2);
-        Ok(self.running.take().map_or(Stepped::Idle, |r| Stepped::Replaced(r.db)))
+        Ok(self.running.take().map_or(StepOutcome::Idle, |r| StepOutcome::Replaced(r.db)))
     }
 }
 
-fn size(disk: &dyn Disk) -> Result<u64, StoreError> {
+fn file_size(disk: &dyn Disk) -> Result<u64, StoreError> {
     disk.open(FILE).and_then(|f| f.len()).map_err(|e| StoreError::io("measure", FILE, e))
 }
 
-impl Running {
+impl Compaction {
     /// Durably copies about `budget` bytes of entries. Returns whether the new file is now complete.
     fn copy(&mut self, old: &Database, purged: Option<u64>, budget: usize) -> Result<bool, StoreError> {
         let from = |e: redb::Error| StoreError::redb("read", FILE, e);

@@ -29,7 +29,7 @@ use crate::raft::types::LogId;
 /// File name in the data directory.
 pub(crate) const JOURNAL: &str = "raft.journal";
 /// Temporary name while the file is created.
-const NEW: &str = "raft.journal.tmp";
+const TEMP_FILE: &str = "raft.journal.tmp";
 /// Journal size on a server. It fits all small writes between two snapshots (`Tuning::snapshot_every`), so redb
 /// receives only the entries retained beyond the snapshot.
 pub(super) const BYTES: u64 = 8 << 20;
@@ -40,7 +40,7 @@ const BYTES_MAX: u64 = 64 << 20;
 /// Offset of the first record. The header has its own page, which record writes never touch.
 const START: usize = 4096;
 /// Length of the salted number that precedes the envelope.
-const NUMBER: usize = 8;
+const NUMBER_LEN: usize = 8;
 
 /// The open journal file.
 #[derive(Debug)]
@@ -57,16 +57,16 @@ impl Journal {
     pub(super) fn open(disk: &dyn Disk, node: u64, size: u64, salt: u64) -> Result<Self, StoreError> {
         let fail = |e| StoreError::io("prepare", JOURNAL, e);
         if !disk.exists(JOURNAL).map_err(fail)? {
-            make(disk, node, size, salt)?;
+            create(disk, node, size, salt)?;
         }
         let file = disk.open(JOURNAL).map_err(fail)?;
         let size = file.len().map_err(fail)?;
-        let salt = head(&*file, size, node)?;
+        let salt = read_header(&*file, size, node)?;
         Ok(Self { file, salt, size, at: START as u64 })
     }
 
     /// Encodes a record, or returns `None` if it does not fit.
-    pub(super) fn record(&self, number: u64, content: &JournalV1) -> Option<Vec<u8>> {
+    pub(super) fn encode_record(&self, number: u64, content: &JournalV1) -> Option<Vec<u8>> {
         let mark = number ^ self.salt;
         let bytes = [mark.to_le_bytes().as_slice(), &encode(Kind::Journal, mark, content)].concat();
         (self.at + bytes.len() as u64 <= self.size).then_some(bytes)
@@ -90,10 +90,10 @@ impl Journal {
 }
 
 /// Creates the file under a temporary name and renames it, so that an invalid header can only mean corruption.
-fn make(disk: &dyn Disk, node: u64, size: u64, salt: u64) -> Result<(), StoreError> {
-    tables::remove_if_there(disk, NEW)?;
+fn create(disk: &dyn Disk, node: u64, size: u64, salt: u64) -> Result<(), StoreError> {
+    tables::remove_if_exists(disk, TEMP_FILE)?;
     let made = || {
-        let file = disk.open(NEW)?;
+        let file = disk.open(TEMP_FILE)?;
         let mut page = encode(Kind::JournalHead, 0, &JournalHeadV1 { node, salt });
         page.resize(START, 0);
         file.write_at(0, &page)?;
@@ -105,14 +105,14 @@ fn make(disk: &dyn Disk, node: u64, size: u64, salt: u64) -> Result<(), StoreErr
             at += some;
         }
         file.sync_data()?;
-        disk.rename(NEW, JOURNAL)?;
+        disk.rename(TEMP_FILE, JOURNAL)?;
         disk.sync_dir()
     };
     made().map_err(|e| StoreError::io("create", JOURNAL, e))
 }
 
 /// Verifies the header and returns the salt.
-fn head(file: &dyn DiskFile, size: u64, node: u64) -> Result<u64, StoreError> {
+fn read_header(file: &dyn DiskFile, size: u64, node: u64) -> Result<u64, StoreError> {
     let refuse = |d: Damage| StoreError::damaged(JOURNAL, "head", 0, d);
     if !(START as u64..=BYTES_MAX).contains(&size) {
         return Err(refuse(Damage::Content(format!("it is {size} bytes long, {START} to {BYTES_MAX} were expected"))));
@@ -132,21 +132,21 @@ fn head(file: &dyn DiskFile, size: u64, node: u64) -> Result<u64, StoreError> {
 ///
 /// # Errors
 /// Fails if a record is lost, or if a valid record is inconsistent with redb's contents.
-pub(super) fn fold(disk: &dyn Disk, db: &Database, node: u64) -> Result<(), StoreError> {
+pub(super) fn replay(disk: &dyn Disk, db: &Database, node: u64) -> Result<(), StoreError> {
     let fail = |e| StoreError::io("read", JOURNAL, e);
     if !disk.exists(JOURNAL).map_err(fail)? {
         return Ok(());
     }
     let file = disk.open(JOURNAL).map_err(fail)?;
     let size = file.len().map_err(fail)?;
-    let salt = head(&*file, size, node)?;
+    let salt = read_header(&*file, size, node)?;
     let mut bytes = vec![0; size as usize - START];
     file.read_at(START as u64, &mut bytes).map_err(fail)?;
 
-    let (held, next) = held(db)?;
-    let records: Vec<_> = consecutive(&bytes, salt, held)?.into_iter().filter(|(number, _)| *number > held).collect();
+    let (held, next) = db_position(db)?;
+    let records: Vec<_> = read_records(&bytes, salt, held)?.into_iter().filter(|(number, _)| *number > held).collect();
     let Some((newest, _)) = records.last() else { return Ok(()) };
-    follows(&records, next)?;
+    check_contiguous(&records, next)?;
     let to = |e: redb::Error| StoreError::redb("write", FILE, e);
     let write = db.begin_write().map_err(|e| to(e.into()))?;
     {
@@ -170,7 +170,7 @@ pub(super) fn fold(disk: &dyn Disk, db: &Database, node: u64) -> Result<(), Stor
 }
 
 /// Returns the number of redb's last commit and the next log index, which is `None` for an empty log.
-fn held(db: &Database) -> Result<(u64, Option<u64>), StoreError> {
+fn db_position(db: &Database) -> Result<(u64, Option<u64>), StoreError> {
     let from = |e: redb::Error| StoreError::redb("read", FILE, e);
     let read = db.begin_read().map_err(|e| from(e.into()))?;
     let meta = read.open_table(META).map_err(|e| from(e.into()))?;
@@ -182,7 +182,7 @@ fn held(db: &Database) -> Result<(u64, Option<u64>), StoreError> {
 }
 
 /// Verifies each entry, and that the entries continue redb's log, before anything is written.
-fn follows(records: &[(u64, JournalV1)], mut next: Option<u64>) -> Result<(), StoreError> {
+fn check_contiguous(records: &[(u64, JournalV1)], mut next: Option<u64>) -> Result<(), StoreError> {
     for entry in records.iter().flat_map(|(_, content)| &content.entries) {
         record::open(Kind::Entry, entry.index, &entry.record.0).map_err(|d| StoreError::damaged(JOURNAL, "entries", entry.index, d))?;
         if let Some(next) = next.filter(|n| *n != entry.index) {
@@ -194,57 +194,57 @@ fn follows(records: &[(u64, JournalV1)], mut next: Option<u64>) -> Result<(), St
     Ok(())
 }
 
-fn lost(number: u64, what: String) -> StoreError {
+fn lost_record_error(number: u64, what: String) -> StoreError {
     StoreError::damaged(JOURNAL, "records", number, Damage::Content(what))
 }
 
 /// Reads the consecutive records from the start, with their numbers. `held` is the number of redb's last commit.
-fn consecutive(bytes: &[u8], salt: u64, held: u64) -> Result<Vec<(u64, JournalV1)>, StoreError> {
+fn read_records(bytes: &[u8], salt: u64, held: u64) -> Result<Vec<(u64, JournalV1)>, StoreError> {
     let mut found: Vec<(u64, JournalV1)> = Vec::new();
     let mut at = 0;
-    while let Some((number, length)) = intact(&bytes[at..], salt) {
+    while let Some((number, length)) = valid_record(&bytes[at..], salt) {
         if found.last().is_some_and(|(last, _)| last.checked_add(1) != Some(number)) {
             break;
         }
-        let envelope = &bytes[at + NUMBER..at + length];
+        let envelope = &bytes[at + NUMBER_LEN..at + length];
         let content = decode(Kind::Journal, number ^ salt, envelope).map_err(|d| StoreError::damaged(JOURNAL, "records", number, d))?;
         found.push((number, content));
         at += length;
     }
     if let Some((first, _)) = found.first().filter(|(first, _)| first - 1 > held) {
-        return Err(lost(*first - 1, format!("{FILE} ends with commit {held}, and the journal begins with {first}")));
+        return Err(lost_record_error(*first - 1, format!("{FILE} ends with commit {held}, and the journal begins with {first}")));
     }
     let newest = found.last().map_or(held, |(last, _)| (*last).max(held));
     // Anything after these records must be older or unfinished.
     let rest = &bytes[at..];
     let ahead = newest.saturating_add(1)..newest.saturating_add(bytes.len() as u64);
-    let stray = envelopes(rest)
-        .filter_map(|envelope| rest.get(envelope.checked_sub(NUMBER)?..))
-        .filter(|record| number(record, salt).is_some_and(|n| ahead.contains(&n)))
-        .find_map(|record| intact(record, salt));
+    let stray = envelope_offsets(rest)
+        .filter_map(|envelope| rest.get(envelope.checked_sub(NUMBER_LEN)?..))
+        .filter(|record| record_number(record, salt).is_some_and(|n| ahead.contains(&n)))
+        .find_map(|record| valid_record(record, salt));
     match stray {
-        Some((stray, _)) => Err(lost(newest + 1, format!("record {stray} is there, and the one after {newest} is not"))),
+        Some((stray, _)) => Err(lost_record_error(newest + 1, format!("record {stray} is there, and the one after {newest} is not"))),
         None => Ok(found),
     }
 }
 
 /// Returns the offsets at which an envelope appears to start. All-zero pages are skipped quickly.
-fn envelopes(bytes: &[u8]) -> impl Iterator<Item = usize> {
+fn envelope_offsets(bytes: &[u8]) -> impl Iterator<Item = usize> {
     const PAGE: usize = 4096;
     let pages = bytes.chunks(PAGE).enumerate().filter(|(_, page)| **page != [0; PAGE][..page.len()]);
-    pages.flat_map(move |(n, page)| (n * PAGE..n * PAGE + page.len()).filter(|at| record::begins(&bytes[*at..])))
+    pages.flat_map(move |(n, page)| (n * PAGE..n * PAGE + page.len()).filter(|at| record::has_magic(&bytes[*at..])))
 }
 
 /// Returns the number that a record at the start of `bytes` would have. Zero is not a valid number.
-fn number(bytes: &[u8], salt: u64) -> Option<u64> {
+fn record_number(bytes: &[u8], salt: u64) -> Option<u64> {
     Some(u64::from_le_bytes(*bytes.first_chunk()?) ^ salt).filter(|n| *n > 0)
 }
 
 /// Returns the number and length of the record at the start of `bytes`, if its checksum is valid.
-fn intact(bytes: &[u8], salt: u64) -> Option<(u64, usize)> {
-    let number = number(bytes, salt)?;
-    let length = NUMBER.checked_add(record::length(bytes.get(NUMBER..)?)?)?;
-    let envelope = bytes.get(NUMBER..length)?;
+fn valid_record(bytes: &[u8], salt: u64) -> Option<(u64, usize)> {
+    let number = record_number(bytes, salt)?;
+    let length = NUMBER_LEN.checked_add(record::length(bytes.get(NUMBER_LEN..)?)?)?;
+    let envelope = bytes.get(NUMBER_LEN..length)?;
     match record::open(Kind::Journal, number ^ salt, envelope) {
         // An intact record in another format counts as present, and is later refused with a specific error.
         Ok(_) | Err(Damage::Format(_)) => Some((number, length)),

@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{AsyncRuntime, EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftLogReader, StorageIOError};
 use optimus_common::disk::Disk;
-use optimus_common::planted::planted;
+use optimus_common::injected_bugs::is_injected;
 use optimus_host::busy_poll;
 use rand_core_06::RngCore;
 use redb::Database;
@@ -35,14 +35,14 @@ use tokio::sync::{mpsc, oneshot, watch};
 use self::tail::Tail;
 use self::writer::{Done, Op, Writer};
 use super::IoMode;
-use super::clock::Latency;
+use super::clock::LatencyHistogram;
 use super::error::{StoreError, chain, invalid};
-use super::fatal::Fatal;
-use super::network::Early;
-use super::runtime::{self, Mark, Runtime, Stored, stored, watched};
+use super::fatal::FatalSignal;
+use super::network::AppendPipeline;
+use super::runtime::{self, EntrySummary, Runtime, StoreEvent, emit_store_event, has_hooks};
 use super::types::{Entry, LogId, StorageError, Types, Vote};
 
-pub(crate) use self::tables::Offline;
+pub(crate) use self::tables::OfflineLog;
 
 /// Maximum bytes of entries read for one message to a peer. At least one entry is always read.
 const READ_BYTES: usize = 2 << 20;
@@ -52,7 +52,7 @@ pub(crate) type SnapshotGate = watch::Receiver<Option<u64>>;
 
 /// The state that readers see. It includes only durable writes.
 #[derive(Debug, Default)]
-pub(crate) struct View {
+pub(crate) struct DurableView {
     pub vote: Option<Vote>,
     pub purged: Option<LogId>,
     pub last: Option<LogId>,
@@ -62,13 +62,13 @@ pub(crate) struct View {
 pub(crate) struct Shared {
     /// Taken at shutdown, so that redb closes the file cleanly.
     db: RwLock<Option<Database>>,
-    view: Mutex<View>,
+    view: Mutex<DurableView>,
     /// The newest commit mark that is not yet written. It only saves work at the next start, so it is piggybacked on
     /// the next flush.
     committed: Mutex<Option<LogId>>,
-    fatal: Fatal,
+    fatal: FatalSignal,
     /// Flush latency, which scales the election timers.
-    flushes: Arc<Latency>,
+    flushes: Arc<LatencyHistogram>,
     /// Whether an append must directly follow the last entry. False only in openraft's test suite, which appends out of
     /// order.
     strict: AtomicBool,
@@ -77,23 +77,23 @@ pub(crate) struct Shared {
 }
 
 /// Counts one operation until it is dropped.
-struct Counted<'a>(&'a AtomicUsize);
+struct BusyGuard<'a>(&'a AtomicUsize);
 
-impl<'a> Counted<'a> {
+impl<'a> BusyGuard<'a> {
     fn new(count: &'a AtomicUsize) -> Self {
         count.fetch_add(1, Ordering::Relaxed);
         Self(count)
     }
 }
 
-impl Drop for Counted<'_> {
+impl Drop for BusyGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Shared {
-    fn view(&self) -> MutexGuard<'_, View> {
+    fn view(&self) -> MutexGuard<'_, DurableView> {
         self.view.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -174,7 +174,7 @@ pub(crate) struct LogStore {
     committed: Option<LogId>,
     node: u64,
     /// Receives new entries just before they are written.
-    early: Option<Arc<Early>>,
+    pipeline: Option<Arc<AppendPipeline>>,
 }
 
 /// Handle for stopping the writer.
@@ -213,7 +213,7 @@ impl LogStore {
         disk: Arc<dyn Disk>,
         node: u64,
         gate: SnapshotGate,
-        fatal: Fatal,
+        fatal: FatalSignal,
         io: IoMode,
     ) -> Result<(Self, WriterHandle), StoreError> {
         Self::open_with(disk, node, gate, fatal, io, None).await
@@ -225,7 +225,7 @@ impl LogStore {
         disk: Arc<dyn Disk>,
         node: u64,
         gate: SnapshotGate,
-        fatal: Fatal,
+        fatal: FatalSignal,
         io: IoMode,
         forced: Option<usize>,
     ) -> Result<(Self, WriterHandle), StoreError> {
@@ -235,7 +235,7 @@ impl LogStore {
             IoMode::Inline => (journal::BYTES_INLINE, Runtime::thread_rng().next_u64()),
         };
         let (db, opened, journal) = io.run(move || tables::open(&*opening, node, bytes, salt)).await?;
-        let view = View { vote: opened.vote, purged: opened.purged, last: opened.last, tail: Tail::default() };
+        let view = DurableView { vote: opened.vote, purged: opened.purged, last: opened.last, tail: Tail::default() };
         let shared = Arc::new(Shared {
             db: RwLock::new(Some(db)),
             view: Mutex::new(view),
@@ -255,7 +255,7 @@ impl LogStore {
             }
             IoMode::Inline => handle.task = Some(Runtime::spawn(writer.run_inline(waiting))),
         }
-        Ok((Self { shared, queue, gate, committed: opened.committed, node, early: None }, handle))
+        Ok((Self { shared, queue, gate, committed: opened.committed, node, pipeline: None }, handle))
     }
 
     #[cfg(test)]
@@ -264,30 +264,30 @@ impl LogStore {
     }
 
     /// Returns a probe for whether openraft is currently waiting for this store.
-    pub(crate) fn busy(&self) -> impl Fn() -> bool + Send + Sync + 'static {
+    pub(crate) fn busy_probe(&self) -> impl Fn() -> bool + Send + Sync + 'static {
         let shared = Arc::downgrade(&self.shared);
         move || shared.upgrade().is_some_and(|s| s.busy.load(Ordering::Relaxed) > 0)
     }
 
     /// Returns the flush latency histogram.
-    pub(crate) fn flushes(&self) -> Arc<Latency> {
+    pub(crate) fn flushes(&self) -> Arc<LatencyHistogram> {
         self.shared.flushes.clone()
     }
 
     /// Reports the opened file's contents to the storage observer, if there is one.
-    pub(crate) fn tell_opened(&self, snapshot: Option<Mark>) {
-        if watched() {
+    pub(crate) fn report_opened(&self, snapshot: Option<EntrySummary>) {
+        if has_hooks() {
             let (vote, purged) = {
                 let view = self.shared.view();
                 (view.vote, view.purged)
             };
             // A read error raises the fatal signal, which makes startup fail anyway.
             let entries = self.shared.read(.., usize::MAX).unwrap_or_default();
-            stored(|| Stored::Opened {
+            emit_store_event(|| StoreEvent::Opened {
                 vote: vote.map(|v| (v.leader_id.term, v.leader_id.node_id, v.committed)),
-                purged: purged.map(Mark::from),
-                entries: entries.iter().map(Mark::from).collect(),
-                committed: self.committed.map(Mark::from),
+                purged: purged.map(EntrySummary::from),
+                entries: entries.iter().map(EntrySummary::from).collect(),
+                committed: self.committed.map(EntrySummary::from),
                 snapshot,
             });
         }
@@ -305,13 +305,13 @@ impl LogStore {
     }
 
     /// Makes the leader send new entries to followers while it writes them locally.
-    pub(crate) fn send_early(&mut self, early: Arc<Early>) {
-        self.early = Some(early);
+    pub(crate) fn set_pipeline(&mut self, pipeline: Arc<AppendPipeline>) {
+        self.pipeline = Some(pipeline);
     }
 
     /// Queues the operation and waits for it.
     async fn perform(&self, op: impl FnOnce(Done) -> Op) -> Result<(), StoreError> {
-        let _busy = Counted::new(&self.shared.busy);
+        let _busy = BusyGuard::new(&self.shared.busy);
         let (done, answer) = oneshot::channel();
         let stopped = || StoreError::Stopped(self.shared.fatal.get().unwrap_or_else(|| "the writer has ended".to_owned()));
         self.queue.send(op(done)).await.map_err(|_| stopped())?;
@@ -319,11 +319,11 @@ impl LogStore {
     }
 
     /// G2: waits until a snapshot that covers `index` is durable.
-    async fn snapshot_covers(&self, index: u64) -> Result<(), StoreError> {
-        if planted("no-g2") {
+    async fn wait_for_snapshot(&self, index: u64) -> Result<(), StoreError> {
+        if is_injected("no-g2") {
             return Ok(());
         }
-        let _busy = Counted::new(&self.shared.busy);
+        let _busy = BusyGuard::new(&self.shared.busy);
         let mut gate = self.gate.clone();
         tokio::select! {
             covered = gate.wait_for(|durable| durable.is_some_and(|d| d >= index)) => {
@@ -336,11 +336,11 @@ impl LogStore {
 
 /// Whether `entries` hold exactly one command. With more, writers are waiting for each other, not for a thread to wake
 /// up.
-fn is_lone(entries: &[Entry]) -> bool {
+fn is_single_command(entries: &[Entry]) -> bool {
     matches!(entries, [Entry { payload: EntryPayload::Normal(batch), .. }] if batch.0.len() == 1)
 }
 
-fn storage(subject: ErrorSubject<u64>, verb: ErrorVerb, e: &StoreError) -> StorageError {
+fn storage_error(subject: ErrorSubject<u64>, verb: ErrorVerb, e: &StoreError) -> StorageError {
     StorageIOError::new(subject, verb, openraft::AnyError::error(e.chain())).into()
 }
 
@@ -349,11 +349,11 @@ impl RaftLogReader<Types> for LogReader {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, StorageError> {
-        self.0.read(range, usize::MAX).map_err(|e| storage(ErrorSubject::Logs, ErrorVerb::Read, &e))
+        self.0.read(range, usize::MAX).map_err(|e| storage_error(ErrorSubject::Logs, ErrorVerb::Read, &e))
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
-        self.0.read(start..end, READ_BYTES).map_err(|e| storage(ErrorSubject::Logs, ErrorVerb::Read, &e))
+        self.0.read(start..end, READ_BYTES).map_err(|e| storage_error(ErrorSubject::Logs, ErrorVerb::Read, &e))
     }
 }
 
@@ -386,16 +386,16 @@ impl RaftLogStorage<Types> for LogStore {
         let vote = *vote;
         let saved = self.perform(|done| Op::Vote(vote, done)).await;
         if saved.is_ok() {
-            stored(|| Stored::Vote(vote.leader_id.term, vote.leader_id.node_id, vote.committed));
+            emit_store_event(|| StoreEvent::Vote(vote.leader_id.term, vote.leader_id.node_id, vote.committed));
         }
-        saved.map_err(|e| storage(ErrorSubject::Vote, ErrorVerb::Write, &e))
+        saved.map_err(|e| storage_error(ErrorSubject::Vote, ErrorVerb::Write, &e))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
         let mut vote = self.shared.view().vote;
         // G1. openraft reads the vote once, at startup. Resuming as leader without an election would serve reads from a
         // commit index that was never made durable.
-        if let Some(own) = vote.as_mut().filter(|v| v.leader_id.node_id == self.node && !planted("no-g1")) {
+        if let Some(own) = vote.as_mut().filter(|v| v.leader_id.node_id == self.node && !is_injected("no-g1")) {
             own.committed = false;
         }
         Ok(vote)
@@ -404,7 +404,7 @@ impl RaftLogStorage<Types> for LogStore {
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         // The commit mark is not worth its own flush, or even waking the writer.
         if let Some(id) = committed {
-            stored(|| Stored::Committed(id.into()));
+            emit_store_event(|| StoreEvent::Committed(id.into()));
             *self.shared.committed() = Some(id);
             self.committed = Some(id);
         }
@@ -421,51 +421,51 @@ impl RaftLogStorage<Types> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        if is_lone(&entries) {
-            busy_poll::step();
+        if is_single_command(&entries) {
+            busy_poll::record_step();
         }
         // openraft 0.9 waits for the callback before it continues, so waiting here costs nothing. It also means that
         // entries become readable and durable at the same moment.
-        let marks: Option<Vec<Mark>> = watched().then(|| entries.iter().map(Mark::from).collect());
+        let marks: Option<Vec<EntrySummary>> = has_hooks().then(|| entries.iter().map(EntrySummary::from).collect());
         let (vote, prev) = {
             let view = self.shared.view();
             (view.vote, view.last)
         };
-        if let (Some(early), Some(vote)) = (self.early.as_ref().filter(|early| early.wanted(vote, prev, &entries)), vote) {
-            early.send(vote, prev, self.committed, entries.clone());
+        if let (Some(pipeline), Some(vote)) = (self.pipeline.as_ref().filter(|pipeline| pipeline.should_send(vote, prev, &entries)), vote) {
+            pipeline.send(vote, prev, self.committed, entries.clone());
             // Let the packets go out first. A follower has the longer path to its flush, and with few cores the local
             // writer would occupy the core that the follower needs to wake up on.
             runtime::let_others_run().await;
         }
         match self.perform(|done| Op::Append(entries, done)).await {
             Ok(()) => {
-                stored(|| Stored::Appended(marks.unwrap_or_default()));
+                emit_store_event(|| StoreEvent::Appended(marks.unwrap_or_default()));
                 callback.log_io_completed(Ok(()));
                 Ok(())
             }
             Err(e) => {
                 callback.log_io_completed(Err(invalid(e.chain())));
-                Err(storage(ErrorSubject::Logs, ErrorVerb::Write, &e))
+                Err(storage_error(ErrorSubject::Logs, ErrorVerb::Write, &e))
             }
         }
     }
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        stored(|| Stored::Truncating(log_id.index));
+        emit_store_event(|| StoreEvent::Truncating(log_id.index));
         let cut = self.perform(|done| Op::Truncate(log_id.index, done)).await;
-        cut.map_err(|e| storage(ErrorSubject::Logs, ErrorVerb::Delete, &e))
+        cut.map_err(|e| storage_error(ErrorSubject::Logs, ErrorVerb::Delete, &e))
     }
 
     async fn purge(&mut self, mut log_id: LogId) -> Result<(), StorageError> {
-        log_id.index += u64::from(planted("purge-too-far"));
-        let purged = match self.snapshot_covers(log_id.index).await {
+        log_id.index += u64::from(is_injected("purge-too-far"));
+        let purged = match self.wait_for_snapshot(log_id.index).await {
             Ok(()) => {
-                stored(|| Stored::Purging(log_id.into()));
+                emit_store_event(|| StoreEvent::Purging(log_id.into()));
                 self.perform(|done| Op::Purge(log_id, done)).await
             }
             Err(e) => Err(e),
         };
-        purged.map_err(|e| storage(ErrorSubject::Logs, ErrorVerb::Delete, &e))
+        purged.map_err(|e| storage_error(ErrorSubject::Logs, ErrorVerb::Delete, &e))
     }
 }
 

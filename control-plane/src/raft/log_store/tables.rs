@@ -22,7 +22,7 @@ use crate::raft::types::{Entry, LogId, Vote};
 /// File name in the data directory.
 pub(crate) const FILE: &str = "raft.redb";
 /// Temporary name while the file is created.
-const NEW: &str = "raft.redb.tmp";
+const TEMP_FILE: &str = "raft.redb.tmp";
 /// Name of the replacement file during compaction.
 pub(crate) const COMPACTING: &str = "raft.redb.compact";
 pub(crate) const LOG: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("log");
@@ -38,7 +38,7 @@ const CACHE_BYTES: usize = 16 << 20;
 
 /// The file's state when it was opened.
 #[derive(Debug, Default)]
-pub(crate) struct Opened {
+pub(crate) struct OpenedState {
     pub vote: Option<Vote>,
     pub purged: Option<LogId>,
     pub committed: Option<LogId>,
@@ -55,20 +55,20 @@ pub(crate) struct Opened {
 /// verifies every page and record.
 ///
 /// A damaged file gives an error. redb documents that it may panic on one, so panics are converted to errors too.
-pub(crate) fn open(disk: &dyn Disk, node: u64, bytes: u64, salt: u64) -> Result<(Database, Opened, Journal), StoreError> {
+pub(crate) fn open(disk: &dyn Disk, node: u64, bytes: u64, salt: u64) -> Result<(Database, OpenedState, Journal), StoreError> {
     without_panic(|| {
         if !disk.exists(FILE).map_err(|e| StoreError::io("look for", FILE, e))? {
             create(disk, node)?;
         }
-        remove_if_there(disk, COMPACTING)?;
-        let db = existing(disk)?;
+        remove_if_exists(disk, COMPACTING)?;
+        let db = open_existing(disk)?;
         let owner = owner_of(&db)?;
         if owner != node {
             return Err(StoreError::WrongOwner { file: FILE.to_owned(), owner, asked: node });
         }
-        journal::fold(disk, &db, node)?;
+        journal::replay(disk, &db, node)?;
         let opened = check(&db)?;
-        witnessed(disk, opened.generation)?;
+        check_witness(disk, opened.generation)?;
         let journal = Journal::open(disk, node, bytes, salt)?;
         Ok((db, opened, journal))
     })
@@ -76,8 +76,8 @@ pub(crate) fn open(disk: &dyn Disk, node: u64, bytes: u64, salt: u64) -> Result<
 
 /// Refuses a file that has lost flushed commits. redb silently falls back to the previous commit if a page of the last
 /// one is damaged.
-fn witnessed(disk: &dyn Disk, generation: u64) -> Result<(), StoreError> {
-    let known = flushed(disk);
+fn check_witness(disk: &dyn Disk, generation: u64) -> Result<(), StoreError> {
+    let known = last_flushed(disk);
     if generation < known {
         let lost = Damage::Content(format!(
             "its newest commit is {generation}, but commit {known} was flushed: the last vote or entries are lost"
@@ -89,21 +89,21 @@ fn witnessed(disk: &dyn Disk, generation: u64) -> Result<(), StoreError> {
 
 /// Returns the newest commit known to have been flushed. Returns 0 without a witness, which leaves only the file's own
 /// checks.
-fn flushed(disk: &dyn Disk) -> u64 {
+fn last_flushed(disk: &dyn Disk) -> u64 {
     Witness::open(disk).and_then(|w| w.newest()).unwrap_or(0)
 }
 
 /// The log file opened while no server is running, for restore and recovery.
-pub(crate) struct Offline {
+pub(crate) struct OfflineLog {
     db: Database,
-    pub opened: Opened,
+    pub opened: OpenedState,
     /// The server that owns the file.
     pub owner: u64,
     /// Number of flushed commits that are missing. A server would refuse to start if there are any.
     pub lost: u64,
 }
 
-impl Offline {
+impl OfflineLog {
     /// Whether the file exists.
     pub(crate) fn exists(disk: &dyn Disk) -> Result<bool, StoreError> {
         disk.exists(FILE).map_err(|e| StoreError::io("look for", FILE, e))
@@ -115,11 +115,11 @@ impl Offline {
             return Err(StoreError::Missing { file: FILE.to_owned() });
         }
         without_panic(|| {
-            let db = existing(disk)?;
+            let db = open_existing(disk)?;
             let owner = owner_of(&db)?;
-            journal::fold(disk, &db, owner)?;
+            journal::replay(disk, &db, owner)?;
             let opened = check(&db)?;
-            let lost = flushed(disk).saturating_sub(opened.generation);
+            let lost = last_flushed(disk).saturating_sub(opened.generation);
             Ok(Self { db, opened, owner, lost })
         })
     }
@@ -133,7 +133,7 @@ impl Offline {
     pub(crate) fn create(disk: &dyn Disk, node: u64, vote: Vote, at: LogId) -> Result<(), StoreError> {
         without_panic(|| {
             build(disk, node, |db| {
-                let fail = |e: redb::Error| StoreError::redb("initialise", NEW, e);
+                let fail = |e: redb::Error| StoreError::redb("initialise", TEMP_FILE, e);
                 let write = db.begin_write().map_err(|e| fail(e.into()))?;
                 {
                     let mut meta = write.open_table(META).map_err(|e| fail(e.into()))?;
@@ -148,7 +148,7 @@ impl Offline {
     }
 }
 
-pub(crate) fn database(disk: &dyn Disk, name: &str) -> Result<Database, StoreError> {
+pub(crate) fn open_database(disk: &dyn Disk, name: &str) -> Result<Database, StoreError> {
     let file = disk.open(name).map_err(|e| StoreError::io("open", name, e))?;
     let mut builder = redb::Builder::new();
     builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true);
@@ -166,33 +166,33 @@ fn create(disk: &dyn Disk, node: u64) -> Result<(), StoreError> {
 }
 
 fn build(disk: &dyn Disk, node: u64, fill: impl FnOnce(&Database) -> Result<(), StoreError>) -> Result<(), StoreError> {
-    remove_if_there(disk, NEW)?;
-    let db = database(disk, NEW)?;
-    claim(&db, node)?;
+    remove_if_exists(disk, TEMP_FILE)?;
+    let db = open_database(disk, TEMP_FILE)?;
+    write_owner(&db, node)?;
     fill(&db)?;
-    db.close().map_err(|e| StoreError::redb("close", NEW, e))?;
-    disk.open(NEW).and_then(|f| f.sync_data()).map_err(|e| StoreError::io("flush", NEW, e))?;
-    disk.rename(NEW, FILE).map_err(|e| StoreError::io("rename", NEW, e))?;
+    db.close().map_err(|e| StoreError::redb("close", TEMP_FILE, e))?;
+    disk.open(TEMP_FILE).and_then(|f| f.sync_data()).map_err(|e| StoreError::io("flush", TEMP_FILE, e))?;
+    disk.rename(TEMP_FILE, FILE).map_err(|e| StoreError::io("rename", TEMP_FILE, e))?;
     disk.sync_dir().map_err(|e| StoreError::io("flush the directory of", FILE, e))
 }
 
 /// Runs `work`, turning a panic inside redb (which a damaged page can cause) into an error.
 pub(crate) fn without_panic<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).unwrap_or_else(|panic| {
-        let said = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-        let reason = format!("the storage engine panicked: {}", said.unwrap_or("no message"));
+        let message = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
+        let reason = format!("the storage engine panicked: {}", message.unwrap_or("no message"));
         Err(StoreError::Damaged { file: FILE.to_owned(), table: "(pages)", key: "(unknown)".to_owned(), reason })
     })
 }
 
-pub(crate) fn remove_if_there(disk: &dyn Disk, name: &str) -> Result<(), StoreError> {
+pub(crate) fn remove_if_exists(disk: &dyn Disk, name: &str) -> Result<(), StoreError> {
     let removed = disk.exists(name).and_then(|there| if there { disk.remove(name) } else { Ok(()) });
     removed.map_err(|e| StoreError::io("remove", name, e))
 }
 
 /// Creates the tables of a new file and records its owner.
-fn claim(db: &Database, node: u64) -> Result<(), StoreError> {
-    let fail = |e: redb::Error| StoreError::redb("initialise", NEW, e);
+fn write_owner(db: &Database, node: u64) -> Result<(), StoreError> {
+    let fail = |e: redb::Error| StoreError::redb("initialise", TEMP_FILE, e);
     let write = db.begin_write().map_err(|e| fail(e.into()))?;
     {
         write.open_table(LOG).map_err(|e| fail(e.into()))?;
@@ -204,12 +204,12 @@ fn claim(db: &Database, node: u64) -> Result<(), StoreError> {
 }
 
 /// Opens the existing file.
-fn existing(disk: &dyn Disk) -> Result<Database, StoreError> {
+fn open_existing(disk: &dyn Disk) -> Result<Database, StoreError> {
     // redb would turn an empty file into an empty database, losing this server's vote.
     if disk.open(FILE).and_then(|f| f.len()).map_err(|e| StoreError::io("measure", FILE, e))? == 0 {
         return Err(StoreError::damaged(FILE, "(pages)", "(all)", Damage::Short(0)));
     }
-    database(disk, FILE)
+    open_database(disk, FILE)
 }
 
 /// Returns the server that owns the file. Missing tables or a missing owner mean corruption, because the file was
@@ -227,13 +227,13 @@ fn owner_of(db: &Database) -> Result<u64, StoreError> {
 }
 
 /// Reads the state and verifies every entry, so that damage is found at startup instead of during an election.
-fn check(db: &Database) -> Result<Opened, StoreError> {
+fn check(db: &Database) -> Result<OpenedState, StoreError> {
     let read = db.begin_read().map_err(|e| StoreError::redb("read", FILE, e))?;
     let meta = read.open_table(META).map_err(|e| StoreError::redb("read", FILE, e))?;
     let log = read.open_table(LOG).map_err(|e| StoreError::redb("read", FILE, e))?;
     let id = |v: LogIdV1| -> LogId { v.into() };
     let purged = read_meta(&meta, Kind::PurgeMark, PURGED)?.map(id);
-    let mut opened = Opened {
+    let mut opened = OpenedState {
         vote: read_meta::<VoteV1>(&meta, Kind::Vote, VOTE)?.map(Vote::from),
         committed: read_meta(&meta, Kind::Committed, COMMITTED)?.map(id),
         last: purged,
@@ -264,7 +264,7 @@ fn check(db: &Database) -> Result<Opened, StoreError> {
             opened.last = Some(entry.log_id);
         }
     }
-    opened.committed = believable_commit(&log, &opened)?;
+    opened.committed = valid_commit_mark(&log, &opened)?;
     Ok(opened)
 }
 
@@ -272,7 +272,7 @@ fn check(db: &Database) -> Result<Opened, StoreError> {
 ///
 /// At startup, openraft applies entries up to the mark and fails if one is missing. The mark is only an optimization.
 /// It can be ahead of the log after a crash during a snapshot install, and is then ignored.
-fn believable_commit(log: &impl ReadableTable<u64, &'static [u8]>, opened: &Opened) -> Result<Option<LogId>, StoreError> {
+fn valid_commit_mark(log: &impl ReadableTable<u64, &'static [u8]>, opened: &OpenedState) -> Result<Option<LogId>, StoreError> {
     let Some(committed) = opened.committed else { return Ok(None) };
     if opened.purged.is_some_and(|p| committed.index <= p.index) {
         return Ok((opened.purged == Some(committed)).then_some(committed));

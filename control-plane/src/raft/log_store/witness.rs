@@ -19,7 +19,7 @@ use crate::raft::stored::{GenerationV1, decode, encode};
 /// File name in the data directory.
 const FILE: &str = "raft.witness";
 /// Size of a slot. Two slots alternate, so that a torn write leaves the previous number intact.
-const PLACE: u64 = 64;
+const SLOT_LEN: u64 = 64;
 
 /// The open witness file.
 #[derive(Debug)]
@@ -31,30 +31,30 @@ impl Witness {
     /// Opens or creates the file, allocating all the space that it will ever need.
     pub(super) fn open(disk: &dyn Disk) -> io::Result<Self> {
         let file = disk.open(FILE)?;
-        if file.len()? < 2 * PLACE {
-            file.write_at(0, &[0; 2 * PLACE as usize])?;
+        if file.len()? < 2 * SLOT_LEN {
+            file.write_at(0, &[0; 2 * SLOT_LEN as usize])?;
         }
         Ok(Self { file })
     }
 
     /// Returns the highest recorded commit number, or 0 if there is none.
     pub(super) fn newest(&self) -> io::Result<u64> {
-        let mut bytes = [0; 2 * PLACE as usize];
+        let mut bytes = [0; 2 * SLOT_LEN as usize];
         self.file.read_at(0, &mut bytes)?;
-        let number = |place: &[u8]| -> Option<u64> {
-            let length = usize::from(*place.last()?);
-            decode::<GenerationV1>(Kind::Generation, 0, place.get(..length)?).ok().map(|g| g.number)
+        let number = |slot: &[u8]| -> Option<u64> {
+            let length = usize::from(*slot.last()?);
+            decode::<GenerationV1>(Kind::Generation, 0, slot.get(..length)?).ok().map(|g| g.number)
         };
-        Ok(bytes.chunks(PLACE as usize).filter_map(number).max().unwrap_or(0))
+        Ok(bytes.chunks(SLOT_LEN as usize).filter_map(number).max().unwrap_or(0))
     }
 
     /// Records that commit `number` was flushed.
-    pub(super) fn note(&self, number: u64) -> io::Result<()> {
-        let mut place = [0; PLACE as usize];
+    pub(super) fn record_flush(&self, number: u64) -> io::Result<()> {
+        let mut slot = [0; SLOT_LEN as usize];
         let record = encode(Kind::Generation, 0, &GenerationV1 { number });
-        place[..record.len()].copy_from_slice(&record);
-        place[PLACE as usize - 1] = record.len() as u8;
-        self.file.write_at(number % 2 * PLACE, &place)
+        slot[..record.len()].copy_from_slice(&record);
+        slot[SLOT_LEN as usize - 1] = record.len() as u8;
+        self.file.write_at(number % 2 * SLOT_LEN, &slot)
     }
 }
 
@@ -71,15 +71,15 @@ mod tests {
         let witness = Witness::open(&disk).unwrap();
         assert_eq!(witness.newest().unwrap(), 0);
         for number in [1, 2, 3, u64::MAX - 1, u64::MAX] {
-            witness.note(number).unwrap();
+            witness.record_flush(number).unwrap();
             assert_eq!(Witness::open(&disk).unwrap().newest().unwrap(), number);
         }
-        witness.note(6).unwrap();
-        for at in 0..PLACE {
-            disk.corrupt(FILE, PLACE + at, 0x10).unwrap();
+        witness.record_flush(6).unwrap();
+        for at in 0..SLOT_LEN {
+            disk.corrupt(FILE, SLOT_LEN + at, 0x10).unwrap();
             let newest = witness.newest().unwrap();
             assert!(newest == 6 || newest == u64::MAX, "{newest}");
-            disk.corrupt(FILE, PLACE + at, 0x10).unwrap();
+            disk.corrupt(FILE, SLOT_LEN + at, 0x10).unwrap();
         }
     }
 }

@@ -12,13 +12,13 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
 use optimus_common::disk::Disk;
-use optimus_common::planted::planted;
+use optimus_common::injected_bugs::is_injected;
 use optimus_host::failpoint;
 use redb::{Database, ReadableTable, Table, WriteTransaction};
 use tokio::sync::{mpsc, oneshot};
 
 use super::Shared;
-use super::compaction::{Compactor, Stepped};
+use super::compaction::{Compactor, StepOutcome};
 use super::journal::{JOURNAL, Journal};
 use super::tables::{self, COMMITTED, FILE, GENERATION, LOG, META, PURGED, VOTE};
 use super::witness::Witness;
@@ -32,7 +32,7 @@ use crate::raft::types::{Blob, Entry, LogId, Vote};
 /// Capacity of the writer's queue. Callers wait when it is full.
 pub(crate) const QUEUE: usize = 1024;
 /// Maximum number of operations in one transaction.
-const GROUP: usize = 256;
+const GROUP_MAX: usize = 256;
 /// Number of purged entries deleted per transaction, so that a large purge never delays an append by much.
 const PURGE_SLICE: u64 = 512;
 
@@ -69,7 +69,7 @@ pub(crate) struct Writer {
     witness: Option<Witness>,
     journal: Journal,
     /// Writes that are only in the journal so far. The journal's size bounds them.
-    gathered: JournalV1,
+    journaled: JournalV1,
     compactor: Compactor,
     /// Start time of this group's disk work. Set with a simulated disk, whose delay precedes the work.
     began: Option<Now>,
@@ -79,7 +79,13 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn new(shared: Arc<Shared>, disk: Arc<dyn Disk>, opened: &tables::Opened, journal: Journal, forced: Option<usize>) -> Self {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        disk: Arc<dyn Disk>,
+        opened: &tables::OpenedState,
+        journal: Journal,
+        forced: Option<usize>,
+    ) -> Self {
         let stale_from = opened.oldest.filter(|o| opened.purged.is_some_and(|p| *o <= p.index));
         let witness = Witness::open(&*disk).map_err(|e| tracing::warn!(error = %e, "no witness beside the raft log")).ok();
         let (live, generation) = (opened.live, opened.generation);
@@ -91,7 +97,7 @@ impl Writer {
             generation,
             witness,
             journal,
-            gathered: JournalV1::default(),
+            journaled: JournalV1::default(),
             compactor: Compactor::new(forced),
             began: None,
             threads: false,
@@ -101,21 +107,21 @@ impl Writer {
 
     /// The loop of the writer thread.
     pub(crate) fn run_blocking(mut self, mut queue: mpsc::Receiver<Op>) {
-        let mut group = Vec::with_capacity(GROUP);
+        let mut group = Vec::with_capacity(GROUP_MAX);
         self.threads = true;
         loop {
             match queue.try_recv() {
                 Ok(op) => group.push(op),
                 Err(mpsc::error::TryRecvError::Disconnected) => break,
                 Err(mpsc::error::TryRecvError::Empty) => {
-                    if self.tidy() {
+                    if self.do_idle_work() {
                         continue;
                     }
                     let Some(op) = queue.blocking_recv() else { break };
                     group.push(op);
                 }
             }
-            while group.len() < GROUP
+            while group.len() < GROUP_MAX
                 && let Ok(op) = queue.try_recv()
             {
                 group.push(op);
@@ -131,13 +137,13 @@ impl Writer {
 
     /// The same loop as a task, for the simulator, where a thread would run outside its clock.
     pub(crate) async fn run_inline(mut self, mut queue: mpsc::Receiver<Op>) {
-        let mut group = Vec::with_capacity(GROUP);
+        let mut group = Vec::with_capacity(GROUP_MAX);
         loop {
-            if queue.is_empty() && self.tidy() {
+            if queue.is_empty() && self.do_idle_work() {
                 tokio::task::yield_now().await;
                 continue;
             }
-            if queue.recv_many(&mut group, GROUP).await == 0 {
+            if queue.recv_many(&mut group, GROUP_MAX).await == 0 {
                 break;
             }
             self.began = Some(Now::now());
@@ -153,7 +159,7 @@ impl Writer {
     }
 
     /// Does idle work: deletes a slice of purged entries or runs a compaction step. Returns whether there was any.
-    fn tidy(&mut self) -> bool {
+    fn do_idle_work(&mut self) -> bool {
         if self.stale_from.is_none() || self.shared.fatal.get().is_some() {
             return self.compact();
         }
@@ -177,11 +183,11 @@ impl Writer {
                 self.compactor.step(&*self.disk, db, self.live, purged)?
             };
             match stepped {
-                Stepped::Idle => Ok(false),
-                Stepped::More => Ok(true),
-                Stepped::Replaced(db) => {
+                StepOutcome::Idle => Ok(false),
+                StepOutcome::More => Ok(true),
+                StepOutcome::Replaced(db) => {
                     let old = shared.db.write().unwrap_or_else(PoisonError::into_inner).replace(db);
-                    self.let_go(old)?;
+                    self.close_replaced(old)?;
                     Ok(true)
                 }
             }
@@ -194,7 +200,7 @@ impl Writer {
 
     /// Closes the replaced file in the background. redb cleans it up even though it is unlinked, and the file system
     /// frees its blocks. With a large file, writes should not wait for that.
-    fn let_go(&mut self, old: Option<Database>) -> Result<(), StoreError> {
+    fn close_replaced(&mut self, old: Option<Database>) -> Result<(), StoreError> {
         self.join_closing();
         if !self.threads {
             drop(old);
@@ -219,7 +225,7 @@ impl Writer {
             Some(reason) => Err(StoreError::Stopped(reason)),
             None => tables::without_panic(|| self.commit(group)),
         };
-        let result = if planted("failed-flush-ignored") { Ok(()) } else { result };
+        let result = if is_injected("failed-flush-ignored") { Ok(()) } else { result };
         if let Err(e) = &result
             && !matches!(e, StoreError::Stopped(_))
         {
@@ -230,15 +236,15 @@ impl Writer {
             let _ = done.send(result.clone());
         }
         if self.generation > before {
-            self.testify();
+            self.update_witness();
         }
         stop
     }
 
     /// Records the last flushed commit in the witness. This runs after the responses are sent, so no caller waits for
     /// it.
-    fn testify(&mut self) {
-        if let Some(Err(e)) = self.witness.as_ref().map(|w| w.note(self.generation)) {
+    fn update_witness(&mut self) {
+        if let Some(Err(e)) = self.witness.as_ref().map(|w| w.record_flush(self.generation)) {
             tracing::warn!(error = %e, "failed to write the witness of the raft log; going on without");
             self.witness = None;
         }
@@ -249,66 +255,66 @@ impl Writer {
             return self.transact(group); // deletes purged entries
         }
         // At shutdown everything moves to redb, because older versions of Optimus do not read the journal.
-        let nothing = self.gathered == JournalV1::default() && self.shared.committed().is_none();
+        let nothing = self.journaled == JournalV1::default() && self.shared.committed().is_none();
         if nothing && matches!(group, [Op::Stop(_)]) {
             return Ok(());
         }
-        match self.record(group)? {
-            Some((record, step)) => self.journal(group, &record, step),
+        match self.journal_record(group)? {
+            Some((record, changes)) => self.write_journal(group, &record, changes),
             None => self.transact(group),
         }
     }
 
     /// Encodes a group as a journal record. Returns `None` if the group needs a transaction or does not fit.
-    fn record(&self, group: &[Op]) -> Result<Option<(Vec<u8>, Step)>, StoreError> {
-        let mut step = Step::new(&self.shared, self.live);
-        step.committed = *self.shared.committed();
-        let mut content = JournalV1 { committed: step.committed.map(LogIdV1::from), ..JournalV1::default() };
+    fn journal_record(&self, group: &[Op]) -> Result<Option<(Vec<u8>, PendingChanges)>, StoreError> {
+        let mut changes = PendingChanges::new(&self.shared, self.live);
+        changes.committed = *self.shared.committed();
+        let mut content = JournalV1 { committed: changes.committed.map(LogIdV1::from), ..JournalV1::default() };
         for op in group {
             match op {
                 Op::Vote(vote, _) => {
                     content.vote = Some(VoteV1::from(*vote));
-                    step.vote = Some(*vote);
+                    changes.vote = Some(*vote);
                 }
-                Op::Append(entries, _) if follows(entries, &step) => {
+                Op::Append(entries, _) if is_contiguous(entries, &changes) => {
                     let mut kept = Vec::with_capacity(entries.len());
                     for entry in entries {
                         let record = encode(Kind::Entry, entry.log_id.index, &EntryV1::from(entry));
                         kept.push((entry.clone(), record.len()));
                         content.entries.push(JournalEntryV1 { index: entry.log_id.index, record: Blob(record.into()) });
-                        step.last = Some(entry.log_id);
+                        changes.last = Some(entry.log_id);
                     }
-                    step.tail.push(TailChange::Append(kept));
+                    changes.tail.push(TailChange::Append(kept));
                 }
                 // A non-contiguous append is either an error or comes from a test.
                 Op::Append(..) | Op::Truncate(..) | Op::Purge(..) | Op::Stop(_) => return Ok(None),
             }
         }
-        let record = self.journal.record(self.generation + 1, &content);
-        step.gathered = content;
-        Ok(record.map(|record| (record, step)))
+        let record = self.journal.encode_record(self.generation + 1, &content);
+        changes.journaled = content;
+        Ok(record.map(|record| (record, changes)))
     }
 
     /// Makes a group durable in the journal.
-    fn journal(&mut self, group: &[Op], record: &[u8], mut step: Step) -> Result<(), StoreError> {
+    fn write_journal(&mut self, group: &[Op], record: &[u8], mut changes: PendingChanges) -> Result<(), StoreError> {
         let fail = |e| StoreError::io("write and flush", JOURNAL, e);
         let started = self.began.take().unwrap_or_else(Now::now);
         let votes = group.iter().any(|op| matches!(op, Op::Vote(..)));
         self.journal.write(record).map_err(fail)?;
         before_flush(votes, false)?;
-        let skipped = (planted("ack-before-fsync") && group.iter().all(|op| matches!(op, Op::Append(..))))
-            || (planted("vote-without-fsync") && group.iter().all(|op| matches!(op, Op::Vote(..))));
+        let skipped = (is_injected("ack-before-fsync") && group.iter().all(|op| matches!(op, Op::Append(..))))
+            || (is_injected("vote-without-fsync") && group.iter().all(|op| matches!(op, Op::Vote(..))));
         if !skipped {
             self.journal.sync().map_err(fail)?;
         }
         after_flush(votes, false);
         self.shared.flushes.record(Now::now() - started);
-        let content = std::mem::take(&mut step.gathered);
-        self.gathered.vote = content.vote.or(self.gathered.vote);
-        self.gathered.committed = content.committed.or(self.gathered.committed);
-        self.gathered.entries.extend(content.entries);
-        step.stale_from = self.stale_from;
-        self.done(step);
+        let content = std::mem::take(&mut changes.journaled);
+        self.journaled.vote = content.vote.or(self.journaled.vote);
+        self.journaled.committed = content.committed.or(self.journaled.committed);
+        self.journaled.entries.extend(content.entries);
+        changes.stale_from = self.stale_from;
+        self.publish(changes);
         Ok(())
     }
 
@@ -316,28 +322,28 @@ impl Writer {
     fn transact(&mut self, group: &[Op]) -> Result<(), StoreError> {
         // Entries that are purged before they reach redb are never written to it.
         if let [Op::Purge(upto, _), ..] = group {
-            self.gathered.entries.retain(|entry| entry.index > upto.index);
+            self.journaled.entries.retain(|entry| entry.index > upto.index);
         }
         let shared = self.shared.clone();
         let db = shared.db.read().unwrap_or_else(PoisonError::into_inner);
         let db: &Database = db.as_ref().ok_or_else(|| StoreError::Stopped("the store is closed".to_owned()))?;
         let write = db.begin_write().map_err(|e| StoreError::redb("write", FILE, e))?;
-        let mut step = Step::new(&shared, self.live);
-        self.fill(&write, group, &mut step)?;
-        let purges = step.stale_from != self.stale_from || step.purged != shared.view().purged;
+        let mut changes = PendingChanges::new(&shared, self.live);
+        self.fill(&write, group, &mut changes)?;
+        let purges = changes.stale_from != self.stale_from || changes.purged != shared.view().purged;
         let votes = group.iter().any(|op| matches!(op, Op::Vote(..)));
         before_flush(votes, purges)?;
         let started = self.began.take().unwrap_or_else(Now::now);
         write.commit().map_err(|e| StoreError::redb("flush", FILE, e))?;
         shared.flushes.record(Now::now() - started);
         after_flush(votes, purges);
-        if self.stale_from.is_some() && step.stale_from.is_none() || step.purged != shared.view().purged {
+        if self.stale_from.is_some() && changes.stale_from.is_none() || changes.purged != shared.view().purged {
             self.compactor.deleted();
         }
         // Order matters: the journaled entries precede the group in the file.
-        let bytes = self.gathered.entries.iter().map(|e| e.record.0.len()).sum();
+        let bytes = self.journaled.entries.iter().map(|e| e.record.0.len()).sum();
         self.compactor.appended(bytes);
-        for change in &step.tail {
+        for change in &changes.tail {
             match change {
                 TailChange::Append(new) => self.compactor.appended(new.iter().map(|(_, bytes)| bytes).sum()),
                 TailChange::Truncate(from) => self.compactor.truncated(*from),
@@ -345,40 +351,40 @@ impl Writer {
             }
         }
         self.journal.restart();
-        self.gathered = JournalV1::default();
-        self.done(step);
+        self.journaled = JournalV1::default();
+        self.publish(changes);
         Ok(())
     }
 
     /// Publishes a durable group to readers.
-    fn done(&mut self, step: Step) {
+    fn publish(&mut self, changes: PendingChanges) {
         self.generation += 1;
-        self.stale_from = step.stale_from;
-        self.live = step.live;
+        self.stale_from = changes.stale_from;
+        self.live = changes.live;
         {
             let mut committed = self.shared.committed();
-            *committed = committed.filter(|c| step.committed != Some(*c));
+            *committed = committed.filter(|c| changes.committed != Some(*c));
         }
         let mut view = self.shared.view();
-        view.vote = step.vote;
-        view.purged = step.purged;
-        view.last = step.last;
-        view.tail.pin(self.gathered.entries.first().map(|e| e.index));
-        for change in step.tail {
+        view.vote = changes.vote;
+        view.purged = changes.purged;
+        view.last = changes.last;
+        view.tail.pin(self.journaled.entries.first().map(|e| e.index));
+        for change in changes.tail {
             view.tail.apply(change);
         }
     }
 
-    fn fill(&self, write: &WriteTransaction, group: &[Op], step: &mut Step) -> Result<(), StoreError> {
+    fn fill(&self, write: &WriteTransaction, group: &[Op], changes: &mut PendingChanges) -> Result<(), StoreError> {
         let fail = |e: redb::Error| StoreError::redb("write", FILE, e);
         let mut log = write.open_table(LOG).map_err(|e| fail(e.into()))?;
         let mut meta = write.open_table(META).map_err(|e| fail(e.into()))?;
-        step.stale_from = self.stale_from;
-        for entry in &self.gathered.entries {
+        changes.stale_from = self.stale_from;
+        for entry in &self.journaled.entries {
             let replaced = log.insert(entry.index, &*entry.record.0).map_err(|e| fail(e.into()))?;
-            step.live = (step.live + entry.record.0.len() as u64).saturating_sub(replaced.map_or(0, |old| old.value().len() as u64));
+            changes.live = (changes.live + entry.record.0.len() as u64).saturating_sub(replaced.map_or(0, |old| old.value().len() as u64));
         }
-        if let Some(vote) = &self.gathered.vote {
+        if let Some(vote) = &self.journaled.vote {
             meta.insert(VOTE, encode(Kind::Vote, 0, vote).as_slice()).map_err(|e| fail(e.into()))?;
         }
         for op in group {
@@ -386,32 +392,32 @@ impl Writer {
                 Op::Vote(vote, _) => {
                     let bytes = encode(Kind::Vote, 0, &VoteV1::from(*vote));
                     meta.insert(VOTE, bytes.as_slice()).map_err(|e| fail(e.into()))?;
-                    step.vote = Some(*vote);
+                    changes.vote = Some(*vote);
                 }
-                Op::Append(entries, _) => append(&mut log, entries, step)?,
-                Op::Truncate(from, _) => truncate(&mut log, *from, step)?,
-                Op::Purge(upto, _) if step.purged.is_none_or(|p| p.index < upto.index) => {
+                Op::Append(entries, _) => append(&mut log, entries, changes)?,
+                Op::Truncate(from, _) => truncate(&mut log, *from, changes)?,
+                Op::Purge(upto, _) if changes.purged.is_none_or(|p| p.index < upto.index) => {
                     let bytes = encode(Kind::PurgeMark, 0, &LogIdV1::from(*upto));
                     meta.insert(PURGED, bytes.as_slice()).map_err(|e| fail(e.into()))?;
-                    step.purged = Some(*upto);
-                    if step.last.is_none_or(|last| last.index <= upto.index) {
-                        step.last = Some(*upto);
+                    changes.purged = Some(*upto);
+                    if changes.last.is_none_or(|last| last.index <= upto.index) {
+                        changes.last = Some(*upto);
                     }
-                    step.tail.push(TailChange::Purge(upto.index));
+                    changes.tail.push(TailChange::Purge(upto.index));
                     let first = log.first().map_err(|e| fail(e.into()))?.map(|(k, _)| k.value());
-                    step.stale_from = first.filter(|f| *f <= upto.index);
+                    changes.stale_from = first.filter(|f| *f <= upto.index);
                 }
                 Op::Purge(..) | Op::Stop(_) => {}
             }
         }
-        step.committed = *self.shared.committed();
-        if let Some(committed) = step.committed.map(LogIdV1::from).or(self.gathered.committed) {
+        changes.committed = *self.shared.committed();
+        if let Some(committed) = changes.committed.map(LogIdV1::from).or(self.journaled.committed) {
             let bytes = encode(Kind::Committed, 0, &committed);
             meta.insert(COMMITTED, bytes.as_slice()).map_err(|e| fail(e.into()))?;
         }
         let generation = encode(Kind::Generation, 0, &GenerationV1 { number: self.generation + 1 });
         meta.insert(GENERATION, generation.as_slice()).map_err(|e| fail(e.into()))?;
-        delete_stale(&mut log, step)
+        delete_stale(&mut log, changes)
     }
 }
 
@@ -419,7 +425,7 @@ impl Writer {
 fn before_flush(votes: bool, purges: bool) -> Result<(), StoreError> {
     for (here, point) in [(true, "log.before_sync"), (votes, "vote.before_sync"), (purges, "purge.before_sync")] {
         if here {
-            failpoint::fails(point).map_err(|e| StoreError::io("flush", FILE, e))?;
+            failpoint::try_hit(point).map_err(|e| StoreError::io("flush", FILE, e))?;
         }
     }
     Ok(())
@@ -434,13 +440,13 @@ fn after_flush(votes: bool, purges: bool) {
 }
 
 /// Whether `entries` continue the log without a gap.
-fn follows(entries: &[Entry], step: &Step) -> bool {
-    let mut last = step.last.map(|l| l.index);
+fn is_contiguous(entries: &[Entry], changes: &PendingChanges) -> bool {
+    let mut last = changes.last.map(|l| l.index);
     entries.iter().all(|e| last.replace(e.log_id.index).is_none_or(|l| l.checked_add(1) == Some(e.log_id.index)))
 }
 
 /// The changes that a group makes. They take effect only once the group is durable.
-struct Step {
+struct PendingChanges {
     vote: Option<Vote>,
     purged: Option<LogId>,
     last: Option<LogId>,
@@ -449,7 +455,7 @@ struct Step {
     tail: Vec<TailChange>,
     committed: Option<LogId>,
     /// The group's journal record.
-    gathered: JournalV1,
+    journaled: JournalV1,
     strict: bool,
 }
 
@@ -460,69 +466,69 @@ pub(crate) enum TailChange {
     Purge(u64),
 }
 
-impl Step {
+impl PendingChanges {
     fn new(shared: &Shared, live: u64) -> Self {
         let strict = shared.strict.load(Ordering::Relaxed);
         let view = shared.view();
         let (vote, purged, last) = (view.vote, view.purged, view.last);
-        Self { vote, purged, last, stale_from: None, live, tail: Vec::new(), committed: None, gathered: JournalV1::default(), strict }
+        Self { vote, purged, last, stale_from: None, live, tail: Vec::new(), committed: None, journaled: JournalV1::default(), strict }
     }
 }
 
-fn append(log: &mut Table<'_, u64, &'static [u8]>, entries: &[Entry], step: &mut Step) -> Result<(), StoreError> {
+fn append(log: &mut Table<'_, u64, &'static [u8]>, entries: &[Entry], changes: &mut PendingChanges) -> Result<(), StoreError> {
     let mut kept = Vec::with_capacity(entries.len());
     for entry in entries {
         let index = entry.log_id.index;
         // The last line of defence after guard G3: a gap on disk would be found only at the next start, when it is too
         // late.
-        if let Some(last) = step.last
+        if let Some(last) = changes.last
             && index != last.index + 1
-            && step.strict
+            && changes.strict
         {
             let hole = Damage::Content(format!("refused to append entry {index} after {}", last.index));
             return Err(StoreError::damaged(FILE, "log", index, hole));
         }
         let bytes = encode(Kind::Entry, index, &EntryV1::from(entry));
         let replaced = log.insert(index, bytes.as_slice()).map_err(|e| StoreError::redb("append to", FILE, e))?;
-        step.live = (step.live + bytes.len() as u64).saturating_sub(replaced.map_or(0, |old| old.value().len() as u64));
-        if step.last.is_none_or(|last| last.index < index) {
-            step.last = Some(entry.log_id);
+        changes.live = (changes.live + bytes.len() as u64).saturating_sub(replaced.map_or(0, |old| old.value().len() as u64));
+        if changes.last.is_none_or(|last| last.index < index) {
+            changes.last = Some(entry.log_id);
         }
         kept.push((entry.clone(), bytes.len()));
     }
-    step.tail.push(TailChange::Append(kept));
+    changes.tail.push(TailChange::Append(kept));
     Ok(())
 }
 
-fn truncate(log: &mut Table<'_, u64, &'static [u8]>, from: u64, step: &mut Step) -> Result<(), StoreError> {
+fn truncate(log: &mut Table<'_, u64, &'static [u8]>, from: u64, changes: &mut PendingChanges) -> Result<(), StoreError> {
     let fail = |e: redb::Error| StoreError::redb("truncate", FILE, e);
-    let from = from.max(step.purged.map_or(0, |p| p.index + 1));
-    let live = &mut step.live;
-    log.retain_in(from.., |_, value| forget(live, value)).map_err(|e| fail(e.into()))?;
-    step.tail.push(TailChange::Truncate(from));
+    let from = from.max(changes.purged.map_or(0, |p| p.index + 1));
+    let live = &mut changes.live;
+    log.retain_in(from.., |_, value| discount(live, value)).map_err(|e| fail(e.into()))?;
+    changes.tail.push(TailChange::Truncate(from));
     let held = log.range(..from).map_err(|e| fail(e.into()))?.next_back().transpose().map_err(|e| fail(e.into()))?;
-    step.last = match held {
-        Some((key, value)) if step.purged.is_none_or(|p| key.value() > p.index) => {
+    changes.last = match held {
+        Some((key, value)) if changes.purged.is_none_or(|p| key.value() > p.index) => {
             let index = key.value();
             let entry = crate::raft::stored::decode_entry(index, value.value());
             Some(entry.map_err(|d| StoreError::damaged(FILE, "log", index, d))?.log_id)
         }
-        _ => step.purged,
+        _ => changes.purged,
     };
     Ok(())
 }
 
 /// Subtracts a deleted value from `live`. Returns `false`, so that `retain_in` deletes it.
-fn forget(live: &mut u64, value: &[u8]) -> bool {
+fn discount(live: &mut u64, value: &[u8]) -> bool {
     *live = live.saturating_sub(value.len() as u64);
     false
 }
 
-fn delete_stale(log: &mut Table<'_, u64, &'static [u8]>, step: &mut Step) -> Result<(), StoreError> {
-    let (Some(from), Some(purged)) = (step.stale_from, step.purged) else { return Ok(()) };
+fn delete_stale(log: &mut Table<'_, u64, &'static [u8]>, changes: &mut PendingChanges) -> Result<(), StoreError> {
+    let (Some(from), Some(purged)) = (changes.stale_from, changes.purged) else { return Ok(()) };
     let upto = purged.index.min(from.saturating_add(PURGE_SLICE - 1));
-    let live = &mut step.live;
-    log.retain_in(from..=upto, |_, value| forget(live, value)).map_err(|e| StoreError::redb("purge", FILE, e))?;
-    step.stale_from = (upto < purged.index).then_some(upto + 1);
+    let live = &mut changes.live;
+    log.retain_in(from..=upto, |_, value| discount(live, value)).map_err(|e| StoreError::redb("purge", FILE, e))?;
+    changes.stale_from = (upto < purged.index).then_some(upto + 1);
     Ok(())
 }

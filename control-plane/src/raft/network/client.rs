@@ -12,12 +12,12 @@ use openraft::storage::Snapshot;
 use openraft::{AsyncRuntime, BasicNode, OptionalSend};
 
 use super::super::IoMode;
-use super::super::clock::Clock;
-use super::super::fatal::Fatal as Signal;
+use super::super::clock::ElectionClock;
+use super::super::fatal::FatalSignal as Signal;
 use super::super::runtime::Runtime;
 use super::super::types::{AppendRequest, LogId, Types, Vote};
 use super::wire::{Reply, Request};
-use super::{Early, Pace, Peer, PeerError, PeerRpc, PeerTransport, check_append};
+use super::{AppendPipeline, Peer, PeerError, PeerRpc, PeerTransport, SnapshotThrottle, check_append};
 
 /// Pause before retrying an unreachable peer. It is short because it also delays the next heartbeat to a peer that has
 /// returned or lost a message.
@@ -31,12 +31,12 @@ pub(crate) struct PeerNetwork {
     /// Timeout for a snapshot transfer that makes no progress.
     pub snapshot_ttl: Duration,
     /// Provides the timeout for appends and votes.
-    pub clock: Arc<Clock>,
+    pub clock: Arc<ElectionClock>,
     pub contacts: Contacts,
     /// Entries that were sent ahead of openraft's own request.
-    pub early: Arc<Early>,
+    pub pipeline: Arc<AppendPipeline>,
     /// The rate limit for outgoing snapshots, shared by all peers.
-    pub pace: Arc<Pace>,
+    pub throttle: Arc<SnapshotThrottle>,
     pub io: IoMode,
     pub fatal: Signal,
 }
@@ -57,7 +57,7 @@ struct Contact {
 }
 
 impl Contacts {
-    fn heard(&self, peer: &Peer) {
+    fn record_success(&self, peer: &Peer) {
         let now = Contact { heard: Some(Instant::now()), missed: false };
         let before = self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(peer.id, now);
         if before.is_some_and(|contact| contact.missed) {
@@ -65,7 +65,7 @@ impl Contacts {
         }
     }
 
-    fn failed(&self, peer: &Peer, error: &PeerError) {
+    fn record_failure(&self, peer: &Peer, error: &PeerError) {
         let mut contacts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let contact = contacts.entry(peer.id).or_default();
         if contact.missed || contact.heard.is_some_and(|at| Instant::now() - at < MISSED_AFTER) {
@@ -90,9 +90,21 @@ impl RaftNetworkFactory<Types> for PeerNetwork {
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> PeerClient {
         let peer = Peer { id: target, addr: node.addr.clone() };
-        let (transport, pace, fatal) = (self.transport.clone(), self.pace.clone(), self.fatal.clone());
-        let (snapshot_ttl, clock, contacts, early) = (self.snapshot_ttl, self.clock.clone(), self.contacts.clone(), self.early.clone());
-        PeerClient { transport, peer, snapshot_ttl, clock, contacts, early, sends_entries: false, told: None, pace, io: self.io, fatal }
+        let (transport, pace, fatal) = (self.transport.clone(), self.throttle.clone(), self.fatal.clone());
+        let (snapshot_ttl, clock, contacts, early) = (self.snapshot_ttl, self.clock.clone(), self.contacts.clone(), self.pipeline.clone());
+        PeerClient {
+            transport,
+            peer,
+            snapshot_ttl,
+            clock,
+            contacts,
+            pipeline: early,
+            sends_entries: false,
+            sent_commit: None,
+            throttle: pace,
+            io: self.io,
+            fatal,
+        }
     }
 }
 
@@ -101,16 +113,16 @@ pub(crate) struct PeerClient {
     transport: Arc<dyn PeerTransport>,
     pub(super) peer: Peer,
     pub(super) snapshot_ttl: Duration,
-    pub(super) pace: Arc<Pace>,
+    pub(super) throttle: Arc<SnapshotThrottle>,
     pub(super) io: IoMode,
     pub(super) fatal: Signal,
-    clock: Arc<Clock>,
+    clock: Arc<ElectionClock>,
     contacts: Contacts,
-    early: Arc<Early>,
+    pipeline: Arc<AppendPipeline>,
     /// Whether this client has sent entries.
     sends_entries: bool,
     /// The newest commit index that this client has sent.
-    told: Option<LogId>,
+    sent_commit: Option<LogId>,
 }
 
 impl PeerClient {
@@ -119,8 +131,8 @@ impl PeerClient {
         // Enforce the timeout here too, so that a transport that ignores it cannot delay replication.
         let answer = Runtime::timeout(ttl, call).await.unwrap_or(Err(PeerError::Timeout));
         match &answer {
-            Ok(_) => self.contacts.heard(&self.peer),
-            Err(error) => self.contacts.failed(&self.peer, error),
+            Ok(_) => self.contacts.record_success(&self.peer),
+            Err(error) => self.contacts.record_failure(&self.peer, error),
         }
         answer
     }
@@ -139,13 +151,13 @@ impl RaftNetwork<Types> for PeerClient {
             return Err(unreachable(PeerError::Refused(refusal.to_string())));
         }
         // Only a commit notification may wait. Heartbeats and read confirmations, which use their own client, must not.
-        let notice = self.sends_entries && rpc.entries.is_empty() && rpc.leader_commit > self.told;
+        let notice = self.sends_entries && rpc.entries.is_empty() && rpc.leader_commit > self.sent_commit;
         self.sends_entries |= !rpc.entries.is_empty();
-        self.told = self.told.max(rpc.leader_commit);
+        self.sent_commit = self.sent_commit.max(rpc.leader_commit);
         let matching = (rpc.vote, rpc.entries.last().map(|e| e.log_id).or(rpc.prev_log_id));
-        let answer = match self.early.answer(self.peer.id, &rpc, notice).await {
+        let answer = match self.pipeline.try_respond(self.peer.id, &rpc, notice).await {
             Some(answer) => {
-                self.contacts.heard(&self.peer);
+                self.contacts.record_success(&self.peer);
                 answer
             }
             None => {
@@ -154,17 +166,17 @@ impl RaftNetwork<Types> for PeerClient {
                 answer.and_then(|b| Reply::decode_append(&b)).map_err(unreachable)?
             }
         };
-        self.early.confirmed(&self.peer, matching, &answer);
+        self.pipeline.on_append_response(&self.peer, matching, &answer);
         Ok(answer)
     }
 
     async fn vote(&mut self, rpc: VoteRequest<u64>, _: RPCOption) -> Result<VoteResponse<u64>, CallError> {
         let body = Request::encode_vote(self.peer.id, &rpc);
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         let answer = self.call(PeerRpc::Vote, body, self.clock.call_ttl()).await;
         let answer = answer.and_then(|b| Reply::decode_vote(&b)).map_err(unreachable)?;
         // Record this before openraft sees the response, which may make this server the leader.
-        self.early.voted(&self.peer, asked, &rpc, &answer);
+        self.pipeline.on_vote_response(&self.peer, sent_at, &rpc, &answer);
         Ok(answer)
     }
 
@@ -200,9 +212,9 @@ mod tests {
     use super::*;
 
     #[derive(Debug, Default)]
-    struct Counting(AtomicUsize);
+    struct CountingTransport(AtomicUsize);
 
-    impl PeerTransport for Counting {
+    impl PeerTransport for CountingTransport {
         fn call(&self, _: Peer, _: PeerRpc, _: bytes::Bytes, _: Duration) -> BoxFuture<'static, Result<bytes::Bytes, PeerError>> {
             self.0.fetch_add(1, Ordering::Relaxed);
             Box::pin(async { Ok(Reply::encode_append(&AppendEntriesResponse::Success)) })
@@ -212,14 +224,18 @@ mod tests {
     /// Guard G3 at the sender: a request that would leave a gap in the peer's log is never sent.
     #[tokio::test]
     async fn g3_an_append_with_a_hole_is_not_sent() {
-        let transport = Arc::new(Counting::default());
+        let transport = Arc::new(CountingTransport::default());
         let mut network = PeerNetwork {
             transport: transport.clone(),
             snapshot_ttl: Duration::from_secs(1),
-            clock: Arc::new(Clock::new(&crate::raft::Tuning::fast(), Arc::default())),
+            clock: Arc::new(ElectionClock::new(&crate::raft::Tuning::fast(), Arc::default())),
             contacts: Contacts::default(),
-            early: Arc::new(Early::new(1, transport.clone(), Arc::new(Clock::new(&crate::raft::Tuning::fast(), Arc::default())))),
-            pace: Arc::new(Pace::new(1 << 20)),
+            pipeline: Arc::new(AppendPipeline::new(
+                1,
+                transport.clone(),
+                Arc::new(ElectionClock::new(&crate::raft::Tuning::fast(), Arc::default())),
+            )),
+            throttle: Arc::new(SnapshotThrottle::new(1 << 20)),
             io: IoMode::Inline,
             fatal: Signal::new(),
         };

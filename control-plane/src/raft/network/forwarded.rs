@@ -12,7 +12,7 @@ use super::super::types::Blob;
 use super::{PeerError, PeerRpc};
 
 /// Hop count of a request from the server that the client contacted.
-const FIRST: u8 = 1;
+const FIRST_HOP: u8 = 1;
 
 #[derive(Serialize, Deserialize)]
 struct ProposeV1 {
@@ -31,7 +31,7 @@ struct ReadIndexV1 {
 /// The outcome of one proposer's forwarded commands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Taken {
+pub(crate) enum ForwardOutcome {
     /// Committed and applied at `index`, with the encoded responses.
     Done { index: u64, answers: Vec<Blob> },
     /// Not accepted: this server is not the leader.
@@ -47,7 +47,7 @@ pub(crate) enum Taken {
 /// The leader's response to a read index request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum ReadAt {
+pub(crate) enum ReadIndexResponse {
     /// A read that sees everything up to this index is linearizable.
     Index(u64),
     /// This server is not the leader, or could not prove it.
@@ -56,60 +56,60 @@ pub(crate) enum ReadAt {
 
 #[derive(Serialize, Deserialize)]
 struct ProposeReplyV1 {
-    groups: Vec<Taken>,
+    groups: Vec<ForwardOutcome>,
 }
 
 pub(crate) fn encode_propose(to: u64, groups: Vec<Vec<Blob>>) -> Bytes {
-    encode(Kind::Request, PeerRpc::Propose as u64, &ProposeV1 { to, hop: FIRST, groups }).into()
+    encode(Kind::Request, PeerRpc::Propose as u64, &ProposeV1 { to, hop: FIRST_HOP, groups }).into()
 }
 
 /// Decodes the command groups of a request addressed to server `me`.
 pub(crate) fn decode_propose(me: u64, from: u64, body: &[u8]) -> Result<Vec<Vec<Blob>>, PeerError> {
     let kind = PeerRpc::Propose;
     let r: ProposeV1 = decode(Kind::Request, kind as u64, body).map_err(|d| damaged(kind, from, &d))?;
-    addressed(kind, me, r.to, r.hop)?;
+    check_routing(kind, me, r.to, r.hop)?;
     Ok(r.groups)
 }
 
 pub(crate) fn encode_read_index(to: u64) -> Bytes {
-    encode(Kind::Request, PeerRpc::ReadIndex as u64, &ReadIndexV1 { to, hop: FIRST }).into()
+    encode(Kind::Request, PeerRpc::ReadIndex as u64, &ReadIndexV1 { to, hop: FIRST_HOP }).into()
 }
 
 /// Validates a request addressed to server `me`.
 pub(crate) fn decode_read_index(me: u64, from: u64, body: &[u8]) -> Result<(), PeerError> {
     let kind = PeerRpc::ReadIndex;
     let r: ReadIndexV1 = decode(Kind::Request, kind as u64, body).map_err(|d| damaged(kind, from, &d))?;
-    addressed(kind, me, r.to, r.hop)
+    check_routing(kind, me, r.to, r.hop)
 }
 
 fn damaged(kind: PeerRpc, from: u64, damage: &Damage) -> PeerError {
     PeerError::Refused(format!("{kind:?} request from server {from}: {damage}"))
 }
 
-fn addressed(kind: PeerRpc, me: u64, to: u64, hop: u8) -> Result<(), PeerError> {
+fn check_routing(kind: PeerRpc, me: u64, to: u64, hop: u8) -> Result<(), PeerError> {
     if to != me {
         return Err(PeerError::Refused(format!("{kind:?} request for server {to} reached server {me}")));
     }
-    if hop != FIRST {
-        return Err(PeerError::Refused(format!("{kind:?} request has gone through {hop} servers, at most {FIRST} is allowed")));
+    if hop != FIRST_HOP {
+        return Err(PeerError::Refused(format!("{kind:?} request has gone through {hop} servers, at most {FIRST_HOP} is allowed")));
     }
     Ok(())
 }
 
-pub(crate) fn encode_taken(groups: Vec<Taken>) -> Bytes {
+pub(crate) fn encode_outcomes(groups: Vec<ForwardOutcome>) -> Bytes {
     encode(Kind::Reply, PeerRpc::Propose as u64, &ProposeReplyV1 { groups }).into()
 }
 
 /// Returns `None` if the response is malformed. The request may still have been served.
-pub(crate) fn decode_taken(body: &[u8]) -> Option<Vec<Taken>> {
+pub(crate) fn decode_outcomes(body: &[u8]) -> Option<Vec<ForwardOutcome>> {
     decode::<ProposeReplyV1>(Kind::Reply, PeerRpc::Propose as u64, body).ok().map(|r| r.groups)
 }
 
-pub(crate) fn encode_read_at(at: ReadAt) -> Bytes {
+pub(crate) fn encode_read_index_response(at: ReadIndexResponse) -> Bytes {
     encode(Kind::Reply, PeerRpc::ReadIndex as u64, &at).into()
 }
 
-pub(crate) fn decode_read_at(body: &[u8]) -> Option<ReadAt> {
+pub(crate) fn decode_read_index_response(body: &[u8]) -> Option<ReadIndexResponse> {
     decode(Kind::Reply, PeerRpc::ReadIndex as u64, body).ok()
 }
 
@@ -126,20 +126,20 @@ mod tests {
     }
 
     #[test]
-    fn requests_and_answers_survive_the_wire() {
+    fn requests_and_responses_round_trip() {
         let groups = vec![vec![blob(b"one"), blob(&[0, 255])], vec![blob(b"two")]];
         assert_eq!(decode_propose(3, 1, &encode_propose(3, groups.clone())).unwrap(), groups);
         decode_read_index(3, 1, &encode_read_index(3)).unwrap();
         let taken = vec![
-            Taken::Done { index: 9, answers: vec![blob(b"a")] },
-            Taken::NotLeader { leader: Some(2) },
-            Taken::Overloaded,
-            Taken::Refused("no".to_owned()),
-            Taken::Unknown,
+            ForwardOutcome::Done { index: 9, answers: vec![blob(b"a")] },
+            ForwardOutcome::NotLeader { leader: Some(2) },
+            ForwardOutcome::Overloaded,
+            ForwardOutcome::Refused("no".to_owned()),
+            ForwardOutcome::Unknown,
         ];
-        assert_eq!(decode_taken(&encode_taken(taken.clone())).unwrap(), taken);
-        for at in [ReadAt::Index(u64::MAX), ReadAt::NotLeader { leader: None }] {
-            assert_eq!(decode_read_at(&encode_read_at(at)), Some(at));
+        assert_eq!(decode_outcomes(&encode_outcomes(taken.clone())).unwrap(), taken);
+        for at in [ReadIndexResponse::Index(u64::MAX), ReadIndexResponse::NotLeader { leader: None }] {
+            assert_eq!(decode_read_index_response(&encode_read_index_response(at)), Some(at));
         }
     }
 
@@ -162,7 +162,7 @@ mod tests {
             for kind in [PeerRpc::Propose, PeerRpc::ReadIndex] {
                 let request = seal(Kind::Request, 1, kind as u64, &payload);
                 let reply = seal(Kind::Reply, 1, kind as u64, &payload);
-                let _ = (decode_propose(1, 2, &request), decode_read_index(1, 2, &request), decode_taken(&reply), decode_read_at(&reply));
+                let _ = (decode_propose(1, 2, &request), decode_read_index(1, 2, &request), decode_outcomes(&reply), decode_read_index_response(&reply));
                 prop_assert!(decode_propose(1, 2, &payload).is_err());
             }
         }

@@ -9,7 +9,7 @@ use super::super::types::AppendRequest;
 
 /// The reason that an AppendEntries request is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum InvalidAppend {
     /// An entry does not directly follow the one before it (or `prev_log_id`).
     #[error("entry {found} does not follow, expected {expected}")]
     Hole {
@@ -44,20 +44,20 @@ pub enum Refusal {
 ///
 /// # Errors
 /// Returns the first violation found.
-pub fn check_append(request: &AppendRequest) -> Result<(), Refusal> {
+pub fn check_append(request: &AppendRequest) -> Result<(), InvalidAppend> {
     let mut before = request.prev_log_id;
     for entry in &request.entries {
         let id = entry.log_id;
         let expected = before.map_or(0, |b| b.index + 1);
         if id.index != expected {
-            return Err(Refusal::Hole { expected, found: id.index });
+            return Err(InvalidAppend::Hole { expected, found: id.index });
         }
         if id.leader_id > request.vote.leader_id {
             let (entry_term, vote_term) = (id.leader_id.term, request.vote.leader_id.term);
-            return Err(Refusal::NewerThanVote { index: id.index, entry_term, vote_term });
+            return Err(InvalidAppend::NewerThanVote { index: id.index, entry_term, vote_term });
         }
         if let Some(b) = before.filter(|b| id.leader_id < b.leader_id) {
-            return Err(Refusal::OlderThanBefore { index: id.index, entry_term: id.leader_id.term, before: b.leader_id.term });
+            return Err(InvalidAppend::OlderThanBefore { index: id.index, entry_term: id.leader_id.term, before: b.leader_id.term });
         }
         before = Some(id);
     }
@@ -89,21 +89,21 @@ mod tests {
 
     #[test]
     fn a_hole_is_refused_wherever_it_is() {
-        assert_eq!(check_append(&request(None, &[(1, 1)])), Err(Refusal::Hole { expected: 0, found: 1 }));
-        assert_eq!(check_append(&request(Some(id(2, 9)), &[(2, 11)])), Err(Refusal::Hole { expected: 10, found: 11 }));
-        assert_eq!(check_append(&request(Some(id(2, 9)), &[(2, 9)])), Err(Refusal::Hole { expected: 10, found: 9 }));
-        assert_eq!(check_append(&request(None, &[(1, 0), (1, 2)])), Err(Refusal::Hole { expected: 1, found: 2 }));
+        assert_eq!(check_append(&request(None, &[(1, 1)])), Err(InvalidAppend::Hole { expected: 0, found: 1 }));
+        assert_eq!(check_append(&request(Some(id(2, 9)), &[(2, 11)])), Err(InvalidAppend::Hole { expected: 10, found: 11 }));
+        assert_eq!(check_append(&request(Some(id(2, 9)), &[(2, 9)])), Err(InvalidAppend::Hole { expected: 10, found: 9 }));
+        assert_eq!(check_append(&request(None, &[(1, 0), (1, 2)])), Err(InvalidAppend::Hole { expected: 1, found: 2 }));
     }
 
     #[test]
     fn an_entry_of_a_later_leader_is_refused() {
         let refused = check_append(&request(None, &[(3, 0), (4, 1)]));
-        assert_eq!(refused, Err(Refusal::NewerThanVote { index: 1, entry_term: 4, vote_term: 3 }));
+        assert_eq!(refused, Err(InvalidAppend::NewerThanVote { index: 1, entry_term: 4, vote_term: 3 }));
     }
 
     #[test]
     fn an_entry_older_than_the_one_before_is_refused() {
         let refused = check_append(&request(Some(id(2, 9)), &[(1, 10)]));
-        assert_eq!(refused, Err(Refusal::OlderThanBefore { index: 10, entry_term: 1, before: 2 }));
+        assert_eq!(refused, Err(InvalidAppend::OlderThanBefore { index: 10, entry_term: 1, before: 2 }));
     }
 }

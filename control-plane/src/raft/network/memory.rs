@@ -14,7 +14,7 @@ use super::{Peer, PeerError, PeerRpc, PeerTransport};
 type Handler = Arc<dyn Fn(u64, PeerRpc, Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>> + Send + Sync>;
 
 #[derive(Default)]
-struct Wires {
+struct NetworkState {
     nodes: BTreeMap<u64, Handler>,
     cut: BTreeSet<(u64, u64)>,
     frozen: BTreeSet<u64>,
@@ -22,7 +22,7 @@ struct Wires {
 
 /// Connects all servers in one process. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct MemoryNetwork(Arc<Mutex<Wires>>);
+pub struct MemoryNetwork(Arc<Mutex<NetworkState>>);
 
 impl fmt::Debug for MemoryNetwork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -36,13 +36,13 @@ impl MemoryNetwork {
         Self::default()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Wires> {
+    fn lock(&self) -> MutexGuard<'_, NetworkState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The transport of server `id`.
     pub fn transport(&self, id: u64) -> Arc<dyn PeerTransport> {
-        Arc::new(End { from: id, network: self.clone() })
+        Arc::new(MemoryTransport { from: id, network: self.clone() })
     }
 
     /// Makes `node` reachable by the others.
@@ -79,12 +79,12 @@ impl MemoryNetwork {
 }
 
 #[derive(Debug)]
-struct End {
+struct MemoryTransport {
     from: u64,
     network: MemoryNetwork,
 }
 
-impl PeerTransport for End {
+impl PeerTransport for MemoryTransport {
     fn call(&self, to: Peer, kind: PeerRpc, body: Bytes, _ttl: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let (from, network) = (self.from, self.network.clone());
         Box::pin(async move {

@@ -4,10 +4,10 @@
 //! implements guard G3.
 
 mod client;
-mod early;
 pub(crate) mod forwarded;
 mod guard;
 mod memory;
+mod pipeline;
 mod snapshot;
 mod wire;
 
@@ -18,11 +18,11 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 pub(crate) use self::client::{Contacts, PeerNetwork};
-pub(crate) use self::early::Early;
-pub use self::guard::{Refusal, check_append};
+pub use self::guard::{InvalidAppend, check_append};
 pub use self::memory::MemoryNetwork;
-pub(crate) use self::snapshot::{PART, Pace};
-pub(crate) use self::wire::{Reply, Request, SnapshotKey, SnapshotPart, SnapshotProgress};
+pub(crate) use self::pipeline::AppendPipeline;
+pub(crate) use self::snapshot::{CHUNK_SIZE, SnapshotThrottle};
+pub(crate) use self::wire::{Reply, Request, SnapshotChunk, SnapshotKey, SnapshotProgress};
 
 /// A server to call.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -54,7 +54,7 @@ pub(crate) struct SnapshotKey {
 
 /// A chunk of a snapshot file and its offset. An empty chunk at the end asks whether the snapshot is installed.
 #[derive(Clone, Debug)]
-pub(crate) struct SnapshotPart {
+pub(crate) struct SnapshotChunk {
     pub key: SnapshotKey,
     pub offset: u64,
     pub bytes: Bytes,
@@ -66,7 +66,7 @@ pub(crate) struct SnapshotProgress {
     /// The receiver's vote. If it is higher than the sender's, the sender has been deposed.
     pub vote: Vote,
     /// The offset that the receiver needs next.
-    pub wants: u64,
+    pub next_offset: u64,
     /// Whether the snapshot is installed, or was not needed.
     pub done: bool,
 }
@@ -76,7 +76,7 @@ pub(crate) struct SnapshotProgress {
 pub(crate) enum Request {
     Append(AppendRequest),
     Vote(VoteRequest<u64>),
-    Snapshot { vote: Vote, part: SnapshotPart },
+    Snapshot { vote: Vote, part: SnapshotChunk },
 }
 
 impl Request {
@@ -100,8 +100,8 @@ impl Request {
         encode(Kind::Request, PeerRpc::Vote as u64, &request).into()
     }
 
-    pub(crate) fn encode_snapshot(to: u64, vote: Vote, part: &SnapshotPart) -> Bytes {
-        let SnapshotPart { key, offset, bytes } = part;
+    pub(crate) fn encode_snapshot(to: u64, vote: Vote, part: &SnapshotChunk) -> Bytes {
+        let SnapshotChunk { key, offset, bytes } = part;
         let (id, last, bytes) = (key.id.clone(), key.last.map(Into::into), Blob(bytes.clone()));
         let part = SnapshotPartV1 { to, vote: vote.into(), id, last, hash: key.hash, total: key.total, offset: *offset, bytes };
         encode(Kind::Request, PeerRpc::Snapshot as u64, &part).into()
@@ -110,10 +110,10 @@ impl Request {
     /// Decodes a request meant for server `me`, sent by the authenticated server `from`.
     pub(crate) fn decode(me: u64, from: u64, kind: PeerRpc, body: &[u8]) -> Result<Self, PeerError> {
         let damaged = |d: Damage| PeerError::Refused(format!("{kind:?} request from server {from}: {d}"));
-        let place = kind as u64;
+        let position = kind as u64;
         let (to, vote, request) = match kind {
             PeerRpc::Append => {
-                let r: AppendV1 = decode(Kind::Request, place, body).map_err(damaged)?;
+                let r: AppendV1 = decode(Kind::Request, position, body).map_err(damaged)?;
                 let request = AppendRequest {
                     vote: r.vote.into(),
                     prev_log_id: r.prev.map(Into::into),
@@ -123,16 +123,16 @@ impl Request {
                 (r.to, r.vote, Self::Append(request))
             }
             PeerRpc::Vote => {
-                let r: VoteRequestV1 = decode(Kind::Request, place, body).map_err(damaged)?;
+                let r: VoteRequestV1 = decode(Kind::Request, position, body).map_err(damaged)?;
                 (r.to, r.vote, Self::Vote(VoteRequest::new(r.vote.into(), r.last.map(Into::into))))
             }
             PeerRpc::Snapshot => {
-                let r: SnapshotPartV1 = decode(Kind::Request, place, body).map_err(damaged)?;
+                let r: SnapshotPartV1 = decode(Kind::Request, position, body).map_err(damaged)?;
                 if !r.vote.committed {
                     return Err(PeerError::Refused(format!("server {from} sent a snapshot without leading")));
                 }
                 let key = SnapshotKey { id: r.id, last: r.last.map(Into::into), hash: r.hash, total: r.total };
-                let part = SnapshotPart { key, offset: r.offset, bytes: r.bytes.0 };
+                let part = SnapshotChunk { key, offset: r.offset, bytes: r.bytes.0 };
                 (r.to, r.vote, Self::Snapshot { vote: r.vote.into(), part })
             }
             other => return Err(PeerError::Refused(format!("{other:?} requests are not served yet"))),
@@ -205,13 +205,13 @@ impl Reply {
     }
 
     pub(crate) fn encode_snapshot(p: &SnapshotProgress) -> Bytes {
-        let reply = SnapshotReplyV1 { vote: p.vote.into(), wants: p.wants, done: p.done };
+        let reply = SnapshotReplyV1 { vote: p.vote.into(), wants: p.next_offset, done: p.done };
         encode(Kind::Reply, PeerRpc::Snapshot as u64, &reply).into()
     }
 
     pub(crate) fn decode_snapshot(body: &[u8]) -> Result<SnapshotProgress, PeerError> {
         let r: SnapshotReplyV1 = decode(Kind::Reply, PeerRpc::Snapshot as u64, body).map_err(bad_reply)?;
-        Ok(SnapshotProgress { vote: r.vote.into(), wants: r.wants, done: r.done })
+        Ok(SnapshotProgress { vote: r.vote.into(), next_offset: r.wants, done: r.done })
     }
 }
 
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn an_append_request_survives_the_wire() {
+    fn append_request_round_trips() {
         let body = Request::encode_append(1, &sample());
         let Request::Append(back) = Request::decode(1, 2, PeerRpc::Append, &body).unwrap() else { panic!("another kind") };
         assert_eq!(back.entries, sample().entries);
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn all_append_answers_survive_the_wire() {
+    fn append_responses_round_trip() {
         use AppendEntriesResponse::*;
         let id = LogId::new(CommittedLeaderId::new(4, 2), 9);
         for reply in [Success, PartialSuccess(None), PartialSuccess(Some(id)), Conflict, HigherVote(Vote::new(7, 3))] {

@@ -14,12 +14,12 @@ use super::*;
 pub(super) struct Cluster {
     pub(super) network: MemoryNetwork,
     disks: BTreeMap<u64, MemDisk>,
-    pub(super) nodes: BTreeMap<u64, (Node, Seen)>,
+    pub(super) nodes: BTreeMap<u64, (Node, PublishedKv)>,
     tuning: Tuning,
 }
 
 impl Cluster {
-    pub(super) async fn found(tuning: Tuning) -> Self {
+    pub(super) async fn bootstrap(tuning: Tuning) -> Self {
         let mut cluster = Self { network: MemoryNetwork::new(), disks: BTreeMap::new(), nodes: BTreeMap::new(), tuning };
         for id in 1..=3 {
             cluster.disks.insert(id, MemDisk::new());
@@ -94,7 +94,7 @@ impl Cluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_servers_elect_replicate_and_survive_the_loss_of_the_leader() {
-    let mut cluster = Cluster::found(Tuning::fast()).await;
+    let mut cluster = Cluster::bootstrap(Tuning::fast()).await;
     let first = cluster.leader().await;
     for n in 0..50 {
         cluster.write(set(&format!("k{n}"), n)).await;
@@ -102,7 +102,7 @@ async fn three_servers_elect_replicate_and_survive_the_loss_of_the_leader() {
     cluster.converged().await;
 
     let follower = cluster.nodes.keys().copied().find(|id| *id != first).unwrap();
-    let refused = cluster.nodes[&follower].0.propose_here(set("x", 1)).await;
+    let refused = cluster.nodes[&follower].0.propose_local(set("x", 1)).await;
     assert_eq!(refused, Err(ProposeError::NoLeader { leader: Some(first) }));
     assert_eq!(cluster.nodes[&follower].0.read_index().await, Err(ReadError::NoLeader { leader: Some(first) }));
     let read = cluster.nodes[&first].0.read_index().await.unwrap();
@@ -126,16 +126,16 @@ async fn three_servers_elect_replicate_and_survive_the_loss_of_the_leader() {
 
 /// Whichever follower goes silent, the other completes the quorum long before the call to the silent one times out.
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_falls_silent_holds_up_no_write() {
-    let (cluster, leader, others) = super::forward::led().await;
+async fn silent_follower_delays_no_write() {
+    let (cluster, leader, others) = super::forward::cluster_with_leader().await;
     for silent in others {
         for n in 0..40 {
             if n == 20 {
                 cluster.network.freeze(silent);
             }
-            let asked = tokio::time::Instant::now();
+            let started = tokio::time::Instant::now();
             cluster.node(leader).propose(set("n", n)).await.unwrap();
-            let took = asked.elapsed();
+            let took = started.elapsed();
             assert!(took < Duration::from_millis(10), "write {n} took {took:?}; server {silent} is silent from 20 on");
         }
         cluster.network.heal();
@@ -146,7 +146,7 @@ async fn a_follower_that_falls_silent_holds_up_no_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_the_power_loss_of_all_servers() {
-    let mut cluster = Cluster::found(Tuning::fast()).await;
+    let mut cluster = Cluster::bootstrap(Tuning::fast()).await;
     cluster.leader().await;
     for round in 0..3 {
         for n in 0..20 {
@@ -167,7 +167,7 @@ async fn acknowledged_writes_survive_the_power_loss_of_all_servers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_was_away_is_caught_up_by_a_snapshot() {
-    let mut cluster = Cluster::found(Tuning { snapshot_every: 30, keep_logs: 5, ..Tuning::fast() }).await;
+    let mut cluster = Cluster::bootstrap(Tuning { snapshot_every: 30, keep_logs: 5, ..Tuning::fast() }).await;
     let leader = cluster.leader().await;
     let away = cluster.nodes.keys().copied().find(|id| *id != leader).unwrap();
     cluster.write(set("before", 1)).await;
@@ -189,13 +189,13 @@ async fn a_server_that_was_away_is_caught_up_by_a_snapshot() {
 
 /// A transport that loses and duplicates snapshot chunks in a fixed pattern, and counts them.
 #[derive(Debug)]
-struct Rough {
+struct UnreliableTransport {
     wire: Arc<dyn super::super::PeerTransport>,
     parts: Arc<std::sync::atomic::AtomicUsize>,
     largest: Arc<std::sync::atomic::AtomicUsize>,
 }
 
-impl super::super::PeerTransport for Rough {
+impl super::super::PeerTransport for UnreliableTransport {
     fn call(
         &self,
         to: super::super::Peer,
@@ -230,12 +230,12 @@ impl super::super::PeerTransport for Rough {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_of_many_parts_arrives_over_a_rough_wire_while_writes_go_on() {
+async fn large_snapshot_arrives_over_an_unreliable_network_during_writes() {
     let (parts, largest) = (Arc::default(), Arc::default());
     let network = MemoryNetwork::new();
     let tuning = Tuning { snapshot_every: 60, keep_logs: 2, ..Tuning::fast() };
     let rough = |id| -> Arc<dyn super::super::PeerTransport> {
-        Arc::new(Rough { wire: network.transport(id), parts: Arc::clone(&parts), largest: Arc::clone(&largest) })
+        Arc::new(UnreliableTransport { wire: network.transport(id), parts: Arc::clone(&parts), largest: Arc::clone(&largest) })
     };
     let (leader, seen) = start(1, MemDisk::new(), tuning.clone(), rough(1)).await.unwrap();
     network.connect(&leader);
@@ -252,9 +252,9 @@ async fn a_snapshot_of_many_parts_arrives_over_a_rough_wire_while_writes_go_on()
     leader.add_learner(2, "s2:1").await.unwrap();
     let mut slowest = Duration::ZERO;
     for n in 0..20 {
-        let asked = Instant::now();
+        let started = Instant::now();
         leader.propose(set(&format!("after {n}"), n)).await.unwrap();
-        slowest = slowest.max(asked.elapsed());
+        slowest = slowest.max(started.elapsed());
     }
     let same = || learned.lock().unwrap().1 == seen.lock().unwrap().1;
     eventually("the learner holds the same", same).await;
@@ -271,26 +271,26 @@ async fn a_snapshot_of_many_parts_arrives_over_a_rough_wire_while_writes_go_on()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_part_of_a_deposed_leader_is_answered_with_the_newer_vote() {
-    use super::super::network::{Reply, SnapshotKey, SnapshotPart};
+    use super::super::network::{Reply, SnapshotChunk, SnapshotKey};
     let (node, _) = start(1, MemDisk::new(), Tuning::fast(), Arc::new(super::super::NoPeers)).await.unwrap();
     let request = AppendRequest { vote: Vote::new_committed(5, 2), prev_log_id: None, entries: Vec::new(), leader_commit: None };
     node.handle_peer_rpc(2, PeerRpc::Append, Request::encode_append(1, &request)).await.unwrap();
     let key = SnapshotKey { id: "s".to_owned(), last: None, hash: [0; 32], total: 1000 };
-    let part = SnapshotPart { key, offset: 0, bytes: Bytes::from_static(b"x") };
+    let part = SnapshotChunk { key, offset: 0, bytes: Bytes::from_static(b"x") };
     let answer = node.handle_peer_rpc(3, PeerRpc::Snapshot, Request::encode_snapshot(1, Vote::new_committed(4, 3), &part)).await;
-    let said = Reply::decode_snapshot(&answer.unwrap()).unwrap();
-    assert_eq!((said.vote, said.done), (Vote::new_committed(5, 2), false));
+    let progress = Reply::decode_snapshot(&answer.unwrap()).unwrap();
+    assert_eq!((progress.vote, progress.done), (Vote::new_committed(5, 2), false));
     let not_leading = node.handle_peer_rpc(3, PeerRpc::Snapshot, Request::encode_snapshot(1, Vote::new(9, 3), &part)).await;
     assert!(matches!(not_leading, Err(PeerError::Refused(_))), "{not_leading:?}");
     let answer = node.handle_peer_rpc(2, PeerRpc::Snapshot, Request::encode_snapshot(1, Vote::new_committed(5, 2), &part)).await;
-    assert_eq!(Reply::decode_snapshot(&answer.unwrap()).unwrap().wants, 1);
+    assert_eq!(Reply::decode_snapshot(&answer.unwrap()).unwrap().next_offset, 1);
     node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_cut_off_from_its_peers_answers_neither_writes_nor_reads() {
-    let tuning = Tuning { patience: Duration::from_millis(500), ..Tuning::fast() };
-    let cluster = Cluster::found(tuning).await;
+    let tuning = Tuning { request_timeout: Duration::from_millis(500), ..Tuning::fast() };
+    let cluster = Cluster::bootstrap(tuning).await;
     let old = cluster.leader().await;
     cluster.write(set("a", 1)).await;
     for other in (1..=3).filter(|id| *id != old) {
@@ -333,7 +333,7 @@ async fn servers_join_as_learners_become_voters_and_leave() {
         nodes[&1].0.add_learner(id, &format!("s{id}:1")).await.unwrap();
         eventually("the learner has caught up", || nodes[&id].1.lock().unwrap().1.values.get("a") == Some(&1)).await;
     }
-    let newest = || nodes.values().map(|(node, _)| node.is_newest()).collect::<Vec<_>>();
+    let newest = || nodes.values().map(|(node, _)| node.is_up_to_date()).collect::<Vec<_>>();
     assert_eq!(newest(), [true, false, false], "those that learn acknowledge nothing");
     nodes[&1].0.change_voters(BTreeSet::from([1, 2, 3])).await.unwrap();
     assert_eq!(newest(), [false; 3], "any of them may lead now");
@@ -347,7 +347,7 @@ async fn servers_join_as_learners_become_voters_and_leave() {
     // The leader leaves last. The other server may not have applied what the leader acknowledged on its way out.
     let _ = nodes[&1].0.change_voters(BTreeSet::from([2])).await; // it may step down before it can respond
     eventually("the last one is the newest", || {
-        let (newest, leads) = (nodes[&2].0.is_newest(), nodes[&2].0.status().role == Role::Leader);
+        let (newest, leads) = (nodes[&2].0.is_up_to_date(), nodes[&2].0.status().role == Role::Leader);
         assert!(leads || !newest, "it does not lead yet");
         newest
     })
@@ -360,12 +360,12 @@ async fn servers_join_as_learners_become_voters_and_leave() {
 
 /// A leader without a vote keeps acknowledging writes until it steps down.
 #[tokio::test(start_paused = true)]
-async fn the_last_voter_takes_its_state_for_the_newest_only_when_it_leads() {
-    let (cluster, leader, others) = super::forward::led().await;
+async fn last_voter_is_up_to_date_only_once_it_is_the_leader() {
+    let (cluster, leader, others) = super::forward::cluster_with_leader().await;
     let last = cluster.node(others[0]);
     cluster.node(leader).change_voters(BTreeSet::from([others[0]])).await.unwrap();
     eventually("it knows its state to be the newest", || {
-        let newest = last.is_newest();
+        let newest = last.is_up_to_date();
         assert!(!newest || last.leader() == Some(others[0]), "server {leader} still leads");
         newest
     })

@@ -1,6 +1,6 @@
 //! Tests of reads and writes on followers in a healthy cluster.
 
-use super::super::network::forwarded::{self, ReadAt, Taken};
+use super::super::network::forwarded::{self, ForwardOutcome, ReadIndexResponse};
 use super::super::types::Blob;
 use super::super::{IoMode, MAX_BATCH_COMMANDS, PeerError, PeerRpc, ProposeError, ReadError};
 use super::cluster::Cluster;
@@ -12,8 +12,8 @@ pub(super) fn paused() -> Tuning {
 }
 
 /// Starts a cluster and returns it with its leader and followers.
-pub(super) async fn led() -> (Cluster, u64, Vec<u64>) {
-    let cluster = Cluster::found(paused()).await;
+pub(super) async fn cluster_with_leader() -> (Cluster, u64, Vec<u64>) {
+    let cluster = Cluster::bootstrap(paused()).await;
     let leader = cluster.leader().await;
     eventually("all know the leader", || cluster.nodes.values().all(|(n, _)| n.status().leader == Some(leader))).await;
     let others = cluster.nodes.keys().copied().filter(|id| *id != leader).collect();
@@ -26,14 +26,14 @@ impl Cluster {
     }
 
     /// Returns the value of `key` that server `id` has published.
-    pub(super) fn sees(&self, id: u64, key: &str) -> Option<u64> {
+    pub(super) fn published_value(&self, id: u64, key: &str) -> Option<u64> {
         self.nodes[&id].1.lock().unwrap().1.values.get(key).copied()
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_server_takes_writes_and_shows_them_at_once() {
-    let (cluster, leader, others) = led().await;
+async fn every_server_accepts_writes_and_reads_them_back() {
+    let (cluster, leader, others) = cluster_with_leader().await;
     let mut last = 0;
     for round in 0..20 {
         for id in 1..=3 {
@@ -42,12 +42,12 @@ async fn every_server_takes_writes_and_shows_them_at_once() {
             last = index;
             let total = round * 3 + id;
             assert_eq!(answer, Answer { before: (total > 1).then(|| total - 1), after: total });
-            assert_eq!(cluster.sees(id, "n"), Some(total), "server {id} shows what it wrote");
+            assert_eq!(cluster.published_value(id, "n"), Some(total), "server {id} shows what it wrote");
         }
     }
     for id in 1..=3 {
         assert!(cluster.node(id).linearizable().await.unwrap() >= last);
-        assert_eq!(cluster.sees(id, "n"), Some(60));
+        assert_eq!(cluster.published_value(id, "n"), Some(60));
     }
     for id in others {
         let traffic = cluster.node(id).traffic();
@@ -58,8 +58,8 @@ async fn every_server_takes_writes_and_shows_them_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn proposals_that_wait_go_to_the_leader_together() {
-    let (cluster, _, others) = led().await;
+async fn queued_proposals_are_forwarded_in_batches() {
+    let (cluster, _, others) = cluster_with_leader().await;
     let node = cluster.node(others[0]);
     let all = (0..1000).map(|n| node.propose_many(vec![set(&format!("a{n}"), n), set(&format!("b{n}"), n + 1)]));
     for (n, done) in futures_util::future::join_all(all).await.into_iter().enumerate() {
@@ -75,8 +75,8 @@ async fn proposals_that_wait_go_to_the_leader_together() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reads_that_wait_share_a_round() {
-    let (cluster, leader, others) = led().await;
+async fn concurrent_reads_share_a_round() {
+    let (cluster, leader, others) = cluster_with_leader().await;
     cluster.node(leader).propose(set("a", 1)).await.unwrap();
     for id in [leader, others[0]] {
         let before = cluster.node(id).traffic();
@@ -90,33 +90,33 @@ async fn reads_that_wait_share_a_round() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_does_not_lead_sends_nothing_further() {
-    let (cluster, leader, others) = led().await;
-    let (asked, other) = (others[0], others[1]);
+async fn follower_never_forwards_a_forwarded_request() {
+    let (cluster, leader, others) = cluster_with_leader().await;
+    let (follower, other) = (others[0], others[1]);
     let command = Blob(rmp_serde::to_vec_named(&set("x", 1)).unwrap().into());
-    let request = forwarded::encode_propose(asked, vec![vec![command.clone()], vec![command]]);
-    let answer = cluster.node(asked).handle_peer_rpc(other, PeerRpc::Propose, request).await.unwrap();
-    let not_leader = Taken::NotLeader { leader: Some(leader) };
-    assert_eq!(forwarded::decode_taken(&answer).unwrap(), vec![not_leader.clone(), not_leader]);
-    let request = forwarded::encode_read_index(asked);
-    let answer = cluster.node(asked).handle_peer_rpc(other, PeerRpc::ReadIndex, request).await.unwrap();
-    assert_eq!(forwarded::decode_read_at(&answer), Some(ReadAt::NotLeader { leader: Some(leader) }));
-    assert_eq!(cluster.node(asked).propose_here(set("x", 1)).await, Err(ProposeError::NoLeader { leader: Some(leader) }));
-    assert_eq!(cluster.node(asked).read_index().await, Err(ReadError::NoLeader { leader: Some(leader) }));
-    assert_eq!((cluster.node(asked).traffic().forwards, cluster.sees(leader, "x")), (0, None));
+    let request = forwarded::encode_propose(follower, vec![vec![command.clone()], vec![command]]);
+    let answer = cluster.node(follower).handle_peer_rpc(other, PeerRpc::Propose, request).await.unwrap();
+    let not_leader = ForwardOutcome::NotLeader { leader: Some(leader) };
+    assert_eq!(forwarded::decode_outcomes(&answer).unwrap(), vec![not_leader.clone(), not_leader]);
+    let request = forwarded::encode_read_index(follower);
+    let answer = cluster.node(follower).handle_peer_rpc(other, PeerRpc::ReadIndex, request).await.unwrap();
+    assert_eq!(forwarded::decode_read_index_response(&answer), Some(ReadIndexResponse::NotLeader { leader: Some(leader) }));
+    assert_eq!(cluster.node(follower).propose_local(set("x", 1)).await, Err(ProposeError::NoLeader { leader: Some(leader) }));
+    assert_eq!(cluster.node(follower).read_index().await, Err(ReadError::NoLeader { leader: Some(leader) }));
+    assert_eq!((cluster.node(follower).traffic().forwards, cluster.published_value(leader, "x")), (0, None));
     cluster.stop().await;
 }
 
 /// In the log, such a command would stop every server that runs the leader's version.
 #[tokio::test(start_paused = true)]
-async fn a_command_the_leader_does_not_understand_is_refused_and_harms_nobody() {
-    let (cluster, leader, others) = led().await;
+async fn leader_refuses_a_command_it_cannot_decode() {
+    let (cluster, leader, others) = cluster_with_leader().await;
     let good = || Blob(rmp_serde::to_vec_named(&set("good", 1)).unwrap().into());
     let strange = Blob(rmp_serde::to_vec_named(&BTreeMap::from([("Multiply", 3)])).unwrap().into());
     let request = forwarded::encode_propose(leader, vec![vec![good(), strange], vec![good()]]);
     let answer = cluster.node(leader).handle_peer_rpc(others[0], PeerRpc::Propose, request).await.unwrap();
-    let taken = forwarded::decode_taken(&answer).unwrap();
-    assert!(matches!(&taken[..], [Taken::Refused(_), Taken::Done { .. }]), "{taken:?}");
+    let taken = forwarded::decode_outcomes(&answer).unwrap();
+    assert!(matches!(&taken[..], [ForwardOutcome::Refused(_), ForwardOutcome::Done { .. }]), "{taken:?}");
     for groups in [vec![vec![]], vec![vec![good(); MAX_BATCH_COMMANDS], vec![good()]]] {
         let request = forwarded::encode_propose(leader, groups);
         let refused = cluster.node(leader).handle_peer_rpc(others[0], PeerRpc::Propose, request).await;
@@ -127,8 +127,8 @@ async fn a_command_the_leader_does_not_understand_is_refused_and_harms_nobody() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_age_of_what_a_server_knows_is_the_silence_of_its_leader() {
-    let (cluster, leader, others) = led().await;
+async fn leader_age_grows_while_the_leader_is_silent() {
+    let (cluster, leader, others) = cluster_with_leader().await;
     cluster.node(others[0]).linearizable().await.unwrap();
     let age = |id| cluster.node(id).status().leader_age_ms;
     for id in 1..=3 {

@@ -2,7 +2,7 @@
 
 use super::super::{ProposeError, ReadError, Role};
 use super::cluster::Cluster;
-use super::forward::led;
+use super::forward::cluster_with_leader;
 use super::*;
 
 type Clock = tokio::time::Instant;
@@ -14,10 +14,10 @@ const READ_MAX: Duration = Duration::from_millis(5_100);
 const LEADERLESS_MAX: Duration = Duration::from_millis(3_300);
 
 /// Runs an idempotent write, a non-idempotent write and a read on server `id`, and checks each against its time limit.
-async fn bounded(cluster: &Cluster, id: u64, seq: u64) -> [Result<(), String>; 3] {
+async fn timed_requests(cluster: &Cluster, id: u64, seq: u64) -> [Result<(), String>; 3] {
     let node = cluster.node(id);
     let began = Clock::now();
-    let timed = |most: Duration, what: &str| assert!(began.elapsed() <= most, "{what} at server {id} took {:?}", began.elapsed());
+    let timed = |limit: Duration, what: &str| assert!(began.elapsed() <= limit, "{what} at server {id} took {:?}", began.elapsed());
     let safe = async {
         let done = node.propose(add_once(id, seq, "safe", 1)).await;
         timed(WRITE_MAX, "a repeatable write");
@@ -38,30 +38,30 @@ async fn bounded(cluster: &Cluster, id: u64, seq: u64) -> [Result<(), String>; 3
 
 #[tokio::test(start_paused = true)]
 async fn a_killed_leader_costs_an_election_and_no_error() {
-    let (mut cluster, leader, others) = led().await;
+    let (mut cluster, leader, others) = cluster_with_leader().await;
     cluster.kill(leader).await;
     let began = Clock::now();
-    let (a, b) = tokio::join!(bounded(&cluster, others[0], 1), bounded(&cluster, others[1], 1));
+    let (a, b) = tokio::join!(timed_requests(&cluster, others[0], 1), timed_requests(&cluster, others[1], 1));
     // Nothing could be sent to the dead leader, so even the non-idempotent write is retried.
     assert!(a.iter().chain(&b).all(Result::is_ok), "{a:?} {b:?}");
     println!("all served {:?} after the leader was lost", began.elapsed());
     assert!(began.elapsed() < LEADERLESS_MAX, "{:?}", began.elapsed());
-    assert_eq!(cluster.sees(others[0], "safe").max(cluster.sees(others[1], "safe")), Some(2));
+    assert_eq!(cluster.published_value(others[0], "safe").max(cluster.published_value(others[1], "safe")), Some(2));
     cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_frozen_leader_is_left_for_the_next_one() {
-    let (cluster, leader, others) = led().await;
+async fn requests_move_from_a_frozen_leader_to_the_next() {
+    let (cluster, leader, others) = cluster_with_leader().await;
     cluster.network.freeze(leader);
-    let (a, b) = tokio::join!(bounded(&cluster, others[0], 1), bounded(&cluster, others[1], 1));
+    let (a, b) = tokio::join!(timed_requests(&cluster, others[0], 1), timed_requests(&cluster, others[1], 1));
     for [safe, plain, read] in [a, b] {
         assert_eq!((safe, read), (Ok(()), Ok(())));
         // The write was sent and its outcome is unknown, unless the next leader had already been elected.
         assert!(plain.is_ok() || plain == Err(ProposeError::Unknown.to_string()), "{plain:?}");
     }
     // The frozen leader finds itself without a quorum and returns errors.
-    let [safe, plain, read] = bounded(&cluster, leader, 1).await;
+    let [safe, plain, read] = timed_requests(&cluster, leader, 1).await;
     assert!(safe.is_err() && plain.is_err() && read.is_err());
     cluster.network.heal();
     eventually("one leader", || cluster.nodes.values().filter(|(n, _)| n.status().role == Role::Leader).count() == 1).await;
@@ -70,7 +70,7 @@ async fn a_frozen_leader_is_left_for_the_next_one() {
 
 #[tokio::test(start_paused = true)]
 async fn a_server_cut_off_from_everybody_answers_in_time() {
-    let (cluster, leader, others) = led().await;
+    let (cluster, leader, others) = cluster_with_leader().await;
     let lost = others[0];
     for other in [leader, others[1]] {
         cluster.network.cut(lost, other);
@@ -78,7 +78,7 @@ async fn a_server_cut_off_from_everybody_answers_in_time() {
     }
     for seq in 0..3 {
         let began = Clock::now();
-        let answers = bounded(&cluster, lost, seq).await;
+        let answers = timed_requests(&cluster, lost, seq).await;
         assert!(answers.iter().all(Result::is_err), "{answers:?}");
         assert!(began.elapsed() <= LEADERLESS_MAX, "{:?}", began.elapsed());
     }
@@ -94,9 +94,9 @@ async fn a_server_cut_off_from_everybody_answers_in_time() {
 
 /// Cuts one direction of one link, or of all the leader's links. Every request is served or refused in time.
 #[tokio::test(start_paused = true)]
-async fn wires_cut_one_way_leave_no_request_hanging() {
+async fn one_way_partitions_leave_no_request_hanging() {
     for case in 0..4 {
-        let (cluster, leader, others) = led().await;
+        let (cluster, leader, others) = cluster_with_leader().await;
         let (x, y) = (others[0], others[1]);
         let cuts = match case {
             0 => vec![(x, leader)],
@@ -109,7 +109,8 @@ async fn wires_cut_one_way_leave_no_request_hanging() {
         }
         let mut acknowledged = 0;
         for seq in 0..4 {
-            let (a, b, c) = tokio::join!(bounded(&cluster, leader, seq), bounded(&cluster, x, seq), bounded(&cluster, y, seq));
+            let (a, b, c) =
+                tokio::join!(timed_requests(&cluster, leader, seq), timed_requests(&cluster, x, seq), timed_requests(&cluster, y, seq));
             acknowledged += [a, b, c].iter().filter(|[safe, ..]| safe.is_ok()).count();
         }
         cluster.network.heal();
@@ -123,23 +124,23 @@ async fn wires_cut_one_way_leave_no_request_hanging() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_quorum_every_server_says_so_in_time() {
-    let (mut cluster, leader, others) = led().await;
+async fn requests_fail_in_time_without_a_quorum() {
+    let (mut cluster, leader, others) = cluster_with_leader().await;
     cluster.kill(others[0]).await;
     cluster.kill(others[1]).await;
-    let answers = bounded(&cluster, leader, 1).await;
+    let answers = timed_requests(&cluster, leader, 1).await;
     assert!(answers.iter().all(Result::is_err), "{answers:?}");
     cluster.start(others[0]).await;
     soon(async { while cluster.node(others[0]).propose(add_once(9, 9, "again", 1)).await.is_err() {} }).await;
     cluster.kill(leader).await;
-    let answers = bounded(&cluster, others[0], 2).await;
+    let answers = timed_requests(&cluster, others[0], 2).await;
     assert!(answers.iter().all(Result::is_err), "{answers:?}");
     cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stopped_server_refuses_at_once() {
-    let (cluster, _, others) = led().await;
+    let (cluster, _, others) = cluster_with_leader().await;
     let node = cluster.node(others[0]).clone();
     node.shutdown().await;
     let began = Clock::now();

@@ -4,7 +4,7 @@
 use proptest::prelude::*;
 
 use super::cluster::Cluster;
-use super::forward::led;
+use super::forward::cluster_with_leader;
 use super::*;
 
 const CLIENTS: u64 = 4;
@@ -48,17 +48,17 @@ async fn client(cluster: &Cluster, id: u64, choices: &[u64]) {
                 Err(_) => continue,
             }
         };
-        assert_eq!(cluster.sees(server, &key), Some(seq), "server {server} acknowledged it and does not show it");
+        assert_eq!(cluster.published_value(server, &key), Some(seq), "server {server} acknowledged it and does not show it");
         let reader = next();
         if cluster.node(reader).linearizable().await.is_ok() {
-            assert_eq!(cluster.sees(reader, &key), Some(seq), "a confirmed read at server {reader} does not show it");
+            assert_eq!(cluster.published_value(reader, &key), Some(seq), "a confirmed read at server {reader} does not show it");
         }
         tokio::time::sleep(Duration::from_millis(next() * 20)).await;
     }
 }
 
 async fn run(faults: Vec<Fault>, choices: Vec<u64>) -> u64 {
-    let (cluster, ..) = led().await;
+    let (cluster, ..) = cluster_with_leader().await;
     let trouble = async {
         for fault in faults {
             let ms = match fault {
@@ -90,7 +90,7 @@ async fn run(faults: Vec<Fault>, choices: Vec<u64>) -> u64 {
 }
 
 #[test]
-fn acknowledged_writes_happen_once_and_are_seen_by_who_wrote_them() {
+fn acknowledged_writes_apply_once_and_are_read_back() {
     let mut runner =
         proptest::test_runner::TestRunner::new(ProptestConfig { cases: 24, max_shrink_iters: 40, ..ProptestConfig::default() });
     let retries = std::cell::Cell::new(0);

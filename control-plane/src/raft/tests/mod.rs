@@ -5,7 +5,7 @@ mod cluster;
 mod forward;
 mod forward_faults;
 mod forward_property;
-mod seed;
+mod offline;
 mod single;
 mod suite;
 mod transfer;
@@ -63,7 +63,7 @@ struct Kv {
 
 impl Machine for Kv {
     type Command = Command;
-    type Answer = Answer;
+    type Response = Answer;
 
     fn retry_safe(command: &Command) -> bool {
         matches!(command, Command::AddOnce { .. })
@@ -100,7 +100,7 @@ impl Machine for Kv {
         Ok(())
     }
 
-    fn outgrown(&self) -> Option<String> {
+    fn version_error(&self) -> Option<String> {
         self.state.values.contains_key("newer").then(|| "this state is for a later version".to_owned())
     }
 
@@ -109,7 +109,7 @@ impl Machine for Kv {
     }
 }
 
-type Seen = Arc<Mutex<(u64, State)>>;
+type PublishedKv = Arc<Mutex<(u64, State)>>;
 type Node = RaftNode<Kv>;
 
 fn set(key: &str, value: u64) -> Command {
@@ -129,7 +129,7 @@ async fn start(
     disk: impl optimus_common::disk::Disk,
     tuning: Tuning,
     network: Arc<dyn super::PeerTransport>,
-) -> Result<(Node, Seen), super::StartError> {
+) -> Result<(Node, PublishedKv), super::StartError> {
     let machine = Kv::default();
     let seen = machine.seen.clone();
     let node = RaftNode::start(RaftConfig { node_id, disk: Arc::new(disk), machine, tuning, network }).await?;

@@ -7,20 +7,20 @@ use optimus_common::disk::sim::{Crash, MemDisk};
 use optimus_host::disk::HostDisk;
 use tokio::task::JoinSet;
 
-use super::super::fatal::Fatal;
+use super::super::fatal::FatalSignal;
 use super::super::snapshots::SnapshotStore;
 use super::super::state_machine::StateMachine;
 use super::super::{IoMode, MAX_BATCH_COMMANDS, NoPeers, ProposeError, Role, SalvageError, StartError, salvage};
 use super::*;
 
-async fn alone(disk: impl Disk) -> (Node, Seen) {
+async fn start_single(disk: impl Disk) -> (Node, PublishedKv) {
     start(1, disk, Tuning::default(), Arc::new(NoPeers)).await.unwrap()
 }
 
 #[tokio::test]
-async fn a_single_server_is_founded_answers_and_leads_at_once_after_a_restart() {
+async fn single_server_bootstraps_and_leads_immediately_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let (node, seen) = alone(HostDisk::open(dir.path()).unwrap()).await;
+    let (node, seen) = start_single(HostDisk::open(dir.path()).unwrap()).await;
     node.initialize_single("here:1").await.unwrap();
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
@@ -56,29 +56,29 @@ async fn a_single_server_is_founded_answers_and_leads_at_once_after_a_restart() 
 
 #[tokio::test]
 async fn a_server_without_a_cluster_refuses_and_names_no_leader() {
-    let (node, _) = alone(MemDisk::new()).await;
+    let (node, _) = start_single(MemDisk::new()).await;
     assert_eq!(node.propose(set("a", 1)).await, Err(ProposeError::NoLeader { leader: None }));
     node.shutdown().await;
 }
 
 #[tokio::test]
-async fn with_the_only_vote_a_server_knows_its_state_to_be_the_newest() {
+async fn sole_voter_knows_its_state_is_up_to_date() {
     let disk = MemDisk::new();
-    let (node, seen) = alone(disk.clone()).await;
-    assert!(!node.is_newest(), "it has no cluster");
+    let (node, seen) = start_single(disk.clone()).await;
+    assert!(!node.is_up_to_date(), "it has no cluster");
     node.initialize_single("here:1").await.unwrap();
-    eventually("knows it", || node.is_newest()).await;
+    eventually("knows it", || node.is_up_to_date()).await;
     for _ in 0..20 {
         let (index, _) = node.propose(add("n", 1)).await.unwrap();
-        assert!(node.is_newest() && seen.lock().unwrap().0 >= index);
+        assert!(node.is_up_to_date() && seen.lock().unwrap().0 >= index);
     }
     // After a power cut, the disk has no commit mark for the last write.
     disk.crash(Crash::LoseAll);
     node.shutdown().await;
-    assert!(!node.is_newest(), "it has stopped");
+    assert!(!node.is_up_to_date(), "it has stopped");
 
-    let (node, seen) = alone(disk).await;
-    eventually("knows it again", || node.is_newest()).await;
+    let (node, seen) = start_single(disk).await;
+    eventually("knows it again", || node.is_up_to_date()).await;
     assert_eq!(seen.lock().unwrap().1.values["n"], 20, "not before the whole log is applied once more");
     node.shutdown().await;
 }
@@ -86,7 +86,7 @@ async fn with_the_only_vote_a_server_knows_its_state_to_be_the_newest() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_proposers_share_entries_and_each_gets_its_own_answer() {
     let dir = tempfile::tempdir().unwrap();
-    let (node, seen) = alone(HostDisk::open(dir.path()).unwrap()).await;
+    let (node, seen) = start_single(HostDisk::open(dir.path()).unwrap()).await;
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
     let started = Instant::now();
@@ -163,7 +163,7 @@ async fn snapshots_purge_the_log_and_a_restart_begins_with_them() {
 #[tokio::test]
 async fn a_failed_flush_ends_the_node_with_its_reason() {
     let disk = MemDisk::new();
-    let (node, _) = alone(disk.clone()).await;
+    let (node, _) = start_single(disk.clone()).await;
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
     node.propose(set("a", 1)).await.unwrap();
@@ -177,7 +177,7 @@ async fn a_failed_flush_ends_the_node_with_its_reason() {
     node.shutdown().await;
 
     disk.crash(Crash::LoseAll);
-    let (node, seen) = alone(disk).await;
+    let (node, seen) = start_single(disk).await;
     eventually("leads", || *node.is_leader().borrow()).await;
     node.linearizable().await.unwrap();
     assert_eq!(seen.lock().unwrap().1.values["a"], 1);
@@ -186,11 +186,11 @@ async fn a_failed_flush_ends_the_node_with_its_reason() {
 
 /// The state machine of an older release, which does not know `Add`.
 #[derive(Default)]
-struct Older;
+struct OlderMachine;
 
-impl Machine for Older {
+impl Machine for OlderMachine {
     type Command = OlderCommand;
-    type Answer = ();
+    type Response = ();
     fn apply(&mut self, _: u64, _: OlderCommand) {}
     fn snapshot(&self) -> Capture {
         Box::new(Vec::new)
@@ -209,14 +209,15 @@ enum OlderCommand {
 #[tokio::test]
 async fn a_committed_command_that_does_not_decode_stops_the_server() {
     let disk = MemDisk::new();
-    let (node, _) = alone(disk.clone()).await;
+    let (node, _) = start_single(disk.clone()).await;
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
     node.propose(set("a", 1)).await.unwrap();
     let (index, _) = node.propose(add("a", 1)).await.unwrap();
     node.shutdown().await;
 
-    let config = RaftConfig { node_id: 1, disk: Arc::new(disk), machine: Older, tuning: Tuning::default(), network: Arc::new(NoPeers) };
+    let config =
+        RaftConfig { node_id: 1, disk: Arc::new(disk), machine: OlderMachine, tuning: Tuning::default(), network: Arc::new(NoPeers) };
     let reason = match RaftNode::start(config).await {
         Err(StartError::Raft(reason)) => reason,
         Err(other) => panic!("{other}"),
@@ -230,9 +231,9 @@ async fn a_committed_command_that_does_not_decode_stops_the_server() {
 }
 
 #[tokio::test]
-async fn a_state_that_has_outgrown_the_binary_stops_the_server_before_anybody_sees_it() {
+async fn state_that_needs_a_newer_binary_stops_the_server_unpublished() {
     let disk = MemDisk::new();
-    let (node, seen) = alone(disk.clone()).await;
+    let (node, seen) = start_single(disk.clone()).await;
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
     node.propose(set("a", 1)).await.unwrap();
@@ -245,13 +246,13 @@ async fn a_state_that_has_outgrown_the_binary_stops_the_server_before_anybody_se
 }
 
 /// A state machine that panics in the operation named by `at`.
-struct Fragile {
+struct PanickingMachine {
     at: &'static str,
 }
 
-impl Machine for Fragile {
+impl Machine for PanickingMachine {
     type Command = String;
-    type Answer = ();
+    type Response = ();
     fn apply(&mut self, _: u64, command: String) {
         assert!(command != self.at, "cannot apply {command}");
     }
@@ -272,11 +273,11 @@ async fn a_panic_of_the_machine_ends_the_server_and_answers_every_proposal() {
     for io in [IoMode::Threads, IoMode::Inline] {
         for at in ["apply", "snapshot"] {
             let disk = MemDisk::new();
-            let tuning = Tuning { io, patience: Duration::from_secs(600), ..Tuning::default() };
+            let tuning = Tuning { io, request_timeout: Duration::from_secs(600), ..Tuning::default() };
             let config = |at| RaftConfig {
                 node_id: 1,
                 disk: Arc::new(disk.clone()),
-                machine: Fragile { at },
+                machine: PanickingMachine { at },
                 tuning: tuning.clone(),
                 network: Arc::new(NoPeers),
             };
@@ -314,7 +315,7 @@ async fn a_panic_of_the_machine_ends_the_server_and_answers_every_proposal() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 async fn a_core_that_dies_or_hangs_ends_the_server() {
     for hangs in [false, true] {
-        let tuning = Tuning { patience: Duration::from_secs(600), ..Tuning::default() };
+        let tuning = Tuning { request_timeout: Duration::from_secs(600), ..Tuning::default() };
         let (node, _) = start(1, MemDisk::new(), tuning, Arc::new(NoPeers)).await.unwrap();
         node.initialize_single("here:1").await.unwrap();
         eventually("leads", || *node.is_leader().borrow()).await;
@@ -347,17 +348,17 @@ async fn a_core_that_dies_or_hangs_ends_the_server() {
 }
 
 /// Whether flushes are blocked.
-type Hold = Arc<(std::sync::Mutex<bool>, std::sync::Condvar)>;
+type FlushGate = Arc<(std::sync::Mutex<bool>, std::sync::Condvar)>;
 
 /// A disk whose snapshot flushes block while the gate is held.
 #[derive(Debug)]
-struct Slow {
+struct SlowDisk {
     disk: MemDisk,
-    held: Hold,
+    held: FlushGate,
 }
 
 #[derive(Debug)]
-struct SlowFile(Box<dyn optimus_common::disk::DiskFile>, Hold);
+struct SlowFile(Box<dyn optimus_common::disk::DiskFile>, FlushGate);
 
 impl optimus_common::disk::DiskFile for SlowFile {
     fn len(&self) -> std::io::Result<u64> {
@@ -378,7 +379,7 @@ impl optimus_common::disk::DiskFile for SlowFile {
     }
 }
 
-impl Disk for Slow {
+impl Disk for SlowDisk {
     fn open(&self, name: &str) -> std::io::Result<Box<dyn optimus_common::disk::DiskFile>> {
         let file = self.disk.open(name)?;
         // Only snapshots are slow. The log flushes normally.
@@ -403,8 +404,8 @@ impl Disk for Slow {
 
 #[tokio::test]
 async fn writes_go_on_while_a_snapshot_is_written() {
-    let held: Hold = Arc::new((std::sync::Mutex::new(true), std::sync::Condvar::new()));
-    let disk = Slow { disk: MemDisk::new(), held: held.clone() };
+    let held: FlushGate = Arc::new((std::sync::Mutex::new(true), std::sync::Condvar::new()));
+    let disk = SlowDisk { disk: MemDisk::new(), held: held.clone() };
     let tuning = Tuning { snapshot_every: 50, keep_logs: 5, ..Tuning::default() };
     let (node, _) = start(1, disk, tuning, Arc::new(NoPeers)).await.unwrap();
     node.initialize_single("here:1").await.unwrap();
@@ -449,7 +450,7 @@ async fn a_log_purged_beyond_its_snapshots_is_refused() {
 #[tokio::test]
 async fn a_restored_state_is_shown_to_readers() {
     let disk = MemDisk::new();
-    let (node, seen) = alone(disk.clone()).await;
+    let (node, seen) = start_single(disk.clone()).await;
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
     node.propose(set("a", 1)).await.unwrap();
@@ -461,7 +462,7 @@ async fn a_restored_state_is_shown_to_readers() {
     let (snapshots, newest) = SnapshotStore::open(Arc::new(disk)).unwrap();
     let (machine, applied) = (Kv::default(), tokio::sync::watch::Sender::new(0));
     let (seen, index) = (machine.seen.clone(), applied.subscribe());
-    StateMachine::new(machine, newest, Arc::new(snapshots), applied, Fatal::new(), IoMode::Inline).unwrap();
+    StateMachine::new(machine, newest, Arc::new(snapshots), applied, FatalSignal::new(), IoMode::Inline).unwrap();
     assert_eq!(*seen.lock().unwrap(), expected);
     assert_eq!(*index.borrow(), expected.0);
 }

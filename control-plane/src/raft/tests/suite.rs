@@ -9,7 +9,7 @@ use optimus_common::disk::sim::MemDisk;
 use optimus_host::disk::HostDisk;
 use tokio::sync::watch;
 
-use super::super::fatal::Fatal;
+use super::super::fatal::FatalSignal;
 use super::super::log_store::{LogStore, WriterHandle};
 use super::super::snapshots::SnapshotStore;
 use super::super::state_machine::StateMachine;
@@ -35,7 +35,7 @@ impl StoreBuilder<Types, LogStore, StateMachine<Kv>, Guard> for OnDisk {
             Some(dir) => (Arc::new(HostDisk::open(dir.path()).unwrap()), IoMode::Threads),
             None => (Arc::new(MemDisk::new()), IoMode::Inline),
         };
-        let fatal = Fatal::new();
+        let fatal = FatalSignal::new();
         let (gate, open) = watch::channel(Some(u64::MAX));
         let (snapshots, newest) = SnapshotStore::open(disk.clone()).unwrap();
         let (log, writer) = LogStore::open(disk, 99, open, fatal.clone(), io).await.unwrap();

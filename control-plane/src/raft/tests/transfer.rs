@@ -6,23 +6,23 @@ use futures_util::future::BoxFuture;
 use optimus_common::disk::sim::MemDisk;
 
 use super::super::network::{Peer, PeerTransport, Reply};
-use super::super::transfer::Message;
+use super::super::transfer::ElectionMessage;
 use super::super::types::Vote;
 use super::super::{IoMode, MemoryNetwork, PeerError, PeerRpc, ProposeError, Role, TransferError};
 use super::*;
 
 struct Cluster {
     network: MemoryNetwork,
-    nodes: BTreeMap<u64, (Node, Seen)>,
+    nodes: BTreeMap<u64, (Node, PublishedKv)>,
 }
 
 impl Cluster {
-    async fn found(voters: u64, tuning: Tuning) -> Self {
-        Self::over(voters, tuning, |end| end).await
+    async fn bootstrap(voters: u64, tuning: Tuning) -> Self {
+        Self::bootstrap_with(voters, tuning, |end| end).await
     }
 
     /// Bootstraps a cluster in which each server's transport is wrapped by `wrap`.
-    async fn over(voters: u64, tuning: Tuning, wrap: impl Fn(Arc<dyn PeerTransport>) -> Arc<dyn PeerTransport>) -> Self {
+    async fn bootstrap_with(voters: u64, tuning: Tuning, wrap: impl Fn(Arc<dyn PeerTransport>) -> Arc<dyn PeerTransport>) -> Self {
         let network = MemoryNetwork::new();
         let mut nodes = BTreeMap::new();
         for id in 1..=voters {
@@ -81,7 +81,7 @@ struct Load {
 }
 
 impl Load {
-    fn start(nodes: &BTreeMap<u64, (Node, Seen)>) -> Self {
+    fn start(nodes: &BTreeMap<u64, (Node, PublishedKv)>) -> Self {
         let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let nodes: BTreeMap<u64, Node> = nodes.iter().map(|(id, (n, _))| (*id, n.clone())).collect();
         let writers = (0..4).map(|w| tokio::spawn(Self::write(w, nodes.clone(), stop.clone(), count.clone()))).collect();
@@ -111,7 +111,7 @@ impl Load {
     }
 
     /// Waits for this many more acknowledged writes.
-    async fn more(&self, n: u64) {
+    async fn wait_for_writes(&self, n: u64) {
         let from = self.count.load(Ordering::Relaxed);
         eventually("writes go on", || self.count.load(Ordering::Relaxed) >= from + n).await;
     }
@@ -126,16 +126,16 @@ impl Load {
     }
 }
 
-fn all_there(state: &State, acknowledged: &[String]) {
+fn assert_none_lost(state: &State, acknowledged: &[String]) {
     for key in acknowledged {
         assert!(state.values.contains_key(key), "{key} was acknowledged and is gone");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_goes_round_under_load_and_no_acknowledged_write_is_lost() {
+async fn transfers_under_load_lose_no_acknowledged_write() {
     for servers in [3, 5] {
-        let cluster = Cluster::found(servers, Tuning::fast()).await;
+        let cluster = Cluster::bootstrap(servers, Tuning::fast()).await;
         let load = Load::start(&cluster.nodes);
         for _ in 0..3 {
             for to in 1..=servers {
@@ -143,21 +143,21 @@ async fn leadership_goes_round_under_load_and_no_acknowledged_write_is_lost() {
                 if from == to {
                     continue;
                 }
-                load.more(5).await;
+                load.wait_for_writes(5).await;
                 let term = cluster.term();
                 assert_eq!(cluster.node(from).transfer_leader(Some(to)).await, Ok(to));
                 assert_eq!(cluster.term(), term + 1, "one election, not several");
             }
         }
-        load.more(5).await;
+        load.wait_for_writes(5).await;
         let acknowledged = load.end().await;
-        all_there(&cluster.converged().await, &acknowledged);
+        assert_none_lost(&cluster.converged().await, &acknowledged);
         cluster.stop().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_shuts_down_hands_over_first() {
+async fn leader_transfers_leadership_on_shutdown() {
     // The timers are so long that the next leader cannot come from an election timeout.
     let tuning = Tuning {
         heartbeat: Duration::from_secs(1),
@@ -165,24 +165,24 @@ async fn a_leader_that_shuts_down_hands_over_first() {
         election_max: Duration::from_secs(90),
         ..Tuning::fast()
     };
-    let cluster = Cluster::found(3, tuning).await;
+    let cluster = Cluster::bootstrap(3, tuning).await;
     let load = Load::start(&cluster.nodes);
-    load.more(20).await;
+    load.wait_for_writes(20).await;
     let old = cluster.leader().await;
     cluster.node(old).shutdown().await;
-    load.more(20).await;
+    load.wait_for_writes(20).await;
     assert_ne!(cluster.leader().await, old);
     let acknowledged = load.end().await;
     let mut cluster = cluster;
     cluster.network.disconnect(old);
     cluster.nodes.remove(&old);
-    all_there(&cluster.converged().await, &acknowledged);
+    assert_none_lost(&cluster.converged().await, &acknowledged);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn targets_that_cannot_lead_are_refused_and_nothing_changes() {
-    let mut cluster = Cluster::found(3, Tuning::fast()).await;
+    let mut cluster = Cluster::bootstrap(3, Tuning::fast()).await;
     let leader = cluster.leader().await;
     let (learner, seen) = start(4, MemDisk::new(), Tuning::fast(), cluster.network.transport(4)).await.unwrap();
     cluster.network.connect(&learner);
@@ -218,8 +218,8 @@ async fn targets_that_cannot_lead_are_refused_and_nothing_changes() {
 
 /// In an idle cluster, a dead server's log is as long as the others'.
 #[tokio::test(start_paused = true)]
-async fn a_hand_over_without_a_name_passes_over_the_dead() {
-    let cluster = Cluster::found(3, Tuning { io: IoMode::Inline, ..Tuning::fast() }).await;
+async fn transfer_without_a_target_skips_dead_servers() {
+    let cluster = Cluster::bootstrap(3, Tuning { io: IoMode::Inline, ..Tuning::fast() }).await;
     let leader = cluster.leader().await;
     cluster.node(leader).propose(set("a", 1)).await.unwrap();
     cluster.converged().await;
@@ -230,7 +230,7 @@ async fn a_hand_over_without_a_name_passes_over_the_dead() {
 }
 
 #[tokio::test]
-async fn a_single_server_has_nobody_to_hand_over_to() {
+async fn single_server_has_no_transfer_target() {
     let (node, _) = start(1, MemDisk::new(), Tuning::fast(), Arc::new(super::super::NoPeers)).await.unwrap();
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
@@ -241,20 +241,20 @@ async fn a_single_server_has_nobody_to_hand_over_to() {
 
 /// Drops requests of one kind, to one server or to all (0), while `on` is set.
 #[derive(Debug)]
-struct Lossy {
+struct LossyTransport {
     end: Arc<dyn PeerTransport>,
     kind: PeerRpc,
     to: Arc<AtomicU64>,
     on: Arc<AtomicBool>,
     /// Number of pre-votes requested while `on` is set.
-    asked: Arc<AtomicU64>,
+    pre_votes: Arc<AtomicU64>,
 }
 
-impl PeerTransport for Lossy {
+impl PeerTransport for LossyTransport {
     fn call(&self, to: Peer, kind: PeerRpc, body: bytes::Bytes, ttl: Duration) -> BoxFuture<'static, Result<bytes::Bytes, PeerError>> {
         let only = self.to.load(Ordering::Relaxed);
         if kind == PeerRpc::Transfer && self.on.load(Ordering::Relaxed) {
-            self.asked.fetch_add(1, Ordering::Relaxed);
+            self.pre_votes.fetch_add(1, Ordering::Relaxed);
         }
         if kind == self.kind && self.on.load(Ordering::Relaxed) && (only == 0 || only == to.id) {
             return Box::pin(async { Err(PeerError::Unreachable("lost".to_owned())) });
@@ -264,15 +264,15 @@ impl PeerTransport for Lossy {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_target_that_fails_in_the_middle_leaves_somebody_leading_and_proposals_go_on() {
+async fn proposals_resume_after_the_target_fails_mid_transfer() {
     // Simulates the target dying right after it is told to campaign: its vote requests are lost.
     let mute = Arc::new(AtomicBool::new(false));
     let lossy = |end| -> Arc<dyn PeerTransport> {
-        Arc::new(Lossy { end, kind: PeerRpc::Vote, to: Arc::default(), on: mute.clone(), asked: Arc::default() })
+        Arc::new(LossyTransport { end, kind: PeerRpc::Vote, to: Arc::default(), on: mute.clone(), pre_votes: Arc::default() })
     };
-    let cluster = Cluster::over(3, Tuning::fast(), lossy).await;
+    let cluster = Cluster::bootstrap_with(3, Tuning::fast(), lossy).await;
     let load = Load::start(&cluster.nodes);
-    load.more(10).await;
+    load.wait_for_writes(10).await;
     let old = cluster.leader().await;
     let target = (1..=3).find(|id| *id != old).unwrap();
     mute.store(true, Ordering::Relaxed);
@@ -281,20 +281,26 @@ async fn a_target_that_fails_in_the_middle_leaves_somebody_leading_and_proposals
     assert!(failed.is_err(), "{failed:?}");
     assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
     mute.store(false, Ordering::Relaxed);
-    load.more(20).await;
+    load.wait_for_writes(20).await;
     let acknowledged = load.end().await;
-    all_there(&cluster.converged().await, &acknowledged);
+    assert_none_lost(&cluster.converged().await, &acknowledged);
     cluster.stop().await;
 }
 
 /// Two of the other four votes are enough, whichever server is slow.
 #[tokio::test(start_paused = true)]
-async fn a_hand_over_needs_the_vote_of_no_server_in_particular() {
+async fn transfer_needs_no_particular_servers_vote() {
     let silent = Arc::new(AtomicU64::new(u64::MAX));
     let lossy = |end| -> Arc<dyn PeerTransport> {
-        Arc::new(Lossy { end, kind: PeerRpc::Vote, to: silent.clone(), on: Arc::new(AtomicBool::new(true)), asked: Arc::default() })
+        Arc::new(LossyTransport {
+            end,
+            kind: PeerRpc::Vote,
+            to: silent.clone(),
+            on: Arc::new(AtomicBool::new(true)),
+            pre_votes: Arc::default(),
+        })
     };
-    let cluster = Cluster::over(5, Tuning { io: IoMode::Inline, ..Tuning::fast() }, lossy).await;
+    let cluster = Cluster::bootstrap_with(5, Tuning { io: IoMode::Inline, ..Tuning::fast() }, lossy).await;
     for n in 0..3 {
         let from = cluster.leader().await;
         let target = from % 5 + 1;
@@ -308,18 +314,18 @@ async fn a_hand_over_needs_the_vote_of_no_server_in_particular() {
 
 /// On a real network, this opens the connections that the target's election needs.
 #[tokio::test(start_paused = true)]
-async fn who_is_about_to_lead_has_spoken_with_all_voters() {
+async fn target_contacts_all_voters_before_its_election() {
     let (on, asked) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let counted = |end| -> Arc<dyn PeerTransport> {
-        Arc::new(Lossy { end, kind: PeerRpc::Snapshot, to: Arc::default(), on: on.clone(), asked: asked.clone() })
+        Arc::new(LossyTransport { end, kind: PeerRpc::Snapshot, to: Arc::default(), on: on.clone(), pre_votes: asked.clone() })
     };
-    let cluster = Cluster::over(5, Tuning { io: IoMode::Inline, ..Tuning::fast() }, counted).await;
+    let cluster = Cluster::bootstrap_with(5, Tuning { io: IoMode::Inline, ..Tuning::fast() }, counted).await;
     let leader = cluster.leader().await;
     cluster.node(leader).propose(set("a", 1)).await.unwrap();
     cluster.converged().await;
     let (target, vote) = (leader % 5 + 1, Vote::new_committed(cluster.term(), leader));
     on.store(true, Ordering::Relaxed);
-    let allow = Message::Allow { leader: vote.into(), target, ttl_ms: 1000 }.encode(target);
+    let allow = ElectionMessage::Allow { leader: vote.into(), target, ttl_ms: 1000 }.encode(target);
     let answer = cluster.node(target).handle_peer_rpc(leader, PeerRpc::Transfer, allow).await.unwrap();
     assert!(super::super::transfer::Consent::decode(&answer).unwrap().agreed);
     assert_eq!(asked.load(Ordering::Relaxed), 4);
@@ -328,9 +334,9 @@ async fn who_is_about_to_lead_has_spoken_with_all_voters() {
 
 /// Delays leadership transfer and pre-vote messages.
 #[derive(Debug)]
-struct Slow(Arc<dyn PeerTransport>);
+struct SlowTransport(Arc<dyn PeerTransport>);
 
-impl PeerTransport for Slow {
+impl PeerTransport for SlowTransport {
     fn call(&self, to: Peer, kind: PeerRpc, body: bytes::Bytes, ttl: Duration) -> BoxFuture<'static, Result<bytes::Bytes, PeerError>> {
         let answer = self.0.call(to, kind, body, ttl);
         if kind != PeerRpc::Transfer {
@@ -346,8 +352,8 @@ impl PeerTransport for Slow {
 /// The target contacts the other voters before it responds, which must not count against its timeout.
 #[tokio::test(start_paused = true)]
 async fn a_target_has_as_long_to_agree_as_the_other_voters() {
-    let slow = |end| -> Arc<dyn PeerTransport> { Arc::new(Slow(end)) };
-    let cluster = Cluster::over(3, Tuning { io: IoMode::Inline, ..Tuning::fast() }, slow).await;
+    let slow = |end| -> Arc<dyn PeerTransport> { Arc::new(SlowTransport(end)) };
+    let cluster = Cluster::bootstrap_with(3, Tuning { io: IoMode::Inline, ..Tuning::fast() }, slow).await;
     let from = cluster.leader().await;
     let target = from % 3 + 1;
     assert_eq!(cluster.node(from).transfer_leader(Some(target)).await, Ok(target));
@@ -356,9 +362,9 @@ async fn a_target_has_as_long_to_agree_as_the_other_voters() {
 
 /// Records the size of the largest append.
 #[derive(Debug)]
-struct Measured(Arc<dyn PeerTransport>, Arc<AtomicU64>);
+struct MeasuringTransport(Arc<dyn PeerTransport>, Arc<AtomicU64>);
 
-impl PeerTransport for Measured {
+impl PeerTransport for MeasuringTransport {
     fn call(&self, to: Peer, kind: PeerRpc, body: bytes::Bytes, ttl: Duration) -> BoxFuture<'static, Result<bytes::Bytes, PeerError>> {
         if kind == PeerRpc::Append {
             self.1.fetch_max(body.len() as u64, Ordering::Relaxed);
@@ -370,10 +376,10 @@ impl PeerTransport for Measured {
 /// openraft would search for the end of the follower's log by resending hundreds of entries at a time, and commit
 /// nothing until then.
 #[tokio::test(start_paused = true)]
-async fn a_new_leader_sends_nobody_again_what_it_holds() {
+async fn new_leader_does_not_resend_entries_that_followers_hold() {
     let longest = Arc::new(AtomicU64::new(0));
-    let measured = |end| -> Arc<dyn PeerTransport> { Arc::new(Measured(end, longest.clone())) };
-    let cluster = Cluster::over(2, Tuning { io: IoMode::Inline, ..Tuning::fast() }, measured).await;
+    let measured = |end| -> Arc<dyn PeerTransport> { Arc::new(MeasuringTransport(end, longest.clone())) };
+    let cluster = Cluster::bootstrap_with(2, Tuning { io: IoMode::Inline, ..Tuning::fast() }, measured).await;
     let old = cluster.leader().await;
     for n in 0..600 {
         cluster.node(old).propose(set("n", n)).await.unwrap();
@@ -390,13 +396,13 @@ async fn a_new_leader_sends_nobody_again_what_it_holds() {
 
 /// Only the leader can grant the permission, and only for its own term.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_but_the_leader_opens_the_lease() {
-    let cluster = Cluster::found(3, Tuning::fast()).await;
+async fn only_the_leader_can_waive_its_lease() {
+    let cluster = Cluster::bootstrap(3, Tuning::fast()).await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     let (voter, forger) = (others[0], others[1]);
     let term = cluster.term();
-    let allow = |vote: Vote| Message::Allow { leader: vote.into(), target: forger, ttl_ms: 1000 }.encode(voter);
+    let allow = |vote: Vote| ElectionMessage::Allow { leader: vote.into(), target: forger, ttl_ms: 1000 }.encode(voter);
     // Another server sends it in the leader's name.
     let forged = cluster.node(voter).handle_peer_rpc(forger, PeerRpc::Transfer, allow(Vote::new_committed(term, leader))).await;
     assert!(matches!(forged, Err(PeerError::Refused(_))), "{forged:?}");
@@ -418,7 +424,7 @@ async fn nobody_but_the_leader_opens_the_lease() {
 /// A server that alone has lost the leader must not depose it, either while partitioned or when it returns.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_was_cut_off_does_not_disturb_the_leader() {
-    let cluster = Cluster::found(3, Tuning::fast()).await;
+    let cluster = Cluster::bootstrap(3, Tuning::fast()).await;
     let leader = cluster.leader().await;
     let away = (1..=3).find(|id| *id != leader).unwrap();
     let (term, node) = (cluster.term(), cluster.node(leader));
@@ -443,9 +449,9 @@ async fn a_server_that_was_cut_off_does_not_disturb_the_leader() {
 async fn a_server_that_alone_misses_the_leader_gets_no_pre_vote() {
     let (on, to, asked) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let lossy = |end| -> Arc<dyn PeerTransport> {
-        Arc::new(Lossy { end, kind: PeerRpc::Append, to: to.clone(), on: on.clone(), asked: asked.clone() })
+        Arc::new(LossyTransport { end, kind: PeerRpc::Append, to: to.clone(), on: on.clone(), pre_votes: asked.clone() })
     };
-    let cluster = Cluster::over(3, Tuning::fast(), lossy).await;
+    let cluster = Cluster::bootstrap_with(3, Tuning::fast(), lossy).await;
     let (leader, term) = (cluster.leader().await, cluster.term());
     cluster.node(leader).propose(set("a", 1)).await.unwrap();
     // Make all logs equal, so that a short log cannot be the reason for the refusal.
@@ -464,7 +470,7 @@ async fn a_server_that_alone_misses_the_leader_gets_no_pre_vote() {
 /// committed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_heard_but_does_not_hear_steps_down() {
-    let cluster = Cluster::found(3, Tuning::fast()).await;
+    let cluster = Cluster::bootstrap(3, Tuning::fast()).await;
     let old = cluster.leader().await;
     for peer in (1..=3).filter(|id| *id != old) {
         cluster.network.cut(peer, old);
@@ -482,9 +488,9 @@ async fn a_leader_that_is_heard_but_does_not_hear_steps_down() {
 /// Delivers appends but drops their responses while the flag is set. It also hides the voters' log positions, which
 /// would stand in for a response.
 #[derive(Debug)]
-struct Deaf(Arc<dyn PeerTransport>, Arc<AtomicBool>);
+struct ResponseDroppingTransport(Arc<dyn PeerTransport>, Arc<AtomicBool>);
 
-impl PeerTransport for Deaf {
+impl PeerTransport for ResponseDroppingTransport {
     fn call(&self, to: Peer, kind: PeerRpc, body: bytes::Bytes, ttl: Duration) -> BoxFuture<'static, Result<bytes::Bytes, PeerError>> {
         let answer = self.0.call(to, kind, body, ttl);
         match kind {
@@ -503,8 +509,8 @@ impl PeerTransport for Deaf {
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_has_never_heard_an_answer_steps_down_too() {
     let lost = Arc::new(AtomicBool::new(false));
-    let deaf = |end| -> Arc<dyn PeerTransport> { Arc::new(Deaf(end, lost.clone())) };
-    let cluster = Cluster::over(3, Tuning { io: IoMode::Inline, ..Tuning::fast() }, deaf).await;
+    let deaf = |end| -> Arc<dyn PeerTransport> { Arc::new(ResponseDroppingTransport(end, lost.clone())) };
+    let cluster = Cluster::bootstrap_with(3, Tuning { io: IoMode::Inline, ..Tuning::fast() }, deaf).await;
     let term = cluster.term();
     lost.store(true, Ordering::Relaxed);
     eventually("whoever is elected meanwhile gives up", || cluster.term() >= term + 3).await;
@@ -517,7 +523,7 @@ async fn a_leader_that_has_never_heard_an_answer_steps_down_too() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_cut_off_stops_counting_as_one_before_long() {
-    let cluster = Cluster::found(3, Tuning::fast()).await;
+    let cluster = Cluster::bootstrap(3, Tuning::fast()).await;
     let old = cluster.leader().await;
     cluster.network.disconnect(old);
     for peer in (1..=3).filter(|id| *id != old) {
@@ -531,9 +537,9 @@ async fn a_leader_cut_off_stops_counting_as_one_before_long() {
 }
 
 #[derive(Debug)]
-struct Seeded(Mutex<u64>);
+struct SeededHooks(Mutex<u64>);
 
-impl super::super::runtime::Hooks for Seeded {
+impl super::super::runtime::Hooks for SeededHooks {
     fn random(&self) -> u64 {
         let mut x = self.0.lock().unwrap();
         *x ^= *x << 13;
@@ -547,9 +553,9 @@ impl super::super::runtime::Hooks for Seeded {
 
 /// Calls to the dead server never complete, as with a host that has lost power.
 #[derive(Debug)]
-struct Silent(Arc<dyn PeerTransport>, Arc<AtomicU64>);
+struct BlackholeTransport(Arc<dyn PeerTransport>, Arc<AtomicU64>);
 
-impl PeerTransport for Silent {
+impl PeerTransport for BlackholeTransport {
     fn call(&self, to: Peer, kind: PeerRpc, body: bytes::Bytes, ttl: Duration) -> BoxFuture<'static, Result<bytes::Bytes, PeerError>> {
         if self.1.load(Ordering::Relaxed) == to.id {
             return Box::pin(std::future::pending());
@@ -559,13 +565,13 @@ impl PeerTransport for Silent {
 }
 
 /// Kills the leader under a virtual clock. Returns the next leader, its term and the time until its first write.
-async fn death_under_a_virtual_clock(seed: u64) -> (u64, u64, Duration) {
+async fn simulate_leader_death(seed: u64) -> (u64, u64, Duration) {
     let gone = Arc::new(AtomicU64::new(0));
-    let hooks = Arc::new(Seeded(Mutex::new(seed)));
+    let hooks = Arc::new(SeededHooks(Mutex::new(seed)));
     super::super::runtime::scope(hooks, async {
         let tuning = Tuning { io: IoMode::Inline, ..Tuning::fast() };
-        let silent = |end| -> Arc<dyn PeerTransport> { Arc::new(Silent(end, gone.clone())) };
-        let cluster = Cluster::over(5, tuning, silent).await;
+        let silent = |end| -> Arc<dyn PeerTransport> { Arc::new(BlackholeTransport(end, gone.clone())) };
+        let cluster = Cluster::bootstrap_with(5, tuning, silent).await;
         let old = cluster.leader().await;
         cluster.node(old).propose(set("a", 1)).await.unwrap();
         let died = tokio::time::Instant::now();
@@ -588,11 +594,11 @@ async fn death_under_a_virtual_clock(seed: u64) -> (u64, u64, Duration) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_round_elects_the_next_leader_and_a_seed_repeats_it() {
+async fn failover_takes_one_round_and_is_reproducible() {
     for seed in 1..=20 {
-        let first = death_under_a_virtual_clock(seed).await;
+        let first = simulate_leader_death(seed).await;
         assert_eq!(first.1, 2, "seed {seed}: {first:?} took more than one round");
         assert!(first.2 >= Duration::from_millis(120) && first.2 <= Duration::from_millis(460), "seed {seed}: {first:?}");
-        assert_eq!(first, death_under_a_virtual_clock(seed).await, "seed {seed} does not repeat");
+        assert_eq!(first, simulate_leader_death(seed).await, "seed {seed} does not repeat");
     }
 }

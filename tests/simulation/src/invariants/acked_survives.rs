@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use optimus_common::ids::RequestId;
-use optimus_core::state::{Applied, State};
+use optimus_core::state::{ApplyResult, State};
 
 use super::{Event, Invariant};
 use crate::model::Model;
 
 #[derive(Default)]
 pub struct AckedSurvives {
-    acked: BTreeMap<RequestId, Applied>,
+    acked: BTreeMap<RequestId, ApplyResult>,
 }
 
 impl AckedSurvives {

@@ -2,7 +2,7 @@
 //! of the records is intact.
 
 use optimus_common::ids::RequestId;
-use optimus_core::state::command::ACTED_SINCE;
+use optimus_core::state::command::AUDIT_SINCE_VERSION;
 
 use super::{Event, Invariant};
 use crate::model::Model;
@@ -25,8 +25,8 @@ impl Invariant for Audited {
             Event::Applied { index, n, proposal, before, after, .. } if (index, n) > self.seen => {
                 self.seen = (index, n);
                 // Clusters below this version have no audit log.
-                let tells = before.cluster.as_ref().is_some_and(|c| c.version >= ACTED_SINCE);
-                let fresh = |id: &RequestId| tells && !before.requests.contains_key(id) && after.requests.contains_key(id);
+                let has_audit_log = before.cluster.as_ref().is_some_and(|c| c.version >= AUDIT_SINCE_VERSION);
+                let fresh = |id: &RequestId| has_audit_log && !before.requests.contains_key(id) && after.requests.contains_key(id);
                 let request = proposal.request.as_ref().map(|(id, _)| *id).filter(fresh);
                 self.answered.extend(request);
                 let rows = (before.audit.newest, after.audit.newest);
@@ -41,8 +41,8 @@ impl Invariant for Audited {
                 if let Some(row) = state.audit.broken_at() {
                     return Err(format!("the chain of server {server} breaks at row {row}"));
                 }
-                let told = state.audit.rows.values().map(|row| row.entry.actor.request.clone());
-                if self.answered.is_empty() || !told.eq(self.answered.iter().map(|id| id.0.to_string())) {
+                let recorded = state.audit.rows.values().map(|row| row.entry.actor.request.clone());
+                if self.answered.is_empty() || !recorded.eq(self.answered.iter().map(|id| id.0.to_string())) {
                     let (rows, answered) = (state.audit.rows.len(), self.answered.len());
                     return Err(format!("server {server} has {rows} rows, which are not those of the {answered} requests answered"));
                 }

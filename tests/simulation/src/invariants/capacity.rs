@@ -8,7 +8,7 @@ use crate::model::Model;
 #[derive(Default)]
 pub struct Capacity {
     /// Position up to which entries have been checked. Other servers apply the same entries.
-    judged: (u64, usize),
+    checked: (u64, usize),
 }
 
 impl Invariant for Capacity {
@@ -18,13 +18,13 @@ impl Invariant for Capacity {
 
     fn on(&mut self, event: &Event<'_>, _: &Model) -> Result<(), String> {
         let Event::Applied { index, n, before, after, .. } = *event else { return Ok(()) };
-        if (index, n) <= self.judged || before.allocs == after.allocs {
+        if (index, n) <= self.checked || before.allocs == after.allocs {
             return Ok(());
         }
-        self.judged = (index, n);
+        self.checked = (index, n);
         for node in after.nodes.values() {
             let (mut ports, mut memory, mut cpu) = (BTreeSet::new(), 0, 0);
-            for alloc in after.allocs_on(node.id).filter(|a| a.holds_room()) {
+            for alloc in after.allocs_on(node.id).filter(|a| a.holds_resources()) {
                 let Some(release) = after.release(&alloc.key, alloc.release) else {
                     return Err(format!("copy {} at {index} has no release", alloc.name()));
                 };

@@ -1,6 +1,6 @@
 //! Monotonic commit index: a running server's commit index never decreases.
 
-use optimus_control_plane::raft::runtime::Stored;
+use optimus_control_plane::raft::runtime::StoreEvent;
 
 use super::{Event, Invariant};
 use crate::model::Model;
@@ -14,7 +14,7 @@ impl Invariant for CommitMonotonic {
     }
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
-        let Event::Stored { server, what: Stored::Committed(upto) } = *event else { return Ok(()) };
+        let Event::Stored { server, what: StoreEvent::Committed(upto) } = *event else { return Ok(()) };
         let before = model.server(server).committed;
         if upto.index < before {
             return Err(format!("server {server} went from {before} to {}", upto.index));

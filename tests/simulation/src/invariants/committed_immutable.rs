@@ -1,6 +1,6 @@
 //! Committed immutable: a committed entry is never replaced or removed, on any server.
 
-use optimus_control_plane::raft::runtime::Stored;
+use optimus_control_plane::raft::runtime::StoreEvent;
 
 use super::{Event, Invariant};
 use crate::model::Model;
@@ -15,7 +15,7 @@ impl Invariant for CommittedImmutable {
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
         match *event {
-            Event::Stored { server, what: Stored::Committed(upto) } => {
+            Event::Stored { server, what: StoreEvent::Committed(upto) } => {
                 let known = model.server(server);
                 for index in known.committed + 1..=upto.index {
                     let (Some(here), Some(first)) = (known.log.get(&index), model.committed.get(&index)) else { continue };
@@ -25,7 +25,7 @@ impl Invariant for CommittedImmutable {
                 }
                 Ok(())
             }
-            Event::Stored { server, what: Stored::Truncating(from) } => {
+            Event::Stored { server, what: StoreEvent::Truncating(from) } => {
                 let known = model.server(server);
                 let lost = known.log.range(from..).find(|(index, leader)| model.committed.get(index) == Some(leader));
                 match lost {

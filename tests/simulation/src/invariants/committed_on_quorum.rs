@@ -1,6 +1,6 @@
 //! Committed on quorum: when a leader commits an entry, a quorum of its voters has stored it durably.
 
-use optimus_control_plane::raft::runtime::Stored;
+use optimus_control_plane::raft::runtime::StoreEvent;
 
 use super::{Event, Invariant};
 use crate::model::Model;
@@ -14,7 +14,7 @@ impl Invariant for CommittedOnQuorum {
     }
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
-        let Event::Stored { server, what: Stored::Committed(upto) } = *event else { return Ok(()) };
+        let Event::Stored { server, what: StoreEvent::Committed(upto) } = *event else { return Ok(()) };
         let known = model.server(server);
         // Check only the leader, and only entries that it is the first to commit.
         if !known.leads || model.committed.contains_key(&upto.index) {

@@ -1,6 +1,6 @@
 //! Entries, votes and snapshots that a store reported as durable survive a crash.
 
-use optimus_control_plane::raft::runtime::Stored;
+use optimus_control_plane::raft::runtime::StoreEvent;
 
 use super::{Event, Invariant};
 use crate::model::Model;
@@ -14,7 +14,7 @@ impl Invariant for Durable {
     }
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
-        let Event::Stored { server, what: Stored::Opened { vote, purged, entries, snapshot, .. } } = *event else { return Ok(()) };
+        let Event::Stored { server, what: StoreEvent::Opened { vote, purged, entries, snapshot, .. } } = *event else { return Ok(()) };
         let known = model.server(server);
         if known.damaged {
             return Ok(());

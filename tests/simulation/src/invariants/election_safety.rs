@@ -18,11 +18,11 @@ impl Invariant for ElectionSafety {
     }
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
-        let Event::Leads { server, term } = *event else { return Ok(()) };
-        let life = model.server(server).life;
-        let first = *self.led.entry((term, server)).or_insert(life);
-        if first != life {
-            return Err(format!("server {server} leads term {term} in its lives {first} and {life}, without an election between"));
+        let Event::BecameLeader { server, term } = *event else { return Ok(()) };
+        let incarnation = model.server(server).incarnation;
+        let first = *self.led.entry((term, server)).or_insert(incarnation);
+        if first != incarnation {
+            return Err(format!("server {server} leads term {term} in its lives {first} and {incarnation}, without an election between"));
         }
         Ok(())
     }

@@ -21,19 +21,19 @@ impl Invariant for EventsContiguous {
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
         match *event {
             Event::Applied { index, before, after, .. } => {
-                let kept = after.events.get_min().map(|(place, _)| *place);
+                let kept = after.events.get_min().map(|(position, _)| *position);
                 let from = before.events.get_max().map_or(index, |((at, _), _)| (*at).min(index));
-                for (place, old) in before.events.range((from, 0)..).filter(|(place, _)| Some(**place) >= kept) {
-                    if after.events.get(place) != Some(old) {
-                        return Err(format!("event {place:?} was written anew at {index}"));
+                for (position, old) in before.events.range((from, 0)..).filter(|(position, _)| Some(**position) >= kept) {
+                    if after.events.get(position) != Some(old) {
+                        return Err(format!("event {position:?} was written anew at {index}"));
                     }
                 }
-                let newest = before.events.get_max().map(|(place, _)| *place);
+                let newest = before.events.get_max().map(|(position, _)| *position);
                 let first = newest.filter(|(at, _)| *at == index).map_or(0, |(_, n)| n + 1);
                 let fresh = after.events.range((newest.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-                for (expected, (place, _)) in (first..).zip(fresh) {
-                    if *place != (index, expected) {
-                        return Err(format!("event {place:?} was written where {:?} should be", (index, expected)));
+                for (expected, (position, _)) in (first..).zip(fresh) {
+                    if *position != (index, expected) {
+                        return Err(format!("event {position:?} was written where {:?} should be", (index, expected)));
                     }
                 }
                 Ok(())

@@ -14,6 +14,6 @@ impl Invariant for EveryoneVotes {
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
         let Event::End(end) = event else { return Ok(()) };
-        end.states.iter().find_map(|(server, state)| model.unfinished(*server, state)).map_or(Ok(()), Err)
+        end.states.iter().find_map(|(server, state)| model.pending_membership_change(*server, state)).map_or(Ok(()), Err)
     }
 }

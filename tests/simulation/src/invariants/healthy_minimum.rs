@@ -22,13 +22,13 @@ pub struct HealthyMinimum {
 
 /// Returns the serving allocations of a workload, with their slot index.
 fn serving(state: &State, workload: &Workload) -> BTreeMap<AllocId, u32> {
-    let answers = |a: &Alloc| state.nodes.get(&a.node).is_some_and(|n| n.up);
-    let serves = |a: &&Alloc| a.run && a.index < workload.copies && a.is_ready() && a.draining_since.is_none() && answers(a);
+    let is_reachable = |a: &Alloc| state.nodes.get(&a.node).is_some_and(|n| n.up);
+    let serves = |a: &&Alloc| a.run && a.index < workload.copies && a.is_ready() && a.draining_since.is_none() && is_reachable(a);
     state.allocs_of(&workload.key).map(|a| &**a).filter(serves).map(|a| (a.id, a.index)).collect()
 }
 
 /// Describes the violation, if applying `plan` to `before` at time `at` leaves too few replicas serving.
-fn too_few(before: &State, after: &State, workload: &Workload, plan: &Plan, at: Timestamp) -> Option<String> {
+fn check_minimum(before: &State, after: &State, workload: &Workload, plan: &Plan, at: Timestamp) -> Option<String> {
     let release = before.release(&workload.key, workload.release).filter(|r| r.spec.kind == Kind::Service)?;
     let (served, serve) = (serving(before, workload), serving(after, workload));
     // By setting a drain deadline, the operator gave up the replicas that it stops. Routers are notified first.
@@ -42,7 +42,7 @@ fn too_few(before: &State, after: &State, workload: &Workload, plan: &Plan, at: 
     let was = served.values().collect::<BTreeSet<_>>().len() as u32;
     let (copies, update) = (workload.copies, &release.spec.update);
     let least = match update.max_unavailable {
-        Some(most) => copies.saturating_sub(most.at_most(copies)),
+        Some(most) => copies.saturating_sub(most.resolve_floor(copies)),
         // Without `max_unavailable`, one replica may stop even below the minimum; otherwise the rollout would never
         // end.
         None => copies.saturating_sub(update.parallel).min(was.saturating_sub(1)),
@@ -55,7 +55,7 @@ impl Invariant for HealthyMinimum {
         "healthy minimum (I9)"
     }
 
-    fn judged(&self) -> Option<u64> {
+    fn times_exercised(&self) -> Option<u64> {
         Some(self.taken)
     }
 
@@ -81,7 +81,7 @@ impl Invariant for HealthyMinimum {
                 let left = serving(after, workload);
                 self.taken += serving(before, workload).keys().filter(|id| !left.contains_key(*id)).count() as u64;
             }
-            let Some(what) = too_few(before, after, workload, plan, proposal.at) else { continue };
+            let Some(what) = check_minimum(before, after, workload, plan, proposal.at) else { continue };
             // A replica that failed while the plan was in flight, or a release that arrived meanwhile, is not the
             // plan's fault. The plan passes if it was correct for any state since the previous plan, which the leader
             // could have seen.
@@ -90,7 +90,7 @@ impl Invariant for HealthyMinimum {
             let was_right = since.filter(|(place, _)| *place >= last).any(|(_, known)| {
                 let mut then = known.clone();
                 then.apply(index, proposal.clone());
-                known.workload(&workload.key).is_none_or(|w| w.stopped || too_few(known, &then, w, plan, proposal.at).is_none())
+                known.workload(&workload.key).is_none_or(|w| w.stopped || check_minimum(known, &then, w, plan, proposal.at).is_none())
             });
             if !was_right {
                 return Err(format!("after the plan at {index} {what}"));

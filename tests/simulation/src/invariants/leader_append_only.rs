@@ -1,7 +1,7 @@
 //! Leader append-only, and no gaps: a leader never removes entries from its log, and every log grows contiguously at
 //! its end.
 
-use optimus_control_plane::raft::runtime::Stored;
+use optimus_control_plane::raft::runtime::StoreEvent;
 
 use super::{Event, Invariant};
 use crate::model::Model;
@@ -16,7 +16,7 @@ impl Invariant for LeaderAppendOnly {
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
         match *event {
-            Event::Stored { server, what: Stored::Truncating(from) } => {
+            Event::Stored { server, what: StoreEvent::Truncating(from) } => {
                 let known = model.server(server);
                 // If its newest vote is for itself, the server has not yet learned of another leader.
                 let own = known.vote.is_some_and(|(_, of, granted)| of == server && granted);
@@ -24,7 +24,7 @@ impl Invariant for LeaderAppendOnly {
                     return Err(format!("server {server} leads and removes its entries from {from} on"));
                 }
             }
-            Event::Stored { server, what: Stored::Appended(entries) } => {
+            Event::Stored { server, what: StoreEvent::Appended(entries) } => {
                 let mut next = model.server(server).log.keys().next_back().map(|last| last + 1);
                 for entry in entries {
                     if next.is_some_and(|next| next != entry.index) {

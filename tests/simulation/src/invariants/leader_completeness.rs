@@ -12,7 +12,7 @@ impl Invariant for LeaderCompleteness {
     }
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
-        let Event::Leads { server, term } = *event else { return Ok(()) };
+        let Event::BecameLeader { server, term } = *event else { return Ok(()) };
         let known = model.server(server);
         match model.committed.iter().find(|(index, leader)| leader.0 < term && !known.holds(**index, **leader)) {
             Some((index, leader)) => {

@@ -1,7 +1,7 @@
 //! Log matching: two logs that contain the same entry also agree on the entry before it. This is checked for each
 //! adjacent pair, so by induction it holds for whole logs.
 
-use optimus_control_plane::raft::runtime::Stored;
+use optimus_control_plane::raft::runtime::StoreEvent;
 
 use super::{Event, Invariant};
 use crate::model::Model;
@@ -16,12 +16,14 @@ impl Invariant for LogMatching {
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
         let (server, entries, mut before) = match *event {
-            Event::Stored { server, what: Stored::Appended(entries) } => {
+            Event::Stored { server, what: StoreEvent::Appended(entries) } => {
                 let known = model.server(server);
                 (server, entries, entries.first().and_then(|e| known.log.get(&e.index.checked_sub(1)?).copied()))
             }
             // The log as recovered after a crash.
-            Event::Stored { server, what: Stored::Opened { entries, purged, .. } } => (server, entries, purged.as_ref().map(|p| p.leader)),
+            Event::Stored { server, what: StoreEvent::Opened { entries, purged, .. } } => {
+                (server, entries, purged.as_ref().map(|p| p.leader))
+            }
             _ => return Ok(()),
         };
         for entry in entries {

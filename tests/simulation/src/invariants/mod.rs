@@ -23,43 +23,43 @@ mod election_safety;
 mod events_contiguous;
 mod everyone_votes;
 mod healthy_minimum;
-mod heard_is_up;
 mod leader_append_only;
 mod leader_completeness;
 mod linearizable;
 mod log_matching;
-mod one_copy;
+mod no_false_node_down;
+mod no_spurious_stops;
 mod own_reports;
 mod own_secrets;
 mod placed_once;
 mod request_once;
 mod restarts;
+mod single_instance;
 mod state_machine_safety;
 mod state_ordering;
 mod term_monotonic;
-mod undisturbed;
 mod vote_monotonic;
 
 use std::collections::BTreeMap;
 
 use optimus_common::ids::RequestId;
 use optimus_common::{AllocId, NodeId};
-use optimus_control_plane::raft::runtime::Stored;
-use optimus_core::state::{Applied, Proposal, State};
+use optimus_control_plane::raft::runtime::StoreEvent;
+use optimus_core::state::{ApplyResult, Proposal, State};
 
 use crate::history::Op;
-use crate::model::{Canon, Model};
+use crate::model::{CanonicalEntry, Model};
 
 /// An event observed during the simulation.
 pub enum Event<'a> {
     /// A server's Raft store performed an operation.
-    Stored { server: u64, what: &'a Stored },
+    Stored { server: u64, what: &'a StoreEvent },
     /// A server became leader in a term.
-    Leads { server: u64, term: u64 },
+    BecameLeader { server: u64, term: u64 },
     /// A server stopped being leader.
-    Follows { server: u64 },
+    SteppedDown { server: u64 },
     /// A server process started.
-    Starts { server: u64 },
+    Started { server: u64 },
     /// A server process ended, for whatever reason.
     Ended { server: u64 },
     /// A server's disk was corrupted deliberately.
@@ -71,12 +71,12 @@ pub enum Event<'a> {
     /// A server's state was replaced from a snapshot.
     Restored { server: u64, state: &'a State },
     /// A client received the response to its request.
-    Acked { request: RequestId, answer: &'a Applied },
+    Acked { request: RequestId, answer: &'a ApplyResult },
     /// An allocation's process started or ended on a simulated host.
     Process { node: NodeId, alloc: AllocId, ports: &'a [u16], runs: bool },
     /// The leader declared a node down. `heard_by` is a server that receives the node's heartbeats and has been in
     /// contact with the leader.
-    Lost { node: NodeId, heard_by: Option<u64> },
+    NodeDown { node: NodeId, heard_by: Option<u64> },
     /// An agent stopped an allocation because of the desired set of this generation.
     Stopped { node: NodeId, alloc: AllocId, generation: u64 },
     /// A node received the value of a secret in the desired set of this generation.
@@ -86,12 +86,12 @@ pub enum Event<'a> {
     /// A measurement of a resource that must stay within `bound`.
     Size { what: &'static str, server: u64, size: u64, bound: u64 },
     /// The run ended with this final state.
-    End(&'a End),
+    End(&'a FinalState),
 }
 
 /// The final state of a run, after all faults were healed and the cluster had time to converge.
 #[derive(Debug, Default)]
-pub struct End {
+pub struct FinalState {
     /// State of each running server.
     pub states: BTreeMap<u64, State>,
     /// Running processes, by node and allocation.
@@ -114,7 +114,7 @@ pub trait Invariant: Send {
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String>;
     /// Returns how often the invariant was exercised, if that depends on chance. Over many runs, the total must not be
     /// zero.
-    fn judged(&self) -> Option<u64> {
+    fn times_exercised(&self) -> Option<u64> {
         None
     }
 }
@@ -127,7 +127,7 @@ pub struct Checks {
 }
 
 /// Maximum number of violations kept. One fails the run, and a few help with debugging.
-const KEPT: usize = 5;
+const VIOLATIONS_MAX: usize = 5;
 
 impl Default for Checks {
     fn default() -> Self {
@@ -151,12 +151,12 @@ impl Default for Checks {
             Box::<request_once::RequestOnce>::default(),
             Box::<everyone_votes::EveryoneVotes>::default(),
             Box::<desired_is_actual::DesiredIsActual>::default(),
-            Box::<one_copy::OneCopy>::default(),
-            Box::<undisturbed::Undisturbed>::default(),
+            Box::<single_instance::SingleInstance>::default(),
+            Box::<no_spurious_stops::NoSpuriousStops>::default(),
             Box::<placed_once::PlacedOnce>::default(),
             Box::<own_reports::OwnReports>::default(),
             Box::<capacity::Capacity>::default(),
-            Box::<heard_is_up::HeardIsUp>::default(),
+            Box::<no_false_node_down::NoFalseNodeDown>::default(),
             Box::<events_contiguous::EventsContiguous>::default(),
             Box::<own_secrets::OwnSecrets>::default(),
             Box::<healthy_minimum::HealthyMinimum>::default(),
@@ -171,16 +171,16 @@ impl Default for Checks {
 
 impl Checks {
     /// Checks an event against every invariant, then applies it to the model. Returns the new violations.
-    pub fn see(&mut self, event: &Event<'_>) -> Vec<String> {
+    pub fn observe(&mut self, event: &Event<'_>) -> Vec<String> {
         let mut found = Vec::new();
         for invariant in &mut self.invariants {
             if let Err(what) = invariant.on(event, &self.model) {
                 found.push(format!("{}: {what}", invariant.name()));
             }
         }
-        self.take(event);
+        self.update_model(event);
         for violation in &found {
-            if self.violations.len() < KEPT && !self.violations.contains(violation) {
+            if self.violations.len() < VIOLATIONS_MAX && !self.violations.contains(violation) {
                 self.violations.push(violation.clone());
             }
         }
@@ -189,7 +189,7 @@ impl Checks {
 
     /// Records a violation that does not come from an invariant, such as a panic.
     pub fn add(&mut self, violation: String) {
-        if self.violations.len() < KEPT {
+        if self.violations.len() < VIOLATIONS_MAX {
             self.violations.push(violation);
         }
     }
@@ -204,24 +204,24 @@ impl Checks {
     }
 
     /// See [`Invariant::times_exercised`].
-    pub fn judged(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        self.invariants.iter().filter_map(|i| Some((i.name(), i.judged()?)))
+    pub fn exercise_counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        self.invariants.iter().filter_map(|i| Some((i.name(), i.times_exercised()?)))
     }
 
-    fn take(&mut self, event: &Event<'_>) {
+    fn update_model(&mut self, event: &Event<'_>) {
         let model = &mut self.model;
         match *event {
             Event::Stored { server, what } => {
                 let known = model.servers.entry(server).or_default();
-                if let Stored::Committed(upto) = what {
+                if let StoreEvent::Committed(upto) = what {
                     for index in known.committed + 1..=upto.index {
                         if let Some(leader) = known.log.get(&index) {
                             model.committed.entry(index).or_insert(*leader);
                         }
                     }
                 }
-                known.take(what);
-                if let Stored::Appended(entries) = what {
+                known.apply(what);
+                if let StoreEvent::Appended(entries) = what {
                     let log = &known.log;
                     for entry in entries {
                         if let Some(before) = entry.index.checked_sub(1).and_then(|i| log.get(&i)) {
@@ -230,11 +230,11 @@ impl Checks {
                     }
                 }
             }
-            Event::Leads { server, .. } => model.servers.entry(server).or_default().leads = true,
-            Event::Follows { server } => model.servers.entry(server).or_default().leads = false,
-            Event::Starts { server } => {
+            Event::BecameLeader { server, .. } => model.servers.entry(server).or_default().leads = true,
+            Event::SteppedDown { server } => model.servers.entry(server).or_default().leads = false,
+            Event::Started { server } => {
                 let known = model.servers.entry(server).or_default();
-                known.life += 1;
+                known.incarnation += 1;
                 known.up = true;
             }
             Event::Ended { server } => {
@@ -244,7 +244,7 @@ impl Checks {
             Event::Damaged { server } => model.servers.entry(server).or_default().damaged = true,
             Event::Applied { server, index, n, proposal, after, .. } => {
                 model.servers.entry(server).or_default().applied = index;
-                let canon = model.canon.entry(index).or_insert_with(|| Canon { proposals: Vec::new(), states: Vec::new() });
+                let canon = model.canon.entry(index).or_insert_with(|| CanonicalEntry { proposals: Vec::new(), states: Vec::new() });
                 if canon.proposals.len() == n {
                     canon.proposals.push(proposal.clone());
                     canon.states.push(after.clone());

@@ -11,9 +11,9 @@ pub struct OwnSecrets {
 }
 
 /// Returns whether an allocation should receive this value for this secret name.
-fn asks_for(state: &State, alloc: &Alloc, name: &str, value: &str) -> Option<bool> {
+fn is_entitled(state: &State, alloc: &Alloc, name: &str, value: &str) -> Option<bool> {
     let release = state.release(&alloc.key, alloc.release).filter(|r| r.spec.secrets.iter().any(|asked| asked == name))?;
-    let secret = state.secrets.get(&SecretKey::of(&alloc.key, name))?;
+    let secret = state.secrets.get(&SecretKey::for_workload(&alloc.key, name))?;
     let version = secret.versions.iter().find(|v| Some(&v.number) == release.secrets.get(name))?;
     Some(version.sealed == value.as_bytes())
 }
@@ -30,7 +30,7 @@ impl Invariant for OwnSecrets {
                 let Some(state) = model.canon.range(..=generation).next_back().and_then(|(_, c)| c.states.last()) else { return Ok(()) };
                 // Scan all allocations, because the per-node index is part of what is being checked.
                 let mut here = state.allocs.values().filter(|a| a.node == node && !a.has_ended());
-                if here.any(|a| asks_for(state, a, name, value) == Some(true)) {
+                if here.any(|a| is_entitled(state, a, name, value) == Some(true)) {
                     Ok(())
                 } else {
                     Err(format!("{node} was given {name} at {generation}, and no copy there is to have it"))

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use optimus_common::ids::RequestId;
-use optimus_core::state::Applied;
+use optimus_core::state::ApplyResult;
 
 use super::{Event, Invariant};
 use crate::model::Model;
@@ -12,7 +12,7 @@ use crate::model::Model;
 pub struct RequestOnce {
     /// Position at which each request was first applied.
     first: BTreeMap<RequestId, (u64, usize)>,
-    answers: BTreeMap<RequestId, Applied>,
+    answers: BTreeMap<RequestId, ApplyResult>,
 }
 
 impl Invariant for RequestOnce {

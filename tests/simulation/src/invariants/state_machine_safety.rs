@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use optimus_core::twins::Twins;
+use optimus_core::state_compare::StateComparator;
 
 use super::{Event, Invariant};
 use crate::model::Model;
@@ -10,7 +10,7 @@ use crate::model::Model;
 #[derive(Default)]
 pub struct StateMachineSafety {
     /// For each server, an incremental comparison with the server that applied the entry first.
-    twins: BTreeMap<u64, Twins>,
+    comparers: BTreeMap<u64, StateComparator>,
 }
 
 impl Invariant for StateMachineSafety {
@@ -26,16 +26,16 @@ impl Invariant for StateMachineSafety {
                     return Err(format!("server {server} applied another command {n} at {index}: {proposal:?}, others {other:?}"));
                 }
                 let Some(other) = canon.and_then(|c| c.states.get(n)) else {
-                    self.twins.insert(server, Twins::of(after)); // this server is the first to apply it
+                    self.comparers.insert(server, StateComparator::new(after)); // this server is the first to apply it
                     return Ok(());
                 };
-                if !self.twins.entry(server).or_default().are_equal(after, other) {
+                if !self.comparers.entry(server).or_default().are_equal(after, other) {
                     return Err(format!("server {server} has another state after command {n} at {index}; {}", difference(other, after)));
                 }
             }
             Event::Restored { server, state } if state.index > 0 => {
                 let Some(canon) = model.canon.get(&state.index).and_then(|c| c.states.last()) else { return Ok(()) };
-                if !self.twins.entry(server).or_default().are_equal(state, canon) {
+                if !self.comparers.entry(server).or_default().are_equal(state, canon) {
                     return Err(format!("server {server} restored another state at {}; {}", state.index, difference(canon, state)));
                 }
             }

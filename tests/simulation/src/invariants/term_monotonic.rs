@@ -1,6 +1,6 @@
 //! Monotonic term: a server's term never decreases, even across a restart.
 
-use optimus_control_plane::raft::runtime::Stored;
+use optimus_control_plane::raft::runtime::StoreEvent;
 
 use super::{Event, Invariant};
 use crate::model::Model;
@@ -15,8 +15,8 @@ impl Invariant for TermMonotonic {
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
         let (server, now) = match *event {
-            Event::Stored { server, what: Stored::Vote(term, ..) } => (server, *term),
-            Event::Stored { server, what: Stored::Opened { vote, .. } } => (server, vote.map_or(0, |v| v.0)),
+            Event::Stored { server, what: StoreEvent::Vote(term, ..) } => (server, *term),
+            Event::Stored { server, what: StoreEvent::Opened { vote, .. } } => (server, vote.map_or(0, |v| v.0)),
             _ => return Ok(()),
         };
         let known = model.server(server);

@@ -1,7 +1,7 @@
 //! Monotonic vote: a server's vote never regresses to a lower term, to a candidate that does not supersede it, or from
 //! granted to not granted (except through our own guard at startup).
 
-use optimus_control_plane::raft::runtime::Stored;
+use optimus_control_plane::raft::runtime::StoreEvent;
 
 use super::{Event, Invariant};
 use crate::model::Model;
@@ -16,8 +16,8 @@ impl Invariant for VoteMonotonic {
 
     fn on(&mut self, event: &Event<'_>, model: &Model) -> Result<(), String> {
         let (server, now) = match *event {
-            Event::Stored { server, what: Stored::Vote(term, of, _) } => (server, Some((*term, *of))),
-            Event::Stored { server, what: Stored::Opened { vote, .. } } => (server, vote.map(|v| (v.0, v.1))),
+            Event::Stored { server, what: StoreEvent::Vote(term, of, _) } => (server, Some((*term, *of))),
+            Event::Stored { server, what: StoreEvent::Opened { vote, .. } } => (server, vote.map(|v| (v.0, v.1))),
             _ => return Ok(()),
         };
         let known = model.server(server);

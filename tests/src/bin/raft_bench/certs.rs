@@ -9,22 +9,22 @@ use optimus_common::ClusterId;
 use optimus_control_plane::identity::Ca;
 use optimus_control_plane::peers::PeerSettings;
 use optimus_host::env::HostEnv;
-use optimus_host::tls::{self, Key, PinTable, Roots};
+use optimus_host::tls::{self, Key, PinTable, TrustRoots};
 use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
 /// Presents one fixed certificate, as either client or server.
 #[derive(Debug)]
-pub struct Shown(Arc<CertifiedKey>);
+pub struct FixedCert(Arc<CertifiedKey>);
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for FixedCert {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.0.clone())
     }
 }
 
-impl ResolvesClientCert for Shown {
+impl ResolvesClientCert for FixedCert {
     fn resolve(&self, _: &[&[u8]], _: &[rustls::SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.0.clone())
     }
@@ -50,17 +50,17 @@ pub fn create(dir: &Path, n: u64) -> anyhow::Result<()> {
 }
 
 /// Loads the certificate and trust settings of server `id` in a cluster of `n`.
-pub fn load(dir: &Path, id: u64, n: u64) -> anyhow::Result<(PeerSettings, Arc<Shown>)> {
+pub fn load(dir: &Path, id: u64, n: u64) -> anyhow::Result<(PeerSettings, Arc<FixedCert>)> {
     let read = |name: String| fs::read(dir.join(&name)).with_context(|| format!("failed to read {name}"));
     let cluster = ClusterId(String::from_utf8(read("cluster".to_owned())?)?.parse()?);
-    let roots = Roots::new(&[read("ca".to_owned())?])?;
+    let roots = TrustRoots::new(&[read("ca".to_owned())?])?;
     let pins = PinTable::new([]);
     for server in 1..=n {
         pins.set(server, Key::from_pkcs8(&read(format!("{server}.key"))?)?.fingerprint());
     }
     let key = Key::from_pkcs8(&read(format!("{id}.key"))?)?;
     let certificate = read(format!("{id}.crt"))?.into();
-    let shown = Arc::new(Shown(Arc::new(CertifiedKey::from_der(vec![certificate], key.private_der(), &tls::provider())?)));
-    let settings = PeerSettings { cluster, server: id, roots, certificate: shown.clone(), pins, env: HostEnv::new() };
-    Ok((settings, shown))
+    let resolver = Arc::new(FixedCert(Arc::new(CertifiedKey::from_der(vec![certificate], key.private_der(), &tls::provider())?)));
+    let settings = PeerSettings { cluster, server: id, roots, certificate: resolver.clone(), pins, env: HostEnv::new() };
+    Ok((settings, resolver))
 }

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 
 /// One page, the smallest write a store makes.
-const WRITE: usize = 4096;
+const WRITE_SIZE: usize = 4096;
 /// Size of the preallocated file.
-const ROOM: usize = 256 << 20;
+const PREALLOCATED: usize = 256 << 20;
 
 /// Prints the rate and latency of fdatasync. `how` selects the initial state of the file: `append` (empty, so it
 /// grows), `fallocate` (space reserved) or `written` (filled with zeros).
@@ -22,21 +22,21 @@ pub fn probe(dir: &str, seconds: f64, how: &str) -> anyhow::Result<()> {
     match how {
         "append" => {}
         // SAFETY: the file descriptor is open and ours, and the call accesses no memory.
-        "fallocate" => anyhow::ensure!(unsafe { libc::posix_fallocate(file.as_raw_fd(), 0, ROOM as i64) } == 0, "no room"),
+        "fallocate" => anyhow::ensure!(unsafe { libc::posix_fallocate(file.as_raw_fd(), 0, PREALLOCATED as i64) } == 0, "no room"),
         "written" => {
             let zeros = vec![0; 1 << 20];
-            for n in 0..ROOM / zeros.len() {
+            for n in 0..PREALLOCATED / zeros.len() {
                 file.write_all_at(&zeros, (n * zeros.len()) as u64)?;
             }
         }
         other => bail!("unknown way `{other}`"),
     }
     file.sync_all()?;
-    let data = [7u8; WRITE];
+    let data = [7u8; WRITE_SIZE];
     let (start, mut took) = (Instant::now(), Vec::new());
     while start.elapsed() < Duration::from_secs_f64(seconds) {
         let before = Instant::now();
-        let at = took.len() * WRITE % if how == "append" { usize::MAX } else { ROOM };
+        let at = took.len() * WRITE_SIZE % if how == "append" { usize::MAX } else { PREALLOCATED };
         file.write_all_at(&data, at as u64)?;
         file.sync_data()?;
         took.push(before.elapsed().as_micros() as u32);

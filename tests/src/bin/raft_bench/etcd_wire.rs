@@ -5,12 +5,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 pub const PATH: &str = "/etcdserverpb.KV/Put";
 /// Size of the gRPC message header: the compression flag and the length.
-const HEAD: usize = 5;
+const HEADER_LEN: usize = 5;
 
 /// Encodes a put as one gRPC message.
 pub fn encode(key: &[u8], value: &[u8]) -> Bytes {
     let mut message = BytesMut::with_capacity(key.len() + value.len() + 16);
-    message.put_bytes(0, HEAD);
+    message.put_bytes(0, HEADER_LEN);
     for (tag, bytes) in [(0x0a, key), (0x12, value)] {
         message.put_u8(tag);
         let mut length = bytes.len();
@@ -21,14 +21,14 @@ pub fn encode(key: &[u8], value: &[u8]) -> Bytes {
         message.put_u8(length as u8);
         message.put_slice(bytes);
     }
-    let length = (message.len() - HEAD) as u32;
-    message[1..HEAD].copy_from_slice(&length.to_be_bytes());
+    let length = (message.len() - HEADER_LEN) as u32;
+    message[1..HEADER_LEN].copy_from_slice(&length.to_be_bytes());
     message.freeze()
 }
 
 /// Decodes the key and value of a put. Returns `None` for any other message.
 pub fn decode(message: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (head, mut rest) = message.split_at_checked(HEAD)?;
+    let (head, mut rest) = message.split_at_checked(HEADER_LEN)?;
     if u32::from_be_bytes(head[1..].try_into().ok()?) as usize != rest.len() {
         return None;
     }

@@ -17,21 +17,21 @@ use crate::etcd_wire;
 
 /// Connections the writers share.
 const CONNECTIONS: usize = 8;
-const VALUE: usize = 256;
+const VALUE_SIZE: usize = 256;
 /// Warm-up time as a fraction of the measured time.
 const WARM_UP: f64 = 0.2;
 /// Connection timeout.
-const CONNECT: Duration = Duration::from_millis(300);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 /// Timeout of one attempt in the failover benchmark. `RETRY_DELAY` is the pause before the next.
-const TRY: Duration = Duration::from_millis(100);
-const AGAIN: Duration = Duration::from_millis(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(2);
 /// Number of errors after which a writer gives up.
 const ERRORS_MAX: u64 = 1000;
 
 type Client = SendRequest<Bytes>;
 
 async fn connect(endpoint: &str) -> anyhow::Result<Client> {
-    let socket = tokio::time::timeout(CONNECT, TcpStream::connect(endpoint)).await??;
+    let socket = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(endpoint)).await??;
     socket.set_nodelay(true)?;
     let mut builder = h2::client::Builder::new();
     builder.initial_window_size(1 << 20).initial_connection_window_size(1 << 24);
@@ -71,7 +71,7 @@ fn quantile(sorted: &[u32], q: f64) -> u32 {
 }
 
 /// Total CPU time used by the processes, in clock ticks.
-fn ticks(pids: &[u32]) -> u64 {
+fn cpu_ticks(pids: &[u32]) -> u64 {
     let used = |pid: &u32| {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
@@ -92,7 +92,7 @@ pub async fn load(endpoints: &str, in_flight: usize, seconds: f64, pids: &[u32])
     }
     let operation: Operation = Arc::new(move |writer, number| {
         let (client, endpoint) = (clients[writer % clients.len()].clone(), endpoint.clone());
-        Box::pin(async move { put(&client, &endpoint, etcd_wire::encode(&number.to_be_bytes(), &[b'x'; VALUE])).await })
+        Box::pin(async move { put(&client, &endpoint, etcd_wire::encode(&number.to_be_bytes(), &[b'x'; VALUE_SIZE])).await })
     });
     measure(operation, in_flight, seconds, pids).await
 }
@@ -100,12 +100,12 @@ pub async fn load(endpoints: &str, in_flight: usize, seconds: f64, pids: &[u32])
 /// Scales workloads through a server's REST API over keep-alive connections. Each writer scales its own workload.
 pub async fn api(workloads: &str, credentials: &str, in_flight: usize, seconds: f64, pids: &[u32]) -> anyhow::Result<()> {
     let context: serde_json::Value = serde_json::from_slice(&std::fs::read(credentials)?)?;
-    let word = |name: &str| context[name].as_str().map(str::to_owned).with_context(|| format!("no `{name}` in {credentials}"));
+    let field = |name: &str| context[name].as_str().map(str::to_owned).with_context(|| format!("no `{name}` in {credentials}"));
     let _ = rustls::crypto::ring::default_provider().install_default(); // fails harmlessly if already installed
-    let certificates = reqwest::Certificate::from_pem_bundle(word("ca_pem")?.as_bytes())?;
+    let certificates = reqwest::Certificate::from_pem_bundle(field("ca_pem")?.as_bytes())?;
     // HTTP/1.1: one request at a time on a connection, as most clients do.
     let http = reqwest::Client::builder().tls_certs_only(certificates).http1_only().build()?;
-    let (token, workloads): (Arc<str>, Arc<str>) = (word("token")?.into(), workloads.into());
+    let (token, workloads): (Arc<str>, Arc<str>) = (field("token")?.into(), workloads.into());
     let operation: Operation = Arc::new(move |writer, number| {
         let url = format!("{workloads}/w{writer}:scale");
         let request = http.post(url).bearer_auth(&token).json(&json!({ "copies": number % 2 + 1 }));
@@ -145,9 +145,9 @@ async fn measure(operation: Operation, in_flight: usize, seconds: f64, pids: &[u
         });
     }
     tokio::time::sleep_until(begin.into()).await;
-    let before = ticks(pids);
+    let before = cpu_ticks(pids);
     tokio::time::sleep_until(end.into()).await;
-    let used = ticks(pids) - before;
+    let used = cpu_ticks(pids) - before;
     let (mut took, mut errors) = (Vec::new(), 0);
     while let Some(writer) = writers.join_next().await {
         let (more, failed, error) = writer?;
@@ -186,7 +186,7 @@ pub async fn gap(endpoints: &str, in_flight: usize, seconds: f64) -> anyhow::Res
         let (last, longest) = (last.clone(), longest.clone());
         writers.spawn(async move {
             let (mut at, mut client, mut puts, mut errors) = (number, None, 0u64, 0u64);
-            let value = [b'x'; VALUE];
+            let value = [b'x'; VALUE_SIZE];
             while Instant::now() < end {
                 let endpoint = &endpoints[at % endpoints.len()];
                 let connected = match client.take() {
@@ -198,7 +198,7 @@ pub async fn gap(endpoints: &str, in_flight: usize, seconds: f64) -> anyhow::Res
                     Ok(connected) => {
                         let key = sequence.fetch_add(1, Ordering::Relaxed).to_be_bytes();
                         let sent = put(&connected, endpoint, etcd_wire::encode(&key, &value));
-                        let done = tokio::time::timeout(TRY, sent).await.map_err(anyhow::Error::from).and_then(|done| done);
+                        let done = tokio::time::timeout(ATTEMPT_TIMEOUT, sent).await.map_err(anyhow::Error::from).and_then(|done| done);
                         done.map(|()| client = Some(connected))
                     }
                 };
@@ -214,7 +214,7 @@ pub async fn gap(endpoints: &str, in_flight: usize, seconds: f64) -> anyhow::Res
                     Err(_) => {
                         errors += 1;
                         at += 1;
-                        tokio::time::sleep(AGAIN).await;
+                        tokio::time::sleep(RETRY_DELAY).await;
                     }
                 }
             }

@@ -13,8 +13,8 @@
 
 mod certs;
 mod disk;
-mod door;
 mod etcd_wire;
+mod grpc_server;
 mod load;
 mod node;
 
@@ -28,7 +28,7 @@ fn main() -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     match args[..] {
         ["certs", dir, n] => certs::create(Path::new(dir), n.parse()?),
-        ["node", dir, certs, id, peers, doors] => runtime.block_on(node::run(dir, Path::new(certs), id.parse()?, peers, doors)),
+        ["node", dir, certs, id, peers, grpc_addrs] => runtime.block_on(node::run(dir, Path::new(certs), id.parse()?, peers, grpc_addrs)),
         ["load", endpoints, in_flight, seconds, ref pids @ ..] => {
             let pids = pids.iter().map(|pid| pid.parse()).collect::<Result<Vec<u32>, _>>()?;
             runtime.block_on(load::load(endpoints, in_flight.parse()?, seconds.parse()?, &pids))

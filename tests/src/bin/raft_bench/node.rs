@@ -12,25 +12,25 @@ use optimus_common::protocol::ALPN_RAFT;
 use optimus_control_plane::consensus::{CoreMachine, RaftConsensus};
 use optimus_control_plane::peers::{PeerServe as _, PeerServer, QuicPeers};
 use optimus_control_plane::raft::{NoPeers, PeerTransport, RaftConfig, RaftNode, Tuning};
-use optimus_core::state::{Applied, Command, Proposal, ServerFacts};
+use optimus_core::state::{ApplyResult, Command, Proposal, ServerFacts};
+use optimus_host::dedicated_runtime::DedicatedRuntime;
 use optimus_host::disk::HostDisk;
-use optimus_host::home::Home;
 use optimus_host::{tls, transport};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::{certs, door};
+use crate::{certs, grpc_server};
 
 /// Timeout for the first leader election.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Serves until killed and prints each change of leadership. SIGUSR1 triggers a leadership transfer.
-pub async fn run(dir: &str, certs: &Path, id: u64, peers: &str, doors: &str) -> anyhow::Result<()> {
+pub async fn run(dir: &str, certs: &Path, id: u64, peers: &str, grpc_addrs: &str) -> anyhow::Result<()> {
     let addresses: Vec<SocketAddr> = peers.split(',').map(str::parse).collect::<Result<_, _>>()?;
-    let doors: Vec<SocketAddr> = doors.split(',').map(str::parse).collect::<Result<_, _>>()?;
+    let grpc_addrs: Vec<SocketAddr> = grpc_addrs.split(',').map(str::parse).collect::<Result<_, _>>()?;
     let own = |list: &[SocketAddr]| list.get(id as usize - 1).copied().context("no address for this server");
-    let (settings, shown) = certs::load(certs, id, addresses.len() as u64)?;
+    let (settings, resolver) = certs::load(certs, id, addresses.len() as u64)?;
     // As in production, consensus and QUIC get a dedicated runtime, and the client API uses the main one.
-    let home = Home::new("consensus")?;
+    let home = DedicatedRuntime::new("consensus")?;
     let calls = {
         let _home = home.enter();
         QuicPeers::new(settings.clone())?
@@ -43,7 +43,7 @@ pub async fn run(dir: &str, certs: &Path, id: u64, peers: &str, doors: &str) -> 
     let node = Box::pin(home.run(starting)).await?;
     let consensus = consensus(node.clone());
 
-    let tls = tls::machine_server(&settings.roots, shown, settings.pins.clone(), &[ALPN_RAFT], &settings.env.clock)?;
+    let tls = tls::machine_server(&settings.roots, resolver, settings.pins.clone(), &[ALPN_RAFT], &settings.env.clock)?;
     let (endpoint, server) = {
         let _home = home.enter();
         let endpoint = transport::server_endpoint(transport::server_config(tls)?, own(&addresses)?, &[id as u8; 32])?;
@@ -65,8 +65,8 @@ pub async fn run(dir: &str, certs: &Path, id: u64, peers: &str, doors: &str) -> 
         admit(&node).await?;
     }
     tokio::spawn(tick());
-    tokio::spawn(door::serve(own(&doors)?, Arc::new(consensus)));
-    announce(node).await
+    tokio::spawn(grpc_server::serve(own(&grpc_addrs)?, Arc::new(consensus)));
+    report_leadership(node).await
 }
 
 /// Keeps a timer pending on the main runtime, as the production loops always do. Without one, Tokio wakes a thread for
@@ -79,11 +79,11 @@ async fn tick() {
 
 /// Creates the server row that every put updates.
 async fn admit(node: &RaftNode<CoreMachine>) -> anyhow::Result<()> {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + LEADER_TIMEOUT;
     loop {
         let command = Command::AdmitServer { token: None, server: facts(String::new()), key_fingerprint: vec![1] };
         match node.propose(Proposal { at: HostTime::now(), request: None, command }).await {
-            Ok((_, Applied::Done { .. } | Applied::Unchanged { .. })) => return Ok(()),
+            Ok((_, ApplyResult::Done { .. } | ApplyResult::Unchanged { .. })) => return Ok(()),
             other => anyhow::ensure!(Instant::now() < end, "no first write: {other:?}"),
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -103,7 +103,7 @@ impl HostTime {
     }
 }
 
-async fn announce(node: RaftNode<CoreMachine>) -> anyhow::Result<()> {
+async fn report_leadership(node: RaftNode<CoreMachine>) -> anyhow::Result<()> {
     let (mut leads, mut hand_over) = (node.is_leader(), signal(SignalKind::user_defined1())?);
     loop {
         let now = *leads.borrow_and_update();

@@ -38,7 +38,7 @@ fn placement() -> impl Strategy<Value = String> {
 }
 
 #[derive(Debug, Clone)]
-struct Made {
+struct GeneratedCluster {
     /// Labels, pool, devices and load of each node.
     nodes: Vec<(u8, u8, bool, u8, u8, u16)>,
     /// Existing allocations: whether each belongs to the workload under test, its node, and whether it has ended.
@@ -47,7 +47,7 @@ struct Made {
     quota: Option<u8>,
 }
 
-fn made() -> impl Strategy<Value = Made> {
+fn generated_cluster() -> impl Strategy<Value = GeneratedCluster> {
     let node = (0u8..4, 0u8..10, any::<bool>(), 0u8..3, 1u8..5, prop_oneof![3 => Just(0u16), 1 => Just(500u16)]);
     (
         proptest::collection::vec(node, 1..12),
@@ -55,10 +55,10 @@ fn made() -> impl Strategy<Value = Made> {
         any::<bool>(),
         proptest::option::weighted(0.3, 0u8..12),
     )
-        .prop_map(|(nodes, copies, pack, quota)| Made { nodes, copies, pack, quota })
+        .prop_map(|(nodes, copies, pack, quota)| GeneratedCluster { nodes, copies, pack, quota })
 }
 
-fn cluster(made: &Made, spec: &WorkloadSpec) -> Cluster {
+fn cluster(made: &GeneratedCluster, spec: &WorkloadSpec) -> Cluster {
     let mut cluster = Cluster::with(made.nodes.len(), |n, facts| {
         let (zone, number, pooled, gpus, cores, load) = made.nodes[n];
         if zone < 3 {
@@ -84,7 +84,7 @@ fn cluster(made: &Made, spec: &WorkloadSpec) -> Cluster {
         }
     }
     if made.pack {
-        cluster.state.pools.insert(name("default"), Arc::new(Pool { name: name("default"), layout: Layout::BinPack }));
+        cluster.state.pools.insert(name("default"), Arc::new(Pool { name: name("default"), layout: PlacementStrategy::BinPack }));
     }
     if let Some(copies) = made.quota {
         let quota = Quota { copies: Some(u32::from(copies)), ..Quota::default() };
@@ -100,23 +100,23 @@ proptest! {
     /// Each placement of a plan matches a fresh evaluation of all nodes after the earlier placements are committed, and
     /// passes `fits`.
     #[test]
-    fn property_the_quick_way_places_as_the_plain_way(made in made(), lines in placement(), copies in 1usize..25, trouble in proptest::collection::vec(0usize..12, 0..3)) {
+    fn property_fast_path_matches_full_evaluation(made in generated_cluster(), lines in placement(), copies in 1usize..25, trouble in proptest::collection::vec(0usize..12, 0..3)) {
         let spec = super::spec(&lines);
         let mut cluster = cluster(&made, &spec);
         cluster.release("web", &spec);
         let key = key("web");
         let start = cluster.state.clone();
-        let mut view = View::of(&start, NOW);
+        let mut view = SchedulerView::new(&start, NOW);
         for n in 0..copies {
             let alloc = cluster.next_id();
             let troubled: Vec<NodeId> = if n == 3 { trouble.iter().map(|n| node_id(*n)).collect() } else { vec![] };
-            let ask = Ask { key: &key, spec: &spec, alloc, troubled: &troubled };
-            let plain = judge_plainly(&cluster.state, ask);
+            let ask = PlacementRequest { key: &key, spec: &spec, alloc, avoid_nodes: &troubled };
+            let plain = best_node_uncached(&cluster.state, ask);
             let quick = view.place(ask);
             prop_assert_eq!(quick.as_ref().map(|(node, _)| *node), plain, "copy {}", n);
             let Some((node, ports)) = quick else { break };
             prop_assert_eq!(fits(&cluster.state, node, &key, &spec, Some(&ports), NOW), Ok(()));
-            let devices = allot_devices(&cluster.state, node, &spec);
+            let devices = assign_devices(&cluster.state, node, &spec);
             cluster.insert("web", alloc, node, ports, devices);
         }
         // The incremental indexes equal a full rebuild.
@@ -132,7 +132,7 @@ proptest! {
     /// The request fits without the victims, and does not fit if any one of them stays. Several victims are chosen only
     /// if no single one would do.
     #[test]
-    fn property_no_victim_could_have_stayed(
+    fn property_victim_set_is_minimal(
         copies in proptest::collection::vec((1u32..20, 1u32..20, 0u8..100, any::<bool>()), 1..14),
         cpu in 1u32..40, memory in 1u32..40, priority in 20u8..=100, fixed: bool,
     ) {
@@ -148,7 +148,7 @@ proptest! {
             }
         }
         let (vip, vip_key) = (text(cpu, memory, priority, fixed), key("vip"));
-        let ask = cluster.ask(&vip_key, &vip);
+        let ask = cluster.request(&vip_key, &vip);
         let fits_without = |gone: &[AllocId]| {
             let mut rest = Cluster { state: cluster.state.clone(), ids: 0 };
             gone.iter().for_each(|id| rest.end(*id));
@@ -156,10 +156,10 @@ proptest! {
         };
         let priority_of = |id: &AllocId| cluster.state.release(&cluster.state.allocs[id].key, 1).unwrap().spec.placement.priority;
         let allowed: Vec<AllocId> = cluster.state.allocs.keys().copied().filter(|id| priority_of(id) + PREEMPTION_DISTANCE <= priority).collect();
-        let mut view = View::of(&cluster.state, NOW);
+        let mut view = SchedulerView::new(&cluster.state, NOW);
         prop_assume!(view.place(ask).is_none());
-        match view.make_room(ask) {
-            Room::Displace(victims) => {
+        match view.plan_preemption(ask) {
+            PreemptionDecision::Preempt(victims) => {
                 prop_assert!(victims.iter().all(|v| allowed.contains(v)), "one is too close in priority");
                 prop_assert!(fits_without(&victims));
                 for one in &victims {
@@ -175,21 +175,21 @@ proptest! {
                     prop_assert!(!pair, "two would have done");
                 }
             }
-            Room::None => prop_assert!(!fits_without(&allowed), "there was somebody to displace"),
-            Room::Coming => prop_assert!(false, "nothing is on its way out"),
+            PreemptionDecision::None => prop_assert!(!fits_without(&allowed), "there was somebody to displace"),
+            PreemptionDecision::Pending => prop_assert!(false, "nothing is on its way out"),
         }
     }
 }
 
 /// Evaluates every node without cached results. Returns the best one that `fits`, with ties going to the lowest ID.
-fn judge_plainly(state: &State, ask: Ask<'_>) -> Option<NodeId> {
+fn best_node_uncached(state: &State, ask: PlacementRequest<'_>) -> Option<NodeId> {
     let mut best: Option<(u64, NodeId)> = None;
-    let mut verdicts = View::of(state, NOW).judge(ask);
+    let mut verdicts = SchedulerView::new(state, NOW).evaluate_nodes(ask);
     verdicts.sort_by_key(|j| j.node);
     for judged in verdicts {
         let fits = fits(state, judged.node, ask.key, ask.spec, None, NOW);
-        assert_eq!(judged.verdict.as_ref().err(), fits.as_ref().err(), "the explanation and the judge disagree");
-        if let Ok(score) = judged.verdict
+        assert_eq!(judged.result.as_ref().err(), fits.as_ref().err(), "the explanation and the judge disagree");
+        if let Ok(score) = judged.result
             && best.is_none_or(|(most, _)| score.total() > most)
         {
             best = Some((score.total(), judged.node));

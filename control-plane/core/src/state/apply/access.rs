@@ -3,44 +3,44 @@
 use optimus_common::{Name, SessionId, UserName};
 
 use super::*;
-use crate::access::Rank;
-use crate::ahead::known;
+use crate::access::BuiltinRole;
+use crate::future_timestamps::zero_if_future;
 use crate::state::access::*;
-use crate::state::audit::{Actor, Audit, AuditEntry, AuditResult, cut};
-use crate::state::{Vault, VaultKey};
+use crate::state::audit::{Actor, Audit, AuditEntry, AuditResult, truncate_utf8};
+use crate::state::{SecretScope, WrappedDataKey};
 
-fn refused(refusal: AccessRefusal) -> Applied {
-    Applied::Refused(Refusal::Access(refusal))
+fn refused(refusal: AccessChangeError) -> ApplyResult {
+    ApplyResult::Refused(CommandError::Access(refusal))
 }
 
-impl Step<'_> {
+impl Applier<'_> {
     fn access(&mut self) -> &mut Access {
         Arc::make_mut(&mut self.state.access)
     }
 
     /// Records that permissions changed, and emits an event.
-    fn changed(&mut self, subject: &str, what: Happened) -> Applied {
+    fn permissions_changed(&mut self, subject: &str, what: EventDetail) -> ApplyResult {
         let index = self.index;
         self.access().changed = index;
         self.event(EventKind::AccessChanged, subject, what, None);
         self.done()
     }
 
-    fn user(&self, name: &UserName) -> Result<User, Applied> {
+    fn user(&self, name: &UserName) -> Result<User, ApplyResult> {
         let row = self.state.access.users.get(name).map(|row| User::clone(row));
-        row.ok_or_else(|| refused(AccessRefusal::NoSuchUser(name.clone())))
+        row.ok_or_else(|| refused(AccessChangeError::NoSuchUser(name.clone())))
     }
 
-    pub(super) fn change_access(&mut self, change: AccessChange) -> Applied {
+    pub(super) fn change_access(&mut self, change: AccessChange) -> ApplyResult {
         self.try_access(change).unwrap_or_else(|refusal| refusal)
     }
 
-    fn try_access(&mut self, change: AccessChange) -> Result<Applied, Applied> {
+    fn try_access(&mut self, change: AccessChange) -> Result<ApplyResult, ApplyResult> {
         let at = self.at;
         Ok(match change {
             AccessChange::AddUser { name, password } => {
                 if self.state.access.users.contains_key(&name) {
-                    return Err(refused(AccessRefusal::UserExists(name)));
+                    return Err(refused(AccessChangeError::UserExists(name)));
                 }
                 self.add_user(name, User { password, disabled: false, groups: Default::default(), identity: None, created_at: at })?
             }
@@ -52,7 +52,7 @@ impl Step<'_> {
                 retain(&mut access.keys, |_, key| key.user != name);
                 retain(&mut access.sessions, |_, session| session.user != name);
                 retain(&mut access.admissions, |_, admission| admission.user != name);
-                self.changed(&format!("user/{name}"), Happened::UserRemoved)
+                self.permissions_changed(&format!("user/{name}"), EventDetail::UserRemoved)
             }
             AccessChange::SetUser { name, password, disabled, keep } => {
                 let mut row = self.user(&name)?;
@@ -60,7 +60,7 @@ impl Step<'_> {
                 if password.is_none() && disabled.is_none() {
                     return Ok(self.unchanged());
                 }
-                let what = Happened::UserSet { password: password.is_some(), disabled };
+                let what = EventDetail::UserSet { password: password.is_some(), disabled };
                 row.password = password.or(row.password);
                 row.disabled = disabled.unwrap_or(row.disabled);
                 let keep = keep.filter(|_| !row.disabled);
@@ -68,11 +68,11 @@ impl Step<'_> {
                 access.users.insert(name.clone(), Arc::new(row));
                 retain(&mut access.sessions, |id, session| session.user != name || keep == Some(*id));
                 retain(&mut access.admissions, |_, admission| admission.user != name);
-                self.changed(&format!("user/{name}"), what)
+                self.permissions_changed(&format!("user/{name}"), what)
             }
             AccessChange::SetRole { name, permissions } => {
-                if Rank::of(name.as_str()).is_some() {
-                    return Err(refused(AccessRefusal::BuiltIn(name)));
+                if BuiltinRole::from_name(name.as_str()).is_some() {
+                    return Err(refused(AccessChangeError::BuiltIn(name)));
                 }
                 let roles = &self.state.access.roles;
                 if roles.len() >= ROLES_MAX && !roles.contains_key(&name) {
@@ -83,25 +83,25 @@ impl Step<'_> {
                     return Ok(self.unchanged());
                 }
                 self.access().roles.insert(name.clone(), Arc::new(row));
-                self.changed(&format!("role/{name}"), Happened::RoleSet)
+                self.permissions_changed(&format!("role/{name}"), EventDetail::RoleSet)
             }
             AccessChange::RemoveRole { name } => {
                 if !self.state.access.roles.contains_key(&name) {
-                    let builtin = Rank::of(name.as_str()).is_some();
-                    return Err(refused(if builtin { AccessRefusal::BuiltIn(name) } else { AccessRefusal::NoSuchRole(name) }));
+                    let builtin = BuiltinRole::from_name(name.as_str()).is_some();
+                    return Err(refused(if builtin { AccessChangeError::BuiltIn(name) } else { AccessChangeError::NoSuchRole(name) }));
                 }
                 if let Some(binding) = self.state.access.bindings.keys().find(|binding| binding.role == name) {
-                    return Err(refused(AccessRefusal::RoleInUse(name, binding.clone())));
+                    return Err(refused(AccessChangeError::RoleInUse(name, binding.clone())));
                 }
                 self.access().roles.remove(&name);
-                self.changed(&format!("role/{name}"), Happened::RoleRemoved)
+                self.permissions_changed(&format!("role/{name}"), EventDetail::RoleRemoved)
             }
             AccessChange::Bind(binding) => self.bind(binding)?,
             AccessChange::Unbind(binding) => {
                 if self.access().bindings.remove(&binding).is_none() {
-                    return Err(refused(AccessRefusal::NoSuchBinding(binding)));
+                    return Err(refused(AccessChangeError::NoSuchBinding(binding)));
                 }
-                self.changed(&subject(&binding.subject), Happened::Unbound(binding))
+                self.permissions_changed(&subject(&binding.subject), EventDetail::Unbound(binding))
             }
             AccessChange::AddKey { id, mut key } => {
                 self.user(&key.user)?;
@@ -113,24 +113,24 @@ impl Step<'_> {
                 if access.keys.values().filter(|held| held.user == key.user).count() >= KEYS_PER_USER_MAX {
                     return Err(too_many("API keys of one user", KEYS_PER_USER_MAX as u64));
                 }
-                cut(&mut key.label, TEXT_MAX);
-                key.places.truncate(KEY_PLACES_MAX);
+                truncate_utf8(&mut key.label, TEXT_MAX);
+                key.places.truncate(KEY_SCOPES_MAX);
                 key.networks.truncate(KEY_NETWORKS_MAX);
-                let what = Happened::KeyMade { id, label: key.label.clone() };
+                let what = EventDetail::KeyMade { id, label: key.label.clone() };
                 let user = key.user.clone();
                 access.keys.insert(id, Arc::new(ApiKey { created_at: at, ..key }));
                 self.event(EventKind::AccessChanged, &format!("user/{user}"), what, None);
                 self.done()
             }
             AccessChange::RemoveKey { id } => {
-                let Some(key) = self.access().keys.remove(&id) else { return Err(refused(AccessRefusal::NoSuchKey(id))) };
-                self.changed(&format!("user/{}", key.user), Happened::KeyRevoked { id, label: key.label.clone() })
+                let Some(key) = self.access().keys.remove(&id) else { return Err(refused(AccessChangeError::NoSuchKey(id))) };
+                self.permissions_changed(&format!("user/{}", key.user), EventDetail::KeyRevoked { id, label: key.label.clone() })
             }
             AccessChange::OpenSession { id, session } => self.open_session(id, session)?,
             AccessChange::Refresh { id, family, presented, next, expires_at } => self.refresh(id, &family, &presented, next, expires_at),
             AccessChange::EndSession { id } => match self.access().sessions.remove(&id) {
                 Some(_) => self.done(),
-                None => return Err(refused(AccessRefusal::NoSuchSession(id))),
+                None => return Err(refused(AccessChangeError::NoSuchSession(id))),
             },
             AccessChange::Used { keys, sessions } => {
                 let access = self.access();
@@ -160,7 +160,7 @@ impl Step<'_> {
             AccessChange::Vouched { name, issuer, subject, groups } => {
                 let identity = Some((issuer, subject));
                 let mut row = match self.state.access.users.get(&name) {
-                    Some(row) if row.identity != identity => return Err(refused(AccessRefusal::Another(name))),
+                    Some(row) if row.identity != identity => return Err(refused(AccessChangeError::Another(name))),
                     Some(row) if row.groups == groups => return Ok(self.unchanged()),
                     Some(row) => User::clone(row),
                     None => User { password: None, disabled: false, groups: Default::default(), identity, created_at: at },
@@ -178,31 +178,33 @@ impl Step<'_> {
             AccessChange::SetProvider { name, provider, vault } => self.set_provider(name, provider, vault)?,
             AccessChange::RemoveProvider { name } => {
                 if self.access().providers.remove(&name).is_none() {
-                    return Err(refused(AccessRefusal::NoSuchProvider(name)));
+                    return Err(refused(AccessChangeError::NoSuchProvider(name)));
                 }
-                self.changed(&format!("identity-provider/{name}"), Happened::ProviderRemoved)
+                self.permissions_changed(&format!("identity-provider/{name}"), EventDetail::ProviderRemoved)
             }
             AccessChange::Admit { hash, user } => {
                 self.user(&user)?;
                 let admissions = &mut self.access().admissions;
-                retain(admissions, |_, admission| at.since(known(admission.at, at)) < ADMISSION_TTL);
+                retain(admissions, |_, admission| at.since(zero_if_future(admission.at, at)) < PENDING_LOGIN_TTL);
                 let theirs = admissions.iter().filter(|(_, admission)| admission.user == user);
                 let mut theirs: Vec<_> = theirs.map(|(hash, admission)| (admission.at, hash.clone())).collect();
                 theirs.sort_unstable();
-                for (_, oldest) in theirs.iter().take((theirs.len() + 1).saturating_sub(ADMISSIONS_PER_USER_MAX)) {
+                for (_, oldest) in theirs.iter().take((theirs.len() + 1).saturating_sub(PENDING_LOGINS_PER_USER_MAX)) {
                     admissions.remove(oldest);
                 }
-                if admissions.len() >= ADMISSIONS_MAX {
-                    return Err(too_many("programs that were let in and have not come", ADMISSIONS_MAX as u64));
+                if admissions.len() >= PENDING_LOGINS_MAX {
+                    return Err(too_many("programs that were let in and have not come", PENDING_LOGINS_MAX as u64));
                 }
-                admissions.insert(hash, Admission { user, at });
+                admissions.insert(hash, ApprovedLogin { user, at });
                 self.done()
             }
             AccessChange::OpenAdmitted { hash, id, session } => {
                 let admission = self.access().admissions.remove(&hash);
-                let good = |admission: &Admission| at.since(known(admission.at, at)) < ADMISSION_TTL && admission.user == session.user;
+                let good = |admission: &ApprovedLogin| {
+                    at.since(zero_if_future(admission.at, at)) < PENDING_LOGIN_TTL && admission.user == session.user
+                };
                 if !admission.as_ref().is_some_and(good) {
-                    return Err(refused(AccessRefusal::NotAdmitted));
+                    return Err(refused(AccessChangeError::NotAdmitted));
                 }
                 self.open_session(id, session)?
             }
@@ -210,44 +212,49 @@ impl Step<'_> {
                 let access = self.access();
                 access.signing = vec![Arc::new(SigningKey { created_at: at, ..key })];
                 access.vouching = vec![Arc::new(SigningKey { created_at: at, ..vouching })];
-                self.event(EventKind::AccessChanged, "signing-keys", Happened::SigningKeysReplaced, None);
+                self.event(EventKind::AccessChanged, "signing-keys", EventDetail::SigningKeysReplaced, None);
                 self.done()
             }
         })
     }
 
-    fn set_provider(&mut self, name: Name, mut row: Provider, vault: Option<Vault>) -> Result<Applied, Applied> {
+    fn set_provider(
+        &mut self,
+        name: Name,
+        mut row: IdentityProviderRow,
+        vault: Option<WrappedDataKey>,
+    ) -> Result<ApplyResult, ApplyResult> {
         let held = self.state.access.providers.get(&name).cloned();
         if held.is_none() && self.state.access.providers.len() >= PROVIDERS_MAX {
             return Err(too_many("identity providers", PROVIDERS_MAX as u64));
         }
         if let Some(vault) = vault {
-            self.take_vault(&VaultKey::of_the_cluster(), vault)?;
+            self.ensure_data_key(&SecretScope::cluster(), vault)?;
         }
         if row.secret.is_none() {
             row.secret = held.filter(|held| held.issuer == row.issuer).and_then(|held| held.secret.clone());
         }
         row.changed_at = self.at;
         self.access().providers.insert(name.clone(), Arc::new(row));
-        Ok(self.changed(&format!("identity-provider/{name}"), Happened::ProviderSet))
+        Ok(self.permissions_changed(&format!("identity-provider/{name}"), EventDetail::ProviderSet))
     }
 
-    fn add_user(&mut self, name: UserName, row: User) -> Result<Applied, Applied> {
+    fn add_user(&mut self, name: UserName, row: User) -> Result<ApplyResult, ApplyResult> {
         let known = self.state.access.users.contains_key(&name);
         if !known && self.state.access.users.len() >= USERS_MAX {
             return Err(too_many("users", USERS_MAX as u64));
         }
         self.access().users.insert(name.clone(), Arc::new(row));
-        Ok(self.changed(&format!("user/{name}"), if known { Happened::UserRegrouped } else { Happened::UserAdded }))
+        Ok(self.permissions_changed(&format!("user/{name}"), if known { EventDetail::UserRegrouped } else { EventDetail::UserAdded }))
     }
 
-    fn bind(&mut self, binding: Binding) -> Result<Applied, Applied> {
+    fn bind(&mut self, binding: Binding) -> Result<ApplyResult, ApplyResult> {
         let access = &self.state.access;
         if let Subject::User(name) = &binding.subject {
             self.user(name)?;
         }
-        if Rank::of(binding.role.as_str()).is_none() && !access.roles.contains_key(&binding.role) {
-            return Err(refused(AccessRefusal::NoSuchRole(Name::clone(&binding.role))));
+        if BuiltinRole::from_name(binding.role.as_str()).is_none() && !access.roles.contains_key(&binding.role) {
+            return Err(refused(AccessChangeError::NoSuchRole(Name::clone(&binding.role))));
         }
         if access.bindings.contains_key(&binding) {
             return Ok(self.unchanged());
@@ -257,16 +264,16 @@ impl Step<'_> {
         }
         let at = self.at;
         self.access().bindings.insert(binding.clone(), at);
-        Ok(self.changed(&subject(&binding.subject), Happened::Bound(binding)))
+        Ok(self.permissions_changed(&subject(&binding.subject), EventDetail::Bound(binding)))
     }
 
-    fn open_session(&mut self, id: SessionId, mut session: Session) -> Result<Applied, Applied> {
+    fn open_session(&mut self, id: SessionId, mut session: Session) -> Result<ApplyResult, ApplyResult> {
         let (at, row) = (self.at, self.user(&session.user)?);
         if row.disabled {
-            return Err(refused(AccessRefusal::NoSuchUser(session.user)));
+            return Err(refused(AccessChangeError::NoSuchUser(session.user)));
         }
-        cut(&mut session.client, TEXT_MAX);
-        cut(&mut session.address, TEXT_MAX);
+        truncate_utf8(&mut session.client, TEXT_MAX);
+        truncate_utf8(&mut session.address, TEXT_MAX);
         let access = self.access();
         retain(&mut access.sessions, |_, held| held.expires_at > at);
         let mut theirs: Vec<_> = access.sessions_of(&session.user).map(|(id, held)| (held.used_at, *id)).collect();
@@ -275,7 +282,7 @@ impl Step<'_> {
             access.sessions.remove(oldest);
         }
         if row.identity.is_some() {
-            let ends = at + VOUCHED_FOR;
+            let ends = at + FEDERATED_SESSION_TTL;
             session.ends = Some(session.ends.map_or(ends, |sooner| sooner.min(ends)));
         }
         session.expires_at = session.ends.map_or(session.expires_at, |ends| ends.min(session.expires_at));
@@ -285,7 +292,7 @@ impl Step<'_> {
 
     /// Rotates a refresh token. The result is always `Done`; the caller reads the session to see whether the token was
     /// accepted.
-    fn refresh(&mut self, id: SessionId, family: &[u8], presented: &[u8], next: Vec<u8>, expires_at: Timestamp) -> Applied {
+    fn refresh(&mut self, id: SessionId, family: &[u8], presented: &[u8], next: Vec<u8>, expires_at: Timestamp) -> ApplyResult {
         let at = self.at;
         let goes_on = |session: &&mut Arc<Session>| !session.browser && session.expires_at > at && session.family_hash == family;
         let Some(session) = self.access().sessions.get_mut(&id).filter(goes_on) else { return self.done() };
@@ -297,31 +304,31 @@ impl Step<'_> {
             return self.done();
         }
         // The previous response was lost if the token it contained has not been used.
-        let again = |(before, replaced_at): &(Vec<u8>, Timestamp)| *before == presented && at.since(*replaced_at) <= REFRESH_AGAIN;
+        let again = |(before, replaced_at): &(Vec<u8>, Timestamp)| *before == presented && at.since(*replaced_at) <= REFRESH_REUSE_WINDOW;
         if session.secret_hash == next && session.before.as_ref().is_some_and(again) {
             return self.done();
         }
         let (user, address) = (session.user.clone(), session.address.clone());
         self.access().sessions.remove(&id);
-        self.event(EventKind::AccessChanged, &format!("user/{user}"), Happened::TokenCopied { address }, None);
+        self.event(EventKind::AccessChanged, &format!("user/{user}"), EventDetail::TokenCopied { address }, None);
         self.done()
     }
 
     /// Applies a command and appends its audit entry, atomically.
-    pub(super) fn acted(&mut self, actor: Actor, command: Command) -> Applied {
+    pub(super) fn apply_audited(&mut self, actor: Actor, command: Command) -> ApplyResult {
         self.actor = Some(actor.who.clone());
-        let named = super::told::named(&command);
-        let about = super::told::about(&command);
-        let before = about.as_ref().map(|about| about.told(self.state));
-        let answer = self.command(command);
-        if planted("refusals-untold") && matches!(answer, Applied::Refused(_)) {
+        let named = super::audit::audit_subject(&command);
+        let target = super::audit::audit_target(&command);
+        let before = target.as_ref().map(|target| target.snapshot(self.state));
+        let answer = self.dispatch(command);
+        if is_injected("refusals-untold") && matches!(answer, ApplyResult::Refused(_)) {
             return answer;
         }
-        let after = about.as_ref().map(|about| about.told(self.state));
+        let after = target.as_ref().map(|target| target.snapshot(self.state));
         let result = match &answer {
-            Applied::Done { .. } | Applied::Deployed { .. } => AuditResult::Done,
-            Applied::Unchanged { .. } => AuditResult::Unchanged,
-            Applied::Refused(refusal) => AuditResult::Refused(refusal.clone()),
+            ApplyResult::Done { .. } | ApplyResult::Deployed { .. } => AuditResult::Done,
+            ApplyResult::Unchanged { .. } => AuditResult::Unchanged,
+            ApplyResult::Refused(refusal) => AuditResult::Refused(refusal.clone()),
         };
         let change = before.zip(after).filter(|(before, after)| before != after);
         self.audit(vec![AuditEntry { at: self.at, actor, named, result, change, times: 1 }]);
@@ -329,11 +336,11 @@ impl Step<'_> {
     }
 
     /// Returns whether the actor is a user, as opposed to the holder of the admin token.
-    pub(super) fn is_a_user(&self) -> bool {
+    pub(super) fn actor_is_user(&self) -> bool {
         self.actor.as_ref().is_some_and(|who| who.starts_with("user "))
     }
 
-    pub(super) fn audit(&mut self, entries: Vec<AuditEntry>) -> Applied {
+    pub(super) fn audit(&mut self, entries: Vec<AuditEntry>) -> ApplyResult {
         let audit: &mut Audit = Arc::make_mut(&mut self.state.audit);
         entries.into_iter().for_each(|entry| audit.push(entry));
         self.done()

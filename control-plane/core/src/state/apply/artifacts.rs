@@ -3,10 +3,10 @@
 use optimus_common::artifact::Digest;
 
 use super::*;
-use crate::state::{ARTIFACTS_MAX, Artifact, ArtifactChange, garbage};
+use crate::state::{ARTIFACTS_MAX, Artifact, ArtifactChange, collectable_artifacts};
 
-impl Step<'_> {
-    pub(super) fn artifact(&mut self, change: ArtifactChange) -> Applied {
+impl Applier<'_> {
+    pub(super) fn change_artifact(&mut self, change: ArtifactChange) -> ApplyResult {
         match change {
             ArtifactChange::Held { digest, size, server, made_of } => {
                 let known = self.state.artifacts.get(&digest).map(|row| Artifact::clone(row));
@@ -33,7 +33,7 @@ impl Step<'_> {
                 Arc::make_mut(row).holders.remove(&server);
             }
             ArtifactChange::Drop { digests } => {
-                let spare = garbage(self.state, self.at);
+                let spare = collectable_artifacts(self.state, self.at);
                 let gone: Vec<Digest> = digests.into_iter().filter(|digest| spare.contains(digest)).collect();
                 if gone.is_empty() {
                     return self.unchanged();
@@ -48,15 +48,15 @@ impl Step<'_> {
 
     /// Returns an error if an item refers to an artifact that is not stored. Once deployed, the release keeps its
     /// artifact from being collected.
-    pub(super) fn artifact_missing(&self, items: &[DeployItem]) -> Option<Refusal> {
+    pub(super) fn artifact_missing(&self, items: &[DeployItem]) -> Option<CommandError> {
         let named = items.iter().filter_map(|item| item.spec.artifact);
         named
             .filter(|digest| !self.state.artifacts.get(digest).is_some_and(|row| self.state.is_stored(row)))
-            .map(Refusal::ArtifactNotStored)
+            .map(CommandError::ArtifactNotStored)
             .next()
     }
 
-    pub(super) fn use_artifact(&mut self, digest: Digest) {
+    pub(super) fn touch_artifact(&mut self, digest: Digest) {
         if let Some(row) = self.state.artifacts.get_mut(&digest) {
             Arc::make_mut(row).used_at = self.at;
         }

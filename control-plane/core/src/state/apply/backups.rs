@@ -3,15 +3,16 @@
 
 use std::collections::BTreeSet;
 
-use optimus_common::backup::{Unsaved, directory};
+use optimus_common::backup::{UnarchivedChanges, directory};
 use optimus_common::{Name, NodeId, RunId};
 
 use super::*;
-use crate::ahead::known;
-use crate::backups::{CHECK_PARTS, has_started, point_of, policy, to_copy};
+use crate::backups::{CHECK_PARTS, point_of, policy, restore_start_result, snapshots_to_copy};
+use crate::future_timestamps::zero_if_future;
 use crate::state::{
-    BACKUP_RUNS_KEPT, BACKUPS_MAX, BackupKey, BackupOutcome, BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask, FORMER_KEYS_MAX,
-    LetGo, POINTS_MAX, Proof, REPOSITORIES_MAX, RecoveryPoint, Rewind, SAID_MAX, Seen, Vault, VaultKey, Volume, VolumeKey,
+    BACKUP_MESSAGE_MAX, BACKUP_RUNS_KEPT, BACKUPS_MAX, BackupKey, BackupOutcome, BackupPhase, BackupRow, BackupRun, BackupStep, BackupTask,
+    DeletedBackup, DrillRecord, FORMER_KEYS_MAX, POINTS_MAX, REPOSITORIES_MAX, RecoveryPoint, Rewind, SecretScope, VerificationRecord,
+    Volume, VolumeKey, WrappedDataKey,
 };
 
 /// Maximum number of queued runs per workload.
@@ -22,14 +23,14 @@ const REWINDS_MAX: usize = 50;
 const KEY_MAX: usize = 4096;
 
 /// Records the latest verification of a destination, keeping at most [`REPOSITORIES_MAX`] destinations.
-fn seen(all: &mut Vec<Seen>, new: Seen) {
+fn record_verification(all: &mut Vec<VerificationRecord>, new: VerificationRecord) {
     all.retain(|known| known.copies_in != new.copies_in);
     all.push(new);
     let over = all.len().saturating_sub(REPOSITORIES_MAX);
     all.drain(..over);
 }
 
-impl Step<'_> {
+impl Applier<'_> {
     /// Drops the row of a removed workload that has no backups left.
     pub(super) fn forget_backups(&mut self, key: &WorkloadKey) {
         let is_empty = |row: &Arc<BackupRow>| row.points.is_empty() && row.let_go.is_empty() && row.live().next().is_none();
@@ -38,7 +39,7 @@ impl Step<'_> {
         }
     }
 
-    pub(super) fn backup(&mut self, key: WorkloadKey, step: BackupStep) -> Applied {
+    pub(super) fn backup_step(&mut self, key: WorkloadKey, step: BackupStep) -> ApplyResult {
         let mut row = match self.state.backups.get(&key) {
             Some(row) => BackupRow::clone(row),
             None if self.state.backups.len() >= BACKUPS_MAX => return too_many("workloads with backups", BACKUPS_MAX as u64),
@@ -58,7 +59,7 @@ impl Step<'_> {
                     self.new_backup_run(&mut row, id, BackupTask::Backup, Trigger::Schedule);
                 } else {
                     let another = row.live().any(|run| run.task == BackupTask::Backup);
-                    self.event(EventKind::Backup, &key.to_string(), Happened::BackupSkipped { another }, None);
+                    self.event(EventKind::Backup, &key.to_string(), EventDetail::BackupSkipped { another }, None);
                 }
                 Some(())
             }
@@ -67,14 +68,16 @@ impl Step<'_> {
             BackupStep::Ask { id, task, trigger } => {
                 if row.live().count() >= WAITING_MAX {
                     let run = row.live().next().map_or(0, |run| run.number);
-                    return Applied::Refused(Refusal::BackupUnderWay { key, run });
+                    return ApplyResult::Refused(CommandError::BackupUnderWay { key, run });
                 }
                 self.new_backup_run(&mut row, id, task, trigger);
                 Some(())
             }
             BackupStep::Enter { number, phase, node } => {
-                let started =
-                    row.run(number).filter(|run| run.phase == BackupPhase::Starting).map(|run| has_started(self.state, &key, run, self.at));
+                let started = row
+                    .run(number)
+                    .filter(|run| run.phase == BackupPhase::Starting)
+                    .map(|run| restore_start_result(self.state, &key, run, self.at));
                 match started {
                     // The step was decided on an older state.
                     Some(None | Some(Ok(()))) => None,
@@ -82,7 +85,7 @@ impl Step<'_> {
                         (run.phase, run.node, run.since) = (phase, Some(node), at);
                         run.stopped |= phase == BackupPhase::Stopping;
                         if let Some(Some(Err(why))) = started {
-                            run.undo = Some(why.chars().take(SAID_MAX / 2).collect());
+                            run.undo = Some(why.chars().take(BACKUP_MESSAGE_MAX / 2).collect());
                         }
                     }),
                 }
@@ -91,8 +94,11 @@ impl Step<'_> {
             BackupStep::Cancel { number, start } => self.cancel_backup_run(&key, &mut row, number, start),
             BackupStep::Log { unsaved } if unsaved.is_some() == row.unsaved.is_some() => None,
             BackupStep::Log { unsaved } => {
-                let cut = |unsaved: &Unsaved| Unsaved { why: unsaved.why.chars().take(SAID_MAX).collect(), ..*unsaved };
-                let what = Happened::BackupUnsaved(unsaved.as_ref().map(cut));
+                let cut = |unsaved: &UnarchivedChanges| UnarchivedChanges {
+                    why: unsaved.why.chars().take(BACKUP_MESSAGE_MAX).collect(),
+                    ..*unsaved
+                };
+                let what = EventDetail::BackupUnsaved(unsaved.as_ref().map(cut));
                 row.unsaved = unsaved;
                 self.event(EventKind::Backup, &key.to_string(), what, None);
                 Some(())
@@ -101,15 +107,15 @@ impl Step<'_> {
             BackupStep::Late { late } => {
                 row.late = late;
                 let target = policy(self.state, &key).and_then(|(_, policy)| policy.rpo).unwrap_or_default();
-                let what = if late { Happened::BackupLate(target) } else { Happened::BackupInTime };
+                let what = if late { EventDetail::BackupLate(target) } else { EventDetail::BackupInTime };
                 self.event(EventKind::Backup, &key.to_string(), what, None);
                 Some(())
             }
             BackupStep::LetGo { snapshots } => {
                 let named: BTreeSet<String> = snapshots.into_iter().collect();
-                match self.let_go(&key, &mut row, &named) {
+                match self.delete_backups(&key, &mut row, &named) {
                     Ok(done) => done,
-                    Err(refusal) => return Applied::Refused(refusal),
+                    Err(refusal) => return ApplyResult::Refused(refusal),
                 }
             }
         };
@@ -129,31 +135,33 @@ impl Step<'_> {
 
     /// Marks backups and their copies for deletion. `named` holds the IDs of the originals. Returns `None` if no backup
     /// matches.
-    fn let_go(&mut self, key: &WorkloadKey, row: &mut BackupRow, named: &BTreeSet<String>) -> Result<Option<()>, Refusal> {
+    fn delete_backups(&mut self, key: &WorkloadKey, row: &mut BackupRow, named: &BTreeSet<String>) -> Result<Option<()>, CommandError> {
         // Runs that read these backups must end first. A running replication could otherwise create an untracked copy.
         let before: &BackupRow = row;
         let needs_them = |run: &&Arc<BackupRun>| match &run.task {
-            BackupTask::Copy { to } => run.phase != BackupPhase::Waiting && to_copy(before, to).iter().any(|id| named.contains(id)),
+            BackupTask::Copy { to } => {
+                run.phase != BackupPhase::Waiting && snapshots_to_copy(before, to).iter().any(|id| named.contains(id))
+            }
             BackupTask::Restore { .. } | BackupTask::Drill { .. } => {
                 point_of(before, &run.task).is_some_and(|point| named.contains(point.original()))
             }
             _ => false,
         };
         if let Some(run) = before.live().find(needs_them) {
-            return Err(Refusal::BackupUnderWay { key: key.clone(), run: run.number });
+            return Err(CommandError::BackupUnderWay { key: key.clone(), run: run.number });
         }
         let (gone, stay): (Vec<_>, Vec<_>) = row.points.drain(..).partition(|point| named.contains(point.original()));
         row.points = stay;
         let Some(newest) = gone.iter().map(|point| point.at).max() else { return Ok(None) };
         if row.let_go.len() + gone.len() > POINTS_MAX {
-            return Err(Refusal::TooMany { what: "backups that are being removed".into(), limit: POINTS_MAX as u64 });
+            return Err(CommandError::TooMany { what: "backups that are being removed".into(), limit: POINTS_MAX as u64 });
         }
         if row.proof.as_ref().is_some_and(|proof| gone.iter().any(|point| point.snapshot == proof.snapshot)) {
             row.proof = None;
         }
         let backups = gone.iter().map(|point| point.original()).collect::<BTreeSet<_>>().len() as u32; // Bounded by `POINTS_MAX`.
-        row.let_go.extend(gone.into_iter().map(|point| LetGo { point, removed_at: None }));
-        self.event(EventKind::Backup, &key.to_string(), Happened::BackupsLetGo { backups, newest }, None);
+        row.let_go.extend(gone.into_iter().map(|point| DeletedBackup { point, removed_at: None }));
+        self.event(EventKind::Backup, &key.to_string(), EventDetail::BackupsLetGo { backups, newest }, None);
         Ok(Some(()))
     }
 
@@ -194,7 +202,7 @@ impl Step<'_> {
         number: u64,
         start: optimus_common::DeploymentId,
     ) -> Option<()> {
-        let run = row.run(number).filter(|run| run.may_be_called_off())?;
+        let run = row.run(number).filter(|run| run.is_cancellable())?;
         let (phase, start) = (run.phase, run.stopped.then_some(start));
         self.change_run(row, number, |run, _| run.called_off = true)?;
         if phase == BackupPhase::Working {
@@ -219,7 +227,7 @@ impl Step<'_> {
         if let (Ok(outcome), Some(deployment), BackupPhase::Working, BackupTask::Restore { .. }) = (&outcome, start, was, &task) {
             // The workload must now start successfully on the restored data.
             self.change_run(row, number, |run, at| {
-                (run.phase, run.since, run.said) = (BackupPhase::Starting, at, outcome.said.chars().take(SAID_MAX).collect());
+                (run.phase, run.since, run.said) = (BackupPhase::Starting, at, outcome.said.chars().take(BACKUP_MESSAGE_MAX).collect());
                 (run.trial, run.called_off) = (Some(deployment), false); // A pending cancellation came too late.
             })?;
             self.restart(key.clone(), deployment, true); // Rejected if the workload has been removed.
@@ -233,7 +241,7 @@ impl Step<'_> {
             }
         };
         let BackupOutcome { said, point, copies, repository, proof } = outcome;
-        let said: String = said.chars().take(SAID_MAX).collect();
+        let said: String = said.chars().take(BACKUP_MESSAGE_MAX).collect();
         self.change_run(row, number, |run, at| {
             (run.phase, run.since, run.ended_at, run.said) = (phase, at, Some(at), said.clone());
         })?;
@@ -283,22 +291,22 @@ impl Step<'_> {
                 let node = row.run(number).and_then(|run| run.node);
                 let point = row.points.iter().find(|point| point.snapshot == *snapshot).cloned();
                 if let Some((point, node)) = point.zip(node) {
-                    self.new_volumes(key, &point, paths, into.as_ref(), node, number);
+                    self.register_restored_volumes(key, &point, paths, into.as_ref(), node, number);
                 }
             }
             BackupTask::Check { part: Some((part, CHECK_PARTS)), copies_in } => {
-                seen(&mut row.checked, Seen { copies_in: copies_in.clone(), at: self.at, part: *part });
+                record_verification(&mut row.checked, VerificationRecord { copies_in: copies_in.clone(), at: self.at, part: *part });
             }
             BackupTask::Drill { snapshot } => {
                 let point = row.points.iter().find(|point| point.snapshot == *snapshot);
-                let copies_in = point.and_then(|point| point.copies_in()).map(str::to_owned);
-                seen(&mut row.drilled, Seen { copies_in, at: self.at, part: 0 });
+                let copies_in = point.and_then(|point| point.copy_destination()).map(str::to_owned);
+                record_verification(&mut row.drilled, VerificationRecord { copies_in, at: self.at, part: 0 });
                 if let Some(mut proof) = proof {
                     proof.at = self.at;
                     let target = policy(self.state, key).and_then(|(_, policy)| policy.rto);
                     slow = target.filter(|target| proof.took > *target).map(|target| (proof.took, target));
                     // A backup cannot be newer than its drill, regardless of its node's clock.
-                    let of = |proof: &Proof| proof.of.min(known(proof.at, self.at));
+                    let of = |proof: &DrillRecord| proof.of.min(zero_if_future(proof.at, self.at));
                     if row.proof.as_ref().is_none_or(|before| of(before) <= of(&proof)) {
                         row.proof = Some(proof);
                     }
@@ -317,24 +325,32 @@ impl Step<'_> {
             self.restart(key.clone(), deployment, true); // Rejected if the workload has been removed.
         }
         let what = match phase {
-            BackupPhase::Cancelled => Happened::BackupCalledOff { said },
-            _ => Happened::BackupEnded { task: task.kind(), failed: phase == BackupPhase::Failed, said },
+            BackupPhase::Cancelled => EventDetail::BackupCalledOff { said },
+            _ => EventDetail::BackupEnded { task: task.kind(), failed: phase == BackupPhase::Failed, said },
         };
         self.event(EventKind::Backup, &key.to_string(), what, None);
         if let Some((took, target)) = slow {
-            self.event(EventKind::Backup, &key.to_string(), Happened::RestoreSlow { took, target }, None);
+            self.event(EventKind::Backup, &key.to_string(), EventDetail::RestoreSlow { took, target }, None);
         }
         Some(())
     }
 
     /// Registers the data of a side-by-side restore as new volumes.
-    fn new_volumes(&mut self, key: &WorkloadKey, of: &RecoveryPoint, paths: &[String], into: Option<&Name>, node: NodeId, number: u64) {
+    fn register_restored_volumes(
+        &mut self,
+        key: &WorkloadKey,
+        of: &RecoveryPoint,
+        paths: &[String],
+        into: Option<&Name>,
+        node: NodeId,
+        number: u64,
+    ) {
         let wanted = |(name, _): &(String, Name)| {
             let is_in = |path: &String| path.trim_start_matches('/').split('/').next().is_none_or(|top| top.is_empty() || top == name);
             paths.is_empty() || paths.iter().any(is_in)
         };
         let volumes = of.volumes.iter().map(|name| (name.to_string(), name.clone()));
-        let directories = of.directories.iter().map(|path| (directory::name_of(path), directory::volume_of(path)));
+        let directories = of.directories.iter().map(|path| (directory::to_entry_name(path), directory::to_volume_name(path)));
         for (_, name) in volumes.chain(directories).filter(wanted) {
             let Ok(name) = Name::new(format!("{name}-restored-{number}")) else { continue }; // The name is too long.
             let (project, environment) = (key.project.clone(), into.unwrap_or(&key.environment).clone());
@@ -344,12 +360,18 @@ impl Step<'_> {
 
     /// Stores an environment's backup key, or the recovery key. An environment's existing key is kept unless `replace`
     /// is set.
-    pub(super) fn set_backup_key(&mut self, environment: Option<VaultKey>, sealed: Vec<u8>, vault: Vault, replace: bool) -> Applied {
+    pub(super) fn set_backup_key(
+        &mut self,
+        environment: Option<SecretScope>,
+        sealed: Vec<u8>,
+        vault: WrappedDataKey,
+        replace: bool,
+    ) -> ApplyResult {
         if sealed.len() > KEY_MAX {
             return too_many("bytes of a key", KEY_MAX as u64);
         }
-        let at = environment.clone().unwrap_or_else(VaultKey::of_the_cluster);
-        if let Err(refused) = self.take_vault(&at, vault) {
+        let at = environment.clone().unwrap_or_else(SecretScope::cluster);
+        if let Err(refused) = self.ensure_data_key(&at, vault) {
             return refused;
         }
         let mut key = BackupKey { sealed, created_at: self.at, former: vec![] };
@@ -360,13 +382,13 @@ impl Step<'_> {
                         return self.unchanged();
                     }
                     key.former = std::iter::once(&before.sealed).chain(&before.former).take(FORMER_KEYS_MAX).cloned().collect();
-                    self.event(EventKind::Backup, &environment.to_string(), Happened::BackupPassword, None);
+                    self.event(EventKind::Backup, &environment.to_string(), EventDetail::BackupPassword, None);
                 }
                 self.state.backup_keys.insert(environment, Arc::new(key));
             }
             None => {
                 self.state.recovery_key = Some(Arc::new(key));
-                self.event(EventKind::Backup, "cluster", Happened::RecoveryKey, None);
+                self.event(EventKind::Backup, "cluster", EventDetail::RecoveryKey, None);
             }
         }
         self.done()

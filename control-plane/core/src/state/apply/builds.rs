@@ -5,24 +5,24 @@ use optimus_common::api::v1::BuildPhase;
 use optimus_common::spec::WorkloadSpec;
 
 use super::*;
-use crate::state::{BUILDS_KEPT, BUILDS_LIVE_MAX, Build, BuildStep, Made, is_unbuilt, plan_digest};
+use crate::state::{BUILDS_KEPT, BUILDS_LIVE_MAX, Build, BuildOutputRecord, BuildStep, is_unbuilt, plan_digest};
 
 /// Maximum number of workloads that get an event about one build.
-const TOLD_MAX: usize = 10;
+const EVENT_WORKLOADS_MAX: usize = 10;
 
-impl Step<'_> {
+impl Applier<'_> {
     /// Returns the spec with the output of an earlier identical build, if that output is still stored.
-    pub(super) fn as_built(&self, key: &WorkloadKey, spec: &WorkloadSpec) -> Option<Arc<WorkloadSpec>> {
+    pub(super) fn with_cached_build(&self, key: &WorkloadKey, spec: &WorkloadSpec) -> Option<Arc<WorkloadSpec>> {
         let (source, plan) = (spec.artifact.filter(|_| is_unbuilt(spec))?, spec.build.as_ref()?);
-        let build = self.state.built_before(source, plan_digest(&key.project, dir_of(spec), plan))?;
+        let build = self.state.cached_build(source, plan_digest(&key.project, source_dir(spec), plan))?;
         build.applied_to(spec).map(Arc::new)
     }
 
     /// Returns the build that a held release must wait for, or `None` if it needs none or can reuse an earlier one.
     pub(super) fn build_for(&mut self, key: &WorkloadKey, release: u64, id: BuildId) -> Option<BuildId> {
         let spec = self.state.release(key, release)?.spec.clone();
-        match self.as_built(key, &spec) {
-            None => self.want_build(key, &spec, id),
+        match self.with_cached_build(key, &spec) {
+            None => self.request_build(key, &spec, id),
             Some(built) => {
                 if let Some(row) = self.state.releases.get_mut(&(key.clone(), release)) {
                     Arc::make_mut(row).spec = built;
@@ -32,17 +32,17 @@ impl Step<'_> {
         }
     }
 
-    pub(super) fn too_many_builds(&self, items: &[DeployItem]) -> Option<Applied> {
+    pub(super) fn too_many_builds(&self, items: &[DeployItem]) -> Option<ApplyResult> {
         let wanted = items.iter().filter(|item| is_unbuilt(&item.spec)).count();
-        let live = || self.state.builds.values().filter(|build| !build.phase.is_over()).count();
+        let live = || self.state.builds.values().filter(|build| !build.phase.is_final()).count();
         (wanted > 0 && live() + wanted > BUILDS_LIVE_MAX).then(|| too_many("builds that wait", BUILDS_LIVE_MAX as u64))
     }
 
     /// Subscribes the workload to an identical unfinished build, or creates a new build with this ID.
-    fn want_build(&mut self, key: &WorkloadKey, spec: &WorkloadSpec, id: BuildId) -> Option<BuildId> {
+    fn request_build(&mut self, key: &WorkloadKey, spec: &WorkloadSpec, id: BuildId) -> Option<BuildId> {
         let (source, plan) = (spec.artifact.filter(|_| is_unbuilt(spec))?, spec.build.as_ref()?);
-        let digest = plan_digest(&key.project, dir_of(spec), plan);
-        let same = |build: &Build| !build.phase.is_over() && build.source == source && build.digest == digest;
+        let digest = plan_digest(&key.project, source_dir(spec), plan);
+        let same = |build: &Build| !build.phase.is_final() && build.source == source && build.digest == digest;
         let known = self.state.builds.values().find(|build| same(build)).map(|build| build.id);
         if let Some(build) = known.and_then(|id| self.state.builds.get_mut(&id)) {
             Arc::make_mut(build).wanted_by.insert(key.clone());
@@ -52,7 +52,7 @@ impl Step<'_> {
             id,
             key: key.clone(),
             source,
-            dir: dir_of(spec).map(str::to_owned),
+            dir: source_dir(spec).map(str::to_owned),
             plan: Arc::new(plan.clone()),
             digest,
             pool: spec.placement.pool.clone(),
@@ -69,7 +69,7 @@ impl Step<'_> {
             wanted_by: [key.clone()].into(),
         };
         self.state.builds.insert(id, Arc::new(build));
-        let over = self.state.builds.values().filter(|build| build.phase.is_over()).map(|build| build.id);
+        let over = self.state.builds.values().filter(|build| build.phase.is_final()).map(|build| build.id);
         let surplus = self.state.builds.len().saturating_sub(BUILDS_KEPT);
         for oldest in over.take(surplus).collect::<Vec<_>>() {
             self.state.builds.remove(&oldest);
@@ -77,8 +77,8 @@ impl Step<'_> {
         Some(id)
     }
 
-    pub(super) fn build(&mut self, id: BuildId, step: BuildStep) -> Applied {
-        let Some(row) = self.state.builds.get(&id).filter(|row| !row.phase.is_over()) else { return self.unchanged() };
+    pub(super) fn build_step(&mut self, id: BuildId, step: BuildStep) -> ApplyResult {
+        let Some(row) = self.state.builds.get(&id).filter(|row| !row.phase.is_final()) else { return self.unchanged() };
         let mut build = Build::clone(row);
         let is_at = |build: &Build, node: NodeId| build.phase == BuildPhase::Working && build.node == Some(node);
         let mut phase = build.phase;
@@ -98,10 +98,10 @@ impl Step<'_> {
             }
             BuildStep::Succeed { node, artifact, image } if is_at(&build, node) => {
                 let Some(row) = self.state.artifacts.get(&artifact) else {
-                    return Applied::Refused(Refusal::ArtifactNotStored(artifact));
+                    return ApplyResult::Refused(CommandError::ArtifactNotStored(artifact));
                 };
                 if !self.state.is_stored(row) {
-                    return Applied::Refused(Refusal::ArtifactNotStored(artifact));
+                    return ApplyResult::Refused(CommandError::ArtifactNotStored(artifact));
                 }
                 let facts = self.state.nodes.get(&node).map(|node| &node.facts);
                 let version = |tool: &optimus_common::build::Tool| {
@@ -110,10 +110,10 @@ impl Step<'_> {
                 };
                 let tools = build.plan.tools.iter().filter_map(version).collect();
                 let arch = facts.map(|facts| facts.arch.clone()).unwrap_or_default();
-                build.made = Some(Made { artifact, image, tools, arch });
+                build.made = Some(BuildOutputRecord { artifact, image, tools, arch });
                 phase = BuildPhase::Succeeded;
-                self.use_artifact(artifact);
-                self.hand_out(&build);
+                self.touch_artifact(artifact);
+                self.apply_build_output(&build);
             }
             BuildStep::Fail { reason } => (phase, build.reason) = (BuildPhase::Failed, Some(reason)),
             BuildStep::Cancel { reason } => (phase, build.reason) = (BuildPhase::Cancelled, Some(reason)),
@@ -123,15 +123,15 @@ impl Step<'_> {
             (build.phase, build.since) = (phase, self.at);
         }
         // Clients that watch a deployment are woken by its workload's events.
-        let told = match build.phase {
+        let notification = match build.phase {
             BuildPhase::Waiting => None,
-            BuildPhase::Succeeded => Some((Happened::Built(self.at.since(build.started_at.unwrap_or(self.at))), None)),
-            BuildPhase::Working => self.state.why(&build).map(|why| (Happened::Building(Box::new(why)), None)),
-            BuildPhase::Failed => Some((Happened::BuildFailed, build.reason.clone())),
-            BuildPhase::Cancelled => Some((Happened::BuildCancelled, build.reason.clone())),
+            BuildPhase::Succeeded => Some((EventDetail::Built(self.at.since(build.started_at.unwrap_or(self.at))), None)),
+            BuildPhase::Working => self.state.build_reason(&build).map(|why| (EventDetail::Building(Box::new(why)), None)),
+            BuildPhase::Failed => Some((EventDetail::BuildFailed, build.reason.clone())),
+            BuildPhase::Cancelled => Some((EventDetail::BuildCancelled, build.reason.clone())),
         };
-        if let Some((what, reason)) = told {
-            for key in build.wanted_by.iter().take(TOLD_MAX) {
+        if let Some((what, reason)) = notification {
+            for key in build.wanted_by.iter().take(EVENT_WORKLOADS_MAX) {
                 self.event(EventKind::Build, &key.to_string(), what.clone(), reason.clone());
             }
         }
@@ -140,7 +140,7 @@ impl Step<'_> {
     }
 
     /// Applies the build's output to the releases that wait for it.
-    fn hand_out(&mut self, build: &Build) {
+    fn apply_build_output(&mut self, build: &Build) {
         for key in &build.wanted_by {
             let held = self.state.workload(key).and_then(|row| self.state.held_deployment(row));
             let Some(number) = held.filter(|held| held.build == Some(build.id)).map(|held| held.release) else { continue };
@@ -154,6 +154,6 @@ impl Step<'_> {
 
 /// Returns the source directory within the artifact. For containers there is none, because `dir` is a path inside the
 /// container.
-fn dir_of(spec: &WorkloadSpec) -> Option<&str> {
+fn source_dir(spec: &WorkloadSpec) -> Option<&str> {
     spec.dir.as_deref().filter(|_| spec.driver == optimus_common::spec::Driver::Process)
 }

@@ -4,11 +4,11 @@ use optimus_common::DeploymentId;
 use optimus_common::spec::Strategy;
 
 use super::*;
-use crate::ahead::is_ahead;
-use crate::deployments::{RELAPSES_MAX, is_wanted, strategy_of};
+use crate::deployments::{RELAPSES_MAX, needs_release_command, strategy_of};
+use crate::future_timestamps::is_far_future;
 
 /// Parameters of a new deployment.
-pub(super) struct Begin {
+pub(super) struct DeploymentParams {
     pub id: DeploymentId,
     pub release: u64,
     /// The release to roll back to.
@@ -18,10 +18,10 @@ pub(super) struct Begin {
     pub trigger: &'static str,
 }
 
-impl Step<'_> {
+impl Applier<'_> {
     /// Returns the release to roll back to: the stable release or, if there is none yet, the serving one. A stopped
     /// workload has none. After several unfinished deployments in a row, the release before the first of them counts.
-    pub(super) fn to_go_back_to(&self, workload: &Workload) -> Option<u64> {
+    pub(super) fn rollback_release(&self, workload: &Workload) -> Option<u64> {
         let serves = |release: &u64| self.state.allocs_of(&workload.key).any(|a| a.run && a.release == *release && a.is_ready());
         let before = || self.running_deployment(workload).and_then(|d| d.from_release);
         let unproven = || before().into_iter().chain([workload.release]).find(serves);
@@ -29,8 +29,8 @@ impl Step<'_> {
     }
 
     /// Builds a deployment row in `phase`. A plain scale has nothing to prepare and starts in `Placing`.
-    pub(super) fn new_deployment(&self, workload: &Workload, begin: Begin, phase: DeploymentPhase) -> Deployment {
-        let Begin { id, release, from, from_copies, trigger } = begin;
+    pub(super) fn new_deployment(&self, workload: &Workload, begin: DeploymentParams, phase: DeploymentPhase) -> Deployment {
+        let DeploymentParams { id, release, from, from_copies, trigger } = begin;
         let from_release = from.filter(|&from| from != release);
         let row = self.state.release(&workload.key, release).cloned();
         let old = from_release.and_then(|from| self.state.release(&workload.key, from)).map(|r| r.spec.clone());
@@ -44,7 +44,7 @@ impl Step<'_> {
         };
         // Replicas of the release exist only if its release command has succeeded.
         let begun = || self.state.allocs_of(&workload.key).any(|a| a.release == release && !a.is_release_step());
-        let shut = row.as_ref().is_some_and(|row| is_wanted(workload, row, trigger)) && !begun();
+        let shut = row.as_ref().is_some_and(|row| needs_release_command(workload, row, trigger)) && !begun();
         let scale = trigger == "scale" && !shut;
         let mut deployment = Deployment {
             id,
@@ -77,13 +77,13 @@ impl Step<'_> {
             traffic: Default::default(),
             way: vec![],
         };
-        if self.keeps_ways() {
-            deployment.pass(self.at);
+        if self.records_phase_history() {
+            deployment.record_phase(self.at);
         }
         deployment
     }
 
-    pub(super) fn start_deployment(&mut self, workload: &mut Workload, begin: Begin) {
+    pub(super) fn start_deployment(&mut self, workload: &mut Workload, begin: DeploymentParams) {
         let (id, release, trigger) = (begin.id, begin.release, begin.trigger);
         self.end_running(workload, DeploymentPhase::Superseded, Some(Reason::Superseded { by: release }));
         let deployment = self.new_deployment(workload, begin, DeploymentPhase::Preparing);
@@ -94,7 +94,7 @@ impl Step<'_> {
         workload.updated_at = self.at;
         workload.revision = self.index;
         workload.deployment = Some(id);
-        let what = Happened::DeploymentStarted { trigger: trigger.to_owned(), release };
+        let what = EventDetail::DeploymentStarted { trigger: trigger.to_owned(), release };
         self.event(EventKind::DeploymentStarted, &workload.key.to_string(), what, None);
         self.trim_history(&workload.key, release, workload.stable);
     }
@@ -105,13 +105,13 @@ impl Step<'_> {
         }
     }
 
-    fn keeps_ways(&self) -> bool {
-        self.all_know(4)
+    fn records_phase_history(&self) -> bool {
+        self.cluster_supports(4)
     }
 
     pub(super) fn end_deployment(&mut self, id: DeploymentId, phase: DeploymentPhase, reason: Option<Reason>) {
-        let (at, keeps_way) = (self.at, self.keeps_ways());
-        let Some(row) = self.change(id) else { return };
+        let (at, records_history) = (self.at, self.records_phase_history());
+        let Some(row) = self.deployment_mut(id) else { return };
         row.phase = phase;
         row.since = Some(at);
         row.paused = None;
@@ -122,18 +122,18 @@ impl Step<'_> {
         if reason.is_some() {
             row.reason = reason.clone();
         }
-        if keeps_way {
-            row.pass(at);
+        if records_history {
+            row.record_phase(at);
         }
         let (key, release) = (row.key.clone(), row.release);
         let subject = key.to_string();
-        self.rerouted(&key);
+        self.bump_endpoints(&key);
         if !phase.is_forward() {
-            self.event(EventKind::DeploymentEnded, &subject, Happened::DeploymentEnded { phase, release }, reason);
+            self.event(EventKind::DeploymentEnded, &subject, EventDetail::DeploymentEnded { phase, release }, reason);
         }
     }
 
-    fn change(&mut self, id: DeploymentId) -> Option<&mut Deployment> {
+    fn deployment_mut(&mut self, id: DeploymentId) -> Option<&mut Deployment> {
         self.state.deployments.get_mut(&id).map(Arc::make_mut)
     }
 
@@ -182,15 +182,15 @@ impl Step<'_> {
                 if deployment.prepared || deployment.lacks.as_ref() == Some(&reason) {
                     return false;
                 }
-                let Some(row) = self.change(id) else { return false };
+                let Some(row) = self.deployment_mut(id) else { return false };
                 row.lacks = Some(reason);
             }
             DeploymentStep::Progress { ready, .. } => {
                 // If a clock far ahead set the deadline, restart it from now.
-                if ready <= deployment.progress && !is_ahead(deployment.progress_at, at) {
+                if ready <= deployment.progress && !is_far_future(deployment.progress_at, at) {
                     return false;
                 }
-                let Some(row) = self.change(id) else { return false };
+                let Some(row) = self.deployment_mut(id) else { return false };
                 row.progress = row.progress.max(ready);
                 row.progress_at = at;
             }
@@ -198,7 +198,7 @@ impl Step<'_> {
                 if deployment.phase != from || !to.is_forward() || (to == from && step == deployment.step && weight == deployment.weight) {
                     return false;
                 }
-                self.enter(&deployment, to, step, weight, excused);
+                self.enter_phase(&deployment, to, step, weight, excused);
             }
             DeploymentStep::Promote { .. } => {
                 if deployment.promoted || !deployment.phase.is_forward() {
@@ -230,9 +230,9 @@ impl Step<'_> {
         true
     }
 
-    fn enter(&mut self, old: &Deployment, to: DeploymentPhase, step: u32, weight: Option<u32>, excused: bool) {
-        let (at, keeps_way) = (self.at, self.keeps_ways());
-        let Some(row) = self.change(old.id) else { return };
+    fn enter_phase(&mut self, old: &Deployment, to: DeploymentPhase, step: u32, weight: Option<u32>, excused: bool) {
+        let (at, records_history) = (self.at, self.records_phase_history());
+        let Some(row) = self.deployment_mut(old.id) else { return };
         // The next canary step enters `Shifting` again, which is not a relapse.
         let back = to <= DeploymentPhase::Health
             && matches!(old.phase, DeploymentPhase::Shifting | DeploymentPhase::Baking | DeploymentPhase::Promoting);
@@ -241,7 +241,7 @@ impl Step<'_> {
         row.phase = to;
         row.since = Some(at);
         if step != row.step || weight != row.weight {
-            row.close_count(); // Only traffic from the same period and weight is comparable.
+            row.finish_traffic_sample(); // Only traffic from the same period and weight is comparable.
         }
         row.weight = weight;
         row.step = step;
@@ -251,23 +251,23 @@ impl Step<'_> {
         if fresh_clock && row.relapses <= RELAPSES_MAX {
             row.progress_at = at;
         }
-        if keeps_way {
-            row.pass(at);
+        if records_history {
+            row.record_phase(at);
         }
         let (subject, release) = (row.key.to_string(), row.release);
         if weight != old.weight {
-            self.rerouted(&old.key);
+            self.bump_endpoints(&old.key);
         }
         if weight != old.weight
             && let Some(weight) = weight
         {
-            self.event(EventKind::DeploymentShifted, &subject, Happened::DeploymentShifted { release, weight }, None);
+            self.event(EventKind::DeploymentShifted, &subject, EventDetail::DeploymentShifted { release, weight }, None);
         }
     }
 
     fn promote(&mut self, old: &Deployment) {
-        let (at, keeps_way) = (self.at, self.keeps_ways());
-        let Some(row) = self.change(old.id) else { return };
+        let (at, records_history) = (self.at, self.records_phase_history());
+        let Some(row) = self.deployment_mut(old.id) else { return };
         row.promoted = true;
         row.progress_at = at;
         if row.strategy == Strategy::Canary || row.weight == Some(100) {
@@ -276,12 +276,12 @@ impl Step<'_> {
             row.step = if row.strategy == Strategy::BlueGreen { 1 } else { row.step };
         }
         row.weight = row.weight.filter(|_| row.strategy == Strategy::BlueGreen);
-        if keeps_way {
-            row.pass(at);
+        if records_history {
+            row.record_phase(at);
         }
         let (subject, release) = (row.key.to_string(), row.release);
-        self.rerouted(&old.key);
-        self.event(EventKind::DeploymentPromoted, &subject, Happened::DeploymentPromoted(release), None);
+        self.bump_endpoints(&old.key);
+        self.event(EventKind::DeploymentPromoted, &subject, EventDetail::DeploymentPromoted(release), None);
     }
 
     /// Fails a deployment. It rolls back if there is a different previous release and automatic rollback is enabled.
@@ -292,7 +292,7 @@ impl Step<'_> {
         let auto = release.as_ref().is_none_or(|r| r.spec.update.auto_rollback);
         match before {
             _ if deployment.phase == DeploymentPhase::RollingBack => self.end_deployment(id, DeploymentPhase::Failed, Some(reason)),
-            Some(before) if release.is_some_and(|r| r.runs_as(&before)) => {
+            Some(before) if release.is_some_and(|r| r.is_equivalent_to(&before)) => {
                 let reason = Reason::NothingToGoBackTo { release: before.number, last: Box::new(reason) };
                 self.end_deployment(id, DeploymentPhase::Failed, Some(reason));
             }
@@ -307,7 +307,7 @@ impl Step<'_> {
         let copies = deployment.from_copies.unwrap_or(workload.copies);
         self.put_workload(Workload { release: before, copies, updated_at: self.at, revision: self.index, ..workload });
         let at = self.at;
-        if let Some(row) = self.change(deployment.id) {
+        if let Some(row) = self.deployment_mut(deployment.id) {
             row.progress = 0;
             row.progress_at = at;
             row.weight = row.weight.map(|_| 0);

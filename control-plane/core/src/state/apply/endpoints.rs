@@ -1,33 +1,33 @@
 //! Tracks endpoint generations and the routers' acknowledgements.
 
 use super::*;
-use crate::ahead::known;
 use crate::deployments::analysis::Sample;
-use crate::endpoints::ROUTER_SILENT;
+use crate::endpoints::ROUTER_TIMEOUT;
+use crate::future_timestamps::zero_if_future;
 
 /// An identical acknowledgement within this time is ignored.
-const HEARD_AGAIN: Span = Span::secs(30);
+const ACK_DEDUP_WINDOW: Span = Span::secs(30);
 
-impl Step<'_> {
+impl Applier<'_> {
     /// Starts a new endpoint generation for a workload.
-    pub(super) fn rerouted(&mut self, key: &WorkloadKey) {
+    pub(super) fn bump_endpoints(&mut self, key: &WorkloadKey) {
         self.state.routes.insert(key.clone(), self.index);
     }
 
     /// Calls [`Applier::bump_endpoints`] for each workload with a serving replica on the node.
-    pub(super) fn rerouted_on(&mut self, node: NodeId) {
+    pub(super) fn bump_endpoints_on(&mut self, node: NodeId) {
         let serves = |a: &&Arc<Alloc>| a.run && a.is_ready() && !a.ports.is_empty();
         let keys: Vec<WorkloadKey> = self.state.allocs_on(node).filter(serves).map(|a| a.key.clone()).collect();
         for key in keys {
-            self.rerouted(&key);
+            self.bump_endpoints(&key);
         }
     }
 
     /// Adds a router's traffic counts to the canary analysis. Counts for replicas that are not being compared are
     /// ignored.
-    pub(super) fn count_traffic(&mut self, router: String, generation: u64, counts: Vec<(AllocId, Sample)>) -> Applied {
+    pub(super) fn count_traffic(&mut self, router: String, generation: u64, counts: Vec<(AllocId, Sample)>) -> ApplyResult {
         let acked = self.ack_endpoints(router, generation);
-        if matches!(acked, Applied::Refused(_)) {
+        if matches!(acked, ApplyResult::Refused(_)) {
             return acked;
         }
         let mut counted = false;
@@ -48,16 +48,16 @@ impl Step<'_> {
         if counted { self.done() } else { acked }
     }
 
-    pub(super) fn ack_endpoints(&mut self, router: String, generation: u64) -> Applied {
+    pub(super) fn ack_endpoints(&mut self, router: String, generation: u64) -> ApplyResult {
         let at = self.at;
-        retain(&mut self.state.routers, |name, row| *name == router || at.since(known(row.heard_at, at)) < ROUTER_SILENT);
+        retain(&mut self.state.routers, |name, row| *name == router || at.since(zero_if_future(row.heard_at, at)) < ROUTER_TIMEOUT);
         let generation = generation.min(self.index);
         let before = self.state.routers.get(&router).copied();
         if before.is_none() && self.state.routers.len() >= ROUTERS_MAX {
             return too_many("routers", ROUTERS_MAX as u64);
         }
         // A lower generation is accepted, because the router may have lost its state.
-        if before.is_some_and(|row| row.generation == generation && at.since(known(row.heard_at, at)) < HEARD_AGAIN) {
+        if before.is_some_and(|row| row.generation == generation && at.since(zero_if_future(row.heard_at, at)) < ACK_DEDUP_WINDOW) {
             return self.unchanged();
         }
         self.state.routers.insert(router, RouterRow { generation, heard_at: at });

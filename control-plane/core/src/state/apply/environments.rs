@@ -6,17 +6,17 @@
 use optimus_common::environment::EnvironmentRules;
 use optimus_common::{BuildId, Name};
 
-use super::deployments::Begin;
+use super::deployments::DeploymentParams;
 use super::*;
-use crate::state::{Approval, ENVIRONMENTS_MAX, Environment, EnvironmentKey, Row, SecretKey};
+use crate::state::{Approval, ENVIRONMENTS_MAX, Environment, EnvironmentKey, ObjectRef, SecretKey};
 
 /// The cluster version from which all servers store environment rows.
 pub(super) const ENVIRONMENTS_SINCE: u32 = 4;
 
-impl Step<'_> {
+impl Applier<'_> {
     /// Creates the row for a workload's environment if it does not exist.
-    pub(super) fn know_environment(&mut self, key: &WorkloadKey) {
-        let key = EnvironmentKey::of(key);
+    pub(super) fn ensure_environment(&mut self, key: &WorkloadKey) {
+        let key = EnvironmentKey::for_workload(key);
         let version = self.state.cluster.as_ref().map_or(LEVEL, |cluster| cluster.version);
         if version < ENVIRONMENTS_SINCE || self.state.environments.contains_key(&key) {
             return;
@@ -26,7 +26,7 @@ impl Step<'_> {
     }
 
     /// Drops the row of an empty environment that has no rules. The next deploy recreates it.
-    pub(super) fn forget_environment(&mut self, key: &EnvironmentKey) {
+    pub(super) fn prune_environment(&mut self, key: &EnvironmentKey) {
         let plain = self.state.environments.get(key).is_some_and(|row| row.rules == EnvironmentRules::default());
         let is_here = |project: &Name, environment: &Name| *project == key.project && *environment == key.environment;
         let used = self.state.workloads_in(&key.project, &key.environment).next().is_some()
@@ -39,16 +39,16 @@ impl Step<'_> {
     }
 
     /// Creates rows for environments that predate the table.
-    pub(super) fn know_all_environments(&mut self) {
+    pub(super) fn backfill_environments(&mut self) {
         let keys: Vec<WorkloadKey> = self.state.workloads.keys().cloned().collect();
-        keys.iter().for_each(|key| self.know_environment(key));
+        keys.iter().for_each(|key| self.ensure_environment(key));
     }
 
-    pub(super) fn set_environment(&mut self, key: EnvironmentKey, rules: EnvironmentRules, if_revision: Option<u64>) -> Applied {
+    pub(super) fn set_environment(&mut self, key: EnvironmentKey, rules: EnvironmentRules, if_revision: Option<u64>) -> ApplyResult {
         let known = self.state.environments.get(&key).cloned();
         let now = known.as_ref().map_or(0, |row| row.revision);
         if let Some(expected) = if_revision.filter(|expected| *expected != now) {
-            return Applied::Refused(Refusal::EnvironmentChanged { key, expected, now });
+            return ApplyResult::Refused(CommandError::EnvironmentChanged { key, expected, now });
         }
         if known.as_ref().is_some_and(|row| row.rules == rules) {
             return self.unchanged();
@@ -56,7 +56,7 @@ impl Step<'_> {
         if known.is_none() && self.state.environments.len() >= ENVIRONMENTS_MAX {
             return too_many("environments", ENVIRONMENTS_MAX as u64);
         }
-        let what = if known.is_some() { Happened::EnvironmentChanged } else { Happened::EnvironmentCreated };
+        let what = if known.is_some() { EventDetail::EnvironmentChanged } else { EventDetail::EnvironmentCreated };
         let created_at = known.map_or(self.at, |row| row.created_at);
         let subject = key.to_string();
         self.state.environments.insert(key, Arc::new(Environment { created_at, revision: self.index, rules }));
@@ -64,18 +64,18 @@ impl Step<'_> {
         self.done()
     }
 
-    pub(super) fn remove_environment(&mut self, key: EnvironmentKey) -> Applied {
+    pub(super) fn remove_environment(&mut self, key: EnvironmentKey) -> ApplyResult {
         if !self.state.environments.contains_key(&key) {
-            return Applied::Refused(Refusal::NoSuchEnvironment(key));
+            return ApplyResult::Refused(CommandError::NoSuchEnvironment(key));
         }
-        let workload = self.state.workloads_in(&key.project, &key.environment).next().map(|row| Row::Workload(row.key.clone()));
+        let workload = self.state.workloads_in(&key.project, &key.environment).next().map(|row| ObjectRef::Workload(row.key.clone()));
         let secret =
-            || self.state.secrets_in(&key).next().map(|(name, _)| Row::Secret(SecretKey { vault: key.clone(), name: name.clone() }));
+            || self.state.secrets_in(&key).next().map(|(name, _)| ObjectRef::Secret(SecretKey { vault: key.clone(), name: name.clone() }));
         if let Some(by) = workload.or_else(secret) {
-            return Applied::Refused(Refusal::EnvironmentInUse { key, by: Box::new(by) });
+            return ApplyResult::Refused(CommandError::EnvironmentInUse { key, by: Box::new(by) });
         }
         self.state.environments.remove(&key);
-        self.event(EventKind::EnvironmentChanged, &key.to_string(), Happened::EnvironmentRemoved, None);
+        self.event(EventKind::EnvironmentChanged, &key.to_string(), EventDetail::EnvironmentRemoved, None);
         self.done()
     }
 
@@ -85,9 +85,9 @@ impl Step<'_> {
         key: &WorkloadKey,
         spec: &optimus_common::spec::WorkloadSpec,
         copies: Option<u32>,
-    ) -> Option<Refusal> {
-        let above = self.state.rules_of(key)?.above(&spec.resources, copies.unwrap_or(0))?;
-        Some(Refusal::AboveMaximum { key: key.clone(), above })
+    ) -> Option<CommandError> {
+        let above = self.state.rules_of(key)?.exceeded_maximum(&spec.resources, copies.unwrap_or(0))?;
+        Some(CommandError::AboveMaximum { key: key.clone(), above })
     }
 
     /// Returns whether a deployment must wait for the leader to evaluate the environment's rules, since `apply` does
@@ -97,7 +97,7 @@ impl Step<'_> {
     }
 
     /// Creates a held deployment, superseding any that is already held.
-    pub(super) fn hold(&mut self, mut workload: Workload, begin: Begin) {
+    pub(super) fn hold(&mut self, mut workload: Workload, begin: DeploymentParams) {
         let (id, release) = (begin.id, begin.release);
         self.drop_held(&mut workload, DeploymentPhase::Superseded, Reason::Superseded { by: release });
         self.mark_held(&workload.key, release, true);
@@ -134,23 +134,23 @@ impl Step<'_> {
         if let Some(row) = self.state.deployments.get_mut(&held.id) {
             let row = Arc::make_mut(row);
             (row.phase, row.since, row.reason, row.approval) = (DeploymentPhase::Building, Some(at), None, approval);
-            row.pass(at);
+            row.record_phase(at);
         }
     }
 
     /// Starts a held deployment.
-    pub(super) fn let_in(&mut self, held: &Deployment, mut workload: Workload, approval: Option<Approval>) {
+    pub(super) fn admit_held(&mut self, held: &Deployment, mut workload: Workload, approval: Option<Approval>) {
         let Some(release) = self.state.release(&held.key, held.release).cloned() else {
             self.drop_held(&mut workload, DeploymentPhase::Cancelled, Reason::Cancelled);
             return self.put_workload(workload);
         };
         workload.held = None;
         self.mark_held(&held.key, held.release, false);
-        let from = self.to_go_back_to(&workload);
-        let from_copies = self.copies_to_go_back_to(&workload);
+        let from = self.rollback_release(&workload);
+        let from_copies = self.rollback_replicas(&workload);
         workload.copies = release.spec.copies.unwrap_or(workload.copies);
         let trigger = if held.trigger == "retry" { "retry" } else { "deploy" };
-        self.start_deployment(&mut workload, Begin { id: held.id, release: held.release, from, from_copies, trigger });
+        self.start_deployment(&mut workload, DeploymentParams { id: held.id, release: held.release, from, from_copies, trigger });
         if let Some(row) = self.state.deployments.get_mut(&held.id) {
             let row = Arc::make_mut(row);
             row.approval = approval;
@@ -183,7 +183,7 @@ impl Step<'_> {
                 if let Some(row) = self.state.deployments.get_mut(&held.id) {
                     Arc::make_mut(row).reason = Some(reason.clone());
                 }
-                self.event(EventKind::DeploymentHeld, &held.key.to_string(), Happened::DeploymentHeld(held.release), Some(reason));
+                self.event(EventKind::DeploymentHeld, &held.key.to_string(), EventDetail::DeploymentHeld(held.release), Some(reason));
             }
             DeploymentStep::Lapse { reason, .. } => {
                 let phase = match reason {
@@ -198,7 +198,7 @@ impl Step<'_> {
             DeploymentStep::Build { .. } if held.phase == DeploymentPhase::Building => return false,
             DeploymentStep::Build { .. } => self.wait_for_build(&held, held.approval.clone()),
             _ if self.state.release(&held.key, held.release).is_some_and(|release| release.is_unbuilt()) => return false,
-            _ => self.let_in(&held, workload, held.approval.clone()),
+            _ => self.admit_held(&held, workload, held.approval.clone()),
         }
         true
     }

@@ -7,39 +7,39 @@ use std::collections::BTreeMap;
 
 use optimus_common::RunId;
 use optimus_common::spec::job::{PARAM_MAX, PAYLOAD_MAX};
-use optimus_common::spec::{Kind, PayloadRule, Runs, WorkloadSpec};
+use optimus_common::spec::{Kind, PayloadRule, RunPolicy, WorkloadSpec};
 
 use super::*;
-use crate::jobs::decided_by;
+use crate::jobs::decided_until;
 
 /// Slot numbers wrap around above this value. The allocations of the first runs are long gone by then.
-const INDEX_MAX: u32 = u32::MAX - COPIES_MAX;
+const INDEX_MAX: u32 = u32::MAX - REPLICAS_MAX;
 
-impl Step<'_> {
-    pub(super) fn start_run(&mut self, order: RunOrder) -> Applied {
-        let RunOrder { key, id, params, payload } = order;
+impl Applier<'_> {
+    pub(super) fn start_run(&mut self, order: JobRunRequest) -> ApplyResult {
+        let JobRunRequest { key, id, params, payload } = order;
         let (workload, spec) = match self.running_job(&key) {
             Ok(found) => found,
-            Err(refusal) => return Applied::Refused(refusal),
+            Err(refusal) => return ApplyResult::Refused(refusal),
         };
         if self.state.runs_of(&key).any(|run| run.id == id) {
             return self.unchanged(); // Duplicate proposal.
         }
         let rules = spec.job_runs();
         if let Err(refusal) =
-            check_input(&rules, &params, payload.as_ref().map(|p| p.as_slice())).and_then(|()| self.room_for_run(&key, &rules))
+            check_input(&rules, &params, payload.as_ref().map(|p| p.as_slice())).and_then(|()| self.check_run_limits(&key, &rules))
         {
-            return Applied::Refused(refusal);
+            return ApplyResult::Refused(refusal);
         }
         self.new_run(&key, id, Trigger::Request, workload.release, None, params, payload);
         self.done()
     }
 
-    pub(super) fn cancel_run(&mut self, key: WorkloadKey, number: u64) -> Applied {
+    pub(super) fn cancel_run(&mut self, key: WorkloadKey, number: u64) -> ApplyResult {
         match self.state.run(&key, number) {
-            None => Applied::Refused(Refusal::NoSuchRun(key, number)),
+            None => ApplyResult::Refused(CommandError::NoSuchRun(key, number)),
             Some(run) if run.phase == RunPhase::Cancelled => self.unchanged(),
-            Some(run) if run.phase.is_final() => Applied::Refused(Refusal::RunOver(key, number)),
+            Some(run) if run.phase.is_final() => ApplyResult::Refused(CommandError::RunOver(key, number)),
             Some(run) => {
                 let run = JobRun::clone(run);
                 self.end_run(run, RunPhase::Cancelled, Some(Reason::Cancelled));
@@ -48,7 +48,7 @@ impl Step<'_> {
         }
     }
 
-    pub(super) fn run_steps(&mut self, steps: Vec<RunStep>) -> Applied {
+    pub(super) fn run_steps(&mut self, steps: Vec<RunStep>) -> ApplyResult {
         let mut changed = false;
         for step in steps {
             changed |= self.run_step(step).is_some();
@@ -70,24 +70,24 @@ impl Step<'_> {
             RunStep::Due { key, due, start, next } => {
                 let (workload, spec) = self.running_job(&key).ok()?;
                 let mut row = self.job_row(&key);
-                if due.at <= decided_by(&row, self.at) || row.armed_release != workload.release {
+                if due.at <= decided_until(&row, self.at) || row.armed_release != workload.release {
                     return None; // Each scheduled time is decided only once.
                 }
                 row.decided = row.decided.max(due.at);
                 row.next = next;
-                let start = start.and_then(|id| match self.room_for_run(&key, &spec.job_runs()) {
+                let start = start.and_then(|id| match self.check_run_limits(&key, &spec.job_runs()) {
                     Ok(()) => Ok(id),
                     Err(_) => Err(SkipReason::Full),
                 });
                 if let Err(why) = &start {
                     row.skipped += 1;
-                    row.last_skip = Some(Skip { at: due.at, why: why.clone() });
+                    row.last_skip = Some(SkippedRun { at: due.at, why: why.clone() });
                 }
                 self.put_job(key.clone(), row);
                 match start {
                     Ok(id) if self.state.runs_of(&key).any(|run| run.id == id) => {} // The run was started while a clock was ahead.
                     Ok(id) => self.new_run(&key, id, Trigger::Schedule, workload.release, Some(&due), BTreeMap::new(), None),
-                    Err(why) => self.event(EventKind::RunSkipped, &key.to_string(), Happened::RunSkipped { due: due.local, why }, None),
+                    Err(why) => self.event(EventKind::RunSkipped, &key.to_string(), EventDetail::RunSkipped { due: due.local, why }, None),
                 }
             }
             RunStep::Deploy { key, release, id } => {
@@ -119,7 +119,7 @@ impl Step<'_> {
             }
             RunStep::Done { key, number, alloc } => {
                 let mut run = self.live_run(&key, number)?;
-                let index = self.ended_copy(&run, alloc, true)?;
+                let index = self.record_alloc_exit(&run, alloc, true)?;
                 run.done.insert(index);
                 run.exit = Some(0);
                 if run.open_slots().next().is_none() {
@@ -130,7 +130,7 @@ impl Step<'_> {
             }
             RunStep::Tried { key, number, alloc, retry_at } => {
                 let mut run = self.live_run(&key, number)?;
-                self.ended_copy(&run, alloc, false)?;
+                self.record_alloc_exit(&run, alloc, false)?;
                 let status = self.state.allocs.get(&alloc)?.status.clone();
                 run.failures = run.failures.saturating_add(1);
                 run.exit = status.as_ref().and_then(|s| s.last_exit.as_ref()?.code);
@@ -151,10 +151,10 @@ impl Step<'_> {
     }
 
     /// Records that one of the run's allocations has exited on its own, and returns its slot.
-    fn ended_copy(&mut self, run: &JobRun, alloc: AllocId, well: bool) -> Option<u32> {
+    fn record_alloc_exit(&mut self, run: &JobRun, alloc: AllocId, succeeded: bool) -> Option<u32> {
         let row = self.state.allocs.get(&alloc)?;
         let fits = row.key == run.job && run.slots().contains(&row.index) && !run.done.contains(&row.index);
-        if !fits || row.is_complete() != well || !row.phase().is_terminal() || !(row.run || well) {
+        if !fits || row.is_complete() != succeeded || !row.phase().is_terminal() || !(row.run || succeeded) {
             return None;
         }
         let index = row.index;
@@ -167,22 +167,22 @@ impl Step<'_> {
     }
 
     /// Returns the workload and its spec, if it is a job that is not stopped.
-    fn running_job(&self, key: &WorkloadKey) -> Result<(Workload, Arc<WorkloadSpec>), Refusal> {
-        let workload = self.changeable(key)?;
+    fn running_job(&self, key: &WorkloadKey) -> Result<(Workload, Arc<WorkloadSpec>), CommandError> {
+        let workload = self.workload_for_update(key)?;
         let spec = self.state.release(key, workload.release).map(|r| r.spec.clone());
         match spec.filter(|s| s.kind == Kind::Job) {
-            None => Err(Refusal::NotAJob(key.clone())),
-            Some(_) if workload.stopped => Err(Refusal::Stopped(key.clone())),
+            None => Err(CommandError::NotAJob(key.clone())),
+            Some(_) if workload.stopped => Err(CommandError::Stopped(key.clone())),
             Some(spec) => Ok((workload, spec)),
         }
     }
 
-    fn room_for_run(&self, key: &WorkloadKey, rules: &Runs) -> Result<(), Refusal> {
+    fn check_run_limits(&self, key: &WorkloadKey, rules: &RunPolicy) -> Result<(), CommandError> {
         if self.state.live_runs(key).count() as u64 >= u64::from(rules.active) + u64::from(rules.waiting) {
-            return Err(Refusal::RunsFull { key: key.clone(), waiting: rules.waiting });
+            return Err(CommandError::RunsFull { key: key.clone(), waiting: rules.waiting });
         }
         if self.state.indexes.live_runs.len() >= RUNS_MAX {
-            return Err(Refusal::TooMany { what: "runs that wait or are active".into(), limit: RUNS_MAX as u64 });
+            return Err(CommandError::TooMany { what: "runs that wait or are active".into(), limit: RUNS_MAX as u64 });
         }
         Ok(())
     }
@@ -202,7 +202,7 @@ impl Step<'_> {
         id: RunId,
         trigger: Trigger,
         release: u64,
-        due: Option<&Due>,
+        due: Option<&ScheduledTime>,
         params: BTreeMap<String, String>,
         payload: Option<Arc<Vec<u8>>>,
     ) {
@@ -234,9 +234,9 @@ impl Step<'_> {
             payload,
         });
         let what = match (trigger, due) {
-            (_, Some(due)) => Happened::RunDue { number, at: due.local.clone() },
-            (Trigger::Deploy, None) => Happened::RunDeployed { number, release },
-            _ => Happened::RunAsked(number),
+            (_, Some(due)) => EventDetail::RunDue { number, at: due.local.clone() },
+            (Trigger::Deploy, None) => EventDetail::RunDeployed { number, release },
+            _ => EventDetail::RunAsked(number),
         };
         self.event(EventKind::RunStarted, &key.to_string(), what, None);
     }
@@ -250,7 +250,7 @@ impl Step<'_> {
         run.reason = if phase == RunPhase::Succeeded { None } else { reason.clone() };
         let (key, number) = (run.job.clone(), run.number);
         self.state.put_run(run);
-        self.event(EventKind::RunEnded, &key.to_string(), Happened::RunEnded { number, phase }, reason);
+        self.event(EventKind::RunEnded, &key.to_string(), EventDetail::RunEnded { number, phase }, reason);
         let keep = self.state.workload(&key).and_then(|w| self.state.release(&key, w.release)).map_or(1, |r| r.spec.job_runs().keep);
         let ended: Vec<u64> = self.state.runs_of(&key).rev().filter(|r| r.phase.is_final()).map(|r| r.number).collect();
         for &old in ended.iter().skip(keep as usize) {
@@ -281,21 +281,21 @@ impl Step<'_> {
 }
 
 /// Validates a run's parameters and payload against the job's rules and the size limits.
-pub fn check_input(rules: &Runs, params: &BTreeMap<String, String>, payload: Option<&[u8]>) -> Result<(), Refusal> {
-    let refuse = |why: BadInput| Err(Refusal::RunInput(why));
+pub fn check_input(rules: &RunPolicy, params: &BTreeMap<String, String>, payload: Option<&[u8]>) -> Result<(), CommandError> {
+    let refuse = |why: RunInputError| Err(CommandError::RunInput(why));
     if let Some(missing) = rules.params.iter().find(|name| !params.contains_key(*name)) {
-        return refuse(BadInput::Missing(missing.clone()));
+        return refuse(RunInputError::Missing(missing.clone()));
     }
     if let Some((odd, _)) = params.iter().find(|(name, _)| !rules.params.contains(name)) {
-        return refuse(BadInput::Unknown(odd.chars().take(64).collect()));
+        return refuse(RunInputError::Unknown(odd.chars().take(64).collect()));
     }
     if let Some((long, _)) = params.iter().find(|(_, value)| value.len() > PARAM_MAX || value.contains('\0')) {
-        return refuse(BadInput::Unfit { name: long.clone() });
+        return refuse(RunInputError::Unfit { name: long.clone() });
     }
     match (payload, rules.payload) {
-        (None, PayloadRule::Required) => refuse(BadInput::NoPayload),
-        (Some(_), PayloadRule::Forbidden) => refuse(BadInput::Payload),
-        (Some(payload), _) if payload.len() > PAYLOAD_MAX => refuse(BadInput::LongPayload { bytes: payload.len() as u64 }),
+        (None, PayloadRule::Required) => refuse(RunInputError::NoPayload),
+        (Some(_), PayloadRule::Forbidden) => refuse(RunInputError::Payload),
+        (Some(payload), _) if payload.len() > PAYLOAD_MAX => refuse(RunInputError::LongPayload { bytes: payload.len() as u64 }),
         _ => Ok(()),
     }
 }

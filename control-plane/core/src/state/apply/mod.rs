@@ -5,73 +5,73 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use optimus_common::api::v1::DeploymentPhase;
-use optimus_common::planted::planted;
-use optimus_common::protocol::{AllocStatus, NodeFacts, Phase};
+use optimus_common::injected_bugs::is_injected;
+use optimus_common::protocol::{AllocStatus, NodeFingerprint, Phase};
 use optimus_common::{AllocId, NodeId, Reason, Span, Timestamp, WorkloadKey};
 
 mod access;
 mod artifacts;
-mod authority;
+mod attach;
+mod audit;
 mod backups;
 mod builds;
+mod ca_rotation;
+mod deployment_actions;
 mod deployments;
 mod endpoints;
 mod environments;
-mod inside;
 mod jobs;
+mod node_maintenance;
 mod nodes;
-mod operate;
 mod placing;
 mod plan;
 mod reports;
 mod secrets;
 mod servers;
-mod steering;
 mod subscribers;
-mod told;
 mod webhooks;
 mod workloads;
 
-pub use inside::entered;
+pub use attach::attach_message;
 
-use super::authority::Authorities;
+use super::ca_rotation::CaRotationState;
 use super::command::*;
-use super::happened::Happened;
+use super::event::EventDetail;
 use super::tables::*;
 use crate::scheduler;
 
 impl State {
     /// Applies one committed proposal. Proposals that are batched into one log entry share an index.
-    pub fn apply(&mut self, index: u64, proposal: Proposal) -> Applied {
+    pub fn apply(&mut self, index: u64, proposal: Proposal) -> ApplyResult {
         let Proposal { at, request, command } = proposal;
         if let Some((id, digest)) = &request
             && let Some(known) = self.requests.get(id)
-            && !planted("no-request-dedup")
+            && !is_injected("no-request-dedup")
         {
             self.index = index;
-            return if known.digest == *digest { known.answer.clone() } else { Applied::Refused(Refusal::RequestReused) };
+            return if known.digest == *digest { known.answer.clone() } else { ApplyResult::Refused(CommandError::RequestReused) };
         }
         self.index = index;
         if let Some((id, _)) = &request
-            && !self.can_keep_answer(*id)
+            && !self.can_store_result(*id)
         {
-            self.trim_answers(at, Some(*id));
-            if !self.can_keep_answer(*id) {
-                return Applied::Refused(Refusal::KeysUsedUp);
+            self.evict_results(at, Some(*id));
+            if !self.can_store_result(*id) {
+                return ApplyResult::Refused(CommandError::KeysUsedUp);
             }
         }
-        let mut step = Step { at, index, state: self, actor: None };
-        let answer = step.command(command);
+        let mut step = Applier { at, index, state: self, actor: None };
+        let answer = step.dispatch(command);
         if let Some((id, digest)) = request {
-            self.keep_answer(id, Answered { at, index, digest, answer: answer.clone() });
-            self.trim_answers(at, None);
+            self.store_result(id, IdempotencyRecord { at, index, digest, answer: answer.clone() });
+            self.evict_results(at, None);
         }
         answer
     }
 }
 
 /// Context for applying one command.
-struct Step<'a> {
+struct Applier<'a> {
     at: Timestamp,
     index: u64,
     state: &'a mut State,
@@ -79,17 +79,17 @@ struct Step<'a> {
     actor: Option<String>,
 }
 
-impl Step<'_> {
-    fn command(&mut self, command: Command) -> Applied {
+impl Applier<'_> {
+    fn dispatch(&mut self, command: Command) -> ApplyResult {
         // Proposers check the version first. This check catches a proposer with a stale view.
         let cluster = self.state.cluster.as_ref().map_or(LEVEL, |c| c.version);
         if command.level() > cluster {
-            return Applied::Refused(Refusal::NotYet { cluster, needed: command.level() });
+            return ApplyResult::Refused(CommandError::NotYet { cluster, needed: command.level() });
         }
         match command {
             Command::CreateCluster { id, ca_certificate, ca_key_sealed } => {
                 if self.state.cluster.is_some() {
-                    return Applied::Refused(Refusal::ClusterExists);
+                    return ApplyResult::Refused(CommandError::ClusterExists);
                 }
                 self.state.cluster = Some(Cluster {
                     id,
@@ -97,10 +97,10 @@ impl Step<'_> {
                     ca_certificate,
                     ca_key_sealed,
                     version: 1,
-                    authorities: Authorities::default(),
+                    authorities: CaRotationState::default(),
                     rest: None,
                 });
-                self.event(EventKind::ClusterCreated, "cluster", Happened::ClusterCreated, None);
+                self.event(EventKind::ClusterCreated, "cluster", EventDetail::ClusterCreated, None);
                 self.done()
             }
             Command::CreateToken { id, secret_hash, expires_at, uses, role } => self.create_token(id, secret_hash, expires_at, uses, role),
@@ -109,7 +109,7 @@ impl Step<'_> {
                 None => self.unchanged(),
             },
             Command::AdmitNode { token, node, name, key_fingerprint, certificate_expires_at } => {
-                self.admit(token, node, name, key_fingerprint, certificate_expires_at)
+                self.admit_node(token, node, name, key_fingerprint, certificate_expires_at)
             }
             Command::NodeUp { node, facts } => self.node_up(node, facts),
             Command::NodeDown { node } => self.node_down(node),
@@ -124,14 +124,14 @@ impl Step<'_> {
             Command::Rewrap(rewrap) => self.rewrap(rewrap),
             Command::StopWorkload { key } => self.stop_workload(key),
             Command::RemoveWorkload { key } => self.remove_workload(key),
-            Command::Plan(plan) => self.plan(plan),
+            Command::Plan(plan) => self.apply_plan(plan),
             Command::Report { node, statuses, gone } => self.report(node, statuses, gone),
             Command::AdmitServer { token, server, key_fingerprint } => self.admit_server(token, server, key_fingerprint),
             Command::ServerUp { id, server } => self.server_up(id, server),
             Command::RaiseVersion { to } => self.raise_version(to),
             Command::ResumeCluster => match self.state.cluster.as_mut().and_then(|cluster| cluster.rest.take()) {
                 Some(_) => {
-                    self.event(EventKind::ClusterCreated, "cluster", Happened::ClusterResumed, None);
+                    self.event(EventKind::ClusterCreated, "cluster", EventDetail::ClusterResumed, None);
                     self.done()
                 }
                 None => self.unchanged(),
@@ -149,14 +149,14 @@ impl Step<'_> {
             Command::MemberClock { member, skew_ms } => self.member_clock(member, skew_ms),
             Command::AckEndpoints { router, generation } => self.ack_endpoints(router, generation),
             Command::CountTraffic { router, generation, counts } => self.count_traffic(router, generation, counts),
-            Command::Steer { key, act, why, deployment } => self.steer(key, act, why, deployment),
+            Command::Steer { key, act, why, deployment } => self.deployment_action(key, act, why, deployment),
             Command::StartRun(order) => self.start_run(order),
             Command::CancelRun { key, number } => self.cancel_run(key, number),
             Command::RunSteps(steps) => self.run_steps(steps),
             Command::ChangeNode { node, change } => self.change_node(node, change),
             Command::NodeDrained { node } => self.node_drained(node),
             Command::SetRebalance { automatic, moves, every } => self.set_rebalance(automatic, moves, every),
-            Command::Rebalance { moves } => self.flag_for_balance(moves),
+            Command::Rebalance { moves } => self.mark_for_rebalance(moves),
             Command::SetQuota { key, quota } => self.set_quota(key, quota),
             Command::RemoveQuota { key } => self.remove_quota(&key),
             Command::SetPool { pool } => self.set_pool(pool),
@@ -166,48 +166,48 @@ impl Step<'_> {
             Command::SetSecret { key, sealed, vault } => self.set_secret(key, sealed, vault),
             Command::RemoveSecret { key } => self.remove_secret(key),
             Command::AckEvents { subscriber, seq } => self.ack_events(subscriber, seq),
-            Command::EnterCopy { alloc, by, what } => self.enter_copy(alloc, &by, &what),
-            Command::Artifact(change) => self.artifact(change),
-            Command::If { row, stamp, then } => match self.state.stamp(&row) == stamp {
-                true => self.command(*then),
-                false => Applied::Refused(Refusal::NotAsSeen(row)),
+            Command::EnterCopy { alloc, by, what } => self.record_attach(alloc, &by, &what),
+            Command::Artifact(change) => self.change_artifact(change),
+            Command::If { row, stamp, then } => match self.state.etag(&row) == stamp {
+                true => self.dispatch(*then),
+                false => ApplyResult::Refused(CommandError::NotAsSeen(row)),
             },
-            Command::Backup { key, step } => self.backup(key, step),
+            Command::Backup { key, step } => self.backup_step(key, step),
             Command::SetBackupKey { environment, sealed, vault, replace } => self.set_backup_key(environment, sealed, vault, replace),
             Command::SetEnvironment { key, rules, if_revision } => self.set_environment(key, rules, if_revision),
             Command::RemoveEnvironment { key } => self.remove_environment(key),
             Command::Promote { items, origins, revision } => self.promote_releases(items, &origins, revision),
             Command::Access(change) => self.change_access(change),
-            Command::Acted { by, command } => self.acted(*by, *command),
+            Command::Acted { by, command } => self.apply_audited(*by, *command),
             Command::Audit(entries) => self.audit(entries),
-            Command::Build { id, step } => self.build(id, step),
+            Command::Build { id, step } => self.build_step(id, step),
             Command::Webhook(change) => self.change_webhook(change),
-            Command::NodeTwice { node, name, address } => self.node_twice(node, &name, &address),
+            Command::NodeTwice { node, name, address } => self.record_duplicate_node(node, &name, &address),
         }
     }
 
-    fn done(&self) -> Applied {
-        Applied::Done { index: self.index }
+    fn done(&self) -> ApplyResult {
+        ApplyResult::Done { index: self.index }
     }
-    fn unchanged(&self) -> Applied {
-        Applied::Unchanged { index: self.index }
+    fn unchanged(&self) -> ApplyResult {
+        ApplyResult::Unchanged { index: self.index }
     }
 
     /// Returns whether every server supports `level`, and therefore stores the same data.
-    fn all_know(&self, level: u32) -> bool {
+    fn cluster_supports(&self, level: u32) -> bool {
         self.state.cluster.as_ref().is_some_and(|cluster| cluster.version >= level)
     }
 
     /// Records an event and evicts the oldest events over the limit.
-    fn event(&mut self, kind: EventKind, subject: &str, what: impl Into<Happened>, reason: Option<Reason>) {
+    fn event(&mut self, kind: EventKind, subject: &str, what: impl Into<EventDetail>, reason: Option<Reason>) {
         let n = match self.state.events.get_max() {
-            Some(((index, n), _)) if *index == self.index && !planted("event-index-reused") => n + 1,
+            Some(((index, n), _)) if *index == self.index && !is_injected("event-index-reused") => n + 1,
             _ => 0,
         };
         let (subject, what) = (subject.to_owned(), Some(what.into()));
         let mut event = Event { index: self.index, n, at: self.at, kind, subject, message: String::new(), reason, what };
-        if !self.all_know(4) {
-            (event.message, event.what) = (event.words(), None);
+        if !self.cluster_supports(4) {
+            (event.message, event.what) = (event.render_message(), None);
         }
         self.state.events.insert((self.index, n), Arc::new(event));
         while self.state.events.len() > EVENTS_KEPT {
@@ -225,6 +225,6 @@ fn retain<K: Ord + Clone, V: Clone>(table: &mut OrdMap<K, V>, keep: impl Fn(&K, 
     }
 }
 
-fn too_many(what: &str, limit: u64) -> Applied {
-    Applied::Refused(Refusal::TooMany { what: what.into(), limit })
+fn too_many(what: &str, limit: u64) -> ApplyResult {
+    ApplyResult::Refused(CommandError::TooMany { what: what.into(), limit })
 }

@@ -7,8 +7,8 @@ use optimus_common::protocol::NodeCondition;
 
 use super::*;
 
-impl Step<'_> {
-    pub(super) fn create_token(&mut self, id: TokenId, secret_hash: Vec<u8>, expires_at: Timestamp, uses: u32, role: Role) -> Applied {
+impl Applier<'_> {
+    pub(super) fn create_token(&mut self, id: TokenId, secret_hash: Vec<u8>, expires_at: Timestamp, uses: u32, role: Role) -> ApplyResult {
         let at = self.at;
         retain(&mut self.state.tokens, |_, t| t.expires_at > at && t.uses_left > 0);
         if self.state.tokens.contains_key(&id) {
@@ -18,19 +18,19 @@ impl Step<'_> {
             return too_many("join tokens", TOKENS_MAX as u64);
         }
         self.state.tokens.insert(id, Arc::new(JoinToken { id, secret_hash, created_at: at, expires_at, uses_left: uses, role }));
-        let what = Happened::TokenCreated { uses, role, until: expires_at };
+        let what = EventDetail::TokenCreated { uses, role, until: expires_at };
         self.event(EventKind::TokenCreated, &format!("token/{id}"), what, None);
         self.done()
     }
 
     /// Consumes one use of a token, or returns why it is not valid.
-    pub(super) fn use_token(&mut self, token: TokenId, wanted: Role) -> Result<(), Refusal> {
+    pub(super) fn use_token(&mut self, token: TokenId, wanted: Role) -> Result<(), CommandError> {
         let at = self.at;
-        let row = self.state.tokens.get_mut(&token).ok_or(Refusal::TokenUnknown)?;
+        let row = self.state.tokens.get_mut(&token).ok_or(CommandError::TokenUnknown)?;
         match row {
-            t if t.role != wanted => Err(Refusal::TokenRole { is: t.role, wanted }),
-            t if t.expires_at <= at => Err(Refusal::TokenExpired),
-            t if t.uses_left == 0 => Err(Refusal::TokenUsedUp),
+            t if t.role != wanted => Err(CommandError::TokenRole { is: t.role, wanted }),
+            t if t.expires_at <= at => Err(CommandError::TokenExpired),
+            t if t.uses_left == 0 => Err(CommandError::TokenUsedUp),
             t => {
                 Arc::make_mut(t).uses_left -= 1;
                 Ok(())
@@ -38,18 +38,18 @@ impl Step<'_> {
         }
     }
 
-    pub(super) fn admit(&mut self, token: TokenId, node: NodeId, name: String, key: Vec<u8>, expires: Timestamp) -> Applied {
+    pub(super) fn admit_node(&mut self, token: TokenId, node: NodeId, name: String, key: Vec<u8>, expires: Timestamp) -> ApplyResult {
         if self.state.nodes.get(&node).is_some_and(|known| known.key_fingerprint == key) {
             return self.unchanged(); // A duplicate proposal must not consume a second use.
         }
         let full = self.state.nodes.len() >= NODES_MAX;
-        let room = if full { Err(Refusal::TooMany { what: "nodes".into(), limit: NODES_MAX as u64 }) } else { Ok(()) };
-        if let Err(refusal) = room.and_then(|()| self.use_token(token, Role::Agent)) {
-            let what = Happened::JoinRefused(Box::new(refusal.clone()));
+        let within_limit = if full { Err(CommandError::TooMany { what: "nodes".into(), limit: NODES_MAX as u64 }) } else { Ok(()) };
+        if let Err(refusal) = within_limit.and_then(|()| self.use_token(token, Role::Agent)) {
+            let what = EventDetail::JoinRefused(Box::new(refusal.clone()));
             self.event(EventKind::TokenRefused, &format!("node/{name}"), what, None);
-            return Applied::Refused(refusal);
+            return ApplyResult::Refused(refusal);
         }
-        let facts = NodeFacts { name: name.clone(), ..NodeFacts::default() };
+        let facts = NodeFingerprint { name: name.clone(), ..NodeFingerprint::default() };
         // The join response contained at least this CA. The agent reports the actual one later.
         let ca = self.state.cluster.as_ref().map_or(0, |c| c.trusted().0);
         let row = Node {
@@ -70,12 +70,12 @@ impl Step<'_> {
             drain: None,
         };
         self.state.insert_node(row);
-        self.event(EventKind::NodeJoined, &format!("node/{name}"), Happened::NodeJoined, None);
+        self.event(EventKind::NodeJoined, &format!("node/{name}"), EventDetail::NodeJoined, None);
         self.done()
     }
 
-    pub(super) fn node_up(&mut self, node: NodeId, facts: NodeFacts) -> Applied {
-        let Some(row) = self.state.nodes.get_mut(&node) else { return Applied::Refused(Refusal::NoSuchNode(node)) };
+    pub(super) fn node_up(&mut self, node: NodeId, facts: NodeFingerprint) -> ApplyResult {
+        let Some(row) = self.state.nodes.get_mut(&node) else { return ApplyResult::Refused(CommandError::NoSuchNode(node)) };
         if row.up && row.facts == facts {
             return self.unchanged();
         }
@@ -91,23 +91,23 @@ impl Step<'_> {
             row.up = true;
             row.changed_at = self.at;
         }
-        self.state.reclass(node);
-        self.state.recount(node, !came_up);
+        self.state.update_node_class(node);
+        self.state.update_node_usage(node, !came_up);
         if came_up {
-            self.event(EventKind::NodeUp, &format!("node/{name}"), Happened::NodeUp, None);
-            self.rerouted_on(node);
+            self.event(EventKind::NodeUp, &format!("node/{name}"), EventDetail::NodeUp, None);
+            self.bump_endpoints_on(node);
         }
         for what in raised {
             self.event(EventKind::NodeChanged, &format!("node/{name}"), &what, None);
         }
         for what in cleared {
-            self.event(EventKind::NodeChanged, &format!("node/{name}"), Happened::NoLonger(what), None);
+            self.event(EventKind::NodeChanged, &format!("node/{name}"), EventDetail::NoLonger(what), None);
         }
         self.done()
     }
 
-    pub(super) fn node_down(&mut self, node: NodeId) -> Applied {
-        let Some(row) = self.state.nodes.get_mut(&node) else { return Applied::Refused(Refusal::NoSuchNode(node)) };
+    pub(super) fn node_down(&mut self, node: NodeId) -> ApplyResult {
+        let Some(row) = self.state.nodes.get_mut(&node) else { return ApplyResult::Refused(CommandError::NoSuchNode(node)) };
         if !row.up {
             return self.unchanged();
         }
@@ -115,26 +115,26 @@ impl Step<'_> {
         row.up = false;
         row.changed_at = self.at;
         let name = row.facts.name.clone();
-        self.state.recount(node, true);
+        self.state.update_node_usage(node, true);
         let reason = Reason::NodeDown { node: name.clone(), since: self.at };
-        self.event(EventKind::NodeDown, &format!("node/{name}"), Happened::NodeDown, Some(reason));
-        self.rerouted_on(node);
+        self.event(EventKind::NodeDown, &format!("node/{name}"), EventDetail::NodeDown, Some(reason));
+        self.bump_endpoints_on(node);
         self.done()
     }
 
-    pub(super) fn node_twice(&mut self, node: NodeId, name: &str, address: &str) -> Applied {
-        let Some(row) = self.state.nodes.get(&node) else { return Applied::Refused(Refusal::NoSuchNode(node)) };
+    pub(super) fn record_duplicate_node(&mut self, node: NodeId, name: &str, address: &str) -> ApplyResult {
+        let Some(row) = self.state.nodes.get(&node) else { return ApplyResult::Refused(CommandError::NoSuchNode(node)) };
         let subject = format!("node/{}", row.facts.name);
-        self.event(EventKind::NodeChanged, &subject, Happened::second_host(name, address), None);
+        self.event(EventKind::NodeChanged, &subject, EventDetail::duplicate_node(name, address), None);
         self.done()
     }
 
     /// Removes a node. Nodes are authenticated against their row, so this also revokes its access.
-    pub(super) fn remove_node(&mut self, node: NodeId) -> Applied {
-        self.rerouted_on(node);
-        let Some(row) = self.state.remove_node(node) else { return Applied::Refused(Refusal::NoSuchNode(node)) };
+    pub(super) fn remove_node(&mut self, node: NodeId) -> ApplyResult {
+        self.bump_endpoints_on(node);
+        let Some(row) = self.state.remove_node(node) else { return ApplyResult::Refused(CommandError::NoSuchNode(node)) };
         let copies: Vec<_> = self.state.allocs_on(node).map(|a| a.id).collect();
-        let what = Happened::NodeRemoved { copies: copies.len() as u32 };
+        let what = EventDetail::NodeRemoved { copies: copies.len() as u32 };
         for id in copies {
             self.state.remove_alloc(id);
         }
@@ -142,8 +142,8 @@ impl Step<'_> {
         self.done()
     }
 
-    pub(super) fn node_certificate(&mut self, node: NodeId, key_fingerprint: Vec<u8>, expires_at: Timestamp) -> Applied {
-        let Some(row) = self.state.nodes.get_mut(&node) else { return Applied::Refused(Refusal::NoSuchNode(node)) };
+    pub(super) fn node_certificate(&mut self, node: NodeId, key_fingerprint: Vec<u8>, expires_at: Timestamp) -> ApplyResult {
+        let Some(row) = self.state.nodes.get_mut(&node) else { return ApplyResult::Refused(CommandError::NoSuchNode(node)) };
         if row.key_fingerprint == key_fingerprint && row.certificate_expires_at == expires_at {
             return self.unchanged();
         }

@@ -5,8 +5,8 @@ use optimus_common::Name;
 use super::*;
 use crate::state::{POOLS_MAX, Pool, QUOTAS_MAX, Quota, QuotaKey, VOLUMES_MAX, Volume, VolumeKey};
 
-impl Step<'_> {
-    pub(super) fn set_quota(&mut self, key: QuotaKey, quota: Quota) -> Applied {
+impl Applier<'_> {
+    pub(super) fn set_quota(&mut self, key: QuotaKey, quota: Quota) -> ApplyResult {
         if self.state.quotas.get(&key).is_some_and(|known| **known == quota) {
             return self.unchanged();
         }
@@ -17,14 +17,14 @@ impl Step<'_> {
         self.done()
     }
 
-    pub(super) fn remove_quota(&mut self, key: &QuotaKey) -> Applied {
+    pub(super) fn remove_quota(&mut self, key: &QuotaKey) -> ApplyResult {
         match self.state.quotas.remove(key) {
             Some(_) => self.done(),
-            None => Applied::Refused(Refusal::NoSuchQuota(key.clone())),
+            None => ApplyResult::Refused(CommandError::NoSuchQuota(key.clone())),
         }
     }
 
-    pub(super) fn set_pool(&mut self, pool: Pool) -> Applied {
+    pub(super) fn set_pool(&mut self, pool: Pool) -> ApplyResult {
         if self.state.pools.get(&pool.name).is_some_and(|known| **known == pool) {
             return self.unchanged();
         }
@@ -35,16 +35,16 @@ impl Step<'_> {
         self.done()
     }
 
-    pub(super) fn remove_pool(&mut self, name: &Name) -> Applied {
+    pub(super) fn remove_pool(&mut self, name: &Name) -> ApplyResult {
         match self.state.pools.remove(name) {
             Some(_) => self.done(),
-            None => Applied::Refused(Refusal::NoSuchPool(name.clone())),
+            None => ApplyResult::Refused(CommandError::NoSuchPool(name.clone())),
         }
     }
 
-    pub(super) fn set_volume(&mut self, volume: Volume) -> Applied {
+    pub(super) fn set_volume(&mut self, volume: Volume) -> ApplyResult {
         if !self.state.nodes.contains_key(&volume.node) {
-            return Applied::Refused(Refusal::NoSuchNode(volume.node));
+            return ApplyResult::Refused(CommandError::NoSuchNode(volume.node));
         }
         if self.state.volumes.get(&volume.key).is_some_and(|known| **known == volume) {
             return self.unchanged();
@@ -52,7 +52,7 @@ impl Step<'_> {
         if self.state.volumes.contains_key(&volume.key)
             && let Some(by) = self.state.volume_user(&volume.key)
         {
-            return Applied::Refused(Refusal::VolumeInUse { volume: volume.key, by, moving: true });
+            return ApplyResult::Refused(CommandError::VolumeInUse { volume: volume.key, by, moving: true });
         }
         if self.state.volumes.len() >= VOLUMES_MAX && !self.state.volumes.contains_key(&volume.key) {
             return too_many("volumes", VOLUMES_MAX as u64);
@@ -61,15 +61,15 @@ impl Step<'_> {
         self.done()
     }
 
-    pub(super) fn remove_volume(&mut self, key: &VolumeKey) -> Applied {
+    pub(super) fn remove_volume(&mut self, key: &VolumeKey) -> ApplyResult {
         if self.state.volumes.contains_key(key)
             && let Some(by) = self.state.volume_user(key)
         {
-            return Applied::Refused(Refusal::VolumeInUse { volume: key.clone(), by, moving: false });
+            return ApplyResult::Refused(CommandError::VolumeInUse { volume: key.clone(), by, moving: false });
         }
         match self.state.volumes.remove(key) {
             Some(_) => self.done(),
-            None => Applied::Refused(Refusal::NoSuchVolume(key.clone())),
+            None => ApplyResult::Refused(CommandError::NoSuchVolume(key.clone())),
         }
     }
 }

@@ -8,8 +8,8 @@ use super::*;
 use crate::scheduler::Device;
 use crate::state::EnvironmentKey;
 
-impl Step<'_> {
-    pub(super) fn plan(&mut self, plan: Plan) -> Applied {
+impl Applier<'_> {
+    pub(super) fn apply_plan(&mut self, plan: Plan) -> ApplyResult {
         let Plan { place, stop, forget, deployments, remove, adopt, drain, migrate } = plan;
         let mut changed = false;
         for id in migrate {
@@ -22,21 +22,21 @@ impl Step<'_> {
         }
         for id in drain {
             let (at, index) = (self.at, self.index);
-            let drained = self.flag(id, |a| {
+            let drained = self.update_running_alloc(id, |a| {
                 let first = a.draining_since.is_none();
                 a.draining_since = a.draining_since.or(Some(at));
                 a.unrouted_at = a.unrouted_at.or(Some(index));
                 first
             });
             if drained && let Some(key) = self.state.allocs.get(&id).map(|a| a.key.clone()) {
-                self.rerouted(&key);
+                self.bump_endpoints(&key);
             }
             changed |= drained;
         }
         for (id, reason) in stop {
             changed |= self.stop_alloc(id, reason);
         }
-        for placement in planted_order(place) {
+        for placement in with_injected_order(place) {
             changed |= self.place(placement);
         }
         for step in deployments {
@@ -49,7 +49,7 @@ impl Step<'_> {
             }
         }
         for key in remove {
-            changed |= self.forget_workload(&key);
+            changed |= self.finish_removal(&key);
         }
         if changed { self.done() } else { self.unchanged() }
     }
@@ -59,19 +59,19 @@ impl Step<'_> {
             return self.place_release_step(placement);
         }
         let Placement { alloc, key, index, release, node, ports } = placement;
-        if !self.wants_copy(&key, index, release, node) || self.state.allocs.contains_key(&alloc) {
+        if !self.is_placement_desired(&key, index, release, node) || self.state.allocs.contains_key(&alloc) {
             return false; // The state has changed since the plan was made, or the plan was proposed twice.
         }
         // A slot holds one allocation per release. Those on unreachable nodes may be replaced.
-        let answers = |node: &NodeId| self.state.nodes.get(node).is_some_and(|n| n.up);
-        if !planted("plan-unchecked")
-            && self.state.allocs_in(&key, index).any(|a| a.run && !a.is_leaving() && a.release == release && answers(&a.node))
+        let is_up = |node: &NodeId| self.state.nodes.get(node).is_some_and(|n| n.up);
+        if !is_injected("plan-unchecked")
+            && self.state.allocs_in_slot(&key, index).any(|a| a.run && !a.is_leaving() && a.release == release && is_up(&a.node))
         {
             return false;
         }
         let Some(spec) = self.state.release(&key, release).map(|r| r.spec.clone()) else { return false };
         // A node that has returned since the plan was made may be running its allocation again.
-        if spec.placement.exclusive && self.state.allocs_in(&key, index).any(|a| !a.has_ended() && answers(&a.node)) {
+        if spec.placement.exclusive && self.state.allocs_in_slot(&key, index).any(|a| !a.has_ended() && is_up(&a.node)) {
             return false;
         }
         if scheduler::fits(self.state, node, &key, &spec, Some(&ports), self.at).is_err() {
@@ -79,17 +79,17 @@ impl Step<'_> {
         }
         if spec.placement.exclusive {
             // The allocations on unreachable nodes have been fenced, and must not restart when their nodes return.
-            let left: Vec<AllocId> = self.state.allocs_in(&key, index).filter(|a| a.run && !a.has_ended()).map(|a| a.id).collect();
+            let left: Vec<AllocId> = self.state.allocs_in_slot(&key, index).filter(|a| a.run && !a.has_ended()).map(|a| a.id).collect();
             for id in left {
                 self.stop_alloc(id, Reason::Replaced { release });
             }
         }
-        let devices = scheduler::allot_devices(self.state, node, &spec);
-        self.put_copy(Placement { alloc, key, index, release, node, ports }, devices);
+        let devices = scheduler::assign_devices(self.state, node, &spec);
+        self.create_alloc(Placement { alloc, key, index, release, node, ports }, devices);
         true
     }
 
-    fn put_copy(&mut self, placement: Placement, devices: Vec<Device>) {
+    fn create_alloc(&mut self, placement: Placement, devices: Vec<Device>) {
         let Placement { alloc, key, index, release, node, ports } = placement;
         let row = Alloc {
             id: alloc,
@@ -111,7 +111,7 @@ impl Step<'_> {
         self.state.insert_alloc(row);
         let name = self.state.nodes.get(&node).map_or_else(String::new, |n| n.facts.name.clone());
         self.count_attempt(&key, index);
-        self.event(EventKind::CopyPlaced, &subject, Happened::CopyPlaced { release, node: name }, None);
+        self.event(EventKind::CopyPlaced, &subject, EventDetail::CopyPlaced { release, node: name }, None);
     }
 
     /// Places a release command and records it in the deployment's row, so that no second one is ever placed.
@@ -121,7 +121,7 @@ impl Step<'_> {
         let Some(deployment) = self.running_deployment(&workload) else { return false };
         let (id, spec) = (deployment.id, self.state.release(&key, release).and_then(|r| r.spec.release_step()));
         let begins = deployment.release == release && deployment.release_step.is_none() && deployment.paused.is_none();
-        let wanted = begins && crate::deployments::is_shut(self.state, &workload, &deployment);
+        let wanted = begins && crate::deployments::awaits_release_command(self.state, &workload, &deployment);
         let Some(spec) = spec.filter(|spec| scheduler::fits(self.state, node, &key, spec, None, self.at).is_ok()) else { return false };
         if !wanted || !deployment.phase.is_forward() || self.state.allocs.contains_key(&alloc) {
             return false;
@@ -129,18 +129,18 @@ impl Step<'_> {
         if let Some(row) = self.state.deployments.get_mut(&id) {
             Arc::make_mut(row).release_step = Some(alloc);
         }
-        let devices = scheduler::allot_devices(self.state, node, &spec);
-        self.put_copy(Placement { alloc, key, index: RELEASE_SLOT, release, node, ports: vec![] }, devices);
+        let devices = scheduler::assign_devices(self.state, node, &spec);
+        self.create_alloc(Placement { alloc, key, index: RELEASE_SLOT, release, node, ports: vec![] }, devices);
         true
     }
 
     /// Returns whether a replica of the release is still desired in this slot and on this node.
-    fn wants_copy(&self, key: &WorkloadKey, index: u32, release: u64, node: NodeId) -> bool {
+    fn is_placement_desired(&self, key: &WorkloadKey, index: u32, release: u64, node: NodeId) -> bool {
         let Some(workload) = self.state.workloads.get(key).filter(|w| !w.stopped) else { return false };
         match self.state.release(key, release).map(|r| r.spec.kind) {
-            Some(Kind::Service) => self.is_wanted(workload, index, release),
+            Some(Kind::Service) => self.slot_accepts_release(workload, index, release),
             Some(Kind::Daemon) => {
-                let is_before = || self.keeps_before(workload).is_some_and(|d| d.from_release == Some(release));
+                let is_before = || self.deployment_keeping_previous(workload).is_some_and(|d| d.from_release == Some(release));
                 // A node runs one replica of a daemon, so the old one must end first.
                 let is_free = || !self.state.allocs_on(node).any(|a| a.key == *key && !a.has_ended());
                 (workload.release == release || is_before()) && is_free()
@@ -154,26 +154,26 @@ impl Step<'_> {
     }
 
     /// Returns whether a service's slot should hold this release: the target, or the previous release while it is kept.
-    fn is_wanted(&self, workload: &Workload, index: u32, release: u64) -> bool {
-        let before = self.keeps_before(workload);
+    fn slot_accepts_release(&self, workload: &Workload, index: u32, release: u64) -> bool {
+        let before = self.deployment_keeping_previous(workload);
         (workload.release == release && index < workload.copies)
             || before
                 .is_some_and(|d| d.from_release == Some(release) && index < d.from_copies.unwrap_or(workload.copies).max(workload.copies))
     }
 
     /// Returns the newest deployment if replicas of its previous release may still be placed.
-    pub(super) fn keeps_before(&self, workload: &Workload) -> Option<&Arc<Deployment>> {
+    pub(super) fn deployment_keeping_previous(&self, workload: &Workload) -> Option<&Arc<Deployment>> {
         let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id));
-        newest.filter(|d| crate::reconciler::keeps_before(workload, d))
+        newest.filter(|d| crate::reconciler::keeps_previous_release(workload, d))
     }
 
     /// Marks an allocation for replacement on another node.
     pub(super) fn migrate(&mut self, id: AllocId) -> bool {
-        self.flag(id, |a| !std::mem::replace(&mut a.migrate, true))
+        self.update_running_alloc(id, |a| !std::mem::replace(&mut a.migrate, true))
     }
 
     /// Modifies an allocation that should run. `change` returns whether it changed anything.
-    fn flag(&mut self, id: AllocId, change: impl FnOnce(&mut Alloc) -> bool) -> bool {
+    fn update_running_alloc(&mut self, id: AllocId, change: impl FnOnce(&mut Alloc) -> bool) -> bool {
         if !self.state.allocs.get(&id).is_some_and(|row| row.run) {
             return false;
         }
@@ -190,16 +190,16 @@ impl Step<'_> {
         };
         let wanted = self.state.workloads.get(&alloc.key).is_some_and(|w| w.release == release);
         if !wanted
-            || !crate::deployments::may_adopt(self.state, old, new)
+            || !crate::deployments::can_update_in_place(self.state, old, new)
             || !scheduler::fits_resized(self.state, &alloc, &old.spec, &new.spec)
         {
             return false;
         }
-        self.flag(id, |a| {
+        self.update_running_alloc(id, |a| {
             a.release = release;
             true
         });
-        self.event(EventKind::CopyUpdated, &alloc.subject(), Happened::CopyUpdated(release), None);
+        self.event(EventKind::CopyUpdated, &alloc.subject(), EventDetail::CopyUpdated(release), None);
         true
     }
 
@@ -213,20 +213,20 @@ impl Step<'_> {
         });
         let Some(row) = self.state.allocs.get(&id).cloned() else { return false };
         if row.is_ready() && !row.ports.is_empty() {
-            self.rerouted(&row.key);
+            self.bump_endpoints(&row.key);
         }
         if row.phase() == Phase::Failed && !row.migrate {
-            self.could_not_run(&row);
+            self.record_slot_failure(&row);
         }
         true
     }
 
     /// Records that an allocation failed for good on its node, so that replacements back off.
-    fn could_not_run(&mut self, row: &Alloc) {
+    fn record_slot_failure(&mut self, row: &Alloc) {
         let port_taken = matches!(row.status.as_ref().and_then(|s| s.reason.as_ref()), Some(Reason::PortTaken { .. }));
         let slot = (row.key.clone(), row.index);
         let known = self.state.failures.get(&slot).cloned();
-        let own = known.as_ref().and_then(|f| f.of(row.release));
+        let own = known.as_ref().and_then(|f| f.for_release(row.release));
         let (count, mut nodes) = own.map_or((0, vec![]), |f| (f.count, f.nodes.clone()));
         if !port_taken {
             nodes.retain(|node| *node != row.node);
@@ -240,10 +240,10 @@ impl Step<'_> {
 
     /// Completes a workload's removal once no reachable node has one of its allocations. A node that returns later does
     /// not find them in its desired set and stops them.
-    fn forget_workload(&mut self, key: &WorkloadKey) -> bool {
-        let answers = |node: &NodeId| self.state.nodes.get(node).is_some_and(|n| n.up);
+    fn finish_removal(&mut self, key: &WorkloadKey) -> bool {
+        let is_up = |node: &NodeId| self.state.nodes.get(node).is_some_and(|n| n.up);
         let gone = self.state.workloads.get(key).is_some_and(|w| w.removing)
-            && self.state.allocs_of(key).all(|a| a.has_ended() || !answers(&a.node));
+            && self.state.allocs_of(key).all(|a| a.has_ended() || !is_up(&a.node));
         if !gone {
             return false;
         }
@@ -265,8 +265,8 @@ impl Step<'_> {
         self.state.remove_workload(key);
         self.state.routes.remove(key);
         self.forget_backups(key);
-        self.event(EventKind::WorkloadRemoved, &key.to_string(), Happened::Removed, None);
-        self.forget_environment(&EnvironmentKey::of(key));
+        self.event(EventKind::WorkloadRemoved, &key.to_string(), EventDetail::Removed, None);
+        self.prune_environment(&EnvironmentKey::for_workload(key));
         true
     }
 
@@ -282,8 +282,8 @@ impl Step<'_> {
 
 /// Returns the placements unchanged, unless the injected bug `hash-order-in-apply` reorders them.
 #[allow(clippy::disallowed_types)] // The injected bug is exactly this use of `HashMap`.
-fn planted_order(place: Vec<Placement>) -> Vec<Placement> {
-    if !planted("hash-order-in-apply") {
+fn with_injected_order(place: Vec<Placement>) -> Vec<Placement> {
+    if !is_injected("hash-order-in-apply") {
         return place;
     }
     let by_id: std::collections::HashMap<AllocId, Placement> = place.into_iter().map(|p| (p.alloc, p)).collect();

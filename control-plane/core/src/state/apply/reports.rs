@@ -1,13 +1,13 @@
 //! Applies agents' status reports and emits the resulting events.
 
 use super::*;
-use crate::ahead::known;
+use crate::future_timestamps::zero_if_future;
 
-impl Step<'_> {
-    pub(super) fn report(&mut self, node: NodeId, statuses: Vec<AllocStatus>, gone: Vec<AllocId>) -> Applied {
+impl Applier<'_> {
+    pub(super) fn report(&mut self, node: NodeId, statuses: Vec<AllocStatus>, gone: Vec<AllocId>) -> ApplyResult {
         let mut changed = false;
         for status in statuses {
-            changed |= self.status(node, status);
+            changed |= self.update_status(node, status);
         }
         for id in gone {
             // The agent has no record of the allocation, so treat it as stopped regardless of its last status.
@@ -18,25 +18,25 @@ impl Step<'_> {
             status.phase = Phase::Stopped;
             status.ready = false;
             status.pid = None;
-            changed |= self.status(node, status);
+            changed |= self.update_status(node, status);
         }
         if changed { self.done() } else { self.unchanged() }
     }
 
     /// Records an allocation that a restored cluster does not know, for the operator who resumes the cluster.
-    fn stranger(&mut self, node: NodeId, status: &AllocStatus) -> bool {
+    fn track_unknown_alloc(&mut self, node: NodeId, status: &AllocStatus) -> bool {
         let Some(rest) = self.state.cluster.as_mut().and_then(|cluster| cluster.rest.as_mut()) else { return false };
         let known = (node, status.id);
         if status.phase.is_terminal() {
             rest.strangers.remove(&known)
         } else {
-            rest.strangers.len() < STRANGERS_MAX && rest.strangers.insert(known)
+            rest.strangers.len() < UNKNOWN_ALLOCS_MAX && rest.strangers.insert(known)
         }
     }
 
-    fn status(&mut self, node: NodeId, mut new: AllocStatus) -> bool {
-        let Some(alloc) = self.state.allocs.get(&new.id).filter(|a| a.node == node || planted("report-for-wrong-node")) else {
-            return !self.state.allocs.contains_key(&new.id) && self.stranger(node, &new);
+    fn update_status(&mut self, node: NodeId, mut new: AllocStatus) -> bool {
+        let Some(alloc) = self.state.allocs.get(&new.id).filter(|a| a.node == node || is_injected("report-for-wrong-node")) else {
+            return !self.state.allocs.contains_key(&new.id) && self.track_unknown_alloc(node, &new);
         };
         let old = alloc.status.clone();
         if old.as_ref().is_some_and(|o| o.seq >= new.seq) {
@@ -48,7 +48,7 @@ impl Step<'_> {
         let new = Arc::new(new);
         self.state.change_alloc(new.id, |alloc| alloc.status = Some(new.clone()));
         if routable && was_ready != (new.ready && new.phase == Phase::Running) {
-            self.rerouted(&slot.0);
+            self.bump_endpoints(&slot.0);
         }
         if new.ready
             && let Some(known) = self.state.failures.remove(&slot)
@@ -70,7 +70,7 @@ impl Step<'_> {
     fn block_port(&mut self, node: NodeId, port: u16) {
         let (at, Some(node)) = (self.at, self.state.nodes.get_mut(&node)) else { return };
         let node = Arc::make_mut(node);
-        retain(&mut node.blocked_ports, |_, until| known(*until, at + PORT_BLOCKED_FOR) > at);
+        retain(&mut node.blocked_ports, |_, until| zero_if_future(*until, at + PORT_BLOCKED_FOR) > at);
         node.blocked_ports.insert(port, at + PORT_BLOCKED_FOR);
     }
 
@@ -89,24 +89,24 @@ impl Step<'_> {
                 None => Reason::Exited { exit },
             });
             let reason = reason.filter(|r| !matches!(r, Reason::Starting | Reason::NotReady { .. })).or(exit);
-            self.event(EventKind::CopyExited, subject, Happened::CopyExited, reason);
+            self.event(EventKind::CopyExited, subject, EventDetail::CopyExited, reason);
         }
         if new.started_at.is_some() && new.started_at != old.and_then(|o| o.started_at) {
-            self.event(EventKind::CopyStarted, subject, Happened::CopyStarted { pid: new.pid.unwrap_or(0) }, None);
+            self.event(EventKind::CopyStarted, subject, EventDetail::CopyStarted { pid: new.pid.unwrap_or(0) }, None);
         }
         if new.ready && !was_ready {
-            self.event(EventKind::CopyReady, subject, Happened::CopyReady, None);
+            self.event(EventKind::CopyReady, subject, EventDetail::CopyReady, None);
         }
         if was_ready && !new.ready && new.phase == Phase::Running {
-            self.event(EventKind::CopyNotReady, subject, Happened::CopyNotReady, new.reason.clone());
+            self.event(EventKind::CopyNotReady, subject, EventDetail::CopyNotReady, new.reason.clone());
         }
         if new.phase != was {
             match new.phase {
-                Phase::Stopped => self.event(EventKind::CopyStopped, subject, Happened::CopyStopped, None),
-                Phase::Failed => self.event(EventKind::CopyFailed, subject, Happened::CopyFailed, new.reason.clone()),
+                Phase::Stopped => self.event(EventKind::CopyStopped, subject, EventDetail::CopyStopped, None),
+                Phase::Failed => self.event(EventKind::CopyFailed, subject, EventDetail::CopyFailed, new.reason.clone()),
                 // A start that failed before creating a process has no exit to report.
                 Phase::Backoff if new.last_exit == old.and_then(|o| o.last_exit.clone()) => {
-                    self.event(EventKind::CopyExited, subject, Happened::CopyWaits, new.reason.clone());
+                    self.event(EventKind::CopyExited, subject, EventDetail::CopyWaits, new.reason.clone());
                 }
                 _ => {}
             }

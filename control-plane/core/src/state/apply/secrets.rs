@@ -2,17 +2,17 @@
 
 use super::*;
 use crate::state::secrets::SEALED_MAX;
-use crate::state::{SECRETS_MAX, Secret, SecretKey, SecretVersion, VERSIONS_KEPT, Vault, VaultKey};
+use crate::state::{SECRETS_MAX, Secret, SecretKey, SecretScope, SecretVersion, VERSIONS_KEPT, WrappedDataKey};
 
-impl Step<'_> {
-    pub(super) fn set_secret(&mut self, key: SecretKey, sealed: Vec<u8>, vault: Vault) -> Applied {
+impl Applier<'_> {
+    pub(super) fn set_secret(&mut self, key: SecretKey, sealed: Vec<u8>, vault: WrappedDataKey) -> ApplyResult {
         if self.state.secrets.len() >= SECRETS_MAX && !self.state.secrets.contains_key(&key) {
             return too_many("secrets", SECRETS_MAX as u64);
         }
         if sealed.len() > SEALED_MAX {
             return too_many("bytes of a secret", SEALED_MAX as u64);
         }
-        if let Err(refused) = self.take_vault(&key.vault, vault) {
+        if let Err(refused) = self.ensure_data_key(&key.vault, vault) {
             return refused;
         }
         let known = self.state.secrets.get(&key).map(|row| Secret::clone(row));
@@ -20,30 +20,30 @@ impl Step<'_> {
         row.newest += 1;
         row.versions.push(Arc::new(SecretVersion { number: row.newest, sealed, created_at: self.at }));
         let newest = row.newest;
-        self.forget_versions(&key, &mut row);
+        self.prune_versions(&key, &mut row);
         self.state.secrets.insert(key.clone(), Arc::new(row));
-        self.give_to_those_who_wait(&key, newest);
-        let what = Happened::SecretSet { name: key.name, version: newest };
+        self.pin_in_waiting_releases(&key, newest);
+        let what = EventDetail::SecretSet { name: key.name, version: newest };
         self.event(EventKind::SecretSet, &key.vault.to_string(), what, None);
         self.done()
     }
 
     /// Stores the data key for scope `at` if it has none. Fails if the scope uses a different key.
-    pub(super) fn take_vault(&mut self, at: &VaultKey, vault: Vault) -> Result<(), Applied> {
+    pub(super) fn ensure_data_key(&mut self, at: &SecretScope, vault: WrappedDataKey) -> Result<(), ApplyResult> {
         // A data key encrypted with a replaced root key could never be decrypted. Older servers do not check this.
         let present = self.state.cluster.as_ref().map(|cluster| &cluster.authorities.root_key);
-        let opens = present.is_none_or(|present| *present == vault.root_key) || !self.all_know(4);
+        let opens = present.is_none_or(|present| *present == vault.root_key) || !self.cluster_supports(4);
         match self.state.vaults.get(at) {
             Some(known) if known.id == vault.id => {}
-            None if opens => drop(self.state.vaults.insert(at.clone(), Arc::new(Vault { root_key: vec![], ..vault }))),
+            None if opens => drop(self.state.vaults.insert(at.clone(), Arc::new(WrappedDataKey { root_key: vec![], ..vault }))),
             // Another proposal set the key first, or its root key is gone.
-            _ => return Err(Applied::Refused(Refusal::OtherVault(at.clone()))),
+            _ => return Err(ApplyResult::Refused(CommandError::OtherVault(at.clone()))),
         }
         Ok(())
     }
 
     /// Drops the versions that no stored release uses, except for the newest few.
-    fn forget_versions(&self, key: &SecretKey, row: &mut Secret) {
+    fn prune_versions(&self, key: &SecretKey, row: &mut Secret) {
         let workloads = self.state.workloads_in(&key.vault.project, &key.vault.environment);
         let releases = workloads.flat_map(|w| self.state.releases_of(&w.key));
         let pinned: std::collections::BTreeSet<u64> = releases.filter_map(|r| r.secrets.get(&key.name).copied()).collect();
@@ -57,7 +57,7 @@ impl Step<'_> {
 
     /// Pins the new version in releases that were deployed before the secret existed. None of their replicas has
     /// started.
-    fn give_to_those_who_wait(&mut self, key: &SecretKey, version: u64) {
+    fn pin_in_waiting_releases(&mut self, key: &SecretKey, version: u64) {
         let workloads = self.state.workloads_in(&key.vault.project, &key.vault.environment);
         let releases = workloads.flat_map(|w| self.state.releases_of(&w.key));
         let waits = |r: &&Arc<Release>| r.spec.all_secrets().contains(&key.name) && !r.secrets.contains_key(&key.name);
@@ -69,15 +69,15 @@ impl Step<'_> {
         }
     }
 
-    pub(super) fn remove_secret(&mut self, key: SecretKey) -> Applied {
+    pub(super) fn remove_secret(&mut self, key: SecretKey) -> ApplyResult {
         if !self.state.secrets.contains_key(&key) {
-            return Applied::Refused(Refusal::NoSuchSecret(key));
+            return ApplyResult::Refused(CommandError::NoSuchSecret(key));
         }
         if let Some(by) = self.state.secret_user(&key).map(|row| row.key.clone()) {
-            return Applied::Refused(Refusal::SecretInUse { key, by });
+            return ApplyResult::Refused(CommandError::SecretInUse { key, by });
         }
         self.state.secrets.remove(&key);
-        self.event(EventKind::SecretSet, &key.vault.to_string(), Happened::SecretRemoved(key.name), None);
+        self.event(EventKind::SecretSet, &key.vault.to_string(), EventDetail::SecretRemoved(key.name), None);
         self.done()
     }
 }

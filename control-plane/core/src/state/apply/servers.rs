@@ -7,33 +7,35 @@ use super::*;
 
 /// ID of the first server, which is needed before there is a log to derive one from. After a recovery, the sole
 /// server's ID is in `next_server` instead.
-const FOUNDER: u64 = 1;
+const FIRST_SERVER_ID: u64 = 1;
 
-impl Step<'_> {
+impl Applier<'_> {
     /// Admits a server. A retry with the same key changes nothing and consumes no second token use.
-    pub(super) fn admit_server(&mut self, token: Option<TokenId>, server: ServerFacts, key_fingerprint: Vec<u8>) -> Applied {
+    pub(super) fn admit_server(&mut self, token: Option<TokenId>, server: ServerFacts, key_fingerprint: Vec<u8>) -> ApplyResult {
         if self.state.servers.values().any(|s| s.key_fingerprint == key_fingerprint) {
             return self.unchanged();
         }
         let cluster = self.state.cluster.as_ref().map_or(0, |c| c.version);
         let checked = match token {
-            _ if server.level < cluster => Err(Refusal::TooOld { cluster, server: server.level }),
-            _ if self.state.servers.len() >= SERVERS_MAX => Err(Refusal::TooMany { what: "servers".into(), limit: SERVERS_MAX as u64 }),
+            _ if server.level < cluster => Err(CommandError::TooOld { cluster, server: server.level }),
+            _ if self.state.servers.len() >= SERVERS_MAX => {
+                Err(CommandError::TooMany { what: "servers".into(), limit: SERVERS_MAX as u64 })
+            }
             Some(token) => self.use_token(token, Role::Server),
             None if self.state.servers.is_empty() => Ok(()),
-            None => Err(Refusal::TokenUnknown),
+            None => Err(CommandError::TokenUnknown),
         };
         if let Err(refusal) = checked {
-            let what = Happened::JoinRefused(Box::new(refusal.clone()));
+            let what = EventDetail::JoinRefused(Box::new(refusal.clone()));
             self.event(EventKind::TokenRefused, &format!("server/{}", server.name), what, None);
-            return Applied::Refused(refusal);
+            return ApplyResult::Refused(refusal);
         }
         // The ID comes from the log index, so IDs stay unique after a restore from a backup.
-        let id = if token.is_none() { self.state.next_server.max(FOUNDER) } else { self.index.max(self.state.next_server) };
+        let id = if token.is_none() { self.state.next_server.max(FIRST_SERVER_ID) } else { self.index.max(self.state.next_server) };
         self.state.next_server = id + 1;
         let ServerFacts { name, address, api, version, level } = server;
         let subject = format!("server/{id}");
-        let what = Happened::ServerJoined { id, name: name.clone(), address: address.clone() };
+        let what = EventDetail::ServerJoined { id, name: name.clone(), address: address.clone() };
         let ca = self.state.cluster.as_ref().map_or(0, |c| c.trusted().0);
         let row = ServerRow {
             id,
@@ -54,8 +56,8 @@ impl Step<'_> {
         self.done()
     }
 
-    pub(super) fn server_up(&mut self, id: u64, server: ServerFacts) -> Applied {
-        let Some(row) = self.state.servers.get_mut(&id) else { return Applied::Refused(Refusal::NoSuchServer(id)) };
+    pub(super) fn server_up(&mut self, id: u64, server: ServerFacts) -> ApplyResult {
+        let Some(row) = self.state.servers.get_mut(&id) else { return ApplyResult::Refused(CommandError::NoSuchServer(id)) };
         let ServerFacts { name, address, api, version, level } = server;
         let fresh = ServerRow { name, address, api, version, level, ..ServerRow::clone(row) };
         if **row == fresh {
@@ -65,37 +67,37 @@ impl Step<'_> {
         self.done()
     }
 
-    pub(super) fn raise_version(&mut self, to: u32) -> Applied {
+    pub(super) fn raise_version(&mut self, to: u32) -> ApplyResult {
         let understood = self.state.servers.values().map(|s| s.level).min().unwrap_or(0);
         match &mut self.state.cluster {
             Some(cluster) if cluster.version < to && to <= understood => cluster.version = to,
             _ => return self.unchanged(),
         }
-        self.know_all_environments();
-        self.event(EventKind::ClusterUpgraded, "cluster", Happened::ClusterUpgraded(to), None);
+        self.backfill_environments();
+        self.event(EventKind::ClusterUpgraded, "cluster", EventDetail::ClusterUpgraded(to), None);
         self.done()
     }
 
-    pub(super) fn remove_server(&mut self, id: u64) -> Applied {
+    pub(super) fn remove_server(&mut self, id: u64) -> ApplyResult {
         if self.state.servers.values().filter(|s| !s.leaving && s.id != id).count() == 0 {
-            return Applied::Refused(Refusal::LastServer(id));
+            return ApplyResult::Refused(CommandError::LastServer(id));
         }
         match self.state.servers.get_mut(&id) {
-            None => return Applied::Refused(Refusal::NoSuchServer(id)),
+            None => return ApplyResult::Refused(CommandError::NoSuchServer(id)),
             Some(row) if row.leaving => return self.unchanged(),
             Some(row) => Arc::make_mut(row).leaving = true,
         }
-        self.event(EventKind::ServerLeaving, &format!("server/{id}"), Happened::ServerLeaving(id), None);
+        self.event(EventKind::ServerLeaving, &format!("server/{id}"), EventDetail::ServerLeaving(id), None);
         self.done()
     }
 
-    pub(super) fn forget_server(&mut self, id: u64) -> Applied {
+    pub(super) fn forget_server(&mut self, id: u64) -> ApplyResult {
         if self.state.servers.get(&id).is_none_or(|row| !row.leaving) {
             return self.unchanged();
         }
         self.state.servers.remove(&id);
         self.forget_holder(id);
-        self.event(EventKind::ServerLeft, &format!("server/{id}"), Happened::ServerLeft(id), None);
+        self.event(EventKind::ServerLeft, &format!("server/{id}"), EventDetail::ServerLeft(id), None);
         self.done()
     }
 }

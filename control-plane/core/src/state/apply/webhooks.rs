@@ -2,11 +2,11 @@
 //! end.
 
 use super::*;
-use crate::state::audit::cut;
-use crate::state::{VaultKey, WEBHOOK_WHY_MAX, WEBHOOKS_MAX, Webhook, WebhookChange};
+use crate::state::audit::truncate_utf8;
+use crate::state::{SecretScope, WEBHOOK_ERROR_MAX, WEBHOOKS_MAX, Webhook, WebhookChange};
 
-impl Step<'_> {
-    pub(super) fn change_webhook(&mut self, change: WebhookChange) -> Applied {
+impl Applier<'_> {
+    pub(super) fn change_webhook(&mut self, change: WebhookChange) -> ApplyResult {
         match change {
             WebhookChange::Set { name, hook, vault } => {
                 let hooks = &self.state.webhooks;
@@ -14,7 +14,7 @@ impl Step<'_> {
                     return too_many("webhooks", WEBHOOKS_MAX as u64);
                 }
                 if let Some(vault) = vault
-                    && let Err(refused) = self.take_vault(&VaultKey::of_the_cluster(), vault)
+                    && let Err(refused) = self.ensure_data_key(&SecretScope::cluster(), vault)
                 {
                     return refused;
                 }
@@ -25,7 +25,7 @@ impl Step<'_> {
             }
             WebhookChange::Remove { name } => match self.state.webhooks.remove(&name) {
                 Some(_) => self.done(),
-                None => Applied::Refused(Refusal::NoSuchWebhook(name)),
+                None => ApplyResult::Refused(CommandError::NoSuchWebhook(name)),
             },
             WebhookChange::Told { name, revision, told, failed, tried } => {
                 let at = self.at;
@@ -33,7 +33,7 @@ impl Step<'_> {
                 let Some(hook) = hook.map(Arc::make_mut) else { return self.unchanged() };
                 match failed {
                     Some(mut why) => {
-                        cut(&mut why, WEBHOOK_WHY_MAX);
+                        truncate_utf8(&mut why, WEBHOOK_ERROR_MAX);
                         let since = hook.failing.as_ref().map_or(at, |(since, _)| *since);
                         hook.failing = Some((since, why));
                     }

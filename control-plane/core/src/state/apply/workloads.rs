@@ -5,18 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use optimus_common::spec::{Kind, WorkloadSpec};
 use optimus_common::{DeploymentId, Name};
 
-use super::deployments::Begin;
+use super::deployments::DeploymentParams;
 use super::*;
-use crate::state::{BackupRow, ENVIRONMENTS_MAX, EnvironmentKey, Origin, is_unbuilt};
+use crate::state::{BackupRow, ENVIRONMENTS_MAX, EnvironmentKey, ReleaseOriginRecord, is_unbuilt};
 
-impl Step<'_> {
-    pub(super) fn deploy(&mut self, items: Vec<DeployItem>) -> Applied {
+impl Applier<'_> {
+    pub(super) fn deploy(&mut self, items: Vec<DeployItem>) -> ApplyResult {
         let fresh = items.iter().filter(|i| !self.state.workloads.contains_key(&i.key)).count();
         if self.state.workloads.len() + fresh > WORKLOADS_MAX {
             return too_many("workloads", WORKLOADS_MAX as u64);
         }
-        let places: BTreeSet<EnvironmentKey> = items.iter().map(|i| EnvironmentKey::of(&i.key)).collect();
-        let fresh = places.iter().filter(|key| !self.state.environments.contains_key(*key)).count();
+        let environment_keys: BTreeSet<EnvironmentKey> = items.iter().map(|i| EnvironmentKey::for_workload(&i.key)).collect();
+        let fresh = environment_keys.iter().filter(|key| !self.state.environments.contains_key(*key)).count();
         if self.state.environments.len() + fresh > ENVIRONMENTS_MAX {
             return too_many("environments", ENVIRONMENTS_MAX as u64);
         }
@@ -25,35 +25,35 @@ impl Step<'_> {
         }
         // The deploy is atomic, so validate every item before the first change.
         for item in &items {
-            if item.spec.copies.unwrap_or(0) > COPIES_MAX {
-                return too_many("copies", u64::from(COPIES_MAX));
+            if item.spec.copies.unwrap_or(0) > REPLICAS_MAX {
+                return too_many("copies", u64::from(REPLICAS_MAX));
             }
             if self.state.workloads.get(&item.key).is_some_and(|w| w.removing) {
-                return Applied::Refused(Refusal::BeingRemoved(item.key.clone()));
+                return ApplyResult::Refused(CommandError::BeingRemoved(item.key.clone()));
             }
             if let Some(is) = self.kind_of(&item.key).filter(|is| *is != item.spec.kind) {
-                return Applied::Refused(Refusal::KindChanged { key: item.key.clone(), is });
+                return ApplyResult::Refused(CommandError::KindChanged { key: item.key.clone(), is });
             }
             if let Some(above) = self.above_maximum(&item.key, &item.spec, item.spec.copies) {
-                return Applied::Refused(above);
+                return ApplyResult::Refused(above);
             }
         }
         if let Some(missing) = self.artifact_missing(&items) {
-            return Applied::Refused(missing);
+            return ApplyResult::Refused(missing);
         }
-        if let Some(path) = self.circle(&items.iter().map(|item| (&item.key, &*item.spec)).collect::<Vec<_>>()) {
-            return Applied::Refused(Refusal::AfterCircle { path });
+        if let Some(path) = self.find_dependency_cycle(&items.iter().map(|item| (&item.key, &*item.spec)).collect::<Vec<_>>()) {
+            return ApplyResult::Refused(CommandError::AfterCircle { path });
         }
         let (mut deployments, mut unchanged) = (Vec::new(), Vec::new());
         for item in items {
             let id = item.deployment;
             let sent = item.spec.artifact;
-            let item = match self.as_built(&item.key, &item.spec) {
+            let item = match self.with_cached_build(&item.key, &item.spec) {
                 Some(spec) => DeployItem { spec, ..item },
                 None => item,
             };
             for artifact in sent.into_iter().chain(item.spec.artifact) {
-                self.use_artifact(artifact);
+                self.touch_artifact(artifact);
             }
             if self.deploy_one(&item) {
                 deployments.push(id);
@@ -61,12 +61,12 @@ impl Step<'_> {
                 unchanged.push(item.key);
             }
         }
-        Applied::Deployed { index: self.index, deployments, unchanged }
+        ApplyResult::Deployed { index: self.index, deployments, unchanged }
     }
 
     /// Returns a cycle of `after` dependencies that these specs would create, including through workloads that are
     /// already deployed.
-    pub(super) fn circle(&self, specs: &[(&WorkloadKey, &WorkloadSpec)]) -> Option<Vec<String>> {
+    pub(super) fn find_dependency_cycle(&self, specs: &[(&WorkloadKey, &WorkloadSpec)]) -> Option<Vec<String>> {
         specs.iter().filter(|(_, spec)| !spec.update.after.is_empty()).find_map(|(of, _)| {
             let after = |name: &Name| {
                 let key = WorkloadKey { workload: name.clone(), ..WorkloadKey::clone(of) };
@@ -76,24 +76,29 @@ impl Step<'_> {
                 let held = self.state.workloads.get(&key).and_then(|w| self.state.release(&key, w.release));
                 held.map_or(&[][..], |release| release.spec.update.after.as_slice())
             };
-            let path = optimus_common::spec::after_circle(after, &of.workload)?;
+            let path = optimus_common::spec::find_after_cycle(after, &of.workload)?;
             Some(path.iter().map(Name::to_string).collect())
         })
     }
 
-    pub(super) fn deploy_if(&mut self, items: Vec<DeployItem>, revision: u64) -> Applied {
+    pub(super) fn deploy_if(&mut self, items: Vec<DeployItem>, revision: u64) -> ApplyResult {
         let known = |item: &DeployItem| self.state.workloads.get(&item.key).map(|w| (item.key.clone(), w.revision));
         match items.iter().filter_map(known).find(|(_, now)| *now > revision) {
-            Some((key, now)) => Applied::Refused(Refusal::ChangedSince { key, expected: revision, now }),
+            Some((key, now)) => ApplyResult::Refused(CommandError::ChangedSince { key, expected: revision, now }),
             None => self.deploy(items),
         }
     }
 
     /// Deploys releases from another environment and records their origin.
-    pub(super) fn promote_releases(&mut self, items: Vec<DeployItem>, origins: &BTreeMap<Name, Origin>, revision: u64) -> Applied {
+    pub(super) fn promote_releases(
+        &mut self,
+        items: Vec<DeployItem>,
+        origins: &BTreeMap<Name, ReleaseOriginRecord>,
+        revision: u64,
+    ) -> ApplyResult {
         let keys: Vec<WorkloadKey> = items.iter().map(|item| item.key.clone()).collect();
         let answer = self.deploy_if(items, revision);
-        let Applied::Deployed { unchanged, .. } = &answer else { return answer };
+        let ApplyResult::Deployed { unchanged, .. } = &answer else { return answer };
         for key in keys.into_iter().filter(|key| !unchanged.contains(key)) {
             let Some(newest) = self.state.workloads.get(&key).map(|w| w.newest) else { continue };
             let origin = origins.get(&key.workload).cloned();
@@ -106,7 +111,7 @@ impl Step<'_> {
 
     /// Deploys one workload. Returns `false` if nothing changed.
     pub(super) fn deploy_one(&mut self, item: &DeployItem) -> bool {
-        self.know_environment(&item.key);
+        self.ensure_environment(&item.key);
         let known = self.state.workloads.get(&item.key).cloned();
         let copies = item.spec.copies.or(known.as_ref().map(|w| w.copies)).unwrap_or(1);
         let secrets = self.state.secret_versions(&item.key, &item.spec);
@@ -135,7 +140,7 @@ impl Step<'_> {
         // Deploying the same spec again is a retry and restarts the replicas. So do changed secret versions.
         let current = known.as_ref().and_then(|w| self.state.release(&item.key, w.release));
         let again = |r: &Arc<Release>| r.spec == item.spec && r.secrets == secrets;
-        let fresh = current.is_some_and(|r| again(r) || r.starts_otherwise(&item.spec, &secrets));
+        let fresh = current.is_some_and(|r| again(r) || r.secrets_require_restart(&item.spec, &secrets));
         let (spec, source) = (item.spec.clone(), item.source.clone());
         let release =
             Release { key: item.key.clone(), number, spec, source, created_at: self.at, fresh, secrets, held: false, origin: None };
@@ -160,86 +165,89 @@ impl Step<'_> {
         );
         if holds {
             let (release, from_copies) = (number, workload.copies);
-            self.hold(workload, Begin { id: item.deployment, release, from: None, from_copies, trigger: "deploy" });
+            self.hold(workload, DeploymentParams { id: item.deployment, release, from: None, from_copies, trigger: "deploy" });
             return true;
         }
-        let from = self.to_go_back_to(&workload);
-        let from_copies = self.copies_to_go_back_to(&workload);
+        let from = self.rollback_release(&workload);
+        let from_copies = self.rollback_replicas(&workload);
         workload.copies = copies;
-        self.start_deployment(&mut workload, Begin { id: item.deployment, release: number, from, from_copies, trigger: "deploy" });
+        self.start_deployment(
+            &mut workload,
+            DeploymentParams { id: item.deployment, release: number, from, from_copies, trigger: "deploy" },
+        );
         self.put_workload(workload);
         true
     }
 
     /// Creates a release with the same spec and the current secret versions. Unless `force_restart` is set, replicas
     /// restart only if the changed secrets require it.
-    pub(super) fn restart(&mut self, key: WorkloadKey, deployment: DeploymentId, anew: bool) -> Applied {
-        let mut workload = match self.changeable(&key) {
+    pub(super) fn restart(&mut self, key: WorkloadKey, deployment: DeploymentId, force_restart: bool) -> ApplyResult {
+        let mut workload = match self.workload_for_update(&key) {
             Ok(workload) => workload,
-            Err(refusal) => return Applied::Refused(refusal),
+            Err(refusal) => return ApplyResult::Refused(refusal),
         };
         let Some(current) = self.state.release(&key, workload.release).cloned() else {
-            return Applied::Refused(Refusal::NoSuchWorkload(key));
+            return ApplyResult::Refused(CommandError::NoSuchWorkload(key));
         };
         if current.held {
             let (release, from_copies) = (current.number, workload.copies);
-            self.hold(workload, Begin { id: deployment, release, from: None, from_copies, trigger: "deploy" });
+            self.hold(workload, DeploymentParams { id: deployment, release, from: None, from_copies, trigger: "deploy" });
             return self.done();
         }
         let number = workload.newest + 1;
         let secrets = self.state.secret_versions(&key, &current.spec);
-        if !anew && secrets == current.secrets {
+        if !force_restart && secrets == current.secrets {
             return self.unchanged();
         }
-        let fresh = anew || current.starts_otherwise(&current.spec, &secrets);
+        let fresh = force_restart || current.secrets_require_restart(&current.spec, &secrets);
         let release = Release { number, created_at: self.at, fresh, secrets, ..Release::clone(&current) };
         self.state.releases.insert((key.clone(), number), Arc::new(release));
-        let from = self.to_go_back_to(&workload);
-        let from_copies = self.copies_to_go_back_to(&workload);
-        let trigger = match self.is_on_trial(&workload) {
+        let from = self.rollback_release(&workload);
+        let from_copies = self.rollback_replicas(&workload);
+        let trigger = match self.is_release_unproven(&workload) {
             true => "deploy",
-            false if anew => "restart",
+            false if force_restart => "restart",
             false => "secrets",
         };
-        self.start_deployment(&mut workload, Begin { id: deployment, release: number, from, from_copies, trigger });
+        self.start_deployment(&mut workload, DeploymentParams { id: deployment, release: number, from, from_copies, trigger });
         self.put_workload(workload);
         self.done()
     }
 
     /// Returns whether the target release has not yet passed its canary, blue-green switch or release command.
     /// Restarting its replicas must not bypass these, so it counts as a new deploy.
-    fn is_on_trial(&self, workload: &Workload) -> bool {
+    fn is_release_unproven(&self, workload: &Workload) -> bool {
         let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id));
         let tried = |d: &&Arc<Deployment>| d.from_release.is_some() && matches!(d.trigger.as_str(), "deploy" | "retry");
         let newest = newest.filter(|d| d.release == workload.release && d.phase != DeploymentPhase::Succeeded).filter(tried);
         newest.is_some_and(|d| d.keeps_old() || !d.prepared)
     }
 
-    pub(super) fn scale(&mut self, key: WorkloadKey, copies: u32, deployment: DeploymentId) -> Applied {
-        if copies > COPIES_MAX {
-            return too_many("copies", u64::from(COPIES_MAX));
+    pub(super) fn scale(&mut self, key: WorkloadKey, copies: u32, deployment: DeploymentId) -> ApplyResult {
+        if copies > REPLICAS_MAX {
+            return too_many("copies", u64::from(REPLICAS_MAX));
         }
-        let mut workload = match self.changeable(&key) {
+        let mut workload = match self.workload_for_update(&key) {
             Ok(workload) => workload,
-            Err(refusal) => return Applied::Refused(refusal),
+            Err(refusal) => return ApplyResult::Refused(refusal),
         };
         if self.kind_of(&key) == Some(Kind::Daemon) {
-            return Applied::Refused(Refusal::NoCopies(key));
+            return ApplyResult::Refused(CommandError::NoCopies(key));
         }
         if workload.copies == copies && !workload.stopped {
             return self.unchanged();
         }
         if let Some(above) = self.state.release(&key, workload.release).and_then(|r| self.above_maximum(&key, &r.spec, Some(copies))) {
-            return Applied::Refused(above);
+            return ApplyResult::Refused(above);
         }
         if self.state.release(&key, workload.release).is_some_and(|r| r.held) {
-            return Applied::Refused(Refusal::Stopped(key));
+            return ApplyResult::Refused(CommandError::Stopped(key));
         }
-        self.event(EventKind::WorkloadScaled, &key.to_string(), Happened::Scaled { from: workload.copies, to: copies }, None);
+        self.event(EventKind::WorkloadScaled, &key.to_string(), EventDetail::Scaled { from: workload.copies, to: copies }, None);
         workload.copies = copies;
         // Scaling does not resume a failed deployment that was left in place. Additional replicas use the previous
         // release.
-        let left = self.keeps_before(&workload).filter(|d| d.phase.is_final() && !workload.stopped).cloned();
+        let left = self.deployment_keeping_previous(&workload).filter(|d| d.phase.is_final() && !workload.stopped).cloned();
         if let Some(known) = self.running_deployment(&workload).or(left) {
             // The existing deployment gets the new count, for both the new and the previous release.
             if let Some(row) = self.state.deployments.get_mut(&known.id) {
@@ -251,32 +259,32 @@ impl Step<'_> {
         } else {
             // A scale has no rollback. If it does not fit, the replicas stay pending with a reason.
             let (release, from_copies) = (workload.release, workload.copies);
-            let trigger = if self.is_on_trial(&workload) { "deploy" } else { "scale" };
-            self.start_deployment(&mut workload, Begin { id: deployment, release, from: None, from_copies, trigger });
+            let trigger = if self.is_release_unproven(&workload) { "deploy" } else { "scale" };
+            self.start_deployment(&mut workload, DeploymentParams { id: deployment, release, from: None, from_copies, trigger });
         }
         self.put_workload(workload);
         self.done()
     }
 
-    pub(super) fn resize(&mut self, key: WorkloadKey, limits: NewLimits, copies: Option<u32>, deployment: DeploymentId) -> Applied {
-        let mut workload = match self.changeable(&key) {
+    pub(super) fn resize(&mut self, key: WorkloadKey, limits: NewLimits, copies: Option<u32>, deployment: DeploymentId) -> ApplyResult {
+        let mut workload = match self.workload_for_update(&key) {
             Ok(workload) => workload,
-            Err(refusal) => return Applied::Refused(refusal),
+            Err(refusal) => return ApplyResult::Refused(refusal),
         };
-        if copies.is_some_and(|copies| copies > COPIES_MAX) {
-            return too_many("copies", u64::from(COPIES_MAX));
+        if copies.is_some_and(|copies| copies > REPLICAS_MAX) {
+            return too_many("copies", u64::from(REPLICAS_MAX));
         }
         if workload.stopped {
-            return Applied::Refused(Refusal::Stopped(key));
+            return ApplyResult::Refused(CommandError::Stopped(key));
         }
-        let cannot = |why: Unfit| Applied::Refused(Refusal::CannotSteer { key: key.clone(), why });
+        let cannot = |why: DeploymentActionError| ApplyResult::Refused(CommandError::CannotSteer { key: key.clone(), why });
         let Some(current) = self.state.release(&key, workload.release).filter(|r| r.spec.kind != Kind::Job).cloned() else {
-            return cannot(Unfit::LimitsOfRuns);
+            return cannot(DeploymentActionError::LimitsOfRuns);
         };
         if copies.is_some() && current.spec.kind == Kind::Daemon {
-            return Applied::Refused(Refusal::NoCopies(key));
+            return ApplyResult::Refused(CommandError::NoCopies(key));
         }
-        let resources = limits.of(current.spec.resources);
+        let resources = limits.applied_to(current.spec.resources);
         if resources == current.spec.resources {
             return match copies {
                 Some(copies) => self.scale(key, copies, deployment),
@@ -285,34 +293,34 @@ impl Step<'_> {
         }
         let wanted = optimus_common::spec::WorkloadSpec { resources, ..(*current.spec).clone() };
         if let Some(above) = self.above_maximum(&key, &wanted, copies) {
-            return Applied::Refused(above);
+            return ApplyResult::Refused(above);
         }
         if self.running_deployment(&workload).is_some() {
-            return cannot(Unfit::UnderWay);
+            return cannot(DeploymentActionError::UnderWay);
         }
         let number = workload.newest + 1;
         let spec = Arc::new(optimus_common::spec::WorkloadSpec { copies: copies.or(current.spec.copies), ..wanted });
         let release = Release { number, spec, created_at: self.at, fresh: false, ..Release::clone(&current) };
         self.state.releases.insert((key.clone(), number), Arc::new(release));
         let (from, from_copies) = (workload.stable, workload.copies);
-        let trigger = if self.is_on_trial(&workload) { "deploy" } else { "resize" };
+        let trigger = if self.is_release_unproven(&workload) { "deploy" } else { "resize" };
         workload.copies = copies.unwrap_or(workload.copies);
-        self.start_deployment(&mut workload, Begin { id: deployment, release: number, from, from_copies, trigger });
+        self.start_deployment(&mut workload, DeploymentParams { id: deployment, release: number, from, from_copies, trigger });
         self.put_workload(workload);
         self.done()
     }
 
-    pub(super) fn stop_workload(&mut self, key: WorkloadKey) -> Applied {
-        let mut workload = match self.changeable(&key) {
+    pub(super) fn stop_workload(&mut self, key: WorkloadKey) -> ApplyResult {
+        let mut workload = match self.workload_for_update(&key) {
             Ok(workload) => workload,
-            Err(refusal) => return Applied::Refused(refusal),
+            Err(refusal) => return ApplyResult::Refused(refusal),
         };
         let held = self.drop_held(&mut workload, DeploymentPhase::Cancelled, Reason::Cancelled);
         if workload.stopped && !held {
             return self.unchanged();
         }
         // An unproven release is aborted, so a later start uses the previous release.
-        let tried = self.running_deployment(&workload).filter(|_| self.is_on_trial(&workload));
+        let tried = self.running_deployment(&workload).filter(|_| self.is_release_unproven(&workload));
         if let Some(Deployment { from_release: Some(before), from_copies, .. }) = tried.as_deref() {
             workload.release = *before;
             workload.copies = from_copies.unwrap_or(workload.copies);
@@ -327,13 +335,13 @@ impl Step<'_> {
         workload.updated_at = self.at;
         workload.revision = self.index;
         self.put_workload(workload);
-        self.event(EventKind::WorkloadStopped, &key.to_string(), Happened::Stopped, None);
+        self.event(EventKind::WorkloadStopped, &key.to_string(), EventDetail::Stopped, None);
         self.done()
     }
 
-    pub(super) fn remove_workload(&mut self, key: WorkloadKey) -> Applied {
+    pub(super) fn remove_workload(&mut self, key: WorkloadKey) -> ApplyResult {
         let Some(mut workload) = self.state.workloads.get(&key).map(|w| Workload::clone(w)) else {
-            return Applied::Refused(Refusal::NoSuchWorkload(key));
+            return ApplyResult::Refused(CommandError::NoSuchWorkload(key));
         };
         if workload.removing {
             return self.unchanged();
@@ -341,7 +349,7 @@ impl Step<'_> {
         self.drop_held(&mut workload, DeploymentPhase::Cancelled, Reason::Cancelled);
         self.end_running(&workload, DeploymentPhase::Cancelled, Some(Reason::Cancelled));
         self.put_workload(Workload { stopped: true, removing: true, updated_at: self.at, revision: self.index, ..workload });
-        self.event(EventKind::WorkloadStopped, &key.to_string(), Happened::Removing, None);
+        self.event(EventKind::WorkloadStopped, &key.to_string(), EventDetail::Removing, None);
         self.done()
     }
 
@@ -351,16 +359,16 @@ impl Step<'_> {
     }
 
     /// Returns the workload, unless it does not exist or is being removed.
-    pub(super) fn changeable(&self, key: &WorkloadKey) -> Result<Workload, Refusal> {
+    pub(super) fn workload_for_update(&self, key: &WorkloadKey) -> Result<Workload, CommandError> {
         match self.state.workloads.get(key) {
-            None => Err(Refusal::NoSuchWorkload(key.clone())),
-            Some(w) if w.removing => Err(Refusal::BeingRemoved(key.clone())),
+            None => Err(CommandError::NoSuchWorkload(key.clone())),
+            Some(w) if w.removing => Err(CommandError::BeingRemoved(key.clone())),
             Some(w) => Ok(Workload::clone(w)),
         }
     }
 
     pub(super) fn put_workload(&mut self, mut workload: Workload) {
-        if planted("clock-in-apply") {
+        if is_injected("clock-in-apply") {
             static TICKS: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
             workload.updated_at.0 += TICKS.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         }
@@ -370,7 +378,7 @@ impl Step<'_> {
 
     /// Returns the replica count to roll back to. After several unfinished deployments in a row, the count before the
     /// first of them applies.
-    pub(super) fn copies_to_go_back_to(&self, workload: &Workload) -> u32 {
+    pub(super) fn rollback_replicas(&self, workload: &Workload) -> u32 {
         self.running_deployment(workload).and_then(|d| d.from_copies).unwrap_or(workload.copies)
     }
 

@@ -6,15 +6,15 @@ fn size(disk: &dyn Disk) -> u64 {
     disk.open(tables::FILE).unwrap().len().unwrap()
 }
 
-fn setting(name: &str, otherwise: u64) -> u64 {
+fn env_or(name: &str, otherwise: u64) -> u64 {
     std::env::var(name).map_or(otherwise, |n| n.parse().unwrap())
 }
 
 /// On a real disk, the space of purged entries is freed while writes continue. Set `OPTIMUS_COMPACTION_ENTRIES=200000
 /// OPTIMUS_COMPACTION_SIZE=256` to measure a large log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_purge_gives_disk_space_back_while_writes_go_on() {
-    let (count, length) = (setting("OPTIMUS_COMPACTION_ENTRIES", 400), setting("OPTIMUS_COMPACTION_SIZE", 100_000) as usize);
+async fn purge_frees_disk_space_during_writes() {
+    let (count, length) = (env_or("OPTIMUS_COMPACTION_ENTRIES", 400), env_or("OPTIMUS_COMPACTION_SIZE", 100_000) as usize);
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(optimus_host::disk::HostDisk::open(dir.path()).unwrap());
     let mut o = open_on(disk.clone(), IoMode::Threads, None).await.unwrap();
@@ -23,7 +23,7 @@ async fn a_purge_gives_disk_space_back_while_writes_go_on() {
     }
     let mut times = Vec::new();
     let mut next = count;
-    let mut write = async |o: &mut Open| {
+    let mut write = async |o: &mut OpenStore| {
         let asked = std::time::Instant::now();
         o.store.blocking_append([entry(1, next, length)]).await.unwrap();
         next += 1;
@@ -54,18 +54,18 @@ async fn a_purge_gives_disk_space_back_while_writes_go_on() {
         times[times.len() / 2]
     );
     assert!(after < before / 2);
-    let expected = all(&mut o.store).await;
+    let expected = all_entries(&mut o.store).await;
     o.handle.stop().await;
     drop(o.store);
     let mut o = open_on(disk, IoMode::Threads, None).await.unwrap();
-    let held = all(&mut o.store).await;
+    let held = all_entries(&mut o.store).await;
     assert_eq!((held.len(), held.first().map(|e| e.log_id.index)), (expected.len(), Some(count - kept + 1)));
     assert_eq!(held, expected);
     o.handle.stop().await;
 }
 
 #[tokio::test]
-async fn without_space_a_compaction_is_given_up_and_the_log_goes_on() {
+async fn compaction_is_abandoned_on_a_full_disk_and_the_log_keeps_working() {
     let disk = MemDisk::new();
     let mut o = open_on(Arc::new(disk.clone()), IoMode::Inline, Some(50_000)).await.unwrap();
     o.store.blocking_append((0..100).map(|i| entry(1, i, 20_000))).await.unwrap();
@@ -91,11 +91,11 @@ async fn without_space_a_compaction_is_given_up_and_the_log_goes_on() {
     }
     disk.crash(Crash::LoseAll);
     let mut o = open(&disk).await;
-    assert_eq!(all(&mut o.store).await.len(), 29);
+    assert_eq!(all_entries(&mut o.store).await.len(), 29);
 }
 
 #[tokio::test]
-async fn a_full_disk_says_what_to_do_and_opens_again_with_all_that_was_acknowledged() {
+async fn full_disk_error_gives_advice_and_loses_no_acknowledged_write() {
     let disk = MemDisk::new();
     let mut o = open(&disk).await;
     o.store.blocking_append([entry(1, 0, 10)]).await.unwrap();
@@ -116,14 +116,14 @@ async fn a_full_disk_says_what_to_do_and_opens_again_with_all_that_was_acknowled
         let again = disk.fork();
         again.crash(how);
         let mut o = open(&again).await;
-        assert_eq!(all(&mut o.store).await.len() as u64, written);
+        assert_eq!(all_entries(&mut o.store).await.len() as u64, written);
         o.store.blocking_append([entry(1, written, 200_000)]).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn a_file_that_lost_its_content_is_not_taken_for_a_new_one() {
-    let disk = filled().await;
+async fn truncated_file_is_not_mistaken_for_a_new_one() {
+    let disk = filled_disk().await;
     let length = size(&disk);
     for left in [0, 100, 4096, length / 2, length - 4096] {
         let copy = disk.fork();
@@ -145,7 +145,7 @@ async fn a_file_that_lost_its_content_is_not_taken_for_a_new_one() {
 /// Whatever changes during the copy, and whenever it does, the new file ends up with the same contents as the old one
 /// would.
 #[tokio::test]
-async fn a_log_that_is_cut_purged_and_written_during_a_compaction_stays_the_same() {
+async fn log_changes_during_compaction_are_preserved() {
     let mut underway = 0;
     for turns in 0..60 {
         for change in 0..4 {
@@ -192,10 +192,10 @@ async fn a_log_that_is_cut_purged_and_written_during_a_compaction_stays_the_same
                 _ => vec![entry(3, 151, 10)],
             };
             let bounds = o.store.bounds();
-            assert_eq!(all(&mut o.store).await, expected, "{turns} turns, change {change}, running");
+            assert_eq!(all_entries(&mut o.store).await, expected, "{turns} turns, change {change}, running");
             disk.crash(Crash::LoseAll);
             let mut o = open(&disk).await;
-            assert_eq!(all(&mut o.store).await, expected, "{turns} turns, change {change}, reopened");
+            assert_eq!(all_entries(&mut o.store).await, expected, "{turns} turns, change {change}, reopened");
             assert_eq!((o.store.bounds(), o.store.read_vote().await.unwrap()), (bounds, Some(Vote::new(5, NODE))));
         }
     }

@@ -44,7 +44,7 @@ impl Script {
     }
 
     /// One random step on the store and the model. The store has acknowledged it when this returns.
-    async fn step(&mut self, o: &mut Open, snapshots: &SnapshotStore, receiver: &Receiver) {
+    async fn step(&mut self, o: &mut OpenStore, snapshots: &SnapshotStore, receiver: &SnapshotReceiver) {
         if let Some(covered) = self.installed.take() {
             o.store.purge(covered).await.unwrap();
             self.model.purged = Some(covered);
@@ -112,14 +112,14 @@ impl Script {
 }
 
 /// Sends at most `max_chunks` chunks of 1000 bytes of a snapshot. Returns whether it is complete.
-fn receive(receiver: &Receiver, meta: &SnapshotMeta, content: &[u8], most: usize) -> bool {
+fn receive(receiver: &SnapshotReceiver, meta: &SnapshotMeta, content: &[u8], max_chunks: usize) -> bool {
     let mut bytes = crate::raft::snapshots::seal_head(meta, content);
     bytes.extend_from_slice(content);
     let (total, hash) = (bytes.len() as u64, *blake3::hash(content).as_bytes());
     let key = SnapshotKey { id: meta.snapshot_id.clone(), last: meta.last_log_id, hash, total };
     let vote = Vote::new_committed(meta.last_log_id.unwrap().leader_id.term, NODE);
-    bytes.chunks(1000).enumerate().take(most).any(|(n, chunk)| {
-        let part = SnapshotPart { key: key.clone(), offset: n as u64 * 1000, bytes: Bytes::copy_from_slice(chunk) };
+    bytes.chunks(1000).enumerate().take(max_chunks).any(|(n, chunk)| {
+        let part = SnapshotChunk { key: key.clone(), offset: n as u64 * 1000, bytes: Bytes::copy_from_slice(chunk) };
         receiver.accepts_for_test(vote, &part)
     })
 }
@@ -129,7 +129,7 @@ fn receive(receiver: &Receiver, meta: &SnapshotMeta, content: &[u8], most: usize
 async fn every_crash_point(seed: u64, steps: usize) -> usize {
     let disk = MemDisk::recording();
     let (snapshots, _) = SnapshotStore::open(Arc::new(disk.clone())).unwrap();
-    let receiver = Receiver::new(Arc::new(disk.clone()), Fatal::new(), IoMode::Inline);
+    let receiver = SnapshotReceiver::new(Arc::new(disk.clone()), FatalSignal::new(), IoMode::Inline);
     let mut o = open_on(Arc::new(disk.clone()), IoMode::Inline, Some(20_000)).await.unwrap();
     let mut script = Script { random: seed, model: Model::default(), installed: None };
     // Each model, with the length of the disk's change journal when it was acknowledged.

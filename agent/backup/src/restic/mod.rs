@@ -1,0 +1,515 @@
+//! The [`Engine`] for repositories in restic's format (version 2), built on rustic_core.
+//!
+//! This crate implements storage ([`crate::storage`]), write and removal restrictions ([`crate::storage_guard`]),
+//! backups ([`crate::archive`]), locks ([`crate::lock`]), key files ([`crate::keys`]) and restores
+//! ([`crate::restore`]). The library does reading, copying, checking and pruning. ADR 0055 lists the library defects
+//! that each of these modules works around.
+
+mod passes;
+mod replay;
+mod wal_key;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use optimus_common::backup::{
+    BackupFailure, BackupParams, BackupTaskOutput, CopiedSnapshot, CopyParams, CreatedSnapshot, DataSubset, ENTRIES_MAX, FailureKind,
+    RepositoryConfig as At, RepositoryUsage, RestoreParams, RestoreSummary, SnapshotEntry, SnapshotInfo,
+};
+use optimus_common::secret::SecretValue;
+use optimus_common::time::{Span, Timestamp};
+use rustic_core::jiff::{self, Zoned};
+use rustic_core::repofile::{KeyFile, MasterKey, SnapshotFile, SnapshotId, SnapshotSummary, StringList};
+use rustic_core::{
+    CheckOptions, CheckResults, ConfigOptions, Credentials, Id, KeyOptions, LimitOption, OpenStatus, PruneOptions, ReadSubsetOption,
+    Repository, RepositoryBackends, RepositoryOptions, RusticError, RusticResult,
+};
+
+use self::passes::SnapshotData;
+use crate::archive::{Archiver, BlobStore};
+use crate::crypt::Cipher;
+use crate::engine::Engine;
+use crate::lock::Lock;
+use crate::source::Counters;
+use crate::storage::{self, Kind, Storage};
+use crate::storage_guard::StorageGuard;
+use crate::{keys, recovery, restore, wal};
+
+/// Maximum wait for a conflicting repository lock.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Program version recorded in each snapshot.
+const PROGRAM: &str = concat!("optimus ", env!("CARGO_PKG_VERSION"));
+
+/// A repository that was opened with its password.
+pub struct Restic {
+    storage: Arc<dyn Storage>,
+    master: MasterKey,
+    cipher: Arc<Cipher>,
+    counters: Arc<Counters>,
+    /// Previous passwords, which are to be revoked.
+    former_passwords: Vec<SecretValue>,
+    /// Labels of snapshots that do not count as backups and are to be removed.
+    lost_labels: Vec<String>,
+}
+
+fn failure(kind: FailureKind) -> impl Fn(Box<RusticError>) -> BackupFailure {
+    move |error| BackupFailure::new(kind, one_line(&error))
+}
+
+/// Formats a library error as one line.
+fn one_line(error: &RusticError) -> String {
+    let text = error.display_log();
+    text.strip_prefix("Error: ").unwrap_or(&text).lines().map(str::trim).collect::<Vec<_>>().join(" ")
+}
+
+pub(crate) fn storage_failed(error: impl std::fmt::Display) -> BackupFailure {
+    BackupFailure::new(FailureKind::Storage, format!("the storage of the repository failed: {error}"))
+}
+
+impl Restic {
+    /// Like [`Restic::open`], using the storage of the repository's site.
+    pub fn open_at(at: &At, create: bool, counters: Arc<Counters>) -> Result<Self, BackupFailure> {
+        Restic::open(at, storage::open_throttled(&at.site, at.share.rate).map_err(storage_failed)?, create, counters)
+    }
+
+    /// Opens the repository. Creates it if it does not exist and `create` is set.
+    pub fn open(at: &At, storage: Arc<dyn Storage>, create: bool, counters: Arc<Counters>) -> Result<Self, BackupFailure> {
+        let found = storage.list(Kind::Config).map_err(storage_failed)?;
+        let master = if !found.is_empty() {
+            open_by_password(at, &*storage)?
+        } else if create {
+            init_repository(at, &storage, &counters)?
+        } else {
+            let message = format!("there is no repository in {}; is its disk mounted?", storage.location());
+            return Err(BackupFailure::new(FailureKind::NoRepository, message));
+        };
+        let cipher =
+            Cipher::from_master_key(&master).ok_or_else(|| BackupFailure::new(FailureKind::Damaged, "the repository's key is damaged"))?;
+        let lost = at.lost.iter().map(ToString::to_string).collect();
+        let opened = Restic { storage, master, cipher: Arc::new(cipher), counters, former_passwords: at.former.clone(), lost_labels: lost };
+        if let Some(access) = &at.recovery {
+            opened.add_recovery_key(access)?;
+        }
+        Ok(opened)
+    }
+
+    /// Adds the key file for the recovery key, unless it exists.
+    fn add_recovery_key(&self, access: &optimus_common::backup::DerivedRecoveryKey) -> Result<(), BackupFailure> {
+        let damaged = |error: recovery::RecoveryKeyError| BackupFailure::new(FailureKind::Refused, error.to_string());
+        let ours = recovery::key_file(access, &self.master).map_err(damaged)?;
+        for (id, _) in self.storage.list(Kind::Key).map_err(storage_failed)? {
+            let content = self.storage.read(Kind::Key, &id).map_err(storage_failed)?;
+            if serde_json::from_slice::<KeyFile>(&content).is_ok_and(|known| known.salt == ours.salt) {
+                return Ok(());
+            }
+        }
+        keys::write(&*self.storage, &ours).map(drop).map_err(storage_failed)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn cipher(&self) -> Arc<Cipher> {
+        self.cipher.clone()
+    }
+
+    fn new_guard(&self) -> Arc<StorageGuard> {
+        StorageGuard::new(self.storage.clone(), self.counters.cancelled.clone())
+    }
+
+    fn open_repository(&self, guard: &Arc<StorageGuard>) -> Result<Repository<OpenStatus>, BackupFailure> {
+        repository(guard)?.open(&Credentials::Masterkey(self.master.clone())).map_err(self.classify_error(guard, FailureKind::Damaged))
+    }
+
+    /// Removes the key files of previous passwords. Anyone who used one may still have the master key, which restic
+    /// cannot rotate.
+    fn retire_passwords(&self) -> Result<(), BackupFailure> {
+        for password in &self.former_passwords {
+            while let Ok(Some((file, _))) = keys::find(&*self.storage, password, None) {
+                self.storage.remove(Kind::Key, &file).map_err(storage_failed)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if the work was cancelled. The library continues after most errors, so this is also checked after it
+    /// returns.
+    fn check_cancelled(&self) -> Result<(), BackupFailure> {
+        if self.counters.is_cancelled() { Err(BackupFailure::new(FailureKind::Cancelled, "cancelled")) } else { Ok(()) }
+    }
+
+    /// Maps a library error to its root cause: cancellation, a storage error, or else `otherwise`.
+    fn classify_error<'a>(&'a self, guard: &'a StorageGuard, otherwise: FailureKind) -> impl Fn(Box<RusticError>) -> BackupFailure + 'a {
+        move |error| {
+            if self.counters.is_cancelled() {
+                return BackupFailure::new(FailureKind::Cancelled, "cancelled");
+            }
+            guard.first_error().map_or_else(|| failure(otherwise)(error), storage_failed)
+        }
+    }
+
+    fn lock(&self, exclusive: bool) -> Result<Lock, BackupFailure> {
+        Ok(Lock::acquire(&self.storage, self.cipher.clone(), exclusive, LOCK_TIMEOUT, &self.counters)?)
+    }
+
+    fn snapshot_files(&self, guard: &Arc<StorageGuard>) -> Result<Vec<SnapshotFile>, BackupFailure> {
+        self.open_repository(guard)?.get_all_snapshots().map_err(self.classify_error(guard, FailureKind::Damaged))
+    }
+
+    fn find_snapshot(&self, guard: &Arc<StorageGuard>, id: &str) -> Result<SnapshotFile, BackupFailure> {
+        let mut found = self.snapshot_files(guard)?.into_iter().filter(|s| !id.is_empty() && s.id.to_hex().starts_with(id));
+        match (found.next(), found.next()) {
+            (Some(one), None) => Ok(one),
+            (None, _) => Err(BackupFailure::new(FailureKind::NoSuchSnapshot, format!("there is no snapshot {id} in the repository"))),
+            _ => Err(BackupFailure::new(FailureKind::NoSuchSnapshot, format!("more than one snapshot begins with {id}"))),
+        }
+    }
+
+    /// Loads the index, for writing to the repository.
+    fn store(&self, guard: &Arc<StorageGuard>) -> Result<BlobStore, BackupFailure> {
+        let repository = self.open_repository(guard)?;
+        let (storage, cipher, cancelled) = (self.storage.clone(), self.cipher.clone(), self.counters.cancelled.clone());
+        let mut store = BlobStore::new(guard.clone(), storage, cipher, cancelled, repository.config())?;
+        store.read_index(&repository).map_err(self.classify_error(guard, FailureKind::Damaged))?;
+        Ok(store)
+    }
+
+    /// Computes the repository's usage. `snapshots` yields the restored size of each snapshot.
+    fn usage_of(&self, snapshots: impl Iterator<Item = u64>, unique_bytes: u64) -> Result<RepositoryUsage, BackupFailure> {
+        let mut usage = RepositoryUsage { unique_bytes, ..RepositoryUsage::default() };
+        for bytes in snapshots {
+            (usage.snapshots, usage.restored_bytes) = (usage.snapshots + 1, usage.restored_bytes + bytes);
+        }
+        for kind in Kind::PERSISTENT {
+            usage.stored_bytes += self.storage.list(kind).map_err(storage_failed)?.iter().map(|(_, size)| size).sum::<u64>();
+        }
+        Ok(usage)
+    }
+
+    /// Checks that all data the snapshots need is present. With `read`, also verifies the contents of that subset.
+    fn check_integrity(
+        &self,
+        repository: &Repository<OpenStatus>,
+        guard: &StorageGuard,
+        read: Option<DataSubset>,
+    ) -> Result<(), BackupFailure> {
+        let mut options = CheckOptions::default();
+        if let Some(DataSubset { number, of }) = read {
+            options.read_data = true;
+            options.read_data_subset = ReadSubsetOption::IdSubSet((number, of.max(1)));
+        }
+        self.evaluate_check(guard, repository.check(options))
+    }
+
+    fn evaluate_check(&self, guard: &StorageGuard, checked: RusticResult<CheckResults>) -> Result<(), BackupFailure> {
+        self.check_cancelled()?;
+        let found = checked.map_err(self.classify_error(guard, FailureKind::Damaged))?;
+        let errors = found.0.iter().filter(|(level, _)| format!("{level:?}") == "Error").map(|(_, error)| error.to_string());
+        let bad: Vec<String> = errors.filter(|error| !error.contains(ORPHAN_PACK_ERROR)).collect();
+        match bad.first() {
+            None => Ok(()),
+            Some(first) => {
+                let problems = bad.iter().take(optimus_common::backup::PROBLEMS_MAX);
+                let problems =
+                    problems.map(|error| optimus_common::backup::FileProblem { path: String::new(), error: error.clone() }).collect();
+                let message = format!("the repository is damaged in {} places: {first}", bad.len());
+                Err(BackupFailure { kind: FailureKind::Damaged, message, problems })
+            }
+        }
+    }
+}
+
+/// rustic's check error for an unindexed pack left by a killed backup. One prune marks the pack for deletion, and the
+/// next loses its size, so it appears empty. No snapshot needs the pack, and treating this as damage would keep it
+/// forever.
+const ORPHAN_PACK_ERROR: &str = "marked to delete: true: size computed by index: 36,";
+
+/// Returns the master key. If only a previous password opens the repository, adds a key file for the current one.
+fn open_by_password(at: &At, storage: &dyn Storage) -> Result<MasterKey, BackupFailure> {
+    let config = storage.read(Kind::Config, &Id::default()).map_err(storage_failed)?;
+    if let Some((_, master)) = keys::find(storage, &at.password, Some(&config))? {
+        return Ok(master);
+    }
+    for password in &at.former {
+        if let Some((_, master)) = keys::find(storage, password, Some(&config))? {
+            keys::add(storage, &at.password, &master).map_err(storage_failed)?;
+            return Ok(master);
+        }
+    }
+    Err(BackupFailure::new(FailureKind::WrongKey, format!("the key does not open the repository {}", storage.location())))
+}
+
+/// Initializes a repository. The `config` file is written last and marks it as complete.
+fn init_repository(at: &At, storage: &Arc<dyn Storage>, counters: &Counters) -> Result<MasterKey, BackupFailure> {
+    storage.create().map_err(storage_failed)?;
+    // Reuse the key of an interrupted init. A second key would break restic, which uses the first one that the password
+    // opens.
+    let (ours, master) = match keys::find(&**storage, &at.password, None)? {
+        Some(left) => left,
+        None => {
+            let master = MasterKey::new();
+            (keys::add(&**storage, &at.password, &master).map_err(storage_failed)?, master)
+        }
+    };
+    let guard = StorageGuard::new(storage.clone(), counters.cancelled.clone());
+    let made = repository(&guard)?.init(&Credentials::Masterkey(master.clone()), &KeyOptions::default(), &ConfigOptions::default());
+    let Err(error) = made else { return Ok(master) };
+    if storage.list(Kind::Config).map_err(storage_failed)?.is_empty() {
+        return Err(guard.first_error().map_or_else(|| failure(FailureKind::Storage)(error), storage_failed));
+    }
+    // Another host initialized the repository concurrently, usually with a different key.
+    let config = storage.read(Kind::Config, &Id::default()).map_err(storage_failed)?;
+    match keys::find(&**storage, &at.password, Some(&config))? {
+        Some((theirs, master)) => {
+            if theirs != ours {
+                let _ = storage.remove(Kind::Key, &ours); // refused if the repository is on another node
+            }
+            Ok(master)
+        }
+        None => open_by_password(at, &**storage),
+    }
+}
+
+fn repository(guard: &Arc<StorageGuard>) -> Result<Repository<()>, BackupFailure> {
+    // The cache would be a second copy of snapshot data, in a place that nobody expects.
+    let options = RepositoryOptions::default().no_cache(true);
+    Repository::new(&options, &RepositoryBackends::new(guard.clone(), None)).map_err(failure(FailureKind::Storage))
+}
+
+fn to_timestamp(zoned: &Zoned) -> Timestamp {
+    Timestamp(u64::try_from(zoned.timestamp().as_millisecond()).unwrap_or(0))
+}
+
+fn to_snapshot(file: &SnapshotFile) -> SnapshotInfo {
+    let summary = file.summary.as_ref();
+    SnapshotInfo {
+        id: file.id.to_hex().to_string(),
+        workload: file.tags.iter().next().cloned().unwrap_or_default(),
+        host: file.hostname.clone(),
+        at: to_timestamp(&file.time),
+        files: summary.map_or(0, |s| s.total_files_processed),
+        bytes: summary.map_or(0, |s| s.total_bytes_processed),
+    }
+}
+
+impl Engine for Restic {
+    fn backup(&self, request: &BackupParams) -> Result<CreatedSnapshot, BackupFailure> {
+        let began = Instant::now();
+        let lock = self.lock(false)?;
+        let guard = self.new_guard();
+        let known = self.snapshot_files(&guard)?;
+        if let Some(made) = known.iter().find(|s| !request.id.is_empty() && s.label == request.id) {
+            let SnapshotInfo { id, at, files, bytes, .. } = to_snapshot(made);
+            return Ok(CreatedSnapshot { snapshot: id, at, files, bytes, ..CreatedSnapshot::default() });
+        }
+        if let Some(dir) = &request.wal {
+            // Do this before reading, so that the WAL has every change made after this backup.
+            let key = self.wal_key(&known, true)?;
+            wal::set_recipient(dir, &key.recipient()).map_err(|error| {
+                BackupFailure::new(FailureKind::Storage, format!("the log of the database cannot be kept in {}: {error}", dir.display()))
+            })?;
+        }
+        let before = known.iter().filter(|s| s.tags.contains(&request.workload)).max_by(|a, b| a.time.cmp(&b.time));
+        let store = self.store(&guard)?;
+        let mut summary = SnapshotSummary::default(); // records the start time
+        let settled_before = passes::sync_sources(&request.sources)?;
+        let mut archive = Archiver::new(store, request, self.counters.clone(), settled_before);
+        let SnapshotData { pass, at, bytes, stored_bytes, frozen } = passes::run_passes(request, &mut archive, before.map(|s| s.tree))?;
+        (summary.total_files_processed, summary.total_dirs_processed, summary.total_bytes_processed) = (pass.files, pass.dirs, pass.bytes);
+        (summary.data_added, summary.data_added_packed, summary.backup_end) = (bytes, stored_bytes, Zoned::now());
+        let (mut tags, mut paths) = (StringList::default(), StringList::default());
+        tags.add(request.workload.clone());
+        request.sources.iter().for_each(|source| paths.add(format!("/{}", source.name)));
+        let snapshot = SnapshotFile {
+            time: at,
+            hostname: request.host.clone(),
+            username: "root".into(),
+            program_version: PROGRAM.into(),
+            label: request.id.clone(),
+            tags,
+            paths,
+            tree: pass.tree,
+            parent: before.map(|s| s.id),
+            parents: before.iter().map(|s| s.id).collect(),
+            summary: Some(summary),
+            ..SnapshotFile::default()
+        };
+        lock.check()?;
+        self.check_cancelled()?;
+        let id = archive.store.save(Kind::Snapshot, &snapshot)?;
+        // Remove lost snapshots only now: until the new one exists, one of them may be the latest snapshot.
+        let (lost, known): (Vec<_>, Vec<_>) = known.into_iter().partition(|s| self.lost_labels.contains(&s.label));
+        for snapshot in lost {
+            // If only the node that hosts the repository may remove files, it does so on its next prune.
+            let _ = self.storage.remove(Kind::Snapshot, &snapshot.id);
+        }
+        let snapshots = known.iter().filter(|s| !wal_key::is_key_snapshot(s)).chain([&snapshot]).map(|s| to_snapshot(s).bytes);
+        let (missed, usage) = (pass.left_out.missed, self.usage_of(snapshots, archive.store.unique_bytes));
+        Ok(CreatedSnapshot {
+            snapshot: id.to_hex().to_string(),
+            at: to_timestamp(&snapshot.time),
+            files: pass.files,
+            bytes: pass.bytes,
+            added_bytes: bytes,
+            stored_bytes,
+            took: began.elapsed().into(),
+            frozen,
+            missed: missed.count,
+            note: missed.named.first().map(|first| format!("; {} could not be read: {}", first.path, first.error)).unwrap_or_default(),
+            usage: usage.ok(), // the backup succeeded even if usage is unknown
+        })
+    }
+
+    fn snapshots(&self) -> Result<Vec<SnapshotInfo>, BackupFailure> {
+        let mut files = self.snapshot_files(&self.new_guard())?;
+        files.retain(|file| !wal_key::is_key_snapshot(file));
+        files.sort_by(|a, b| a.time.cmp(&b.time));
+        Ok(files.iter().map(to_snapshot).collect())
+    }
+
+    fn list(&self, snapshot: &str, path: &str) -> Result<BackupTaskOutput, BackupFailure> {
+        let guard = self.new_guard();
+        let snapshot = self.find_snapshot(&guard, snapshot)?;
+        let repository = self.open_repository(&guard)?.to_indexed().map_err(self.classify_error(&guard, FailureKind::Damaged))?;
+        let node = restore::find_node(&repository, snapshot.tree, path)?;
+        let nodes = match node.subtree {
+            Some(tree) => repository.get_tree(&tree).map_err(self.classify_error(&guard, FailureKind::Damaged))?.nodes,
+            None => vec![node],
+        };
+        let entry = |node: &rustic_core::repofile::Node| SnapshotEntry {
+            name: node.name().to_string_lossy().into_owned(),
+            kind: restore::kind_name(&node.node_type).to_owned(),
+            size: node.meta.size,
+            modified_at: node.meta.mtime.and_then(|at| u64::try_from(at.as_millisecond()).ok()).map(Timestamp),
+        };
+        Ok(BackupTaskOutput::Entries { entries: nodes.iter().take(ENTRIES_MAX).map(entry).collect(), more: nodes.len() > ENTRIES_MAX })
+    }
+
+    fn restore(&self, request: &RestoreParams) -> Result<RestoreSummary, BackupFailure> {
+        // A dry run does not wait for a lock.
+        let _lock = (!request.dry_run).then(|| self.lock(false)).transpose()?;
+        let guard = self.new_guard();
+        let snapshot = self.find_snapshot(&guard, &request.snapshot)?;
+        let repository = self.open_repository(&guard)?.to_indexed().map_err(self.classify_error(&guard, FailureKind::Damaged))?;
+        let mut restored = restore::run(&repository, (&*self.storage, &self.cipher), snapshot.tree, request, &self.counters)?;
+        if let Some(replay) = &request.replay {
+            restored.reached = Some(self.replay(&repository, &snapshot, request, replay)?);
+        }
+        Ok(restored)
+    }
+
+    fn check(&self, part: Option<DataSubset>) -> Result<BackupTaskOutput, BackupFailure> {
+        let _lock = self.lock(false)?;
+        let guard = self.new_guard();
+        let repository = self.open_repository(&guard)?;
+        self.check_integrity(&repository, &guard, part)?;
+        let (mut files, mut bytes) = (0, 0);
+        for kind in Kind::PERSISTENT {
+            for (_, size) in self.storage.list(kind).map_err(storage_failed)? {
+                files += 1;
+                bytes += size;
+            }
+        }
+        Ok(BackupTaskOutput::Checked { files, bytes })
+    }
+
+    fn forget_and_prune(&self, snapshots: &[String], hold: Span, last: bool) -> Result<BackupTaskOutput, BackupFailure> {
+        let lock = self.lock(true)?;
+        let guard = self.new_guard();
+        self.retire_passwords()?;
+        let known = self.snapshot_files(&guard)?;
+        let repository = self.open_repository(&guard)?;
+        // Before removing anything, verify that the data to keep is intact and that every listing succeeds.
+        self.check_integrity(&repository, &guard, None)?;
+        let is_gone = |s: &&SnapshotFile| self.lost_labels.contains(&s.label) || snapshots.iter().any(|id| **id == *s.id.to_hex());
+        let gone: Vec<SnapshotId> = known.iter().filter(is_gone).map(|s| s.id).collect();
+        guard.allow_removals();
+        repository.delete_snapshots(&gone).map_err(self.classify_error(&guard, FailureKind::Storage))?;
+        let forgotten = gone.len() as u64;
+        if !last && known.iter().all(|s| gone.contains(&s.id) || wal_key::is_key_snapshot(s)) {
+            // Pruning with no snapshot left would remove all data, so it must be requested explicitly.
+            return Ok(BackupTaskOutput::Forgotten { snapshots: forgotten, freed_bytes: 0, held_bytes: 0 });
+        }
+        self.storage.sweep().map_err(storage_failed)?;
+        let (mut options, hold) = (PruneOptions::default(), hold.max(self.storage.min_retention()));
+        options.keep_delete = jiff::Span::new().milliseconds(i64::try_from(hold.0).unwrap_or(i64::MAX));
+        options.max_repack = LimitOption::Unlimited;
+        let plan = repository.prune_plan(&options).map_err(self.classify_error(&guard, FailureKind::Damaged))?;
+        let size = plan.stats.size_sum();
+        let (freed, held) = (plan.stats.size_to_delete.remove, plan.stats.size_to_delete.keep + size.remove + size.repackrm);
+        lock.check()?;
+        repository.prune(&options, plan).map_err(self.classify_error(&guard, FailureKind::Storage))?;
+        Ok(BackupTaskOutput::Forgotten { snapshots: forgotten, freed_bytes: freed, held_bytes: held })
+    }
+
+    fn trim_log(&self, name: &str, oldest: Timestamp) -> Result<(), BackupFailure> {
+        storage::wal_files::trim(&*self.storage, name, oldest).map_err(storage_failed)
+    }
+
+    fn usage(&self) -> Result<RepositoryUsage, BackupFailure> {
+        let snapshots = self.snapshots()?;
+        let guard = self.new_guard();
+        let index = self.open_repository(&guard)?.infos_index().map_err(self.classify_error(&guard, FailureKind::Damaged))?;
+        self.usage_of(snapshots.iter().map(|s| s.bytes), index.blobs.iter().map(|blobs| blobs.data_size).sum())
+    }
+
+    fn copy(&self, request: &CopyParams) -> Result<BackupTaskOutput, BackupFailure> {
+        let target = Restic::open_at(&request.to, request.may_create, self.counters.clone())?;
+        let (_lock, target_lock) = (self.lock(false)?, target.lock(false)?);
+        let (source_guard, target_guard) = (self.new_guard(), target.new_guard());
+        let known = target.snapshot_files(&target_guard)?;
+        let copy_of = |id: SnapshotId| known.iter().find(|copy| copy.original == Some(id)).map(|copy| copy.id.to_hex().to_string());
+        let (mut copied, mut missing) = (Vec::new(), Vec::new());
+        let here = self.snapshot_files(&source_guard)?;
+        let newest = here.iter().filter(|s| s.tags.contains(&request.workload)).map(|s| to_timestamp(&s.time)).max();
+        for snapshot in here {
+            let of = snapshot.id.to_hex().to_string();
+            match copy_of(snapshot.id) {
+                // The WAL key is always copied, so that the copy can be restored on its own.
+                _ if !request.snapshots.contains(&of) && !wal_key::is_key_snapshot(&snapshot) => {}
+                Some(snapshot) => copied.push(CopiedSnapshot { of, snapshot }),
+                None => missing.push(snapshot),
+            }
+        }
+        if !missing.is_empty() {
+            let from =
+                self.open_repository(&source_guard)?.to_indexed().map_err(self.classify_error(&source_guard, FailureKind::Damaged))?;
+            let to = target
+                .open_repository(&target_guard)?
+                .to_indexed_ids()
+                .map_err(target.classify_error(&target_guard, FailureKind::Damaged))?;
+            // The guard holds back the snapshot files.
+            let done = from.copy(&to, &missing);
+            self.check_cancelled()?;
+            if let Some(failed) = source_guard.first_error().or_else(|| target_guard.first_error()) {
+                return Err(storage_failed(failed));
+            }
+            done.map_err(self.classify_error(&source_guard, FailureKind::Damaged))?;
+            // The library silently skips blobs that are missing from the source index.
+            let repository = target.open_repository(&target_guard)?;
+            let trees = missing.iter().map(|snapshot| snapshot.tree).collect();
+            target.evaluate_check(&target_guard, repository.check_with_trees(CheckOptions::default(), trees))?;
+            target_lock.check()?;
+            target_guard.allow_snapshots();
+            for mut snapshot in missing {
+                let of = snapshot.id;
+                (snapshot.original, snapshot.parent, snapshot.parents) = (Some(of), None, vec![]);
+                repository.save_snapshots(vec![snapshot]).map_err(target.classify_error(&target_guard, FailureKind::Storage))?;
+                let id =
+                    target_guard.last_snapshot().ok_or_else(|| BackupFailure::new(FailureKind::Storage, "the snapshot was not written"))?;
+                copied.push(CopiedSnapshot { of: of.to_hex().to_string(), snapshot: id.to_hex().to_string() });
+            }
+        }
+        if let Some(newest) = newest {
+            // The database's node may have only the last day of the WAL. It ships all later files itself.
+            let name = request.workload.rsplit('/').next().unwrap_or_default();
+            let done = storage::wal_files::copy(&*self.storage, &*target.storage, name, newest, &self.counters.cancelled);
+            self.check_cancelled()?;
+            let why = |error| BackupFailure::new(FailureKind::Storage, format!("the log of its databases cannot be copied: {error}"));
+            done.map_err(why)?;
+        }
+        Ok(BackupTaskOutput::Copied { snapshots: copied, usage: target.usage()? })
+    }
+
+    fn counters(&self) -> Arc<Counters> {
+        self.counters.clone()
+    }
+}

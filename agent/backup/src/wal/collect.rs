@@ -1,0 +1,258 @@
+//! Collects and encrypts WAL files that the database has not pushed to the agent.
+//!
+//! A container has no Optimus binary to call, so the database copies each file into an inbox directory. It writes under
+//! a name that starts with a dot and then renames, so a file with its final name is complete.
+//!
+//! Before a restore, the server's own directory is also searched, because files that are not archived yet exist only on
+//! that disk. Files marked as ready will not change. The current segment is captured as it is, under a separate name
+//! ([`UNFINISHED`]).
+
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use optimus_common::backup::CollectWalParams;
+use optimus_common::time::{Span, Timestamp};
+use optimus_common::wal::{ENCRYPTED_SUFFIX, FILE_MAX, RETENTION_MARGIN, UNFINISHED_INFIX, complete_file_name, is_valid_name};
+use rustix::fs::OFlags;
+use sha2::{Digest as _, Sha256};
+
+use super::records::{SEGMENT_HEADER_LEN, SegmentHeader};
+use super::recovery::{CONTROL, RECOVERY_SIGNAL, Segment, find_data_dirs, system_identifier};
+use super::{recipient, seal};
+use crate::source::{SourceRoot, fd_path};
+use crate::storage::{WalFile, wal_files};
+
+/// Archives all pending files and returns their number. Inbox files are discarded if there is no backup to continue.
+///
+/// # Errors
+/// Fails if a file cannot be archived. That file and all later ones stay in place.
+pub fn collect_pending(request: &CollectWalParams) -> io::Result<u64> {
+    let recipient = recipient(&request.log)?;
+    let mut taken = request.inbox.as_ref().map_or(Ok(0), |inbox| drain_inbox(request, inbox, recipient.as_deref()))?;
+    for volume in request.volumes.iter().filter(|volume| volume.is_dir()) {
+        for data in find_data_dirs(volume, 0)? {
+            let inside = data.strip_prefix(volume).map_err(io::Error::other)?;
+            taken += recipient
+                .as_deref()
+                .map_or(Ok(0), |recipient| collect_from_data_dir(request, recipient, &SourceRoot::new(volume)?, inside))?;
+        }
+    }
+    if let Some(before) = request.clear_before {
+        wal_files::trim_dir(&request.log, before + RETENTION_MARGIN)?;
+    }
+    Ok(taken)
+}
+
+/// Archives the files in a server's data directory that it has not archived itself.
+fn collect_from_data_dir(request: &CollectWalParams, recipient: &str, root: &SourceRoot, data: &Path) -> io::Result<u64> {
+    let (dir, mut taken) = (data.join("pg_wal"), 0);
+    let mut ready = Vec::new();
+    for entry in fs::read_dir(fd_path(&root.open(&dir.join("archive_status"), OFlags::RDONLY | OFlags::DIRECTORY)?))? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        ready.extend(name.strip_suffix(".ready").filter(|name| is_valid_name(name) && !name.ends_with(".partial")).map(str::to_owned));
+    }
+    ready.sort(); // oldest first, so that an interruption leaves no gap
+    let system = system_identifier(&read_file(root, &data.join(CONTROL))?).unwrap_or(0);
+    for name in ready {
+        match root.open(&dir.join(&name), OFlags::RDONLY | OFlags::NONBLOCK) {
+            Ok(file) => {
+                let at = time(file.metadata()?.modified()?);
+                archive_file(request, recipient, &name, file, system, at)?;
+                taken += 1;
+            }
+            // The server has just archived it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let now = time(SystemTime::now());
+    if let Some(newest) =
+        current_segment(root, data)?.filter(|name| !request.log.join(format!("{system}/{name}{ENCRYPTED_SUFFIX}")).exists())
+    {
+        let file = root.open(&dir.join(&newest), OFlags::RDONLY | OFlags::NONBLOCK)?;
+        let at = now.max(last_part_time(&request.log, &format!("{system}/{newest}"))? + Span(1));
+        archive_file(request, recipient, &format!("{newest}{UNFINISHED_INFIX}{:013}", at.0), file, system, at)?;
+        taken += 1;
+    }
+    Ok(taken)
+}
+
+/// Returns when the last part of the segment at `path` was captured. The next part must be dated later even if the
+/// clock was set back, because parts are assembled in time order.
+pub(super) fn last_part_time(log: &Path, path: &str) -> io::Result<Timestamp> {
+    Ok(wal_files::list(log)?
+        .iter()
+        .filter(|file| complete_file_name(&file.path) == Some(path))
+        .map(|file| file.at)
+        .max()
+        .unwrap_or_default())
+}
+
+/// Returns the segment that a server is writing or wrote last. `None` if the server was restored and has no timeline of
+/// its own yet: its segments come from the backup, and the archive may have more.
+pub(super) fn current_segment(root: &SourceRoot, data: &Path) -> io::Result<Option<String>> {
+    if root.open(&data.join(RECOVERY_SIGNAL), OFlags::PATH).is_ok() {
+        return Ok(None);
+    }
+    let (dir, mut newest) = (data.join("pg_wal"), None);
+    for entry in fs::read_dir(fd_path(&root.open(&dir, OFlags::RDONLY | OFlags::DIRECTORY)?))? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        let mut head = [0; SEGMENT_HEADER_LEN];
+        let file = if name.len() == 24 { root.open(&dir.join(&name), OFlags::RDONLY | OFlags::NONBLOCK) } else { continue };
+        if file.and_then(|mut file| file.read_exact(&mut head)).is_err() {
+            continue; // removed, or not a segment
+        }
+        if let Some(segment) = SegmentHeader::read(&head).and_then(|head| Segment::parse_if_written(&name, head)) {
+            newest = newest.max(Some((segment, name)));
+        }
+    }
+    Ok(newest.map(|(_, name)| name))
+}
+
+pub(super) fn read_file(root: &SourceRoot, path: &Path) -> io::Result<Vec<u8>> {
+    let mut content = Vec::new();
+    root.open(path, OFlags::RDONLY | OFlags::NONBLOCK)?.take(FILE_MAX).read_to_end(&mut content)?;
+    Ok(content)
+}
+
+fn time(at: SystemTime) -> Timestamp {
+    Timestamp(u64::try_from(at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(0))
+}
+
+fn drain_inbox(request: &CollectWalParams, inbox: &Path, recipient: Option<&str>) -> io::Result<u64> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(inbox)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        // A file that is gone was collected by another process.
+        if let Ok(meta) = fs::symlink_metadata(entry.path())
+            && is_valid_name(&name)
+            && meta.is_file()
+            && meta.len() <= FILE_MAX
+        {
+            found.push((meta.modified()?, name));
+        }
+    }
+    found.sort();
+    let mut taken = 0;
+    for (at, name) in found {
+        let path = inbox.join(&name);
+        // A `.partial` segment belongs to an abandoned timeline and is never read.
+        if let Some(recipient) = recipient.filter(|_| !name.ends_with(".partial")) {
+            // The workload controls this directory, so do not follow a symlink or block on a FIFO.
+            let file = rustix::fs::open(&path, OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK, rustix::fs::Mode::empty());
+            if file.as_ref().is_err_and(|error| *error == rustix::io::Errno::NOENT) {
+                continue;
+            }
+            archive_file(request, recipient, &name, file?.into(), request.system, time(at))?;
+            taken += 1;
+        }
+        match fs::remove_file(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(taken)
+}
+
+/// Archives one file. `system` is the system identifier to use if the file does not contain one.
+fn archive_file(request: &CollectWalParams, recipient: &str, name: &str, file: File, system: u64, at: Timestamp) -> io::Result<()> {
+    let mut content = Vec::new();
+    file.take(FILE_MAX).read_to_end(&mut content)?;
+    // Segments carry their system identifier, and some may be left from an earlier database.
+    let system = SegmentHeader::read(&content).map_or(system, |head| head.system);
+    let sum: String = Sha256::digest(&content).iter().map(|byte| format!("{byte:02x}")).collect();
+    let file = |path: String| WalFile { at, path, size: 0 };
+    // Write the checksum first, so that every archived file can be compared.
+    wal_files::put(&request.log, &file(format!("{system}/{name}.sha256")), format!("{sum}  {name}\n").as_bytes())?;
+    if request.log.join(format!("{system}/{name}{ENCRYPTED_SUFFIX}")).exists() {
+        return Ok(()); // archived earlier, but not removed from the source
+    }
+    let mut sealed = Vec::new();
+    seal(recipient, &mut &content[..], &mut sealed)?;
+    match wal_files::put(&request.log, &file(format!("{system}/{name}{ENCRYPTED_SUFFIX}")), &sealed) {
+        // The database pushed it first, with the same checksum.
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        put => put,
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::wal::{WalArchive, WalKey};
+
+    #[test]
+    fn complete_files_are_archived_once_and_unneeded_ones_dropped() {
+        let (inbox, log) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let request = CollectWalParams {
+            inbox: Some(inbox.path().to_owned()),
+            volumes: vec![],
+            log: log.path().to_owned(),
+            system: 7,
+            clear_before: None,
+        };
+        let left = || fs::read_dir(inbox.path()).unwrap().count();
+        let put = |name: &str, content: &str| fs::write(inbox.path().join(name), content).unwrap();
+        put("00000002.history", "1");
+        assert_eq!((collect_pending(&request).unwrap(), left()), (0, 0), "there is no backup yet");
+        let key = WalKey::generate();
+        crate::wal::set_recipient(log.path(), &key.recipient()).unwrap();
+        put("00000002.history", "1");
+        put(".00000003.history", "half");
+        put("000000010000000000000001.partial", "");
+        std::os::unix::fs::symlink("/etc/passwd", inbox.path().join("00000004.history")).unwrap();
+        assert_eq!((collect_pending(&request).unwrap(), left()), (1, 2));
+        let read = WalArchive::read(log.path(), None).unwrap();
+        let files = read.files(7);
+        let mut content = String::new();
+        read.open(&key, &files[0]).unwrap().read_to_string(&mut content).unwrap();
+        assert_eq!((files.len(), files[0].name.as_str(), content.as_str()), (1, "00000002.history", "1"));
+        put("00000002.history", "1");
+        assert_eq!((collect_pending(&request).unwrap(), left()), (1, 2), "once more, the same");
+        put("00000002.history", "other");
+        assert!(collect_pending(&request).is_err() && left() == 3, "two servers write one history");
+    }
+
+    #[test]
+    fn unarchived_segments_are_collected_and_left_in_place() {
+        let (volume, log, size) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), 16u32 << 20);
+        crate::wal::set_recipient(log.path(), &WalKey::generate().recipient()).unwrap();
+        let data = volume.path().join("main");
+        let (wal, status) = (data.join("pg_wal"), data.join("pg_wal/archive_status"));
+        for dir in [&status, &data.join("global")] {
+            fs::create_dir_all(dir).unwrap();
+        }
+        fs::write(data.join(crate::wal::recovery::VERSION), "16").unwrap();
+        fs::write(data.join(CONTROL), 7u64.to_le_bytes()).unwrap();
+        let name = |number: u64| format!("0000000100000000{number:08X}");
+        // The last one is a recycled segment.
+        for (number, of) in [(3, 3), (4, 4), (5, 5), (6, 2)] {
+            let position = of * u64::from(size);
+            let head = [&[0, 0, 2, 0][..], &1u32.to_le_bytes(), &position.to_le_bytes(), &[0; 8], &7u64.to_le_bytes()].concat();
+            fs::write(wal.join(name(number)), [&head[..], &size.to_le_bytes(), &8192u32.to_le_bytes()].concat()).unwrap();
+        }
+        fs::write(status.join(format!("{}.done", name(3))), "").unwrap();
+        fs::write(status.join(format!("{}.ready", name(4))), "").unwrap();
+        let request = CollectWalParams {
+            inbox: None,
+            volumes: vec![volume.path().to_owned()],
+            log: log.path().to_owned(),
+            system: 0,
+            clear_before: None,
+        };
+        let taken = || {
+            collect_pending(&request).unwrap();
+            WalArchive::read(log.path(), None).unwrap().files(7).into_iter().map(|file| file.name).collect::<Vec<_>>()
+        };
+        let first = taken();
+        assert_eq!((first.len(), &first[0]), (2, &name(4)), "{first:?}");
+        assert!(first[1].starts_with(&format!("{}{UNFINISHED_INFIX}", name(5))), "{first:?}");
+        fs::write(status.join(format!("{}.ready", name(5))), "").unwrap();
+        assert_eq!(taken(), [name(4), name(5), first[1].clone()], "it is whole now");
+        assert_eq!(fs::read_dir(&wal).unwrap().count(), 5, "all of it is still there");
+    }
+}

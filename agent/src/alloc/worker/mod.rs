@@ -1,0 +1,482 @@
+//! The per-allocation task, which feeds events to the state machine and performs the resulting actions.
+//!
+//! The worker recovers the run of a previous agent or starts a new one. It then waits for a stop request, a start
+//! result, an exit, a health check result or a deadline. Dropping the task leaves the run untouched: agent shutdown
+//! never stops a workload implicitly.
+//!
+//! [`runs`] starts and stops runs, [`checks`] handles health checks, [`changes`] applies in-place updates, [`poll`]
+//! checks conditions that raise no event, and [`after_stop`] runs the post-stop hook.
+
+mod after_stop;
+mod changes;
+mod checks;
+mod poll;
+mod runs;
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use optimus_common::AllocId;
+use optimus_common::env::Env;
+use optimus_common::protocol::{AllocStatus, DesiredAlloc, Phase};
+use optimus_common::reason::Reason;
+use optimus_common::spec::{Kind, WorkloadSpec};
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use self::checks::Probes;
+use super::lease::{LeaseDemand, Leases};
+use super::machine::{Event, Goal, Machine, Now, Policy, State};
+use super::status;
+use crate::artifacts::Artifacts;
+use crate::attach::RunRegistry;
+use crate::backup::{Backups, FollowGuard};
+use crate::builds::Builds;
+use crate::config_files::{ConfigFileRenderer, Services};
+use crate::driver::{BoxFuture, Driver, RecoveredRun, Run, RunEnd, StartError};
+use crate::health::prober::ProbeOutcome;
+use crate::health::results::CheckHistory;
+use crate::ledger::{AllocRecord, LedgerWriter};
+use crate::logs;
+use crate::manager::reports::Reports;
+use crate::metrics::collector::Collector;
+
+/// Interval for polling a running allocation for conditions that raise no event, such as dropped log lines.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between progress reports for an artifact download.
+const FETCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// State shared by all workers of an agent.
+pub struct Context {
+    pub env: Env,
+    pub reports: Arc<Reports>,
+    pub ledger: Arc<LedgerWriter>,
+    /// Holds `<alloc>/<attempt>/`.
+    pub allocs_dir: PathBuf,
+    /// Cancelled when the agent shuts down and leaves its runs alive.
+    pub detach: CancellationToken,
+    /// Cancelled when the agent shuts down and stops its runs. They restart with the next agent.
+    pub leave: CancellationToken,
+    /// Probe and worker tasks, joined at agent shutdown.
+    pub tasks: TaskTracker,
+    /// Notified when a worker exits.
+    pub worker_ended: Notify,
+    /// `None` if metrics collection is disabled.
+    pub metrics: Option<Collector>,
+    /// The lease that exclusive allocations need in order to run.
+    pub leases: Leases,
+    /// Live runs that clients can attach to.
+    pub run_registry: RunRegistry,
+    /// Latest health check results.
+    pub checks: Arc<CheckHistory>,
+    /// `None` if this agent does not fetch artifacts.
+    pub artifacts: Option<Arc<Artifacts>>,
+    /// `None` if this agent does not make backups.
+    pub backups: Option<Arc<Backups>>,
+    pub files: Arc<ConfigFileRenderer>,
+    /// `None` if this agent does not run builds.
+    pub builds: Option<Arc<Builds>>,
+}
+
+impl Context {
+    pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.env.spawn.spawn(name, Box::pin(self.tasks.track_future(task)));
+    }
+    fn now(&self) -> Now {
+        Now { wall: self.env.clock.now(), mono: self.env.clock.monotonic() }
+    }
+}
+
+type StartFuture = BoxFuture<'static, Result<Arc<dyn Run>, StartError>>;
+
+/// Last recorded progress of an allocation. A replacement worker resumes from it after a panic.
+pub type AllocCheckpoint = Arc<Mutex<Option<AllocRecord>>>;
+
+/// Drives one allocation from start to its final state.
+pub struct Worker {
+    ctx: Arc<Context>,
+    driver: Arc<dyn Driver>,
+    alloc: Arc<DesiredAlloc>,
+    spec: Arc<WorkloadSpec>,
+    stop: CancellationToken,
+    updates: watch::Receiver<Arc<DesiredAlloc>>,
+    checkpoint: AllocCheckpoint,
+    /// The reason the desired resource limits could not be applied.
+    resize_error: Option<Reason>,
+    machine: Machine,
+    /// Final state of the allocation itself. Set once `machine` has switched to the `after_stop` hook.
+    final_state: Option<State>,
+    /// Whether any run of this allocation has started.
+    has_run: bool,
+    status: AllocStatus,
+    run: Option<Arc<dyn Run>>,
+    starting: Option<StartFuture>,
+    /// Cancels the start in progress; see [`crate::driver::StartRequest::cancel`].
+    cancel_start: CancellationToken,
+    probes: Option<Probes>,
+    /// The reason a running allocation is unhealthy or degraded.
+    running_reason: Option<Reason>,
+    /// Whether the allocation has failed since it was last ready. If so, its last log lines are kept after a stop,
+    /// because they explain the failure.
+    failed_since_ready: bool,
+    /// The last attempt started. `skipped` counts the attempt numbers up to it that are not restarts, for example
+    /// because an agent died before running them.
+    attempt: u32,
+    skipped: u32,
+    dropped_lines: u64,
+    polls_without_drops: u32,
+    poll_count: u32,
+    /// Time of the next poll. Absolute, so that other wakeups do not postpone it.
+    next_poll_at: Duration,
+    /// Time of the next volume usage measurement.
+    next_volume_check_at: Duration,
+    cleaning: FuturesUnordered<BoxFuture<'static, ()>>,
+    services: watch::Receiver<Arc<Services>>,
+    /// Time of a pending restart for changed config files, and the names of those files.
+    pending_restart: Option<(Duration, String)>,
+    /// The reason the config files could not be rendered or written.
+    render_error: Option<Reason>,
+    /// Whether a config file refresh is deferred until the run has been up for a while.
+    refresh_deferred: bool,
+    /// Lease renewals, for an exclusive allocation.
+    lease: Option<(watch::Receiver<Duration>, LeaseDemand)>,
+    /// Keeps continuous backup of the allocation's databases active while it runs.
+    followed: Option<Arc<FollowGuard>>,
+}
+
+/// The reason the worker woke up.
+enum Wakeup {
+    Detach,
+    Stop,
+    Started(Result<Arc<dyn Run>, StartError>),
+    Ended(RunEnd),
+    Readiness(Option<ProbeOutcome>),
+    Liveness(Option<ProbeOutcome>),
+    Deadline,
+    Poll,
+    /// Time to report artifact download progress.
+    Fetching,
+    /// Service endpoints changed.
+    Services,
+    /// The restart for changed config files is due.
+    RestartDue,
+    Cleaned,
+    Update,
+    /// The lease was renewed.
+    Lease,
+}
+
+impl Worker {
+    /// Creates a worker. Cancelling `stop` stops the allocation. `checkpoint` holds the progress made by a previous
+    /// agent or worker.
+    pub fn new(
+        ctx: Arc<Context>,
+        driver: Arc<dyn Driver>,
+        alloc: Arc<DesiredAlloc>,
+        spec: WorkloadSpec,
+        stop: CancellationToken,
+        updates: watch::Receiver<Arc<DesiredAlloc>>,
+        noted: AllocCheckpoint,
+    ) -> Self {
+        let record = noted.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let end = |phase, status: &AllocStatus| status::final_state(phase, status.reason.clone());
+        let over = record.as_ref().and_then(|record| Some((end(record.over?, &record.status), spec.after_stop_spec()?)));
+        let (over, spec) = match over {
+            Some((over, after_stop)) => (Some(over), after_stop),
+            None => (None, spec),
+        };
+        let policy = Policy::from_spec(&spec);
+        let (machine, status, attempt, skipped) = match record {
+            // A terminal allocation stays terminal and is reported unchanged.
+            Some(AllocRecord { attempt, row, skipped, over: _, status }) if status.phase.is_terminal() => {
+                (Machine::ended(policy, end(status.phase, &status), row), status, attempt, skipped)
+            }
+            Some(AllocRecord { attempt, row, skipped, over: _, status }) => {
+                // A pending restart is counted again when its cause is re-read, so undo the first count.
+                let row = if status.phase == Phase::Backoff { row.saturating_sub(1) } else { row };
+                (Machine::new(policy, row), status, attempt, skipped)
+            }
+            None => (Machine::new(policy, 0), AllocStatus::unknown(alloc.id), 0, 0),
+        };
+        let cleaning = FuturesUnordered::new();
+        let (run, starting, probes, running_reason) = (None, None, None, None);
+        let (dropped_lines, calm_looks, spec) = (0, 0, Arc::new(spec));
+        let services = ctx.files.changes();
+        let lease = spec.placement.exclusive.then(|| (ctx.leases.renewals(), ctx.leases.register_demand()));
+        Worker {
+            ctx,
+            driver,
+            alloc,
+            spec,
+            stop,
+            updates,
+            checkpoint: noted,
+            resize_error: None,
+            machine,
+            final_state: over,
+            has_run: false,
+            status,
+            run,
+            starting,
+            cancel_start: CancellationToken::new(),
+            probes,
+            running_reason,
+            failed_since_ready: false,
+            attempt,
+            skipped,
+            dropped_lines,
+            polls_without_drops: calm_looks,
+            poll_count: 0,
+            next_poll_at: Duration::ZERO,
+            next_volume_check_at: Duration::ZERO,
+            cleaning,
+            services,
+            pending_restart: None,
+            render_error: None,
+            refresh_deferred: false,
+            lease,
+            followed: None,
+        }
+    }
+
+    /// Runs until the allocation reaches a final state or the agent detaches.
+    pub async fn run(mut self) {
+        if !self.machine.is_final() {
+            self.recover_or_start().await;
+        } else if self.attempt > 0 {
+            self.clean_up(self.attempt); // the previous agent may have died during cleanup
+        }
+        self.publish();
+        let mut stop_seen = false;
+        while !self.machine.is_final() {
+            match self.next_wakeup(stop_seen).await {
+                Wakeup::Detach => return self.detached().await,
+                Wakeup::Stop => {
+                    stop_seen = true;
+                    self.feed(Event::StopRequested).await;
+                }
+                Wakeup::Started(result) => self.on_started(result).await,
+                Wakeup::Ended(ended) => self.on_ended(ended).await,
+                Wakeup::Readiness(finding) => self.on_readiness(finding).await,
+                Wakeup::Liveness(finding) => self.on_liveness(finding).await,
+                Wakeup::Deadline => self.feed(Event::Tick).await,
+                Wakeup::Poll => self.poll_run().await,
+                Wakeup::Update => self.update().await,
+                Wakeup::Lease => self.renew_lease().await,
+                Wakeup::Fetching => {}
+                Wakeup::Services => self.refresh_files().await,
+                Wakeup::RestartDue => self.restart_for_changed_files().await,
+                Wakeup::Cleaned => continue,
+            }
+            self.publish();
+        }
+        while self.cleaning.next().await.is_some() {}
+        self.publish();
+    }
+
+    /// Waits for the next wakeup. All branches are cancel-safe.
+    async fn next_wakeup(&mut self, stop_seen: bool) -> Wakeup {
+        let run = self.run.clone();
+        let running = matches!(self.machine.state(), State::Running { .. });
+        let fetching = self.is_fetching();
+        let mut lease = self.lease.as_mut().map(|(renewals, _)| renewals).filter(|_| run.is_some());
+        let (mut readiness, mut liveness) = match &mut self.probes {
+            Some(Probes { readiness, liveness, .. }) => (readiness.as_mut(), liveness.as_mut()),
+            None => (None, None),
+        };
+        let clock = &self.ctx.env.clock;
+        let pause = self.machine.deadline().map(|at| at.saturating_sub(clock.monotonic()));
+        let outdated = self.pending_restart.as_ref().map(|(at, _)| at.saturating_sub(clock.monotonic()));
+        let names_services = !self.spec.referenced_services().is_empty();
+        let look = self.next_poll_at.saturating_sub(clock.monotonic());
+        let may_stop = !stop_seen && self.final_state.is_none();
+        tokio::select! {
+            biased;
+            ended = async { run.as_ref().expect("guarded").wait().await }, if run.is_some() => Wakeup::Ended(ended),
+            result = async { self.starting.as_mut().expect("guarded").await }, if self.starting.is_some() => Wakeup::Started(result),
+            () = self.stop.cancelled(), if may_stop => Wakeup::Stop,
+            () = self.ctx.leave.cancelled(), if may_stop => Wakeup::Stop,
+            () = self.ctx.detach.cancelled(), if self.starting.is_none() || fetching => Wakeup::Detach,
+            finding = async { readiness.as_mut().expect("guarded").recv().await }, if readiness.is_some() && running => Wakeup::Readiness(finding),
+            finding = async { liveness.as_mut().expect("guarded").recv().await }, if liveness.is_some() && running => Wakeup::Liveness(finding),
+            () = clock.sleep(pause.unwrap_or_default()), if pause.is_some() => Wakeup::Deadline,
+            Some(()) = self.cleaning.next(), if !self.cleaning.is_empty() => Wakeup::Cleaned,
+            Ok(()) = self.updates.changed() => Wakeup::Update,
+            Ok(()) = self.services.changed(), if running && names_services && !self.refresh_deferred => Wakeup::Services,
+            () = clock.sleep(outdated.unwrap_or_default()), if running && outdated.is_some() => Wakeup::RestartDue,
+            Ok(()) = async { lease.as_mut().expect("guarded").changed().await }, if lease.is_some() => Wakeup::Lease,
+            () = clock.sleep(look), if running => Wakeup::Poll,
+            () = clock.sleep(FETCH_PROGRESS_INTERVAL), if self.starting.is_some() && self.spec.artifact.is_some() => Wakeup::Fetching,
+        }
+    }
+
+    /// Recovers the run left by a previous agent, or starts a new one.
+    async fn recover_or_start(&mut self) {
+        let now_ready = self.status.phase == Phase::Running && self.status.ready;
+        let found = self.driver.recover(self.alloc.id).await.filter(|found| match found {
+            // Ignore the ended run if the `after_stop` hook never started, or was interrupted by a host restart.
+            RecoveredRun::Ended { attempt, ended, .. } if self.final_state.is_some() => *attempt == self.attempt && ended.exit().is_some(),
+            _ => true,
+        });
+        let may_stop = self.stop.is_cancelled() && self.final_state.is_none();
+        match found {
+            Some(RecoveredRun::Alive(run)) => {
+                let (attempt, up) = (run.attempt(), run.uptime());
+                let ready = now_ready && attempt == self.attempt;
+                tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, attempt, pid = run.pid(), "found its run alive");
+                self.feed(Event::Recovered { attempt, up }).await;
+                self.adopt_run(run, ready);
+                self.apply_limits().await;
+                self.refresh_files().await;
+            }
+            Some(RecoveredRun::Ended { attempt, newest, ended }) => {
+                self.attempt = newest;
+                self.skipped += newest.saturating_sub(attempt);
+                self.has_run = true;
+                if may_stop {
+                    self.record_exit(attempt, &ended).await;
+                    self.clean_up(attempt);
+                    self.feed(Event::StopRequested).await;
+                } else {
+                    self.finish_run(attempt, newest, ended).await;
+                }
+            }
+            None if may_stop => self.feed(Event::StopRequested).await,
+            // The run vanished, for example in a host reboot. Only the control plane may decide to rerun a job.
+            None if self.spec.kind == Kind::Job
+                && self.final_state.is_none()
+                && matches!(self.status.phase, Phase::Running | Phase::Stopping) =>
+            {
+                let reason = Reason::ExitUnknown { what: "nothing of its run is left".to_owned() };
+                self.feed(Event::Ended { attempt: self.attempt, reason, jitter: 0.0 }).await;
+            }
+            None => {
+                let kept = logs::segments::attempts(&self.alloc_dir()).unwrap_or_default();
+                let attempt = kept.last().copied().unwrap_or(0).max(self.attempt) + 1;
+                // A failed start counts as a restart. An interrupted start is repeated without being counted.
+                let restarts = match self.status.phase {
+                    Phase::Backoff => self.status.restarts + 1,
+                    _ => self.status.restarts,
+                };
+                self.skipped = (attempt - 1).saturating_sub(restarts);
+                self.feed(Event::Launch { attempt }).await;
+            }
+        }
+    }
+
+    /// Feeds an event to the machine and performs the resulting actions until no events remain.
+    async fn feed(&mut self, event: Event) {
+        let mut events = VecDeque::from([event]);
+        while let Some(event) = events.pop_front() {
+            let actions = match self.machine.handle(event, self.ctx.now()) {
+                Ok(actions) => actions,
+                Err(illegal) => {
+                    tracing::warn!(alloc = %self.alloc.id, %illegal, "ignored an event");
+                    continue;
+                }
+            };
+            for action in actions {
+                self.perform(action, &mut events).await;
+            }
+            events.extend(self.begin_after_stop());
+        }
+        if let State::Backoff { reason, .. } = self.machine.state() {
+            tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "waits for its next start");
+        }
+    }
+
+    fn is_fetching(&self) -> bool {
+        self.ctx.artifacts.as_ref().zip(self.spec.artifact).is_some_and(|(artifacts, digest)| artifacts.is_fetching(digest))
+    }
+
+    /// Returns the artifact download progress, or the download error.
+    fn fetch_status(&self, phase: Phase) -> Option<Reason> {
+        let (artifacts, digest) = self.ctx.artifacts.as_ref().zip(self.spec.artifact).filter(|_| phase == Phase::Starting)?;
+        if let Some(why) = artifacts.fetch_error(digest) {
+            return Some(StartError::step("get what it runs from", why).reason);
+        }
+        let (done, total) = artifacts.progress(digest)?;
+        Some(Reason::Fetching { done, total })
+    }
+
+    /// Whether the allocation is stopping only because of agent shutdown. The next agent restarts it.
+    fn is_leaving(&self) -> bool {
+        self.ctx.leave.is_cancelled() && !self.stop.is_cancelled()
+    }
+
+    /// Reports the status to the control plane and records it in the ledger, if it changed.
+    fn publish(&mut self) {
+        if self.is_leaving() && self.machine.is_final() && self.final_state.is_none() {
+            // The next agent finds the ended run and starts it again.
+            return self.ctx.ledger.record(self.alloc.id, None);
+        }
+        let lacking = || self.resize_error.clone().or_else(|| self.render_error.clone());
+        let state = self.final_state.as_ref().unwrap_or(self.machine.state());
+        let stops = matches!(state, State::Ending { goal: Goal::Stop, .. } | State::Stopped { .. });
+        let (phase, reason) = match status::describe(state, self.running_reason.clone().or_else(lacking)) {
+            (_, Some(last)) if self.final_state.is_some() && !self.machine.is_final() => {
+                (Phase::Stopping, Some(Reason::AfterStopRuns { last: Box::new(last) }))
+            }
+            // While starting, keep the previous failure reason, which is more informative than "starting".
+            (Phase::Starting, reason) if matches!(self.status.phase, Phase::Backoff | Phase::Starting) => {
+                (Phase::Starting, self.status.reason.take().filter(|last| !last.is_benign()).or(reason))
+            }
+            other_status => other_status,
+        };
+        self.status.phase = phase;
+        self.status.reason = self.fetch_status(phase).or(reason);
+        self.status.restarts = self.attempt.saturating_sub(1 + self.skipped);
+        if phase != Phase::Running {
+            self.status.ready = false;
+            self.status.ready_since = None;
+        }
+        if self.run.is_none() {
+            self.status.pid = None;
+            self.status.started_at = None;
+        }
+        if !self.failed_since_ready && stops {
+            self.status.last_lines = vec![];
+        }
+        if self.ctx.reports.publish(&mut self.status) {
+            self.ctx.ledger.record(self.alloc.id, Some(self.record()));
+        }
+    }
+
+    fn record(&self) -> AllocRecord {
+        let over = self.final_state.as_ref().filter(|_| !self.machine.is_final()).map(|end| status::describe(end, None).0);
+        let record = AllocRecord {
+            attempt: self.attempt,
+            row: self.machine.restart_streak(),
+            skipped: self.skipped,
+            over,
+            status: self.status.clone(),
+        };
+        *self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner) = Some(record.clone());
+        record
+    }
+
+    /// Detaches from the run and leaves it alive. Any start in progress has already finished, so the next agent finds a
+    /// complete run.
+    async fn detached(&mut self) {
+        self.probes = None;
+        while self.cleaning.next().await.is_some() {}
+    }
+
+    fn alloc_dir(&self) -> PathBuf {
+        alloc_dir(&self.ctx.allocs_dir, self.alloc.id)
+    }
+}
+
+/// Returns the directory that holds the attempts of an allocation.
+pub fn alloc_dir(allocs_dir: &std::path::Path, alloc: AllocId) -> PathBuf {
+    allocs_dir.join(alloc.to_string())
+}
+
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    tokio::task::spawn_blocking(work).await.ok() // `None` on panic, which the runtime logs; nothing depends on the result
+}

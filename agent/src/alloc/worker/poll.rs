@@ -1,0 +1,158 @@
+//! Periodic checks of a running allocation for conditions that raise no event: dropped log lines, limit drift and disk
+//! usage.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use optimus_common::protocol::VolumeUsage;
+use optimus_common::reason::Reason;
+use optimus_common::time::Span;
+use optimus_common::units::Bytes;
+
+use super::{POLL_INTERVAL, Worker, run_blocking};
+use crate::alloc::machine::Event;
+use crate::driver::Run;
+use crate::logs;
+use crate::ports;
+use crate::volumes;
+
+/// Number of polls without dropped lines after which the log loss condition clears.
+const POLLS_TO_CLEAR_LOG_LOSS: u32 = 6;
+/// Polls between disk usage checks, each of which walks the run's files.
+const POLLS_PER_DISK_CHECK: u32 = 6;
+/// Minimum interval between volume measurements. The interval is also at least `VOLUME_CHECK_BACKOFF_FACTOR` times the
+/// duration of the last one.
+const VOLUME_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const VOLUME_CHECK_BACKOFF_FACTOR: u32 = 100;
+/// Polls between checks for externally changed limits.
+const POLLS_PER_LIMIT_CHECK: u32 = 3;
+/// Polls between log compression passes.
+const POLLS_PER_LOG_COMPACTION: u32 = 12;
+
+impl Worker {
+    /// Checks for dropped log lines and driver-reported problems, and retries pending limit changes.
+    pub(super) async fn poll_run(&mut self) {
+        self.next_poll_at = self.ctx.env.clock.monotonic() + POLL_INTERVAL;
+        if self.resize_error.is_some() {
+            self.apply_limits().await;
+        }
+        if self.refresh_deferred {
+            self.refresh_files().await;
+        }
+        let Some(run) = self.run.clone() else { return };
+        match run.degraded_reason() {
+            Some(trouble) => self.running_reason = Some(trouble),
+            // The next readiness result restores the readiness reason.
+            None if matches!(self.running_reason, Some(Reason::EngineDown { .. })) => {
+                self.running_reason = (!self.status.ready).then_some(Reason::Starting);
+            }
+            None => {}
+        }
+        self.check_listening_ports(Arc::clone(&run)).await;
+        self.poll_count = self.poll_count.wrapping_add(1);
+        if self.poll_count.is_multiple_of(POLLS_PER_LOG_COMPACTION) {
+            self.compact_logs(run.attempt()).await;
+        }
+        let found = Arc::clone(&run);
+        if self.poll_count.is_multiple_of(POLLS_PER_LIMIT_CHECK) && run_blocking(move || is_outside_cgroup(&*found)).await == Some(true) {
+            let why = "somebody moved it out of its control group".to_owned();
+            let reason = Reason::LimitNotEnforceable { what: "its limits".to_owned(), why };
+            tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting it");
+            return self.feed(Event::LivenessFailed { attempt: run.attempt(), reason }).await;
+        }
+        if self.poll_count.is_multiple_of(POLLS_PER_LIMIT_CHECK)
+            && let Some(limits) = self.status.limits.filter(|_| self.resize_error.is_none())
+            && self.driver.has_drifted(self.alloc.id, run.attempt(), limits).await
+        {
+            tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, "somebody changed its limits: setting them again");
+            self.resize_error = self.driver.resize(self.alloc.id, run.attempt(), limits).await.err();
+        }
+        if self.spec.placement.disk.0 > 0 && self.poll_count.is_multiple_of(POLLS_PER_DISK_CHECK) {
+            self.check_disk_usage(Arc::clone(&run)).await;
+        }
+        if !self.spec.placement.volumes.is_empty() && self.ctx.env.clock.monotonic() >= self.next_volume_check_at {
+            self.check_volume_usage().await;
+        }
+        let Some(dropped_lines) = run_blocking(move || run.dropped_lines()).await else { return };
+        if dropped_lines > self.dropped_lines {
+            self.dropped_lines = dropped_lines;
+            self.polls_without_drops = 0;
+            if self.running_reason.is_none() || matches!(self.running_reason, Some(Reason::LogDiskFull { .. })) {
+                let path = self.ctx.allocs_dir.display().to_string();
+                self.running_reason = Some(Reason::LogDiskFull { path, dropped_lines });
+            }
+        } else if matches!(self.running_reason, Some(Reason::LogDiskFull { .. })) {
+            self.polls_without_drops += 1;
+            if self.polls_without_drops >= POLLS_TO_CLEAR_LOG_LOSS {
+                self.running_reason = None;
+            }
+        }
+    }
+
+    /// Updates the listening ports of an allocation that is not ready. A probe reports the same failure only once, but
+    /// the program may start listening later.
+    async fn check_listening_ports(&mut self, run: Arc<dyn Run>) {
+        if !matches!(self.running_reason, Some(Reason::NotReady { port: Some(_), .. })) {
+            return;
+        }
+        let Some(found) = run_blocking(move || ports::listening(&run.pids())).await else { return };
+        if let Some(Reason::NotReady { listening, .. }) = &mut self.running_reason
+            && *listening != found
+        {
+            *listening = found;
+            self.status.last_lines = self.last_lines(self.attempt).await;
+        }
+    }
+
+    /// Compresses closed log segments.
+    async fn compact_logs(&mut self, attempt: u32) {
+        let (alloc, run_dir, logs) = (self.alloc.id, self.alloc_dir().join(attempt.to_string()), self.spec.logs);
+        // Use half of the attempt's log budget. The runner's own segments take the other half.
+        let budget = Bytes(logs::retention::attempt_budget(logs.size).0 / 2);
+        let age = logs.age.map(Span::as_duration);
+        if let Some(Err(error)) = run_blocking(move || logs::compress::compact(&run_dir, budget, age)).await {
+            tracing::warn!(%alloc, %error, "failed to pack its output");
+        }
+    }
+
+    /// Enforces the disk limit. Usage near the limit is reported; usage above it restarts the allocation, which frees
+    /// the space.
+    async fn check_disk_usage(&mut self, run: Arc<dyn Run>) {
+        let (limit, attempt) = (self.spec.placement.disk, run.attempt());
+        let Some(used) = run_blocking(move || run.disk_used()).await.flatten() else { return };
+        let reason = Reason::OverDisk { used, limit };
+        let reported = matches!(self.running_reason, Some(Reason::OverDisk { .. }));
+        if used > limit {
+            tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting it");
+            self.feed(Event::LivenessFailed { attempt, reason }).await;
+        } else if used.0 / 9 >= limit.0 / 10 {
+            if self.running_reason.is_none() || reported {
+                self.running_reason = Some(reason);
+            }
+        } else if reported {
+            self.running_reason = None;
+        }
+    }
+
+    /// Measures volume usage. A full volume is only reported, because a restart would not help.
+    async fn check_volume_usage(&mut self) {
+        let (dir, alloc, spec) = (self.ctx.allocs_dir.clone(), Arc::clone(&self.alloc), Arc::clone(&self.spec));
+        let began = self.ctx.env.clock.monotonic();
+        let Some((all, full)) = run_blocking(move || volumes::measure(&dir, &alloc, &spec)).await else { return };
+        let now = self.ctx.env.clock.monotonic();
+        self.next_volume_check_at = now + VOLUME_CHECK_INTERVAL.max(now.saturating_sub(began) * VOLUME_CHECK_BACKOFF_FACTOR);
+        self.status.volumes = all;
+        let reported = matches!(self.running_reason, Some(Reason::VolumeFull { .. }));
+        if self.running_reason.is_none() || reported {
+            self.running_reason = full
+                .and_then(|VolumeUsage { name, used, size, .. }| Some(Reason::VolumeFull { volume: name.to_string(), used, size: size? }));
+        }
+    }
+}
+
+/// Whether the process is alive but outside its cgroup, which may even have been removed. Blocks briefly.
+fn is_outside_cgroup(run: &dyn Run) -> bool {
+    // Check liveness second: a process that has exited meanwhile is also in no cgroup.
+    let is_out = !run.pids().contains(&run.pid());
+    is_out && optimus_runner::start_time(run.pid()).is_some_and(|(_, state)| !matches!(state, 'Z' | 'X'))
+}

@@ -1,0 +1,151 @@
+//! Continuous backup: runs a worker that follows a workload's databases, from the start of its first replica to the end
+//! of its last.
+
+use std::io;
+use std::process::Stdio;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use optimus_common::backup::{BackupLimits, BackupSource, ContinuousTask, UnarchivedChanges, WORKER_SUBCOMMAND, WalWatchParams};
+use optimus_common::spec::{BackupPolicy, ContinuousDatabase, WorkloadSpec};
+use optimus_common::{Name, WorkloadKey};
+use optimus_host::spawn::restart_on_panic;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::sync::OwnedMutexGuard;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::Backups;
+use super::wal::inbox_of;
+use crate::alloc::worker::Context;
+
+/// Delay before a failed worker is restarted.
+pub(super) const RESTART_DELAY: Duration = Duration::from_secs(5);
+/// Time that a stopping worker gets to archive the remaining changes.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The workload's databases are followed while any of its replicas holds this guard.
+pub struct FollowGuard {
+    _stop: DropGuard,
+}
+
+/// Follower state of one workload.
+#[derive(Default)]
+pub(super) struct FollowerState {
+    followed: Weak<FollowGuard>,
+    /// Held by the task that follows the databases, or by an operation that needs them not to be followed.
+    exclusive: Arc<tokio::sync::Mutex<()>>,
+    unsaved: Arc<Mutex<Option<UnarchivedChanges>>>,
+}
+
+pub(super) fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
+    of.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Backups {
+    /// Follows a workload's databases if its policy is continuous, until the last returned guard is dropped.
+    pub fn follow(self: &Arc<Self>, key: &WorkloadKey, spec: &WorkloadSpec, ctx: &Context) -> Option<Arc<FollowGuard>> {
+        let policy = spec.backup.as_deref().filter(|policy| policy.continuous.is_some())?;
+        let mut all = lock(&self.followed);
+        let databases = all.entry(key.clone()).or_default();
+        if let Some(followed) = databases.followed.upgrade() {
+            return Some(followed);
+        }
+        let stop = CancellationToken::new();
+        let followed = Arc::new(FollowGuard { _stop: stop.clone().drop_guard() });
+        databases.followed = Arc::downgrade(&followed);
+        let volumes = if policy.volumes.is_empty() { &spec.placement.volumes } else { &policy.volumes };
+        let (exclusive, unsaved) = (Arc::clone(&databases.exclusive), Arc::clone(&databases.unsaved));
+        let (this, clock) = (Arc::clone(self), Arc::clone(&ctx.env.clock));
+        let (key, volumes, policy) = (key.clone(), volumes.clone(), policy.clone());
+        ctx.spawn("databases", async move {
+            let exclusive = exclusive.lock_owned().await;
+            let keep = || async {
+                while !stop.is_cancelled() {
+                    let since = clock.now();
+                    if let Err(why) = this.follow_once(&key, &volumes, &policy, &stop, &unsaved).await {
+                        tracing::warn!(workload = %key, why, "the changes of its databases are not kept");
+                        *lock(&unsaved) = Some(UnarchivedChanges { since, why });
+                        tokio::select! {
+                            () = stop.cancelled() => {}
+                            () = clock.sleep(RESTART_DELAY) => {}
+                        }
+                    }
+                }
+            };
+            restart_on_panic("databases", &*clock, &stop, keep).await;
+            *lock(&unsaved) = None;
+            drop(exclusive);
+            lock(&this.followed).retain(|_, known| known.followed.strong_count() > 0 || Arc::strong_count(&known.exclusive) > 1);
+        });
+        Some(followed)
+    }
+
+    /// Runs one follower worker until it fails or `stop` is cancelled.
+    async fn follow_once(
+        &self,
+        key: &WorkloadKey,
+        volumes: &[Name],
+        policy: &BackupPolicy,
+        stop: &CancellationToken,
+        unsaved: &Mutex<Option<UnarchivedChanges>>,
+    ) -> Result<(), String> {
+        let log = self.writable_wal_dir(key, policy.to.as_deref())?;
+        let above = self.volumes(key, None);
+        let volumes = volumes.iter().map(|name| BackupSource { name: name.to_string(), path: above.join(name.as_str()) }).collect();
+        let request = match policy.continuous {
+            Some(ContinuousDatabase::Postgres) => {
+                ContinuousTask::Postgres(WalWatchParams { log, volumes, inbox: Some(inbox_of(&self.data_dir, key)) })
+            }
+            _ => ContinuousTask::Sqlite(WalWatchParams { log, volumes, inbox: None }),
+        };
+        let followed = self.run_follow_worker(&request, BackupLimits::default(), stop, unsaved).await;
+        followed.map_err(|error| format!("its worker broke down: {error}"))
+    }
+
+    /// Runs a long-lived worker until `stop` is cancelled. Its reports of changes at risk are stored in `unsaved`.
+    pub(super) async fn run_follow_worker(
+        &self,
+        request: &ContinuousTask,
+        share: BackupLimits,
+        stop: &CancellationToken,
+        unsaved: &Mutex<Option<UnarchivedChanges>>,
+    ) -> io::Result<()> {
+        let mut command = tokio::process::Command::new("/proc/self/exe");
+        command.arg(WORKER_SUBCOMMAND).arg("--follow").stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        let mut worker = self.spawn_worker(&mut command, share)?;
+        let ends = worker.child.stdin.take().zip(worker.child.stdout.take());
+        let (mut input, output) = ends.ok_or_else(|| io::Error::other("it has no standard input"))?;
+        let mut line = zeroize::Zeroizing::new(serde_json::to_vec(request)?);
+        line.push(b'\n');
+        input.write_all(&line).await?;
+        let mut lines = BufReader::new(output).lines();
+        let ended = loop {
+            tokio::select! {
+                line = lines.next_line() => match line.and_then(|line| line.ok_or_else(|| io::Error::other("it ended by itself"))) {
+                    Ok(line) => match serde_json::from_str(&line) {
+                        Ok(report) => *lock(unsaved) = report,
+                        Err(error) => break Err(error.into()),
+                    },
+                    Err(error) => break Err(error),
+                },
+                () = stop.cancelled() => break Ok(()),
+            }
+        };
+        // Closing stdin makes the worker archive the remaining changes and exit.
+        drop(input);
+        let _ = tokio::time::timeout(STOP_TIMEOUT, worker.child.wait()).await;
+        worker.kill().await;
+        ended
+    }
+
+    /// Returns the follower's report of changes at risk, if any.
+    pub(super) fn follower_problem(&self, key: &WorkloadKey) -> Option<UnarchivedChanges> {
+        lock(&self.followed).get(key).and_then(|databases| lock(&databases.unsaved).clone())
+    }
+
+    /// Waits until the follower has archived its last changes and stopped. No follower starts while the guard is held.
+    pub(super) async fn wait_for_follower(&self, key: &WorkloadKey) -> Option<OwnedMutexGuard<()>> {
+        let exclusive = lock(&self.followed).get(key).map(|databases| Arc::clone(&databases.exclusive))?;
+        tokio::time::timeout(2 * STOP_TIMEOUT, exclusive.lock_owned()).await.ok()
+    }
+}

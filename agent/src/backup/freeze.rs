@@ -1,0 +1,182 @@
+//! Selects the allocations to freeze for a backup's final pass: those running at that moment, which may differ from
+//! those hours earlier.
+//!
+//! The worker queries the set just before it freezes them. A replica that starts at that very moment is detected
+//! afterwards. Once the worker has exited, for whatever reason, all replicas are thawed, because its thaw helper may
+//! have been killed with it.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use optimus_common::backup::{BackupEvent, CreatedSnapshot, FreezeParams, FreezeSwitch};
+use optimus_common::env::Clock;
+use optimus_common::{RunId, Span, WorkloadKey};
+
+use super::continuous::lock;
+use super::dump::Spool;
+use crate::attach::RunRegistry;
+use crate::config_files::disk::TmpfsRoot;
+use crate::driver::Run;
+use crate::isolation::cgroup_of;
+
+/// Interval between checks for the worker's query.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Name of the query file, which has a directory of its own.
+const QUERY_FILE: &str = "who";
+
+/// The runs that the worker was last told to freeze.
+struct FreezeTargets {
+    pids: Vec<u32>,
+    switches: Vec<FreezeSwitch>,
+}
+
+/// Answers the worker's query for the cgroups to freeze, and thaws them on drop.
+pub(super) struct FreezeCoordinator<'a> {
+    key: &'a WorkloadKey,
+    live: &'a RunRegistry,
+    at_most: Span,
+    spool: Spool,
+    targets: Mutex<FreezeTargets>,
+}
+
+/// Creates the directory for the query file, in memory if possible. Remote backups are needed most when the disk is
+/// full.
+pub(super) fn query_dir(place: &TmpfsRoot, own_dir: &Path, run: RunId) -> io::Result<Spool> {
+    let name = format!("stop-{run}");
+    place.scratch_dir(&name).map(Spool).or_else(|_| Spool::new(own_dir.join(format!(".{name}"))))
+}
+
+fn pids(runs: &[Arc<dyn Run>]) -> Vec<u32> {
+    runs.iter().map(|run| run.pid()).collect()
+}
+
+/// Returns the freeze switches of these processes' cgroups. The error is human-readable.
+fn switches_of(pids: &[u32]) -> Result<Vec<FreezeSwitch>, String> {
+    let mut switches = Vec::new();
+    for &pid in pids {
+        let group = cgroup_of(pid).filter(|group| !group.pids().contains(&std::process::id()));
+        let switch = group
+            .and_then(|group| group.freeze_switch())
+            .ok_or("this node cannot stop the workload for a moment; with backup.consistency = \"live\" files are read as they change")?;
+        if !switches.contains(&switch) {
+            switches.push(switch);
+        }
+    }
+    Ok(switches)
+}
+
+/// Writes the reply atomically, so that the worker sees either its empty query or the whole reply.
+fn write_reply(query: &Path, switches: &Result<Vec<FreezeSwitch>, String>) -> io::Result<()> {
+    let new = query.with_extension("new");
+    fs::write(&new, serde_json::to_vec(switches)?)?;
+    fs::rename(new, query)
+}
+
+impl<'a> FreezeCoordinator<'a> {
+    /// Collects the workload's current runs. The error is human-readable.
+    pub fn new(spool: Spool, key: &'a WorkloadKey, live: &'a RunRegistry, at_most: Span) -> Result<Self, String> {
+        let pids = pids(&live.for_workload(key));
+        let told = FreezeTargets { switches: switches_of(&pids)?, pids };
+        Ok(FreezeCoordinator { key, live, at_most, spool, targets: Mutex::new(told) })
+    }
+
+    fn query_path(&self) -> PathBuf {
+        self.spool.0.join(QUERY_FILE)
+    }
+
+    /// Returns the initial freeze settings for the worker.
+    pub fn initial_freeze(&self) -> FreezeParams {
+        FreezeParams { switches: lock(&self.targets).switches.clone(), at_most: self.at_most, now: Some(self.query_path()) }
+    }
+
+    /// Answers the worker's queries. Never returns.
+    pub async fn serve_queries(&self, clock: &dyn Clock) -> BackupEvent {
+        let query = self.query_path();
+        loop {
+            clock.sleep(POLL_INTERVAL).await;
+            if !fs::metadata(&query).is_ok_and(|asked| asked.len() == 0) {
+                continue;
+            }
+            let pids = pids(&self.live.for_workload(self.key));
+            if pids.iter().any(|pid| !Path::new("/proc").join(pid.to_string()).exists()) {
+                continue; // it has just exited, and its other processes may still write
+            }
+            let switches = switches_of(&pids);
+            *lock(&self.targets) = FreezeTargets { pids, switches: switches.clone().unwrap_or_default() };
+            if let Err(error) = write_reply(&query, &switches) {
+                tracing::warn!(workload = %self.key, %error, "a backup is not told which copies are to stand still");
+            }
+        }
+    }
+
+    /// Whether a replica ran during the final pass without being frozen.
+    pub fn missed_a_replica(&self, made: &CreatedSnapshot) -> bool {
+        let (targets, until) = (lock(&self.targets), made.at + made.frozen.unwrap_or(made.took));
+        self.live.for_workload(self.key).iter().any(|run| run.started_at() <= until && !targets.pids.contains(&run.pid()))
+    }
+}
+
+impl Drop for FreezeCoordinator<'_> {
+    fn drop(&mut self) {
+        for switch in &lock(&self.targets).switches {
+            let _ = fs::write(&switch.file, &switch.thawed); // the cgroup may be gone
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::driver::mock::MockDriver;
+    use crate::driver::{Driver as _, StartRequest};
+    use crate::testing::{desired, spec, test_env};
+
+    #[test]
+    fn freeze_query_works_when_the_disk_is_full() {
+        let (dir, place) = (tempfile::tempdir().unwrap(), TmpfsRoot::find("optimus-test-standstill"));
+        let full = dir.path().join("full");
+        fs::write(&full, "").unwrap(); // a file, so nothing can be created in it
+        let spool = query_dir(&place, &full, RunId(uuid::Uuid::from_u128(1))).unwrap();
+        let query = spool.0.join(QUERY_FILE);
+        fs::write(&query, "").unwrap();
+        write_reply(&query, &Ok(vec![])).unwrap();
+        let at = spool.0.clone();
+        drop(spool);
+        assert!(!at.exists());
+        place.sweep(&Default::default());
+    }
+
+    #[tokio::test]
+    async fn replica_started_at_the_freeze_is_detected() {
+        let (dir, env, live, spec) = (tempfile::tempdir().unwrap(), test_env(), RunRegistry::default(), spec(&["a"]));
+        let alloc = Arc::new(desired(1, &spec));
+        let spool = Spool::new(dir.path().join("stop")).unwrap();
+        let coordinator = FreezeCoordinator::new(spool, &alloc.key, &live, Span::secs(10)).unwrap();
+        let query = coordinator.initial_freeze().now.unwrap();
+        fs::write(&query, "").unwrap();
+        let answered = async {
+            while fs::read(&query).unwrap().is_empty() {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::select! {
+            () = answered => {}
+            _ = coordinator.serve_queries(&*env.clock) => panic!("it never ends"),
+        }
+        assert_eq!(fs::read_to_string(&query).unwrap(), r#"{"Ok":[]}"#, "nobody runs");
+
+        let (spec, given_up) = (Arc::new(spec), CancellationToken::new());
+        let request = StartRequest { alloc: Arc::clone(&alloc), spec, attempt: 1, files: None, lease: None, cancel: given_up };
+        let run = MockDriver::new(env).start(request).await.unwrap();
+        let started = run.started_at();
+        live.insert(alloc.id, &alloc.key, run);
+        let missed = |at| coordinator.missed_a_replica(&CreatedSnapshot { at, frozen: Some(Span::secs(1)), ..CreatedSnapshot::default() });
+        assert!(missed(started) && !missed(started - Span::secs(5)), "in the second case it came later");
+    }
+}

@@ -1,0 +1,529 @@
+//! Backs up and restores this node's volumes and host directories.
+//!
+//! The engine that reads and writes repositories runs as a separate process (the `optimus` binary with a hidden
+//! command) in its own cgroup. This module resolves paths and destinations for it. Requests are idempotent by ID:
+//! repeating one returns its progress. Restored data never replaces existing data file by file. It is written to a
+//! staging directory, verified, and then swapped in atomically.
+
+mod continuous;
+mod directories;
+mod drill;
+mod dump;
+mod fetch;
+mod freeze;
+mod post_hook;
+mod remote;
+mod repositories;
+mod staging;
+pub mod wal;
+mod wal_shipping;
+mod worker;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use optimus_common::backup::destination::BackupDestination;
+use optimus_common::backup::directory;
+use optimus_common::backup::{
+    BackupEvent, BackupFailure, BackupOperation, BackupParams, BackupRequest, BackupSource, BackupTaskOutput, CopyParams, DumpCommands,
+    FailureKind, Progress, ReplayParams, RepositoryConfig, RestoreParams, RestoreSummary, WorkerJob, WorkerTask,
+};
+use optimus_common::wal::RECIPIENT;
+use optimus_common::{Name, RunId, Timestamp, WorkloadKey};
+use tokio::sync::{Semaphore, watch};
+use tokio_util::sync::CancellationToken;
+
+use self::dump::Spool;
+use self::freeze::FreezeCoordinator;
+use self::repositories::Tunnels;
+use self::staging::Staging;
+use crate::alloc::worker::Context;
+use crate::artifacts::ServerLink;
+use crate::driver::{Run, exec_captured};
+use crate::isolation::CgroupRoot;
+pub use continuous::FollowGuard;
+pub use directories::AllowedDirectories;
+pub use drill::DrillTarget;
+
+/// Timeout of a pre- or post-backup hook.
+const HOOK_TIMEOUT: Duration = Duration::from_secs(600);
+/// Number of requests whose results are remembered.
+const REQUESTS_MAX: usize = 200;
+/// Maximum concurrent connections to the repositories hosted here. Another node uses three per backup run, and one per
+/// database that is being written to.
+const SERVING_MAX: usize = 100;
+
+/// Runs the backup, restore and WAL operations of this node.
+pub struct Backups {
+    /// Holds `PROJECT/ENV/VOLUME`.
+    volumes_dir: PathBuf,
+    /// Holds the repositories of policies that name no destination.
+    own_dir: PathBuf,
+    /// Holds the repositories hosted for other nodes.
+    hosted_dir: PathBuf,
+    data_dir: PathBuf,
+    directories: AllowedDirectories,
+    cgroups: Option<CgroupRoot>,
+    requests: Mutex<BTreeMap<RunId, TrackedRequest>>,
+    link: watch::Sender<Option<ServerLink>>,
+    serving: Semaphore,
+    /// WAL shipping tasks, by workload and destination.
+    wal_shippers: Mutex<BTreeMap<(WorkloadKey, String), wal_shipping::ShipperHandle>>,
+    followed: Mutex<BTreeMap<WorkloadKey, continuous::FollowerState>>,
+    /// Post-backup hooks that a previous agent did not get to run.
+    pending_hooks: post_hook::PendingHooks,
+}
+
+fn failed(kind: FailureKind, message: impl Into<String>) -> BackupEvent {
+    BackupEvent::Failed(BackupFailure::new(kind, message))
+}
+
+/// Connects an operation to its requester: carries progress events and cancellation.
+struct Requester {
+    events: watch::Sender<BackupEvent>,
+    cancel: CancellationToken,
+}
+
+impl Requester {
+    fn new() -> (Requester, watch::Receiver<BackupEvent>) {
+        let (tell, told) = watch::channel(BackupEvent::Progress(Progress::default()));
+        (Requester { events: tell, cancel: CancellationToken::new() }, told)
+    }
+}
+
+/// A request that is running or has finished.
+struct TrackedRequest {
+    events: watch::Receiver<BackupEvent>,
+    cancel: CancellationToken,
+}
+
+fn cancelled() -> BackupFailure {
+    BackupFailure::new(FailureKind::Cancelled, "cancelled")
+}
+
+/// Context of a request: the workload's runs on this node, and the requester.
+struct LocalContext<'a> {
+    runs: &'a [Arc<dyn Run>],
+    requester: &'a Requester,
+}
+
+async fn blocking<T: Send + 'static>(place: &Staging, work: fn(&Staging) -> io::Result<T>) -> io::Result<T> {
+    let place = place.clone();
+    tokio::task::spawn_blocking(move || work(&place)).await.map_err(io::Error::other).flatten()
+}
+
+impl Backups {
+    pub fn new(data_dir: &Path, volumes_dir: &Path, cgroup_owner: &str, directories: AllowedDirectories) -> Arc<Self> {
+        // The driver has already warned if there are no cgroups.
+        let cgroups = CgroupRoot::open(cgroup_owner).ok();
+        if let Some(root) = &cgroups {
+            root.thaw();
+        }
+        drill::sweep(volumes_dir);
+        staging::recover_interrupted_swap(volumes_dir, &|key, path| directories::resolve(&directories, data_dir, key, path));
+        let own_dir = data_dir.join("backups");
+        Arc::new(Backups {
+            volumes_dir: volumes_dir.to_owned(),
+            pending_hooks: post_hook::load_pending(&own_dir),
+            own_dir,
+            hosted_dir: data_dir.join("kept-backups"),
+            data_dir: data_dir.to_owned(),
+            directories,
+            cgroups,
+            requests: Mutex::default(),
+            link: watch::Sender::new(None),
+            serving: Semaphore::new(SERVING_MAX),
+            wal_shippers: Mutex::default(),
+            followed: Mutex::default(),
+        })
+    }
+
+    /// Sets or clears the connection to the servers.
+    pub fn set_link(&self, link: Option<ServerLink>) {
+        self.link.send_replace(link);
+    }
+
+    /// Starts a request, or finds it by its ID, and returns its events. `runs` are the workload's runs on this node.
+    /// `drill_target` is one of its allocations, which may have ended.
+    pub fn begin(
+        self: &Arc<Self>,
+        request: BackupRequest,
+        runs: Vec<Arc<dyn Run>>,
+        drill_target: Option<DrillTarget>,
+        ctx: &Arc<Context>,
+    ) -> watch::Receiver<BackupEvent> {
+        let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = requests.get(&request.id) {
+            if request.called_off {
+                known.cancel.cancel();
+            }
+            return known.events.clone();
+        }
+        // A cancelled restore still runs: a previous agent may have completed it, or left part of it behind.
+        if request.called_off && !matches!(request.task, BackupOperation::Restore { .. }) {
+            return watch::channel(BackupEvent::Failed(cancelled())).1;
+        }
+        while requests.len() >= REQUESTS_MAX {
+            // IDs are roughly ordered by creation time.
+            let over = requests.iter().find(|(_, known)| !matches!(*known.events.borrow(), BackupEvent::Progress(_))).map(|(id, _)| *id);
+            let Some(over) = over else { break };
+            requests.remove(&over);
+        }
+        let (requester, told) = Requester::new();
+        if request.called_off {
+            requester.cancel.cancel();
+        }
+        requests.insert(request.id, TrackedRequest { events: told.clone(), cancel: requester.cancel.clone() });
+        drop(requests);
+        let (this, detach, leave, shared) = (self.clone(), ctx.detach.clone(), ctx.leave.clone(), Arc::clone(ctx));
+        ctx.spawn("backup", async move {
+            let last = tokio::select! {
+                last = this.execute(&request, runs, drill_target, &shared, &requester) => last,
+                // The worker exits when its stdin closes. The requester retries with the next agent.
+                () = detach.cancelled() => return,
+                () = leave.cancelled() => return,
+            };
+            requester.events.send_replace(last);
+        });
+        told
+    }
+
+    async fn execute(
+        &self,
+        request: &BackupRequest,
+        runs: Vec<Arc<dyn Run>>,
+        drill_target: Option<DrillTarget>,
+        ctx: &Context,
+        asker: &Requester,
+    ) -> BackupEvent {
+        let mut tunnels = Tunnels::new();
+        let repository = match self.repository(request, &mut tunnels) {
+            Ok(repository) => repository,
+            Err(reason) => return failed(FailureKind::Storage, reason),
+        };
+        let here = LocalContext { runs: &runs, requester: asker };
+        let task = match &request.task {
+            BackupOperation::Backup { .. } => return self.back_up(request, repository, here, ctx).await,
+            BackupOperation::Restore { snapshot, load: Some(load), .. } => {
+                return self.load(request, snapshot, load, repository, here).await;
+            }
+            BackupOperation::Restore { .. } => return self.restore(request, repository, asker).await,
+            BackupOperation::Undo { restore, directories } => return self.undo(request, *restore, directories).await,
+            BackupOperation::Drill(drill) => return self.drill(request, drill, repository, drill_target, ctx, asker).await,
+            BackupOperation::Fetch { .. } | BackupOperation::Log { .. } => {
+                return failed(FailureKind::Refused, "that is done at once, or not at all");
+            }
+            BackupOperation::List { snapshot, path } => WorkerTask::List { snapshot: snapshot.clone(), path: path.clone() },
+            BackupOperation::Check { part } => WorkerTask::Check { part: *part },
+            BackupOperation::Forget { snapshots, hold, oldest, last } => {
+                let log = oldest.map(|oldest| (request.workload.workload.to_string(), oldest));
+                WorkerTask::Forget { snapshots: snapshots.clone(), hold: *hold, log, last: *last }
+            }
+            BackupOperation::Usage => WorkerTask::Usage,
+            BackupOperation::Copy { snapshots, to, way, first } => {
+                match self.repository_at(request, Some(to), way.as_ref(), *first, &mut tunnels) {
+                    Ok(to) => {
+                        let workload = request.workload.to_string();
+                        WorkerTask::Copy(CopyParams { snapshots: snapshots.clone(), to, may_create: *first, workload })
+                    }
+                    Err(reason) => return failed(FailureKind::Storage, reason),
+                }
+            }
+        };
+        self.run_job(WorkerJob { repository, task }, asker).await
+    }
+
+    /// Returns the directory that holds an environment's volumes.
+    fn volumes(&self, key: &WorkloadKey, environment: Option<&Name>) -> PathBuf {
+        self.volumes_dir.join(key.project.as_str()).join(environment.unwrap_or(&key.environment).as_str())
+    }
+
+    /// Resolves host directories to real paths, keyed by their names in the backup. The error is human-readable.
+    fn directories(&self, request: &BackupRequest, named: &[String]) -> Result<BTreeMap<String, PathBuf>, String> {
+        let find = |path: &String| {
+            let at = directories::resolve(&self.directories, &self.data_dir, &request.workload, path)?;
+            Ok((directory::to_entry_name(path), at))
+        };
+        named.iter().map(find).collect()
+    }
+
+    async fn back_up(
+        &self,
+        order: &BackupRequest,
+        repository: RepositoryConfig,
+        LocalContext { runs, requester: asker }: LocalContext<'_>,
+        ctx: &Context,
+    ) -> BackupEvent {
+        let BackupOperation::Backup { volumes: names, directories, pre, post, freeze, continuous, dump, tolerate, exclude } = &order.task
+        else {
+            return failed(FailureKind::Refused, "that is no backup");
+        };
+        let wal = match continuous.then(|| self.wal_dir(&order.workload, order.log_to.as_deref())).transpose() {
+            Ok(wal) => wal,
+            Err(why) => return failed(FailureKind::Storage, why),
+        };
+        let new_coordinator = |at_most| {
+            let room = freeze::query_dir(ctx.files.root(), &self.own_dir, order.id).map_err(|error| error.to_string())?;
+            FreezeCoordinator::new(room, &order.workload, &ctx.run_registry, at_most)
+        };
+        let coordinator = match freeze.map(new_coordinator).transpose() {
+            Ok(coordinator) => coordinator,
+            Err(why) => return failed(FailureKind::Refused, why),
+        };
+        let volumes = self.volumes(&order.workload, None);
+        let mut sources: Vec<_> =
+            names.iter().map(|name| BackupSource { name: name.to_string(), path: volumes.join(name.as_str()) }).collect();
+        match self.directories(order, directories) {
+            Ok(found) => sources.extend(found.into_iter().map(|(name, path)| BackupSource { name, path })),
+            Err(why) => return failed(FailureKind::Refused, why),
+        }
+        let (id, workload) = (order.id.to_string(), order.workload.to_string());
+        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let before = async {
+            self.record_post_hook(&order.workload, post).await;
+            run_hook(runs, pre).await.map_err(|why| format!("the command before the backup {why}"))?;
+            if dump.is_empty() {
+                return Ok(None);
+            }
+            let spool = Spool::new(self.own_dir.join(format!(".dump-{}", order.id))).map_err(|error| error.to_string())?;
+            dump::dump(runs, dump, &spool.0.join(dump::FILE)).await.map_err(|why| format!("the command that dumps {why}"))?;
+            Ok::<_, String>(Some(spool))
+        };
+        let before = tokio::select! {
+            before = before => before.map_err(|why| BackupFailure::new(FailureKind::Refused, why)),
+            () = asker.cancel.cancelled() => Err(cancelled()),
+        };
+        let mut outcome = match before {
+            Ok(spool) => {
+                sources.extend(spool.iter().map(|spool| BackupSource { name: dump::FILE.to_owned(), path: spool.0.clone() }));
+                let (may_create, tolerate, exclude) = (order.first, tolerate.clone(), exclude.clone());
+                let freeze = coordinator.as_ref().map(FreezeCoordinator::initial_freeze);
+                let backup = BackupParams { id, workload, host, sources, may_create, freeze, wal, tolerate, exclude };
+                let answering = async {
+                    match &coordinator {
+                        Some(coordinator) => coordinator.serve_queries(&*ctx.env.clock).await,
+                        None => std::future::pending().await,
+                    }
+                };
+                tokio::select! {
+                    last = self.run_job(WorkerJob { repository, task: WorkerTask::Backup(backup) }, asker) => last,
+                    never = answering => never,
+                }
+            }
+            Err(failure) => BackupEvent::Failed(failure),
+        };
+        let has_missed_one = match (&coordinator, &outcome) {
+            (Some(coordinator), BackupEvent::Done(BackupTaskOutput::Backup(made))) => coordinator.missed_a_replica(made),
+            _ => false,
+        };
+        if has_missed_one {
+            // The next backup removes the snapshot, as for any failed run.
+            outcome = failed(FailureKind::Incomplete, "a copy of it started just when all were to stand still, and wrote meanwhile");
+        }
+        drop(coordinator);
+        if *continuous
+            && matches!(outcome, BackupEvent::Done(BackupTaskOutput::Backup(_)))
+            && let Err(error) = self.mark_wal_started(&order.workload, order.log_to.as_deref())
+        {
+            tracing::warn!(workload = %order.workload, %error, "a disk with the log of its databases that is not mounted goes unnoticed");
+        }
+        // Look up the runs again, because the earlier ones may have ended.
+        if let Err(why) = run_hook(&ctx.run_registry.for_workload(&order.workload), post).await {
+            tracing::warn!(workload = %order.workload, why, "the command after a backup failed");
+            if let BackupEvent::Done(BackupTaskOutput::Backup(made)) = &mut outcome {
+                made.note += &format!("; but the command after it {why}");
+            }
+        }
+        if !post.is_empty() {
+            self.clear_post_hook(&order.workload);
+        }
+        outcome
+    }
+
+    /// Restores volumes and host directories, either in place or alongside the existing ones.
+    async fn restore(&self, request: &BackupRequest, repository: RepositoryConfig, requester: &Requester) -> BackupEvent {
+        let BackupOperation::Restore { snapshot, paths, volumes, directories, in_place, dry_run, until, load: _, into } = &request.task
+        else {
+            return failed(FailureKind::Refused, "that is no restore");
+        };
+        let mut place = Staging::new(self.volumes(&request.workload, into.as_ref()), request, *in_place);
+        if let Some(done) = place.completed_result() {
+            if *in_place && until.is_some() {
+                self.note_restore(request); // the previous agent may have died before this
+            }
+            return BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary { place: done, ..RestoreSummary::default() }));
+        }
+        if *in_place && !*dry_run {
+            let disk = if self.volumes_dir.is_dir() { &self.volumes_dir } else { &self.data_dir };
+            let found = self.directories(request, directories).and_then(|found| {
+                found.values().try_for_each(|at| directories::check_swappable(at, disk))?;
+                Ok(found)
+            });
+            match found {
+                Ok(found) => place = place.with_directories(found),
+                Err(reason) => return failed(FailureKind::Refused, reason),
+            }
+        }
+        let _settled = if *in_place && !*dry_run { self.wait_for_follower(&request.workload).await } else { None };
+        // Do this first: a previous agent may have died in the middle of a swap.
+        if let Err(error) = blocking(&place, Staging::clear).await {
+            return failed(FailureKind::Storage, format!("cannot make room for the restored data: {error}"));
+        }
+        // WAL that is not archived yet exists only on this disk, and is about to be moved aside.
+        let left = if until.is_some() && !*dry_run { self.collect_unarchived(request, volumes).await.err() } else { None };
+        let (replay, _log) = match self.replay(request, *until, *in_place) {
+            Ok(replay) => replay,
+            Err(reason) => return failed(FailureKind::Storage, reason),
+        };
+        let (snapshot, paths, target) = (snapshot.clone(), paths.clone(), place.dir());
+        let restore = RestoreParams { snapshot, paths, target, dry_run: *dry_run, replay, durable: true };
+        let pending = if until.is_some() && *dry_run { self.unarchived_since(request, volumes).await } else { None };
+        let mut restored = self.run_job(WorkerJob { repository, task: WorkerTask::Restore(restore) }, requester).await;
+        if let BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary { reached: Some(reached), .. })) = &mut restored {
+            // Unarchived WAL matters only if the archive ends before the target time.
+            reached.pending = pending.filter(|since| reached.next.is_none() && until.is_some_and(|until| *since < until));
+        }
+        match restored {
+            BackupEvent::Done(BackupTaskOutput::Restored(mut restored)) if !*dry_run => match blocking(&place, Staging::commit).await {
+                Ok(place) => {
+                    restored.place = place;
+                    if let Some(reason) = left {
+                        restored.place += &format!("; what its database had not handed over yet is not in it: {reason}");
+                    }
+                    if *in_place && until.is_some() {
+                        self.note_restore(request);
+                    }
+                    BackupEvent::Done(BackupTaskOutput::Restored(restored))
+                }
+                Err(error) => {
+                    let _ = blocking(&place, Staging::clear).await; // best effort, as below
+                    failed(FailureKind::Storage, format!("the restored data cannot take its place: {error}"))
+                }
+            },
+            other if *dry_run => other,
+            other => {
+                let _ = blocking(&place, Staging::clear).await; // the data is useless; the next attempt also clears it
+                other
+            }
+        }
+    }
+
+    /// Marks the restore in the WAL archive: the database's later writes belong to a new timeline.
+    fn note_restore(&self, order: &BackupRequest) {
+        let noted = self.wal_dir(&order.workload, order.log_to.as_deref()).map(|wal| wal::note_restore(&wal, order.number));
+        if let Ok(Err(error)) = noted {
+            tracing::warn!(workload = %order.workload, %error, "a later restore may choose the wrong history");
+        }
+    }
+
+    /// Undoes an in-place restore by swapping the previous data back.
+    async fn undo(&self, order: &BackupRequest, restore: RunId, directories: &[String]) -> BackupEvent {
+        let _settled = self.wait_for_follower(&order.workload).await;
+        let directories = match self.directories(order, directories) {
+            Ok(directories) => directories,
+            Err(reason) => return failed(FailureKind::Refused, reason),
+        };
+        let place = Staging::new(self.volumes(&order.workload, None), order, true).with_directories(directories).for_restore(restore);
+        match blocking(&place, Staging::undo).await {
+            Ok(place) => {
+                let noted = self.wal_dir(&order.workload, order.log_to.as_deref()).map(|wal| wal::note_undone(&wal, order.number));
+                if let Ok(Err(error)) = noted {
+                    tracing::warn!(workload = %order.workload, %error, "a later restore may choose the wrong history");
+                }
+                BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary { place, ..RestoreSummary::default() }))
+            }
+            Err(error) => failed(FailureKind::Storage, format!("what was there before cannot be put back: {error}")),
+        }
+    }
+
+    /// Restores a dump by piping it into the load command in a replica. A dump of the current data is saved first.
+    async fn load(
+        &self,
+        request: &BackupRequest,
+        snapshot: &str,
+        load: &DumpCommands,
+        repository: RepositoryConfig,
+        LocalContext { runs, requester: asker }: LocalContext<'_>,
+    ) -> BackupEvent {
+        let refused = |reason: String| failed(FailureKind::Refused, reason);
+        let WorkloadKey { project, environment, workload } = &request.workload;
+        let safety_dump = self.own_dir.join(project.as_str()).join(environment.as_str()).join("before").join(workload.as_str());
+        let safety_dump = dump::SafetyDump::new(safety_dump, request.id);
+        let spool = match Spool::new(self.own_dir.join(format!(".load-{}", request.id))) {
+            Ok(spool) => spool,
+            Err(error) => return failed(FailureKind::Storage, format!("cannot make room for the restored data: {error}")),
+        };
+        let (target, now) = (spool.0.join("restored"), spool.0.join("now"));
+        let snapshot = snapshot.to_owned();
+        let restore = RestoreParams { snapshot, paths: vec![], target: target.clone(), dry_run: false, replay: None, durable: false };
+        let last = self.run_job(WorkerJob { repository, task: WorkerTask::Restore(restore) }, asker).await;
+        let last = if asker.cancel.is_cancelled() { BackupEvent::Failed(cancelled()) } else { last };
+        let mut restored = match last {
+            BackupEvent::Done(BackupTaskOutput::Restored(restored)) => restored,
+            BackupEvent::Failed(failure) if safety_dump.exists() => {
+                return BackupEvent::Failed(safety_dump.roll_back(runs, &load.load, failure).await);
+            }
+            other => return other,
+        };
+        // Do not dump again if a previous agent died during the load: the current data is then a mix of old and
+        // restored.
+        if !safety_dump.exists() {
+            if let Err(reason) = dump::dump(runs, &load.dump, &now).await {
+                return refused(format!("nothing was changed, as what is there now cannot be kept: the command that dumps {reason}"));
+            }
+            if let Err(error) = safety_dump.save(&now) {
+                return failed(FailureKind::Storage, format!("nothing was changed, as what is there now cannot be kept: {error}"));
+            }
+        }
+        let safety_dump = safety_dump.path();
+        if let Err(reason) = dump::load(runs, &load.load, &target.join(dump::FILE).join(dump::FILE)).await {
+            return refused(format!("the command that takes the backup {reason}; what was there before is in {}", safety_dump.display()));
+        }
+        restored.place = format!("taken by its command; what was there before is in {} until the next restore", safety_dump.display());
+        BackupEvent::Done(BackupTaskOutput::Restored(restored))
+    }
+
+    /// Plans the WAL replay for a point-in-time restore. If this node does not have the archive, it is downloaded from
+    /// the backup's destination into the returned temporary directory.
+    fn replay(
+        &self,
+        request: &BackupRequest,
+        until: Option<Timestamp>,
+        goes_on: bool,
+    ) -> Result<(Option<ReplayParams>, Option<Spool>), String> {
+        let Some(until) = until else { return Ok((None, None)) };
+        let log = self.wal_dir(&request.workload, request.log_to.as_deref())?;
+        let is_beside =
+            BackupDestination::is_local(request.to.as_deref()) && self.wal_dir(&request.workload, request.to.as_deref())? == log;
+        let remote = (!is_beside).then(|| request.workload.workload.to_string());
+        if goes_on || is_beside || log.join(RECIPIENT).exists() {
+            return Ok((Some(ReplayParams { wal: log, until, far: remote, goes_on }), None));
+        }
+        let (wal, spool) = self.scratch_wal_dir(request)?;
+        Ok((Some(ReplayParams { wal, until, far: remote, goes_on }), Some(spool)))
+    }
+
+    /// Creates a temporary directory for WAL downloaded from a backup's destination.
+    fn scratch_wal_dir(&self, request: &BackupRequest) -> Result<(PathBuf, Spool), String> {
+        let spool = Spool::new(self.own_dir.join(format!(".log-{}", request.id)))
+            .map_err(|error| format!("cannot make room for its log: {error}"))?;
+        Ok((spool.0.clone(), spool))
+    }
+}
+
+/// Runs a hook command in one of the replicas.
+async fn run_hook(runs: &[Arc<dyn Run>], argv: &[String]) -> Result<(), String> {
+    if argv.is_empty() {
+        return Ok(());
+    }
+    let run = runs.first().ok_or("needs a copy that runs, and there is none")?;
+    let ran = exec_captured(&**run, argv.to_vec(), HOOK_TIMEOUT).await.map_err(|reason| format!("could not run: {reason}"))?;
+    if ran.code == 0 {
+        return Ok(());
+    }
+    let output = String::from_utf8_lossy(&ran.output);
+    Err(format!("ended with {}: {}", ran.code, output.lines().last().unwrap_or_default().chars().take(200).collect::<String>()))
+}

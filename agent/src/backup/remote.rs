@@ -1,0 +1,168 @@
+//! Tunnels to repositories hosted on other nodes, and serves the repositories that this node hosts.
+//!
+//! ```text
+//! worker --socket--> Tunnel --QUIC--> server --QUIC--> Backups::serve_repository --stdin--> worker `--keep`
+//! ```
+//! The two workers speak the storage protocol. Everything between them only relays bytes.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use optimus_common::backup::{BackupLimits, WORKER_SUBCOMMAND};
+use optimus_common::protocol::{Message, PeerRejection, RepositoryOpen, RepositoryReady, RepositoryServe};
+use optimus_common::reason::code;
+use optimus_host::transport::{FrameReader, FrameWriter};
+use quinn::{RecvStream, SendStream};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::Backups;
+use crate::artifacts::ServerLink;
+
+/// Timeout for opening a connection. The worker retries after it.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
+/// Maximum size of the server's response to an open request.
+const RESPONSE_MAX: usize = 4 << 10;
+/// Relay buffer size.
+const BUFFER_SIZE: usize = 256 << 10;
+/// First byte sent to the worker. `CLOSED` (temporary failure) and `REFUSED` (permanent) are followed by the reason.
+const OPEN: u8 = 1;
+const CLOSED: u8 = 0;
+const REFUSED: u8 = 2;
+
+/// A Unix socket for a worker. Each connection is relayed to the remote repository.
+pub(super) struct Tunnel {
+    path: PathBuf,
+    listener: UnixListener,
+}
+
+impl Tunnel {
+    /// Binds the socket in `dir`, which only the agent's user may enter.
+    pub fn new(dir: &Path, name: &str) -> io::Result<Self> {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        let path = dir.join(name);
+        let _ = fs::remove_file(&path); // may be left from a previous agent
+        // Bind through the directory's descriptor, because socket paths are limited to 107 bytes.
+        let at = File::open(dir)?;
+        let listener = UnixListener::bind(format!("/proc/self/fd/{}/{name}", at.as_raw_fd()))?;
+        Ok(Tunnel { path, listener })
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Accepts and relays connections until the future is dropped.
+    pub async fn serve(self, link: watch::Receiver<Option<ServerLink>>, request: RepositoryOpen) {
+        let mut open = JoinSet::new();
+        loop {
+            tokio::select! {
+                worker = self.listener.accept() => match worker {
+                    Ok((worker, _)) => drop(open.spawn(relay_connection(worker, link.clone(), request.clone()))),
+                    Err(error) => return tracing::warn!(%error, "a worker for backups cannot be let through"),
+                },
+                Some(_) = open.join_next() => {}
+            }
+        }
+    }
+}
+
+impl Drop for Tunnel {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.path); // a leftover socket is harmless
+    }
+}
+
+async fn relay_connection(mut worker: UnixStream, mut link: watch::Receiver<Option<ServerLink>>, request: RepositoryOpen) {
+    let opened = tokio::time::timeout(OPEN_TIMEOUT, open(&mut link, request)).await;
+    let (first, reason) = match opened.unwrap_or_else(|_| Err("no server has opened the way in time".into())) {
+        Ok(Ok((to, from))) => {
+            if worker.write_all(&[OPEN]).await.is_ok() {
+                let (from_worker, to_worker) = worker.into_split();
+                relay(from, to_worker, from_worker, to).await;
+            }
+            return;
+        }
+        Ok(Err(reason)) => (REFUSED, reason),
+        Err(reason) => (CLOSED, reason),
+    };
+    let _ = worker.write_all(&[&[first], reason.as_bytes()].concat()).await; // the worker may have exited
+}
+
+/// The opened streams, or the reason for a permanent refusal.
+type OpenResult = Result<(SendStream, RecvStream), String>;
+
+async fn open(link: &mut watch::Receiver<Option<ServerLink>>, request: RepositoryOpen) -> Result<OpenResult, String> {
+    let server = link.wait_for(Option::is_some).await.map_err(|error| error.to_string())?.clone();
+    let server = server.ok_or("not connected to a server")?;
+    let (send, receive) = server.connection.open_bi().await.map_err(|error| error.to_string())?;
+    let (mut writer, mut reader) = (FrameWriter::new(send), FrameReader::new(receive, RESPONSE_MAX));
+    writer.send(request).await.map_err(|error| error.to_string())?;
+    match reader.next().await {
+        Ok(Some(Message::RepositoryReady(RepositoryReady {}))) => Ok(Ok((writer.into_stream(), reader.into_stream()))),
+        Ok(Some(Message::PeerRejection(refused))) if refused.code == code::FORBIDDEN.code => Ok(Err(refused.message)),
+        Ok(Some(Message::PeerRejection(PeerRejection { message, .. }))) => Err(message),
+        Ok(_) => Err("the server answered with something else".into()),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Copies bytes in both directions until both have ended or one fails.
+async fn relay(
+    from_a: impl AsyncRead + Unpin,
+    mut to_b: impl AsyncWrite + Unpin,
+    from_b: impl AsyncRead + Unpin,
+    mut to_a: impl AsyncWrite + Unpin,
+) {
+    let (mut from_a, mut from_b) = (BufReader::with_capacity(BUFFER_SIZE, from_a), BufReader::with_capacity(BUFFER_SIZE, from_b));
+    let there = async {
+        tokio::io::copy_buf(&mut from_a, &mut to_b).await?;
+        to_b.shutdown().await
+    };
+    let back = async {
+        tokio::io::copy_buf(&mut from_b, &mut to_a).await?;
+        to_a.shutdown().await
+    };
+    if let Err(error) = tokio::try_join!(there, back) {
+        tracing::debug!(%error, "a way to a repository broke"); // the worker reconnects
+    }
+}
+
+impl Backups {
+    /// Returns the directory of a repository hosted for other nodes.
+    pub(super) fn hosted_repository_dir(&self, project: &str, environment: &str) -> PathBuf {
+        self.hosted_dir.join(project).join(environment)
+    }
+
+    /// Serves a hosted repository to a client that a server has already authorized.
+    pub async fn serve_repository(&self, at: RepositoryServe, reader: FrameReader, mut writer: FrameWriter) {
+        let directory = self.hosted_repository_dir(at.project.as_str(), at.environment.as_str());
+        let mut command = tokio::process::Command::new("/proc/self/exe");
+        command.arg(WORKER_SUBCOMMAND).arg("--keep").arg(directory).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        let started = self.serving.try_acquire().map_err(|_| "it serves too many others".to_owned()).and_then(|permit| {
+            let mut worker =
+                self.spawn_worker(&mut command, BackupLimits::default()).map_err(|error| format!("its worker does not start: {error}"))?;
+            let ends = worker.child.stdin.take().zip(worker.child.stdout.take()).ok_or("its worker has no standard input")?;
+            Ok((permit, worker, ends))
+        });
+        let (_permit, worker, (input, output)) = match started {
+            Ok(started) => started,
+            Err(message) => {
+                let refused = PeerRejection { code: code::INTERNAL.code.into(), message };
+                let _ = writer.send(refused).await.and_then(|()| writer.finish()); // the client may have left
+                return;
+            }
+        };
+        if writer.send(RepositoryReady {}).await.is_ok() {
+            relay(reader.into_stream(), input, output, writer.into_stream()).await;
+        }
+        worker.kill().await;
+    }
+}

@@ -1,0 +1,120 @@
+//! Resolves backup destinations to repository locations on this node.
+
+use std::fs;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use optimus_common::backup::destination::BackupDestination;
+use optimus_common::backup::{BackupRequest, RepositoryAccess, RepositoryConfig, RepositoryStorage, S3Location};
+use optimus_common::protocol::RepositoryOpen;
+use tokio::task::JoinSet;
+
+use super::Backups;
+use super::remote::Tunnel;
+
+/// The tunnel tasks to repositories on other nodes. Dropping the set closes them.
+pub(super) type Tunnels = JoinSet<()>;
+
+impl Backups {
+    /// Returns the repository that a request refers to.
+    pub(super) fn repository(&self, order: &BackupRequest, tunnels: &mut Tunnels) -> Result<RepositoryConfig, String> {
+        self.repository_at(order, order.to.as_deref(), order.way.as_ref(), order.first, tunnels)
+    }
+
+    /// Returns the environment's repository at the destination `to`. With `first`, the repository may not exist yet.
+    pub(super) fn repository_at(
+        &self,
+        order: &BackupRequest,
+        to: Option<&str>,
+        way: Option<&RepositoryAccess>,
+        first: bool,
+        tunnels: &mut Tunnels,
+    ) -> Result<RepositoryConfig, String> {
+        let site = self.site(order, to, way, first, tunnels)?;
+        let BackupRequest { password, former, recovery, share, lost, .. } = order;
+        let (password, former, recovery, lost) = (password.clone(), former.clone(), recovery.clone(), lost.clone());
+        Ok(RepositoryConfig { site, password, former, recovery, share: *share, lost })
+    }
+
+    pub(super) fn site(
+        &self,
+        order: &BackupRequest,
+        to: Option<&str>,
+        way: Option<&RepositoryAccess>,
+        first: bool,
+        tunnels: &mut Tunnels,
+    ) -> Result<RepositoryStorage, String> {
+        let (project, environment) = (order.workload.project.as_str(), order.workload.environment.as_str());
+        let above = match (to.map(BackupDestination::parse).transpose()?, way) {
+            (None, _) => self.own_dir.clone(),
+            (Some(BackupDestination::Directory(to)), _) => require_mounted(&to)?,
+            (Some(BackupDestination::Node(_)), Some(RepositoryAccess::Here)) => {
+                return Ok(RepositoryStorage::Kept(self.hosted_repository_dir(project, environment)));
+            }
+            (Some(BackupDestination::Node(name)), Some(RepositoryAccess::Servers)) => {
+                // One request may open several tunnels, each with its own socket.
+                static NUMBER: AtomicU64 = AtomicU64::new(0);
+                let number = NUMBER.fetch_add(1, Ordering::Relaxed);
+                let tunnel = Tunnel::new(&self.own_dir.join(".ways"), &format!("{}-{number}", order.id));
+                let tunnel = tunnel.map_err(|error| format!("cannot open a way to node {name}: {error}"))?;
+                let socket = tunnel.path().to_owned();
+                let request = RepositoryOpen { workload: order.workload.clone(), run: order.id, to: to.unwrap_or_default().to_owned() };
+                tunnels.spawn(tunnel.serve(self.link.subscribe(), request));
+                return Ok(RepositoryStorage::Node { name, socket });
+            }
+            (Some(BackupDestination::S3(bucket)), Some(RepositoryAccess::Key { id, secret })) => {
+                let prefix = if bucket.prefix.is_empty() { String::new() } else { format!("{}/", bucket.prefix) };
+                return Ok(RepositoryStorage::S3(S3Location {
+                    endpoint: bucket.endpoint(),
+                    region: bucket.region,
+                    bucket: bucket.name,
+                    prefix: format!("{prefix}{project}/{environment}/"),
+                    key_id: id.clone(),
+                    secret: secret.clone(),
+                }));
+            }
+            (Some(place), _) => return Err(format!("the server does not say how to get to {place}")),
+        };
+        let dir = above.join(project).join(environment);
+        if first {
+            let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+            made.map_err(|error| format!("failed to create {}: {error}", dir.display()))?;
+        }
+        Ok(RepositoryStorage::Directory(dir))
+    }
+}
+
+/// Checks that a policy's directory exists. It is never created, because the mount point of an unmounted disk would
+/// fill the wrong disk.
+pub(super) fn require_mounted(dir: &str) -> Result<PathBuf, String> {
+    if Path::new(dir).is_dir() {
+        Ok(PathBuf::from(dir))
+    } else {
+        Err(format!("there is no directory {dir} on this node; is its disk mounted?"))
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::super::staging::tests::test_request;
+    use super::*;
+
+    #[tokio::test]
+    async fn tunnels_of_one_request_have_distinct_sockets() {
+        let dir = tempfile::tempdir().unwrap();
+        let backups = Backups::new(dir.path(), &dir.path().join("volumes"), "\0", Default::default());
+        let order = test_request(1);
+        let way = |to: &str, tunnels: &mut Tunnels| match backups
+            .site(&order, Some(to), Some(&RepositoryAccess::Servers), false, tunnels)
+            .unwrap()
+        {
+            RepositoryStorage::Node { socket, .. } => socket,
+            other => panic!("{other:?}"),
+        };
+        // Each destination of a WAL archive has its own worker.
+        let (mut first, mut second) = (Tunnels::new(), Tunnels::new());
+        assert_ne!(way("node:host-a", &mut first), way("node:host-b", &mut second));
+    }
+}

@@ -1,0 +1,434 @@
+//! Ships WAL archives from this node to the backup destinations, and checks that they hold all changes.
+//!
+//! A server requests this every 30 seconds. From then on, one worker per destination ships new files as they appear,
+//! until no server has repeated the request for a while. No state is stored: the directories show what is present and
+//! what is missing.
+
+use std::fs;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use optimus_common::backup::destination::BackupDestination;
+use optimus_common::backup::{
+    BackupEvent, BackupRequest, BackupTaskOutput, CollectWalParams, ContinuousTask, FailureKind, RepositoryConfig, UnarchivedChanges,
+    WalDestination, WalShippingParams, WorkerJob, WorkerTask,
+};
+use optimus_common::env::Clock;
+use optimus_common::wal::{ENCRYPTED_SUFFIX, RECIPIENT, SqliteSegment, complete_file_name};
+use optimus_common::{Name, Timestamp, WorkloadKey};
+use optimus_host::safe_tar::ConfinedDir;
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::continuous::{RESTART_DELAY, lock};
+use super::repositories::Tunnels;
+use super::wal::inbox_of;
+use super::{Backups, Requester, failed};
+use crate::alloc::worker::Context;
+
+/// Shipped files stay on this node for this long, so that a restore to a recent time needs no network.
+const LOCAL_RETENTION: Duration = Duration::from_secs(24 * 3600);
+/// Interval at which older files are removed. The mtime of `TRIM_STAMP` records the last time.
+const TRIM_EVERY: Duration = Duration::from_secs(3600);
+const TRIM_STAMP: &str = ".cleared";
+/// Shipping continues for this long after the last request from a server.
+const LAPSES_AFTER: Duration = Duration::from_secs(3600);
+/// Tolerance for the writes that a database makes while it archives a segment.
+const SLACK: Duration = Duration::from_secs(2);
+/// Maximum depth of a data directory in a volume.
+const DEPTH_MAX: usize = 4;
+/// This file starts with the database's system identifier.
+const CONTROL: &str = "global/pg_control";
+
+/// Handle of the task that ships one workload's WAL to one destination.
+pub(super) struct ShipperHandle {
+    wanted: watch::Sender<(BackupRequest, WalDestination)>,
+    missing: Arc<Mutex<Option<UnarchivedChanges>>>,
+}
+
+fn timestamp(at: SystemTime) -> Timestamp {
+    Timestamp(u64::try_from(at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(0))
+}
+
+impl Backups {
+    /// Collects pending WAL files, keeps shipping running and reports the archive's status. Ends when `out` closes.
+    pub async fn maintain_wal(
+        self: &Arc<Self>,
+        request: &BackupRequest,
+        volumes: &[Name],
+        destinations: &[WalDestination],
+        ctx: &Arc<Context>,
+        out: mpsc::Sender<BackupEvent>,
+    ) {
+        tokio::select! {
+            () = out.closed() => {}
+            last = self.maintain_wal_once(request, volumes, destinations, ctx) => drop(out.send(last).await), // the receiver may have just closed
+        }
+    }
+
+    async fn maintain_wal_once(
+        self: &Arc<Self>,
+        request: &BackupRequest,
+        volumes: &[Name],
+        destinations: &[WalDestination],
+        ctx: &Arc<Context>,
+    ) -> BackupEvent {
+        let log = match self.writable_wal_dir(&request.workload, request.log_to.as_deref()) {
+            Ok(log) => log,
+            Err(reason) => return failed(FailureKind::Storage, reason),
+        };
+        let volumes = self.volume_paths(&request.workload, volumes);
+        if let Err(reason) = self.collect_inbox(request, &log, &volumes).await {
+            return failed(FailureKind::Storage, reason);
+        }
+        let status = {
+            let log = log.clone();
+            tokio::task::spawn_blocking(move || {
+                let archived_at = last_archived_at(&log)?;
+                Ok::<_, io::Error>((
+                    archived_at,
+                    archived_at.and_then(|archived_at| archive_lag_since(&volumes, archived_at)),
+                    contiguous_since(&log, SystemTime::now()),
+                ))
+            })
+        };
+        let (at_home, begins) = match status.await.map_err(io::Error::other).flatten() {
+            Ok((Some(_), at_home, begins)) => (at_home, begins),
+            Ok((None, ..)) => return BackupEvent::Done(BackupTaskOutput::Logged { unsaved: None, begins: None }), // archiving starts with the next backup
+            Err(error) => return failed(FailureKind::Storage, format!("{}: {error}", log.display())),
+        };
+        let behind = at_home.map(|since| UnarchivedChanges {
+            since: timestamp(since),
+            why: "its database has not handed them over; are archive_mode, archive_command and archive_timeout set?".into(),
+        });
+        let missing: Vec<UnarchivedChanges> = destinations.iter().filter_map(|destination| self.ship(request, destination, ctx)).collect();
+        if missing.is_empty() && !destinations.is_empty() && !BackupDestination::is_local(request.log_to.as_deref()) {
+            self.trim_shipped(request, &log).await;
+        }
+        let behind = behind.or_else(|| self.follower_problem(&request.workload));
+        BackupEvent::Done(BackupTaskOutput::Logged {
+            unsaved: behind.into_iter().chain(missing).min_by_key(|unsaved| unsaved.since),
+            begins,
+        })
+    }
+
+    /// Removes old local files. Call it only when all destinations have them.
+    async fn trim_shipped(&self, order: &BackupRequest, log: &Path) {
+        let cleared = log.join(TRIM_STAMP);
+        let age = fs::metadata(&cleared).and_then(|meta| meta.modified()).ok().and_then(|at| at.elapsed().ok());
+        if age.is_some_and(|age| age < TRIM_EVERY) {
+            return;
+        }
+        let clear_before = Some(timestamp(SystemTime::now() - LOCAL_RETENTION));
+        let done = self
+            .run_collect_job(order, CollectWalParams { inbox: None, volumes: vec![], log: log.to_owned(), system: 0, clear_before })
+            .await;
+        if let Err(why) = done.and_then(|()| fs::write(cleared, "").map_err(|error| error.to_string())) {
+            tracing::warn!(workload = %order.workload, why, "the log of its databases is not cleared of what is elsewhere");
+        }
+    }
+
+    fn volume_paths(&self, key: &WorkloadKey, volumes: &[Name]) -> Vec<PathBuf> {
+        volumes.iter().map(|name| self.volumes(key, None).join(name.as_str())).collect()
+    }
+
+    /// Returns since when the database in these volumes has had unarchived writes.
+    pub(super) async fn unarchived_since(&self, request: &BackupRequest, volumes: &[Name]) -> Option<Timestamp> {
+        let log = self.wal_dir(&request.workload, request.log_to.as_deref()).ok()?;
+        let volumes = self.volume_paths(&request.workload, volumes);
+        let found = tokio::task::spawn_blocking(move || {
+            let archived_at = last_archived_at(&log).ok()??;
+            (segments_written_since(&volumes, archived_at) > 0).then_some(timestamp(archived_at))
+        });
+        found.await.ok().flatten()
+    }
+
+    /// Archives the WAL that the database in these volumes has not archived itself, whether or not it is running.
+    pub(super) async fn collect_unarchived(&self, request: &BackupRequest, volumes: &[Name]) -> Result<(), String> {
+        let log = self.writable_wal_dir(&request.workload, request.log_to.as_deref())?;
+        let volumes = self.volume_paths(&request.workload, volumes);
+        self.collect_inbox(request, &log, &volumes).await?;
+        if !log.join(RECIPIENT).exists() {
+            return Ok(()); // there is no backup to continue
+        }
+        self.run_collect_job(request, CollectWalParams { inbox: None, log, system: 0, volumes, clear_before: None }).await
+    }
+
+    /// Archives the files that containerized replicas have put in the inbox.
+    async fn collect_inbox(&self, request: &BackupRequest, log: &Path, volumes: &[PathBuf]) -> Result<(), String> {
+        let inbox = inbox_of(&self.data_dir, &request.workload);
+        let is_whole = |entry: fs::DirEntry| !entry.file_name().to_string_lossy().starts_with('.');
+        if !fs::read_dir(&inbox).is_ok_and(|entries| entries.flatten().any(is_whole)) {
+            return Ok(());
+        }
+        let volumes = volumes.to_vec();
+        // Read in a blocking task: the workload controls this file and its size.
+        let system = move || volumes.iter().find_map(|volume| system_identifier(volume));
+        let system = tokio::task::spawn_blocking(system).await.ok().flatten().unwrap_or(0);
+        self.run_collect_job(
+            request,
+            CollectWalParams { inbox: Some(inbox), log: log.to_owned(), system, volumes: vec![], clear_before: None },
+        )
+        .await
+    }
+
+    async fn run_collect_job(&self, request: &BackupRequest, taking: CollectWalParams) -> Result<(), String> {
+        let repository = RepositoryConfig::in_directory(&taking.log, request.password.clone()); // this task never opens it
+        match self.run_job(WorkerJob { repository, task: WorkerTask::Take(taking) }, &Requester::new().0).await {
+            BackupEvent::Done(_) => Ok(()),
+            BackupEvent::Failed(failure) => Err(failure.message),
+            _ => Err("the worker broke off".into()),
+        }
+    }
+
+    /// Starts or renews shipping to a destination. Returns the changes that have not arrived there yet.
+    fn ship(self: &Arc<Self>, request: &BackupRequest, destination: &WalDestination, ctx: &Arc<Context>) -> Option<UnarchivedChanges> {
+        let (key, wanted) = ((request.workload.clone(), destination.to.clone()), (request.clone(), destination.clone()));
+        let mut all = lock(&self.wal_shippers);
+        if let Some(known) = all.get(&key)
+            && known.wanted.send(wanted.clone()).is_ok()
+        {
+            return lock(&known.missing).clone();
+        }
+        all.retain(|_, known| !known.wanted.is_closed());
+        let missing = UnarchivedChanges { since: ctx.env.clock.now(), why: format!("they are on their way to {}", destination.to) };
+        let (sender, wanted) = watch::channel(wanted);
+        let shipped = ShipperHandle { wanted: sender, missing: Arc::new(Mutex::new(Some(missing.clone()))) };
+        let (this, shared, unsaved) = (Arc::clone(self), Arc::clone(ctx), Arc::clone(&shipped.missing));
+        all.insert(key, shipped);
+        ctx.spawn("log", async move {
+            tokio::select! {
+                () = this.keep_shipping(wanted, &unsaved, &*shared.env.clock) => {}
+                () = shared.detach.cancelled() => {} // the next agent resumes
+                () = shared.leave.cancelled() => {}
+            }
+        });
+        Some(missing)
+    }
+
+    async fn keep_shipping(
+        &self,
+        mut wanted: watch::Receiver<(BackupRequest, WalDestination)>,
+        missing: &Mutex<Option<UnarchivedChanges>>,
+        clock: &dyn Clock,
+    ) {
+        let mut heard_at = clock.monotonic();
+        while clock.monotonic().saturating_sub(heard_at) < LAPSES_AFTER {
+            let (order, destination) = wanted.borrow_and_update().clone();
+            let stop = CancellationToken::new();
+            let mut work = std::pin::pin!(self.ship_until(&order, &destination, &stop, missing));
+            let ended = loop {
+                tokio::select! {
+                    ended = &mut work => break ended,
+                    Ok(()) = wanted.changed(), if !stop.is_cancelled() => {
+                        heard_at = clock.monotonic();
+                        let (now, at) = &*wanted.borrow_and_update();
+                        if (at, now.share, &now.log_to) != (&destination, order.share, &order.log_to) {
+                            stop.cancel();
+                        }
+                    }
+                    () = clock.sleep(LAPSES_AFTER), if !stop.is_cancelled() => stop.cancel(),
+                }
+            };
+            if let Err(why) = ended {
+                let known = lock(missing).clone();
+                if known.as_ref().is_none_or(|known| known.why != why) {
+                    tracing::warn!(workload = %order.workload, to = destination.to, why, "the log of its databases is not brought there");
+                }
+                *lock(missing) = Some(UnarchivedChanges { since: known.map_or_else(|| clock.now(), |known| known.since), why });
+                clock.sleep(RESTART_DELAY).await;
+                if wanted.has_changed().is_ok_and(|heard| heard) {
+                    heard_at = clock.monotonic();
+                }
+            }
+        }
+    }
+
+    async fn ship_until(
+        &self,
+        request: &BackupRequest,
+        destination: &WalDestination,
+        stop: &CancellationToken,
+        missing: &Mutex<Option<UnarchivedChanges>>,
+    ) -> Result<(), String> {
+        let mut tunnels = Tunnels::new();
+        let site = self.site(request, Some(&destination.to), destination.way.as_ref(), false, &mut tunnels)?;
+        let (log, name) = (self.wal_dir(&request.workload, request.log_to.as_deref())?, request.workload.workload.to_string());
+        let shipping = ContinuousTask::Log(WalShippingParams { log, name, site, from: destination.from, rate: request.share.rate });
+        let shipped = self.run_follow_worker(&shipping, request.share, stop, missing).await;
+        shipped.map_err(|error| format!("its worker broke down: {error}"))
+    }
+}
+
+/// Returns when a database last archived a file. `None` if archiving has not started.
+fn last_archived_at(log: &Path) -> io::Result<Option<SystemTime>> {
+    if !log.join(RECIPIENT).try_exists()? {
+        return Ok(None);
+    }
+    let mut newest = UNIX_EPOCH;
+    for entry in fs::read_dir(log)? {
+        let entry = entry?;
+        let inner = if entry.file_type()?.is_dir() { fs::read_dir(entry.path())?.collect() } else { vec![Ok(entry)] };
+        for entry in inner {
+            let entry = entry?;
+            let name = entry.file_name();
+            let name = name.to_string_lossy();
+            // Skip hidden temporary files, files removed during the listing, and parts that the follower captured
+            // itself.
+            if let Ok(meta) = entry.metadata()
+                && !name.starts_with('.')
+                && complete_file_name(&name).is_none()
+            {
+                newest = newest.max(meta.modified()?);
+            }
+        }
+    }
+    Ok(Some(newest))
+}
+
+/// Returns since when the archive has had no gap in any database. `None` if it never had one, or gaps cannot be
+/// detected.
+fn contiguous_since(log: &Path, now: SystemTime) -> Option<Timestamp> {
+    let stretch = |file: &fs::DirEntry| SqliteSegment::parse(file.file_name().to_str()?.strip_suffix(ENCRYPTED_SUFFIX)?);
+    let since = |system: fs::DirEntry| {
+        let files: Vec<fs::DirEntry> = fs::read_dir(system.path()).into_iter().flatten().flatten().collect();
+        SqliteSegment::contiguous_since(files.iter().filter_map(stretch).collect()).or_else(|| after_gap(&files, now))
+    };
+    fs::read_dir(log).ok()?.flatten().filter_map(since).max()
+}
+
+/// Returns when PostgreSQL archived the first segment after the last gap. Gaps between old segments are ignored,
+/// because shipped files are trimmed.
+fn after_gap(files: &[fs::DirEntry], now: SystemTime) -> Option<Timestamp> {
+    let at = |file: &fs::DirEntry| file.metadata().ok()?.modified().ok();
+    let mut known: Vec<(String, &fs::DirEntry)> = files
+        .iter()
+        .filter_map(|file| {
+            Some((file.file_name().to_str()?.strip_suffix(ENCRYPTED_SUFFIX).filter(|name| name.len() == 24)?.to_owned(), file))
+        })
+        .collect();
+    known.sort_by(|a, b| a.0.cmp(&b.0));
+    let gaps = known
+        .windows(2)
+        .filter(|pair| !is_consecutive(&pair[0].0, &pair[1].0) && at(pair[0].1).is_some_and(|at| at + LOCAL_RETENTION > now));
+    gaps.filter_map(|pair| at(pair[1].1).map(timestamp)).max()
+}
+
+/// Whether no segment can be missing between two segment names. A new timeline may start at any position.
+fn is_consecutive(before: &str, next: &str) -> bool {
+    let part = |name: &str, n: usize| name.get(n * 8..n * 8 + 8).and_then(|part| u32::from_str_radix(part, 16).ok());
+    let [(timeline, high, low), (next_timeline, next_high, next_low)] =
+        [before, next].map(|name| (part(name, 0), part(name, 1), part(name, 2)));
+    // The range of the low number depends on the segment size.
+    let is_next = |number: Option<u32>, next: Option<u32>| number.and_then(|number| number.checked_add(1)) == next;
+    timeline != next_timeline || (high == next_high && is_next(low, next_low)) || (is_next(high, next_high) && next_low == Some(0))
+}
+
+/// Returns since when a database has had unarchived writes. `archived_at` is the time it last archived a file.
+///
+/// The current segment does not count: even an idle server writes a little now and then without archiving.
+fn archive_lag_since(volumes: &[PathBuf], archived_at: SystemTime) -> Option<SystemTime> {
+    (segments_written_since(volumes, archived_at) > 1).then_some(archived_at)
+}
+
+/// Counts the WAL segments that a database has written to since it last archived one.
+fn segments_written_since(volumes: &[PathBuf], archived_at: SystemTime) -> usize {
+    let Some((volume, data)) = volumes.iter().find_map(|volume| find_database(volume)) else { return 0 };
+    let files = volume.list(&data.join("pg_wal")).into_iter().flatten().filter(|(name, _)| name.len() == 24);
+    files.filter(|(_, meta)| meta.modified().is_ok_and(|written| written > archived_at + SLACK)).count()
+}
+
+/// Returns the system identifier of the database in a volume.
+fn system_identifier(volume: &Path) -> Option<u64> {
+    let (volume, data) = find_database(volume)?;
+    let mut first = [0; 8];
+    volume.open_file(&data.join(CONTROL)).ok()?.read_exact(&mut first).ok()?;
+    Some(u64::from_le_bytes(first))
+}
+
+/// Finds the data directory in a volume. The workload controls its contents, so no symlink may lead outside the volume,
+/// and nothing that could block is opened.
+fn find_database(volume: &Path) -> Option<(ConfinedDir, PathBuf)> {
+    let volume = ConfinedDir::open(volume).ok()?;
+    let data = data_dir(&volume, Path::new("."), 0)?;
+    Some((volume, data))
+}
+
+fn data_dir(volume: &ConfinedDir, dir: &Path, depth: usize) -> Option<PathBuf> {
+    if ["PG_VERSION", CONTROL].iter().all(|file| volume.open_file(&dir.join(file)).is_ok()) {
+        return Some(dir.to_owned());
+    }
+    let mut inner = volume.list(dir).ok().filter(|_| depth < DEPTH_MAX)?.filter(|(_, meta)| meta.is_dir());
+    inner.find_map(|(name, _)| data_dir(volume, &dir.join(name), depth + 1))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unarchived_changes_are_detected() {
+        let dir = tempfile::tempdir().unwrap();
+        let (log, volume) = (dir.path().join("log"), dir.path().join("data"));
+        assert_eq!(last_archived_at(&log).unwrap(), None);
+        let wal = volume.join("16/main/pg_wal");
+        for dir in [&log.join("7"), &wal, &volume.join("16/main/global")] {
+            fs::create_dir_all(dir).unwrap();
+        }
+        for file in ["16/main/PG_VERSION", "16/main/global/pg_control"] {
+            fs::write(volume.join(file), "16").unwrap();
+        }
+        let at = |seconds| UNIX_EPOCH + Duration::from_secs(seconds);
+        let touch = |path: PathBuf, seconds| fs::File::create(path).unwrap().set_modified(at(seconds)).unwrap();
+        touch(log.join(RECIPIENT), 100);
+        touch(log.join("7/000000010000000000000001.zst.age"), 200);
+        touch(log.join("7/.unfinished"), 300);
+        touch(log.join("7/000000010000000000000002.more-1777897800250-3.zst.age"), 300);
+        let archived_at = last_archived_at(&log).unwrap().unwrap();
+        assert_eq!(archived_at, at(200));
+        touch(wal.join("000000010000000000000002"), 201);
+        touch(wal.join("other"), 900);
+        assert_eq!(archive_lag_since(std::slice::from_ref(&volume), archived_at), None);
+        touch(wal.join("000000010000000000000002"), 210);
+        assert_eq!(archive_lag_since(std::slice::from_ref(&volume), archived_at), None, "it may only have rested");
+        touch(wal.join("000000010000000000000003"), 220);
+        assert_eq!(archive_lag_since(&[volume], archived_at), Some(at(200)));
+        assert_eq!(contiguous_since(&log, at(1000)), None);
+        for (file, seconds) in [("0000000100000000000000FE", 300), ("0000000100000000000000FF", 301), ("000000010000000100000000", 302)] {
+            touch(log.join(format!("7/{file}.zst.age")), seconds);
+        }
+        let gap = Some(timestamp(at(300)));
+        assert_eq!(contiguous_since(&log, at(1000)), gap, "there was a first one");
+        touch(log.join("7/000000020000000100000005.zst.age"), 400);
+        touch(log.join("7/000000020000000100000007.unfinished-1777897800250.zst.age"), 500);
+        assert_eq!(contiguous_since(&log, at(1000)), gap, "another history");
+        for (system, stretch) in [(8, (1, 5)), (8, (5, 9)), (9, (2, 3)), (9, (4, 4)), (9, (4, 8))] {
+            let at = |moment: u64| Timestamp(1_777_897_800_000 + moment);
+            let stretch = SqliteSegment { from: at(stretch.0), until: at(stretch.1) };
+            fs::create_dir_all(log.join(system.to_string())).unwrap();
+            fs::write(log.join(format!("{system}/{stretch}{ENCRYPTED_SUFFIX}")), "").unwrap();
+        }
+        assert_eq!(contiguous_since(&log, at(1000)), Some(Timestamp(1_777_897_800_004)), "the last gap in any");
+    }
+
+    #[test]
+    fn symlink_or_fifo_in_place_of_pg_control_is_ignored() {
+        let dir = tempfile::tempdir().unwrap();
+        let (volume, outside) = (dir.path().join("data"), dir.path().join("secret"));
+        fs::create_dir_all(volume.join("global")).unwrap();
+        fs::write(volume.join("PG_VERSION"), "16").unwrap();
+        fs::write(&outside, "12345678").unwrap();
+        let control = volume.join(CONTROL);
+        fs::write(&control, 7u64.to_le_bytes()).unwrap();
+        assert_eq!(system_identifier(&volume), Some(7));
+        fs::remove_file(&control).unwrap();
+        std::os::unix::fs::symlink(&outside, &control).unwrap();
+        assert_eq!(system_identifier(&volume), None, "a link that leads out");
+        fs::remove_file(&control).unwrap();
+        rustix::fs::mknodat(rustix::fs::CWD, &control, rustix::fs::FileType::Fifo, rustix::fs::Mode::RWXU, 0).unwrap();
+        assert_eq!(system_identifier(&volume), None, "a pipe into which nobody writes");
+    }
+}

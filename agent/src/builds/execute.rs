@@ -1,0 +1,334 @@
+//! Executes one build, from its source to an artifact stored on the servers.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use optimus_common::build::{BuildFailure, BuildJob, BuildProduct, BuildUpdate, Cache};
+use optimus_common::env::Env;
+use optimus_common::protocol::ArtifactOffer;
+use optimus_common::{Reason, Timestamp};
+use optimus_host::bundle::{PackError, PackOptions, PackedBundle, pack};
+use optimus_host::telemetry::ErrorChain;
+use optimus_runner::StartFile;
+use tokio::sync::watch;
+
+use super::sandbox::{self, BuildSandbox};
+use super::{Builds, caches, egress_proxy, image, join_optional, shebang};
+use crate::driver::process;
+use crate::driver::process::supervisor::{self, RunnerHandle};
+use crate::driver::{Run, StartError};
+use crate::isolation::network::NetworkNamespace;
+use crate::launcher::toolchains;
+use crate::logs;
+use crate::manager::make_dir;
+
+/// A build is stopped when free space falls below this, because the node's workloads use the same disk.
+const DISK_FREE_MIN: u64 = 512 << 20;
+const DISK_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The reason a build produced no artifact.
+pub(super) enum ExecuteError {
+    /// The build would fail on any node.
+    Failed(BuildFailure),
+    /// This node is at fault.
+    NodeFault(String),
+}
+
+impl ExecuteError {
+    pub(super) fn failed(why: impl Into<String>) -> ExecuteError {
+        ExecuteError::Failed(BuildFailure { why: why.into(), last_lines: vec![] })
+    }
+}
+
+impl From<std::io::Error> for ExecuteError {
+    fn from(error: std::io::Error) -> ExecuteError {
+        ExecuteError::NodeFault(error.to_string())
+    }
+}
+
+pub(super) async fn run_build(builds: &Arc<Builds>, order: &BuildJob, tell: &watch::Sender<BuildUpdate>, env: &Env) -> BuildUpdate {
+    let log = BuildLogWriter { dir: builds.dir_of(order.id), env: env.clone() };
+    let made = match &order.plan.dockerfile {
+        Some(file) => image::build(builds, order, file, tell, &log).await,
+        None => BuildExecutor { builds, order, updates: tell, log: &log }.run().await,
+    };
+    match made {
+        Ok(outcome) => BuildUpdate::Done(outcome),
+        Err(ExecuteError::Failed(failure)) => {
+            log.remark(u32::MAX, &format!("the build failed: {}", failure.why));
+            BuildUpdate::Failed(failure)
+        }
+        Err(ExecuteError::NodeFault(why)) => {
+            log.remark(u32::MAX, &format!("this node could not build it: {why}"));
+            tracing::warn!(build = %order.id, why, "a build came to nothing here");
+            BuildUpdate::Broken(why)
+        }
+    }
+}
+
+/// A build's log: the output of its steps, and the agent's messages between them.
+pub(super) struct BuildLogWriter {
+    pub dir: PathBuf,
+    pub env: Env,
+}
+
+impl BuildLogWriter {
+    /// Appends a message to the log of `attempt`, in the same place and format as a runner.
+    pub fn remark(&self, attempt: u32, text: &str) {
+        let dir = self.dir.join(attempt.to_string());
+        let Timestamp(now) = self.env.clock.now();
+        let lines: String = text.lines().map(|line| format!("{now} E {line}\n")).collect();
+        let written = make_dir(&dir)
+            .and_then(|()| fs::OpenOptions::new().append(true).create(true).open(dir.join("log.0")))
+            .and_then(|mut file| file.write_all(lines.as_bytes()));
+        if let Err(error) = written {
+            tracing::warn!(dir = %dir.display(), %error, "a remark on a build was not written");
+        }
+    }
+}
+
+/// Completes with a message when the build's disk is nearly full.
+pub(super) async fn disk_is_full(log: &BuildLogWriter) -> String {
+    loop {
+        log.env.clock.sleep(DISK_POLL_INTERVAL).await;
+        let Ok(disk) = rustix::fs::statvfs(&log.dir) else { continue };
+        if disk.f_bavail.saturating_mul(disk.f_frsize) < DISK_FREE_MIN {
+            return "the node's disk is nearly full".into();
+        }
+    }
+}
+
+struct BuildExecutor<'a> {
+    builds: &'a Arc<Builds>,
+    order: &'a BuildJob,
+    updates: &'a watch::Sender<BuildUpdate>,
+    log: &'a BuildLogWriter,
+}
+
+/// Returns the attempt number under which a step (counted from 1) logs. The preceding number holds the agent's message
+/// about it.
+fn attempt(step: usize) -> u32 {
+    step as u32 * 2
+}
+
+impl BuildExecutor<'_> {
+    async fn run(&self) -> Result<BuildProduct, ExecuteError> {
+        let BuildExecutor { builds, order, updates: tell, log } = *self;
+        let tree = builds.config.artifacts.tree(order.source).await.map_err(|error| ExecuteError::NodeFault(error.to_string()))?;
+        let (this, ordered) = (builds.clone(), order.clone());
+        let (room, egress, servers) = blocking(move || {
+            this.sweep_caches();
+            let (room, egress) = BuildSandbox::make(&this, &ordered, &tree.path()).map_err(ExecuteError::NodeFault)?;
+            Ok((Arc::new(room), egress, sandbox::addresses(&ordered.servers)))
+        })
+        .await?;
+        for remark in &room.remarks {
+            log.remark(0, remark);
+        }
+        let steps = async {
+            let kept = self.restore_caches(&room).await?;
+            let left = order.plan.timeout.as_duration();
+            let steps = self.run_steps(&room, &kept);
+            match tokio::time::timeout(left, steps).await {
+                Ok(done) => done?,
+                Err(_) => {
+                    let BuildUpdate::Step(step) = *tell.borrow() else { return Err(ExecuteError::NodeFault("it lost count".into())) };
+                    let why = format!("{} was not done within `build.timeout`, {}", self.describe_step(step as usize), order.plan.timeout);
+                    let last_lines = self.last_lines(attempt(step as usize));
+                    return Err(ExecuteError::Failed(BuildFailure { why, last_lines }));
+                }
+            }
+            tell.send_replace(BuildUpdate::Step(order.plan.steps.len() as u32 + 1));
+            self.save_unkeyed_caches(&room, &kept).await
+        };
+        let (dir, env) = (log.dir.clone(), log.env.clone());
+        let remark = move |text: String| BuildLogWriter { dir: dir.clone(), env: env.clone() }.remark(u32::MAX - 1, &text);
+        let run_proxy = async {
+            match egress {
+                Some(egress) => egress_proxy::serve(egress, servers, remark).await.map_err(ExecuteError::from),
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            done = steps => done?,
+            Err(broken) = run_proxy => return Err(broken),
+            full = disk_is_full(log) => return Err(ExecuteError::NodeFault(full)),
+        }
+        self.pack(room).await
+    }
+
+    /// Describes a step, as in `step 2 of 3 (npm ci)`.
+    fn describe_step(&self, step: usize) -> String {
+        let steps = self.order.plan.display_steps();
+        format!("step {step} of {} ({})", steps.len(), steps.get(step.wrapping_sub(1)).map_or("", String::as_str))
+    }
+
+    fn last_lines(&self, attempt: u32) -> Vec<String> {
+        logs::last_lines(&self.log.dir, attempt).unwrap_or_default()
+    }
+
+    async fn run_steps(&self, sandbox: &Arc<BuildSandbox>, kept: &[CacheSlot]) -> Result<(), ExecuteError> {
+        let plan = &self.order.plan;
+        for (n, step) in plan.steps.iter().enumerate() {
+            let number = n + 1;
+            self.updates.send_replace(BuildUpdate::Step(number as u32));
+            let fills = step.fills.as_ref().and_then(|name| kept.iter().find(|kept| kept.cache.name == *name));
+            if fills.is_some_and(|kept| kept.found) {
+                self.log.remark(attempt(number) - 1, &format!("# {}: as before, nothing to do", step.run.display()));
+                continue;
+            }
+            self.log.remark(attempt(number) - 1, &format!("$ {}", step.run.display()));
+            self.run_step(sandbox, number, step.run.argv()).await?;
+            let last = !plan.steps[number..].iter().any(|later| later.fills == step.fills);
+            if let Some(kept) = fills.filter(|_| last) {
+                self.save_cache(sandbox, kept).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn run_step(&self, sandbox: &Arc<BuildSandbox>, number: usize, argv: Vec<String>) -> Result<(), ExecuteError> {
+        let (sandbox, runner, env, attempt) = (sandbox.clone(), self.builds.config.runner.clone(), self.log.env.clone(), attempt(number));
+        let run = blocking(move || launch(&sandbox, &runner, attempt, argv, &env)).await;
+        let run = run.map_err(|end| match end {
+            // The message names the missing program. A failure in another start step is this node's fault.
+            ExecuteError::Failed(failure) => {
+                ExecuteError::Failed(BuildFailure { why: format!("{}: {}", self.describe_step(number), failure.why), ..failure })
+            }
+            broken => broken,
+        })?;
+        let ended = run.wait().await;
+        match ended.reason {
+            Reason::Exited { exit } if exit.code == Some(0) => Ok(()),
+            Reason::ExitUnknown { what } => Err(ExecuteError::NodeFault(what)),
+            reason => {
+                let why = format!("{}: {reason}", self.describe_step(number));
+                Err(ExecuteError::Failed(BuildFailure { why, last_lines: self.last_lines(attempt) }))
+            }
+        }
+    }
+
+    async fn restore_caches(&self, sandbox: &Arc<BuildSandbox>) -> Result<Vec<CacheSlot>, ExecuteError> {
+        let (builds, order, sandbox) = (self.builds.clone(), self.order.clone(), sandbox.clone());
+        blocking(move || {
+            let (source, tools) = (join_optional(&sandbox.app, order.dir.as_deref()), toolchains::versions(&order.plan));
+            let lay_out = |cache: &Cache| {
+                let place = builds.caches.path_for(&order.key, cache, &source, &tools)?;
+                let at = caches::path_in_build(cache, &sandbox.home, &source);
+                if caches::is_behind_a_link(&sandbox.dir, &at) {
+                    return Err(ExecuteError::failed(format!("the cache {} lies behind a link", cache.name)));
+                }
+                let found = builds.caches.restore(&place, &at, sandbox.owner)?;
+                Ok(CacheSlot { cache: cache.clone(), cache_dir: place, at, found })
+            };
+            order.plan.caches.iter().map(lay_out).collect()
+        })
+        .await
+    }
+
+    async fn save_cache(&self, sandbox: &Arc<BuildSandbox>, kept: &CacheSlot) -> Result<(), ExecuteError> {
+        let (builds, owner, cache_dir, at) = (self.builds.clone(), sandbox.owner, kept.cache_dir.clone(), kept.at.clone());
+        let name = kept.cache.name.clone();
+        blocking(move || {
+            // The build succeeds without its cache.
+            if let Err(error) = builds.caches.save(&cache_dir, &at, owner) {
+                tracing::warn!(cache = name, %error, "a cache of a build was not kept");
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Saves the unkeyed caches, which each build finds as the previous one left them.
+    async fn save_unkeyed_caches(&self, sandbox: &Arc<BuildSandbox>, all: &[CacheSlot]) -> Result<(), ExecuteError> {
+        for kept in all.iter().filter(|kept| kept.cache.key.is_empty()) {
+            self.save_cache(sandbox, kept).await?;
+        }
+        Ok(())
+    }
+
+    async fn pack(&self, room: Arc<BuildSandbox>) -> Result<BuildProduct, ExecuteError> {
+        let (file, dir) = (room.dir.join(sandbox::ARTIFACT), self.order.dir.clone());
+        let (to, leave_out) = (file.clone(), self.order.plan.leave_out.clone());
+        let packed = blocking(move || {
+            // A process that outlived its step could modify files while they are packed.
+            if let Some(group) = &room.group {
+                group.kill_all();
+            }
+            shebang::relocate(&room.app, &room.app_seen)?;
+            let below = |path: String| dir.as_ref().map_or_else(|| path.clone(), |dir| format!("{dir}/{path}"));
+            let options = PackOptions::built(leave_out.into_iter().map(below).collect(), room.owner.0);
+            let mut out = File::options().read(true).write(true).create(true).truncate(true).open(&to)?;
+            pack(&room.app, &mut out, &options).map_err(|error| match error {
+                PackError::Write(error) => ExecuteError::NodeFault(error.to_string()),
+                error => ExecuteError::failed(format!("what was built cannot be packed: {}", ErrorChain(&error))),
+            })
+        });
+        let packed = packed.await?;
+        upload_artifact(self.builds, self.order, &packed, &file).await?;
+        Ok(BuildProduct { artifact: packed.digest, image: None })
+    }
+}
+
+/// Uploads the artifact to the servers and deletes the file.
+pub(super) async fn upload_artifact(builds: &Builds, order: &BuildJob, packed: &PackedBundle, file: &Path) -> Result<(), ExecuteError> {
+    let offer = ArtifactOffer { build: order.id, digest: packed.digest, size: packed.size };
+    let offered = builds.config.artifacts.upload(&offer, file).await;
+    if let Err(error) = fs::remove_file(file) {
+        tracing::warn!(file = %file.display(), %error, "failed to delete a packed artifact");
+    }
+    offered.map_err(ExecuteError::NodeFault)
+}
+
+/// One of the plan's caches: its storage path and its path in the build.
+struct CacheSlot {
+    cache: Cache,
+    cache_dir: PathBuf,
+    at: PathBuf,
+    found: bool,
+}
+
+/// Starts a step. Blocking.
+fn launch(sandbox: &BuildSandbox, runner: &Path, attempt: u32, argv: Vec<String>, env: &Env) -> Result<Arc<dyn Run>, ExecuteError> {
+    let run_dir = sandbox.dir.join(attempt.to_string());
+    make_dir(&run_dir)?;
+    let start = sandbox.start(attempt, argv);
+    let supervised = start_in(sandbox.network.as_deref(), runner, &run_dir, &start).map_err(|reason| match reason {
+        Reason::StartFailed { .. } => ExecuteError::NodeFault(reason.to_string()),
+        reason => ExecuteError::failed(reason.to_string()),
+    })?;
+    Ok(process::adopt_runner(env.clone(), sandbox.group.clone(), run_dir, attempt, supervised)?)
+}
+
+/// Starts a program in a network namespace. Blocking.
+pub(super) fn start_in(
+    network: Option<&NetworkNamespace>,
+    runner: &Path,
+    run_dir: &Path,
+    start: &StartFile,
+) -> Result<RunnerHandle, Reason> {
+    let launched = std::thread::scope(|scope| {
+        // Use a short-lived thread, so that only it and its children enter the namespace.
+        let launch = || {
+            network.map_or(Ok(()), NetworkNamespace::enter).map_err(|error| StartError::step("enter its network", error))?;
+            supervisor::launch(runner, run_dir, start)
+        };
+        scope.spawn(launch).join().unwrap_or_else(|_| Err(StartError::step("start it", "a thread of the agent broke down")))
+    });
+    launched.map_err(|error| error.reason)
+}
+
+/// Runs `work` on the blocking thread pool.
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, ExecuteError> + Send + 'static,
+) -> Result<T, ExecuteError> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(done) => done,
+        // The runtime is shutting down with the agent, so there is nobody to report to.
+        Err(cut_off) if cut_off.is_cancelled() => std::future::pending().await,
+        Err(panicked) => Err(ExecuteError::NodeFault(panicked.to_string())),
+    }
+}

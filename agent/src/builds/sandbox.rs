@@ -1,0 +1,281 @@
+//! The sandbox for a build's steps: private directories, user, cgroup and network.
+//!
+//! Steps always see their directories at the same paths, so that paths recorded in caches stay valid.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io;
+use std::net::IpAddr;
+use std::os::unix::fs::{DirBuilderExt as _, chown};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use optimus_common::BuildId;
+use optimus_common::build::{BuildJob, BuildNetwork};
+use optimus_common::spec::SandboxProfile;
+use optimus_host::open_files;
+use optimus_runner::{StartFile, User};
+
+use super::{Builds, join_optional};
+use crate::artifacts::{Owner, copy_tree};
+use crate::driver::environment::{DEFAULT_PATH, default_path, uninstalled_executable};
+use crate::driver::process::sandbox;
+use crate::driver::users;
+use crate::isolation::network::{EgressSockets, NetworkNamespace, RESOLVER};
+use crate::isolation::{ControlGroup, Limits};
+use crate::launcher::toolchains;
+use crate::manager::make_dir;
+
+/// Maximum number of processes and threads in a build.
+const PIDS: u32 = 1024;
+/// UIDs for builds, one per running build, from a range that distributions leave free.
+const USERS: std::ops::Range<u32> = 60_600..60_700;
+/// Log segment size for one step. The oldest segments are dropped.
+const LOG_SEGMENT: u64 = 2 << 20;
+const LOG_SEGMENTS: u32 = 4;
+const UMASK: u32 = 0o022;
+/// Where steps see their source and home, whatever the path and permissions of the agent's directory.
+const MOUNT_ROOT: &str = "/run/optimus/build";
+/// Where steps find `optimus` if it is not installed. Its real directory may be hidden from them or closed to their
+/// user.
+const OWN_BIN: &str = "/run/optimus/build/bin";
+/// Working directories, which are deleted with the build.
+const WORK_DIRS: [&str; 6] = ["app", "home", "tmp", "shm", "etc", ENGINE];
+/// Working directory of the image engine.
+pub const ENGINE: &str = "engine";
+
+/// A UID reserved for one build, released on drop.
+#[derive(Debug)]
+pub struct BuildUid {
+    number: u32,
+    held: Arc<Mutex<BTreeSet<u32>>>,
+}
+
+impl BuildUid {
+    fn take(held: &Arc<Mutex<BTreeSet<u32>>>) -> Option<BuildUid> {
+        let mut all = held.lock().unwrap_or_else(PoisonError::into_inner);
+        let number = USERS.into_iter().find(|number| !all.contains(number))?;
+        all.insert(number);
+        Some(BuildUid { number, held: held.clone() })
+    }
+}
+
+impl Drop for BuildUid {
+    fn drop(&mut self) {
+        self.held.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.number);
+    }
+}
+
+/// The isolated environment in which one build's steps run.
+pub struct BuildSandbox {
+    /// `builds/ID`
+    pub dir: PathBuf,
+    /// Path of the source on the host. `app_seen` is its path inside the sandbox.
+    pub app: PathBuf,
+    pub app_seen: PathBuf,
+    pub home: PathBuf,
+    /// Owner of all files in the sandbox.
+    pub owner: Owner,
+    pub network: Option<Arc<NetworkNamespace>>,
+    pub group: Option<Arc<ControlGroup>>,
+    /// Warnings about isolation that is missing, where that is allowed.
+    pub remarks: Vec<String>,
+    template: StartFile,
+    _user: Option<BuildUid>,
+}
+
+pub fn group_name(id: BuildId) -> String {
+    format!("build.{id}")
+}
+
+/// Names of the temporary files that are passed on to an engine or a server.
+pub const ARTIFACT: &str = "artifact";
+pub const CONTEXT: &str = "context.tar";
+pub const IMAGE: &str = "image.tar";
+
+/// Deletes everything of a build except its logs. Blocking.
+pub fn clear(dir: &Path) {
+    for file in [ARTIFACT, CONTEXT, IMAGE] {
+        match fs::remove_file(dir.join(file)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                tracing::warn!(dir = %dir.display(), file, %error, "failed to delete a file of a build");
+            }
+            _ => {}
+        }
+    }
+    for part in WORK_DIRS {
+        match fs::remove_dir_all(dir.join(part)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                tracing::warn!(dir = %dir.display(), part, %error, "failed to delete a directory of a build");
+            }
+            _ => {}
+        }
+    }
+}
+
+impl BuildSandbox {
+    /// Creates the sandbox and copies the source into it. The error says what this node cannot do. Blocking.
+    pub fn make(builds: &Builds, order: &BuildJob, source: &Path) -> Result<(BuildSandbox, Option<EgressSockets>), String> {
+        let failed = |what: &'static str| move |error: io::Error| format!("failed to {what}: {error}");
+        let root = users::current().uid == 0;
+        let mut remarks = Vec::new();
+        if !root {
+            if !builds.config.allow_unenforced {
+                return Err("only an agent that runs as root can build".into());
+            }
+            remarks.push("the agent does not run as root: this build runs as its user, in the host's network".to_owned());
+        }
+        let user = if root { Some(BuildUid::take(&builds.users).ok_or("too many builds at a time")?) } else { None };
+        let current = users::current();
+        let owner = user.as_ref().map_or((current.uid, current.gid), |user| (user.number, user.number));
+
+        let dir = builds.dir_of(order.id);
+        make_dir(&dir).map_err(failed("make its directory"))?;
+        clear(&dir);
+        copy_tree(source, &dir.join("app"), Some(owner)).map_err(failed("lay out the source"))?;
+        for part in ["home", "tmp", "shm"] {
+            fs::DirBuilder::new().mode(0o700).create(dir.join(part)).map_err(failed("make its directories"))?;
+            chown(dir.join(part), Some(owner.0), Some(owner.1)).map_err(failed("make its directories"))?;
+        }
+        if let Some(home) = &builds.config.settings.home {
+            fs::remove_dir(dir.join("home")).map_err(failed("make its home"))?;
+            copy_tree(home, &dir.join("home"), Some(owner)).map_err(|error| format!("failed to copy {}: {error}", home.display()))?;
+        }
+
+        let (binds, home_seen, app_seen) = match root {
+            true => prepare_mounts(&dir, owner, order.plan.network).map_err(failed("make its view of the host"))?,
+            false => (vec![], dir.join("home"), dir.join("app")),
+        };
+        let tmp_seen = if root { PathBuf::from("/tmp") } else { dir.join("tmp") };
+        let usual = if root { format!("{DEFAULT_PATH}:{OWN_BIN}") } else { default_path().to_owned() };
+        let writable = binds.iter().map(|(_, to)| to.clone()).filter(|to| !to.starts_with("/etc") && !to.is_file());
+        let fence = match root {
+            // Without Landlock the build may write wherever its user may, which outside its own files is nothing
+            // persistent.
+            true => {
+                sandbox::build_policy(SandboxProfile::Strict, writable).or_else(|_| sandbox::build_policy(SandboxProfile::Default, []))?
+            }
+            false => Default::default(),
+        };
+        let (network, egress) = match root {
+            true => {
+                let (network, egress) = network(order)?;
+                (Some(Arc::new(network)), egress)
+            }
+            false => (None, None),
+        };
+        let group = group(builds, order)?;
+        if group.is_none() {
+            remarks.push("this host has no control groups for us: the build runs without limits".to_owned());
+        }
+        let limits = group.as_deref();
+        let template = StartFile {
+            alloc: order.id.to_string(),
+            env: environment(builds, order, &app_seen, &home_seen, &tmp_seen, &usual).into_iter().collect(),
+            cwd: join_optional(&app_seen, order.dir.as_deref()).display().to_string(),
+            user: user.as_ref().map(|_| User { uid: owner.0, gid: owner.1, groups: vec![owner.1] }),
+            cgroup_procs: limits.map_or_else(Vec::new, ControlGroup::procs_files),
+            cgroup_kill: limits.and_then(ControlGroup::kill_file),
+            cgroup_freezer: limits.and_then(ControlGroup::freezer_file),
+            oom_file: limits.and_then(ControlGroup::oom_file),
+            peak_file: limits.and_then(ControlGroup::peak_file),
+            memory_limit: limits.map(|_| order.plan.memory.0),
+            log_segment: LOG_SEGMENT,
+            log_segments: LOG_SEGMENTS,
+            nofile: open_files::raise_limit(),
+            umask: UMASK,
+            binds,
+            seccomp: fence.seccomp,
+            restrict_writes: fence.writable.is_some(),
+            writable: fence.writable.unwrap_or_default(),
+            capabilities: fence.capabilities,
+            ..StartFile::default()
+        };
+        let (app, home) = (dir.join("app"), dir.join("home"));
+        Ok((BuildSandbox { dir, app, app_seen, home, owner, network, group, remarks, template, _user: user }, egress))
+    }
+
+    /// Returns the runner's start file for one command.
+    pub fn start(&self, attempt: u32, argv: Vec<String>) -> StartFile {
+        StartFile { attempt, argv, ..self.template.clone() }
+    }
+}
+
+/// Creates a build's network namespace, and its egress if the plan allows any.
+pub fn network(order: &BuildJob) -> Result<(NetworkNamespace, Option<EgressSockets>), String> {
+    NetworkNamespace::new(order.plan.network == BuildNetwork::Internet)
+        .map_err(|error| format!("this host's kernel cannot give builds a network of their own (5.9 or later can): {error}"))
+}
+
+/// Creates the cgroup that limits a build. Returns `None` if the host has no cgroups and may run without them.
+pub fn group(builds: &Builds, order: &BuildJob) -> Result<Option<Arc<ControlGroup>>, String> {
+    let limits =
+        Limits { cpu_millicores: Some(order.plan.cpu.0), memory_limit: Some(order.plan.memory.0), memory_request: None, pids: Some(PIDS) };
+    match &builds.cgroups {
+        Some(root) => {
+            let group = root.create(&group_name(order.id), &limits);
+            group.map(|group| Some(Arc::new(group))).map_err(|error| crate::ledger::error_chain(&error))
+        }
+        None if builds.config.allow_unenforced => Ok(None),
+        None => Err("this host has no control groups for us, so a build could not be limited".into()),
+    }
+}
+
+type MountLayout = (Vec<(PathBuf, PathBuf)>, PathBuf, PathBuf);
+
+/// Prepares the bind mounts. Also returns the home and source paths as the steps see them.
+fn prepare_mounts(dir: &Path, owner: Owner, network: BuildNetwork) -> io::Result<MountLayout> {
+    let (app, home, etc) = (Path::new(MOUNT_ROOT).join("app"), Path::new(MOUNT_ROOT).join("home"), dir.join("etc"));
+    for target in [&app, &home] {
+        fs::create_dir_all(target)?;
+    }
+    make_dir(&etc)?;
+    // Programs look up their user and home directory.
+    let (user, group) = owner;
+    let known = |file: &str| fs::read_to_string(format!("/etc/{file}")).unwrap_or_default();
+    fs::write(etc.join("passwd"), format!("build:x:{user}:{group}::{}:/bin/sh\n{}", home.display(), known("passwd")))?;
+    fs::write(etc.join("group"), format!("build:x:{group}:\n{}", known("group")))?;
+    let resolver = match network {
+        BuildNetwork::Internet => format!("nameserver {RESOLVER}\n"),
+        BuildNetwork::None => String::new(),
+    };
+    let kept = known("resolv.conf");
+    let kept = kept.lines().filter(|line| line.starts_with("search") || line.starts_with("options"));
+    fs::write(etc.join("resolv.conf"), kept.fold(resolver, |text, line| text + line + "\n"))?;
+
+    let mut binds = vec![(dir.join("app"), app.clone()), (dir.join("home"), home.clone())];
+    for file in ["passwd", "group", "resolv.conf"] {
+        if let Ok(target) = fs::canonicalize(format!("/etc/{file}")) {
+            binds.push((etc.join(file), target));
+        }
+    }
+    if let Some(own) = uninstalled_executable().filter(|own| own.is_file()) {
+        let target = Path::new(OWN_BIN).join("optimus");
+        fs::create_dir_all(OWN_BIN)?;
+        fs::OpenOptions::new().create(true).append(true).open(&target)?;
+        binds.push((own.to_owned(), target));
+    }
+    // Mount /tmp last: it may contain the agent's directory, which is hidden from then on.
+    for (part, target) in [("shm", "/dev/shm"), ("tmp", "/var/tmp"), ("tmp", "/tmp")] {
+        if Path::new(target).is_dir() {
+            binds.push((dir.join(part), target.into()));
+        }
+    }
+    Ok((binds, home, app))
+}
+
+/// Builds the steps' environment. The plan overrides the operator's settings, which override the defaults.
+fn environment(builds: &Builds, order: &BuildJob, app: &Path, home: &Path, tmp: &Path, usual_path: &str) -> BTreeMap<String, String> {
+    let source = join_optional(app, order.dir.as_deref());
+    let own = [("HOME", home), ("TMPDIR", tmp)].map(|(key, path)| (key.to_owned(), path.display().to_string()));
+    let usual = [("USER", "build"), ("LOGNAME", "build"), ("LANG", "C.UTF-8")].map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let given = builds.config.settings.env.clone().into_iter().chain(order.plan.env.clone());
+    let path = ("PATH".to_owned(), toolchains::path(&order.plan, &source, usual_path));
+    usual.into_iter().chain([path]).chain(given).chain(own).collect()
+}
+
+/// Resolves the addresses of the control plane's servers. Blocking, because of DNS lookups.
+pub fn addresses(servers: &[String]) -> BTreeSet<IpAddr> {
+    use std::net::ToSocketAddrs as _;
+    servers.iter().filter_map(|server| server.to_socket_addrs().ok()).flatten().map(|address| address.ip()).collect()
+}

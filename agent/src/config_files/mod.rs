@@ -1,0 +1,304 @@
+//! Renders the config files of allocations: settings, secrets and workload identity tokens.
+//!
+//! Templates can refer to the spec, the node's facts and the service endpoints sent by the servers. The endpoints are
+//! cached on disk, encrypted, so files can be rendered while no server is reachable. The files live on a tmpfs
+//! ([`disk`]) and are removed with their run.
+
+pub mod disk;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use optimus_common::env::Clock;
+use optimus_common::protocol::{Blob, DesiredAlloc, NodeFingerprint};
+use optimus_common::reason::Reason;
+use optimus_common::spec::{ConfigFile, Driver, OnChange, WorkloadSpec};
+use optimus_common::template::{self, Service, ServiceReplica, TemplateContext, TemplateNode, TemplateReplica, to_identifier};
+use optimus_common::{AllocId, WorkloadKey};
+use optimus_host::files;
+use tokio::sync::watch;
+use uuid::Uuid;
+use zeroize::Zeroizing;
+
+use self::disk::{RenderedFile, RenderedFiles, TmpfsRoot};
+use crate::ledger::{KIND_SERVICES, Sealer, error_chain};
+
+/// Maximum time a start waits for the services that its templates refer to. Well below the start deadline.
+const SERVICES_WAIT: Duration = Duration::from_secs(15);
+/// Name of the service endpoint cache in the agent's data directory.
+const SERVICES_CACHE_FILE: &str = "services";
+
+/// Endpoints of each service that templates on this node refer to.
+pub type Services = BTreeMap<WorkloadKey, Vec<ServiceReplica>>;
+
+/// Whether a spec has config files or identity tokens.
+pub fn has_any(spec: &WorkloadSpec) -> bool {
+    !spec.inside.files.is_empty() || !spec.inside.identity.is_empty()
+}
+
+/// The audience of tokens for AWS, and the variable in which AWS SDKs expect the token's path.
+const AWS_IDENTITY: (&str, &str) = ("sts.amazonaws.com", "AWS_WEB_IDENTITY_TOKEN_FILE");
+
+/// Returns one file per workload identity token. The path stays the same when the token is renewed.
+fn token_files(spec: &WorkloadSpec) -> impl Iterator<Item = RenderedFile> + '_ {
+    spec.inside.identity_tokens.iter().map(|(name, token)| RenderedFile {
+        name: format!("identity/{name}"),
+        at: None,
+        on_change: OnChange::Nothing,
+        bytes: Zeroizing::new(token.reveal().as_bytes().to_vec()),
+        variables: vec![],
+        path_variables: {
+            let ours = format!("OPTIMUS_IDENTITY_{}", to_identifier(name.as_str()).to_ascii_uppercase());
+            let amazon = spec.inside.identity.get(name).filter(|audience| *audience == AWS_IDENTITY.0).map(|_| AWS_IDENTITY.1.to_owned());
+            [ours].into_iter().chain(amazon).collect()
+        },
+    })
+}
+
+/// Renders config files for this node's allocations.
+pub struct ConfigFileRenderer {
+    root: TmpfsRoot,
+    /// Location and key of the endpoint cache. If `None`, endpoints are kept only in memory.
+    cache: Option<(PathBuf, Sealer)>,
+    writing: Mutex<()>,
+    services: watch::Sender<Arc<Services>>,
+    node: Mutex<TemplateNode>,
+}
+
+impl ConfigFileRenderer {
+    /// Creates the renderer. `owner` names the directory on the tmpfs, and must differ between agents on one host.
+    /// `cache` is the agent's data directory and the key for the endpoint cache.
+    pub fn new(owner: &str, kept: Option<(PathBuf, Sealer)>) -> Self {
+        let kept = kept.map(|(dir, sealer)| (dir.join(SERVICES_CACHE_FILE), sealer));
+        let known = kept.as_ref().and_then(|(path, sealer)| read_cache(path, sealer)).unwrap_or_default();
+        let (services, node) = (watch::Sender::new(Arc::new(known)), Mutex::default());
+        ConfigFileRenderer { root: TmpfsRoot::find(owner), cache: kept, writing: Mutex::default(), services, node }
+    }
+
+    pub fn root(&self) -> &TmpfsRoot {
+        &self.root
+    }
+
+    pub fn set_node(&self, facts: &NodeFingerprint) {
+        let pool = facts.pool.as_ref().map_or_else(|| "default".to_owned(), ToString::to_string);
+        let NodeFingerprint { name, address, arch, labels, .. } = facts.clone();
+        *self.node.lock().unwrap_or_else(PoisonError::into_inner) = TemplateNode { name, address, arch, pool, labels };
+    }
+
+    /// Subscribes to changes of service endpoints.
+    pub fn changes(&self) -> watch::Receiver<Arc<Services>> {
+        self.services.subscribe()
+    }
+
+    /// Applies a server's update of all services that this node's allocations refer to.
+    pub fn update_services(&self, services: &Blob) {
+        let told: Vec<Service> = match services.decode() {
+            Ok(told) => told,
+            Err(error) => return tracing::error!(%error, "cannot read where services are"),
+        };
+        self.services.send_if_modified(|known| {
+            let next = Arc::new(merge_services(known, told));
+            let changed = *known != next;
+            *known = next;
+            changed
+        });
+    }
+
+    /// Writes the latest service endpoints to the cache. Blocking.
+    pub fn persist_services(&self) {
+        let Some((path, sealer)) = &self.cache else { return };
+        let _one_at_a_time = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let services: Vec<Service> =
+            self.services.borrow().iter().map(|(key, copies)| Service { key: key.clone(), copies: copies.clone() }).collect();
+        let sealed = sealer.seal(KIND_SERVICES, AllocId(Uuid::nil()), &services);
+        if let Err(error) = files::write_private(path, &sealed) {
+            tracing::warn!(path = %path.display(), %error, "failed to keep where services are");
+        }
+    }
+
+    /// Builds the template context of an allocation.
+    fn template_context(&self, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> TemplateContext {
+        // Use the same ports as the `PORT` variables. Inside a container they can differ from the host's.
+        let port = |(name, host): &(String, u16)| match &spec.driver {
+            Driver::Container(container) => (to_identifier(name), container.inner_port(name, *host)),
+            Driver::Process => (to_identifier(name), *host),
+        };
+        let ports: Vec<(String, u16)> = alloc.ports.iter().map(port).collect();
+        let name = format!("{}-{}", alloc.key.workload, alloc.index);
+        let mut view = TemplateContext {
+            project: alloc.key.project.to_string(),
+            environment: alloc.key.environment.to_string(),
+            workload: alloc.key.workload.to_string(),
+            copy: TemplateReplica { id: alloc.id.to_string(), name, index: alloc.index },
+            node: self.node.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            port: ports.first().map(|(_, port)| *port),
+            ports: ports.into_iter().collect(),
+            env: spec.env.clone(),
+            secret: spec.secret_values.clone(),
+            services: BTreeMap::new(),
+        };
+        let known = self.services.borrow().clone();
+        for name in spec.referenced_services() {
+            let key = WorkloadKey { workload: name.clone(), ..alloc.key.clone() };
+            view.add_service(name, known.get(&key).cloned().unwrap_or_default());
+        }
+        view
+    }
+
+    /// Like [`ConfigFileRenderer::render`], for an allocation that is about to start. Waits briefly for missing
+    /// services, which may have been deployed at the same time.
+    ///
+    /// # Errors
+    /// Returns the reason that a file cannot be rendered.
+    pub async fn render_for_start(
+        &self,
+        alloc: &DesiredAlloc,
+        spec: &WorkloadSpec,
+        attempt: u32,
+        clock: &dyn Clock,
+    ) -> Result<Option<RenderedFiles>, Reason> {
+        let mut changes = self.changes();
+        let late = clock.sleep(SERVICES_WAIT);
+        tokio::pin!(late);
+        loop {
+            changes.borrow_and_update();
+            let (rendered, failed) = self.render(alloc, spec, attempt);
+            let Some(reason) = failed else { return Ok(rendered) };
+            if spec.referenced_services().is_empty() {
+                return Err(reason);
+            }
+            tokio::select! {
+                changed = changes.changed() => if changed.is_err() { return Err(reason) },
+                () = &mut late => return Err(reason),
+            }
+        }
+    }
+
+    /// Renders the files of an allocation from current data. Returns the files that rendered, and the reason for the
+    /// first failure.
+    pub fn render(&self, alloc: &DesiredAlloc, spec: &WorkloadSpec, attempt: u32) -> (Option<RenderedFiles>, Option<Reason>) {
+        if !has_any(spec) {
+            return (None, None);
+        }
+        let dir = match self.root.dir(alloc.id, attempt) {
+            Ok(dir) => dir,
+            Err(error) => return (None, Some(Reason::StartFailed { step: "make its files".to_owned(), error })),
+        };
+        let view = self.template_context(alloc, spec);
+        // A missing token may arrive with the next desired set.
+        let missing_token = spec.inside.identity.keys().find(|name| !spec.inside.identity_tokens.contains_key(*name));
+        let mut failed =
+            missing_token.map(|name| Reason::Missing { what: format!("the control plane gave no token for identity {name} yet") });
+        let mut rendered = RenderedFiles { dir, files: token_files(spec).collect() };
+        for (name, file) in &spec.inside.files {
+            match render_file(name, file, &view) {
+                Ok(file) => rendered.files.push(file),
+                Err(error) => failed = failed.or(Some(Reason::StartFailed { step: format!("make its file {name}"), error })),
+            }
+        }
+        (Some(rendered), failed)
+    }
+}
+
+fn render_file(name: &str, file: &ConfigFile, view: &TemplateContext) -> Result<RenderedFile, String> {
+    let bytes = template::render(&file.template, view)?;
+    let variables = if file.variables { template::parse_env_file(&bytes)? } else { vec![] };
+    let at = file.at.as_ref().map(PathBuf::from);
+    Ok(RenderedFile { name: name.to_owned(), at, on_change: file.on_change, bytes, variables, path_variables: vec![] })
+}
+
+/// Applies a service update. A service with no serving replica keeps its last endpoints: an empty list would break
+/// readers of the file, and the replicas may return at the same addresses.
+fn merge_services(known: &Services, told: Vec<Service>) -> Services {
+    let last = |key: &WorkloadKey| known.get(key).cloned().unwrap_or_default();
+    told.into_iter().map(|Service { key, copies }| if copies.is_empty() { (key.clone(), last(&key)) } else { (key, copies) }).collect()
+}
+
+fn read_cache(path: &std::path::Path, sealer: &Sealer) -> Option<Services> {
+    let bytes = match std::fs::read(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return None,
+        read => read.map_err(|error| error.to_string()),
+    };
+    let opened =
+        bytes.and_then(|bytes| sealer.open::<Vec<Service>>(KIND_SERVICES, AllocId(Uuid::nil()), &bytes).map_err(|e| error_chain(&e)));
+    match opened {
+        Ok(services) => Some(merge_services(&Services::new(), services)),
+        Err(error) => {
+            tracing::warn!(path = %path.display(), error, "forgot where services are: a server tells it again");
+            None
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::testing::{desired, spec, test_env};
+    use optimus_common::secret::SecretValue;
+
+    fn endpoints(ports: &[u16]) -> Vec<ServiceReplica> {
+        let copy = |port: &u16| ServiceReplica { name: "db-0".into(), address: "10.0.0.7".into(), port: *port, ports: BTreeMap::new() };
+        ports.iter().map(copy).collect()
+    }
+
+    fn services_update(ports: &[u16]) -> Blob {
+        let key = desired(1, &spec(&["true"])).key;
+        let key = WorkloadKey { workload: "db".parse().unwrap(), ..key };
+        Blob::encode(&vec![Service { key, copies: endpoints(ports) }])
+    }
+
+    fn render_template(files: &ConfigFileRenderer, template: &str) -> Result<String, Reason> {
+        let mut spec = spec(&["true"]);
+        spec.inside.files = BTreeMap::from([("a".to_owned(), ConfigFile::from_template(template.to_owned()).unwrap())]);
+        spec.secret_values = BTreeMap::from([("KEY".to_owned(), SecretValue::new("hunter2".to_owned()).unwrap())]);
+        let (rendered, failed) = files.render(&desired(1, &spec), &spec, 1);
+        if let Some(reason) = failed {
+            return Err(reason);
+        }
+        let rendered = rendered.unwrap();
+        assert!(!format!("{rendered:?}").contains("hunter2"));
+        Ok(String::from_utf8(rendered.files[0].bytes.to_vec()).unwrap())
+    }
+
+    #[test]
+    fn file_tracks_services_even_without_a_server() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || {
+            let sealer = Sealer::from_file(&dir.path().join("key"), test_env().entropy).unwrap();
+            ConfigFileRenderer::new("optimus-test", Some((dir.path().to_owned(), sealer)))
+        };
+        let files = open();
+        let template = "{{ secret.KEY }}@{{ services.db[0].address }}:{{ services.db[0].port }}";
+        let missing = render_template(&files, template).unwrap_err().to_string();
+        assert!(missing.contains("failed to make its file a: line 1: `services.db[0].address` has no value"), "{missing}");
+        files.update_services(&services_update(&[5432]));
+        assert_eq!(render_template(&files, template).unwrap(), "hunter2@10.0.0.7:5432");
+        files.update_services(&services_update(&[5433]));
+        files.persist_services();
+        files.update_services(&services_update(&[]));
+        assert_eq!(render_template(&files, template).unwrap(), "hunter2@10.0.0.7:5433", "the last there were");
+        assert_eq!(render_template(&open(), template).unwrap(), "hunter2@10.0.0.7:5433", "kept by the next agent");
+        assert!(!std::fs::read(dir.path().join(SERVICES_CACHE_FILE)).unwrap().windows(8).any(|w| w == b"10.0.0.7"));
+    }
+
+    #[test]
+    fn identity_token_is_a_file_and_required_for_start() {
+        let (files, mut spec) = (ConfigFileRenderer::new("optimus-test", None), spec(&["true"]));
+        let vault: optimus_common::Name = "my-vault".parse().unwrap();
+        spec.inside.identity.insert(vault.clone(), "https://vault".into());
+        let (rendered, failed) = files.render(&desired(1, &spec), &spec, 1);
+        assert!(failed.unwrap().to_string().contains("identity my-vault"));
+        assert!(rendered.unwrap().files.is_empty(), "nothing is changed by a set that came without");
+        spec.inside.identity_tokens.insert(vault, SecretValue::new("t0ken".to_owned()).unwrap());
+        let aws: optimus_common::Name = "aws".parse().unwrap();
+        spec.inside.identity.insert(aws.clone(), AWS_IDENTITY.0.into());
+        spec.inside.identity_tokens.insert(aws, SecretValue::new("t0ken".to_owned()).unwrap());
+        let (rendered, failed) = files.render(&desired(1, &spec), &spec, 1);
+        let told = rendered.unwrap().variables(std::path::Path::new("/run/optimus"));
+        assert_eq!(told[AWS_IDENTITY.1], "/run/optimus/identity/aws");
+        assert_eq!((failed, told["OPTIMUS_IDENTITY_MY_VAULT"].as_str()), (None, "/run/optimus/identity/my-vault"));
+    }
+}

@@ -1,0 +1,115 @@
+//! Generates `optimus.toml` from a detection result. It has only the lines that a user would write, each editable in
+//! place.
+
+use std::fmt::Write as _;
+
+use optimus_common::Name;
+use optimus_common::build::{BuildPlan, Tool};
+use optimus_common::spec::CommandLine;
+
+use super::{Detected, Health, Port, Process};
+
+/// Formats text as a TOML string.
+pub(super) fn quoted(text: &str) -> String {
+    toml::Value::String(text.to_owned()).to_string()
+}
+
+/// Renders a complete project file.
+pub fn project_file(name: &Name, found: &Detected) -> String {
+    let title = format!("{}{}", found.title[..1].to_uppercase(), &found.title[1..]);
+    let mut text = format!("# {title}. `optimus init --explain` says why, and how to change each choice.\n");
+    for note in &found.notes {
+        let _ = writeln!(text, "# Note: {note}");
+    }
+    text.push('\n');
+    match found.processes.as_slice() {
+        [one] => {
+            let _ = writeln!(text, "name = \"{name}\"");
+            workload(&mut text, found, one, true);
+        }
+        several => {
+            for (n, process) in several.iter().enumerate() {
+                let _ = writeln!(text, "{}[service.{}]", if n == 0 { "" } else { "\n" }, process.name.as_deref().unwrap_or(name.as_str()));
+                workload(&mut text, found, process, n == 0);
+            }
+        }
+    }
+    text
+}
+
+fn workload(text: &mut String, found: &Detected, process: &Process, is_first: bool) {
+    let mut add = |line: &str, note: &str| {
+        let _ = match note {
+            "" => writeln!(text, "{line}"),
+            note => writeln!(text, "{line:<28} # {note}"),
+        };
+    };
+    let build = &found.build;
+    let how = match (&build.dockerfile, &found.asked) {
+        (Some(file), _) => format!("build = {{ dockerfile = {} }}", quoted(file)),
+        (None, _) if build.steps.is_empty() => String::new(),
+        (None, Some(language)) => format!("build = {{ language = \"{language}\" }}"),
+        (None, None) => "build = \"auto\"".into(),
+    };
+    if !how.is_empty() {
+        add(&how, &build_summary(build));
+    }
+    // A built workload derives its node constraints from the build.
+    let rules: Vec<String> = build
+        .tools
+        .iter()
+        .filter(|tool| how.is_empty() && tool.version.is_some())
+        .filter_map(Tool::constraint)
+        .map(|rule| quoted(&rule.to_string()))
+        .collect();
+    if !rules.is_empty() {
+        add(&format!("constraints = [{}]", rules.join(", ")), "");
+    }
+    if let Some(run) = &process.run {
+        add(&format!("run = {}", quoted(run)), "");
+    }
+    match process.port {
+        Port::Given => add("port = \"auto\"", "a free port of the node; the process finds it in $PORT"),
+        Port::Fixed(port) => add(&format!("port = {port}"), "it listens there whatever $PORT says, so one copy fits on a node"),
+        Port::None => {}
+    }
+    if let Some(port) = process.inner_port {
+        add(&format!("container.ports.http = {port}"), "where it listens inside");
+    }
+    if let Some(health) = &process.health {
+        add(&format!("health = {}", self::health(health)), "");
+    }
+    if let Some(memory) = found.memory {
+        add(&format!("memory = \"{memory}\""), "reserved .. killed above");
+    }
+    if let Some(line) = found.release_command.as_ref().filter(|_| is_first) {
+        add(&format!("release_command = {}", quoted(line)), "once per deployment, before the first new copy");
+    }
+    for (key, value) in &found.env {
+        add(&format!("env.{key} = {}", quoted(value)), "");
+    }
+    // A static site needs no secrets.
+    if process.run.as_ref().is_none_or(|run| !run.starts_with("optimus serve ")) {
+        add("secrets = \"all\"", "those of the environment; or a list of names");
+    }
+}
+
+fn health(health: &Health) -> String {
+    match health {
+        Health::Path(path) => quoted(path),
+        Health::Command { command, interval, timeout } => {
+            let command = match command {
+                CommandLine::Shell(line) => quoted(line),
+                CommandLine::Argv(words) => format!("[{}]", words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(", ")),
+            };
+            format!("{{ command = {command}, interval = \"{interval}\", timeout = \"{timeout}\" }}")
+        }
+    }
+}
+
+/// Summarizes a build in a few words.
+fn build_summary(build: &BuildPlan) -> String {
+    let mut names: Vec<&str> = build.steps.iter().map(|step| step.name.as_str()).collect();
+    names.dedup();
+    if names.is_empty() { "an image, made on a node".into() } else { format!("on a node: {}", names.join(", ")) }
+}

@@ -1,0 +1,118 @@
+//! Commands that control a deployment: `optimus approve`, `promote`, `pause`, `resume`, `abort`, `retry` and
+//! `rollback`.
+
+use optimus_common::api::v1::{ActionResponse, DeploymentActionRequest};
+
+use crate::args::GlobalArgs;
+use crate::commands::scale::resolve_workload;
+use crate::commands::{ScopeArgs, Session, WaitArgs};
+use crate::error::Failure;
+use crate::output::Terminal;
+use crate::target;
+
+pub const APPROVE: &str = "Examples:
+  optimus approve web --env prod
+  optimus approve web --reason \"hotfix, agreed with Ana\"     also while the environment is frozen";
+pub const PAUSE: &str = "Examples:
+  optimus pause web --reason \"looking at the errors\"";
+pub const RESUME: &str = "Examples:
+  optimus resume web";
+pub const ABORT: &str = "Examples:
+  optimus abort web --reason \"wrong branch\"";
+pub const RETRY: &str = "Examples:
+  optimus retry web";
+pub const ROLLBACK: &str = "Examples:
+  optimus rollback web                to the release that ran before
+  optimus rollback web --to 12        to another that is still kept";
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// `web`, `env/web` or `project/env/web`
+    workload: String,
+    /// Reason to record with the action
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    #[command(flatten)]
+    scope: ScopeArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct RollbackArgs {
+    /// Release to roll back to [default: the previous one]
+    #[arg(long, value_name = "RELEASE")]
+    to: Option<u64>,
+    #[command(flatten)]
+    args: Args,
+}
+
+impl Args {
+    pub fn new(workload: String, reason: Option<String>, scope: ScopeArgs, wait: WaitArgs) -> Self {
+        Args { workload, reason, scope, wait }
+    }
+}
+
+/// An action on a deployment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RolloutAction {
+    Approve,
+    Promote,
+    Pause,
+    Resume,
+    Abort,
+    Retry,
+}
+
+impl RolloutAction {
+    fn as_str(self) -> &'static str {
+        match self {
+            RolloutAction::Approve => "approve",
+            RolloutAction::Promote => "promote",
+            RolloutAction::Pause => "pause",
+            RolloutAction::Resume => "resume",
+            RolloutAction::Abort => "abort",
+            RolloutAction::Retry => "retry",
+        }
+    }
+}
+
+pub async fn run(action: RolloutAction, args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+    send_action(action.as_str(), args, None, global, terminal).await
+}
+
+pub async fn rollback(args: &RollbackArgs, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+    send_action("rollback", &args.args, args.to, global, terminal).await
+}
+
+async fn send_action(verb: &str, args: &Args, to: Option<u64>, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+    let session = Session::open(global, &args.scope, terminal)?;
+    let key = resolve_workload(&session, &args.workload, verb).await?;
+    let path = format!("{}:{verb}", target::path(&key));
+    let request = DeploymentActionRequest { reason: args.reason.clone(), to };
+    let answer = session.client.post::<ActionResponse>(&path, &request, &format!("cannot {verb} {key}")).await?;
+    if terminal.json {
+        terminal.json_document(&answer.value)?;
+    }
+    let message = match verb {
+        "approve" => format!("the deployment of {key} is approved"),
+        "promote" => format!("{key} is promoted"),
+        "pause" => format!("the deployment of {key} is paused; `optimus resume {key}` lets it go on"),
+        "resume" => format!("the deployment of {key} goes on"),
+        "abort" => format!("the deployment of {key} is called off"),
+        "retry" => format!("{key} is tried again"),
+        _ => format!("{key} goes back"),
+    };
+    // Do not wait after a pause, which has no end, or for a deployment that is aborted or rolled back, which never
+    // succeeds.
+    let can_succeed = matches!(verb, "approve" | "promote" | "resume" | "retry")
+        || answer.value.deployment.as_ref().is_some_and(|d| d.trigger == "rollback");
+    if verb == "pause" || !can_succeed {
+        if !answer.value.changed {
+            terminal.note("nothing to do: it was so already");
+        }
+        terminal.note(&message);
+        return Ok(());
+    }
+    session.finish_action(answer.value, &args.wait, &message, answer.request_id.as_deref()).await
+}

@@ -1,0 +1,167 @@
+//! Parses backup destinations: the `to` and `copies_to` values of a policy. All other code stores a destination as the
+//! text that the user wrote.
+//!
+//! ```text
+//! /mnt/backup                                   a directory on the workload's node
+//! node:backup-1                                 another node
+//! s3://bucket/prefix?endpoint=URL&region=NAME&credentials=NAME
+//! ```
+
+use std::fmt;
+
+/// Maximum length of a destination, in bytes.
+pub const DESTINATION_MAX: usize = 1024;
+/// Default prefix of the secrets that hold a bucket's credentials. It yields the standard AWS variable names.
+const DEFAULT_CREDENTIALS_PREFIX: &str = "AWS";
+const DEFAULT_REGION: &str = "us-east-1";
+
+/// A parsed backup destination.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BackupDestination {
+    Directory(String),
+    /// Another node, by name.
+    Node(String),
+    S3(Bucket),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Bucket {
+    pub name: String,
+    /// The key prefix, without leading or trailing slashes. May be empty.
+    pub prefix: String,
+    /// If unset, the AWS endpoint for the region is used.
+    pub endpoint: Option<String>,
+    pub region: String,
+    credentials: String,
+}
+
+impl Bucket {
+    pub fn endpoint(&self) -> String {
+        self.endpoint.clone().unwrap_or_else(|| format!("https://s3.{}.amazonaws.com", self.region))
+    }
+
+    /// Returns the names of the secrets that hold the access key ID and the secret access key.
+    pub fn secret_names(&self) -> (String, String) {
+        (format!("{}_ACCESS_KEY_ID", self.credentials), format!("{}_SECRET_ACCESS_KEY", self.credentials))
+    }
+}
+
+impl BackupDestination {
+    /// Parses a destination. The error is a message for the user.
+    pub fn parse(text: &str) -> Result<BackupDestination, String> {
+        if text.len() > DESTINATION_MAX || text.chars().any(char::is_control) {
+            return Err(format!("a place for backups is a line of at most {DESTINATION_MAX} bytes"));
+        }
+        if let Some(name) = text.strip_prefix("node:") {
+            let good = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+            return if good {
+                Ok(BackupDestination::Node(name.to_owned()))
+            } else {
+                Err("write node:NAME, as `optimus nodes` shows it".into())
+            };
+        }
+        if let Some(bucket) = text.strip_prefix("s3://") {
+            return parse_bucket(bucket).map(BackupDestination::S3);
+        }
+        if text.starts_with('/') && !text.split('/').any(|part| part == "..") {
+            return Ok(BackupDestination::Directory(text.to_owned()));
+        }
+        Err("write a whole path without `..`, s3://BUCKET/PREFIX or node:NAME".into())
+    }
+
+    /// Returns whether the destination is on the same node as the data. `None` means the default directory next to the
+    /// volumes.
+    pub fn is_local(to: Option<&str>) -> bool {
+        to.is_none_or(|to| matches!(BackupDestination::parse(to), Ok(BackupDestination::Directory(_))))
+    }
+}
+
+fn parse_bucket(text: &str) -> Result<Bucket, String> {
+    let (path, options) = text.split_once('?').unwrap_or((text, ""));
+    let (name, prefix) = path.split_once('/').unwrap_or((path, ""));
+    let prefix = prefix.trim_matches('/');
+    let plain = |text: &str, more: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || more.contains(c));
+    if !(3..=63).contains(&name.len()) || !plain(name, "-.") {
+        return Err(format!("`{name}` cannot be the name of a bucket"));
+    }
+    if !plain(prefix, "-_./") || prefix.split('/').any(|part| part == ".." || part == "." || (part.is_empty() && !prefix.is_empty())) {
+        return Err(format!("`{prefix}` cannot be a prefix: letters, digits and -_. between slashes"));
+    }
+    let mut bucket = Bucket {
+        name: name.to_owned(),
+        prefix: prefix.to_owned(),
+        endpoint: None,
+        region: DEFAULT_REGION.to_owned(),
+        credentials: DEFAULT_CREDENTIALS_PREFIX.to_owned(),
+    };
+    for option in options.split('&').filter(|option| !option.is_empty()) {
+        match option.split_once('=') {
+            Some(("endpoint", url)) => {
+                let host = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://")).map(|host| host.trim_end_matches('/'));
+                if host.is_none_or(|host| host.is_empty() || !plain(host, "-.:[]")) {
+                    return Err(format!("`{url}` cannot be an endpoint: write https://HOST:PORT"));
+                }
+                bucket.endpoint = Some(url.trim_end_matches('/').to_owned());
+            }
+            Some(("region", region)) if !region.is_empty() && plain(region, "-_") => bucket.region = region.to_owned(),
+            Some(("credentials", name)) if !name.is_empty() && plain(name, "_") => bucket.credentials = name.to_owned(),
+            _ => return Err(format!("`{option}` is no option of a bucket: known are endpoint, region and credentials")),
+        }
+    }
+    Ok(bucket)
+}
+
+impl fmt::Display for BackupDestination {
+    /// Formats the short form for display, without a bucket's options.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            BackupDestination::Directory(path) => f.write_str(path),
+            BackupDestination::Node(name) => write!(f, "node:{name}"),
+            BackupDestination::S3(Bucket { name, prefix, .. }) if prefix.is_empty() => write!(f, "s3://{name}"),
+            BackupDestination::S3(Bucket { name, prefix, .. }) => write!(f, "s3://{name}/{prefix}"),
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_directory_node_and_bucket_destinations() {
+        assert_eq!(BackupDestination::parse("/mnt/backup"), Ok(BackupDestination::Directory("/mnt/backup".into())));
+        assert_eq!(BackupDestination::parse("node:backup-1"), Ok(BackupDestination::Node("backup-1".into())));
+        let BackupDestination::S3(aws) = BackupDestination::parse("s3://acme/optimus/?region=eu-central-1").unwrap() else {
+            panic!("it is a bucket")
+        };
+        assert_eq!((aws.name.as_str(), aws.prefix.as_str()), ("acme", "optimus"));
+        assert_eq!(aws.endpoint(), "https://s3.eu-central-1.amazonaws.com");
+        assert_eq!(aws.secret_names(), ("AWS_ACCESS_KEY_ID".into(), "AWS_SECRET_ACCESS_KEY".into()));
+        let own = BackupDestination::parse("s3://acme?endpoint=http://10.0.0.7:9000/&credentials=OFFSITE").unwrap();
+        let BackupDestination::S3(bucket) = &own else { panic!("it is a bucket") };
+        assert_eq!((bucket.endpoint(), bucket.secret_names().0), ("http://10.0.0.7:9000".into(), "OFFSITE_ACCESS_KEY_ID".into()));
+        assert_eq!(own.to_string(), "s3://acme");
+    }
+
+    #[test]
+    fn invalid_destinations_are_rejected() {
+        for bad in [
+            "backup",
+            "/mnt/../etc",
+            "node:",
+            "node:a b",
+            "s3://",
+            "s3://a",
+            "s3://bucket/../other",
+            "s3://bucket/a//b",
+            "s3://bucket?endpoint=minio:9000",
+            "s3://bucket?endpoint=https://user:key@host",
+            "s3://bucket?acl=public",
+            "s3://bucket?region=",
+            "/a\nb",
+        ] {
+            assert!(BackupDestination::parse(bad).is_err(), "{bad}");
+        }
+    }
+}

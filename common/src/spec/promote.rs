@@ -1,0 +1,251 @@
+//! Computes the spec of a release that is promoted to another environment. Only the fields that the project file sets
+//! differently there change.
+//!
+//! The file is parsed twice, for the source and the target environment. A field that is the same in both comes from the
+//! release itself, including values that were set outside the file. A field that differs comes from the target's
+//! overlay. Limits always come from the file, because they may have been changed at runtime.
+
+use std::path::Path;
+
+use super::{Driver, ParseContext, ParsedProject, SpecError, SpecErrors, WorkloadSpec, parse_toml};
+use crate::artifact::Digest;
+use crate::build::PLACEHOLDER_IMAGE;
+use crate::environment::InheritedFields;
+use crate::ids::{Name, WorkloadKey};
+
+/// A placeholder for the project file's directory, which is unknown here. A path with this prefix was relative in the
+/// file.
+pub(super) const PLACEHOLDER_BASE_DIR: &str = "/.project-file";
+
+/// A release's spec, adapted to another environment.
+#[derive(Debug, Clone, PartialEq)]
+pub struct PromotedSpec {
+    pub spec: WorkloadSpec,
+    pub inherited: InheritedFields,
+    pub warnings: Vec<String>,
+}
+
+/// Adapts `release`, which runs as `key`, to the environment `to`. `source` is the text of its project file, if it has
+/// one.
+///
+/// # Errors
+/// Fails if this build cannot parse the file, or if the target needs a template that the release does not contain.
+pub fn promote_spec(release: &WorkloadSpec, key: &WorkloadKey, source: Option<&str>, to: &Name) -> Result<PromotedSpec, SpecErrors> {
+    let as_it_is = || PromotedSpec { spec: release.clone(), inherited: InheritedFields::default(), warnings: vec![] };
+    let Some(source) = source else { return Ok(as_it_is()) };
+    let read = |environment: &Name| {
+        let (default_project, environment) = (Some(key.project.clone()), Some(environment.clone()));
+        parse_toml("optimus.toml", source, &ParseContext { default_project, base_dir: PLACEHOLDER_BASE_DIR.into(), environment })
+    };
+    let (mut here, mut there) = (read(&key.environment)?, read(to)?);
+    let of = |parsed: &mut ParsedProject| parsed.spec.workloads.remove(&key.workload);
+    // The workload was deployed under a name that is not in the file, so no overlay applies.
+    let (Some(old), Some(new)) = (of(&mut here), of(&mut there)) else { return Ok(as_it_is()) };
+    let unsaid = there.inherited.get(&key.workload).copied().unwrap_or_default();
+    let mut spec = merge_spec(release, old, new);
+    let missing = fill_templates(&mut spec, release);
+    if !missing.is_empty() {
+        return Err(SpecErrors::new("optimus.toml", source, missing));
+    }
+    Ok(PromotedSpec { spec, inherited: unsaid, warnings: there.warnings })
+}
+
+/// Returns the release's value, unless the two environments' values differ.
+fn merge_field<T: PartialEq + Clone>(release: &T, old: &T, new: T) -> T {
+    if *old == new { release.clone() } else { new }
+}
+
+/// Merges the driver like any other field, but keeps the built image, which the file cannot name.
+fn merge_driver(release: &Driver, old: &Driver, new: Driver) -> Driver {
+    let mut driver = merge_field(release, old, new);
+    if let (Driver::Container(container), Driver::Container(built)) = (&mut driver, release)
+        && container.image == PLACEHOLDER_IMAGE
+    {
+        container.image.clone_from(&built.image);
+    }
+    driver
+}
+
+fn merge_spec(release: &WorkloadSpec, old: WorkloadSpec, new: WorkloadSpec) -> WorkloadSpec {
+    // Destructure exhaustively, so that adding a field forces a decision here.
+    let (dir, artifact) = merge_directory(release, old.dir.as_deref(), new.dir);
+    let WorkloadSpec {
+        kind,
+        driver: wanted,
+        run,
+        artifact: _,
+        dir: _,
+        env,
+        user,
+        copies,
+        ports,
+        resources,
+        health,
+        restart,
+        stop,
+        update,
+        logs,
+        secrets,
+        secret_values: _,
+        labels,
+        placement,
+        schedule,
+        timeout,
+        disconnect,
+        runs,
+        build: _,
+        inside,
+        backup,
+    } = new;
+    WorkloadSpec {
+        kind,
+        driver: merge_driver(&release.driver, &old.driver, wanted),
+        run: merge_field(&release.run, &old.run, run),
+        artifact,
+        dir,
+        env: merge_field(&release.env, &old.env, env),
+        user: merge_field(&release.user, &old.user, user),
+        copies,
+        ports: merge_field(&release.ports, &old.ports, ports),
+        resources,
+        health: merge_field(&release.health, &old.health, health),
+        restart: merge_field(&release.restart, &old.restart, restart),
+        stop: merge_field(&release.stop, &old.stop, stop),
+        update: merge_field(&release.update, &old.update, update),
+        logs: merge_field(&release.logs, &old.logs, logs),
+        secrets: merge_field(&release.secrets, &old.secrets, secrets),
+        secret_values: Default::default(),
+        labels: merge_field(&release.labels, &old.labels, labels),
+        placement: merge_field(&release.placement, &old.placement, placement),
+        schedule: merge_field(&release.schedule, &old.schedule, schedule),
+        timeout: merge_field(&release.timeout, &old.timeout, timeout),
+        disconnect: merge_field(&release.disconnect, &old.disconnect, disconnect),
+        runs: merge_field(&release.runs, &old.runs, runs),
+        inside: merge_field(&release.inside, &old.inside, inside),
+        backup: merge_field(&release.backup, &old.backup, backup),
+        // A promoted release is never rebuilt.
+        build: release.build.clone(),
+    }
+}
+
+/// Fills in external templates from the release, which read them at deploy time. Returns an error for each template
+/// that only the target environment uses.
+fn fill_templates(spec: &mut WorkloadSpec, release: &WorkloadSpec) -> Vec<SpecError> {
+    let mut missing = Vec::new();
+    for (name, file) in spec.inside.files.iter_mut().filter(|(_, file)| file.is_unread()) {
+        let known = release.inside.files.values().find(|known| known.source == file.source && !known.is_unread());
+        if known.is_none_or(|known| file.set_template(known.template.clone()).is_err()) {
+            let path = file.source.clone().unwrap_or_default();
+            missing.push(SpecError::new(
+                None,
+                format!("the release does not hold the template {path} of the file `{name}`; deploy it instead"),
+            ));
+        }
+    }
+    missing
+}
+
+/// Returns the working directory and artifact. The artifact is unchanged unless the overlay names an absolute directory
+/// on the node.
+pub(super) fn merge_directory(release: &WorkloadSpec, old: Option<&str>, new: Option<String>) -> (Option<String>, Option<Digest>) {
+    let as_it_is = || (release.dir.clone(), release.artifact);
+    if old == new.as_deref() {
+        return as_it_is();
+    }
+    let below = |dir: &str| Path::new(dir).strip_prefix(PLACEHOLDER_BASE_DIR).ok().map(Path::to_owned);
+    let Some(path) = new.as_deref().and_then(below) else { return (new, None) };
+    if release.artifact.is_some() {
+        return (Some(path.display().to_string()).filter(|path| !path.is_empty()), release.artifact);
+    }
+    // Recover the project file's directory by removing the file's relative `dir` from the release's directory.
+    let depth = old.and_then(below).map_or(0, |old| old.components().count());
+    match release.dir.as_deref().and_then(|dir| Path::new(dir).ancestors().nth(depth)) {
+        Some(base) => (Some(base.join(path).components().collect::<std::path::PathBuf>().display().to_string()), None),
+        None => as_it_is(),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::spec::Container;
+    use crate::units::{Bytes, Millicores};
+
+    const SOURCE: &str = "name = \"web\"\nrun = \"./app\"\ndir = \"api\"\nport = \"auto\"\nsecrets = [\"URL\"]\nmemory = \"64M\"\n\
+        [env]\nLEVEL = \"debug\"\n[env.prod]\ncopies = 5\nmemory = \"1G\"\nenv = { LEVEL = \"warn\" }\n";
+
+    fn name(text: &str) -> Name {
+        Name::new(text).unwrap()
+    }
+
+    fn key() -> WorkloadKey {
+        WorkloadKey { project: name("shop"), environment: name("staging"), workload: name("web") }
+    }
+
+    fn deployed(source: &str) -> WorkloadSpec {
+        let context =
+            ParseContext { default_project: Some(name("shop")), base_dir: "/home/ana/shop".into(), environment: Some(name("staging")) };
+        parse_toml("optimus.toml", source, &context).unwrap().spec.workloads.remove(&name("web")).unwrap()
+    }
+
+    #[test]
+    fn promotion_applies_target_overlay_and_keeps_other_fields() {
+        let mut release = deployed(SOURCE);
+        // Values that were set outside the file or changed at runtime.
+        release.labels = BTreeMap::from([("commit".into(), "ab12".into())]);
+        (release.copies, release.resources.cpu) = (Some(2), Millicores(4000));
+        let PromotedSpec { spec, inherited: unsaid, warnings } = promote_spec(&release, &key(), Some(SOURCE), &name("prod")).unwrap();
+        assert_eq!((spec.copies, spec.resources.memory_limit, spec.env["LEVEL"].as_str()), (Some(5), Bytes::mib(1024), "warn"));
+        assert_eq!((spec.dir.as_deref(), spec.labels["commit"].as_str()), (Some("/home/ana/shop/api"), "ab12"));
+        assert_eq!((spec.resources.cpu, unsaid), (Millicores(250), InheritedFields { cpu: true, ..InheritedFields::default() }));
+        assert!(warnings.is_empty() && spec.secrets == ["URL"], "{warnings:?}");
+    }
+
+    #[test]
+    fn all_secrets_is_inherited_unless_target_lists_its_own() {
+        let source = SOURCE.replace("[\"URL\"]", "\"all\"");
+        // The server has expanded "all" into a list.
+        let release = WorkloadSpec { secrets: vec!["URL".into()], ..deployed(&source) };
+        let carried = |source: &str| promote_spec(&release, &key(), Some(source), &name("prod")).unwrap();
+        let PromotedSpec { spec, inherited: unsaid, .. } = carried(&source);
+        assert_eq!((spec.secrets, unsaid.secrets), (vec!["URL".to_owned()], true));
+        let named = carried(&source.replace("copies = 5", "copies = 5\nsecrets = [\"KEY\"]"));
+        assert_eq!((named.spec.secrets, named.inherited.secrets), (vec!["KEY".to_owned()], false));
+    }
+
+    #[test]
+    fn an_overlay_may_start_in_another_directory_of_the_project() {
+        for (overlay, wanted) in
+            [("dir = \"web\"", "/home/ana/shop/web"), ("dir = \".\"", "/home/ana/shop"), ("copies = 1", "/home/ana/shop/api")]
+        {
+            let source = SOURCE.replace("copies = 5", overlay);
+            let carried = promote_spec(&deployed(&source), &key(), Some(&source), &name("prod")).unwrap();
+            assert_eq!(carried.spec.dir.as_deref(), Some(wanted), "{overlay}");
+            // With an artifact, only the directory inside it changes.
+            let release = WorkloadSpec { artifact: Some(Digest([7; 32])), dir: Some("api".into()), ..deployed(&source) };
+            let carried = promote_spec(&release, &key(), Some(&source), &name("prod")).unwrap().spec;
+            let inside = wanted.strip_prefix("/home/ana/shop").unwrap().trim_start_matches('/');
+            assert_eq!((carried.dir.unwrap_or_default().as_str(), carried.artifact), (inside, release.artifact), "{overlay}");
+        }
+    }
+
+    #[test]
+    fn built_image_survives_container_overlay() {
+        let source = "name = \"web\"\nbuild = { dockerfile = \"Dockerfile\" }\n[env.prod]\ncontainer = { entrypoint = [\"/prod\"] }\n";
+        let mut release = deployed(source);
+        release.driver = Driver::Container(Box::new(Container::from_image("sha256:ab")));
+        let carried = promote_spec(&release, &key(), Some(source), &name("prod")).unwrap().spec;
+        let expected = Container { entrypoint: Some(vec!["/prod".into()]), ..Container::from_image("sha256:ab") };
+        assert_eq!(carried.driver, Driver::Container(Box::new(expected)));
+    }
+
+    #[test]
+    fn without_a_file_there_is_no_overlay() {
+        let release = deployed(SOURCE);
+        assert_eq!(promote_spec(&release, &key(), None, &name("prod")).unwrap().spec, release);
+        assert!(promote_spec(&release, &key(), Some("name = "), &name("prod")).is_err());
+    }
+}

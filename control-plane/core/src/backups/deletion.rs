@@ -1,0 +1,71 @@
+//! Manual deletion of backups: what the user would lose, and when the removal runs.
+//!
+//! Deleted backups are removed from each destination like expired ones. Their data is retained for a grace period and
+//! is only freed by a later removal. Since no other removal may ever run in that repository, a second one is scheduled.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use optimus_common::{Span, Timestamp, WorkloadKey};
+
+use super::destinations::can_forget_now;
+use super::retention::MAX_FORGET_PER_RUN;
+use super::{FORGET_INTERVAL, zero_if_future};
+use crate::state::{BackupPhase, BackupRow, BackupRun, BackupTask, DeletedBackup, RecoveryPoint, State};
+
+/// Grace period for which unreferenced data stays in the repository.
+pub const PRUNE_GRACE_PERIOD: Span = Span::secs(7 * 24 * 3600);
+/// Extra delay before the second removal, to allow for clock skew between nodes.
+const CLOCK_SKEW_MARGIN: Span = Span::secs(24 * 3600);
+
+/// Returns the removal that is due in one reachable repository. The second removal is an automatic task, so it waits
+/// while `outside_window` is set.
+pub(super) fn due(state: &State, row: &BackupRow, now: Timestamp, outside_window: bool) -> Option<BackupTask> {
+    if row.let_go.is_empty() || row.live().next().is_some() {
+        return None;
+    }
+    // A failed removal is not retried immediately and does not block other destinations.
+    let has_failed =
+        |run: &&Arc<BackupRun>| run.phase != BackupPhase::Succeeded && now.since(zero_if_future(run.created_at, now)) < FORGET_INTERVAL;
+    let place_of = |run: &Arc<BackupRun>| match &run.task {
+        BackupTask::Forget { snapshots, .. } => row.known_point(snapshots.first()?),
+        _ => None,
+    };
+    let failing: Vec<&Arc<RecoveryPoint>> = row.runs.iter().filter(has_failed).filter_map(place_of).collect();
+    let is_due = |gone: &&DeletedBackup| {
+        gone.removed_at.is_none_or(|at| !outside_window && zero_if_future(at, now) + PRUNE_GRACE_PERIOD + CLOCK_SKEW_MARGIN <= now)
+    };
+    let can_go =
+        |gone: &&DeletedBackup| failing.iter().all(|other| !other.same_repository(&gone.point)) && can_forget_now(state, &gone.point);
+    let first = &row.let_go.iter().filter(is_due).find(can_go)?.point;
+    let there = row.let_go.iter().filter(is_due).filter(|gone| gone.point.same_repository(first));
+    let snapshots = there.map(|gone| gone.point.snapshot.clone()).take(MAX_FORGET_PER_RUN).collect();
+    Some(BackupTask::Forget { snapshots, copies_in: first.copy_destination().map(str::to_owned) })
+}
+
+/// Returns human-readable warnings about what deleting these backups would lose. `named` identifies copies by their
+/// original's ID.
+pub fn deletion_warnings(state: &State, key: &WorkloadKey, row: &BackupRow, named: &BTreeSet<String>) -> Vec<String> {
+    if state.workload(key).is_none_or(|workload| workload.removing) {
+        return vec![]; // Only the backups are left, and the user means to delete them.
+    }
+    let (gone, stay): (Vec<&Arc<RecoveryPoint>>, Vec<_>) = row.points.iter().partition(|point| named.contains(point.original()));
+    if stay.is_empty() && !gone.is_empty() {
+        return vec![format!("until its next backup there is nothing to restore {key} from")];
+    }
+    let log_from = |points: &[&Arc<RecoveryPoint>]| points.iter().filter(|point| point.continuous).map(|point| point.at).min();
+    let mut lost = vec![];
+    match (log_from(&gone), log_from(&stay)) {
+        (Some(_), None) => {
+            lost.push(format!("the log of its database continues no other: until its next backup {key} comes back only as it was at one"));
+        }
+        (Some(from), Some(until)) if from < until => {
+            lost.push(format!("the log of its database begins there: {key} no longer comes back as it was between {from} and {until}"));
+        }
+        _ => {}
+    }
+    if row.proof.as_ref().is_some_and(|proof| gone.iter().any(|point| point.snapshot == proof.snapshot)) {
+        lost.push("it is the one that was restored on trial last".to_owned());
+    }
+    lost
+}

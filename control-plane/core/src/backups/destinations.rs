@@ -1,0 +1,197 @@
+//! Locates backup repositories and selects the node for a backup task.
+//!
+//! A repository in a directory belongs to that directory's node. A repository hosted by another node is accessible to
+//! nodes with a run that needs it, but only the hosting node removes data from it. A bucket is accessible to every
+//! node.
+
+use std::sync::Arc;
+
+use optimus_common::backup::destination::BackupDestination;
+use optimus_common::protocol::Phase;
+use optimus_common::{Name, NodeId, RunId, WorkloadKey};
+
+use super::{backup_sources, point_of, policy, uses_dump_command, volumes_of, wal_archive_config};
+use crate::state::{BackupPhase, BackupRow, BackupTask, RecoveryPoint, SecretScope, State, VolumeKey};
+
+/// Returns the node with this name. Fails unless there is exactly one.
+pub fn node_named(state: &State, name: &str) -> Result<NodeId, String> {
+    let mut found = state.nodes.iter().filter(|(_, node)| node.facts.name == name).map(|(id, _)| *id);
+    match (found.next(), found.next()) {
+        (Some(one), None) => Ok(one),
+        (None, _) => Err(format!("there is no node {name}, which has the backups")),
+        _ => Err(format!("there are several nodes {name}; give them names of their own")),
+    }
+}
+
+/// Returns the node that hosts the repository, if the destination `to` is a node.
+pub fn repository_host(state: &State, to: Option<&str>) -> Option<Result<NodeId, String>> {
+    match BackupDestination::parse(to?) {
+        Ok(BackupDestination::Node(name)) => Some(node_named(state, &name)),
+        _ => None,
+    }
+}
+
+/// Selects a node to work on the repository of a recovery point, for tasks that do not need a particular node.
+pub fn node_for_repository(state: &State, point: &RecoveryPoint) -> Result<NodeId, String> {
+    if let Some(keeper) = repository_host(state, point.to.as_deref()) {
+        return keeper;
+    }
+    let up = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.up);
+    if BackupDestination::is_local(point.to.as_deref()) || up(&point.node) {
+        return Ok(point.node);
+    }
+    Ok(state.nodes.keys().find(|node| up(node)).copied().unwrap_or(point.node))
+}
+
+/// Returns whether the node with the point's repository was removed from the cluster, and the repository with it.
+pub(super) fn is_lost(state: &State, point: &RecoveryPoint) -> bool {
+    match point.to.as_deref().map(BackupDestination::parse) {
+        Some(Ok(BackupDestination::Node(name))) => state.nodes.values().all(|node| node.facts.name != name),
+        None | Some(Ok(BackupDestination::Directory(_))) => !state.nodes.contains_key(&point.node),
+        _ => false,
+    }
+}
+
+/// Returns whether a removal can run now: the point's repository is either reachable or lost.
+pub(super) fn can_forget_now(state: &State, point: &RecoveryPoint) -> bool {
+    let is_up = |node: NodeId| state.nodes.get(&node).is_some_and(|node| node.up);
+    is_lost(state, point) || node_for_repository(state, point).is_ok_and(is_up)
+}
+
+fn locate_volume(state: &State, key: &WorkloadKey, name: &Name) -> (Option<NodeId>, VolumeKey) {
+    let volume = VolumeKey { project: key.project.clone(), environment: key.environment.clone(), name: name.clone() };
+    (state.volumes.get(&volume).map(|row| row.node), volume)
+}
+
+/// Returns the node that has the workload's volumes.
+pub(super) fn volume_node(state: &State, key: &WorkloadKey) -> Option<NodeId> {
+    volumes_of(state, key).iter().find_map(|name| locate_volume(state, key, name).0)
+}
+
+/// Returns a node on which a replica of the workload is running.
+fn running_replica_node(state: &State, key: &WorkloadKey) -> Option<NodeId> {
+    state.allocs_of(key).find(|alloc| alloc.run && alloc.phase() == Phase::Running).map(|alloc| alloc.node)
+}
+
+/// Returns the node that has the host directories of a workload without volumes.
+fn directory_node(state: &State, key: &WorkloadKey) -> Result<NodeId, String> {
+    let mut nodes = state.allocs_of(key).filter(|alloc| alloc.run && alloc.phase() == Phase::Running).map(|alloc| alloc.node);
+    let first = nodes.next().ok_or_else(|| format!("the directories of {key} are where it runs, and no copy is running"))?;
+    if nodes.any(|node| node != first) {
+        return Err(format!(
+            "copies of {key} run on several nodes, each with other directories; name one: constraints = [\"node.name = host-1\"]"
+        ));
+    }
+    Ok(first)
+}
+
+/// Selects the node that runs a task.
+pub(super) fn select_node(state: &State, key: &WorkloadKey, row: &BackupRow, task: &BackupTask) -> Result<NodeId, String> {
+    if let BackupTask::Save { node, .. } = task {
+        return Ok(*node);
+    }
+    if *task == BackupTask::Backup {
+        if uses_dump_command(state, key) {
+            return running_replica_node(state, key).ok_or_else(|| format!("{key} is dumped by a command in a copy, and none is running"));
+        }
+        let (mut node, (volumes, directories)) = (None, backup_sources(state, key, task));
+        for name in volumes {
+            match (locate_volume(state, key, &name), node) {
+                ((None, volume), _) => return Err(format!("there is no volume {volume}")),
+                ((Some(here), volume), Some(before)) if here != before => return Err(format!("volume {volume} is on another node")),
+                ((Some(here), _), _) => node = Some(here),
+            }
+        }
+        return match node {
+            Some(node) => Ok(node),
+            None if directories.is_empty() => Err(format!("{key} has no volumes to back up")),
+            None => directory_node(state, key),
+        };
+    }
+    let point = point_of(row, task).ok_or_else(|| format!("there are no such backups of {key}"))?;
+    let is_local = BackupDestination::is_local(point.to.as_deref());
+    match task {
+        BackupTask::Restore { on: Some(node), .. } if *node == point.node || point.to.is_some() => Ok(*node),
+        BackupTask::Restore { on: Some(_), .. } => {
+            Err("only the node that made the backup has it; `backup.to` can name a place that others reach, too".into())
+        }
+        BackupTask::Restore { in_place: true, .. } if uses_dump_command(state, key) => match running_replica_node(state, key) {
+            Some(node) if !is_local || node == point.node => Ok(node),
+            Some(_) => Err(format!("no copy of {key} runs on the node that has the backup; restore beside it")),
+            None => Err(format!("a command in a copy of {key} takes the backup, and none is running")),
+        },
+        BackupTask::Restore { in_place, .. } => restore_node(state, key, point, *in_place),
+        // A drill's check runs like a replica, so prefer a node that already has one.
+        BackupTask::Drill { .. } if !is_local => {
+            running_replica_node(state, key).map_or_else(|| restore_node(state, key, point, false), Ok)
+        }
+        _ => node_for_repository(state, point),
+    }
+}
+
+/// Returns the destination of the repository that a task uses.
+fn destination_of<'a>(state: &'a State, key: &WorkloadKey, row: &'a BackupRow, task: &BackupTask) -> Option<&'a String> {
+    match task {
+        BackupTask::Backup | BackupTask::Save { .. } => policy(state, key).and_then(|(_, policy)| policy.to.as_ref()),
+        task => point_of(row, task).and_then(|point| point.to.as_ref()),
+    }
+}
+
+/// Returns the repositories that a task locks: the environment's repositories on `node`, and the remote ones that the
+/// task uses.
+pub(super) fn locked_repositories(
+    state: &State,
+    key: &WorkloadKey,
+    row: &BackupRow,
+    task: &BackupTask,
+    node: NodeId,
+) -> Vec<(String, SecretScope)> {
+    let copied_to = if let BackupTask::Copy { to } = task { Some(to) } else { None };
+    let places = [destination_of(state, key, row, task), copied_to].into_iter().flatten();
+    let elsewhere = places.filter(|to| !BackupDestination::is_local(Some(to))).cloned();
+    std::iter::once(node.to_string()).chain(elsewhere).map(|place| (place, SecretScope::for_workload(key))).collect()
+}
+
+/// Selects the node for a restore: the node with the volumes, if it can reach the repository.
+fn restore_node(state: &State, key: &WorkloadKey, point: &Arc<RecoveryPoint>, in_place: bool) -> Result<NodeId, String> {
+    let first = point.volumes.iter().find_map(|name| locate_volume(state, key, name).0);
+    let node = match first.or((in_place && !point.directories.is_empty()).then_some(point.node)) {
+        Some(node) if !BackupDestination::is_local(point.to.as_deref()) => node,
+        _ => node_for_repository(state, point)?,
+    };
+    if in_place && !point.directories.is_empty() && node != point.node {
+        return Err("the directories in it are of another node; restore beside it".into());
+    }
+    for name in point.volumes.iter().filter(|_| in_place) {
+        let (at, volume) = locate_volume(state, key, name);
+        match at {
+            Some(at) if at == node => {}
+            Some(_) => return Err(format!("volume {volume} is not on the node that has its backups; restore beside it")),
+            None => return Err(format!("there is no volume {volume}; create it, or restore beside")),
+        }
+        if let Some(other) = state.volume_holders(&volume).find(|alloc| alloc.key != *key) {
+            return Err(format!("volume {volume} is also used by {}; stop that first", other.subject()));
+        }
+    }
+    Ok(node)
+}
+
+/// Authorizes `asker` to access the repository at `to`, and returns the node that hosts it. Access requires an active
+/// run that needs the repository, or a WAL that is archived there.
+pub fn authorize_repository_access(state: &State, key: &WorkloadKey, run: RunId, asker: NodeId, to: &str) -> Result<NodeId, String> {
+    let row = state.backups.get(key);
+    let mut live = row.into_iter().flat_map(|row| row.live().map(move |run| (row, run)));
+    let run = live.find(|(_, live)| live.id == run && live.node == Some(asker) && live.phase == BackupPhase::Working);
+    if let Some((row, run)) = run {
+        let copied_to = matches!(&run.task, BackupTask::Copy { to: there } if there == to);
+        if destination_of(state, key, row, &run.task).is_none_or(|at| at != to) && !copied_to {
+            return Err(format!("the run of {key} has nothing to do in {to}"));
+        }
+    } else {
+        let log = row.and_then(|row| wal_archive_config(state, key, row)).filter(|log| log.node == asker);
+        if !log.is_some_and(|log| log.destinations.iter().any(|(there, _)| there == to)) {
+            return Err(format!("this node has nothing to do with the backups of {key} now"));
+        }
+    }
+    repository_host(state, Some(to)).ok_or_else(|| format!("{to} is no other node"))?
+}

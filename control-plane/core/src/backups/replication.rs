@@ -1,0 +1,86 @@
+//! Replication of backups to secondary destinations: which backups are missing, and when to copy them.
+//!
+//! Each destination receives the backups that are newer than its newest copy, oldest first. Backups that expired there
+//! are therefore not copied again, and a destination that was offline catches up.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use optimus_common::spec::BackupPolicy;
+use optimus_common::{Span, Timestamp};
+
+use super::zero_if_future;
+use crate::state::{BackupPhase, BackupRow, BackupTask, RecoveryPoint};
+
+/// Maximum number of backups copied by one run.
+const MAX_COPIES_PER_RUN: usize = 20;
+/// Delay after an attempt that failed or was cancelled.
+const RETRY_DELAY: Span = Span::secs(1800);
+
+/// Replication status of one destination.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReplicationStatus {
+    /// Point in time captured by the newest copy.
+    pub newest: Option<Timestamp>,
+    /// Number of backups not yet copied.
+    pub missing: usize,
+    /// Error of the last attempt, if it failed.
+    pub failed: Option<String>,
+}
+
+pub(super) enum ReplicationDue {
+    Now(String),
+    At(Timestamp),
+    Never,
+}
+
+fn newest<'a>(row: &'a BackupRow, to: &str) -> Option<&'a Arc<RecoveryPoint>> {
+    row.points.iter().rev().find(|point| point.copy_of.is_some() && point.to.as_deref() == Some(to))
+}
+
+fn missing<'a>(row: &'a BackupRow, to: &str) -> impl Iterator<Item = &'a Arc<RecoveryPoint>> {
+    let copied: BTreeSet<_> =
+        row.points.iter().filter(|point| point.copy_destination() == Some(to)).map(|point| point.copy_of.as_ref()).collect();
+    // Compare by position, because a timestamp may come from a clock that was ahead.
+    let last = row.points.iter().rposition(|point| copied.contains(&Some(&point.snapshot)));
+    let from = newest(row, to).filter(|_| last.is_none()).map(|copy| copy.known_at); // The originals have been removed.
+    let later = row.points.iter().skip(last.map_or(0, |last| last + 1)).filter(|point| point.copy_of.is_none());
+    later.filter(move |point| from.is_none_or(|from| point.known_at > from))
+}
+
+pub fn replication_status(row: &BackupRow, to: &str) -> ReplicationStatus {
+    let tried = |task: &BackupTask| matches!(task, BackupTask::Copy { to: there } if there == to);
+    let last = row.runs.iter().rev().find(|run| tried(&run.task) && matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed));
+    ReplicationStatus {
+        newest: newest(row, to).map(|copy| copy.at),
+        missing: missing(row, to).count(),
+        failed: last.filter(|run| run.phase == BackupPhase::Failed).map(|run| run.said.clone()),
+    }
+}
+
+/// Returns the snapshots to copy next, all from the same repository.
+pub fn snapshots_to_copy(row: &BackupRow, to: &str) -> Vec<String> {
+    let mut missing = missing(row, to).peekable();
+    let Some(first) = missing.peek().copied() else { return vec![] };
+    missing.take_while(|point| point.same_repository(first)).take(MAX_COPIES_PER_RUN).map(|point| point.snapshot.clone()).collect()
+}
+
+pub(super) fn due(row: &BackupRow, policy: &BackupPolicy, now: Timestamp) -> ReplicationDue {
+    let mut later = ReplicationDue::Never;
+    for to in &policy.copies_to {
+        if missing(row, to).next().is_none() {
+            continue;
+        }
+        let tried = |task: &BackupTask| matches!(task, BackupTask::Copy { to: there } if there == to);
+        let failed = row.runs.iter().rev().find(|run| tried(&run.task)).filter(|run| run.phase != BackupPhase::Succeeded);
+        match failed.map(|run| zero_if_future(run.since, now) + RETRY_DELAY).filter(|again| now < *again) {
+            None => return ReplicationDue::Now(to.clone()),
+            Some(again) => {
+                if !matches!(later, ReplicationDue::At(at) if at <= again) {
+                    later = ReplicationDue::At(again);
+                }
+            }
+        }
+    }
+    later
+}

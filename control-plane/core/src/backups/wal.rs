@@ -1,0 +1,53 @@
+//! Continuous backups: which workloads archive a write-ahead log (WAL), and to which destinations.
+
+use optimus_common::backup::destination::BackupDestination;
+use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
+
+use super::{destinations, policy, zero_if_future};
+use crate::state::{BackupRow, BackupStep, BackupTask, State, Trigger};
+
+/// Maximum age of the oldest unarchived change if the policy sets no `rpo`.
+const DEFAULT_RPO: Span = Span::secs(15 * 60);
+/// Minimum interval between base backups triggered by repeated WAL gaps.
+const MIN_BASE_BACKUP_INTERVAL: Span = Span::secs(5 * 60);
+
+/// WAL archiving settings of one workload.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WalArchiveConfig {
+    /// The node that hosts the database.
+    pub node: NodeId,
+    /// Destinations other than the node's own directory, each with the time of its oldest base backup.
+    pub destinations: Vec<(String, Timestamp)>,
+    /// Maximum acceptable data loss.
+    pub rpo: Span,
+}
+
+/// Returns the WAL archiving settings of a workload. They exist even before the first base backup, but no WAL is kept
+/// until then.
+pub fn wal_archive_config(state: &State, key: &WorkloadKey, row: &BackupRow) -> Option<WalArchiveConfig> {
+    let (_, policy) = policy(state, key).filter(|(_, policy)| policy.continuous.is_some())?;
+    let continued = || row.points.iter().filter(|point| point.continuous);
+    let further = policy.to.iter().filter(|to| !BackupDestination::is_local(Some(to))).chain(&policy.copies_to);
+    let from = |to: &String| continued().filter(|point| point.to.as_ref() == Some(to)).map(|point| point.at).min();
+    Some(WalArchiveConfig {
+        node: destinations::volume_node(state, key)?,
+        destinations: further.filter_map(|to| Some((to.clone(), from(to)?))).collect(),
+        rpo: policy.rpo.unwrap_or(DEFAULT_RPO),
+    })
+}
+
+/// Returns whether the WAL has a gap before `begins` and no base backup has been made since, so that no backup can be
+/// replayed to the present.
+pub fn has_wal_gap(row: &BackupRow, begins: Timestamp) -> bool {
+    let newest = row.points.iter().filter(|point| point.continuous).map(|point| point.at).max();
+    newest.is_some_and(|newest| newest < begins)
+}
+
+/// Requests a new base backup after a WAL gap.
+pub fn request_base_backup(key: &WorkloadKey, row: &BackupRow, begins: Timestamp, now: Timestamp) -> Option<BackupStep> {
+    let last = row.runs.iter().rev().find(|run| run.task == BackupTask::Backup);
+    let may_begin =
+        last.is_none_or(|run| run.phase.is_final() && now.since(zero_if_future(run.created_at, now)) >= MIN_BASE_BACKUP_INTERVAL);
+    let id = row.next_id(key);
+    (may_begin && has_wal_gap(row, begins)).then_some(BackupStep::Ask { id, task: BackupTask::Backup, trigger: Trigger::Schedule })
+}

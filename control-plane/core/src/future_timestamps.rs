@@ -1,0 +1,18 @@
+//! Handling of stored timestamps that are far in the future.
+//!
+//! Either the server that stored the timestamp had a wrong clock, or this server has one now. The two cases cannot be
+//! distinguished, so nothing waits for such a timestamp, and nothing irreplaceable is discarded because of it.
+
+use optimus_common::{Span, Timestamp};
+
+/// Maximum tolerated difference between the clocks of two servers.
+const MAX_CLOCK_SKEW: Span = Span::secs(3600);
+
+pub(crate) fn is_far_future(at: Timestamp, now: Timestamp) -> bool {
+    at > now + MAX_CLOCK_SKEW
+}
+
+/// Returns a stored timestamp, or the epoch ("never") if it is far in the future.
+pub(crate) fn zero_if_future(at: Timestamp, now: Timestamp) -> Timestamp {
+    if is_far_future(at, now) { Timestamp(0) } else { at }
+}

@@ -1,0 +1,150 @@
+//! Computes what a workload's slots should hold now: which releases, in how many slots, and how fast they may change.
+
+use std::sync::Arc;
+
+use optimus_common::api::v1::DeploymentPhase;
+use optimus_common::spec::{Strategy, WorkloadSpec};
+
+use crate::state::{Deployment, Release, State, Workload};
+
+/// Limits on how fast replicas are replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct UpdateBudget {
+    /// Maximum number of slots in transition at once.
+    pub parallel: u32,
+    /// Maximum number of replicas above the desired count.
+    pub surge: u32,
+    /// Maximum number of unavailable replicas. `None` if the spec sets no limit.
+    pub unavailable: Option<u32>,
+}
+
+impl UpdateBudget {
+    fn new(spec: &WorkloadSpec, copies: u32) -> UpdateBudget {
+        let update = &spec.update;
+        let parallel = update.parallel.max(1);
+        if spec.placement.exclusive {
+            // The old replica always stops first.
+            return UpdateBudget {
+                parallel,
+                surge: 0,
+                unavailable: Some(update.max_unavailable.map_or(parallel, |a| a.resolve_floor(copies).max(1))),
+            };
+        }
+        let surge = update.max_surge.map_or(parallel, |a| a.resolve_ceil(copies));
+        // A percentage of few replicas may round to zero. If no surge is allowed either, replace one replica at a time.
+        let least = u32::from(surge == 0);
+        let default_unavailable = (surge == 0).then_some(parallel);
+        UpdateBudget {
+            parallel,
+            surge,
+            unavailable: update.max_unavailable.map(|a| a.resolve_floor(copies).max(least)).or(default_unavailable),
+        }
+    }
+}
+
+/// The releases that a workload's slots should hold in this pass, and the rules for replacing replicas.
+pub(super) struct RolloutTarget<'a> {
+    /// The release that should run.
+    pub target: &'a Arc<Release>,
+    /// The previous release, while its lost replicas are still replaced with the same release.
+    pub previous: Option<&'a Arc<Release>>,
+    /// Slots below this index should hold a replica of the target.
+    pub target_slots: u32,
+    /// Slots below this index should hold a replica of the previous release, while both releases are kept.
+    pub previous_slots: u32,
+    /// Replicas of the previous release are not stopped in favor of the target.
+    pub keep_previous: bool,
+    /// The previous release runs alongside the target in each slot, rather than only in its place.
+    pub side_by_side: bool,
+    /// No new replica of the target is placed.
+    pub hold: bool,
+    /// Not even a lost replica of the target is replaced, because the release command has not succeeded.
+    pub awaits_release_command: bool,
+    /// Replicas that never became healthy are stopped in favor of running ones.
+    pub drop_unproven: bool,
+    /// A rollback is in progress, so the outgoing replicas need less protection.
+    pub rolling_back: bool,
+    /// A deployment is moving forward and has a previous release to roll back to.
+    pub updating: bool,
+    pub budget: UpdateBudget,
+    /// Maximum number of replicas that may run at once.
+    pub max_running: u32,
+}
+
+impl<'a> RolloutTarget<'a> {
+    /// Computes the target. `is_blocked` means that the deployment may not start yet. Returns `None` if the workload's
+    /// release is no longer stored.
+    pub fn new(state: &'a State, workload: &Workload, newest: Option<&Deployment>, is_blocked: bool) -> Option<RolloutTarget<'a>> {
+        let target = state.release(&workload.key, workload.release)?;
+        let copies = workload.copies;
+        let mut aim = RolloutTarget {
+            target,
+            previous: None,
+            target_slots: copies,
+            previous_slots: 0,
+            keep_previous: false,
+            side_by_side: false,
+            hold: false,
+            awaits_release_command: false,
+            drop_unproven: false,
+            rolling_back: false,
+            updating: false,
+            budget: UpdateBudget::new(&target.spec, copies),
+            max_running: max_running_replicas(state, &target.spec, workload, newest),
+        };
+        let Some(deployment) = newest else { return Some(aim) };
+        aim.rolling_back = deployment.phase == DeploymentPhase::RollingBack;
+        let failed = deployment.phase == DeploymentPhase::Failed;
+        if keeps_previous_release(workload, deployment) {
+            aim.previous = deployment.from_release.and_then(|n| state.release(&workload.key, n));
+        }
+        let forward = deployment.phase.is_forward();
+        aim.updating = forward && aim.previous.is_some();
+        aim.hold = forward && (is_blocked || deployment.paused.is_some()) || failed && aim.previous.is_some();
+        let begins = is_blocked && deployment.phase == DeploymentPhase::Preparing;
+        aim.side_by_side = aim.previous.is_some() && (deployment.keeps_old() || begins);
+        // Whatever the deployment's phase, no replica starts until the release command has succeeded.
+        aim.awaits_release_command = crate::deployments::awaits_release_command(state, workload, deployment);
+        aim.hold |= aim.awaits_release_command;
+        aim.keep_previous = aim.side_by_side || aim.hold;
+        aim.drop_unproven = failed && aim.previous.is_some();
+        if aim.keep_previous {
+            aim.previous_slots = if aim.side_by_side { deployment.from_copies.unwrap_or(copies) } else { copies };
+        }
+        if forward {
+            aim.target_slots = replicas_for_step(state, workload, deployment);
+        }
+        Some(aim)
+    }
+}
+
+/// Returns the larger desired count of the two releases, plus the extra replicas that the strategy allows.
+fn max_running_replicas(state: &State, spec: &WorkloadSpec, workload: &Workload, newest: Option<&Deployment>) -> u32 {
+    let copies = workload.copies;
+    let surge = UpdateBudget::new(spec, copies).surge;
+    // If a failed deployment is left in place, all earlier replicas stay too.
+    let Some(deployment) = newest.filter(|d| !d.phase.is_final() || keeps_previous_release(workload, d)) else { return copies + surge };
+    let all = deployment.from_copies.unwrap_or(copies).max(copies);
+    if !deployment.phase.is_forward() || !deployment.keeps_old() {
+        return all + surge;
+    }
+    // While both sets are kept, migrations get the usual surge.
+    let leaves = if state.allocs_of(&workload.key).any(|a| a.run && a.migrate) { surge } else { 0 };
+    let beside = if deployment.strategy == Strategy::BlueGreen { copies } else { spec.update.canary.resolve_ceil(copies) };
+    all + beside + leaves
+}
+
+/// Returns whether replicas of the previous release may still be placed.
+pub(crate) fn keeps_previous_release(workload: &Workload, newest: &Deployment) -> bool {
+    let held = newest.phase == DeploymentPhase::Failed && workload.release == newest.release;
+    newest.from_release.is_some() && (newest.phase.is_forward() || held)
+}
+
+/// Returns how many replicas of its release a deployment requires at its current step.
+pub(crate) fn replicas_for_step(state: &State, workload: &Workload, deployment: &Deployment) -> u32 {
+    let canary = deployment.strategy == Strategy::Canary && deployment.keeps_old();
+    match state.release(&workload.key, deployment.release) {
+        Some(release) if canary => release.spec.update.canary.resolve_ceil(workload.copies).min(workload.copies),
+        _ => workload.copies,
+    }
+}

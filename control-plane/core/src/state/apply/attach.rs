@@ -1,0 +1,17 @@
+//! Records an event when a user attaches to a replica.
+
+use super::*;
+
+impl Applier<'_> {
+    pub(super) fn record_attach(&mut self, alloc: AllocId, by: &str, what: &str) -> ApplyResult {
+        let Some(alloc) = self.state.allocs.get(&alloc) else { return self.unchanged() };
+        let subject = alloc.subject();
+        self.event(EventKind::CopyEntered, &subject, &attach_message(by, what), None);
+        self.done()
+    }
+}
+
+/// Formats the event's message, such as ``admin ran `sh` ``.
+pub fn attach_message(by: &str, what: &str) -> String {
+    format!("{by} {what}")
+}

@@ -1,0 +1,209 @@
+//! Captures an object before and after a command, for the audit log. Secret values are never included.
+
+use optimus_common::environment::EnvironmentRules;
+use optimus_common::{KeyId, Name, NodeId, SessionId, TokenId, UserName};
+
+use super::*;
+use crate::state::access::{AccessChange, ApiKey, Binding, IdentityProviderRow, Subject};
+use crate::state::audit::truncate_utf8;
+use crate::state::audit_snapshot::{AuditSnapshot, AuditSubject, AuditedApiKey, AuditedProvider, AuditedWorkload};
+use crate::state::{EnvironmentKey, QuotaKey, SecretKey, SecretScope, VolumeKey, Webhook, WebhookChange};
+
+/// The object that a command changes.
+pub(super) enum AuditTarget {
+    Workloads(Vec<WorkloadKey>),
+    Secret(SecretKey),
+    Quota(QuotaKey),
+    Node(NodeId),
+    User(UserName),
+    /// A single role binding, because a principal may have thousands.
+    Binding(Binding),
+    Role(Name),
+    Key(KeyId),
+    Session(SessionId),
+    Provider(Name),
+    /// The issuer of workload identity tokens.
+    Issuer,
+    Environment(EnvironmentKey),
+    Pool(Name),
+    Volume(VolumeKey),
+    Rebalance,
+    Webhook(Name),
+    JoinToken(TokenId),
+    Server(u64),
+    /// An environment's backup key, or the recovery key for all environments.
+    BackupKey(Option<SecretScope>),
+}
+
+/// Maximum number of workloads listed in an entry.
+const AUDITED_WORKLOADS_MAX: usize = 5;
+/// Maximum number of a user's roles listed in an entry.
+const ROLES_MAX: usize = 50;
+/// Maximum length of each text in an environment's rules, which may contain dozens.
+const RULE_TEXT_MAX: usize = 100;
+
+pub(super) fn audit_target(command: &Command) -> Option<AuditTarget> {
+    Some(match command {
+        Command::If { then, .. } => return audit_target(then),
+        Command::Deploy { items } | Command::DeployIf { items, .. } | Command::Promote { items, .. } => {
+            AuditTarget::Workloads(items.iter().map(|item| item.key.clone()).take(AUDITED_WORKLOADS_MAX).collect())
+        }
+        Command::Restart { key, .. }
+        | Command::TakeSecrets { key, .. }
+        | Command::Scale { key, .. }
+        | Command::Resize { key, .. }
+        | Command::StopWorkload { key }
+        | Command::RemoveWorkload { key }
+        | Command::Steer { key, .. } => AuditTarget::Workloads(vec![key.clone()]),
+        Command::SetSecret { key, .. } | Command::RemoveSecret { key } => AuditTarget::Secret(key.clone()),
+        Command::SetQuota { key, .. } | Command::RemoveQuota { key } => AuditTarget::Quota(key.clone()),
+        Command::ChangeNode { node, .. } | Command::RemoveNode { node } => AuditTarget::Node(*node),
+        Command::Access(change) => match change {
+            AccessChange::AddUser { name, .. } | AccessChange::RemoveUser { name } | AccessChange::SetUser { name, .. } => {
+                AuditTarget::User(name.clone())
+            }
+            AccessChange::Bind(binding) | AccessChange::Unbind(binding) => AuditTarget::Binding(binding.clone()),
+            AccessChange::SetRole { name, .. } | AccessChange::RemoveRole { name } => AuditTarget::Role(name.clone()),
+            AccessChange::AddKey { id, .. } | AccessChange::RemoveKey { id } => AuditTarget::Key(*id),
+            AccessChange::EndSession { id } => AuditTarget::Session(*id),
+            AccessChange::SetProvider { name, .. } | AccessChange::RemoveProvider { name } => AuditTarget::Provider(name.clone()),
+            AccessChange::SetIssuer { .. } => AuditTarget::Issuer,
+            _ => return None,
+        },
+        Command::SetEnvironment { key, .. } | Command::RemoveEnvironment { key } => AuditTarget::Environment(key.clone()),
+        Command::SetPool { pool } => AuditTarget::Pool(pool.name.clone()),
+        Command::RemovePool { name } => AuditTarget::Pool(name.clone()),
+        Command::SetVolume { volume } => AuditTarget::Volume(volume.key.clone()),
+        Command::RemoveVolume { key } => AuditTarget::Volume(key.clone()),
+        Command::SetRebalance { .. } => AuditTarget::Rebalance,
+        Command::Webhook(WebhookChange::Set { name, .. } | WebhookChange::Remove { name }) => AuditTarget::Webhook(name.clone()),
+        Command::CreateToken { id, .. } | Command::RevokeToken { id } => AuditTarget::JoinToken(*id),
+        Command::RemoveServer { id } => AuditTarget::Server(*id),
+        Command::SetBackupKey { environment, .. } => AuditTarget::BackupKey(environment.clone()),
+        _ => return None,
+    })
+}
+
+/// Returns the subject of a command whose request names it in the body rather than in the path.
+pub(super) fn audit_subject(command: &Command) -> Option<AuditSubject> {
+    Some(match command {
+        Command::If { then, .. } => return audit_subject(then),
+        // A deployment that awaits approval has changed nothing that a snapshot would show.
+        Command::Deploy { items } | Command::DeployIf { items, .. } | Command::Promote { items, .. } => {
+            AuditSubject::Workloads(items.iter().map(|item| item.key.clone()).take(AUDITED_WORKLOADS_MAX).collect())
+        }
+        Command::Access(AccessChange::AddUser { name, .. } | AccessChange::Vouched { name, .. }) => AuditSubject::User(name.clone()),
+        Command::Access(AccessChange::Bind(binding) | AccessChange::Unbind(binding)) => AuditSubject::Binding(binding.clone()),
+        Command::Access(AccessChange::SetProvider { provider, .. }) => AuditSubject::Issuer(provider.issuer.clone()),
+        Command::Access(AccessChange::AddKey { id, key }) => AuditSubject::Key { id: *id, user: key.user.clone() },
+        _ => return None,
+    })
+}
+
+impl AuditTarget {
+    pub fn snapshot(&self, state: &State) -> AuditSnapshot {
+        self.snapshot_if_present(state).unwrap_or(AuditSnapshot::Absent)
+    }
+
+    fn snapshot_if_present(&self, state: &State) -> Option<AuditSnapshot> {
+        let access = &state.access;
+        Some(match self {
+            AuditTarget::Workloads(keys) => {
+                AuditSnapshot::Workloads(keys.iter().map(|key| (key.clone(), workload_snapshot(state, key))).collect())
+            }
+            AuditTarget::Secret(key) => AuditSnapshot::SecretVersion(state.secrets.get(key)?.newest),
+            AuditTarget::Quota(key) => AuditSnapshot::Quota(**state.quotas.get(key)?),
+            AuditTarget::Node(id) => {
+                let node = state.nodes.get(id)?;
+                AuditSnapshot::Node {
+                    cordoned: node.cordoned,
+                    drained: node.drain.is_some(),
+                    pool: node.pool.clone(),
+                    labels: node.labels.iter().map(|(name, value)| (name.clone(), value.clone())).collect(),
+                }
+            }
+            AuditTarget::User(name) => {
+                let disabled = access.users.get(name)?.disabled;
+                let theirs = access.bindings.keys().filter(|b| b.subject == Subject::User(name.clone())).take(ROLES_MAX);
+                AuditSnapshot::User { disabled, roles: theirs.map(|b| (b.role.clone(), b.scope.clone())).collect() }
+            }
+            AuditTarget::Binding(binding) => {
+                access.bindings.get(binding)?;
+                AuditSnapshot::Has { role: binding.role.clone(), scope: binding.scope.clone() }
+            }
+            AuditTarget::Role(name) => AuditSnapshot::Role(access.roles.get(name)?.permissions.clone()),
+            AuditTarget::Key(id) => key_snapshot(access.keys.get(id)?),
+            AuditTarget::Session(id) => {
+                let row = access.sessions.get(id)?;
+                AuditSnapshot::Session { user: row.user.clone(), address: row.address.clone() }
+            }
+            AuditTarget::Provider(name) => provider_snapshot(access.providers.get(name)?),
+            AuditTarget::Issuer => AuditSnapshot::Issuer(access.issuer.clone()?),
+            AuditTarget::Environment(key) => AuditSnapshot::Environment(Box::new(truncated_rules(&state.environments.get(key)?.rules))),
+            AuditTarget::Pool(name) => AuditSnapshot::Pool(state.pools.get(name)?.layout),
+            AuditTarget::Volume(key) => {
+                let node = state.volumes.get(key)?.node;
+                AuditSnapshot::Volume { node, name: state.nodes.get(&node).map(|node| node.facts.name.clone()) }
+            }
+            AuditTarget::Rebalance => {
+                let row = state.rebalance.unwrap_or_default();
+                AuditSnapshot::Rebalance { automatic: row.automatic, moves: row.moves, every: row.every }
+            }
+            AuditTarget::Webhook(name) => webhook_snapshot(state.webhooks.get(name)?),
+            AuditTarget::JoinToken(id) => {
+                let row = state.tokens.get(id)?;
+                AuditSnapshot::JoinToken { role: row.role, uses_left: row.uses_left, expires_at: row.expires_at }
+            }
+            AuditTarget::Server(id) => {
+                let row = state.servers.get(id)?;
+                AuditSnapshot::Server { name: row.name.clone(), leaving: row.leaving }
+            }
+            AuditTarget::BackupKey(None) => AuditSnapshot::BackupKey(state.recovery_key.as_ref()?.created_at),
+            AuditTarget::BackupKey(Some(at)) => AuditSnapshot::BackupKey(state.backup_keys.get(at)?.created_at),
+        })
+    }
+}
+
+fn workload_snapshot(state: &State, key: &WorkloadKey) -> Option<AuditedWorkload> {
+    let row = state.workload(key).filter(|row| !row.removing)?;
+    let limits = state.release(key, row.release)?.spec.resources;
+    Some(AuditedWorkload { release: row.release, copies: row.copies, stopped: row.stopped, cpu: limits.cpu, memory: limits.memory_limit })
+}
+
+fn key_snapshot(row: &ApiKey) -> AuditSnapshot {
+    let ApiKey { user, label, secret_hash: _, permissions, places, networks, created_at: _, expires_at, used_at: _ } = row.clone();
+    AuditSnapshot::Key(Box::new(AuditedApiKey { user, label, permissions, places, networks, expires_at }))
+}
+
+fn provider_snapshot(row: &IdentityProviderRow) -> AuditSnapshot {
+    let IdentityProviderRow { label, issuer, client_id, secret, scopes, name_claim, groups_claim, require, ca_pem, acts_as, changed_at: _ } =
+        row.clone();
+    let secret_set_at = secret.map(|version| version.created_at);
+    let ca = ca_pem.map(|pem| blake3::hash(pem.as_bytes()).to_hex()[..16].to_owned());
+    AuditSnapshot::Provider(Box::new(AuditedProvider {
+        label,
+        issuer,
+        client_id,
+        secret_set_at,
+        scopes,
+        name_claim,
+        groups_claim,
+        require,
+        ca,
+        acts_as,
+    }))
+}
+
+fn webhook_snapshot(row: &Webhook) -> AuditSnapshot {
+    let Webhook { sealed, host, form, filter, revision: _, changed_at: _, told: _, last_told_at: _, failing: _ } = row.clone();
+    AuditSnapshot::Webhook { host, form, filter, address_set_at: sealed.created_at }
+}
+
+/// Returns the rules with their texts truncated.
+fn truncated_rules(rules: &EnvironmentRules) -> EnvironmentRules {
+    let mut rules = rules.clone();
+    let windows = rules.windows.iter_mut().flat_map(|window| [Some(&mut window.cron), Some(&mut window.timezone), window.why.as_mut()]);
+    let frozen = rules.frozen.as_mut().and_then(|frozen| frozen.why.as_mut());
+    windows.chain([frozen, Some(&mut rules.description)]).flatten().for_each(|text| truncate_utf8(text, RULE_TEXT_MAX));
+    rules
+}

@@ -1,0 +1,229 @@
+//! Applies CA rotation steps, root key replacement, and members' reports of trust and clock skew.
+
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::state::ca_rotation::{self, CaRotationState, ClusterMember, Rewrap, Rotation, RotationDecision, RotationPhase};
+use crate::state::{SecretScope, WrappedDataKey};
+
+impl Applier<'_> {
+    pub(super) fn rotate_ca(
+        &mut self,
+        number: u32,
+        certificate: Vec<u8>,
+        key_sealed: Vec<u8>,
+        cross: Vec<u8>,
+        overlap: Span,
+    ) -> ApplyResult {
+        let at = self.at;
+        let Some(cluster) = &mut self.state.cluster else { return ApplyResult::Refused(CommandError::NoCluster) };
+        let CaRotationState { signing, newest, steps, rotation, .. } = &mut cluster.authorities;
+        match rotation {
+            Some(under_way) if under_way.number == number && under_way.certificate == certificate => return self.unchanged(), // Duplicate proposal.
+            Some(_) => return ApplyResult::Refused(CommandError::RotationUnderWay),
+            // The proposal comes from a stale view, so its cross certificate may be from a CA that no longer signs.
+            None if number != newest.saturating_add(1) => return ApplyResult::Refused(CommandError::RotationUnderWay),
+            None => {}
+        }
+        let (shortest, longest) = ca_rotation::OVERLAP_BOUNDS;
+        let (from, phase) = (*signing, RotationPhase::Announce);
+        *newest = number;
+        *steps += 1;
+        let fresh = Rotation {
+            number,
+            from,
+            phase,
+            certificate,
+            key_sealed,
+            cross,
+            overlap: overlap.clamp(shortest, longest),
+            started_at: at,
+            phase_at: at,
+            waited: Span(0),
+            force: false,
+        };
+        *rotation = Some(fresh);
+        self.event(EventKind::CaRotation, "cluster", EventDetail::CaAnnounced { number, signing: from }, None);
+        self.done()
+    }
+
+    /// Replaces the root key, storing the CA key and the data keys encrypted with the new one.
+    pub(super) fn rewrap(&mut self, Rewrap { steps, root_key, ca_key_sealed, holders, vaults }: Rewrap) -> ApplyResult {
+        let Some(cluster) = &mut self.state.cluster else { return ApplyResult::Refused(CommandError::NoCluster) };
+        if cluster.authorities.root_key == root_key {
+            return self.unchanged(); // Duplicate proposal.
+        }
+        // During a rotation, the new CA's key is also encrypted with the old root key.
+        if cluster.authorities.rotation.is_some() || cluster.authorities.steps != steps {
+            return ApplyResult::Refused(CommandError::RotationUnderWay);
+        }
+        if let Some(without) = self.state.servers.keys().find(|id| !holders.contains(id)) {
+            return ApplyResult::Refused(CommandError::RootKeyNotHeld(*without));
+        }
+        // An environment got its first secret in the meantime. Its data key would be lost with the old root key.
+        let sealed: BTreeMap<&SecretScope, &Vec<u8>> = vaults.iter().map(|(key, id, _)| (key, id)).collect();
+        if let Some((key, _)) = self.state.vaults.iter().find(|(key, vault)| sealed.get(key) != Some(&&vault.id)) {
+            return ApplyResult::Refused(CommandError::OtherVault(key.clone()));
+        }
+        for (key, id, key_sealed) in vaults {
+            self.state.vaults.insert(key, Arc::new(WrappedDataKey { id, key_sealed, root_key: vec![] }));
+        }
+        // The token signing keys are also encrypted with the old root key. The next login creates a new one.
+        let access = Arc::make_mut(&mut self.state.access);
+        access.signing.clear();
+        access.vouching.clear();
+        cluster.ca_key_sealed = ca_key_sealed;
+        cluster.authorities.root_key = root_key;
+        cluster.authorities.steps += 1;
+        // A CA prepared earlier has its key encrypted with the old root key and would be unusable, so its number is
+        // skipped. Older servers skip none and would number the next CA differently.
+        if cluster.version >= 4 {
+            cluster.authorities.newest = cluster.authorities.newest.saturating_add(1);
+        }
+        self.event(EventKind::CaRotation, "cluster", EventDetail::RootKeyReplaced, None);
+        self.done()
+    }
+
+    /// Aborts the rotation to CA `number`. This is possible only while the old CA still signs.
+    pub(super) fn abort_rotation(&mut self, number: u32) -> ApplyResult {
+        let Some(authorities) = self.state.cluster.as_mut().map(|c| &mut c.authorities) else {
+            return ApplyResult::Refused(CommandError::NoCluster);
+        };
+        match &authorities.rotation {
+            // This also covers a duplicate proposal.
+            None if number <= authorities.newest && number != authorities.signing => return self.unchanged(),
+            None => return ApplyResult::Refused(CommandError::NoRotation),
+            Some(rotation) if rotation.number != number => return ApplyResult::Refused(CommandError::NoRotation),
+            Some(rotation) if rotation.phase != RotationPhase::Announce => return ApplyResult::Refused(CommandError::RotationPastAbort),
+            Some(_) => {}
+        }
+        self.drop_announced(number, "by a person");
+        self.done()
+    }
+
+    fn drop_announced(&mut self, number: u32, why: &str) {
+        let Some(authorities) = self.state.cluster.as_mut().map(|c| &mut c.authorities) else { return };
+        authorities.rotation = None;
+        authorities.steps += 1;
+        let message = format!("the rotation to CA {number} was given up {why}; CA {} signs as before", authorities.signing);
+        self.event(EventKind::CaRotation, "cluster", &message, None);
+    }
+
+    pub(super) fn force_rotation(&mut self) -> ApplyResult {
+        let rotation = self.state.cluster.as_mut().and_then(|c| c.authorities.rotation.as_mut());
+        match rotation {
+            None => return ApplyResult::Refused(CommandError::NoRotation),
+            Some(rotation) if rotation.force => return self.unchanged(),
+            Some(rotation) => rotation.force = true,
+        }
+        self.event(EventKind::CaRotation, "cluster", EventDetail::CaForced, None);
+        self.done()
+    }
+
+    /// Records how long the phase has lasted, as measured by the leader. The value never decreases.
+    pub(super) fn rotation_waited(&mut self, number: u32, phase: RotationPhase, waited: Span) -> ApplyResult {
+        let rotation = self.state.cluster.as_mut().and_then(|c| c.authorities.rotation.as_mut());
+        match rotation.filter(|r| r.number == number && r.phase == phase && r.waited < waited) {
+            None => return self.unchanged(),
+            Some(rotation) => rotation.waited = waited,
+        }
+        self.done()
+    }
+
+    /// Ends phase `from` of the rotation to CA `number`, if the phase is complete.
+    pub(super) fn step_rotation(&mut self, number: u32, from: RotationPhase) -> ApplyResult {
+        let at = self.at;
+        let now = |r: &Rotation| r.number == number && r.phase == from;
+        if !self.state.cluster.as_ref().and_then(|c| c.authorities.rotation.as_ref()).is_some_and(now) {
+            return self.unchanged();
+        }
+        let left = match ca_rotation::evaluate_rotation(self.state) {
+            RotationDecision::Advance(left) => left,
+            RotationDecision::Abort(left) => {
+                let why = format!("after {}: {}", ca_rotation::ANNOUNCE_TIMEOUT, ca_rotation::explain_abort(self.state, &left));
+                self.drop_announced(number, &why);
+                return self.done();
+            }
+            RotationDecision::Idle | RotationDecision::Wait(_) => return self.unchanged(),
+        };
+        let left_out = ca_rotation::node_names(self.state, &left.nodes);
+        let Some(cluster) = &mut self.state.cluster else { return self.unchanged() };
+        let CaRotationState { signing, steps, cross, rotation: held, .. } = &mut cluster.authorities;
+        let Some(rotation) = held else { return self.unchanged() };
+        let before = rotation.from;
+        *steps += 1;
+        let mut message = match from {
+            RotationPhase::Announce => {
+                std::mem::swap(&mut cluster.ca_certificate, &mut rotation.certificate);
+                // The old CA stops signing, so its key is discarded.
+                cluster.ca_key_sealed = std::mem::take(&mut rotation.key_sealed);
+                *cross = std::mem::take(&mut rotation.cross);
+                *signing = number;
+                rotation.phase = RotationPhase::Sign;
+                rotation.phase_at = at;
+                rotation.waited = Span(0);
+                rotation.force = false;
+                format!("CA {number} signs from now on; CA {before} is still trusted")
+            }
+            RotationPhase::Sign => {
+                *held = None;
+                format!("CA {before} is no longer trusted")
+            }
+        };
+        if !left_out.is_empty() {
+            let what = match from {
+                RotationPhase::Announce => ("does not trust the new one yet", "do not trust the new one yet"),
+                RotationPhase::Sign => {
+                    ("was left out and has to renew when it is back", "were left out and have to renew when they are back")
+                }
+            };
+            message = format!("{message}; {}", ca_rotation::describe_members("node", what, left_out));
+        }
+        self.event(EventKind::CaRotation, "cluster", &message, None);
+        self.done()
+    }
+
+    pub(super) fn member_ca(&mut self, member: ClusterMember, trusted: u32, signer: u32) -> ApplyResult {
+        let newest = self.state.cluster.as_ref().map_or(0, |c| c.trusted().1);
+        // A member cannot trust a CA that does not exist.
+        let (trusted, signer) = (trusted.min(newest), signer.min(newest));
+        match member {
+            ClusterMember::Server(id) => match self.state.servers.get_mut(&id) {
+                None => return ApplyResult::Refused(CommandError::NoSuchServer(id)),
+                Some(row) if (row.ca_trusted, row.ca_signer) == (trusted, signer) => return self.unchanged(),
+                Some(row) => {
+                    let row = Arc::make_mut(row);
+                    (row.ca_trusted, row.ca_signer) = (trusted, signer);
+                }
+            },
+            ClusterMember::Node(id) => match self.state.nodes.get_mut(&id) {
+                None => return ApplyResult::Refused(CommandError::NoSuchNode(id)),
+                Some(row) if (row.ca_trusted, row.ca_signer) == (trusted, signer) => return self.unchanged(),
+                Some(row) => {
+                    let row = Arc::make_mut(row);
+                    (row.ca_trusted, row.ca_signer) = (trusted, signer);
+                }
+            },
+        }
+        self.done()
+    }
+
+    pub(super) fn member_clock(&mut self, member: ClusterMember, skew_ms: Option<i64>) -> ApplyResult {
+        let (subject, recorded) = match member {
+            ClusterMember::Server(id) => match self.state.servers.get_mut(&id) {
+                None => return ApplyResult::Refused(CommandError::NoSuchServer(id)),
+                Some(row) => (format!("server/{id}"), &mut Arc::make_mut(row).clock_skew_ms),
+            },
+            ClusterMember::Node(id) => match self.state.nodes.get_mut(&id) {
+                None => return ApplyResult::Refused(CommandError::NoSuchNode(id)),
+                Some(row) => (format!("node/{}", row.facts.name), &mut Arc::make_mut(row).clock_skew_ms),
+            },
+        };
+        if *recorded == skew_ms {
+            return self.unchanged();
+        }
+        *recorded = skew_ms;
+        self.event(EventKind::ClockSkew, &subject, EventDetail::Clock(skew_ms), None);
+        self.done()
+    }
+}

@@ -1,0 +1,190 @@
+//! Applies user actions on deployments: approve, promote, pause, resume, abort, retry and roll back.
+
+use optimus_common::DeploymentId;
+use optimus_common::spec::Strategy;
+
+use super::deployments::DeploymentParams;
+use super::*;
+use crate::state::Approval;
+
+impl Applier<'_> {
+    pub(super) fn deployment_action(
+        &mut self,
+        key: WorkloadKey,
+        act: DeploymentAction,
+        why: Option<String>,
+        id: DeploymentId,
+    ) -> ApplyResult {
+        let mut workload = match self.workload_for_update(&key) {
+            Ok(workload) => workload,
+            Err(refusal) => return ApplyResult::Refused(refusal),
+        };
+        match (&act, self.state.held_deployment(&workload).cloned()) {
+            // Users cannot approve their own deployments. The admin token can, because there may be nobody else.
+            (DeploymentAction::Approve { .. }, Some(held)) if held.asked_by == self.actor && self.actor_is_user() => {
+                return ApplyResult::Refused(CommandError::CannotSteer { key, why: DeploymentActionError::OwnApproval });
+            }
+            (DeploymentAction::Approve { by }, Some(held)) => {
+                let approval = Approval { by: by.clone(), at: self.at, why };
+                let what = EventDetail::DeploymentApproved { by: by.clone(), release: held.release };
+                self.event(EventKind::DeploymentApproved, &key.to_string(), what, None);
+                match self.state.awaited_build(&held) {
+                    Some(_) => self.wait_for_build(&held, Some(approval)),
+                    None => self.admit_held(&held, workload, Some(approval)),
+                }
+                return self.done();
+            }
+            // An abort applies to the most recent request, which is the held deployment.
+            (DeploymentAction::Abort, Some(_)) => {
+                self.drop_held(&mut workload, DeploymentPhase::Cancelled, Reason::CalledOff { why });
+                self.put_workload(Workload { updated_at: self.at, revision: self.index, ..workload });
+                return self.done();
+            }
+            _ => {}
+        }
+        let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id)).cloned();
+        let cannot = |why: DeploymentActionError| ApplyResult::Refused(CommandError::CannotSteer { key: key.clone(), why });
+        let Some(newest) = newest else { return cannot(DeploymentActionError::NeverDeployed) };
+        let forward = newest.phase.is_forward();
+        match act {
+            DeploymentAction::Approve { .. } => return cannot(DeploymentActionError::NoneHeld),
+            DeploymentAction::Promote => match self.check_promotable(&newest) {
+                Ok(()) => {
+                    self.deployment_step(DeploymentStep::Promote { id: newest.id });
+                }
+                Err(_) if newest.promoted => return self.unchanged(),
+                Err(why) => return cannot(why),
+            },
+            DeploymentAction::Pause if !forward => return cannot(DeploymentActionError::NotForward),
+            DeploymentAction::Pause if newest.paused.is_some() => return self.unchanged(),
+            DeploymentAction::Pause => {
+                let pause = Pause { since: self.at, why };
+                self.set_pause(newest.id, Some(pause));
+            }
+            DeploymentAction::Resume if !forward => return cannot(DeploymentActionError::NotForward),
+            DeploymentAction::Resume if newest.paused.is_none() => return self.unchanged(),
+            DeploymentAction::Resume => self.set_pause(newest.id, None),
+            DeploymentAction::Abort if newest.phase == DeploymentPhase::RollingBack => return self.unchanged(),
+            DeploymentAction::Abort if !forward => return cannot(DeploymentActionError::NoneUnderWay),
+            DeploymentAction::Abort => self.abort_deployment(&newest, workload, Reason::CalledOff { why }, true),
+            DeploymentAction::Retry => {
+                use DeploymentPhase::*;
+                if !matches!(newest.phase, Failed | RolledBack | Cancelled) {
+                    return cannot(DeploymentActionError::NotFailed);
+                }
+                return self.redeploy_release(workload, id, newest.release, "retry", true);
+            }
+            DeploymentAction::RollBack { to } => {
+                let to_before = to.is_none() || to == newest.from_release;
+                if newest.phase == DeploymentPhase::RollingBack && to_before {
+                    return self.unchanged();
+                }
+                if forward && newest.from_release.is_some() && to_before {
+                    self.abort_deployment(&newest, workload, Reason::CalledOff { why }, false);
+                } else {
+                    let held = newest.phase == DeploymentPhase::Failed && workload.release == newest.release;
+                    let before = if held { newest.from_release } else { None };
+                    let Some(to) = to.or(before).or_else(|| self.previous_good_release(&workload)) else {
+                        return cannot(DeploymentActionError::NoOtherRelease);
+                    };
+                    return self.redeploy_release(workload, id, to, "rollback", false);
+                }
+            }
+        }
+        self.done()
+    }
+
+    fn set_pause(&mut self, id: DeploymentId, pause: Option<Pause>) {
+        let at = self.at;
+        let Some(row) = self.state.deployments.get_mut(&id) else { return };
+        let row = Arc::make_mut(row);
+        // On resume, the deadline restarts and the remaining bake time is preserved.
+        if let (Some(before), None) = (&row.paused, &pause) {
+            let stood = at.since(before.since);
+            row.progress_at = at;
+            row.since = row.since.map(|since| (since + stood).min(at));
+        }
+        row.paused = pause.clone();
+        let (subject, release) = (row.key.to_string(), row.release);
+        let what = if pause.is_some() { EventDetail::DeploymentPaused(release) } else { EventDetail::DeploymentResumed(release) };
+        self.event(EventKind::DeploymentPaused, &subject, what, pause.map(|p| Reason::Paused { since: p.since, why: p.why }));
+    }
+
+    /// Checks that the deployment can be promoted, which requires all canaries to be ready now.
+    fn check_promotable(&self, deployment: &Deployment) -> Result<(), DeploymentActionError> {
+        use DeploymentPhase::*;
+        let wanted = match (deployment.strategy, self.state.workloads.get(&deployment.key)) {
+            (Strategy::Rolling, _) | (_, None) => return Err(DeploymentActionError::NothingToPromote),
+            (_, Some(workload)) => crate::reconciler::replicas_for_step(self.state, workload, deployment),
+        };
+        if deployment.promoted {
+            return Err(DeploymentActionError::PromotedAlready);
+        }
+        if !matches!(deployment.phase, Shifting | Baking | Promoting) {
+            return Err(DeploymentActionError::Unproved(deployment.phase));
+        }
+        let ready = |a: &&Arc<Alloc>| {
+            a.run && a.release == deployment.release && a.is_ready() && crate::reconciler::is_node_reachable(self.state, a)
+        };
+        let ready = self.state.allocs_of(&deployment.key).filter(ready).count() as u32;
+        if ready < wanted { Err(DeploymentActionError::NotReady { ready, wanted }) } else { Ok(()) }
+    }
+
+    fn abort_deployment(&mut self, deployment: &Deployment, workload: Workload, reason: Reason, cancel: bool) {
+        if cancel && let Some(row) = self.state.deployments.get_mut(&deployment.id) {
+            Arc::make_mut(row).called_off = true;
+        }
+        match deployment.from_release {
+            Some(before) => self.roll_back(deployment, workload, before, reason),
+            None => {
+                self.end_deployment(deployment.id, DeploymentPhase::Cancelled, Some(reason));
+                // Aborting a first release stops the workload. Aborting a scale keeps the release running.
+                if workload.stable.is_none() {
+                    self.put_workload(Workload { stopped: true, updated_at: self.at, revision: self.index, ..workload });
+                }
+            }
+        }
+    }
+
+    /// Returns the newest different release that was deployed successfully and is still stored.
+    fn previous_good_release(&self, workload: &Workload) -> Option<u64> {
+        let current = self.state.release(&workload.key, workload.release)?;
+        let good = |d: &&Arc<Deployment>| d.phase == DeploymentPhase::Succeeded && d.release != workload.release;
+        let kept =
+            |d: &Arc<Deployment>| self.state.release(&workload.key, d.release).filter(|r| !r.is_equivalent_to(current)).map(|r| r.number);
+        self.state.deployments_of(&workload.key).rev().filter(good).find_map(kept)
+    }
+
+    fn redeploy_release(
+        &mut self,
+        mut workload: Workload,
+        id: DeploymentId,
+        release: u64,
+        trigger: &'static str,
+        retry: bool,
+    ) -> ApplyResult {
+        let key = workload.key.clone();
+        let Some(row) = self.state.release(&key, release).cloned() else {
+            return ApplyResult::Refused(CommandError::NoSuchRelease { key, release });
+        };
+        let current = self.state.release(&key, workload.release);
+        if !retry && current.is_some_and(|current| current.number == release || current.is_equivalent_to(&row)) {
+            return ApplyResult::Refused(CommandError::CannotSteer { key, why: DeploymentActionError::RunsAlready(release) });
+        }
+        if let Some(path) = self.find_dependency_cycle(&[(&key, &row.spec)]) {
+            return ApplyResult::Refused(CommandError::AfterCircle { path });
+        }
+        let from = self.rollback_release(&workload);
+        let from_copies = self.rollback_replicas(&workload);
+        // Rolling back to a release that was never admitted must not bypass the environment's gates.
+        if row.held || retry && self.may_hold(&key) {
+            self.hold(workload, DeploymentParams { id, release, from, from_copies, trigger });
+            return self.done();
+        }
+        // A replica count that came with an unfinished release is reverted with it.
+        workload.copies = row.spec.copies.filter(|_| retry).unwrap_or(from_copies);
+        self.start_deployment(&mut workload, DeploymentParams { id, release, from, from_copies, trigger });
+        self.put_workload(workload);
+        self.done()
+    }
+}

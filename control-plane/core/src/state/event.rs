@@ -1,0 +1,405 @@
+//! The details of events.
+//!
+//! Details are stored as values and formatted when read, as in the [audit log](super::audit_snapshot).
+
+use std::fmt;
+
+use optimus_common::api::v1::{BackupTask, DeploymentPhase};
+use optimus_common::backup::UnarchivedChanges;
+use optimus_common::join_token::Role;
+use optimus_common::{KeyId, Reason, Span, Timestamp, clock_skew};
+use serde::{Deserialize, Serialize};
+
+use super::{Binding, CommandError, Event, RunPhase, SkipReason};
+
+/// The details of one event. New variants must be added at the end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EventDetail {
+    /// Free text from a user or node, or for an event too rare to have its own variant.
+    Words(String),
+
+    ClusterCreated,
+    /// A restored cluster was resumed.
+    ClusterResumed,
+    ClusterUpgraded(u32),
+    ServerJoined {
+        id: u64,
+        name: String,
+        address: String,
+    },
+    ServerLeaving(u64),
+    ServerLeft(u64),
+    CaAnnounced {
+        number: u32,
+        signing: u32,
+    },
+    CaForced,
+    RootKeyReplaced,
+    /// Milliseconds by which the member's clock is ahead. `None` means that it is back in sync.
+    Clock(Option<i64>),
+
+    TokenCreated {
+        uses: u32,
+        role: Role,
+        until: Timestamp,
+    },
+    JoinRefused(Box<CommandError>),
+    NodeJoined,
+    NodeUp,
+    NodeDown,
+    NodeRemoved {
+        copies: u32,
+    },
+    /// A condition that a node had reported has cleared.
+    NoLonger(String),
+    NodeLabelled,
+    NodePooled(String),
+    NodeCordoned,
+    NodeUncordoned,
+    NodeSet,
+    Draining {
+        until: Option<Timestamp>,
+    },
+    DrainingAtOnce,
+    DrainCancelled,
+    Drained(Span),
+    RebalanceSet {
+        automatic: bool,
+        moves: u32,
+        every: Span,
+    },
+    Rebalancing(u32),
+
+    Scaled {
+        from: u32,
+        to: u32,
+    },
+    Stopped,
+    Removing,
+    Removed,
+    DeploymentStarted {
+        trigger: String,
+        release: u64,
+    },
+    DeploymentEnded {
+        phase: DeploymentPhase,
+        release: u64,
+    },
+    DeploymentShifted {
+        release: u64,
+        weight: u32,
+    },
+    DeploymentPromoted(u64),
+    DeploymentPaused(u64),
+    DeploymentResumed(u64),
+    DeploymentHeld(u64),
+    DeploymentApproved {
+        by: String,
+        release: u64,
+    },
+
+    CopyPlaced {
+        release: u64,
+        node: String,
+    },
+    /// The replica was updated in place to this release.
+    CopyUpdated(u64),
+    CopyStarted {
+        pid: u32,
+    },
+    CopyReady,
+    CopyNotReady,
+    CopyStopped,
+    /// The event's reason says how the replica exited.
+    CopyExited,
+    CopyFailed,
+    /// The replica is in backoff. The event's reason says why it must restart.
+    CopyWaits,
+
+    RunDue {
+        number: u64,
+        /// Local time with its zone, for display.
+        at: String,
+    },
+    RunDeployed {
+        number: u64,
+        release: u64,
+    },
+    RunAsked(u64),
+    RunEnded {
+        number: u64,
+        phase: RunPhase,
+    },
+    RunSkipped {
+        /// Local time with its zone, for display.
+        due: String,
+        why: SkipReason,
+    },
+
+    EnvironmentCreated,
+    EnvironmentChanged,
+    EnvironmentRemoved,
+    SecretSet {
+        name: String,
+        version: u64,
+    },
+    SecretRemoved(String),
+
+    Building(Box<Reason>),
+    Built(Span),
+    BuildFailed,
+    BuildCancelled,
+
+    /// A scheduled backup was skipped because `another` was active, or because it could not start in time.
+    BackupSkipped {
+        another: bool,
+    },
+    BackupEnded {
+        task: BackupTask,
+        failed: bool,
+        said: String,
+    },
+    BackupCalledOff {
+        said: String,
+    },
+    /// WAL archiving is lagging. `None` means that it has caught up.
+    BackupUnsaved(Option<UnarchivedChanges>),
+    BackupLate(Span),
+    BackupInTime,
+    RestoreSlow {
+        took: Span,
+        target: Span,
+    },
+    BackupPassword,
+    RecoveryKey,
+
+    UserAdded,
+    UserRemoved,
+    UserRegrouped,
+    UserSet {
+        password: bool,
+        disabled: Option<bool>,
+    },
+    RoleSet,
+    RoleRemoved,
+    Bound(Binding),
+    Unbound(Binding),
+    KeyMade {
+        id: KeyId,
+        label: String,
+    },
+    KeyRevoked {
+        id: KeyId,
+        label: String,
+    },
+    ProviderSet,
+    ProviderRemoved,
+    SigningKeysReplaced,
+    /// A refresh token was used twice.
+    TokenCopied {
+        address: String,
+    },
+
+    /// Backups were deleted, together with their copies.
+    BackupsLetGo {
+        backups: u32,
+        newest: Timestamp,
+    },
+}
+
+impl<S: AsRef<str> + ?Sized> From<&S> for EventDetail {
+    fn from(words: &S) -> Self {
+        EventDetail::Words(words.as_ref().to_owned())
+    }
+}
+
+impl EventDetail {
+    /// Builds the detail for a rejected second host with a node's identity.
+    pub fn duplicate_node(name: &str, address: &str) -> Self {
+        EventDetail::Words(format!("another host with its identity was refused: {name} at {address}"))
+    }
+}
+
+impl Event {
+    /// Returns the event's human-readable message.
+    pub fn render_message(&self) -> String {
+        let Some(what) = &self.what else { return self.message.clone() };
+        let reason = self.reason.as_ref().and_then(|reason| match what {
+            EventDetail::CopyExited | EventDetail::CopyFailed => Some(reason),
+            EventDetail::CopyWaits => Some(reason.root_cause()),
+            _ => None,
+        });
+        reason.map_or_else(|| what.to_string(), Reason::to_string)
+    }
+}
+
+impl fmt::Display for EventDetail {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        use EventDetail::*;
+        let fixed: &str = match self {
+            Words(words) => words,
+            ClusterCreated => "cluster created",
+            ClusterResumed => "the restored cluster goes on",
+            ClusterUpgraded(version) => return write!(f, "every server understands version {version} now"),
+            ServerJoined { id, name, address } => return write!(f, "server {id} ({name}) joined at {address}"),
+            ServerLeaving(id) => return write!(f, "server {id} is leaving"),
+            ServerLeft(id) => return write!(f, "server {id} has left"),
+            CaAnnounced { number, signing } => return write!(f, "CA {number} is announced; CA {signing} signs until all trust it"),
+            CaForced => "the CA rotation no longer waits for nodes in this phase",
+            RootKeyReplaced => "another root key seals the CA's key from now on",
+            Clock(Some(ms)) => return write!(f, "its clock is {}", clock_skew::format_skew(*ms)),
+            Clock(None) => "its clock agrees with the others' again",
+
+            TokenCreated { uses, role, until } => {
+                let s = if *uses == 1 { "" } else { "s" };
+                return write!(f, "join token for {uses} {role}{s}, good until {until}");
+            }
+            JoinRefused(refusal) => return write!(f, "join refused: {refusal}"),
+            NodeJoined => "node joined the cluster",
+            NodeUp => "node is up",
+            NodeDown => "node is not answering",
+            NodeRemoved { copies } => return write!(f, "node removed; {copies} of its copies count as gone"),
+            NoLonger(what) => return write!(f, "no longer: {what}"),
+            NodeLabelled => "its labels were set",
+            NodePooled(pool) => return write!(f, "it is in pool {pool}"),
+            NodeCordoned => "cordoned: it takes no new copies",
+            NodeUncordoned => "it takes copies again",
+            NodeSet => "its settings were changed",
+            Draining { until: Some(until) } => return write!(f, "draining; what is left at {until} is stopped"),
+            Draining { until: None } => "draining",
+            DrainingAtOnce => "draining at once: its copies are stopped",
+            DrainCancelled => "its drain was cancelled",
+            Drained(took) => return write!(f, "drained in {took}"),
+            RebalanceSet { automatic, moves, every } => {
+                let how = if *automatic { "by itself" } else { "only when asked" };
+                return write!(f, "rebalancing moves at most {moves} copies each {every}, {how}");
+            }
+            Rebalancing(moves) => return write!(f, "moves {moves} copies to even out the nodes"),
+
+            Scaled { from, to } => return write!(f, "scaled from {from} to {to} copies"),
+            Stopped => "stopped on request",
+            Removing => "being removed on request",
+            Removed => "removed",
+            DeploymentStarted { trigger, release } => return write!(f, "{trigger}: release {release}"),
+            DeploymentEnded { phase, release } => {
+                return match phase {
+                    DeploymentPhase::Succeeded => write!(f, "release {release} is deployed"),
+                    DeploymentPhase::Failed => write!(f, "release {release} failed"),
+                    DeploymentPhase::RollingBack => write!(f, "release {release} failed; going back to the release before"),
+                    DeploymentPhase::RolledBack => write!(f, "release {release} was rolled back"),
+                    other => write!(f, "deployment of release {release} was {}", other.as_str()),
+                };
+            }
+            DeploymentShifted { release, weight } => return write!(f, "release {release} has {weight} % of the traffic"),
+            DeploymentPromoted(release) => return write!(f, "release {release} was promoted"),
+            DeploymentPaused(release) => return write!(f, "deployment of release {release} paused"),
+            DeploymentResumed(release) => return write!(f, "deployment of release {release} goes on"),
+            DeploymentHeld(release) => return write!(f, "deployment of release {release} is held"),
+            DeploymentApproved { by, release } => return write!(f, "{by} approved the deployment of release {release}"),
+
+            CopyPlaced { release, node } => return write!(f, "release {release} placed on {node}"),
+            CopyUpdated(release) => return write!(f, "runs on as release {release}"),
+            CopyStarted { pid } => return write!(f, "started, pid {pid}"),
+            CopyReady => "ready",
+            CopyNotReady => "no longer ready",
+            CopyStopped => "stopped",
+            CopyExited => "ended",
+            CopyFailed => "failed",
+            CopyWaits => "waits for its next start",
+
+            RunDue { number, at } => return write!(f, "run {number}, due at {at}"),
+            RunDeployed { number, release } => return write!(f, "run {number} of release {release}"),
+            RunAsked(number) => return write!(f, "run {number} on request"),
+            RunEnded { number, phase } => {
+                let how = match phase {
+                    RunPhase::Succeeded => "succeeded",
+                    RunPhase::Failed => "failed",
+                    _ => "was cancelled",
+                };
+                return write!(f, "run {number} {how}");
+            }
+            RunSkipped { due, why } => {
+                write!(f, "the run due at {due} is skipped: ")?;
+                match why {
+                    SkipReason::Overlap { run } => return write!(f, "run {run} is still active"),
+                    SkipReason::Missed => "it was missed",
+                    SkipReason::MadeUp => "it was missed; a newer one makes up for it",
+                    SkipReason::Full => "as many runs as may were waiting",
+                }
+            }
+
+            EnvironmentCreated => "environment created",
+            EnvironmentChanged => "environment has other rules",
+            EnvironmentRemoved => "environment removed",
+            SecretSet { name, version } => return write!(f, "secret {name} has version {version}"),
+            SecretRemoved(name) => return write!(f, "secret {name} removed"),
+
+            Building(reason) => return write!(f, "{reason}"),
+            Built(took) => return write!(f, "built in {took}"),
+            BuildFailed => "the build failed",
+            BuildCancelled => "the build was cancelled",
+
+            BackupSkipped { another: true } => "a backup that was due is skipped: another is under way",
+            BackupSkipped { another: false } => "a backup that was due is skipped: it could not begin in time",
+            BackupEnded { task, failed, said } => {
+                let what = match (task, failed) {
+                    (BackupTask::Backup, true) => "a backup failed",
+                    (BackupTask::Backup, false) => "backed up",
+                    (BackupTask::Restore, true) => "a restore failed",
+                    (BackupTask::Restore, false) => "restored",
+                    (BackupTask::Check, true) => "a check of its backups failed",
+                    (BackupTask::Check, false) => "its backups were checked",
+                    (BackupTask::Forget, true) => "old backups could not be removed",
+                    (BackupTask::Forget, false) => "old backups were removed",
+                    (BackupTask::Copy, true) => "its backups could not be copied",
+                    (BackupTask::Copy, false) => "its backups were copied",
+                    (BackupTask::Drill, true) => "a trial of a backup failed",
+                    (BackupTask::Drill, false) => "a backup was restored on trial",
+                };
+                return write!(f, "{what}: {said}");
+            }
+            BackupCalledOff { said } => return write!(f, "what was done with its backups was called off: {said}"),
+            BackupUnsaved(Some(UnarchivedChanges { since, why })) => {
+                return write!(f, "changes of its database since {since} may be lost: {why}");
+            }
+            BackupUnsaved(None) => "all changes of its database are safe again",
+            BackupLate(target) => return write!(f, "its newest backup is older than its target of {target}"),
+            BackupInTime => "its newest backup is as new as it should be again",
+            RestoreSlow { took, target } => return write!(f, "a restore takes {took}, longer than its target of {target}"),
+            BackupsLetGo { backups: 1, newest } => return write!(f, "its backup of {newest} is no longer kept"),
+            BackupsLetGo { backups, newest } => {
+                return write!(f, "{backups} of its backups are no longer kept, the newest of {newest}");
+            }
+            BackupPassword => "its backups have a new password",
+            RecoveryKey => "backups have a new recovery key",
+
+            UserAdded => "the user was added",
+            UserRemoved => "the user was removed",
+            UserRegrouped => "the user's groups have changed",
+            UserSet { password, disabled } => {
+                let comma = if *password && disabled.is_some() { ", " } else { "" };
+                let password = if *password { "the password was changed" } else { "" };
+                let disabled = match disabled {
+                    Some(true) => "the user was disabled",
+                    Some(false) => "the user was enabled",
+                    None => "",
+                };
+                return write!(f, "{password}{comma}{disabled}");
+            }
+            RoleSet => "the role was set",
+            RoleRemoved => "the role was removed",
+            Bound(binding) => return write!(f, "{binding}"),
+            Unbound(binding) => return write!(f, "no longer: {binding}"),
+            KeyMade { id, label } => return write!(f, "API key {} `{label}` was made", id.short()),
+            KeyRevoked { id, label } => return write!(f, "API key {} `{label}` was revoked", id.short()),
+            ProviderSet => "people may log in with it",
+            ProviderRemoved => "nobody logs in with it any more",
+            SigningKeysReplaced => "replaced: access tokens made before are refused",
+            TokenCopied { address } => {
+                let what = "was used twice: somebody has copied it, so the session is over";
+                return write!(f, "a refresh token of the session from {address} {what}");
+            }
+        };
+        f.write_str(fixed)
+    }
+}

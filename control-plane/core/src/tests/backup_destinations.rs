@@ -1,0 +1,448 @@
+//! Backups with several destinations: node selection, replication, retention and repository access.
+
+use std::collections::BTreeSet;
+
+use optimus_common::RunId;
+use optimus_common::backup::{RepositoryUsage, UnarchivedChanges};
+use optimus_common::spec::{BackupPolicy, ContinuousDatabase, DrillPolicy, RetentionPolicy, Schedule};
+
+use super::*;
+use crate::backups::{
+    self, authorize_repository_access, has_wal_gap, node_for_repository, replication_status, request_base_backup, wal_archive_config,
+};
+
+const DAY: Span = Span::secs(86_400);
+const BUCKET: &str = "s3://acme/optimus";
+
+fn host(n: u128) -> NodeId {
+    NodeId(id(100 + n))
+}
+
+fn name(text: &str) -> Name {
+    Name::new(text).unwrap()
+}
+
+/// Builds a cluster with three nodes and a workload whose volume is on `host-0`.
+fn world(to: Option<&str>, copies_to: &[&str]) -> World {
+    world_with(to, copies_to, |_| ())
+}
+
+fn world_with(to: Option<&str>, copies_to: &[&str], more: impl Fn(&mut BackupPolicy)) -> World {
+    let mut world = World::new(3);
+    let volume = VolumeKey { project: name("shop"), environment: name("dev"), name: name("data") };
+    world.apply(Command::SetVolume { volume: Volume { key: volume, node: host(0) } });
+    let mut spec = WorkloadSpec { copies: Some(1), ..spec() };
+    spec.placement.volumes = vec![name("data")];
+    let mut policy = BackupPolicy {
+        keep: RetentionPolicy { last: 2, hourly: 0, daily: 0, weekly: 0, monthly: 0, yearly: 0, within: None },
+        to: to.map(str::to_owned),
+        copies_to: copies_to.iter().map(|to| (*to).to_owned()).collect(),
+        ..crate::tests::backups::policy()
+    };
+    more(&mut policy);
+    spec.backup = Some(Box::new(policy));
+    let deployed = world.deploy("db", spec);
+    assert!(!matches!(deployed, ApplyResult::Refused(_)), "{deployed:?}");
+    world
+}
+
+impl World {
+    fn row(&self) -> Arc<BackupRow> {
+        self.state.backups.get(&key("db")).cloned().unwrap_or_default()
+    }
+
+    fn request_backup(&mut self) {
+        let run = RunId(self.next_id());
+        let step = BackupStep::Ask { id: run, task: BackupTask::Backup, trigger: Trigger::Request };
+        self.apply(Command::Backup { key: key("db"), step });
+    }
+
+    /// Runs backup scheduling until idle, with agents that complete every task except those matching `fails`. Returns
+    /// the executed tasks and their nodes.
+    fn settle_backups(&mut self, fails: impl Fn(&BackupTask) -> bool) -> Vec<(BackupTask, NodeId)> {
+        let mut done = Vec::new();
+        for _ in 0..100 {
+            let mut ids = self.ids;
+            let mut new_id = || {
+                ids += 1;
+                DeploymentId(id(1_000_000 + ids))
+            };
+            let decision = backups::decide(&self.state, self.now, &mut new_id);
+            self.ids = ids;
+            let idle = decision.steps.is_empty() && decision.work.is_empty();
+            for (key, step) in decision.steps {
+                self.apply(Command::Backup { key, step });
+            }
+            for (key, run) in decision.work {
+                let node = run.node.unwrap();
+                done.push((run.task.clone(), node));
+                let outcome = if fails(&run.task) { Err("it is full".to_owned()) } else { Ok(self.outcome(&run.task, node)) };
+                self.apply(Command::Backup { key, step: BackupStep::End { number: run.number, outcome, start: None } });
+            }
+            if idle {
+                return done;
+            }
+        }
+        panic!("there is always more to do");
+    }
+
+    fn outcome(&mut self, task: &BackupTask, node: NodeId) -> BackupOutcome {
+        let mut snapshot = || self.next_id().simple().to_string();
+        match task {
+            BackupTask::Backup => {
+                let snapshot = snapshot();
+                let (_, policy) = backups::policy(&self.state, &key("db")).unwrap();
+                let (policy, to) = (policy.clone(), policy.to.clone());
+                let usage = RepositoryUsage { stored_bytes: 7, ..RepositoryUsage::default() };
+                let point = RecoveryPoint {
+                    snapshot,
+                    at: self.now,
+                    known_at: Timestamp(0),
+                    node,
+                    to: to.clone(),
+                    volumes: vec![name("data")],
+                    directories: vec![],
+                    files: 1,
+                    bytes: 1,
+                    stored_bytes: 1,
+                    frozen: None,
+                    missed: 0,
+                    continuous: policy.continuous.is_some(),
+                    copy_of: None,
+                };
+                let repository = Some(RepositoryUsageRecord { node, to, usage, at: Timestamp(0) });
+                BackupOutcome { point: Some(point), repository, ..BackupOutcome::default() }
+            }
+            BackupTask::Copy { to } => {
+                let row = self.state.backups.get(&key("db")).cloned().unwrap();
+                let copy = |of: String| {
+                    let original = row.points.iter().find(|point| point.snapshot == of).unwrap();
+                    let snapshot = format!("copy-{of}-in-{to}");
+                    RecoveryPoint { snapshot, node, to: Some(to.clone()), copy_of: Some(of), ..RecoveryPoint::clone(original) }
+                };
+                BackupOutcome { copies: backups::snapshots_to_copy(&row, to).into_iter().map(copy).collect(), ..BackupOutcome::default() }
+            }
+            _ => BackupOutcome::default(),
+        }
+    }
+}
+
+#[test]
+fn each_destination_gets_copies_and_applies_retention() {
+    let mut world = world(None, &["node:host-1", BUCKET]);
+    for _ in 0..5 {
+        world.request_backup();
+        world.settle_backups(|_| false);
+        world.now = world.now + DAY;
+    }
+    let done = world.settle_backups(|_| false);
+    for to in ["node:host-1", BUCKET] {
+        let there = world.row().points.iter().filter(|point| point.to.as_deref() == Some(to)).count();
+        assert!((2..=3).contains(&there), "{there} in {to}: {:?}", world.row().runs);
+        assert_eq!((replication_status(&world.row(), to).missing, replication_status(&world.row(), to).failed), (0, None));
+    }
+    assert!(world.row().originals().count() <= 3);
+    assert!(world.row().points.last().unwrap().copy_of.is_none(), "the newest is an original");
+    // Retention in a repository runs on the node that hosts it.
+    for (task, node) in done {
+        if let BackupTask::Forget { copies_in, .. } = task {
+            assert_eq!(node, if copies_in.as_deref() == Some("node:host-1") { host(1) } else { host(0) });
+        }
+    }
+    assert_eq!(view::repositories(&world.state).len(), 1);
+}
+
+#[test]
+fn oldest_backups_are_removed_above_high_water_mark() {
+    let mut world = world_with(None, &[], |policy| policy.keep.last = 10_000);
+    world.request_backup();
+    world.settle_backups(|_| false);
+    let mut row = BackupRow::clone(&world.row());
+    let point = RecoveryPoint::clone(&row.points[0]);
+    row.points = (0..4600).map(|n| Arc::new(RecoveryPoint { snapshot: format!("{n:064x}"), ..point.clone() })).collect();
+    let oldest: Vec<String> = row.points[..100].iter().map(|point| point.snapshot.clone()).collect();
+    world.state.backups.insert(key("db"), Arc::new(row));
+    let done = world.settle_backups(|_| false);
+    assert_eq!(done, [(BackupTask::Forget { snapshots: oldest, copies_in: None }, host(0))]);
+    assert_eq!(world.row().points.len(), 4500);
+}
+
+#[test]
+fn full_destination_is_reported_backs_off_and_catches_up() {
+    let mut world = world(None, &[BUCKET]);
+    let tried = |done: &[(BackupTask, NodeId)]| done.iter().filter(|(task, _)| matches!(task, BackupTask::Copy { .. })).count();
+    for _ in 0..2 {
+        world.request_backup();
+        let done = world.settle_backups(|task| matches!(task, BackupTask::Copy { .. }));
+        assert!(tried(&done) <= 1, "{done:?}");
+    }
+    let lag = replication_status(&world.row(), BUCKET);
+    assert_eq!((lag.newest, lag.missing, lag.failed.as_deref()), (None, 2, Some("it is full")));
+    world.now = world.now + Span::secs(3600);
+    assert_eq!(tried(&world.settle_backups(|_| false)), 1);
+    assert_eq!((replication_status(&world.row(), BUCKET).missing, replication_status(&world.row(), BUCKET).failed), (0, None));
+}
+
+#[test]
+fn future_dated_backup_does_not_block_replication() {
+    let mut world = world(None, &[BUCKET]);
+    let right = world.now;
+    world.now = right + Span(3650 * DAY.0);
+    world.request_backup();
+    world.settle_backups(|_| false);
+    world.now = right;
+    for _ in 0..3 {
+        world.now = world.now + DAY;
+        world.request_backup();
+        world.settle_backups(|_| false);
+        let (row, newest) = (world.row(), world.row().originals().next_back().unwrap().snapshot.clone());
+        assert!(row.points.iter().any(|point| point.copy_of.as_ref() == Some(&newest)), "{newest} has no copy");
+        assert_eq!(replication_status(&row, BUCKET).missing, 0);
+    }
+}
+
+#[test]
+fn repository_access_is_limited_to_active_run() {
+    let mut world = world(Some("node:host-1"), &[]);
+    world.request_backup();
+    let mut none = || DeploymentId(id(1));
+    for (key, step) in backups::decide(&world.state, world.now, &mut none).steps {
+        world.apply(Command::Backup { key, step });
+    }
+    for (key, step) in backups::decide(&world.state, world.now, &mut none).steps {
+        world.apply(Command::Backup { key, step });
+    }
+    let run = world.row().live().next().unwrap().clone();
+    assert_eq!((run.phase, run.node), (BackupPhase::Working, Some(host(0))));
+    let may = |world: &World, run, asker, to| authorize_repository_access(&world.state, &key("db"), run, asker, to);
+    assert_eq!(may(&world, run.id, host(0), "node:host-1"), Ok(host(1)));
+    assert!(may(&world, run.id, host(0), "node:host-2").is_err(), "another place");
+    assert!(may(&world, run.id, host(2), "node:host-1").is_err(), "another node");
+    assert!(may(&world, RunId(id(9)), host(0), "node:host-1").is_err(), "another run");
+    let outcome = Ok(world.outcome(&BackupTask::Backup, host(0)));
+    world.apply(Command::Backup { key: key("db"), step: BackupStep::End { number: run.number, outcome, start: None } });
+    assert!(may(&world, run.id, host(0), "node:host-1").is_err(), "it is over");
+    let point = world.row().points[0].clone();
+    assert_eq!(node_for_repository(&world.state, &point), Ok(host(1)));
+}
+
+#[test]
+fn wal_follows_base_backups_and_lag_is_reported_once() {
+    let mut world = world_with(Some("node:host-1"), &[BUCKET], |policy| policy.continuous = Some(ContinuousDatabase::Postgres));
+    world.request_backup();
+    let log = |world: &World| wal_archive_config(&world.state, &key("db"), &world.row()).unwrap();
+    assert_eq!((log(&world).node, log(&world).destinations.len()), (host(0), 0), "there is nothing that it continues");
+    let began = world.now;
+    world.settle_backups(|_| false);
+    assert_eq!(log(&world).destinations, [("node:host-1".to_owned(), began), (BUCKET.to_owned(), began)]);
+    let may = |world: &World, asker| authorize_repository_access(&world.state, &key("db"), RunId(id(9)), asker, "node:host-1");
+    assert_eq!(may(&world, host(0)), Ok(host(1)), "it needs no run for its log");
+    assert!(may(&world, host(2)).is_err(), "another node");
+
+    let said = |world: &World| world.state.events.values().filter(|event| event.render_message().contains("its database")).count();
+    let mut tell = |unsaved| world.apply(Command::Backup { key: key("db"), step: BackupStep::Log { unsaved } });
+    let unsaved = UnarchivedChanges { since: began, why: "the disk is full".into() };
+    tell(Some(unsaved.clone()));
+    tell(Some(UnarchivedChanges { why: "still".into(), ..unsaved }));
+    assert_eq!(said(&world), 1);
+    let concern = backups::backup_problem(&world.state, &key("db")).unwrap().to_string();
+    assert!(concern.contains("may be lost: the disk is full"), "{concern}");
+    world.apply(Command::Backup { key: key("db"), step: BackupStep::Log { unsaved: None } });
+    assert_eq!((said(&world), backups::backup_problem(&world.state, &key("db"))), (2, None));
+}
+
+#[test]
+fn wal_gap_triggers_base_backup() {
+    let mut world = world_with(None, &[], |policy| policy.continuous = Some(ContinuousDatabase::Sqlite));
+    let step = |world: &World, begins| request_base_backup(&key("db"), &world.row(), begins, world.now);
+    assert_eq!(step(&world, world.now), None, "it begins with the first backup");
+    world.request_backup();
+    world.settle_backups(|_| false);
+    let (made, gap) = (world.row().points[0].at, world.now + Span::secs(60));
+    assert_eq!(step(&world, made), None);
+    assert_eq!(step(&world, gap), None, "one was made just now");
+    world.now = world.now + Span::secs(600);
+    let asked = step(&world, gap).unwrap();
+    for _ in 0..2 {
+        world.apply(Command::Backup { key: key("db"), step: asked.clone() }); // For example, by two leaders.
+    }
+    assert_eq!(step(&world, gap), None, "it is under way");
+    world.settle_backups(|_| false);
+    assert_eq!((world.row().points.len(), has_wal_gap(&world.row(), gap)), (2, false));
+}
+
+#[test]
+fn wal_gap_ignores_future_dated_backup() {
+    let mut world = world_with(None, &[], |policy| policy.continuous = Some(ContinuousDatabase::Sqlite));
+    let right = world.now;
+    world.now = right + Span(3650 * DAY.0);
+    world.request_backup();
+    world.now = right;
+    world.settle_backups(|_| false);
+    world.now = right + Span::secs(600);
+    assert!(request_base_backup(&key("db"), &world.row(), right + Span::secs(60), world.now).is_some());
+}
+
+#[test]
+fn future_dated_run_on_lost_node_times_out() {
+    let mut world = world(None, &[]);
+    world.apply(Command::NodeDown { node: host(0) });
+    let right = world.now + DAY;
+    world.now = right + Span(3650 * DAY.0);
+    world.request_backup();
+    world.now = right;
+    world.settle_backups(|_| false);
+    assert_eq!(world.row().run(1).unwrap().phase, BackupPhase::Failed);
+}
+
+fn delete_backups(world: &mut World, snapshots: Vec<String>) -> ApplyResult {
+    world.apply(Command::Backup { key: key("db"), step: BackupStep::LetGo { snapshots } })
+}
+
+fn removals(done: &[(BackupTask, NodeId)]) -> usize {
+    done.iter().filter(|(task, _)| matches!(task, BackupTask::Forget { .. })).count()
+}
+
+#[test]
+fn deleting_backup_removes_copies_and_frees_data_after_a_week() {
+    let mut world = world(None, &[BUCKET]);
+    for _ in 0..2 {
+        world.request_backup();
+        world.settle_backups(|_| false);
+        world.now = world.now + Span::secs(60);
+    }
+    let first = world.row().originals().next().unwrap().snapshot.clone();
+    assert!(matches!(delete_backups(&mut world, vec![first.clone()]), ApplyResult::Done { .. }));
+    assert!(matches!(delete_backups(&mut world, vec![first]), ApplyResult::Unchanged { .. }));
+    assert_eq!((world.row().points.len(), replication_status(&world.row(), BUCKET).missing), (2, 0));
+    assert_eq!(world.state.events.values().filter(|event| event.render_message().starts_with("its backup of ")).count(), 1);
+    let done = world.settle_backups(|task| matches!(task, BackupTask::Forget { copies_in: Some(_), .. }));
+    assert_eq!(removals(&done), 2, "in each place, and where it fails it is not tried again at once: {done:?}");
+    world.now = world.now + DAY;
+    assert_eq!(removals(&world.settle_backups(|_| false)), 1);
+    world.now = world.now + Span(6 * DAY.0);
+    assert_eq!(removals(&world.settle_backups(|_| false)), 0, "their data is held");
+    world.now = world.now + Span(2 * DAY.0);
+    assert_eq!(removals(&world.settle_backups(|_| false)), 2);
+    assert_eq!((world.row().let_go.len(), world.row().points.len()), (0, 2));
+}
+
+#[test]
+fn deletion_is_immediate_but_pruning_waits_for_window() {
+    let mut world = world_with(None, &[], |policy| {
+        policy.schedule = Some(Schedule::from_cron("0 3 * * *"));
+        policy.window = "22:00-06:00".parse().ok();
+    });
+    let noon = |day: u64| Timestamp(day * DAY.0 + DAY.0 / 2);
+    world.now = noon(0);
+    world.request_backup();
+    world.settle_backups(|_| false);
+    let made = world.row().points[0].snapshot.clone();
+    delete_backups(&mut world, vec![made]);
+    assert_eq!(removals(&world.settle_backups(|_| false)), 1);
+    world.now = noon(9);
+    assert_eq!(removals(&world.settle_backups(|_| false)), 0, "nobody asks for it now");
+    world.now = world.now + Span::secs(11 * 3600);
+    assert_eq!(removals(&world.settle_backups(|_| false)), 1);
+}
+
+#[test]
+fn manual_deletion_does_not_postpone_retention() {
+    let mut world = world(None, &[]);
+    let back_up = |world: &mut World| {
+        world.request_backup();
+        removals(&world.settle_backups(|_| false))
+    };
+    assert_eq!((back_up(&mut world), back_up(&mut world)), (0, 0));
+    let first = world.row().points[0].snapshot.clone();
+    delete_backups(&mut world, vec![first]);
+    assert_eq!((back_up(&mut world), back_up(&mut world)), (1, 1), "that one, and then the oldest of three");
+}
+
+#[test]
+fn retention_on_down_node_does_not_block_new_backups() {
+    let mut world = world(Some("node:host-1"), &[]);
+    world.apply(Command::NodeDown { node: host(1) });
+    for _ in 0..3 {
+        world.request_backup();
+        assert_eq!(removals(&world.settle_backups(|_| false)), 0);
+    }
+    assert_eq!((world.row().points.len(), world.row().live().count()), (3, 0));
+    world.apply(Command::NodeUp { node: host(1), facts: facts("host-1") });
+    assert_eq!(removals(&world.settle_backups(|_| false)), 1);
+}
+
+#[test]
+fn removed_workload_leaves_no_state_and_run_ids_are_not_reused() {
+    let mut world = world(None, &[]);
+    let spec = WorkloadSpec::clone(&world.state.release(&key("db"), 1).unwrap().spec);
+    let mut runs = BTreeSet::new();
+    for is_node_lost in [false, true] {
+        world.deploy("db", spec.clone());
+        world.run(3);
+        world.request_backup();
+        world.settle_backups(|_| false);
+        world.apply(Command::RemoveWorkload { key: key("db") });
+        world.run(5);
+        assert!(world.state.workload(&key("db")).is_none() && world.row().points.len() == 1);
+        if is_node_lost {
+            world.apply(Command::RemoveNode { node: host(0) });
+        }
+        let all = world.row().points.iter().map(|point| point.snapshot.clone()).collect();
+        delete_backups(&mut world, all);
+        let removed = usize::from(!is_node_lost); // No node is left to run the removal.
+        assert_eq!(removals(&world.settle_backups(|_| false)), removed);
+        runs.insert(world.row().run(2).unwrap().id);
+        world.now = world.now + Span(8 * DAY.0);
+        assert_eq!(removals(&world.settle_backups(|_| false)), removed);
+        assert!(!world.state.backups.contains_key(&key("db")));
+    }
+    assert_eq!(runs.len(), 2);
+}
+
+#[test]
+fn deletion_warns_about_lost_recovery_options() {
+    let mut world = world_with(None, &[], |policy| (policy.continuous, policy.keep.last) = (Some(ContinuousDatabase::Sqlite), 9));
+    let mut made = Vec::new();
+    for _ in 0..3 {
+        world.request_backup();
+        world.settle_backups(|_| false);
+        made.push(world.row().points.last().unwrap().snapshot.clone());
+        world.now = world.now + Span::secs(60);
+    }
+    let lost = |world: &World, which: &[usize]| {
+        let named = which.iter().map(|n| made[*n].clone()).collect();
+        backups::deletion_warnings(&world.state, &key("db"), &world.row(), &named).join("; ")
+    };
+    let (first, second) = (world.row().points[0].at, world.row().points[1].at);
+    assert_eq!((lost(&world, &[1]), lost(&world, &[2])), (String::new(), String::new()), "the log goes on from the one before");
+    assert!(lost(&world, &[0]).contains(&format!("between {first} and {second}")), "{}", lost(&world, &[0]));
+    assert!(lost(&world, &[0, 1, 2]).contains("nothing to restore"), "{}", lost(&world, &[0, 1, 2]));
+    let mut row = BackupRow::clone(&world.row());
+    Arc::make_mut(&mut row.points[2]).continuous = false;
+    world.state.backups.insert(key("db"), Arc::new(row));
+    assert!(lost(&world, &[0, 1]).contains("continues no other"), "{}", lost(&world, &[0, 1]));
+    // A queued restore protects its backup from deletion.
+    let task = BackupTask::Restore { snapshot: made[1].clone(), paths: vec![], in_place: false, until: None, into: None, on: None };
+    let run = RunId(world.next_id());
+    world.apply(Command::Backup { key: key("db"), step: BackupStep::Ask { id: run, task, trigger: Trigger::Request } });
+    let refused = delete_backups(&mut world, vec![made[1].clone()]);
+    assert!(matches!(refused, ApplyResult::Refused(CommandError::BackupUnderWay { run: 4, .. })), "{refused:?}");
+    assert!(matches!(delete_backups(&mut world, vec![made[0].clone()]), ApplyResult::Done { .. }));
+}
+
+#[test]
+fn drills_rotate_through_destinations() {
+    let mut world = world_with(None, &[BUCKET], |policy| policy.drill = Some(DrillPolicy { every: DAY, ..DrillPolicy::default() }));
+    world.request_backup();
+    let mut tried = Vec::new();
+    for _ in 0..4 {
+        for (task, _) in world.settle_backups(|_| false) {
+            if let BackupTask::Drill { snapshot } = task {
+                tried.push(snapshot.starts_with("copy-"));
+            }
+        }
+        world.now = world.now + DAY;
+    }
+    assert_eq!(tried, [false, true, false, true]);
+}

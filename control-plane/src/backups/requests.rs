@@ -1,0 +1,230 @@
+//! Converts a backup run into a request for its agent, and the agent's response into the run's outcome.
+
+use std::sync::Arc;
+
+use optimus_common::backup::destination;
+use optimus_common::backup::{
+    BackupOperation, BackupRequest, BackupTaskOutput, CopiedSnapshot, CreatedSnapshot, DataSubset, DrillParams, DrillSummary, DumpCommands,
+    WalReplayEnd,
+};
+use optimus_common::spec::{CommandLine, Consistency};
+use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
+use optimus_core::backups;
+use optimus_core::state::{
+    BackupOutcome, BackupRun, BackupTask, DrillRecord, RecoveryPoint, RepositoryUsageRecord, SecretScope, State, Trigger, scheduled_run_id,
+};
+
+use super::keys::{BackupKeys, RepositoryLocation, is_empty_repository};
+
+/// Longest time that a workload is frozen for a backup.
+const FREEZE_MAX: Span = Span::secs(10);
+
+/// Builds the agent request for a run. Repeating the request makes the agent report the run's progress.
+pub fn request_for_run(
+    state: &State,
+    keys: &BackupKeys,
+    key: &WorkloadKey,
+    run: &BackupRun,
+    node: NodeId,
+) -> Result<BackupRequest, String> {
+    let row = state.backups.get(key);
+    let point = row.and_then(|row| backups::point_of(row, &run.task).cloned());
+    if run.undo.is_some() {
+        // The undo needs its own id, because the agent already knows the restore by the run's id.
+        let born = row.map_or(0, |row| row.born);
+        let id = scheduled_run_id(key, Timestamp(u64::MAX / 2 - born - run.number)); // far from any scheduled time
+        let directories = point.map(|point| point.directories.clone()).unwrap_or_default();
+        return keys.build_request(
+            state,
+            key,
+            id,
+            run.number,
+            RepositoryLocation { node, to: None },
+            BackupOperation::Undo { restore: run.id, directories },
+        );
+    }
+    let policy = backups::policy(state, key).map(|(_, policy)| policy.clone());
+    let argv = |run: Option<&CommandLine>| run.map(|run| run.argv()).unwrap_or_default();
+    let said = policy.as_ref();
+    let dump = argv(said.and_then(|policy| policy.dump.as_ref()));
+    // Replay the WAL even if no point in time was requested, so that the restored database starts its own timeline.
+    let until = |wanted: Option<Timestamp>| point.as_ref().filter(|point| point.continuous).map(|point| wanted.unwrap_or(point.at));
+    let operation = match &run.task {
+        BackupTask::Backup | BackupTask::Save { .. } => {
+            let frozen = dump.is_empty() && said.is_none_or(|policy| policy.consistency == Consistency::Frozen);
+            let (volumes, directories) = backups::backup_sources(state, key, &run.task);
+            BackupOperation::Backup {
+                volumes,
+                directories,
+                pre: argv(said.and_then(|policy| policy.pre.as_ref())),
+                post: argv(said.and_then(|policy| policy.post.as_ref())),
+                freeze: frozen.then_some(FREEZE_MAX),
+                continuous: said.is_some_and(|policy| policy.continuous.is_some()),
+                dump,
+                tolerate: said.map(|policy| policy.tolerate.clone()).unwrap_or_default(),
+                exclude: said.map(|policy| policy.exclude.clone()).unwrap_or_default(),
+            }
+        }
+        BackupTask::Restore { snapshot, paths, in_place, until: wanted, into, on: _ } => {
+            let load = argv(said.and_then(|policy| policy.load.as_ref()));
+            if *in_place && !dump.is_empty() && load.is_empty() {
+                return Err("its policy says how it is dumped, not how that is taken back: add `load`, or restore beside it".into());
+            }
+            BackupOperation::Restore {
+                snapshot: snapshot.clone(),
+                paths: paths.clone(),
+                volumes: point.as_ref().map(|point| point.volumes.clone()).unwrap_or_default(),
+                directories: point.as_ref().map(|point| point.directories.clone()).unwrap_or_default(),
+                in_place: *in_place,
+                dry_run: false,
+                until: until(*wanted).filter(|_| paths.is_empty()),
+                load: (*in_place && !dump.is_empty()).then_some(DumpCommands { dump, load }),
+                into: into.clone(),
+            }
+        }
+        BackupTask::Check { part, .. } => {
+            let to = point.as_ref().and_then(|point| point.to.as_deref()).map(destination::BackupDestination::parse);
+            // Buckets have their own checksums and charge for reads.
+            let reads = run.trigger == Trigger::Request || !matches!(to, Some(Ok(destination::BackupDestination::S3(_))));
+            BackupOperation::Check { part: part.filter(|_| reads).map(|(number, of)| DataSubset { number, of }) }
+        }
+        BackupTask::Forget { snapshots, .. } => {
+            let stay: Vec<_> = row.iter().flat_map(|row| &row.points).filter(|other| !snapshots.contains(&other.snapshot)).collect();
+            let oldest = |point: &Arc<RecoveryPoint>| {
+                let there = stay.iter().filter(|other| other.same_repository(point)).map(|other| other.at).min();
+                // A node's local disk also holds data that has yet to be shipped elsewhere.
+                let anywhere =
+                    stay.iter().map(|other| other.at).min().filter(|_| destination::BackupDestination::is_local(point.to.as_deref()));
+                there.or(anywhere).unwrap_or(run.created_at)
+            };
+            let is_last = |point: &Arc<RecoveryPoint>| {
+                is_empty_repository(state, &SecretScope::for_workload(key), RepositoryLocation { node: point.node, to: point.to.as_ref() })
+            };
+            BackupOperation::Forget {
+                snapshots: snapshots.clone(),
+                hold: backups::PRUNE_GRACE_PERIOD,
+                oldest: point.as_ref().map(oldest),
+                last: point.as_ref().is_some_and(is_last),
+            }
+        }
+        BackupTask::Copy { to } => {
+            let environment = SecretScope::for_workload(key);
+            let way = keys.repository_access(state, &environment, node, Some(to))?;
+            let snapshots = row.map(|row| backups::snapshots_to_copy(row, to)).unwrap_or_default();
+            BackupOperation::Copy {
+                snapshots,
+                to: to.clone(),
+                way,
+                first: is_empty_repository(state, &environment, RepositoryLocation { node, to: Some(to) }),
+            }
+        }
+        BackupTask::Drill { snapshot } => {
+            let drill = said.and_then(|policy| policy.drill.clone()).unwrap_or_default();
+            let check = argv(drill.check.as_ref());
+            // Replay all available WAL, so that the drill verifies it too.
+            BackupOperation::Drill(DrillParams {
+                snapshot: snapshot.clone(),
+                until: until(Some(run.created_at)),
+                check,
+                within: drill.within,
+            })
+        }
+    };
+    let to = point.as_ref().map_or(said.and_then(|policy| policy.to.as_ref()), |point| point.to.as_ref());
+    let request = keys.build_request(state, key, run.id, run.number, RepositoryLocation { node, to }, operation)?;
+    Ok(BackupRequest { called_off: run.called_off, ..request })
+}
+
+/// Formats a size for display, such as `12.3 MiB`.
+fn format_size(bytes: u64) -> String {
+    let (mut size, mut unit) = (bytes as f64, "B");
+    for next in ["KiB", "MiB", "GiB", "TiB"] {
+        if size < 1000.0 {
+            break;
+        }
+        (size, unit) = (size / 1024.0, next);
+    }
+    if unit == "B" { format!("{bytes} B") } else { format!("{size:.1} {unit}") }
+}
+
+/// Converts an agent's response into the run's outcome. `to` is the destination of the repository that the run used.
+pub(super) fn outcome(
+    state: &State,
+    key: &WorkloadKey,
+    run: &BackupRun,
+    answer: BackupTaskOutput,
+    node: NodeId,
+    to: Option<String>,
+) -> BackupOutcome {
+    let with_message = |said: String| BackupOutcome { said, ..BackupOutcome::default() };
+    let reached_note = |reached: &Option<WalReplayEnd>| reached.as_ref().map(|reached| format!("; {reached}")).unwrap_or_default();
+    let repository = |to: Option<String>, usage| RepositoryUsageRecord { node, to, usage, at: Timestamp(0) }; // `at` is set on commit
+    let row = state.backups.get(key);
+    match answer {
+        BackupTaskOutput::Backup(made) => {
+            let CreatedSnapshot { snapshot, at, files, bytes, added_bytes: _, stored_bytes, took: _, frozen, missed, note, usage } = made;
+            let said = format!("{files} files, {}, of which {} are new{note}", format_size(bytes), format_size(stored_bytes));
+            let (volumes, directories) = backups::backup_sources(state, key, &run.task);
+            let point = RecoveryPoint {
+                snapshot,
+                at,
+                known_at: at, // set on commit
+                node,
+                to: to.clone(),
+                volumes,
+                directories,
+                files,
+                bytes,
+                stored_bytes,
+                frozen,
+                missed,
+                continuous: backups::policy(state, key).is_some_and(|(_, policy)| policy.continuous.is_some()),
+                copy_of: None,
+            };
+            BackupOutcome { point: Some(point), repository: usage.map(|usage| repository(to, usage)), ..with_message(said) }
+        }
+        BackupTaskOutput::Copied { snapshots, usage } => {
+            let BackupTask::Copy { to } = &run.task else { return BackupOutcome::default() };
+            let copy = |CopiedSnapshot { of, snapshot }: CopiedSnapshot| {
+                let original = row?.points.iter().find(|point| point.snapshot == of)?; // if the original was removed meanwhile, the copy expires later
+                Some(RecoveryPoint { snapshot, node, to: Some(to.clone()), copy_of: Some(of), ..RecoveryPoint::clone(original) })
+            };
+            let copies: Vec<_> = snapshots.into_iter().filter_map(copy).collect();
+            let shown = destination::BackupDestination::parse(to).map_or_else(|_| to.clone(), |place| place.to_string());
+            let said = format!("{} to {shown}, which takes {} now", copies.len(), format_size(usage.stored_bytes));
+            BackupOutcome { copies, repository: Some(repository(Some(to.clone()), usage)), ..with_message(said) }
+        }
+        BackupTaskOutput::Restored(done) => {
+            with_message(format!("{} files, {}: {}{}", done.files, format_size(done.bytes), done.place, reached_note(&done.reached)))
+        }
+        BackupTaskOutput::Drilled(DrillSummary { restored, checked }) => {
+            let point = row.and_then(|row| backups::point_of(row, &run.task));
+            let proof = point.map(|point| {
+                let (snapshot, of, at) = (point.snapshot.clone(), point.at, point.at); // `at` is set on commit
+                DrillRecord { snapshot, of, at, took: restored.took, checked }
+            });
+            let check_note = if checked { ", and its check is content" } else { "" };
+            let said = format!(
+                "{} files, {}, in {}{check_note}{}",
+                restored.files,
+                format_size(restored.bytes),
+                restored.took,
+                reached_note(&restored.reached)
+            );
+            BackupOutcome { proof, ..with_message(said) }
+        }
+        BackupTaskOutput::Checked { files, bytes } => {
+            with_message(format!("{files} files of the repository, {}, are as they were written", format_size(bytes)))
+        }
+        BackupTaskOutput::Forgotten { snapshots, freed_bytes, held_bytes } => with_message(format!(
+            "{snapshots} removed, {} freed, {} to be freed after a week",
+            format_size(freed_bytes),
+            format_size(held_bytes)
+        )),
+        BackupTaskOutput::Snapshots(_)
+        | BackupTaskOutput::Entries { .. }
+        | BackupTaskOutput::Usage(_)
+        | BackupTaskOutput::Shipped { .. }
+        | BackupTaskOutput::Logged { .. } => BackupOutcome::default(),
+    }
+}

@@ -1,0 +1,189 @@
+//! Envelope encryption of secrets. Each environment has a key, which is stored in the replicated state and sealed with
+//! the root key.
+//!
+//! ```text
+//! root key (a file on each server) --seals--> key of shop/prod (replicated) --seals--> DATABASE_URL, version 3 (replicated)
+//! ```
+//! Rotating the root key therefore reseals no secrets, and one environment's key cannot decrypt another's secrets.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use optimus_common::secret::SecretValue;
+use optimus_core::state::{SecretKey, SecretScope, SecretVersion, State, WrappedDataKey};
+use zeroize::Zeroizing;
+
+use super::Identity;
+use super::root_key::{RootKey, RootKeyError};
+
+const VAULT: &str = "key of an environment";
+const SECRET: &str = "secret";
+/// Maximum number of cached environment keys.
+const KEY_CACHE_MAX: usize = 1024;
+
+/// Seals and unseals secrets. Errors never contain any part of a value.
+pub trait SecretBox: Send + Sync + 'static {
+    /// Seals `value` with its environment's key, generating a key if there is none. Returns the ciphertext and the
+    /// sealed key.
+    ///
+    /// # Errors
+    /// Fails if the root key does not unseal the environment's key.
+    fn seal(&self, state: &State, key: &SecretKey, value: &SecretValue) -> Result<(Vec<u8>, WrappedDataKey), RootKeyError>;
+    /// Unseals one version of a secret.
+    ///
+    /// # Errors
+    /// Fails if the version was sealed with another key or has been modified.
+    fn open(&self, state: &State, key: &SecretKey, version: &SecretVersion) -> Result<SecretValue, RootKeyError>;
+    /// Computes a keyed hash of a request body, so that the replicated state can tell requests apart without revealing
+    /// their contents.
+    fn keyed_digest(&self, body: &[u8]) -> Vec<u8>;
+}
+
+/// Cache of unsealed environment keys, by key id.
+#[derive(Debug, Default)]
+pub(super) struct KeyCache(Mutex<BTreeMap<Vec<u8>, RootKey>>);
+
+fn context(key: &SecretScope) -> Vec<u8> {
+    key.to_string().into_bytes()
+}
+
+/// Seals an environment's key.
+pub(super) fn wrap(root: &RootKey, at: &SecretScope, key: &RootKey, env: &optimus_common::env::Env) -> Vec<u8> {
+    root.seal(key.bytes(), VAULT, &context(at), env)
+}
+
+impl Identity {
+    /// Returns an environment's unsealed key.
+    pub(super) fn environment_key(&self, state: &State, at: &SecretScope, vault: &WrappedDataKey) -> Result<RootKey, RootKeyError> {
+        let cache = || self.key_cache.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = cache().get(&vault.id) {
+            return Ok(known.clone());
+        }
+        let unseal = |root: &RootKey| root.unseal(&vault.key_sealed, VAULT, &context(at));
+        let bytes = match (unseal(&self.root()), &state.cluster) {
+            // The cluster has rotated the root key, and this server has not adopted the new one yet.
+            (Err(_), Some(cluster)) => unseal(&self.root_for(cluster)?)?,
+            (bytes, _) => bytes?,
+        };
+        let key = RootKey::from_bytes(&bytes).ok_or(RootKeyError::Wrong { what: VAULT })?;
+        let mut cache = cache();
+        if cache.len() >= KEY_CACHE_MAX {
+            cache.clear();
+        }
+        cache.insert(vault.id.clone(), key.clone());
+        Ok(key)
+    }
+}
+
+impl SecretBox for Identity {
+    fn seal(&self, state: &State, key: &SecretKey, value: &SecretValue) -> Result<(Vec<u8>, WrappedDataKey), RootKeyError> {
+        let (of, vault) = match state.vaults.get(&key.vault) {
+            Some(vault) => (self.environment_key(state, &key.vault, vault)?, WrappedDataKey::clone(vault)),
+            None => {
+                let fresh = RootKey::generate(&self.env);
+                let (root, root_key) = match &state.cluster {
+                    Some(cluster) => (self.root_for(cluster)?, cluster.authorities.root_key.clone()),
+                    None => (self.root(), vec![]),
+                };
+                let key_sealed = wrap(&root, &key.vault, &fresh, &self.env);
+                let vault = WrappedDataKey { id: fresh.fingerprint(), key_sealed, root_key };
+                (fresh, vault)
+            }
+        };
+        Ok((of.seal(value.reveal().as_bytes(), SECRET, key.to_string().as_bytes(), &self.env), vault))
+    }
+
+    fn open(&self, state: &State, key: &SecretKey, version: &SecretVersion) -> Result<SecretValue, RootKeyError> {
+        let wrong = || RootKeyError::Wrong { what: SECRET };
+        let vault = state.vaults.get(&key.vault).ok_or_else(wrong)?;
+        let of = self.environment_key(state, &key.vault, vault)?;
+        let plain = of.unseal(&version.sealed, SECRET, key.to_string().as_bytes())?;
+        let text = std::str::from_utf8(&plain).map_err(|_| wrong())?;
+        SecretValue::new(Zeroizing::new(text.to_owned())).map_err(|_| wrong())
+    }
+
+    fn keyed_digest(&self, body: &[u8]) -> Vec<u8> {
+        blake3::keyed_hash(&self.root().derive("request with a secret"), body).as_bytes().to_vec()
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::sync::Arc;
+
+    use optimus_common::{Name, Span};
+    use optimus_core::state::Command;
+    use optimus_host::env::HostEnv;
+
+    use super::*;
+    use crate::identity::{CA_KEY, ServerNames};
+    use crate::memory_store::memory_store;
+
+    fn key(environment: &str, name: &str) -> SecretKey {
+        let name_of = |text: &str| Name::new(text).unwrap();
+        SecretKey { vault: SecretScope { project: name_of("shop"), environment: name_of(environment) }, name: name.to_owned() }
+    }
+
+    fn put(state: &mut State, identity: &Identity, key: &SecretKey, value: &str) -> SecretVersion {
+        let (sealed, vault) = identity.seal(state, key, &SecretValue::new(value.to_owned()).unwrap()).unwrap();
+        state.vaults.insert(key.vault.clone(), Arc::new(vault));
+        SecretVersion { number: 1, sealed, created_at: optimus_common::Timestamp(0) }
+    }
+
+    #[tokio::test]
+    async fn secret_is_bound_to_its_name_and_survives_root_key_rotation() {
+        let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
+        let store = memory_store(env.clone());
+        let identity = Identity::bootstrap(dir.path(), &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
+        let mut state = State::clone(&store.state());
+        let (url, other, staging) = (key("prod", "URL"), key("prod", "OTHER"), key("staging", "URL"));
+        let sealed = put(&mut state, &identity, &url, "postgres://x");
+        assert!(!sealed.sealed.windows(8).any(|w| w == b"postgres"));
+        assert_eq!(identity.open(&state, &url, &sealed).unwrap().reveal(), "postgres://x");
+        put(&mut state, &identity, &staging, "y");
+        assert_ne!(state.vaults.get(&url.vault).unwrap().id, state.vaults.get(&staging.vault).unwrap().id);
+        for place in [&other, &staging] {
+            let error = identity.open(&state, place, &sealed).unwrap_err().to_string();
+            assert!(!error.contains("postgres"), "{error}");
+        }
+        // After a root key rotation, the new key opens the same value.
+        let (next, rewrap) = identity.next_root_key(&state).unwrap();
+        assert_eq!(rewrap.vaults.len(), 2);
+        for (at, id, key_sealed) in rewrap.vaults {
+            state.vaults.insert(at, Arc::new(WrappedDataKey { id, key_sealed, root_key: vec![] }));
+        }
+        *identity.key_cache.0.lock().unwrap() = BTreeMap::new();
+        assert!(identity.open(&state, &url, &sealed).is_err(), "the cluster does not say yet that it has another root key");
+        *identity.root.write().unwrap() = next;
+        assert_eq!(identity.open(&state, &url, &sealed).unwrap().reveal(), "postgres://x");
+    }
+
+    #[tokio::test]
+    async fn new_data_is_sealed_with_the_new_root_key_before_it_is_adopted() {
+        let (dir, env) = (tempfile::tempdir().unwrap(), HostEnv::new());
+        let store = memory_store(env.clone());
+        let identity = Identity::bootstrap(dir.path(), &store, &ServerNames { server: 1, names: vec![] }).await.unwrap();
+        let mut state = State::clone(&store.state());
+        let (next, rewrap) = identity.next_root_key(&state).unwrap();
+        // The state has the new root key, but this server has not adopted it yet.
+        let cluster = state.cluster.as_mut().unwrap();
+        cluster.ca_key_sealed = rewrap.ca_key_sealed;
+        cluster.authorities.root_key = rewrap.root_key;
+        cluster.authorities.steps += 1;
+        let (id, steps) = (cluster.id, cluster.authorities.steps);
+
+        let url = key("prod", "URL");
+        put(&mut state, &identity, &url, "postgres://x");
+        let vault = state.vaults.get(&url.vault).unwrap();
+        assert!(next.unseal(&vault.key_sealed, VAULT, &context(&url.vault)).is_ok(), "the first secret of an environment");
+        assert_eq!(vault.root_key, next.fingerprint());
+
+        let announced = identity.next_ca(&state, Span::secs(3600)).unwrap();
+        let Command::RotateCa { key_sealed, .. } = &announced else { panic!("{announced:?}") };
+        assert!(next.unseal(key_sealed, CA_KEY, id.0.as_bytes()).is_ok(), "the key of another CA");
+
+        let (_, again) = identity.next_root_key(&state).unwrap();
+        assert_eq!(again.steps, steps, "one more root key is made from what the state says, too");
+    }
+}

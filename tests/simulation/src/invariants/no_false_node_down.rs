@@ -1,0 +1,26 @@
+//! A node is never declared down while some server receives its heartbeats continuously and can report them to the
+//! leader.
+
+use super::{Event, Invariant};
+use crate::model::Model;
+
+#[derive(Default)]
+pub struct NoFalseNodeDown {
+    lost: u64,
+}
+
+impl Invariant for NoFalseNodeDown {
+    fn name(&self) -> &'static str {
+        "heard is up"
+    }
+
+    fn times_exercised(&self) -> Option<u64> {
+        Some(self.lost)
+    }
+
+    fn on(&mut self, event: &Event<'_>, _: &Model) -> Result<(), String> {
+        let Event::NodeDown { node, heard_by } = *event else { return Ok(()) };
+        self.lost += 1;
+        heard_by.map_or(Ok(()), |server| Err(format!("{node} was declared down, and server {server} hears it")))
+    }
+}
