@@ -1,24 +1,18 @@
 //! One cgroup: its limits, processes and resource usage.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cgroups_rs::fs::cgroup::Cgroup;
-use cgroups_rs::fs::cpu::CpuController;
-use cgroups_rs::fs::memory::MemController;
-use cgroups_rs::fs::pid::PidController;
-use cgroups_rs::fs::{Hierarchy as CrateHierarchy, MaxValue, hierarchies};
-
 use optimus_common::backup::FreezeSwitch;
 use optimus_common::spec::Io;
 
-use super::detect::{CONTROLLERS, DEVICES, Hierarchy, Version};
+use super::detect::{DEVICES, Hierarchy, Version};
 use super::devices::{self, DeviceNode};
 use super::disk::Disk;
-use super::{IO, IO_V1, Limits, SetLimitError, Usage};
+use super::{IO, Limits, SetLimitError, Usage};
 use crate::metrics::group::CgroupStatFiles;
 
 /// CFS period. Short enough that throttling adds no noticeable delay to a request.
@@ -46,41 +40,44 @@ pub struct ControlGroup {
     version: Version,
     /// Directory of the group by controller (all the same on v2).
     dirs: BTreeMap<String, PathBuf>,
-    cgroup: Cgroup,
+    /// Path relative to the mount points.
+    path: String,
 }
 
 impl ControlGroup {
     /// Creates a handle. The cgroup need not exist.
     pub(super) fn load(hierarchy: &Hierarchy, path: &Path) -> ControlGroup {
-        let (kind, controllers): (Box<dyn CrateHierarchy>, Vec<&str>) = match hierarchy.version {
-            Version::V1 => (Box::new(hierarchies::V1::new()), [&CONTROLLERS[..], &[DEVICES]].concat()),
-            Version::V2 => (Box::new(hierarchies::V2::new()), vec!["cpu", "memory", "pids"]),
-        };
-        let mut controllers: Vec<String> =
-            controllers.into_iter().filter(|c| hierarchy.mounts.contains_key(*c)).map(str::to_owned).collect();
-        if hierarchy.version == Version::V1 && hierarchy.mounts.contains_key(IO) {
-            controllers.push(IO_V1.to_owned());
-        }
         ControlGroup {
             version: hierarchy.version,
             dirs: hierarchy.mounts.iter().map(|(c, mount)| (c.clone(), mount.join(path))).collect(),
-            cgroup: Cgroup::load_with_specified_controllers(kind, path, controllers),
+            path: path.to_string_lossy().into_owned(),
         }
     }
 
     pub(super) fn create(hierarchy: &Hierarchy, path: &Path) -> Result<ControlGroup, SetLimitError> {
         let group = ControlGroup::load(hierarchy, path);
-        let failed = |dir: &Path, source: io::Error| SetLimitError::Create { path: dir.to_owned(), source };
-        let made = group.cgroup.create().map_err(|e| failed(group.dir(), io::Error::other(e)));
-        // The crate ignores some errors, so verify that the directories exist.
-        let made = made.and_then(|()| match group.dirs.values().find(|d| !d.is_dir()) {
-            Some(dir) => Err(failed(dir, io::ErrorKind::NotFound.into())),
-            None => Ok(()),
-        });
+        let made = hierarchy.mounts.values().collect::<BTreeSet<_>>().into_iter().try_for_each(|mount| group.create_below(mount));
         if made.is_err() {
             let _ = group.delete(); // on v1, some of its directories may exist
         }
         made.map(|()| group)
+    }
+
+    /// Creates the cgroup and its missing ancestors below one mount point.
+    fn create_below(&self, mount: &Path) -> Result<(), SetLimitError> {
+        let mut dir = mount.to_owned();
+        for name in Path::new(&self.path) {
+            if self.version == Version::V2 {
+                // A v2 cgroup only has the controllers that every ancestor enables. Errors are ignored, because the ancestors of a
+                // delegated cgroup are not writable; a controller that is really missing is reported when its limit is set.
+                for controller in ["cpu", "memory", "pids"].into_iter().filter(|controller| self.dirs.contains_key(*controller)) {
+                    let _ = fs::write(dir.join("cgroup.subtree_control"), format!("+{controller}"));
+                }
+            }
+            dir.push(name);
+            fs::create_dir_all(&dir).map_err(|source| SetLimitError::Create { path: mount.join(&self.path), source })?;
+        }
+        Ok(())
     }
 
     pub(super) fn exists(&self) -> bool {
@@ -89,7 +86,7 @@ impl ControlGroup {
 
     /// Returns the path relative to the mount points.
     pub fn path(&self) -> &str {
-        self.cgroup.path()
+        &self.path
     }
 
     fn dir(&self) -> &Path {
@@ -194,54 +191,51 @@ impl ControlGroup {
         }
         if let Some(pids) = limits.pids {
             let path = self.required_file("pids", "pids.max", "pids.max")?;
-            let controller: &PidController = self.cgroup.controller_of().ok_or(SetLimitError::ControllerMissing { controller: "pids" })?;
-            let written = controller.set_pid_max(MaxValue::Value(i64::from(pids)));
-            verify_written(&path, &pids.to_string(), written)?;
+            write_verified(&path, &pids.to_string())?;
         }
         Ok(())
     }
 
     fn set_memory(&self, limit: u64, request: Option<u64>) -> Result<(), SetLimitError> {
-        let missing = SetLimitError::ControllerMissing { controller: "memory" };
         let path = self.required_file("memory", "memory.limit_in_bytes", "memory.max")?;
-        let controller: &MemController = self.cgroup.controller_of().ok_or(missing)?;
         // The kernel rounds the limit down to whole pages.
         let wanted = limit & !4095;
         let text = wanted.to_string();
         // The kernel takes a signed value where -1 means no limit, so reject values that would wrap.
-        let bytes = i64::try_from(wanted).map_err(|_| write_error(&path, &text, io::ErrorKind::InvalidInput.into()))?;
+        i64::try_from(wanted).map_err(|_| write_error(&path, &text, io::ErrorKind::InvalidInput.into()))?;
         if self.version == Version::V1 {
             // The memory+swap limit can never be below the memory limit, so the write order depends on the direction of
             // the change.
             let swap = self.existing_file("memory", "memory.memsw.limit_in_bytes", "");
             let lowering = read_number(&path).is_some_and(|now| wanted < now);
             if lowering || swap.is_none() {
-                verify_written(&path, &text, controller.set_limit(bytes))?;
+                write_verified(&path, &text)?;
             }
             if let Some(swap) = swap {
-                verify_written(&swap, &text, controller.set_memswap_limit(bytes))?;
-                verify_written(&path, &text, controller.set_limit(bytes))?;
+                write_verified(&swap, &text)?;
+                write_verified(&path, &text)?;
             }
         } else {
             self.reclaim_to(&path, wanted)?;
-            verify_written(&path, &text, controller.set_limit(bytes))?;
+            write_verified(&path, &text)?;
             write(
                 &self.required_file("memory", "", "memory.high")?,
                 &((wanted - wanted / MEMORY_HIGH_MARGIN_DIVISOR) & !4095).to_string(),
             )?;
             if let Some(swap) = self.existing_file("memory", "", "memory.swap.max") {
-                verify_written(&swap, "0", controller.set_memswap_limit(0))?;
+                write_verified(&swap, "0")?;
             }
             // A partly killed workload is useless, so have the OOM killer take the whole cgroup.
             write(&self.required_file("memory", "", "memory.oom.group")?, "1")?;
         }
         let Some(wanted) = request.map(|request| request.min(limit) & !4095) else { return Ok(()) };
-        let written = controller.set_soft_limit(wanted as i64); // at most `bytes`
+        let path = self.required_file("memory", "memory.soft_limit_in_bytes", "memory.low");
+        let written = path.and_then(|path| write_verified(&path, &wanted.to_string()));
         // The v1 soft limit is only a hint, and newer kernels accept but ignore it. No hard limit depends on it.
         if self.version == Version::V1 && self.memory_request().is_none() {
             return Ok(());
         }
-        verify_written(&self.required_file("memory", "memory.soft_limit_in_bytes", "memory.low")?, &wanted.to_string(), written)
+        written
     }
 
     fn memory_request(&self) -> Option<u64> {
@@ -268,19 +262,17 @@ impl ControlGroup {
     }
 
     fn set_cpu(&self, millicores: u32) -> Result<(), SetLimitError> {
-        let missing = || SetLimitError::ControllerMissing { controller: "cpu" };
-        let controller: &CpuController = self.cgroup.controller_of().ok_or_else(missing)?;
         let quota = (u64::from(millicores) * PERIOD_USEC / 1000).max(QUOTA_MIN_USEC);
-        let written = controller.set_cfs_quota_and_period(Some(quota as i64), Some(PERIOD_USEC));
         if self.version == Version::V1 {
             let path = self.required_file("cpu", "cpu.cfs_quota_us", "")?;
-            verify_written(&path, &quota.to_string(), written)?;
+            write_verified(&path, &quota.to_string())?;
+            write(&self.required_file("cpu", "cpu.cfs_period_us", "")?, &PERIOD_USEC.to_string())?;
             let shares = self.required_file("cpu", "cpu.shares", "")?;
             let wanted = (u64::from(millicores) * 1024 / 1000).clamp(2, 262_144);
-            verify_written(&shares, &wanted.to_string(), controller.set_shares(wanted))
+            write_verified(&shares, &wanted.to_string())
         } else {
             let path = self.required_file("cpu", "", "cpu.max")?;
-            verify_written(&path, &format!("{quota} {PERIOD_USEC}"), written)?;
+            write_verified(&path, &format!("{quota} {PERIOD_USEC}"))?;
             // One core corresponds to the default weight of 100.
             write(&self.required_file("cpu", "", "cpu.weight")?, &(u64::from(millicores) / 10).clamp(1, 10_000).to_string())
         }
@@ -460,11 +452,9 @@ impl ControlGroup {
     }
 }
 
-/// Verifies a limit by reading it back. `written` is the crate's result, used as the cause of an error.
-fn verify_written(path: &Path, wanted: &str, written: cgroups_rs::fs::error::Result<()>) -> Result<(), SetLimitError> {
-    if let Err(error) = written {
-        return Err(write_error(path, wanted, io::Error::other(error)));
-    }
+/// Writes a limit and verifies it by reading it back.
+fn write_verified(path: &Path, wanted: &str) -> Result<(), SetLimitError> {
+    write(path, wanted)?;
     let actual = read_value(path);
     if actual == wanted {
         return Ok(());

@@ -1,8 +1,7 @@
 //! Control groups: one parent cgroup per agent, one cgroup per run, and hard limits that are read back from the kernel.
 //!
 //! Both v1 and v2 are supported. A **hybrid** host (v1 controllers beside an empty v2 mount) is treated as v1.
-//! `cgroups-rs` creates cgroups and writes limits. It ignores some write errors, so every limit is read back, and the
-//! features it lacks (`memory.oom.group`, `memory.events`, the kill file) are implemented here.
+//! The kernel may round or ignore a written limit, so every limit is read back.
 
 mod bpf;
 mod detect;

@@ -87,7 +87,7 @@ macro_rules! route {
         route!($($module)::+ => $handler, $permission, $timeout, Path)
     };
     ($($module:ident)::+ => $handler:ident, $permission:ident, $timeout:ident, $scope_source:ident) => {
-        utoipa_axum::paste! {{
+        pastey::paste! {{
             type Documented = $($module)::+::[<__path_ $handler>];
             Route {
                 method: method(&<Documented as utoipa::Path>::methods()),
