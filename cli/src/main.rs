@@ -73,10 +73,10 @@ fn run(cli: Cli, terminal: Terminal) -> Result<(), Failure> {
         Command::Context(args) => commands::context::run(&args, &terminal),
         Command::Help(args) => commands::help::run(&args, &terminal),
         Command::Wal(args) => commands::wal::run(&args),
-        Command::BackupWorker { thaw: Some(switches), .. } => Ok(optimus_backup::worker::thaw(&switches)?),
-        Command::BackupWorker { keep: Some(directory), .. } => Ok(optimus_backup::worker::serve_repository(&directory)?),
-        Command::BackupWorker { follow: true, .. } => Ok(optimus_backup::worker::follow()?),
-        Command::BackupWorker { thaw: None, keep: None, follow: false } => match optimus_backup::worker::run() {
+        Command::BackupWorker { thaw: Some(switches), .. } => Ok(optimus_backup_engine::worker::thaw(&switches)?),
+        Command::BackupWorker { keep: Some(directory), .. } => Ok(optimus_backup_engine::worker::serve_repository(&directory)?),
+        Command::BackupWorker { follow: true, .. } => Ok(optimus_backup_engine::worker::follow()?),
+        Command::BackupWorker { thaw: None, keep: None, follow: false } => match optimus_backup_engine::worker::run() {
             true => Ok(()),
             false => Err(Failure::quiet(Exit::Failed)), // the worker already reported the error to the agent
         },

@@ -2,7 +2,7 @@
 //! server and Debian's restic, and need root and cgroups.
 #![allow(clippy::unwrap_used)]
 
-#[path = "../../agent/backup/tests/elsewhere/bucket.rs"]
+#[path = "../../agent/backup-engine/tests/elsewhere/bucket.rs"]
 mod bucket;
 
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 //! need root and cgroups.
 #![allow(clippy::unwrap_used)]
 
-#[path = "../../agent/backup/tests/elsewhere/bucket.rs"]
+#[path = "../../agent/backup-engine/tests/elsewhere/bucket.rs"]
 mod bucket;
 #[path = "../../agent/tests/container/engine.rs"]
 mod engine;

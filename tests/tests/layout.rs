@@ -37,7 +37,7 @@ fn agent_does_not_depend_on_the_control_plane() {
 
 #[test]
 fn agent_does_not_link_the_backup_engine() {
-    assert_no_dependency_on("optimus-agent", &["optimus-backup", "rustic_core"]);
+    assert_no_dependency_on("optimus-agent", &["optimus-backup-engine", "rustic_core"]);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use optimus_backup::recovery;
+use optimus_backup_engine::recovery;
 use optimus_common::api::v1::{
     BackupFiles, BackupKeyResponse, BackupPhase, BackupProgress, BackupRepository, BackupRun, BackupRunResponse, BackupTask, BackupUsage,
     CheckBackupsRequest, CreateBackupRequest, DownloadBackupRequest, DrillBackupRequest, Operation, OperationState, Page, RecoveryKey,

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use optimus_backup::wal::push::push;
+use optimus_backup_engine::wal::push::push;
 use optimus_common::wal::{SOCKET_VARIABLE, WalResponse};
 
 use crate::error::{Exit, Failure, escape_control};

@@ -31,7 +31,8 @@ fn python() -> PathBuf {
 
 impl Server {
     pub fn new() -> Self {
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|dir| dir.join("agent/backup/tests/elsewhere/s3_server.py"));
+        let script =
+            Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|dir| dir.join("agent/backup-engine/tests/elsewhere/s3_server.py"));
         let script = script.into_iter().find(|path| path.exists()).unwrap();
         let mut command = Command::new(python());
         command.arg(script).args([BUCKET, KEY_ID, KEY]).stdout(Stdio::piped()).stderr(Stdio::null());

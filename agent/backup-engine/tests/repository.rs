@@ -14,11 +14,11 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use optimus_backup::engine::Engine as _;
-use optimus_backup::recovery;
-use optimus_backup::restic::Restic;
-use optimus_backup::source::Counters;
-use optimus_backup::storage::local::LocalStorage;
+use optimus_backup_engine::engine::Engine as _;
+use optimus_backup_engine::recovery;
+use optimus_backup_engine::restic::Restic;
+use optimus_backup_engine::source::Counters;
+use optimus_backup_engine::storage::local::LocalStorage;
 use optimus_common::RunId;
 use optimus_common::backup::{
     BackupParams, BackupSource, BackupTaskOutput, DataSubset, FailureKind, FreezeParams, FreezeSwitch, RepositoryConfig, RepositoryStorage,

@@ -17,10 +17,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bucket::Server;
-use optimus_backup::engine::Engine as _;
-use optimus_backup::restic::Restic;
-use optimus_backup::storage::{self, Kind, WalFile, append_only_server};
-use optimus_backup::worker;
+use optimus_backup_engine::engine::Engine as _;
+use optimus_backup_engine::restic::Restic;
+use optimus_backup_engine::storage::{self, Kind, WalFile, append_only_server};
+use optimus_backup_engine::worker;
 use optimus_common::backup::{
     BackupEvent, BackupFailure, BackupLimits, BackupTaskOutput, CopyParams, FailureKind, RepositoryConfig, RepositoryStorage, WorkerJob,
     WorkerTask,

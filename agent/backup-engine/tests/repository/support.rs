@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use optimus_backup::engine::Engine as _;
-use optimus_backup::restic::Restic;
-use optimus_backup::storage::local::LocalStorage;
+use optimus_backup_engine::engine::Engine as _;
+use optimus_backup_engine::restic::Restic;
+use optimus_backup_engine::storage::local::LocalStorage;
 use optimus_common::backup::{BackupFailure, BackupParams, BackupSource, RepositoryConfig, RestoreParams};
 use optimus_common::secret::SecretValue;
 
