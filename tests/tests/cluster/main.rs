@@ -1,17 +1,25 @@
-//! Fault-injection tests on a real cluster. Server and agent processes are killed, frozen, partitioned and given wrong
-//! clocks while clients write.
+//! Cluster tests: the agent link, disaster recovery, storage under power loss and kills, and fault injection. They need
+//! root.
 //!
-//! After each run, the client history must be linearizable, the event streams of all servers must be consistent, and
-//! all servers must have the same state. Each test prints its seed. For a longer run, set `OPTIMUS_CLUSTER_ROUNDS=200`.
+//! The fault-injection tests kill, freeze and partition real servers and agents, and give them wrong clocks, while
+//! clients write. After each run, the client history must be linearizable, the event streams of all servers must be
+//! consistent, and all servers must have the same state. Each test prints its seed. For a longer run, set
+//! `OPTIMUS_CLUSTER_ROUNDS=200`.
+#![allow(clippy::unwrap_used)]
 
 mod artifacts;
 mod disk;
 mod growth;
+mod kill_points;
 mod kills;
+mod link;
 mod network;
 mod network_faults;
+mod nodes;
 mod partitions;
+mod power_cut;
 mod quorum_lost;
+mod recovery;
 mod relay;
 mod root_key;
 mod streams;
@@ -25,7 +33,8 @@ use optimus_tests::rng::{number_from_env, seed_from_env};
 const CLIENTS: u32 = 10;
 const REGISTERS: u64 = 3;
 
-/// Allows only one cluster at a time, because CI has two cores.
+/// Allows only one cluster at a time in this process, because CI has two cores. It only limits CPU load: clusters share
+/// nothing, so those of different processes may overlap.
 static CLUSTER_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// The number of rounds to run. The environment variable `name` overrides the default.

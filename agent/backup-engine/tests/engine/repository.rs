@@ -1,0 +1,545 @@
+//! Checks that plain restic can check, list and restore our repositories, and that the library's known defects do not
+//! affect them.
+//!
+//! Defect numbers refer to ADR 0055.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use optimus_backup_engine::engine::Engine as _;
+use optimus_backup_engine::recovery;
+use optimus_backup_engine::restic::Restic;
+use optimus_backup_engine::source::Counters;
+use optimus_backup_engine::storage::local::LocalStorage;
+use optimus_common::RunId;
+use optimus_common::backup::{
+    BackupParams, BackupSource, BackupTaskOutput, DataSubset, FailureKind, FreezeParams, FreezeSwitch, RepositoryConfig, RepositoryStorage,
+    RestoreParams, directory,
+};
+use optimus_common::time::Span;
+
+use crate::support::*;
+
+#[test]
+fn restic_checks_lists_and_restores_what_we_write_byte_for_byte() {
+    let fixture = Fixture::new();
+    fixture.create_files();
+    let made = fixture.open().backup(&fixture.backup_params()).unwrap();
+    assert!(made.files > 20 && made.bytes > 3_000_000 && made.stored_bytes < made.bytes, "{made:?}");
+    assert!(fixture.restic(&["check", "--read-data"]).contains("no errors were found"));
+    let listed = fixture.restic(&["snapshots", "--tag", "shop/prod/db", "--json"]);
+    assert!(listed.contains(&made.snapshot) && listed.contains("\"/data\""), "{listed}");
+    let out = fixture.dir.path().join("by-restic");
+    fixture.restic(&["restore", "latest", "--target", out.to_str().unwrap()]);
+    assert_same_tree(&fixture.data, &out.join("data"));
+
+    // A second snapshot stores only new data, and our own restore works too.
+    fs::write(fixture.data.join("log"), "another line\n").unwrap();
+    let second = fixture.open().backup(&fixture.backup_params()).unwrap();
+    assert!(second.stored_bytes < 20_000, "{second:?}");
+    assert!(fixture.restic(&["check", "--read-data"]).contains("no errors were found"));
+    let ours = fixture.restore(&second.snapshot).unwrap();
+    assert_same_tree(&fixture.data, &ours.join("data"));
+    assert_eq!(fixture.open().snapshots().unwrap().iter().map(|s| s.id.clone()).collect::<Vec<_>>(), [made.snapshot, second.snapshot]);
+}
+
+#[test]
+fn repository_holds_no_plaintext_and_a_wrong_key_is_reported() {
+    let fixture = Fixture::new();
+    fs::write(fixture.data.join("customers-of-acme"), "jane.doe@example.org ".repeat(5000)).unwrap();
+    fixture.open().backup(&fixture.backup_params()).unwrap();
+    for file in files_below(&fixture.repo) {
+        let bytes = fs::read(&file).unwrap();
+        for secret in [&b"jane.doe"[..], b"customers-of-acme", b"shop/prod/db", PASSWORD.as_bytes()] {
+            assert!(!bytes.windows(secret.len()).any(|w| w == secret), "{} holds {}", file.display(), String::from_utf8_lossy(secret));
+        }
+        assert_eq!(fs::metadata(&file).unwrap().mode() & 0o077, 0, "{} is for its owner only", file.display());
+    }
+    let mut at = fixture.config();
+    at.password = secret("another");
+    let refused = Restic::open(&at, Arc::new(LocalStorage::new(&fixture.repo)), true, Arc::default()).err().unwrap();
+    assert_eq!(refused.kind, FailureKind::WrongKey, "{refused}");
+}
+
+#[test]
+fn the_recovery_key_and_restic_are_enough() {
+    let fixture = Fixture::new();
+    fixture.create_files();
+    let key = recovery::generate();
+    let mut at = fixture.config();
+    at.recovery = Some(recovery::access(&key));
+    for _ in 0..2 {
+        let engine = Restic::open(&at, Arc::new(LocalStorage::new(&fixture.repo)), true, Arc::default()).unwrap();
+        engine.backup(&fixture.backup_params()).unwrap();
+    }
+    assert_eq!(fs::read_dir(fixture.repo.join("keys")).unwrap().count(), 2, "added once");
+    let out = fixture.dir.path().join("out");
+    fixture.restic_with(&key, &["restore", "latest", "--target", out.to_str().unwrap()]).unwrap();
+    assert_same_tree(&fixture.data, &out.join("data"));
+}
+
+/// Defects 1 and 11: a failed listing or an incomplete repository must not look like one without snapshots.
+#[test]
+fn a_prune_that_cannot_see_everything_removes_nothing() {
+    let fixture = Fixture::new();
+    fixture.create_files();
+    let first = fixture.open().backup(&fixture.backup_params()).unwrap();
+    fs::remove_file(fixture.data.join("random")).unwrap();
+    fixture.open().backup(&fixture.backup_params()).unwrap();
+    let before = files_below(&fixture.repo);
+    // Root ignores permissions, so replace the directory with a file to make it unreadable.
+    let (snapshots, aside) = (fixture.repo.join("snapshots"), fixture.repo.join("aside"));
+    fs::rename(&snapshots, &aside).unwrap();
+    fs::write(&snapshots, "").unwrap();
+    let failed = fixture.open().forget(std::slice::from_ref(&first.snapshot), Span(0)).unwrap_err();
+    assert_eq!(failed.kind, FailureKind::Storage, "{failed}");
+    fs::remove_file(&snapshots).unwrap();
+    fs::rename(&aside, &snapshots).unwrap();
+    // With an index missing, its data would appear unreferenced.
+    let index = files_below(&fixture.repo.join("index")).remove(0);
+    let kept = fs::read(&index).unwrap();
+    fs::remove_file(&index).unwrap();
+    let failed = fixture.open().forget(std::slice::from_ref(&first.snapshot), Span(0)).unwrap_err();
+    assert_eq!(failed.kind, FailureKind::Damaged, "{failed}");
+    fs::write(&index, kept).unwrap();
+    assert_eq!(files_below(&fixture.repo), before);
+    assert!(fixture.restic(&["check", "--read-data"]).contains("no errors were found"));
+}
+
+#[test]
+fn unreferenced_data_is_held_and_then_removed() {
+    let fixture = Fixture::new();
+    fixture.create_files();
+    let first = fixture.open().backup(&fixture.backup_params()).unwrap();
+    fs::remove_file(fixture.data.join("random")).unwrap();
+    let second = fixture.open().backup(&fixture.backup_params()).unwrap();
+    let size = fixture.open().usage().unwrap().stored_bytes;
+    let BackupTaskOutput::Forgotten { snapshots: 1, freed_bytes: 0, held_bytes } =
+        fixture.open().forget(&[first.snapshot], Span::secs(3600)).unwrap()
+    else {
+        panic!("one is forgotten and nothing is removed yet");
+    };
+    assert!(held_bytes > 1_000_000, "{held_bytes}");
+    assert!(fixture.open().usage().unwrap().stored_bytes + 100_000 > size);
+    fixture.restic(&["check", "--read-data"]);
+    fixture.open().forget(&[], Span(0)).unwrap();
+    assert!(fixture.open().usage().unwrap().stored_bytes + 1_000_000 < size);
+    fixture.restic(&["check", "--read-data"]);
+    let restored = fixture.restore(&second.snapshot).unwrap();
+    assert_same_tree(&fixture.data, &restored.join("data"));
+    // The last snapshot's data stays, because a prune without snapshots would remove everything.
+    let packs = files_below(&fixture.repo.join("data"));
+    fixture.open().forget(&[second.snapshot], Span(0)).unwrap();
+    assert_eq!((files_below(&fixture.repo.join("data")), fixture.open().snapshots().unwrap().len()), (packs.clone(), 0));
+    // With `last` the data is removed too, after the usual hold.
+    fixture.open().forget_and_prune(&[], Span::secs(3600), true).unwrap();
+    assert_eq!(files_below(&fixture.repo.join("data")), packs);
+    fixture.open().forget_and_prune(&[], Span(0), true).unwrap();
+    assert_eq!(files_below(&fixture.repo.join("data")).len(), 0);
+    let made = fixture.open().backup(&fixture.backup_params()).unwrap();
+    assert_same_tree(&fixture.data, &fixture.restore(&made.snapshot).unwrap().join("data"));
+    fixture.restic(&["check", "--read-data"]);
+}
+
+/// The pack is unindexed until one prune marks it, and the next prune loses its size.
+#[test]
+fn pack_of_a_killed_backup_is_held_then_removed_and_blocks_nothing() {
+    let (fixture, hold) = (Fixture::new(), Span::secs(3600));
+    fixture.create_files();
+    let mut before = fixture.open().backup(&fixture.backup_params()).unwrap();
+    let left = fixture.repo.join("data/c4").join(format!("c4{}", "0".repeat(62)));
+    fs::create_dir_all(left.parent().unwrap()).unwrap();
+    fs::write(&left, [7; 838]).unwrap();
+    for change in ["one", "two", "three"] {
+        fs::write(fixture.data.join("changed"), change).unwrap();
+        let made = fixture.open().backup(&fixture.backup_params()).unwrap();
+        fixture.open().forget(&[before.snapshot], hold).unwrap();
+        before = made;
+    }
+    assert!(left.exists());
+    fixture.open().forget(&[], Span(0)).unwrap();
+    assert!(!left.exists());
+    assert_same_tree(&fixture.data, &fixture.restore(&before.snapshot).unwrap().join("data"));
+    fixture.restic(&["check", "--read-data"]);
+}
+
+/// Defect 2: an unreadable file fails the backup and leaves no snapshot.
+#[test]
+fn an_unreadable_file_leaves_no_snapshot_and_is_named() {
+    let fixture = Fixture::new();
+    fixture.create_files();
+    // Root can read anything, so use a path that exceeds the maximum length.
+    let deep = "import os\nfor name in ['deep'] + 20 * ['0' * 250]: os.mkdir(name); os.chdir(name)";
+    assert!(Command::new("python3").args(["-c", deep]).current_dir(&fixture.data).status().unwrap().success());
+    let mut request = fixture.backup_params();
+    let failed = fixture.open().backup(&request).unwrap_err();
+    assert_eq!(failed.kind, FailureKind::Incomplete, "{failed}");
+    assert!(!failed.problems.is_empty() && failed.message.contains("/deep/"), "{failed:?}");
+    assert_eq!(fixture.open().snapshots().unwrap(), []);
+    // The backup succeeds if the policy tolerates that path.
+    request.tolerate = vec!["/data/dee".into()];
+    assert!(fixture.open().backup(&request).is_err(), "a directory is not the beginning of a name");
+    request.tolerate = vec!["/data/deep".into()];
+    let made = fixture.open().backup(&request).unwrap();
+    assert!(made.missed == 1 && made.note.contains("/deep/"), "{made:?}");
+    fixture.open().forget(&[made.snapshot], Span(0)).unwrap();
+    let missing = optimus_common::backup::BackupSource { name: "none".into(), path: "/no/such/volume".into() };
+    request.sources = vec![missing];
+    assert_eq!(fixture.open().backup(&request).unwrap_err().kind, FailureKind::Incomplete);
+    assert_eq!(files_below(&fixture.repo.join("snapshots")).len() + files_below(&fixture.repo.join("locks")).len(), 0);
+    fs::remove_dir_all(fixture.data.join("deep")).unwrap();
+    fixture.open().backup(&fixture.backup_params()).unwrap();
+}
+
+/// Defect 3: a flipped bit loses at most one file, is found by a check and causes no crash.
+#[test]
+fn a_flipped_bit_costs_one_file_and_is_found() {
+    let fixture = Fixture::new();
+    for n in 0..6u8 {
+        fs::write(fixture.data.join(format!("file-{n}")), random_bytes(u64::from(n) + 1, 700_000)).unwrap();
+    }
+    let made = fixture.open().backup(&fixture.backup_params()).unwrap();
+    let pack = files_below(&fixture.repo.join("data")).into_iter().max_by_key(|p| fs::metadata(p).unwrap().len()).unwrap();
+    let mut bytes = fs::read(&pack).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 4;
+    fs::set_permissions(&pack, fs::Permissions::from_mode(0o600)).unwrap();
+    fs::write(&pack, bytes).unwrap();
+    let target = fixture.dir.path().join("out");
+    let failed = fixture.open().restore(&restore_params(&made.snapshot, &target)).unwrap_err();
+    assert_eq!((failed.kind, failed.problems.len()), (FailureKind::Incomplete, 1), "{failed:?}");
+    let mut lost = 0;
+    for n in 0..6 {
+        let name = format!("file-{n}");
+        match fs::read(target.join("data").join(&name)) {
+            Ok(content) => assert_eq!(content, fs::read(fixture.data.join(&name)).unwrap()),
+            Err(_) => lost += 1,
+        }
+    }
+    assert_eq!(lost, 1);
+    assert!(fixture.open().check(None).is_ok(), "its structure is whole");
+    let found = (0..4).filter(|&number| fixture.open().check(Some(DataSubset { number, of: 4 })).is_err()).count();
+    assert_eq!(found, 1, "one part of the data is damaged");
+}
+
+#[test]
+fn damaged_index_is_reported_and_nothing_is_lost_after_repair() {
+    let fixture = Fixture::new();
+    fixture.create_files();
+    let made = fixture.open().backup(&fixture.backup_params()).unwrap();
+    let index = files_below(&fixture.repo.join("index")).remove(0);
+    let good = fs::read(&index).unwrap();
+    let mut bad = good.clone();
+    bad[good.len() / 2] ^= 4;
+    fs::write(&index, bad).unwrap();
+    assert_eq!(fixture.open().check(None).unwrap_err().kind, FailureKind::Damaged);
+    assert!(fixture.restore(&made.snapshot).is_err());
+    assert!(fixture.open().forget(std::slice::from_ref(&made.snapshot), Span(0)).is_err(), "and nothing is removed");
+    fs::write(&index, good).unwrap();
+    fs::remove_dir_all(fixture.dir.path().join(format!("restored-{}", made.snapshot))).ok();
+    assert_same_tree(&fixture.data, &fixture.restore(&made.snapshot).unwrap().join("data"));
+}
+
+/// Defect 10: concurrent backups may store data twice, but do no other harm.
+#[test]
+fn concurrent_operations_do_not_damage_the_repository() {
+    let fixture = Fixture::new();
+    fixture.create_files();
+    let first = fixture.open().backup(&fixture.backup_params()).unwrap();
+    fs::write(fixture.data.join("new"), random_bytes(5, 2_000_000)).unwrap();
+    std::thread::scope(|threads| {
+        let backups: Vec<_> = (0..3).map(|_| threads.spawn(|| fixture.open().backup(&fixture.backup_params()))).collect();
+        let forgotten = threads.spawn(|| fixture.open().forget(std::slice::from_ref(&first.snapshot), Span(0)));
+        for backup in backups {
+            backup.join().unwrap().unwrap();
+        }
+        let forgotten = forgotten.join().unwrap();
+        assert!(forgotten.is_ok() || forgotten.is_err_and(|failure| failure.kind == FailureKind::Locked));
+    });
+    assert!(fixture.open().snapshots().unwrap().len() >= 3);
+    assert!(fixture.restic(&["check", "--read-data"]).contains("no errors were found"));
+}
+
+/// Defects 4 and 9: a full disk gives a clear error, and backups resume once there is space.
+#[test]
+fn full_disk_is_reported_and_causes_no_damage() {
+    let fixture = Fixture::new();
+    fs::write(fixture.data.join("big"), random_bytes(3, 6_000_000)).unwrap();
+    let Some(small) = SmallDisk::new(fixture.dir.path(), 3) else { panic!("these tests need root: they mount file systems") };
+    let at = |dir: &std::path::Path| {
+        let mut at = fixture.config();
+        at.site = RepositoryStorage::Directory(dir.to_owned());
+        Restic::open(&at, Arc::new(LocalStorage::new(dir)), true, Arc::default())
+    };
+    let repo = small.path().join("repo");
+    fs::create_dir(&repo).unwrap();
+    let failed = at(&repo).unwrap().backup(&fixture.backup_params()).unwrap_err();
+    assert_eq!(failed.kind, FailureKind::Storage, "{failed}");
+    assert!(failed.message.contains("No space left"), "{failed}");
+    assert_eq!(at(&repo).unwrap().snapshots().unwrap(), []);
+    assert!(!files_below(&repo).iter().any(|f| f.to_string_lossy().contains("-tmp-")));
+    small.grow(32);
+    at(&repo).unwrap().backup(&fixture.backup_params()).unwrap();
+    // Now restore to a full disk.
+    let made = fixture.open().backup(&fixture.backup_params()).unwrap();
+    small.grow(9);
+    let target = small.path().join("out");
+    let failed = fixture.open().restore(&restore_params(&made.snapshot, &target)).unwrap_err();
+    assert!(failed.message.contains("No space left"), "{failed}");
+    assert_eq!(fs::read_dir(target.join("data")).unwrap().count(), 0, "nothing that is not whole has its name");
+}
+
+#[test]
+fn cancelled_backup_leaves_only_prunable_data() {
+    let fixture = Fixture::new();
+    fixture.create_files();
+    let counters = Arc::new(Counters::default());
+    let engine = Restic::open(&fixture.config(), Arc::new(LocalStorage::new(&fixture.repo)), true, counters.clone()).unwrap();
+    counters.cancelled.store(true, Ordering::Relaxed);
+    assert_eq!(engine.backup(&fixture.backup_params()).unwrap_err().kind, FailureKind::Cancelled);
+    drop(engine);
+    assert_eq!(fixture.open().snapshots().unwrap(), []);
+    fixture.open().backup(&fixture.backup_params()).unwrap();
+    fixture.restic(&["check", "--read-data"]);
+}
+
+/// The worker was killed just before it reported success, or its agent was disconnected for too long.
+#[test]
+fn snapshot_of_a_failed_run_is_removed_by_the_next_backup_or_prune() {
+    let fixture = Fixture::new();
+    fixture.create_files();
+    let runs = [1, 2, 3].map(|n| format!("00000000-0000-7000-8000-00000000000{n}").parse::<RunId>().unwrap());
+    let knowing = |lost: &[RunId]| {
+        let at = RepositoryConfig { lost: lost.to_vec(), ..fixture.config() };
+        Restic::open(&at, Arc::new(LocalStorage::new(&fixture.repo)), true, Arc::default()).unwrap()
+    };
+    let back_up = |run: usize, lost: &[RunId]| {
+        knowing(lost).backup(&BackupParams { id: runs[run].to_string(), ..fixture.backup_params() }).unwrap().snapshot
+    };
+    let there = || fixture.open().snapshots().unwrap().into_iter().map(|s| s.id).collect::<Vec<_>>();
+    let first = back_up(0, &[]);
+    assert_eq!(there(), [first]);
+    let second = back_up(1, &runs[..1]);
+    assert_eq!(there(), [second]);
+    let third = back_up(2, &[]);
+    knowing(&runs[..2]).forget(&[], Span(0)).unwrap();
+    assert_eq!(there(), [third]);
+    assert!(fixture.restic(&["check", "--read-data"]).contains("no errors were found"));
+}
+
+/// Defect 12: a changed file with its old size and mtime is read again.
+#[test]
+fn a_file_that_changed_without_a_trace_is_stored_anew() {
+    let fixture = Fixture::new();
+    let path = fixture.data.join("page");
+    fs::write(&path, "first!").unwrap();
+    let time = fs::metadata(&path).unwrap().modified().unwrap();
+    fixture.open().backup(&fixture.backup_params()).unwrap();
+    fs::write(&path, "second").unwrap();
+    fs::File::options().write(true).open(&path).unwrap().set_modified(time).unwrap();
+    let made = fixture.open().backup(&fixture.backup_params()).unwrap();
+    assert_eq!(fs::read(fixture.restore(&made.snapshot).unwrap().join("data/page")).unwrap(), b"second");
+}
+
+#[test]
+fn excluded_paths_are_skipped_and_their_directories_kept() {
+    let fixture = Fixture::new();
+    fixture.create_files();
+    fs::create_dir_all(fixture.data.join("cache/deep")).unwrap();
+    for unwanted in ["cache/page", "cache/deep/page", "core"] {
+        fs::write(fixture.data.join(unwanted), "unwanted").unwrap();
+    }
+    let request =
+        BackupParams { exclude: vec!["/data/cache/".into(), "/data/core".into(), "/data/none".into()], ..fixture.backup_params() };
+    let made = fixture.open().backup(&request).unwrap();
+    let restored = fixture.restore(&made.snapshot).unwrap().join("data");
+    assert_eq!(fs::read_dir(restored.join("cache")).unwrap().count(), 0);
+    let (kept, all) = (files_below(&restored).len(), files_below(&fixture.data).len());
+    assert_eq!((kept + 3, made.files), (all, kept as u64));
+    assert!(!restored.join("core").exists());
+}
+
+/// Only changed files are read during the freeze. That includes a page whose second change does not update its
+/// timestamps.
+#[test]
+fn changes_up_to_the_freeze_are_in_the_backup() {
+    let fixture = Fixture::new();
+    fixture.create_files();
+    let page = fixture.data.join("page");
+    fs::write(&page, "first!").unwrap();
+    let time = fs::metadata(&page).unwrap().modified().unwrap();
+    let write = move |content: &str| {
+        let mut file = fs::File::options().write(true).open(&page).unwrap();
+        std::io::Write::write_all(&mut file, content.as_bytes()).unwrap();
+        file.set_modified(time).unwrap();
+    };
+    let (file, state) = (fixture.dir.path().join("switch"), fixture.dir.path().join("state"));
+    fs::write(&state, "runs").unwrap();
+    let workload = std::thread::spawn({
+        let (file, state, data) = (file.clone(), state.clone(), fixture.data.clone());
+        move || {
+            while !fs::read_to_string(&file).is_ok_and(|told| told == "stop") {
+                write("first!");
+            }
+            write("second");
+            fs::write(data.join("sub/deep/leaf"), "another leaf").unwrap();
+            fs::remove_file(data.join("many/7")).unwrap();
+            fs::create_dir_all(data.join("new/dir")).unwrap();
+            fs::write(data.join("new/dir/file"), random_bytes(9, 700_000)).unwrap();
+            fs::write(&state, "stands").unwrap();
+        }
+    });
+    let switch = FreezeSwitch { file: file.clone(), frozen: "stop".into(), thawed: "go".into(), state, reached: "stands".into() };
+    let freeze = Some(FreezeParams { switches: vec![switch], at_most: Span::secs(60), now: None });
+    let made = fixture.open().backup(&BackupParams { freeze, ..fixture.backup_params() }).unwrap();
+    workload.join().unwrap();
+    assert!(made.frozen.is_some() && fs::read_to_string(file).unwrap() == "go", "{made:?}");
+    let restored = fixture.restore(&made.snapshot).unwrap().join("data");
+    assert_eq!(fs::read_to_string(restored.join("page")).unwrap(), "second");
+    assert_same_tree(&fixture.data, &restored);
+    assert_eq!(made.files, files_below(&fixture.data).len() as u64);
+    assert!(fixture.restic(&["check", "--read-data"]).contains("no errors were found"));
+}
+
+#[test]
+fn partial_restore_works_and_never_overwrites() {
+    let fixture = Fixture::new();
+    fixture.create_files();
+    let made = fixture.open().backup(&fixture.backup_params()).unwrap();
+    let target = fixture.dir.path().join("part");
+    let mut request = restore_params(&made.snapshot[..10], &target);
+    request.paths = vec!["/data/sub/deep".into(), "data/log".into()];
+    request.dry_run = true;
+    let dry = fixture.open().restore(&request).unwrap();
+    assert!(!target.exists() && dry.files == 2 && dry.bytes > 0, "{dry:?}");
+    request.dry_run = false;
+    assert_eq!(fixture.open().restore(&request).unwrap().files, 2);
+    assert_eq!(fs::read_dir(target.join("data")).unwrap().count(), 2);
+    assert_eq!(fixture.open().restore(&request).unwrap_err().kind, FailureKind::Refused, "there is something in it");
+    request = RestoreParams { paths: vec!["/data/none".into()], ..restore_params(&made.snapshot, &fixture.dir.path().join("other")) };
+    assert_eq!(fixture.open().restore(&request).unwrap_err().kind, FailureKind::Refused);
+    let BackupTaskOutput::Entries { entries, more: false } = fixture.open().list(&made.snapshot, "/data/sub").unwrap() else {
+        panic!("a directory")
+    };
+    assert_eq!(entries.iter().map(|e| (e.name.as_str(), e.kind.as_str())).collect::<Vec<_>>(), [("deep", "dir")]);
+}
+
+#[test]
+fn all_file_types_round_trip() {
+    let fixture = Fixture::new();
+    let data = &fixture.data;
+    symlink("/nowhere", data.join("link")).unwrap();
+    fs::write(data.join("one"), "shared").unwrap();
+    fs::hard_link(data.join("one"), data.join("two")).unwrap();
+    fs::write(data.join("x".repeat(255)), "long").unwrap();
+    let odd = std::ffi::OsStr::new("quote\" back\\slash \n tab\t é");
+    fs::write(data.join(odd), "odd").unwrap();
+    fs::write(data.join(<std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(b"not-\xff-text")), "bytes").unwrap();
+    fs::File::create(data.join("sparse")).unwrap().set_len(20 << 20).unwrap();
+    fs::set_permissions(data.join("one"), fs::Permissions::from_mode(0o4750)).unwrap();
+    fs::create_dir(data.join("empty")).unwrap();
+    assert!(Command::new("mkfifo").arg(data.join("pipe")).status().unwrap().success());
+    std::os::unix::fs::chown(data.join("empty"), Some(1234), Some(4321)).unwrap();
+    let noted = ["one", "empty", "pipe"];
+    noted.iter().for_each(|name| xattr::set(data.join(name), "trusted.note", b"kept").unwrap());
+    let made = fixture.open().backup(&fixture.backup_params()).unwrap();
+    fixture.restic(&["check", "--read-data"]);
+    let ours = fixture.restore(&made.snapshot).unwrap().join("data");
+    assert_same_tree(data, &ours);
+    assert_eq!(fs::metadata(ours.join("one")).unwrap().ino(), fs::metadata(ours.join("two")).unwrap().ino());
+    assert!(fs::metadata(ours.join("sparse")).unwrap().blocks() < 100);
+    noted.iter().for_each(|name| assert_eq!(xattr::get(ours.join(name), "trusted.note").unwrap().unwrap(), b"kept", "{name}"));
+    let theirs = fixture.dir.path().join("by-restic");
+    fixture.restic(&["restore", "latest", "--target", theirs.to_str().unwrap()]);
+    assert_same_tree(data, &theirs.join("data"));
+}
+
+#[test]
+fn repository_is_not_recreated_on_an_unmounted_disk() {
+    let fixture = Fixture::new();
+    let missing = Restic::open(&fixture.config(), Arc::new(LocalStorage::new(&fixture.repo)), false, Arc::default()).err().unwrap();
+    assert_eq!(missing.kind, FailureKind::NoRepository);
+    assert!(missing.message.contains("mounted"), "{missing}");
+}
+
+/// Logs grow and files are replaced while they are read.
+#[test]
+fn directory_is_backed_up_during_writes() {
+    let fixture = Fixture::new();
+    fixture.create_files();
+    let writing = Arc::new(std::sync::atomic::AtomicBool::new(true));
+    let writer = std::thread::spawn({
+        let (writing, data) = (writing.clone(), fixture.data.clone());
+        move || {
+            let mut log = fs::OpenOptions::new().append(true).create(true).open(data.join("growing")).unwrap();
+            let mut n = 0u64;
+            while writing.load(Ordering::Relaxed) {
+                n += 1;
+                std::io::Write::write_all(&mut log, format!("line {n}\n").as_bytes()).unwrap();
+                fs::write(data.join(format!("short-lived-{}", n % 50)), random_bytes(n, 3000)).unwrap();
+                fs::remove_file(data.join(format!("short-lived-{}", n % 50))).unwrap();
+            }
+        }
+    });
+    let made = fixture.open().backup(&fixture.backup_params());
+    writing.store(false, Ordering::Relaxed);
+    writer.join().unwrap();
+    let made = made.unwrap();
+    assert!(made.added_bytes >= 3 << 20, "what the first of several passes added is new as well: {made:?}");
+    let log = fs::read_to_string(fixture.restore(&made.snapshot).unwrap().join("data/growing")).unwrap();
+    assert!(log.lines().enumerate().all(|(n, line)| format!("line {}", n + 1).starts_with(line)), "a beginning of the log");
+}
+
+/// A workload that swaps a directory for a symlink during the backup must not gain access to other users' files.
+#[test]
+fn symlink_swapped_for_a_directory_is_not_followed() {
+    let fixture = Fixture::new();
+    let (inner, outer) = (fixture.data.join("dir"), fixture.dir.path().join("of-others"));
+    fs::create_dir(&outer).unwrap();
+    fs::write(outer.join("secret"), "of others").unwrap();
+    let going = Arc::new(std::sync::atomic::AtomicBool::new(true));
+    let swapper = std::thread::spawn({
+        let going = going.clone();
+        move || {
+            while going.load(Ordering::Relaxed) {
+                fs::create_dir(&inner).unwrap();
+                fs::write(inner.join("secret"), "its own").unwrap();
+                fs::remove_dir_all(&inner).unwrap();
+                symlink(&outer, &inner).unwrap();
+                fs::remove_file(&inner).unwrap();
+            }
+        }
+    });
+    for _ in 0..10 {
+        let Ok(made) = fixture.open().backup(&fixture.backup_params()) else { continue };
+        let restored = fixture.restore(&made.snapshot).unwrap().join("data/dir/secret");
+        if !fs::symlink_metadata(restored.parent().unwrap()).is_ok_and(|meta| meta.is_dir()) {
+            continue;
+        }
+        if let Ok(content) = fs::read_to_string(restored) {
+            assert!(!content.contains("others"), "{content}");
+        }
+    }
+    going.store(false, Ordering::Relaxed);
+    swapper.join().unwrap();
+}
+
+#[test]
+fn host_directory_has_one_name_and_is_not_reached_through_symlinks() {
+    let fixture = Fixture::new();
+    fixture.create_files();
+    let above = fs::canonicalize(fixture.dir.path()).unwrap();
+    let (data, name) = (above.join("volume"), directory::to_entry_name(above.join("volume").to_str().unwrap()));
+    let of =
+        |path: &Path| BackupParams { sources: vec![BackupSource { name: name.clone(), path: path.to_owned() }], ..fixture.backup_params() };
+    let made = fixture.open().backup(&of(&data)).unwrap();
+    assert_same_tree(&data, &fixture.restore(&made.snapshot).unwrap().join(&name));
+    symlink(&data, above.join("link")).unwrap();
+    for led in ["link", "link/sub"] {
+        assert!(fixture.open().backup(&of(&above.join(led))).is_err(), "{led}");
+    }
+}

@@ -1,0 +1,120 @@
+//! Tests of image pulls from a registry with a password and certificate, and of image garbage collection.
+
+use std::fs;
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
+use std::time::{Duration, Instant};
+
+use optimus_agent::driver::container::images::ImageGcWatermarks;
+use optimus_common::protocol::{DesiredAlloc, Phase};
+use optimus_common::reason::Reason;
+use optimus_common::spec::{Driver, PullPolicy};
+use optimus_common::time::Span;
+
+use super::engine::{Engine, Registry};
+use super::{container_spec_with, node, replica};
+use crate::support::{Node, until};
+
+fn replica_with_image(n: u128, image: &str, login: Option<&str>) -> DesiredAlloc {
+    let mut spec = container_spec_with("cat /mark; echo; exec sleep 1000", |c| {
+        c.image = image.to_owned();
+        c.auth = login.map(str::to_owned);
+    });
+    spec.resources.pids = 16;
+    replica(n, &spec, None)
+}
+
+fn login(node: &Node, name: &str, password: &str) {
+    let dir = node.config.data_dir.join("registry-auth");
+    fs::create_dir_all(&dir).unwrap();
+    let path = dir.join(format!("{name}.json"));
+    fs::write(&path, format!(r#"{{"username":"{}","password":"{password}"}}"#, Registry::USER)).unwrap();
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+}
+
+/// Returns the reason of a failed start. Skips engine-down reasons, since an engine that has just restarted is not
+/// detected at once.
+fn start_failure(node: &mut Node, alloc: &DesiredAlloc) -> String {
+    node.add_desired([alloc.clone()]);
+    let down = |reason: &Reason| matches!(reason.root_cause(), Reason::EngineDown { .. });
+    let status = node.until(alloc.id, "refused", |s| s.phase == Phase::Backoff && !s.reason.as_ref().is_some_and(down));
+    status.reason.unwrap().root_cause().to_string()
+}
+
+#[test]
+fn images_are_pulled_with_login_and_only_pulled_ones_are_deleted() {
+    let mut engine = Engine::new();
+    let registry = Registry::new(&engine.bridge_ip);
+    engine.stop();
+    engine.trust = Some(registry.ca.clone());
+    engine.start();
+    let one = registry.push(&engine, "shop/one:1", "first");
+    let two = registry.push(&engine, "shop/two:1", "second");
+    engine.import_with("foreign:1", "not fetched by us");
+    let mut node = node(&engine);
+    login(&node, "good", Registry::PASSWORD);
+    login(&node, "wrong", "guess");
+    // The client's own login must not help.
+    fs::remove_dir_all(engine.dir.path().join("client")).unwrap();
+
+    let text = start_failure(&mut node, &replica_with_image(1, &one, None));
+    assert!(text.contains("auth") && text.contains(&one), "{text}");
+    let text = start_failure(&mut node, &replica_with_image(2, &one, Some("wrong")));
+    assert!(text.contains("unauthorized") && !text.contains("guess"), "{text}");
+    let text = start_failure(&mut node, &replica_with_image(3, &one, Some("none-such")));
+    assert!(text.contains("none-such.json"), "{text}");
+    assert!(!engine.has_image(&one));
+    // Several replicas share one pull.
+    let copies: Vec<_> = (4..8).map(|n| replica_with_image(n, &one, Some("good"))).collect();
+    node.add_desired(copies.clone());
+    for copy in &copies {
+        until("it runs the image", || node.logs(copy.id, None).contains(&"first".to_owned()).then_some(()));
+    }
+    let mut always = replica_with_image(8, &two, Some("good"));
+    let mut spec: optimus_common::spec::WorkloadSpec = always.spec().unwrap();
+    if let Driver::Container(container) = &mut spec.driver {
+        container.pull = PullPolicy::Always;
+    }
+    always.spec = optimus_common::protocol::Blob::encode(&spec);
+    node.add_desired([always.clone()]);
+    until("it runs the image", || node.logs(always.id, None).contains(&"second".to_owned()).then_some(()));
+
+    // Disk usage is always above a watermark of zero. Images in use, and those the agent did not pull, are kept.
+    let everything = ImageGcWatermarks { high: 0, low: 0, unused_for: Duration::ZERO };
+    node.stop(always.id);
+    node.until(always.id, "stopped", |s| s.phase == Phase::Stopped);
+    until("its container is gone", || (!engine.containers().iter().any(|c| c.contains(&always.id.to_string()))).then_some(()));
+    let marks = ImageGcWatermarks { high: 101, ..everything };
+    assert_eq!(node.block_on(node.agent().collect_images(marks)), 0, "the disk is not that full");
+    assert_eq!(node.block_on(node.agent().collect_images(everything)), 1);
+    assert!(engine.has_image(&one) && !engine.has_image(&two) && engine.has_image("foreign:1") && engine.has_image(super::engine::IMAGE));
+
+    // An untrusted CA.
+    engine.stop();
+    engine.trust = None;
+    engine.start();
+    let text = start_failure(&mut node, &replica_with_image(9, &two, Some("good")));
+    assert!(text.contains("certificate"), "{text}");
+}
+
+#[test]
+fn stalled_pull_times_out_without_blocking_other_starts() {
+    let engine = Engine::new();
+    let mut node = node(&engine);
+    // Accepts connections but never responds.
+    let silent = TcpListener::bind((engine.bridge_ip.as_str(), 0)).unwrap();
+    let image = format!("{}/shop/slow:1", silent.local_addr().unwrap());
+    let mut slow = container_spec_with("sleep 1000", |c| {
+        c.image = image;
+        c.pull_timeout = Span::secs(2);
+    });
+    slow.restart.delay = Span::secs(30);
+    let (slow, other) = (replica(1, &slow, None), replica(2, &super::container_spec("sleep 1000"), None));
+    let begun = Instant::now();
+    node.add_desired([slow.clone(), other.clone()]);
+    node.until(other.id, "running", |s| s.phase == Phase::Running);
+    let status = node.until(slow.id, "given up", |s| s.phase == Phase::Backoff);
+    let text = status.reason.unwrap().root_cause().to_string();
+    assert!(text.contains("not done within 2s"), "{text}");
+    assert!(begun.elapsed() < Duration::from_secs(25), "{:?}", begun.elapsed());
+}

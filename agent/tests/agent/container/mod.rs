@@ -1,0 +1,431 @@
+//! Tests of the container driver against a private, real engine. Needs root; `scripts/setup test` installs the rest.
+
+mod engine;
+mod exclusive;
+mod images;
+mod podman;
+mod survival;
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use optimus_agent::testing::{desired, probe};
+use optimus_common::AllocId;
+use optimus_common::attach::{AttachExit, AttachRequest, Terminal, TerminalSize};
+use optimus_common::protocol::{DesiredAlloc, Phase};
+use optimus_common::reason::Reason;
+use optimus_common::spec::{
+    Check, CommandLine, Container, ContainerNetwork, Driver, Io, Mount, MountSource, Port, Probe, SandboxProfile, Sidecar, WorkloadSpec,
+};
+use optimus_common::time::Span;
+use optimus_common::units::{Bytes, Millicores};
+
+use self::engine::{Engine, IMAGE};
+use crate::support::{Node, shell, until};
+
+/// A container of [`IMAGE`] with this shell line.
+fn container_spec(line: &str) -> WorkloadSpec {
+    container_spec_with(line, |_| {})
+}
+
+fn container_spec_with(line: &str, change: impl FnOnce(&mut Container)) -> WorkloadSpec {
+    let mut container = Container::from_image(IMAGE);
+    change(&mut container);
+    WorkloadSpec { driver: Driver::Container(Box::new(container)), ..shell(line) }
+}
+
+fn replica(n: u128, spec: &WorkloadSpec, port: Option<u16>) -> DesiredAlloc {
+    let ports = port.map(|p| ("http".to_owned(), p)).into_iter().collect();
+    DesiredAlloc { index: n as u32, ports, ..desired(n, spec) }
+}
+
+/// An agent that uses this engine.
+fn node(engine: &Engine) -> Node {
+    let socket = engine.socket();
+    Node::with(|config| config.container_engine = Some(socket))
+}
+
+fn container_name(id: AllocId, attempt: u32) -> String {
+    format!("optimus-{id}-{attempt}")
+}
+
+/// A tiny web server on `$PORT`, ready when it answers.
+fn web() -> WorkloadSpec {
+    let mut spec = container_spec("exec httpd -f -p $PORT -h /");
+    spec.ports = vec![Port { name: "http".parse().unwrap(), fixed: None }];
+    spec.health.readiness = Some(probe(Check::Http { path: "/mark".into() }));
+    spec
+}
+
+fn get(port: u16, path: &str) -> String {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
+    let mut text = String::new();
+    stream.read_to_string(&mut text).unwrap();
+    text
+}
+
+#[test]
+fn ten_replicas_start_together_serve_their_ports_and_leave_nothing() {
+    let engine = Engine::new();
+    engine.docker(&["run", "--detach", "--name", "stranger", "--label", "optimus.alloc=not-ours", IMAGE, "sleep", "1000"]);
+    let mut node = node(&engine);
+    until("the engine is there", || node.handler().facts().drivers.contains(&"container".to_owned()).then_some(()));
+    let (plain, mut inner) = (web(), web());
+    if let Driver::Container(container) = &mut inner.driver {
+        container.ports.insert("http".into(), 8080);
+    }
+    let copies: Vec<_> = (0..10).map(|n| replica(n + 1, if n == 0 { &inner } else { &plain }, Some(node.ports.0 + n as u16))).collect();
+    let begun = Instant::now();
+    node.add_desired(copies.clone());
+    let statuses: Vec<_> = copies.iter().map(|c| node.ready(c.id)).collect();
+    println!("10 containers ready after {:?}", begun.elapsed());
+    let begun = Instant::now();
+    for n in 0..10 {
+        engine.docker(&["run", "--detach", "--name", &format!("peer-{n}"), IMAGE, "sleep", "1000"]);
+    }
+    println!("10 times `docker run --detach` took {:?}", begun.elapsed());
+    for copy in &copies {
+        assert!(get(copy.ports[0].1, "/mark").contains(" 200 "));
+    }
+    // The container's process is under the agent's cgroup, which holds its limits.
+    let status = &statuses[3];
+    let cgroup = std::fs::read_to_string(format!("/proc/{}/cgroup", status.pid.unwrap())).unwrap();
+    assert!(cgroup.contains(&format!("/{}-containers/{}.1/", node.owner, status.id)), "{cgroup}");
+    let label = engine.docker(&["inspect", "--format", "{{index .Config.Labels \"optimus.workload\"}}", &container_name(status.id, 1)]);
+    assert_eq!(label, "web");
+    node.drop_all();
+    until("only strangers are left", || (engine.containers().len() == 11).then_some(()));
+    assert!(engine.containers().contains(&"stranger".to_owned()));
+    assert_eq!(engine.docker(&["inspect", "--format", "{{.State.Running}}", "stranger"]), "true");
+    assert!(node.stop_all());
+    assert!(leftover_cgroups(&node.owner).is_empty(), "{:?}", leftover_cgroups(&node.owner));
+}
+
+/// An engine accepts connections on a published port as soon as the container starts.
+#[test]
+fn a_container_is_ready_when_its_program_listens() {
+    let engine = Engine::new();
+    let mut node = node(&engine);
+    let line = "until [ -e /tmp/go ]; do usleep 50000; done; exec httpd -f -p $PORT -h /";
+    let mut spec = WorkloadSpec { run: shell(line).run, ..web() };
+    if let Driver::Container(container) = &mut spec.driver {
+        container.ports.insert("http".into(), 8080);
+    }
+    spec.health.readiness = Some(probe(Check::Tcp));
+    let copy = replica(1, &spec, Some(node.ports.0));
+    node.add_desired([copy.clone()]);
+    let early = node.until(copy.id, "not ready", |s| matches!(s.reason, Some(Reason::NotReady { .. })));
+    let Some(Reason::NotReady { last, port, .. }) = early.reason else { panic!() };
+    assert_eq!((last.as_str(), port), ("nothing listens on port 8080 inside", Some(8080)));
+    let argv = ["touch", "/tmp/go"].map(str::to_owned).to_vec();
+    assert_eq!(node.attach(copy.id, AttachRequest::Exec { argv, terminal: None }, b"").0, AttachExit::Code(0));
+    node.ready(copy.id);
+    assert!(get(copy.ports[0].1, "/mark").contains(" 200 "));
+}
+
+#[test]
+fn exec_file_copy_and_port_forwarding_work_in_a_container() {
+    let engine = Engine::new();
+    let mut node = node(&engine);
+    let mut spec = web();
+    if let Driver::Container(container) = &mut spec.driver {
+        container.ports.insert("http".into(), 8080);
+    }
+    let copy = replica(1, &spec, Some(node.ports.0));
+    node.add_desired([copy.clone()]);
+    node.ready(copy.id);
+    let exec = |line: &str, terminal| AttachRequest::Exec { argv: ["/bin/sh", "-c", line].map(str::to_owned).to_vec(), terminal };
+    let (end, output) = node.attach(copy.id, exec("cat; echo $PORT; exit 3", None), b"hello\n");
+    assert_eq!((end, String::from_utf8(output).unwrap().as_str()), (AttachExit::Code(3), "hello\n8080\n"));
+    let terminal = Terminal { size: TerminalSize { columns: 77, rows: 22 }, name: "vt100".into() };
+    // The engine sets the terminal size just after the start, and `stty` reports none until then.
+    let line = "while ! size=$(stty size 2>&1 | grep '^[1-9]') && [ $((n += 1)) -lt 600 ]; do usleep 50000; done; echo $size; echo $TERM";
+    let (end, output) = node.attach(copy.id, exec(line, Some(terminal)), b"");
+    assert_eq!((end, String::from_utf8(output).unwrap().replace('\r', "")), (AttachExit::Code(0), "22 77\nvt100\n".into()));
+
+    // File copy and port forwarding need no helper program in the container.
+    let (end, archive) = node.attach(copy.id, AttachRequest::Download { path: "/mark".into() }, b"");
+    assert_eq!(end, AttachExit::Code(0));
+    let (end, _) = node.attach(copy.id, AttachRequest::Upload { path: "/copied".into() }, &archive);
+    assert_eq!(end, AttachExit::Code(0));
+    let (end, _) = node.attach(copy.id, exec("cmp /mark /copied", None), b"");
+    assert_eq!(end, AttachExit::Code(0));
+    // This port is only reachable inside the container.
+    let (end, output) = node.attach(copy.id, AttachRequest::Forward { port: 8080 }, b"GET /mark HTTP/1.0\r\n\r\n");
+    assert!(end == AttachExit::Code(0) && String::from_utf8_lossy(&output).contains(" 200 "), "{end:?}");
+    let (end, _) = node.attach(copy.id, AttachRequest::Forward { port: 8081 }, b"");
+    assert_eq!(end, AttachExit::Error("it does not listen on port 8081, but on 8080".into()));
+}
+
+/// Returns the leftover container cgroup directories of a node, in any hierarchy.
+fn leftover_cgroups(owner: &str) -> Vec<std::path::PathBuf> {
+    let mut roots = vec![std::path::PathBuf::from("/sys/fs/cgroup")];
+    roots.extend(std::fs::read_dir("/sys/fs/cgroup").unwrap().map(|e| e.unwrap().path()));
+    roots.into_iter().map(|root| root.join(format!("{owner}-containers"))).filter(|dir| dir.exists()).collect()
+}
+
+#[test]
+fn exit_reasons_are_exact_and_neighbour_is_unaffected() {
+    let engine = Engine::new();
+    let mut node = node(&engine);
+    let neighbour = replica(1, &web(), Some(node.ports.0));
+    node.add_desired([neighbour.clone()]);
+    let before = node.ready(neighbour.id);
+
+    let mut hog = container_spec("echo eating; exec dd if=/dev/zero of=/dev/null bs=300M count=1");
+    hog.resources.memory_limit = Bytes::mib(64);
+    hog.resources.memory_request = Bytes::mib(64);
+    let (hog, liar, quick) =
+        (replica(2, &hog, None), replica(3, &container_spec("exit 137"), None), replica(4, &container_spec("echo done; exit 3"), None));
+    node.add_desired([hog.clone(), liar.clone(), quick.clone()]);
+    let ended = |status: &optimus_common::protocol::AllocStatus| status.last_exit.is_some();
+    let status = node.until(hog.id, "out of memory", ended);
+    let oom = status.last_exit.as_ref().and_then(|exit| exit.oom);
+    assert!(oom.is_some_and(|oom| oom.limit == Bytes::mib(64) && oom.peak > Bytes::mib(48) && oom.kills > 0), "{status:?}");
+    assert_eq!(status.last_lines, ["eating"]);
+    let exit = node.until(liar.id, "ended", ended).last_exit.unwrap();
+    assert_eq!((exit.code, exit.oom), (Some(137), None), "137 by itself is no want of memory");
+    let status = node.until(quick.id, "ended", ended);
+    assert_eq!((status.last_exit.unwrap().code, status.last_lines), (Some(3), vec!["done".to_owned()]));
+
+    let mut child = container_spec("dd if=/dev/zero of=/dev/null bs=300M count=1; echo child ended with $?; exit 0");
+    child.resources.memory_limit = Bytes::mib(64);
+    child.resources.memory_request = Bytes::mib(64);
+    let child = replica(5, &child, None);
+    node.add_desired([child.clone()]);
+    let exit = node.until(child.id, "ended", ended).last_exit.unwrap();
+    assert_eq!(exit.code, Some(0));
+    assert!(exit.oom.is_some(), "the kill of a child is told: {exit:?}");
+
+    let after = node.ready(neighbour.id);
+    assert_eq!((after.pid, after.restarts), (before.pid, 0));
+}
+
+#[test]
+fn cpu_and_process_limits_hold_and_are_read_without_the_engine() {
+    let engine = Engine::new();
+    let mut node = node(&engine);
+    let mut spec = container_spec("for i in 1 2 3 4; do (while :; do :; done) & done; wait");
+    spec.resources.cpu = Millicores(200);
+    spec.resources.pids = 32; // runc itself needs a dozen threads to start a container
+    spec.resources.io = Io { write: Some(Bytes::mib(8)), ..Io::default() };
+    let burner = replica(1, &spec, None);
+    node.add_desired([burner.clone()]);
+    let pid = node.until(burner.id, "running", |s| s.phase == Phase::Running && s.pid.is_some()).pid.unwrap();
+    let group = optimus_agent::isolation::cgroup_of(pid).unwrap();
+    until("all children burn", || (group.pids().len() == 5).then_some(()));
+    assert_eq!(group.read_back().pids, Some(32));
+    let disk = optimus_agent::isolation::Disk::from_path(engine.dir.path()).unwrap();
+    assert_eq!(group.io_limits(&disk).write, Some(Bytes::mib(8)));
+    let (from, begun) = (group.usage().unwrap().cpu_usec, Instant::now());
+    let used = || group.usage().unwrap().cpu_usec - from;
+    until("it ran and was throttled for a while", || (begun.elapsed() > Duration::from_secs(2) && used() > 40_000).then_some(()));
+    let used = used() as f64 / begun.elapsed().as_micros() as f64;
+    assert!(used < 0.3, "{used} of a core, 0.2 allowed");
+
+    // Resize while running, up and down, in both the engine's cgroup and the agent's parent cgroup.
+    for (cpu, memory) in [(1500, 256), (100, 64)] {
+        (spec.resources.cpu, spec.resources.memory_limit) = (Millicores(cpu), Bytes::mib(memory));
+        node.add_desired([replica(1, &spec, None)]);
+        let status = node.until(burner.id, "resized", |s| s.limits == Some(spec.resources) && s.reason.is_none());
+        assert_eq!((status.pid, status.restarts), (Some(pid), 0));
+        let limits = group.read_back();
+        assert_eq!((limits.cpu_millicores, limits.memory_limit), (Some(cpu), Some(Bytes::mib(memory).0)));
+    }
+}
+
+#[test]
+fn command_checks_run_in_container_and_are_killed_on_timeout() {
+    let engine = Engine::new();
+    let mut node = node(&engine);
+    let mut spec = container_spec("sleep 1; touch /tmp/ready; exec sleep 1000");
+    let argv = |words: &[&str]| words.iter().map(|w| (*w).to_owned()).collect::<Vec<_>>();
+    // An engine may take seconds for a command on a busy machine.
+    let asks = |words: &[&str]| Probe { timeout: Span::secs(20), ..probe(Check::Command { argv: argv(words) }) };
+    spec.health.readiness = Some(asks(&["test", "-e", "/tmp/ready"]));
+    let good = replica(1, &spec, None);
+    spec.health.readiness = Some(asks(&["sh", "-c", "echo no database; exit 7"]));
+    let bad = replica(2, &spec, None);
+    spec.health.readiness = Some(Probe { timeout: Span::millis(300), ..asks(&["sleep", "777"]) });
+    let late = replica(3, &spec, None);
+    node.add_desired([good.clone(), bad.clone(), late.clone()]);
+    node.ready(good.id);
+    let says = |status: &optimus_common::protocol::AllocStatus, what: &str| matches!(&status.reason, Some(Reason::NotReady { last, .. }) if last.contains(what));
+    node.until(bad.id, "not ready with its reason", |s| says(s, "exit status 7: no database"));
+    let status = node.until(late.id, "not ready for being late", |s| says(s, "no answer within 300ms"));
+    let group = optimus_agent::isolation::cgroup_of(status.pid.unwrap()).unwrap();
+    // At most two commands: the current check and one being killed.
+    until("late commands do not pile up", || (group.pids().len() <= 3).then_some(()));
+}
+
+#[test]
+fn mounts_users_networks_and_commands_follow_the_spec() {
+    let engine = Engine::new();
+    let mut node = node(&engine);
+    let data = tempfile::tempdir().unwrap();
+    std::fs::write(data.path().join("given"), "from the host\n").unwrap();
+    let mount = |source, target: &str, read_only| Mount { source, target: target.into(), read_only };
+    let path = MountSource::Path(data.path().display().to_string());
+    let line = "cat /data/given; echo x > /data/new || echo read-only; id; echo kept > /cache/kept; ls /sys/class/net; pwd; sleep 1000";
+    let mut spec = container_spec_with(line, |c| {
+        c.mounts = vec![mount(path, "/data", true), mount(MountSource::Volume("cache".into()), "/cache", false)];
+        c.network = ContainerNetwork::None;
+    });
+    spec.user = None;
+    spec.dir = Some("/tmp".into());
+    let a = replica(1, &spec, None);
+    let mut words = container_spec_with("", |c| c.entrypoint = Some(vec!["/bin/echo".into(), "entry".into()]));
+    words.run = CommandLine::Argv(vec!["and".into(), "$HOME".into()]);
+    words.user = Some("1234:5678".into());
+    let b = replica(2, &words, None);
+    node.add_desired([a.clone(), b.clone()]);
+    let lines = until("it printed", || Some(node.logs(a.id, None)).filter(|l| l.iter().any(|l| l == "/tmp")));
+    assert!(lines.contains(&"from the host".to_owned()) && lines.contains(&"read-only".to_owned()), "{lines:?}");
+    assert!(lines.contains(&"lo".to_owned()) && !lines.contains(&"eth0".to_owned()), "{lines:?}");
+    until("the words are given as they are", || node.logs(b.id, None).contains(&"entry and $HOME".to_owned()).then_some(()));
+    // The volume is scoped to the project and outlives the allocation.
+    assert!(engine.docker(&["volume", "ls", "--quiet"]).contains("optimus.p.dev.cache"));
+    node.drop_all();
+    until("containers are gone", || engine.containers().is_empty().then_some(()));
+    assert!(engine.docker(&["volume", "ls", "--quiet"]).contains("optimus.p.dev.cache"));
+    engine.docker(&["volume", "rm", "optimus.p.dev.cache"]);
+
+    // Mounts that expose the agent's secrets or the engine's socket are rejected.
+    let agents = node.config.data_dir.display().to_string();
+    let sock = engine.socket().display().to_string();
+    for (n, source) in [agents, sock, "/".to_owned(), "/nonexistent".to_owned()].into_iter().enumerate() {
+        let spec = container_spec_with("sleep 1000", |c| c.mounts = vec![mount(MountSource::Path(source), "/data", false)]);
+        let copy = replica(10 + n as u128, &spec, None);
+        node.add_desired([copy.clone()]);
+        let status = node.until(copy.id, "refused", |s| s.phase == Phase::Backoff);
+        assert!(matches!(status.reason.unwrap().root_cause(), Reason::StartFailed { step, .. } if step.starts_with("mount ")));
+    }
+}
+
+#[test]
+fn before_commands_and_sidecars_run_in_the_container() {
+    let engine = Engine::new();
+    let mut node = node(&engine);
+    let run = |line: &str| shell(line).run;
+    let mut spec = container_spec("echo main; [ -e /tmp/made ] && echo it is there; exec sleep 1000");
+    spec.inside.before = vec![run("echo first; touch /tmp/made")];
+    let ready = Some(run("[ -e /tmp/up ]"));
+    spec.inside.sidecars = vec![Sidecar { name: "side".parse().unwrap(), run: run("echo side; touch /tmp/up; exec sleep 1000"), ready }];
+    spec.health.readiness = Some(probe(Check::Command { argv: vec!["true".into()] }));
+    spec.inside.after_stop = Some(run("echo cleans up; [ -e /tmp/made ] || echo in a container of its own"));
+    let good = replica(1, &spec, None);
+    spec.inside.after_stop = None;
+    spec.inside.before = vec![run("echo no luck; exit 9")];
+    let failing = replica(2, &spec, None);
+    spec.inside.before = vec![run("echo waits; exec sleep 1000")];
+    spec.stop.grace = Span::secs(90);
+    let waiting = replica(3, &spec, None);
+    node.add_desired([good.clone(), failing.clone(), waiting.clone()]);
+    until("all of it has run, in order", || (node.logs(good.id, None) == ["side", "first", "main", "it is there"]).then_some(()));
+    let failed = node.until(failing.id, "ended", |s| s.last_exit.is_some());
+    assert_eq!(failed.last_exit.unwrap().code, Some(9));
+    assert!(failed.last_lines.iter().any(|line| line.ends_with("of `before` failed")), "{:?}", failed.last_lines);
+    until("one waits", || node.logs(waiting.id, None).contains(&"waits".to_owned()).then_some(()));
+    // A running `before` command does not delay a stop.
+    let begun = Instant::now();
+    node.stop(waiting.id);
+    node.until(waiting.id, "stopped", |s| s.phase == Phase::Stopped);
+    assert!(begun.elapsed() < Duration::from_secs(60), "{:?}", begun.elapsed());
+    node.stop(good.id);
+    node.until(good.id, "stopped", |s| s.phase == Phase::Stopped);
+    assert_eq!(node.logs(good.id, Some(2)), ["cleans up", "in a container of its own"]);
+}
+
+#[test]
+fn strict_sandbox_allows_only_tmp_writes_and_drops_capabilities() {
+    let engine = Engine::new();
+    let mut node = node(&engine);
+    let line = "touch /tmp/mine && echo wrote its own; touch /new 2>&1; grep CapBnd /proc/self/status; exec sleep 1000";
+    let copies = [None, Some(SandboxProfile::Strict), Some(SandboxProfile::None)].into_iter().zip(1..).map(|(sandbox, n)| {
+        let mut spec = container_spec(line);
+        spec.inside.sandbox = sandbox;
+        replica(n, &spec, None)
+    });
+    let copies: Vec<_> = copies.collect();
+    node.add_desired(copies.clone());
+    let said =
+        |n: usize| until("it has tried", || Some(node.logs(copies[n].id, None)).filter(|l| l.iter().any(|l| l.starts_with("CapBnd"))));
+    let strict = said(1);
+    assert!(strict[0] == "wrote its own" && strict[1].contains("Read-only") && strict[2].ends_with("\t0000000000000000"), "{strict:?}");
+    for other in [said(0), said(2)] {
+        assert!(other.len() == 2 && !other[1].ends_with("\t0000000000000000"), "{other:?}");
+    }
+}
+
+#[test]
+fn container_keeps_exclusive_volume_across_agent_restart() {
+    let engine = Engine::new();
+    let mut node = node(&engine);
+    let on_volume = |mut spec: WorkloadSpec| {
+        spec.placement.volumes = vec!["data".parse().unwrap()];
+        (spec.stop.grace, spec.restart.delay) = (Span::millis(100), Span::millis(100));
+        spec
+    };
+    let (first, next) = (replica(1, &on_volume(container_spec("sleep 1000")), None), replica(2, &on_volume(shell("sleep 1000")), None));
+    node.add_desired([first.clone()]);
+    node.until(first.id, "running", |s| s.phase == Phase::Running);
+    node.crash();
+    node.start();
+    node.until(first.id, "found", |s| s.phase == Phase::Running);
+    // A server would place both only if it did not know about the first.
+    node.add_desired([next.clone()]);
+    node.until(next.id, "refused", |s| s.reason.as_ref().is_some_and(|reason| reason.root_cause().to_string().contains("data.lock")));
+    node.stop(first.id);
+    node.until(next.id, "running", |s| s.phase == Phase::Running);
+}
+
+#[test]
+fn stop_sends_signal_then_kills_after_grace() {
+    let engine = Engine::new();
+    let mut node = node(&engine);
+    let polite = replica(1, &container_spec("trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 0.05; done"), None);
+    let mut deaf = container_spec("trap '' TERM; echo up; while :; do sleep 0.05; done");
+    deaf.stop.grace = Span::millis(500);
+    let deaf = replica(2, &deaf, None);
+    node.add_desired([polite.clone(), deaf.clone()]);
+    for copy in [&polite, &deaf] {
+        until("it is up", || node.logs(copy.id, None).contains(&"up".to_owned()).then_some(()));
+        node.stop(copy.id);
+    }
+    let status = node.until(polite.id, "stopped", |s| s.phase == Phase::Stopped);
+    assert_eq!(status.last_exit.unwrap().code, Some(0));
+    assert_eq!(node.logs(polite.id, None).last().unwrap(), "bye");
+    let status = node.until(deaf.id, "stopped", |s| s.phase == Phase::Stopped);
+    assert_eq!(status.last_exit.unwrap().code, Some(137));
+    until("both are removed", || engine.containers().is_empty().then_some(()));
+}
+
+#[test]
+fn failed_starts_report_reason_and_leave_nothing() {
+    let engine = Engine::new();
+    let mut node = node(&engine);
+    let holder = std::net::TcpListener::bind(("0.0.0.0", node.ports.0)).unwrap();
+    let mut missing = container_spec("");
+    missing.run = CommandLine::Argv(vec!["no-such-program".into()]);
+    let mut never = container_spec_with("true", |c| c.pull = optimus_common::spec::PullPolicy::Never);
+    if let Driver::Container(container) = &mut never.driver {
+        container.image = "no-such-image:1".into();
+    }
+    let (taken, missing, never) = (replica(1, &web(), Some(node.ports.0)), replica(2, &missing, None), replica(3, &never, None));
+    let network = replica(4, &container_spec_with("sleep 1", |c| c.network = ContainerNetwork::Named("no-such-network".into())), None);
+    node.add_desired([taken.clone(), missing.clone(), never.clone(), network.clone()]);
+    let status = node.until(taken.id, "moved on", |s| s.phase == Phase::Failed);
+    assert!(matches!(status.reason, Some(Reason::PortTaken { port, .. }) if port == node.ports.0), "{status:?}");
+    let status = node.until(missing.id, "refused", |s| s.phase == Phase::Backoff);
+    assert!(matches!(status.reason.unwrap().root_cause(), Reason::CommandNotFound { command } if command == "no-such-program"));
+    let status = node.until(never.id, "refused", |s| s.phase == Phase::Backoff);
+    let text = status.reason.unwrap().root_cause().to_string();
+    assert!(text.contains("no-such-image:1") && text.contains("never"), "{text}");
+    let status = node.until(network.id, "refused", |s| s.phase == Phase::Backoff);
+    assert!(status.reason.unwrap().root_cause().to_string().contains("no-such-network"));
+    drop(holder);
+    node.drop_all();
+    until("nothing is left", || engine.containers().is_empty().then_some(()));
+}

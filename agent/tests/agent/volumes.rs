@@ -1,0 +1,145 @@
+//! Tests of volumes as processes see them: mount path, ownership, and persistence across allocations. Needs root.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, chown, lchown, symlink};
+use std::path::Path;
+
+use optimus_agent::testing::desired;
+use optimus_agent::volumes;
+use optimus_common::protocol::{Phase, VolumeDeleteRequest};
+use optimus_common::reason::Reason;
+use optimus_common::spec::{VolumeMount, WorkloadSpec};
+use optimus_common::time::Span;
+
+use crate::support::{Node, shell, until};
+
+/// A workload that sees volume `data` at `target`.
+fn with_volume(line: &str, target: &Path) -> WorkloadSpec {
+    let mut spec = shell(line);
+    spec.placement.volumes = vec!["data".parse().unwrap()];
+    spec.placement.mounts = vec![VolumeMount { volume: "data".parse().unwrap(), path: target.display().to_string() }];
+    spec
+}
+
+#[test]
+fn volume_data_persists_across_allocations() {
+    let mut node = Node::new();
+    let target = node.dir.path().join("seen/here");
+    let line = format!("echo at $OPTIMUS_VOLUME_DATA; echo $$ >> {t}/runs; wc -l < {t}/runs; exec sleep 600", t = target.display());
+    for run in 1..=2u128 {
+        // A new allocation of a new release.
+        let alloc = optimus_common::protocol::DesiredAlloc { release: run as u64, ..desired(run, &with_volume(&line, &target)) };
+        node.add_desired([alloc.clone()]);
+        node.until(alloc.id, "running", |s| s.phase == Phase::Running);
+        let said = until("it says both", || Some(node.logs(alloc.id, None)).filter(|lines| lines.len() >= 2));
+        assert_eq!(said, [format!("at {}", target.display()), run.to_string()]);
+        node.stop(alloc.id);
+        node.until(alloc.id, "stopped", |s| s.phase.is_terminal());
+        node.drop_all();
+    }
+    // The files are in the node's volume. For other processes, the mount point is an empty directory.
+    let kept = node.config.data_dir.join("volumes/p/dev/data");
+    assert_eq!(fs::read_to_string(kept.join("runs")).unwrap().lines().count(), 2);
+    assert_eq!(fs::read_dir(&target).unwrap().count(), 0);
+    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
+    assert!(!mounts.contains(target.to_str().unwrap()), "the host does not see the mount");
+}
+
+/// Servers restored from a backup do not know about a running allocation, and place another one.
+#[test]
+fn forgotten_allocation_holds_its_volume_until_it_exits() {
+    let mut node = Node::new();
+    let target = node.dir.path().join("seen");
+    // Each run checks whether the one that last wrote its pid is still alive.
+    let looks = "kill -0 $(cat last 2>/dev/null) 2>/dev/null && echo overlap; echo $$ > last; echo begun";
+    let line = format!("trap '' TERM; cd {}; {looks}; while :; do sleep 0.05; done", target.display());
+    let mut spec = with_volume(&line, &target);
+    (spec.stop.grace, spec.restart.delay) = (Span::secs(1), Span::millis(100));
+    let next = desired(2, &spec);
+    spec.stop.grace = Span::secs(120); // long enough for the next allocation to hit the lock
+    let unknown = desired(1, &spec);
+    node.add_desired([unknown.clone()]);
+    let pid = node.until(unknown.id, "running", |s| s.phase == Phase::Running).pid.unwrap();
+    until("it has the volume", || node.logs(unknown.id, None).iter().any(|line| line == "begun").then_some(()));
+    node.drop_all();
+    node.add_desired([next.clone()]);
+    let told = node.until(next.id, "told", |s| s.reason.as_ref().is_some_and(|r| matches!(r.root_cause(), Reason::StartFailed { .. })));
+    assert!(told.reason.as_ref().unwrap().root_cause().to_string().contains("data.lock"), "{told:?}");
+    rustix::process::kill_process(rustix::process::Pid::from_raw(pid as i32).unwrap(), rustix::process::Signal::KILL).unwrap();
+    let lines = until("the next one has it", || Some(node.logs(next.id, None)).filter(|lines| lines.iter().any(|line| line == "begun")));
+    assert!(!lines.iter().any(|line| line == "overlap"), "{lines:?}");
+}
+
+#[test]
+fn volume_is_erased_on_request_only_when_unused() {
+    let mut node = Node::new();
+    let target = node.dir.path().join("seen");
+    let alloc = desired(1, &with_volume(&format!("echo x > {}/file; echo done; exec sleep 600", target.display()), &target));
+    node.add_desired([alloc.clone()]);
+    until("it has written", || node.logs(alloc.id, None).iter().any(|line| line == "done").then_some(()));
+    let kept = node.config.data_dir.join("volumes/p/dev/data");
+    let erase = |node: &Node| {
+        let (project, environment) = (alloc.key.project.clone(), alloc.key.environment.clone());
+        let (workloads, volume) = (node.handler(), VolumeDeleteRequest { project, environment, name: "data".parse().unwrap() });
+        node.block_on(async { workloads.erase_volume(volume).await })
+    };
+    assert!(erase(&node).unwrap_err().contains("data.lock") && kept.join("file").exists());
+    node.stop(alloc.id);
+    node.until(alloc.id, "stopped", |s| s.phase.is_terminal());
+    until("nothing has it any more", || erase(&node).ok());
+    assert!(!kept.exists());
+    assert_eq!(erase(&node), Ok(()), "there is nothing left to delete");
+}
+
+#[test]
+fn a_volume_belongs_to_the_user_of_its_workload() {
+    let mut node = Node::with(|config| config.workload_user = Some("nobody".into()));
+    // The workload's user must be able to traverse these directories.
+    for dir in [node.dir.path().to_owned(), node.config.data_dir.clone(), node.config.data_dir.join("allocs")] {
+        fs::set_permissions(dir, std::os::unix::fs::PermissionsExt::from_mode(0o711)).unwrap();
+    }
+    let target = node.dir.path().join("seen");
+    let alloc = desired(1, &with_volume(&format!("cd {t} && id -un > who && echo done; exec sleep 600", t = target.display()), &target));
+    node.add_desired([alloc.clone()]);
+    until("it has written", || node.logs(alloc.id, None).iter().any(|line| line == "done").then_some(()));
+    let kept = node.config.data_dir.join("volumes/p/dev/data");
+    assert_eq!(fs::read_to_string(kept.join("who")).unwrap(), "nobody\n");
+    let (dir, file) = (fs::metadata(&kept).unwrap(), fs::metadata(kept.join("who")).unwrap());
+    assert_eq!((dir.uid(), dir.mode() & 0o777), (file.uid(), 0o700));
+    assert_ne!(dir.uid(), 0);
+}
+
+#[test]
+fn ownership_change_covers_only_the_previous_owners_files_in_the_volume() {
+    let root = tempfile::tempdir().unwrap();
+    let (dir, outside) = (root.path().join("p/dev/data"), root.path().join("outside"));
+    let owner = |path: &Path| fs::symlink_metadata(path).map(|meta| (meta.uid(), meta.gid())).unwrap();
+    volumes::prepare(&dir, Some((1001, 1001))).unwrap();
+    fs::create_dir(dir.join("below")).unwrap();
+    for file in [&outside, &dir.join("below/own"), &dir.join("of-root")] {
+        fs::write(file, "").unwrap();
+    }
+    symlink(&outside, dir.join("link")).unwrap();
+    for path in ["below", "below/own", "link"] {
+        lchown(dir.join(path), Some(1001), Some(1001)).unwrap();
+    }
+    chown(&outside, Some(1001), Some(1001)).unwrap();
+    volumes::prepare(&dir, Some((1002, 1003))).unwrap();
+    for path in [&dir, &dir.join("below"), &dir.join("below/own")] {
+        assert_eq!(owner(path), (1002, 1003), "{}", path.display());
+    }
+    assert_eq!((owner(&dir.join("of-root")), owner(&outside)), ((0, 0), (1001, 1001)));
+}
+
+#[test]
+fn a_path_that_cannot_be_mounted_on_refuses_the_start() {
+    let mut node = Node::new();
+    let target = node.dir.path().join("file");
+    fs::write(&target, "").unwrap();
+    let alloc = desired(1, &with_volume("exec sleep 600", &target));
+    node.add_desired([alloc.clone()]);
+    let status =
+        node.until(alloc.id, "refused", |s| s.reason.as_ref().is_some_and(|r| matches!(r.root_cause(), Reason::StartFailed { .. })));
+    let why = status.reason.unwrap().to_string();
+    assert!(why.contains("it is no directory") && why.contains(target.to_str().unwrap()), "{why}");
+}

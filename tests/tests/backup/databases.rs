@@ -1,0 +1,352 @@
+//! Point-in-time recovery tests with the real binary, Debian's PostgreSQL and the `examples/postgres` project. They
+//! need root and cgroups.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::{Command, Stdio};
+
+use optimus_tests::harness::*;
+use serde_json::Value;
+
+use crate::bucket::{self, BUCKET, KEY, KEY_ID};
+use crate::engine;
+
+struct Postgres {
+    sandbox: Sandbox,
+}
+
+impl Postgres {
+    fn new() -> Self {
+        Postgres::with_policy("")
+    }
+
+    /// Deploys the example with extra lines appended to its backup policy.
+    fn with_policy(policy: &str) -> Self {
+        let mut sandbox = Sandbox::new();
+        // PostgreSQL runs as its own user, which must be able to reach the volume.
+        fs::create_dir(sandbox.path("dev")).unwrap();
+        for dir in [sandbox.dir.path().to_owned(), sandbox.path("dev")] {
+            fs::set_permissions(dir, fs::Permissions::from_mode(0o711)).unwrap();
+        }
+        sandbox.dev(&[]);
+        wait_for("the cluster takes volumes", || {
+            let node = sandbox.run(&["nodes", "--json"]).json()["items"][0]["name"].as_str()?.to_owned();
+            (sandbox.run(&["volume", "create", "shop/prod/data", "--node", &node]).code == 0).then_some(())
+        });
+        for (name, value) in [("AWS_ACCESS_KEY_ID", KEY_ID), ("AWS_SECRET_ACCESS_KEY", KEY)] {
+            let file = sandbox.path(name);
+            fs::write(&file, value).unwrap();
+            let args = ["secret", "set", &format!("shop/prod/{name}"), "--file", file.to_str().unwrap()];
+            wait_for("the cluster takes secrets", || (sandbox.run(&args).code == 0).then_some(()));
+        }
+        let files = fs::read_dir(repo_root().join("examples/postgres")).unwrap().map(|entry| entry.unwrap());
+        let files: Vec<(String, String)> =
+            files.map(|entry| (entry.file_name().into_string().unwrap(), fs::read_to_string(entry.path()).unwrap())).collect();
+        // The policy is the last table of the file.
+        let more = |(name, text): &(String, String)| {
+            (name.clone(), if name == "optimus.toml" { format!("{text}{policy}\n") } else { text.clone() })
+        };
+        let files: Vec<(String, String)> = files.iter().map(more).collect();
+        let files: Vec<(&str, &str)> = files.iter().map(|(name, text)| (name.as_str(), text.as_str())).collect();
+        let example = sandbox.project("example", &files).display().to_string();
+        wait_for("the cluster takes backups", || {
+            let captured = sandbox.run(&["deploy", &example, "--project", "shop", "--env", "prod"]);
+            eprintln!("{}", captured.all());
+            (captured.code == 0).then_some(())
+        });
+        let postgres = Postgres { sandbox };
+        postgres.ready();
+        postgres
+    }
+
+    fn ready(&self) -> Value {
+        self.sandbox.ready_replicas("db", 1).remove(0)
+    }
+
+    fn sql(&self, query: &str) -> String {
+        let port = port_of(&self.ready()).to_string();
+        let output = Command::new("psql").args(["-h", "127.0.0.1", "-p", &port, "-U", "postgres", "-qAtc", query]).output();
+        let output = output.expect("psql is installed (scripts/setup test)");
+        assert!(output.status.success(), "{query}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    }
+
+    /// Returns a timestamp strictly after all earlier changes and strictly before all later ones.
+    fn recovery_target(&self) -> String {
+        let now = "select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.MS\"Z\"')";
+        let before = self.sql(now);
+        let moment = wait_for("the clock to go on", || Some(self.sql(now)).filter(|now| *now != before));
+        wait_for("the clock to go on", || (self.sql(now) != moment).then_some(()));
+        moment
+    }
+
+    fn restore(&self, more: &[&str]) -> String {
+        let captured = self.sandbox.run(&[&["backup", "restore", "db"], more].concat()).expect(0).all();
+        self.ready();
+        captured
+    }
+
+    fn wal(&self) -> std::path::PathBuf {
+        database_in(&self.sandbox.path("dev/agent/backups/shop/prod"))
+    }
+}
+
+/// Returns the directory of the only database in a repository's WAL archive.
+fn database_in(repository: &std::path::Path) -> std::path::PathBuf {
+    let systems = fs::read_dir(repository.join("wal/db")).into_iter().flatten().map(|entry| entry.unwrap().path());
+    let systems: Vec<_> = systems.filter(|path| path.is_dir()).collect();
+    assert!(systems.len() <= 1, "{systems:?}");
+    systems.first().cloned().unwrap_or_default()
+}
+
+fn shell(line: &str) -> String {
+    let output = Command::new("sh").args(["-ec", line]).stdin(Stdio::null()).output().unwrap();
+    assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
+#[test]
+fn point_in_time_recovery_undoes_a_dropped_table() {
+    let db = Postgres::new();
+    let key = db.sandbox.run(&["backup", "keys", "create"]).expect(0).stdout.trim().to_owned();
+    db.sql("create table orders (what text); insert into orders values ('before the backup')");
+    db.sandbox.run(&["backup", "run", "db"]).expect(0);
+    db.sql("insert into orders values ('after the backup')");
+    let good = db.recovery_target();
+    db.sql("drop table orders");
+    wait_for("a preview that knows what the server still holds", || {
+        db.sql("select pg_logical_emit_message(true, 'test', 'a change')");
+        let would = db.sandbox.run(&["backup", "restore", "db", "--at", "0s", "--dry-run", "--json"]).expect(0).json();
+        would["reached"]["pending"].as_str().map(drop)
+    });
+    db.sql("select pg_switch_wal()");
+    let handed = || db.sql("select last_archived_wal is not null and failed_count = 0 from pg_stat_archiver") == "t";
+    wait_for("the log to be handed over", || handed().then_some(()));
+
+    let would = wait_for("a preview that knows of the drop", || {
+        let would = db.sandbox.run(&["backup", "restore", "db", "--at", &good, "--dry-run", "--json"]).expect(0).json();
+        would["reached"]["next"].is_string().then_some(would)
+    });
+    assert!(would["reached"]["last"].as_str() <= Some(&good) && would["reached"]["next"].as_str() >= Some(&good), "{would}");
+    let said = db.restore(&["--at", &good, "--yes"]);
+    assert!(said.contains("the last change in it is of") && said.contains("the first one left out of"), "{said}");
+    assert_eq!(db.sql("select string_agg(what, ', ' order by what) from orders"), "after the backup, before the backup");
+    assert_eq!(db.sql("select pg_is_in_recovery()"), "f");
+
+    // The restored database is on a new timeline, which can also be recovered from the original backup.
+    db.sql("insert into orders values ('a second life')");
+    let second = db.recovery_target();
+    db.sql("delete from orders");
+    db.restore(&["--at", &second, "--yes"]);
+    assert_eq!(db.sql("select count(*) from orders"), "3");
+    // The first timeline is still available too.
+    db.restore(&["--at", &good, "--yes"]);
+    assert_eq!(db.sql("select count(*) from orders"), "2");
+    assert_eq!(db.sql("select failed_count from pg_stat_archiver"), "0", "each history has names of its own");
+
+    // Read the WAL archive without Optimus, using only the recovery key, restic, age and zstd.
+    let (repository, wal) = (db.sandbox.path("dev/agent/backups/shop/prod"), db.wal());
+    let (repository, wal, out) = (repository.display(), wal.display(), db.sandbox.path("plain"));
+    fs::create_dir(&out).unwrap();
+    shell(&format!(
+        "export RESTIC_PASSWORD={key}
+         restic -r {repository} --no-cache dump --tag wal-key latest /wal-key/key.txt >{0}/key.txt
+         for file in {wal}/*.zst.age; do
+           age -d -i {0}/key.txt $file | zstd -dq >{0}/$(basename $file .zst.age)
+         done
+         cd {0} && cat {wal}/*.sha256 | sha256sum --check --strict
+         restic -r {repository} --no-cache check --read-data",
+        out.display()
+    ));
+    let plain = shell(&format!("grep -l 'after the backup' {}/0* | wc -l", out.display()));
+    assert_ne!(plain, "0", "it is the log of this database");
+    let sealed = Command::new("grep").args(["-rl", "after the backup"]).arg(db.sandbox.path("dev/agent/backups")).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&sealed.stdout), "", "nobody reads it without the key");
+}
+
+#[test]
+fn unarchived_wal_is_restored_too() {
+    let db = Postgres::new();
+    db.sql("create table orders (what text)");
+    db.sandbox.run(&["backup", "run", "db"]).expect(0);
+    let before = db.recovery_target();
+    db.sql("insert into orders values ('just now')"); // the WAL segment is far from full
+    let first = db.recovery_target();
+    let captured = db.sandbox.run(&["backup", "restore", "db", "--beside", "--at", "0s"]).expect(0).all();
+    let last = captured.split("the last change in it is of ").nth(1).and_then(|rest| rest.split([',', ';']).next());
+    assert!(last.is_some_and(|last| last >= before.as_str()), "{before}: {captured}");
+    db.restore(&["--at", "0s", "--yes"]);
+    assert_eq!(db.sql("select what from orders"), "just now");
+    // Recovery also works on the first timeline, whose WAL was only partly archived.
+    db.sql("insert into orders values ('a second life')");
+    db.restore(&["--at", "0s", "--yes"]);
+    assert_eq!(db.sql("select count(*) from orders"), "2");
+    db.restore(&["--at", &first, "--yes"]);
+    assert_eq!(db.sql("select what from orders"), "just now");
+}
+
+#[test]
+fn restore_drill_starts_a_server_on_the_backup() {
+    let db = Postgres::new();
+    db.sql("create table orders (what text); insert into orders select 'x' from generate_series(1, 1000)");
+    db.sandbox.run(&["backup", "run", "db"]).expect(0);
+    // The policy triggers a restore drill as soon as there is a backup.
+    let proved = wait_for("the first trial", || {
+        let shown = db.sandbox.run(&["backup", "--json"]).expect(0).json()["items"][0].clone();
+        assert_ne!(shown["last_run"]["phase"], "failed", "{shown}");
+        shown["proved"].is_object().then_some(shown)
+    });
+    assert_eq!(proved["proved"]["checked"], true);
+    assert_eq!(proved["proved"]["id"], proved["newest"]["id"]);
+    let said = db.sandbox.run(&["backup", "drill", "db"]).expect(0).all();
+    assert!(said.contains("its check is content"), "{said}");
+    // The drill leaves nothing behind and does not affect the live database.
+    let left = |dir: &str| fs::read_dir(db.sandbox.path(dir)).unwrap().flatten().map(|e| e.file_name()).collect::<Vec<_>>();
+    assert_eq!(left("dev/agent/volumes/shop"), ["prod"]);
+    assert_eq!(left("dev/agent/allocs").len(), 1);
+    assert_eq!(db.sql("select count(*) from orders"), "1000");
+}
+
+#[test]
+fn wal_is_replicated_to_all_copy_destinations() {
+    let server = bucket::Server::new();
+    let (bucket, disk) = (format!("s3://{BUCKET}/optimus"), tempfile::tempdir().unwrap());
+    let disk = disk.path();
+    let db = Postgres::with_policy(&format!("copies_to = [\"{bucket}?endpoint={}\", \"{}\"]", server.endpoint(), disk.display()));
+    db.sql("create table orders (what text)");
+    db.sandbox.run(&["backup", "run", "db"]).expect(0);
+    wait_for("both copies", || {
+        let backups = db.sandbox.run(&["backup", "ls", "--json"]).expect(0).json()["items"][0].clone();
+        backups["copies"].as_array()?.iter().all(|copy| copy["missing"] == 0).then_some(())
+    });
+    let after = db.recovery_target();
+    db.sql("insert into orders values ('after the backup')"); // the WAL segment is far from full and not archived
+    let file = db.sql("select pg_walfile_name(pg_current_wal_lsn())");
+    wait_for("a part of the file in the last place", || {
+        let repository = disk.join("shop/prod");
+        let there = repository.join("wal/db").exists().then(|| fs::read_dir(database_in(&repository)).ok())??;
+        there.flatten().any(|there| there.file_name().to_string_lossy().starts_with(&file)).then_some(())
+    });
+    // Restore the backup, the WAL key and the WAL from the bucket alone.
+    wait_for("the change in the bucket", || {
+        let captured = db.sandbox.run(&["backup", "drill", "db", "--copies-in", &bucket]).expect(0).all();
+        let last = captured.split("the last change in it is of ").nth(1).and_then(|rest| rest.split([',', ';']).next());
+        last.is_some_and(|last| last >= after.as_str()).then_some(())
+    });
+}
+
+/// A script that builds a PostgreSQL image from the locally installed Debian packages.
+const IMAGE: &str = r#"
+root=$1; mkdir -p $root/usr/bin $root/usr/lib $root/usr/lib64 $root/usr/share/postgresql $root/tmp $root/etc
+for dir in bin lib lib64; do ln -s usr/$dir $root/$dir; done
+chmod 1777 $root/tmp
+version=$(ls /usr/lib/postgresql | tail -n 1); pg=/usr/lib/postgresql/$version
+mkdir -p $root$pg/lib; cp -r $pg/bin $root$pg/; cp -r /usr/share/postgresql/$version $root/usr/share/postgresql/
+for library in $pg/lib/*.so; do case $library in *llvmjit*) ;; *) cp $library $root$pg/lib/ ;; esac; done
+for program in postgres initdb psql; do ln -s $pg/bin/$program $root/usr/bin/; done
+for program in sh cp mv sync rm; do cp -L /usr/bin/$program $root/usr/bin/; done
+ldd $root/usr/bin/* $root$pg/lib/*.so 2>/dev/null | grep -o '/[^ ]*lib[^ ]*\.so[^ ]*' | grep -v ':$' | sort -u | while read library; do
+  [ -e $root$library ] || cp -L --parents $library $root
+done
+cp -r --parents /usr/share/zoneinfo/Etc /usr/share/zoneinfo/UTC $root
+grep '^postgres:' /etc/passwd > $root/etc/passwd; grep '^postgres:' /etc/group > $root/etc/group
+tar -C $root -c . | docker --host unix://$2 import - optimus-test/postgres:1 >/dev/null
+"#;
+
+const CONTAINER: &str = r#"
+name = "db"
+project = "shop"
+image = "optimus-test/postgres:1"
+run = '''
+[ -s /data/db/PG_VERSION ] || initdb -D /data/db --username=postgres --auth=trust --no-locale || exit 1
+exec postgres -D /data/db -c listen_addresses= -c unix_socket_directories=/tmp -c archive_mode=on -c archive_timeout=60 \
+  -c archive_command='cp %p $OPTIMUS_WAL/.%f && sync $OPTIMUS_WAL/.%f && mv $OPTIMUS_WAL/.%f $OPTIMUS_WAL/%f'
+'''
+user = "USER"
+memory = "256M"
+volumes = ["data at /data"]
+container = { pull = "never", network = "none" }
+health = { command = ["psql", "-h", "/tmp", "-U", "postgres", "-c", "select 1"], timeout = "5s", grace = "2m" }
+stop = { signal = "INT", grace = "30s" }
+backup = { continuous = "postgres" }
+"#;
+
+#[test]
+fn point_in_time_recovery_works_in_a_container() {
+    let engine = engine::Engine::new();
+    let root = tempfile::tempdir().unwrap();
+    shell(&format!("set -- {} {}; {IMAGE}", root.path().display(), engine.socket().display()));
+    let mut sandbox = Sandbox::new();
+    sandbox.server();
+    let (token, ports) = (sandbox.join_token(), format!("{0}-{0}", sandbox.workload_ports));
+    let data = sandbox.path("agent").display().to_string();
+    let mut agent = sandbox.command(&["agent", "--data-dir", &data, "--ports", &ports, "--join", &token]);
+    agent.env("OPTIMUS_CONTAINER_ENGINE", engine.socket());
+    sandbox.start_command("agent", agent);
+    let node = wait_for("the node to know its engine", || {
+        let node = sandbox.run(&["nodes", "--json"]).json()["items"][0].clone();
+        node["attributes"].as_object()?.keys().any(|key| key.contains("docker")).then(|| node["name"].as_str().map(str::to_owned))?
+    });
+    sandbox.run(&["volume", "create", "shop/prod/data", "--node", &node]).expect(0);
+    let file = CONTAINER.replace("USER", &shell("echo $(id -u postgres):$(id -g postgres)"));
+    let dir = sandbox.project("db", &[("optimus.toml", &file)]).display().to_string();
+    sandbox.run(&["deploy", &dir, "--env", "prod"]).expect(0);
+    let ask = |query: &str| {
+        sandbox.ready_replicas("db", 1);
+        let running = engine.docker(&["ps", "--format", "{{.Names}}"]);
+        engine.docker(&["exec", running.lines().next().unwrap(), "psql", "-h", "/tmp", "-U", "postgres", "-qAtc", query])
+    };
+    ask("create table orders (what text)");
+    sandbox.run(&["backup", "run", "db"]).expect(0);
+    ask("insert into orders values ('after the backup')");
+    let now = "select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.MS\"Z\"')";
+    let (before, good) = (ask(now), ask(now));
+    assert!(before < good);
+    ask("drop table orders");
+    let file = ask("select pg_walfile_name(pg_current_wal_lsn())");
+    ask("select pg_switch_wal()");
+    wait_for("the agent to take the file", || {
+        let repository = sandbox.path("agent/backups/shop/prod");
+        database_in(&repository).join(format!("{file}.zst.age")).exists().then_some(())
+    });
+    let said = sandbox.run(&["backup", "restore", "db", "--at", &good, "--yes"]).expect(0).all();
+    assert!(said.contains("the first one left out of"), "{said}");
+    assert_eq!(ask("select what from orders"), "after the backup");
+}
+
+const NOTES: &str = r#"
+name = "notes"
+project = "shop"
+run = "sleep 1000000"
+dir = "/"
+[backup]
+dump = "cat STATE; test ! -e STATE.broken"
+load = "cat > STATE"
+"#;
+
+/// Covers defect 6 of ADR 0055.
+#[test]
+fn dump_is_kept_only_if_its_command_succeeds_and_is_restored_by_load() {
+    let mut sandbox = Sandbox::new();
+    sandbox.dev(&[]);
+    let state = sandbox.path("state");
+    fs::write(&state, "first").unwrap();
+    let dir = sandbox.project("notes", &[("optimus.toml", &NOTES.replace("STATE", &state.display().to_string()))]).display().to_string();
+    wait_for("the cluster takes backups", || (sandbox.run(&["deploy", &dir, "--env", "prod"]).code == 0).then_some(()));
+    sandbox.ready_replicas("notes", 1);
+    sandbox.run(&["backup", "run", "notes"]).expect(0);
+    fs::write(state.with_extension("broken"), "").unwrap();
+    let failed = sandbox.run(&["backup", "run", "notes"]);
+    assert!(failed.code != 0 && failed.all().contains("the command that dumps ended with 1"), "{}", failed.all());
+    let points = || sandbox.run(&["backup", "ls", "notes", "--json"]).expect(0).json()["items"].as_array().unwrap().len();
+    assert_eq!(points(), 1, "what it printed before it failed is no backup");
+    let status = sandbox.run(&["status"]).expect(0).stdout;
+    assert!(status.contains("the last backup failed"), "{status}");
+    fs::remove_file(state.with_extension("broken")).unwrap();
+    fs::write(&state, "second").unwrap();
+    let captured = sandbox.run(&["backup", "restore", "notes", "--yes"]).expect(0).all();
+    assert_eq!(fs::read_to_string(&state).unwrap(), "first");
+    let kept = sandbox.path("dev/agent/backups/shop/prod/before/notes/dump");
+    assert!(captured.contains(&kept.display().to_string()), "{captured}");
+    assert_eq!(fs::read_to_string(kept).unwrap(), "second");
+}

@@ -1,0 +1,11 @@
+//! End-to-end tests of backup and restore with the real binary. They need root and cgroups.
+#![allow(clippy::unwrap_used)]
+
+#[path = "../../../agent/backup-engine/tests/engine/bucket.rs"]
+mod bucket;
+mod databases;
+mod destinations;
+#[path = "../../../agent/tests/agent/container/engine.rs"]
+mod engine;
+mod lifecycle;
+mod support;

@@ -1,0 +1,11 @@
+//! The helpers that the shared `bucket` and `engine` modules expect from the binary that includes them.
+
+use optimus_common::secret::SecretValue;
+pub use optimus_tests::harness::wait_for as until;
+
+/// Not used by any repository of these tests: the cluster generates its own passwords.
+pub const PASSWORD: &str = "of no repository here";
+
+pub fn secret(text: &str) -> SecretValue {
+    SecretValue::new(text.to_owned()).unwrap()
+}

@@ -1,0 +1,508 @@
+//! End-to-end tests of source builds on a node, using the real binary and the package managers installed on this
+//! machine.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use optimus_agent::isolation::network::NetworkNamespace;
+use optimus_host::bundle::compute_digest;
+use optimus_tests::harness::{Sandbox, http_get, port_of, wait_for};
+use serde_json::Value;
+
+/// Prefixes of the environment variables that point package managers at their registries. Corporate nodes have such
+/// settings too.
+const SETTINGS: [&str; 14] = [
+    "PIP_",
+    "UV_",
+    "NPM_",
+    "npm_config_",
+    "COREPACK_",
+    "CARGO_HTTP_",
+    "CARGO_NET_",
+    "CARGO_SOURCE_",
+    "GOPROXY",
+    "GOSUMDB",
+    "SSL_CERT_",
+    "NODE_EXTRA_CA_CERTS",
+    "HTTP_PROXY",
+    "HTTPS_PROXY",
+];
+const HOME: [&str; 5] = [".npmrc", ".cargo/config.toml", ".config/pip/pip.conf", ".config/uv/uv.toml", ".m2/settings.xml"];
+
+/// Configures Maven to take its plugins from Debian's packages, which are laid out as a repository. Maven adds
+/// plexus-utils 1.1 to every plugin, so Debian's version is installed under that number.
+fn use_debian_maven_plugins(maven: &Path) {
+    const REPOSITORY: &str = "/usr/share/maven-repo";
+    let mirror = format!("<mirror><id>debian</id><mirrorOf>*</mirrorOf><url>file://{REPOSITORY}</url></mirror>");
+    let utils = maven.join("repository/org/codehaus/plexus/plexus-utils/1.1");
+    let pom = "<project><modelVersion>4.0.0</modelVersion><groupId>org.codehaus.plexus</groupId>\
+        <artifactId>plexus-utils</artifactId><version>1.1</version></project>";
+    fs::create_dir_all(&utils).unwrap();
+    fs::write(maven.join("settings.xml"), format!("<settings><mirrors>{mirror}</mirrors></settings>\n")).unwrap();
+    fs::write(utils.join("plexus-utils-1.1.pom"), pom).unwrap();
+    let jar = Path::new(REPOSITORY).join("org/codehaus/plexus/plexus-utils/debian/plexus-utils-debian.jar");
+    fs::copy(&jar, utils.join("plexus-utils-1.1.jar"))
+        .unwrap_or_else(|error| panic!("{}: {error}; scripts/setup test installs it", jar.display()));
+}
+
+/// Starts a single-node cluster whose builds get this machine's package manager settings.
+fn cluster() -> Sandbox {
+    let mut sandbox = Sandbox::new();
+    let home = sandbox.path("build-home");
+    fs::create_dir(&home).unwrap();
+    let own = PathBuf::from(std::env::var_os("HOME").unwrap_or_default());
+    for file in HOME.iter().filter(|file| own.join(file).is_file()) {
+        fs::create_dir_all(home.join(file).parent().unwrap()).unwrap();
+        fs::copy(own.join(file), home.join(file)).unwrap();
+    }
+    if !home.join(".m2/settings.xml").exists() {
+        use_debian_maven_plugins(&home.join(".m2"));
+    }
+    let env = std::env::vars().filter(|(key, _)| SETTINGS.iter().any(|begin| key.starts_with(begin)));
+    let env: String = env.map(|(key, value)| format!("{key} = {value:?}\n")).collect();
+    let agent = sandbox.path("dev").join("agent");
+    fs::create_dir_all(&agent).unwrap();
+    fs::write(agent.join("node.toml"), format!("[build]\nhome = {home:?}\n[build.env]\n{env}")).unwrap();
+    sandbox.dev(&[]);
+    sandbox
+}
+
+fn write(dir: &Path, files: &[(&str, &str)]) {
+    for (file, text) in files {
+        let path = dir.join(file);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+}
+
+fn builds(sandbox: &Sandbox) -> Vec<Value> {
+    sandbox.run(&["builds", "--json"]).expect(0).json()["items"].as_array().unwrap().clone()
+}
+
+/// Deploys a directory without an `optimus.toml` and returns the service's HTTP response body.
+fn deploy_and_get(sandbox: &Sandbox, name: &str, files: &[(&str, &str)]) -> String {
+    let dir = sandbox.path(name);
+    fs::create_dir_all(&dir).unwrap();
+    write(&dir, files);
+    let out = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
+    let copies = sandbox.ready_replicas(name, 1);
+    let (status, body) = wait_for("an answer", || http_get(port_of(&copies[0]), "/").ok().filter(|(status, _)| *status > 0));
+    assert_eq!(status, 200, "{body}\n{}", out.all());
+    body
+}
+
+const NODE_SERVER: &str = "const http = require('http'); const ms = require('ms');\n\
+    http.createServer((_, answer) => answer.end('a day is ' + ms('1 day'))).listen(process.env.PORT);\n";
+
+const PACKAGE: &str = r#"{"name": "web", "version": "1.0.0", "scripts": {"start": "node server.js"}, "dependencies": {"ms": "2.1.3"}}"#;
+const BOTTLE: &str = "import os\nfrom bottle import route, run\n@route('/')\ndef hello(): return 'built'\n\
+    run(host='0.0.0.0', port=int(os.environ['PORT']))\n";
+
+#[test]
+fn python_is_built_once_and_caches_its_dependencies() {
+    let sandbox = cluster();
+    let files = [("requirements.txt", "bottle==0.13.2\n"), ("app.py", BOTTLE)];
+    assert_eq!(deploy_and_get(&sandbox, "snake", &files), "built");
+    assert_eq!(builds(&sandbox).len(), 1);
+
+    let dir = sandbox.path("snake");
+    let again = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
+    assert!(again.stderr.contains("already as the file says"), "{}", again.all());
+    assert_eq!(builds(&sandbox).len(), 1, "an unchanged source is not built again");
+
+    let changed = BOTTLE.replace("'built'", "'other'");
+    assert_eq!(deploy_and_get(&sandbox, "snake", &[("app.py", &changed)]), "other");
+    let log = sandbox.run(&["builds", "snake"]).expect(0).stdout;
+    assert!(log.contains("# pip install -r requirements.txt: as before, nothing to do"), "{log}");
+}
+
+/// Runs a package manager to write its lock file, as a developer would before committing.
+fn lock(dir: &Path, command: &[&str]) {
+    let done = Command::new(command[0]).args(&command[1..]).current_dir(dir).output();
+    let done = done.unwrap_or_else(|error| panic!("{}: {error}; scripts/setup test installs it", command[0]));
+    assert!(done.status.success(), "{command:?}: {}", String::from_utf8_lossy(&done.stderr));
+}
+
+#[test]
+fn npm_pnpm_and_yarn_projects_build() {
+    let sandbox = cluster();
+    let locks: [(&str, &[&str]); 3] = [
+        ("npm", &["npm", "install", "--package-lock-only"]),
+        ("pnpm", &["pnpm", "install", "--lockfile-only"]),
+        ("yarn", &["yarn", "install", "--ignore-scripts"]),
+    ];
+    for (name, command) in locks {
+        let dir = sandbox.path(name);
+        write(&dir, &[("package.json", PACKAGE), ("server.js", NODE_SERVER), (".gitignore", "node_modules")]);
+        lock(&dir, command);
+        assert_eq!(deploy_and_get(&sandbox, name, &[]), "a day is 86400000");
+        let log = sandbox.run(&["builds", name]).expect(0).stdout;
+        assert!(log.contains(&format!("$ {name} ")), "{log}");
+    }
+}
+
+#[test]
+fn uv_builds_from_its_lock_file() {
+    let sandbox = cluster();
+    let project = "[project]\nname = \"web\"\nversion = \"1.0.0\"\nrequires-python = \">=3.10\"\ndependencies = [\"bottle==0.13.2\"]\n";
+    let dir = sandbox.path("fast");
+    write(&dir, &[("pyproject.toml", project), ("app.py", BOTTLE)]);
+    lock(&dir, &["uv", "lock", "--no-python-downloads"]);
+    assert_eq!(deploy_and_get(&sandbox, "fast", &[]), "built");
+}
+
+const GO: &str = r#"package main
+
+import ("fmt"; "net/http"; "os")
+
+func main() {
+	http.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "built") })
+	panic(http.ListenAndServe(":"+os.Getenv("PORT"), nil))
+}
+"#;
+
+const RUST: &str = r#"use std::io::{Read, Write};
+
+fn main() {
+    let port = std::env::var("PORT").unwrap();
+    for stream in std::net::TcpListener::bind(format!("0.0.0.0:{port}")).unwrap().incoming() {
+        let mut stream = stream.unwrap();
+        let _ = stream.read(&mut [0; 1024]);
+        let _ = stream.write_all(b"HTTP/1.0 200 OK\r\n\r\nbuilt");
+    }
+}
+"#;
+
+const POM: &str = r#"<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>example</groupId>
+  <artifactId>web</artifactId>
+  <version>1</version>
+  <properties>
+    <maven.compiler.release>17</maven.compiler.release>
+    <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
+  </properties>
+  <build><plugins>
+    <plugin><artifactId>maven-jar-plugin</artifactId>
+      <configuration><archive><manifest><mainClass>app.Main</mainClass></manifest></archive></configuration></plugin>
+  </plugins></build>
+</project>
+"#;
+
+const JAVA: &str = r#"package app;
+
+import com.sun.net.httpserver.HttpServer;
+import java.net.InetSocketAddress;
+
+public class Main {
+    public static void main(String[] args) throws Exception {
+        HttpServer server = HttpServer.create(new InetSocketAddress(Integer.parseInt(System.getenv("PORT"))), 0);
+        server.createContext("/", exchange -> {
+            exchange.sendResponseHeaders(200, 5);
+            exchange.getResponseBody().write("built".getBytes());
+            exchange.close();
+        });
+        server.start();
+    }
+}
+"#;
+
+#[test]
+fn go_and_rust_are_compiled() {
+    let sandbox = cluster();
+    assert_eq!(deploy_and_get(&sandbox, "gopher", &[("go.mod", "module example.com/gopher\n\ngo 1.19\n"), ("main.go", GO)]), "built");
+    let manifest = "[package]\nname = \"crab\"\nversion = \"0.1.0\"\nedition = \"2021\"\n";
+    let lock = "version = 3\n\n[[package]]\nname = \"crab\"\nversion = \"0.1.0\"\n";
+    assert_eq!(deploy_and_get(&sandbox, "crab", &[("Cargo.toml", manifest), ("Cargo.lock", lock), ("src/main.rs", RUST)]), "built");
+}
+
+#[test]
+fn maven_builds_a_jar() {
+    let sandbox = cluster();
+    assert_eq!(deploy_and_get(&sandbox, "coffee", &[("pom.xml", POM), ("src/main/java/app/Main.java", JAVA)]), "built");
+}
+
+const SOLUTION: &str = r#"Project("{FAE04EC0}") = "Web", "src\Web\Web.csproj", "{1}""#;
+
+const SHARP: &str = r#"var app = WebApplication.Create(args);
+app.MapGet("/", () => app.Configuration["Said"]);
+app.Run();
+"#;
+
+#[test]
+fn dotnet_publishes_the_web_project_of_a_solution() {
+    let out = Command::new("dotnet").arg("--version").output();
+    let out = out.unwrap_or_else(|error| panic!("dotnet: {error}; scripts/setup test installs it"));
+    // An SDK needs no extra packages to target its own version.
+    let version = String::from_utf8_lossy(&out.stdout);
+    let framework = format!("<TargetFramework>net{}.0</TargetFramework>", version.split('.').next().unwrap());
+    let project = format!(
+        "<Project Sdk=\"Microsoft.NET.Sdk.Web\"><PropertyGroup>{framework}<ImplicitUsings>enable</ImplicitUsings></PropertyGroup></Project>"
+    );
+    let files = [
+        ("Shop.sln", SOLUTION),
+        ("src/Web/Web.csproj", project.as_str()),
+        ("src/Web/Program.cs", SHARP),
+        // This file is published beside the program, and is found only from that directory.
+        ("src/Web/appsettings.json", "{ \"Said\": \"built\" }"),
+    ];
+    assert_eq!(deploy_and_get(&cluster(), "sharp", &files), "built");
+}
+
+#[test]
+fn sites_and_procfiles_need_no_build() {
+    let sandbox = cluster();
+    assert_eq!(deploy_and_get(&sandbox, "site", &[("index.html", "<p>hello")]), "<p>hello");
+    assert_eq!(deploy_and_get(&sandbox, "web", &[("Procfile", "web: python3 -m http.server $PORT\n"), ("index.html", "x")]), "x");
+    assert!(builds(&sandbox).is_empty());
+}
+
+/// Deploys a project with custom build steps that must fail, and returns the CLI output.
+fn deploy_failing_build(sandbox: &Sandbox, name: &str, build: &str) -> String {
+    let text = format!("name = \"{name}\"\nrun = \"true\"\nbuild = {build}\n");
+    let dir = sandbox.project(name, &[("optimus.toml", &text), ("file", "x")]);
+    let out = sandbox.run(&["deploy", dir.to_str().unwrap()]);
+    assert_ne!(out.code, 0, "{}", out.all());
+    out.all()
+}
+
+#[test]
+fn build_steps_can_run_optimus_from_an_inaccessible_directory() {
+    let mut sandbox = Sandbox::new();
+    // Put the binaries in the host's /tmp, which builds cannot see, in a directory closed to the build user.
+    let hidden = sandbox.project("bin", &[]);
+    fs::set_permissions(&hidden, fs::Permissions::from_mode(0o700)).unwrap();
+    let programs = ["optimus", "optimus-runner"].map(|name| sandbox.bin.join(name));
+    let put = |how: &str| Command::new("cp").arg(how).args(&programs).arg(&hidden).output().unwrap().status.success();
+    assert!(put("--link") || put("--force"));
+    sandbox.bin = hidden;
+    sandbox.dev(&[]);
+    let said = deploy_failing_build(&sandbox, "asking", r#"["optimus --version", "exit 3"]"#);
+    assert!(said.contains("step 2 of 2 (exit 3)"), "{said}");
+}
+
+#[test]
+fn misbehaving_build_is_contained_and_cleaned_up() {
+    let sandbox = cluster();
+    let said = deploy_failing_build(&sandbox, "failing", r#"["echo one", "echo the cause; exit 3"]"#);
+    assert!(said.contains("step 2 of 2 (echo the cause; exit 3): exited with status 3"), "{said}");
+    assert!(said.contains("the cause") && said.contains("OPT-2802"), "{said}");
+
+    let said = deploy_failing_build(&sandbox, "writing", r#"["id -u; echo x > /etc/optimus-was-here; exit 1"]"#);
+    let user = |line: &str| line.split_whitespace().last()?.parse::<u32>().ok();
+    let users = 60_600..60_700;
+    assert!(said.lines().filter_map(user).any(|user| users.contains(&user)) && said.contains("Permission denied"), "{said}");
+    assert!(!Path::new("/etc/optimus-was-here").exists());
+
+    let said = deploy_failing_build(&sandbox, "sleeping", r#"{ steps = ["sleep 1000"], timeout = "2s" }"#);
+    assert!(said.contains("was not done within `build.timeout`, 2s"), "{said}");
+
+    let said = deploy_failing_build(&sandbox, "forking", r#"{ steps = ["f() { f | f & }; f; sleep 1000"], timeout = "3s" }"#);
+    // Either the process limit or the timeout stops the fork bomb.
+    let ended = said.contains("exited with status") || said.contains("was not done within `build.timeout`");
+    assert!(said.contains("step 1 of 1 (f()") && ended, "{said}");
+
+    let line = "yes $(printf '%01000d' 7) | head -c 1000000000";
+    let text = format!("name = \"printing\"\nrun = \"true\"\nbuild = [{line:?}, \"exit 1\"]\n");
+    let dir = sandbox.project("printing", &[("optimus.toml", &text)]);
+    sandbox.run(&["deploy", "--no-wait", dir.to_str().unwrap()]).expect(0);
+    wait_for("the end of a build that prints a gigabyte", || {
+        builds(&sandbox).iter().any(|build| build["workload"] == "printing" && build["phase"] == "failed").then_some(())
+    });
+    let kept = sandbox.run(&["builds", "printing"]).expect(0).stdout;
+    assert!((1 << 20..20 << 20).contains(&kept.len()), "{} bytes were kept", kept.len());
+
+    let said = deploy_failing_build(&sandbox, "greedy", r#"{ steps = ["head -c 200M /dev/zero | tail"], memory = "32M" }"#);
+    assert!(said.contains("out of memory"), "{said}");
+
+    // A tool that no node has is reported, with the available version, while the build waits for it to be installed.
+    let text = "name = \"newer\"\nrun = \"true\"\nbuild = { steps = [\"true\"], tools = [\"python >= 99\"] }\n";
+    let dir = sandbox.project("newer", &[("optimus.toml", text)]);
+    sandbox.run(&["deploy", "--no-wait", dir.to_str().unwrap()]).expect(0);
+    wait_for("the name of what is missing", || {
+        let build = builds(&sandbox).into_iter().find(|build| build["workload"] == "newer")?;
+        build["reason"]["message"].as_str()?.contains("wants toolchain.python version >= 99; it is 3.").then_some(())
+    });
+
+    // No process, cgroup or directory of any build remains.
+    let dir = sandbox.path("dev").join("agent/builds");
+    for build in builds(&sandbox) {
+        let id = build["id"].as_str().unwrap();
+        let of_it =
+            |pid: fs::DirEntry| fs::read_to_string(pid.path().join("cgroup")).is_ok_and(|groups| groups.contains(&format!("build.{id}")));
+        wait_for("the directories and processes of a build to go", || {
+            let runs = fs::read_dir("/proc").unwrap().flatten().any(of_it);
+            (!runs && !dir.join(id).join("app").exists()).then_some(())
+        });
+    }
+}
+
+/// Creates malicious archives that `optimus` never would: a path traversal, a symlink escape and a decompression bomb.
+const MALICIOUS_PACKER: &str = r#"
+import io, subprocess, sys, tarfile
+def entry(name, size=1, link=None):
+    info = tarfile.TarInfo(name)
+    info.type, info.size, info.linkname = (tarfile.SYMTYPE, 0, link) if link else (tarfile.REGTYPE, size, "")
+    return info
+entries = {
+    "slip": [entry("../../../../optimus-escaped")],
+    "link": [entry("way", link="/run"), entry("way/optimus-escaped")],
+    "bomb": [entry("zeros", 70 << 20)],
+}[sys.argv[1]]
+packed = io.BytesIO()
+with tarfile.open(fileobj=packed, mode="w", format=tarfile.USTAR_FORMAT) as tar:
+    for info in entries:
+        tar.addfile(info, io.BytesIO(bytes(info.size)))
+subprocess.run(["zstd", "-qc"], input=packed.getvalue(), check=True)
+"#;
+
+#[test]
+fn oversized_and_malicious_sources_are_rejected() {
+    let sandbox = cluster();
+    let large = sandbox.project("large", &[("Procfile", "worker: sleep 600\n")]);
+    fs::File::create(large.join("data")).unwrap().set_len(2 << 30).unwrap();
+    let out = sandbox.run(&["deploy", large.to_str().unwrap()]);
+    assert!(out.code != 0 && out.stderr.contains("the largest: data (2 GiB)"), "{}", out.all());
+
+    let kinds = [("slip", "leads out of the bundle"), ("link", "leads out of the bundle"), ("bomb", "100 times its own size")];
+    let file: String = kinds.iter().map(|(kind, _)| format!("[service.{kind}]\nrun = \"exec sleep 600\"\n")).collect();
+    let file = file + "[service.built]\nrun = \"exec sleep 600\"\nbuild = \"true\"\n";
+    let dir = sandbox.project("target", &[("optimus.toml", &file), ("file", "x")]);
+    let plan = sandbox.run(&["plan", dir.to_str().unwrap(), "--json"]).expect(0).json();
+    // Deploy the same spec with the artifacts replaced.
+    let mut spec = plan["spec"].clone();
+    for (kind, _) in kinds {
+        let packed = Command::new("python3").args(["-c", MALICIOUS_PACKER, kind]).output().unwrap();
+        assert!(packed.status.success(), "{}", String::from_utf8_lossy(&packed.stderr));
+        let (digest, size) = compute_digest(packed.stdout.as_slice()).unwrap();
+        let bundle = sandbox.path(&format!("{kind}.bundle"));
+        fs::write(&bundle, &packed.stdout).unwrap();
+        let path = format!("/v1/artifacts/{digest}?offset=0&size={}", size.0);
+        let stored = sandbox.run(&["api", "PUT", &path, &format!("@{}", bundle.display())]).expect(0).json();
+        assert_eq!(stored["stored"], true, "{stored}");
+        spec["workloads"][kind]["artifact"] = digest.to_string().into();
+    }
+    spec["workloads"]["built"]["artifact"] = spec["workloads"]["slip"]["artifact"].clone();
+    sandbox.run(&["api", "POST", "/v1/deploy", &spec.to_string()]).expect(0);
+    for (kind, expected) in kinds {
+        let is_reported = || sandbox.replicas(kind).iter().any(|copy| copy.to_string().contains(expected)).then_some(());
+        wait_for(&format!("what is wrong with the source of {kind}"), is_reported);
+    }
+    wait_for("the end of the build", || {
+        let build = builds(&sandbox).into_iter().find(|build| build["phase"] == "failed")?;
+        assert!(build["reason"]["message"].as_str()?.contains("leads out of the bundle"), "{build}");
+        Some(())
+    });
+    let found = Command::new("find").arg(sandbox.dir.path()).args(["/run", "-name", "optimus-escaped"]).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&found.stdout), "");
+}
+
+/// Waits for a running build and returns its id and node name.
+fn wait_running_build(sandbox: &Sandbox) -> (String, String) {
+    wait_for("a build that has begun", || {
+        let build = builds(sandbox).into_iter().find(|build| build["phase"] == "working" && build["step"] == 1)?;
+        Some((build["id"].as_str()?.to_owned(), build["node_name"].as_str()?.to_owned()))
+    })
+}
+
+#[test]
+fn build_moves_to_another_node_on_failure_and_can_be_cancelled() {
+    let mut sandbox = Sandbox::new();
+    sandbox.server();
+    let first = sandbox.workload_ports;
+    let agents: Vec<(&str, usize)> = [("one", first), ("two", first + 50)]
+        .into_iter()
+        .enumerate()
+        .map(|(n, (name, from)): (usize, (&str, u16))| (name, sandbox.another_agent(name, n + 1, &format!("{from}-{}", from + 49))))
+        .collect();
+    // The first step blocks until this file exists. Builds see the host's world-readable files, except for /tmp.
+    let gate = tempfile::Builder::new().permissions(fs::Permissions::from_mode(0o711)).tempdir_in("/run").unwrap();
+    let open = gate.path().join("open");
+    let build = format!("[\"echo begun; until [ -e {} ]; do sleep 0.1; done\", \"echo done > made\"]", open.display());
+    let file = format!("name = \"slow\"\nrun = \"sh -c 'cat made; exec sleep 600'\"\nhealth = \"none\"\nbuild = {build}\n");
+    let dir = sandbox.project("slow", &[("optimus.toml", &file)]);
+    let deploy = sandbox.start("deploy", &["deploy", dir.to_str().unwrap()]);
+    let (id, node) = wait_running_build(&sandbox);
+    wait_for("what it prints, while it builds", || sandbox.process(deploy).output().contains("| begun").then_some(()));
+    let index = agents.iter().find(|(name, _)| *name == node).unwrap().1;
+    sandbox.process(index).kill();
+    fs::write(open, "").unwrap();
+    sandbox.ready_replicas("slow", 1);
+    assert_eq!(sandbox.process(deploy).wait(), Some(0), "who deployed it has waited for all of it");
+    wait_for("what was made", || sandbox.run(&["logs", "slow"]).stdout.contains("done").then_some(()));
+    let build = &builds(&sandbox)[0];
+    assert_eq!((build["id"].as_str(), build["phase"].as_str()), (Some(id.as_str()), Some("succeeded")));
+    assert_ne!(build["node_name"], node.as_str());
+
+    let file = "name = \"endless\"\nrun = \"true\"\nbuild = \"sleep 1000\"\n";
+    let dir = sandbox.project("endless", &[("optimus.toml", file)]);
+    sandbox.run(&["deploy", "--no-wait", dir.to_str().unwrap()]).expect(0);
+    let (id, node) = wait_running_build(&sandbox);
+    sandbox.run(&["builds", "endless", "--cancel"]).expect(0);
+    let app = sandbox.path(&node).join("builds").join(id).join("app");
+    wait_for("its directories to go", || (!app.exists()).then_some(()));
+    wait_for("its deployment to be called off", || {
+        sandbox.run(&["deployments", "list", "endless"]).stdout.contains("cancelled").then_some(())
+    });
+}
+
+#[test]
+fn a_build_reaches_neither_the_host_nor_the_control_plane() {
+    let sandbox = cluster();
+    let host = TcpListener::bind("0.0.0.0:0").unwrap();
+    let port = host.local_addr().unwrap().port();
+    let own = std::net::UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
+        socket.connect("203.0.113.1:9")?;
+        socket.local_addr()
+    });
+    let own = own.unwrap().ip();
+    let script = format!(
+        "import socket\nfor to in [('127.0.0.1', {port}), ('{own}', {port}), ('127.0.0.1', {}), ('169.254.169.254', 80)]:\n    \
+         try:\n        link = socket.create_connection(to, 3); link.sendall(b'x'); link.settimeout(3); print('reached', to, link.recv(1))\n    \
+         except OSError as error: print('refused', to, error)\nraise SystemExit(1)\n",
+        sandbox.api_port
+    );
+    for network in ["internet", "none"] {
+        let text = format!("name = \"curious\"\nrun = \"true\"\nbuild = {{ steps = [\"python3 look.py\"], network = \"{network}\" }}\n");
+        let dir = sandbox.project("curious", &[("optimus.toml", &text), ("look.py", &script)]);
+        let said = sandbox.run(&["deploy", dir.to_str().unwrap()]).all();
+        assert!(said.contains("refused ('127.0.0.1'") && said.contains("refused ('169.254.169.254'"), "{said}");
+        assert!(!said.contains("reached ("), "{said}");
+    }
+    host.set_nonblocking(true).unwrap();
+    assert!(host.accept().is_err(), "nobody came");
+}
+
+#[test]
+fn intercepted_connections_keep_their_original_destination() {
+    let (network, egress) = NetworkNamespace::new(true).unwrap();
+    let egress = egress.unwrap();
+    egress.connections.set_nonblocking(false).unwrap();
+    let inside = std::thread::spawn(move || {
+        network.enter().unwrap();
+        let own = TcpListener::bind("127.0.0.1:0").unwrap();
+        TcpStream::connect(own.local_addr().unwrap()).unwrap();
+        own.accept().unwrap();
+        assert!(TcpStream::connect("127.0.0.1:9").is_err(), "its own loopback is its own");
+        let mut stream = TcpStream::connect_timeout(&"203.0.113.7:8443".parse().unwrap(), Duration::from_secs(5)).unwrap();
+        stream.write_all(b"x").unwrap();
+    });
+    let (mut stream, _) = egress.connections.accept().unwrap();
+    assert_eq!(stream.local_addr().unwrap().to_string(), "203.0.113.7:8443");
+    let mut byte = [0];
+    stream.read_exact(&mut byte).unwrap();
+    inside.join().unwrap();
+
+    let (network, egress) = NetworkNamespace::new(false).unwrap();
+    assert!(egress.is_none());
+    let inside = std::thread::spawn(move || {
+        network.enter().unwrap();
+        TcpStream::connect("203.0.113.7:80").unwrap_err()
+    });
+    assert_eq!(inside.join().unwrap().raw_os_error(), Some(libc::ENETUNREACH));
+}

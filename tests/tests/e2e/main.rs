@@ -1,0 +1,18 @@
+//! End-to-end tests with the real binary, one module per feature. They need root and cgroups.
+#![allow(clippy::unwrap_used)]
+
+mod attach;
+mod basics;
+mod builds;
+mod config_files;
+#[path = "../../../agent/tests/agent/container/engine.rs"]
+mod engine;
+mod environments;
+mod exclusive;
+mod hostile;
+mod images;
+mod placement;
+mod prometheus;
+mod releases;
+mod secrets;
+mod support;

@@ -1,0 +1,9 @@
+//! Rollout tests with real processes behind a real router: no request is lost, traffic weights are exact, and broken
+//! releases are rolled back. They need root, because the agent creates cgroups.
+
+mod broken;
+mod command;
+mod previous_release;
+mod resize;
+mod support;
+mod traffic;

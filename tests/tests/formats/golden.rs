@@ -1,0 +1,680 @@
+//! Golden-file tests: bytes that earlier releases wrote to disk or sent over the network must always decode.
+//!
+//! `UPDATE_EXPECT=1` writes missing files but never rewrites one. A failure here means that a change altered the
+//! meaning of existing bytes. Introduce a new version instead.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+
+use optimus_common::api::webhooks::WebhookFormat;
+use optimus_common::artifact::{ArtifactHead, ArtifactRequest, Digest};
+use optimus_common::attach::AttachRequest;
+use optimus_common::backup::{RepositoryUsage, UnarchivedChanges};
+use optimus_common::codec::{self, FRAME_HEAD};
+use optimus_common::environment::{EnvironmentRules, FrozenUntil, ResourceDefaults, ResourceMaximum};
+use optimus_common::ids::RequestId;
+use optimus_common::join_token::Role;
+use optimus_common::protocol::*;
+use optimus_common::reason::{Exit, InfeasibleNode, InfeasibleReason, Oom};
+use optimus_common::spec::{self, ParseContext, WorkloadSpec};
+use optimus_common::{
+    AllocId, BuildId, Bytes, ClusterId, DeploymentId, Millicores, Name, NodeId, Reason, RunId, Span, Timestamp, TokenId, UserName,
+    WorkloadKey,
+};
+use optimus_core::deployments::analysis::Sample;
+use optimus_core::state::BuildStep;
+use optimus_core::state::access::PasswordHash;
+use optimus_core::state::command::*;
+use optimus_core::state::{AccessChange, Actor, AuditEntry, AuditResult};
+use optimus_core::state::{
+    ArtifactChange, ArtifactProvenance, ClusterMember, Proposal, ReleaseOriginRecord, RotationPhase, RunPhase, ScheduledTime, SkipReason,
+    State,
+};
+use optimus_core::state::{BackupOutcome, BackupPhase, BackupStep, BackupTask, DrillRecord, RecoveryPoint, RepositoryUsageRecord, Trigger};
+use optimus_core::state::{
+    ObjectRef, PlacementStrategy, Pool, Quota, QuotaKey, Rewrap, SecretKey, SecretScope, Volume, VolumeKey, WrappedDataKey,
+};
+use optimus_core::state::{SecretVersion, Webhook, WebhookChange};
+use optimus_tests::harness::repo_root;
+use uuid::Uuid;
+
+fn uuid(n: u128) -> Uuid {
+    Uuid::from_u128(n)
+}
+
+fn key() -> WorkloadKey {
+    let name = |n: &str| Name::new(n).unwrap();
+    WorkloadKey { project: name("shop"), environment: name("prod"), workload: name("web") }
+}
+
+fn spec_of(text: &str) -> WorkloadSpec {
+    let context = ParseContext { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None };
+    spec::parse_toml("optimus.toml", text, &context).unwrap().spec.workloads.into_values().next().unwrap()
+}
+
+fn full_spec() -> WorkloadSpec {
+    spec_of(
+        "name = \"web\"\nrun = [\"python3\", \"app.py\"]\nuser = \"www\"\ncopies = 3\nports = { http = \"auto\", admin = 9000 }\ncpu = 0.5\nmemory = \"64M..128M\"\n\
+         pids = 64\nsecrets = [\"TOKEN\"]\nenv = { A = \"1\" }\nlabels = { team = \"a\" }\nhealth = { http = \"/h\", port = \"admin\", healthy_after = 2 }\n\
+         liveness = \"tcp\"\nrestart = { delay = \"2s\" }\nstop = { signal = \"INT\", grace = \"5s\" }\nupdate = { strategy = \"canary\", parallel = 2 }\nlogs = { size = \"1M\" }\n",
+    )
+}
+
+fn exit() -> Exit {
+    let oom = Some(Oom { limit: Bytes(64), peak: Bytes(63), kills: 2 });
+    Exit { code: None, signal: Some(9), oom, at: Timestamp(5), ran_for: Span(7) }
+}
+
+fn status() -> AllocStatus {
+    let last = Box::new(Reason::OutOfMemory { exit: exit(), oom: exit().oom.unwrap() });
+    AllocStatus {
+        id: AllocId(uuid(7)),
+        seq: 9,
+        phase: Phase::Backoff,
+        ready: false,
+        ready_since: Some(Timestamp(3)),
+        reason: Some(Reason::CrashLoop { restarts: 3, next_start: Timestamp(9), last }),
+        restarts: 3,
+        pid: Some(11),
+        started_at: Some(Timestamp(4)),
+        last_exit: Some(exit()),
+        unenforced: vec!["cpu: no right".into()],
+        last_lines: vec!["boom".into()],
+        limits: None,
+        volumes: vec![],
+    }
+}
+
+fn facts() -> NodeFingerprint {
+    NodeFingerprint {
+        name: "host-1".into(),
+        version: "0.1.0".into(),
+        cpu: Millicores(4000),
+        memory: Bytes(1 << 33),
+        arch: "x86_64".into(),
+        kernel: "6.1".into(),
+        cgroup: "v2".into(),
+        unenforced: vec![],
+        drivers: vec!["process".into()],
+        ports: (20000, 29999),
+        address: "10.0.0.5".into(),
+        boot_id: "b".into(),
+        labels: BTreeMap::from([("zone".into(), "a".into())]),
+        ..NodeFingerprint::default()
+    }
+}
+
+fn commands() -> Vec<(&'static str, Command)> {
+    let (node, alloc, deployment) = (NodeId(uuid(1)), AllocId(uuid(7)), DeploymentId(uuid(3)));
+    let nodes =
+        vec![InfeasibleNode { node: "host-1".into(), refusal: InfeasibleReason::Cpu { asked: Millicores(500), free: Millicores(0) } }];
+    let plan = Plan {
+        place: vec![Placement { alloc, key: key(), index: 1, release: 2, node, ports: vec![("http".into(), 20_001)] }],
+        stop: vec![(alloc, Reason::Replaced { release: 2 })],
+        forget: vec![alloc],
+        deployments: vec![
+            DeploymentStep::Progress { id: deployment, ready: 2 },
+            DeploymentStep::Succeed { id: deployment },
+            DeploymentStep::Fail { id: deployment, reason: Reason::NoNodeFits { nodes, counts: vec![] } },
+            DeploymentStep::RolledBack { id: deployment },
+        ],
+        remove: vec![key()],
+        ..Plan::default()
+    };
+    let item = DeployItem { key: key(), spec: Arc::new(full_spec()), source: Some("name = \"web\"".into()), deployment };
+    let (key_fingerprint, certificate_expires_at) = (vec![1, 2], Timestamp(99));
+    let password = PasswordHash { memory_kib: 19_456, passes: 2, lanes: 1, salt: vec![1], hash: vec![2] };
+    let user = AccessChange::AddUser { name: UserName::new("ana").unwrap(), password: Some(password) };
+    let text = |text: &str| text.to_owned();
+    let actor = Actor {
+        who: text("user ana"),
+        by: Some(text("key 7")),
+        address: text("::1"),
+        verb: text("stop_workload"),
+        object: text("/v1"),
+        request: text("r"),
+        trace: None,
+    };
+    vec![
+        ("create_cluster", Command::CreateCluster { id: ClusterId(uuid(2)), ca_certificate: vec![1], ca_key_sealed: vec![2, 3] }),
+        (
+            "create_token",
+            Command::CreateToken { id: TokenId(uuid(4)), secret_hash: vec![9; 32], expires_at: Timestamp(100), uses: 2, role: Role::Agent },
+        ),
+        ("revoke_token", Command::RevokeToken { id: TokenId(uuid(4)) }),
+        (
+            "admit_node",
+            Command::AdmitNode { token: TokenId(uuid(4)), node, name: "host-1".into(), key_fingerprint, certificate_expires_at },
+        ),
+        ("node_up", Command::NodeUp { node, facts: facts() }),
+        ("node_down", Command::NodeDown { node }),
+        ("node_twice", Command::NodeTwice { node, name: "host-1".into(), address: "10.0.0.6".into() }),
+        ("node_certificate", Command::NodeCertificate { node, key_fingerprint: vec![1], expires_at: Timestamp(8) }),
+        ("deploy", Command::Deploy { items: vec![item.clone()] }),
+        ("restart", Command::Restart { key: key(), deployment }),
+        ("take_secrets", Command::TakeSecrets { key: key(), deployment }),
+        ("scale", Command::Scale { key: key(), copies: 5, deployment }),
+        ("stop_workload", Command::StopWorkload { key: key() }),
+        ("remove_workload", Command::RemoveWorkload { key: key() }),
+        ("plan", Command::Plan(plan)),
+        ("report", Command::Report { node, statuses: vec![status()], gone: vec![alloc] }),
+        ("admit_server", Command::AdmitServer { token: Some(TokenId(uuid(4))), server: server(), key_fingerprint: vec![1, 2] }),
+        ("server_up", Command::ServerUp { id: 7, server: server() }),
+        ("raise_version", Command::RaiseVersion { to: 2 }),
+        ("remove_server", Command::RemoveServer { id: 7 }),
+        ("forget_server", Command::ForgetServer { id: 7 }),
+        ("remove_node", Command::RemoveNode { node }),
+        ("rotate_ca", Command::RotateCa { number: 1, certificate: vec![1], key_sealed: vec![2], cross: vec![3], overlap: Span(4) }),
+        ("abort_rotation", Command::AbortRotation { number: 1 }),
+        ("rotation_waited", Command::RotationWaited { number: 1, phase: RotationPhase::Sign, waited: Span(60_000) }),
+        ("force_rotation", Command::ForceRotation),
+        ("resume_cluster", Command::ResumeCluster),
+        ("step_rotation", Command::StepRotation { number: 1, from: RotationPhase::Announce }),
+        ("member_ca", Command::MemberCa { member: ClusterMember::Node(node), trusted: 1, signer: 0 }),
+        ("member_clock", Command::MemberClock { member: ClusterMember::Server(7), skew_ms: Some(-14_000) }),
+        ("deploy_if", Command::DeployIf { items: vec![item.clone()], revision: 41 }),
+        (
+            "resize",
+            Command::Resize {
+                key: key(),
+                limits: NewLimits { cpu: Some(Millicores(500)), ..NewLimits::default() },
+                copies: Some(4),
+                deployment,
+            },
+        ),
+        (
+            "rewrap",
+            Command::Rewrap(Rewrap { steps: 3, root_key: vec![7; 16], ca_key_sealed: vec![8; 40], holders: vec![1, 2, 3], vaults: vec![] }),
+        ),
+        (
+            "count_traffic",
+            Command::CountTraffic {
+                router: "edge-1".into(),
+                generation: 300,
+                counts: vec![(alloc, Sample { requests: 9, errors: 1, latency: vec![3, 5] })],
+            },
+        ),
+        ("ack_endpoints", Command::AckEndpoints { router: "edge-1".into(), generation: 300 }),
+        ("access", Command::Access(user)),
+        ("webhook", Command::Webhook(webhook())),
+        (
+            "webhook_told",
+            Command::Webhook(WebhookChange::Told {
+                name: Name::new("chat").unwrap(),
+                revision: 7,
+                told: (9, 1),
+                failed: Some("it answered 500".into()),
+                tried: true,
+            }),
+        ),
+        ("acted", Command::Acted { by: Box::new(actor.clone()), command: Box::new(Command::StopWorkload { key: key() }) }),
+        (
+            "audit",
+            Command::Audit(vec![AuditEntry {
+                at: Timestamp(7),
+                actor,
+                named: None,
+                result: AuditResult::Denied("no".into()),
+                change: None,
+                times: 3,
+            }]),
+        ),
+        ("steer", Command::Steer { key: key(), act: DeploymentAction::RollBack { to: Some(1) }, why: Some("slow".into()), deployment }),
+        ("plan_migrate", Command::Plan(Plan { migrate: vec![alloc], ..Plan::default() })),
+        ("start_run", Command::StartRun(run_order())),
+        ("cancel_run", Command::CancelRun { key: key(), number: 3 }),
+        ("run_steps", Command::RunSteps(run_steps(alloc))),
+        ("change_node", Command::ChangeNode { node, change: NodeChange::Labels(BTreeMap::from([("zone".into(), Some("b".into()))])) }),
+        ("drain_node", Command::ChangeNode { node, change: NodeChange::Drain { deadline: Some(Timestamp(9)), keep_daemons: true } }),
+        ("set_node", Command::ChangeNode { node, change: set_node() }),
+        ("node_drained", Command::NodeDrained { node }),
+        ("set_rebalance", Command::SetRebalance { automatic: true, moves: 3, every: Span::secs(600) }),
+        ("rebalance", Command::Rebalance { moves: vec![alloc] }),
+        (
+            "set_quota",
+            Command::SetQuota { key: quota_key(), quota: Quota { cpu: Some(Millicores(5)), copies: Some(7), ..Quota::default() } },
+        ),
+        ("remove_quota", Command::RemoveQuota { key: quota_key() }),
+        ("set_pool", Command::SetPool { pool: Pool { name: Name::new("gpu").unwrap(), layout: PlacementStrategy::BinPack } }),
+        ("remove_pool", Command::RemovePool { name: Name::new("gpu").unwrap() }),
+        ("set_volume", Command::SetVolume { volume: Volume { key: volume_key(), node } }),
+        ("remove_volume", Command::RemoveVolume { key: volume_key() }),
+        ("set_secret", Command::SetSecret { key: secret_key(), sealed: vec![3; 60], vault: vault() }),
+        ("remove_secret", Command::RemoveSecret { key: secret_key() }),
+        ("if", Command::If { row: ObjectRef::Workload(key()), stamp: Some(41), then: Box::new(Command::StopWorkload { key: key() }) }),
+        ("ack_events", Command::AckEvents { subscriber: "admin/ci-42".into(), seq: 300 }),
+        ("enter_copy", Command::EnterCopy { alloc, by: "admin".into(), what: "ran `sh`".into() }),
+        (
+            "artifact_held",
+            Command::Artifact(ArtifactChange::Held { digest: Digest([7; 32]), size: Bytes(9), server: 1, made_of: Some(made_of()) }),
+        ),
+        ("artifact_lost", Command::Artifact(ArtifactChange::Lost { digest: Digest([7; 32]), server: 1 })),
+        ("artifact_drop", Command::Artifact(ArtifactChange::Drop { digests: vec![Digest([7; 32])] })),
+        ("backup_arm", backup(BackupStep::Arm { release: 2, decided: Timestamp(5), next: Some(Timestamp(60_000)) })),
+        ("backup_due", backup(BackupStep::Due { at: Timestamp(60_000), id: RunId(uuid(15)), start: true, next: None })),
+        ("backup_ask", backup(BackupStep::Ask { id: RunId(uuid(16)), task: restore_task(), trigger: Trigger::Request })),
+        ("backup_enter", backup(BackupStep::Enter { number: 1, phase: BackupPhase::Working, node })),
+        ("backup_end", backup(BackupStep::End { number: 1, outcome: Ok(backup_outcome(node)), start: Some(deployment) })),
+        ("backup_cancel", backup(BackupStep::Cancel { number: 1, start: deployment })),
+        ("backup_late", backup(BackupStep::Late { late: true })),
+        (
+            "backup_log",
+            backup(BackupStep::Log { unsaved: Some(UnarchivedChanges { since: Timestamp(7), why: "the disk is full".into() }) }),
+        ),
+        ("backup_let_go", backup(BackupStep::LetGo { snapshots: vec!["4f1a".into(), "77c0".into()] })),
+        ("backup_ask_until", backup(BackupStep::Ask { id: RunId(uuid(17)), task: restore_until(), trigger: Trigger::Request })),
+        ("backup_ask_drill", backup(BackupStep::Ask { id: RunId(uuid(18)), task: drill_task(), trigger: Trigger::Schedule })),
+        ("backup_end_drill", backup(BackupStep::End { number: 2, outcome: Ok(drill_outcome()), start: None })),
+        (
+            "set_backup_key",
+            Command::SetBackupKey { environment: Some(secret_key().vault), sealed: vec![3; 60], vault: vault(), replace: false },
+        ),
+        ("backup_copied", backup(BackupStep::End { number: 2, outcome: Ok(copied_outcome(node)), start: None })),
+        ("set_environment", Command::SetEnvironment { key: secret_key().vault, rules: environment_rules(), if_revision: Some(4) }),
+        ("remove_environment", Command::RemoveEnvironment { key: secret_key().vault }),
+        (
+            "promote",
+            Command::Promote {
+                items: vec![item.clone()],
+                origins: BTreeMap::from([(
+                    key().workload,
+                    ReleaseOriginRecord { environment: Name::new("staging").unwrap(), release: 12 },
+                )]),
+                revision: 41,
+            },
+        ),
+        (
+            "approve",
+            Command::Steer { key: key(), act: DeploymentAction::Approve { by: "ana".into() }, why: Some("hotfix".into()), deployment },
+        ),
+        (
+            "plan_held",
+            Command::Plan(Plan {
+                deployments: vec![
+                    DeploymentStep::Hold { id: deployment, reason: Reason::AwaitingApproval { until: Timestamp(9) } },
+                    DeploymentStep::Admit { id: deployment },
+                    DeploymentStep::Lapse { id: deployment, reason: Reason::NotApproved { within: Span::secs(60) } },
+                ],
+                ..Plan::default()
+            }),
+        ),
+        (
+            "plan_lacks",
+            Command::Plan(Plan {
+                deployments: vec![DeploymentStep::Lack { id: deployment, reason: Reason::Fetching { done: Bytes(0), total: Bytes(0) } }],
+                ..Plan::default()
+            }),
+        ),
+        ("build_wait", build(BuildStep::Wait { reason: Reason::NoNodes })),
+        ("build_begin", build(BuildStep::Begin { node })),
+        ("build_reach", build(BuildStep::Reach { node, step: 2 })),
+        ("build_lose", build(BuildStep::Lose { node, why: "the disk is full".into() })),
+        ("build_succeed", build(BuildStep::Succeed { node, artifact: Digest([7; 32]), image: Some("optimus-build:1".into()) })),
+        ("build_fail", build(BuildStep::Fail { reason: Reason::BuildFailed { why: "exited".into(), last_lines: vec!["boom".into()] } })),
+        ("build_cancel", build(BuildStep::Cancel { reason: Reason::CalledOff { why: None } })),
+    ]
+}
+
+fn set_node() -> NodeChange {
+    NodeChange::Set { labels: BTreeMap::from([("zone".into(), "b".into())]), pool: Name::new("gpu").ok(), cordoned: true }
+}
+
+fn build(step: BuildStep) -> Command {
+    Command::Build { id: BuildId(uuid(3)), step }
+}
+
+fn backup(step: BackupStep) -> Command {
+    Command::Backup { key: key(), step }
+}
+
+fn restore_task() -> BackupTask {
+    BackupTask::Restore { snapshot: "4f1a".into(), paths: vec!["/data/a".into()], in_place: false, until: None, into: None, on: None }
+}
+
+fn restore_until() -> BackupTask {
+    let (into, on) = (Name::new("staging").ok(), Some(NodeId(uuid(3))));
+    BackupTask::Restore { snapshot: "4f1a".into(), paths: vec![], in_place: false, until: Some(Timestamp(70_000)), into, on }
+}
+
+fn drill_task() -> BackupTask {
+    BackupTask::Drill { snapshot: "4f1a".into() }
+}
+
+fn drill_outcome() -> BackupOutcome {
+    let proof = DrillRecord { snapshot: "4f1a".into(), of: Timestamp(60_500), at: Timestamp(80_000), took: Span(900), checked: true };
+    BackupOutcome { said: "7 files".into(), proof: Some(proof), ..BackupOutcome::default() }
+}
+
+fn backup_outcome(node: NodeId) -> BackupOutcome {
+    let point = RecoveryPoint {
+        snapshot: "4f1a".into(),
+        at: Timestamp(60_500),
+        known_at: Timestamp(0),
+        node,
+        to: Some("/mnt/backup".into()),
+        volumes: vec![Name::new("data").unwrap()],
+        directories: vec![],
+        files: 7,
+        bytes: 70_000,
+        stored_bytes: 300,
+        frozen: Some(Span(400)),
+        missed: 0,
+        copy_of: None,
+        continuous: false,
+    };
+    BackupOutcome { said: "7 files".into(), point: Some(point), ..BackupOutcome::default() }
+}
+
+fn copied_outcome(node: NodeId) -> BackupOutcome {
+    let original = backup_outcome(node).point.unwrap();
+    let to = Some("s3://acme/optimus".to_owned());
+    let copy = RecoveryPoint { snapshot: "77ab".into(), to: to.clone(), copy_of: Some("4f1a".into()), ..original };
+    let usage = RepositoryUsage { stored_bytes: 300, snapshots: 1, restored_bytes: 70_000, unique_bytes: 900 };
+    let repository = Some(RepositoryUsageRecord { node, to, usage, at: Timestamp(0) });
+    BackupOutcome { said: "1 copied".into(), copies: vec![copy], repository, ..BackupOutcome::default() }
+}
+
+fn run_order() -> JobRunRequest {
+    let params = BTreeMap::from([("CUSTOMER".to_owned(), "7".to_owned())]);
+    JobRunRequest { key: key(), id: RunId(uuid(12)), params, payload: Some(Arc::new(vec![1, 2, 255])) }
+}
+
+fn run_steps(alloc: AllocId) -> Vec<RunStep> {
+    let due =
+        ScheduledTime { at: Timestamp(60_000), local: "1970-01-01T01:01:00+01:00[Europe/Berlin]".into(), start_at: Timestamp(61_000) };
+    let key = key();
+    vec![
+        RunStep::Arm { key: key.clone(), release: 2, decided: Timestamp(5), next: Some(due.clone()) },
+        RunStep::Due { key: key.clone(), due: due.clone(), start: Ok(RunId(uuid(13))), next: None },
+        RunStep::Due { key: key.clone(), due: due.clone(), start: Err(SkipReason::Overlap { run: 4 }), next: Some(due) },
+        RunStep::Deploy { key: key.clone(), release: 2, id: RunId(uuid(14)) },
+        RunStep::Begin { key: key.clone(), number: 3 },
+        RunStep::Done { key: key.clone(), number: 3, alloc },
+        RunStep::Tried { key: key.clone(), number: 3, alloc, retry_at: Some(Timestamp(8)) },
+        RunStep::End { key, number: 3, phase: RunPhase::Failed, reason: Some(Reason::TimedOut { after: Span::secs(1) }) },
+    ]
+}
+
+fn made_of() -> ArtifactProvenance {
+    ArtifactProvenance { source: Digest([8; 32]), plan: Digest([9; 32]), tools: BTreeMap::from([("python".into(), "3.11.2".into())]) }
+}
+
+fn quota_key() -> QuotaKey {
+    QuotaKey { project: key().project, environment: Some(key().environment) }
+}
+
+fn environment_rules() -> EnvironmentRules {
+    EnvironmentRules {
+        description: "what customers see".into(),
+        defaults: ResourceDefaults { cpu: Some(Millicores(100)), memory_request: None, memory_limit: Some(Bytes::mib(64)) },
+        maximum: ResourceMaximum { cpu: None, memory: Some(Bytes::mib(4096)), copies: Some(9) },
+        protected: true,
+        approve_within: Span::secs(3600),
+        windows: vec!["0 18 * * 5 for 62h in Europe/Berlin".parse().unwrap()],
+        frozen: Some(FrozenUntil { until: Timestamp(99), why: Some("holidays".into()) }),
+    }
+}
+
+fn secret_key() -> SecretKey {
+    let VolumeKey { project, environment, .. } = volume_key();
+    SecretKey { vault: SecretScope { project, environment }, name: "DATABASE_URL".into() }
+}
+
+fn vault() -> WrappedDataKey {
+    WrappedDataKey { id: vec![5; 16], key_sealed: vec![6; 73], root_key: vec![] }
+}
+
+fn volume_key() -> VolumeKey {
+    VolumeKey { project: key().project, environment: key().environment, name: Name::new("data").unwrap() }
+}
+
+fn server() -> ServerFacts {
+    ServerFacts { name: "host-1".into(), address: "10.0.0.1:7444".into(), api: "10.0.0.1:7443".into(), version: "0.1.0".into(), level: 2 }
+}
+
+fn webhook() -> WebhookChange {
+    let hook = Webhook {
+        sealed: Arc::new(SecretVersion { number: 1, sealed: vec![1, 2], created_at: Timestamp(5) }),
+        host: "hooks.example.com".into(),
+        form: WebhookFormat::Text,
+        filter: "kind = node_down".into(),
+        revision: 0,
+        changed_at: Timestamp(5),
+        told: (0, 0),
+        last_told_at: None,
+        failing: None,
+    };
+    WebhookChange::Set {
+        name: Name::new("chat").unwrap(),
+        hook,
+        vault: Some(WrappedDataKey { id: vec![3], key_sealed: vec![4], root_key: vec![] }),
+    }
+}
+
+/// Returns the golden file name of a command. The exhaustive match stops compiling when a command is added without one.
+fn name_of(command: &Command) -> &'static str {
+    match command {
+        Command::Access(_) => "access",
+        Command::Acted { .. } => "acted",
+        Command::Audit(_) => "audit",
+        Command::CreateCluster { .. } => "create_cluster",
+        Command::CreateToken { .. } => "create_token",
+        Command::RevokeToken { .. } => "revoke_token",
+        Command::AdmitNode { .. } => "admit_node",
+        Command::NodeUp { .. } => "node_up",
+        Command::NodeDown { .. } => "node_down",
+        Command::NodeTwice { .. } => "node_twice",
+        Command::NodeCertificate { .. } => "node_certificate",
+        Command::Deploy { .. } => "deploy",
+        Command::Restart { .. } => "restart",
+        Command::TakeSecrets { .. } => "take_secrets",
+        Command::Scale { .. } => "scale",
+        Command::StopWorkload { .. } => "stop_workload",
+        Command::RemoveWorkload { .. } => "remove_workload",
+        Command::Plan(plan) if !plan.migrate.is_empty() => "plan_migrate",
+        Command::Plan(plan) if plan.deployments.iter().any(|step| matches!(step, DeploymentStep::Lack { .. })) => "plan_lacks",
+        Command::Plan(plan) if plan.level() == 4 => "plan_held",
+        Command::Plan(_) => "plan",
+        Command::Report { .. } => "report",
+        Command::AdmitServer { .. } => "admit_server",
+        Command::ServerUp { .. } => "server_up",
+        Command::RaiseVersion { .. } => "raise_version",
+        Command::RemoveServer { .. } => "remove_server",
+        Command::ForgetServer { .. } => "forget_server",
+        Command::RemoveNode { .. } => "remove_node",
+        Command::RotateCa { .. } => "rotate_ca",
+        Command::RotationWaited { .. } => "rotation_waited",
+        Command::AbortRotation { .. } => "abort_rotation",
+        Command::ForceRotation => "force_rotation",
+        Command::ResumeCluster => "resume_cluster",
+        Command::StepRotation { .. } => "step_rotation",
+        Command::MemberCa { .. } => "member_ca",
+        Command::MemberClock { .. } => "member_clock",
+        Command::Steer { act: DeploymentAction::Approve { .. }, .. } => "approve",
+        Command::Steer { .. } => "steer",
+        Command::SetEnvironment { .. } => "set_environment",
+        Command::RemoveEnvironment { .. } => "remove_environment",
+        Command::Promote { .. } => "promote",
+        Command::Resize { .. } => "resize",
+        Command::Rewrap(_) => "rewrap",
+        Command::CountTraffic { .. } => "count_traffic",
+        Command::AckEndpoints { .. } => "ack_endpoints",
+        Command::DeployIf { .. } => "deploy_if",
+        Command::StartRun(_) => "start_run",
+        Command::CancelRun { .. } => "cancel_run",
+        Command::RunSteps(_) => "run_steps",
+        Command::ChangeNode { change: NodeChange::Drain { .. }, .. } => "drain_node",
+        Command::ChangeNode { change: NodeChange::Set { .. }, .. } => "set_node",
+        Command::ChangeNode { .. } => "change_node",
+        Command::NodeDrained { .. } => "node_drained",
+        Command::SetRebalance { .. } => "set_rebalance",
+        Command::Rebalance { .. } => "rebalance",
+        Command::SetQuota { .. } => "set_quota",
+        Command::RemoveQuota { .. } => "remove_quota",
+        Command::SetPool { .. } => "set_pool",
+        Command::RemovePool { .. } => "remove_pool",
+        Command::SetVolume { .. } => "set_volume",
+        Command::RemoveVolume { .. } => "remove_volume",
+        Command::SetSecret { .. } => "set_secret",
+        Command::RemoveSecret { .. } => "remove_secret",
+        Command::AckEvents { .. } => "ack_events",
+        Command::EnterCopy { .. } => "enter_copy",
+        Command::Artifact(ArtifactChange::Held { .. }) => "artifact_held",
+        Command::Artifact(ArtifactChange::Lost { .. }) => "artifact_lost",
+        Command::Artifact(ArtifactChange::Drop { .. }) => "artifact_drop",
+        Command::If { .. } => "if",
+        Command::Backup { step, .. } => match step {
+            BackupStep::Arm { .. } => "backup_arm",
+            BackupStep::Due { .. } => "backup_due",
+            BackupStep::Ask { .. } => "backup_ask",
+            BackupStep::Enter { .. } => "backup_enter",
+            BackupStep::End { outcome: Ok(outcome), .. } if !outcome.copies.is_empty() => "backup_copied",
+            BackupStep::End { .. } => "backup_end",
+            BackupStep::Cancel { .. } => "backup_cancel",
+            BackupStep::Late { .. } => "backup_late",
+            BackupStep::Log { .. } => "backup_log",
+            BackupStep::LetGo { .. } => "backup_let_go",
+        },
+        Command::SetBackupKey { .. } => "set_backup_key",
+        Command::Build { step, .. } => match step {
+            BuildStep::Wait { .. } => "build_wait",
+            BuildStep::Begin { .. } => "build_begin",
+            BuildStep::Reach { .. } => "build_reach",
+            BuildStep::Lose { .. } => "build_lose",
+            BuildStep::Succeed { .. } => "build_succeed",
+            BuildStep::Fail { .. } => "build_fail",
+            BuildStep::Cancel { .. } => "build_cancel",
+        },
+        Command::Webhook(WebhookChange::Told { .. }) => "webhook_told",
+        Command::Webhook(_) => "webhook",
+    }
+}
+
+fn messages() -> Vec<(&'static str, Message)> {
+    let alloc = DesiredAlloc {
+        id: AllocId(uuid(7)),
+        key: key(),
+        index: 1,
+        release: 2,
+        run: true,
+        ports: vec![("http".into(), 20_001)],
+        spec: Blob::encode(&full_spec()),
+    };
+    vec![
+        ("hello", Hello { versions: (1, 1), node: NodeId(uuid(1)), generation: 5, facts: Blob::encode(&facts()) }.into()),
+        ("welcome", Welcome { version: 1, cluster: ClusterId(uuid(2)), heartbeat: Span::secs(1) }.into()),
+        ("refused", PeerRejection { code: "OPT-1201".into(), message: "used up".into() }.into()),
+        ("desired", DesiredSetFrame { generation: 300, allocs: vec![alloc.clone()] }.into()),
+        ("desired_change", DesiredSetDelta { generation: 301, allocs: vec![alloc], gone: vec![AllocId(uuid(8))] }.into()),
+        ("report", Report { generation: 300, statuses: vec![Blob::encode(&status())], gone: vec![AllocId(uuid(8))] }.into()),
+        ("ping", Ping { n: 300 }.into()),
+        ("pong", Pong { n: 70_000 }.into()),
+        (
+            "join_request",
+            JoinRequest { versions: (1, 1), token_id: "t".into(), secret: "s".into(), csr: vec![1], name: "host-1".into() }.into(),
+        ),
+        ("join_answer", JoinResponse { cluster: ClusterId(uuid(2)), node: NodeId(uuid(1)), certificate: vec![1], ca: vec![2] }.into()),
+        ("log_request", LogRequest { alloc: AllocId(uuid(7)), since: Some(Timestamp(5)), tail: Some(10), follow: true, grep: None }.into()),
+        ("log_chunk", LogChunk { lines: vec![LogLine { at: Timestamp(5), stderr: true, text: "boom".into() }] }.into()),
+        ("attach", Attach { alloc: AllocId(uuid(7)), ask: Blob::encode(&AttachRequest::Forward { port: 80 }) }.into()),
+        ("piece", StreamChunk { channel: 1, bytes: vec![1, 2, 255] }.into()),
+        ("fetch", PrefetchRequestFrame { spec: Blob::encode(&full_spec()) }.into()),
+        ("fetched", PrefetchResponseFrame { error: Some("no such image".into()) }.into()),
+        ("facts_now", FingerprintUpdate { facts: Blob::encode(&facts()) }.into()),
+        ("renew_request", RenewRequest { csr: vec![1] }.into()),
+        ("servers", ServerList { addresses: vec!["10.0.0.1:7443".into(), "b.example:7443".into()] }.into()),
+        ("trust", TrustBundle { progress: 5, roots: vec![vec![1], vec![2, 3]] }.into()),
+        ("trusting", TrustBundleAck { roots: vec![[1; 32]], signer: [1; 32] }.into()),
+        ("artifact_request", ArtifactRequest { digest: Digest([7; 32]), offset: 70_000 }.into()),
+        ("artifact_head", ArtifactHead { size: Bytes(70_000), built: true }.into()),
+        ("clock_pong", ClockPong { n: 300, at: Timestamp(70_000) }.into()),
+        ("backup_order", BackupRequestFrame { order: Blob::encode(&7) }.into()),
+        ("backup_word", BackupEventFrame { line: Blob::encode(&7) }.into()),
+        ("repository_open", RepositoryOpen { workload: key(), run: RunId(uuid(16)), to: "node:backup-1".into() }.into()),
+        ("repository_serve", RepositoryServe { project: key().project, environment: key().environment }.into()),
+        ("repository_ready", RepositoryReady {}.into()),
+        (
+            "volume_erase",
+            VolumeDeleteRequest { project: key().project, environment: key().environment, name: Name::new("data").unwrap() }.into(),
+        ),
+        ("volume_erased", VolumeDeleteResponse { error: Some("another run has it".into()) }.into()),
+        ("services", ServiceList { services: Blob::encode(&7) }.into()),
+        ("lease_ask", LeaseRequest { at: 70_000 }.into()),
+        ("lease_grant", LeaseGrant { at: 70_000 }.into()),
+        ("log_search", {
+            let request = LogRequest { alloc: AllocId(uuid(7)), since: None, tail: Some(10), follow: false, grep: None };
+            LogSearch { request, grep: "time(d )?out".into() }.into()
+        }),
+        ("build_order", BuildRequestFrame { ask: Blob::encode(&7) }.into()),
+        ("build_word", BuildUpdateFrame { word: Blob::encode(&7) }.into()),
+        ("build_log_request", BuildLogRequest { build: BuildId(uuid(7)), tail: Some(10), follow: true }.into()),
+        ("artifact_offer", ArtifactOffer { build: BuildId(uuid(7)), digest: Digest([7; 32]), size: Bytes(70_000) }.into()),
+        ("artifact_wanted", ArtifactAccept { offset: 70_000 }.into()),
+        ("artifact_taken", ArtifactAck {}.into()),
+        ("renew_answer", RenewResponse { certificate: vec![1], ca: vec![2] }.into()),
+        (
+            "server_join_request",
+            ServerJoinRequest { versions: (1, 1), token_id: "t".into(), secret: "s".into(), csr: vec![1], server: Blob::encode(&server()) }
+                .into(),
+        ),
+        (
+            "server_join_answer",
+            ServerJoinResponse {
+                server: 7,
+                cluster: Blob::encode(&1),
+                root_key: vec![1, 2],
+                admin_token: "a".into(),
+                servers: Blob::encode(&Vec::<u8>::new()),
+            }
+            .into(),
+        ),
+    ]
+}
+
+/// Reads a golden file. If it is missing and `UPDATE_EXPECT` is set, creates it from `fresh` first.
+fn golden(dir: &Path, name: &str, fresh: &[u8]) -> Vec<u8> {
+    let path = dir.join(format!("{name}.bin"));
+    if !path.exists() && std::env::var_os("UPDATE_EXPECT").is_some() {
+        fs::create_dir_all(dir).unwrap();
+        fs::write(&path, fresh).unwrap();
+    }
+    fs::read(&path).unwrap_or_else(|e| panic!("{}: {e}; UPDATE_EXPECT=1 makes it", path.display()))
+}
+
+#[test]
+fn every_command_of_v1_still_decodes() {
+    let dir = repo_root().join("tests/golden/commands-v1");
+    for (name, command) in commands() {
+        // Some commands have several forms, such as `backup_ask_until`.
+        assert!(name.starts_with(name_of(&command)), "{name} is a {}", name_of(&command));
+        let proposal = Proposal { at: Timestamp(1_000), request: Some((RequestId(uuid(6)), vec![1, 2, 3])), command };
+        let bytes = golden(&dir, name, &codec::to_msgpack(&proposal));
+        assert_eq!(codec::from_msgpack::<Proposal>(&bytes).unwrap(), proposal, "{name}");
+    }
+}
+
+#[test]
+fn every_frame_of_v1_still_decodes() {
+    let dir = repo_root().join("tests/golden/frames-v1");
+    for (name, message) in messages() {
+        let bytes = golden(&dir, name, &message.encode());
+        let (kind, version, length) = codec::frame_head(bytes[..FRAME_HEAD].try_into().unwrap()).unwrap();
+        assert_eq!(length, bytes.len() - FRAME_HEAD, "{name}");
+        assert_eq!(Message::decode(kind, version, &bytes[FRAME_HEAD..]).unwrap(), message, "{name}");
+    }
+}
+
+#[test]
+fn a_snapshot_of_v1_still_opens() {
+    let mut state = State::default();
+    let kept = commands().into_iter().filter(|(name, _)| !["revoke_token", "node_down", "stop_workload", "remove_workload"].contains(name));
+    for (n, (_, command)) in kept.enumerate() {
+        state.apply(n as u64 + 1, Proposal { at: Timestamp(n as u64), request: None, command });
+    }
+    let bytes = golden(&repo_root().join("tests/golden/snapshots-v1"), "state", &state.to_bytes());
+    let opened = State::from_bytes(&bytes).unwrap();
+    assert_eq!((opened.nodes.len(), opened.workloads.len(), opened.allocs.len(), opened.deployments.len()), (1, 1, 1, 1));
+    assert!(opened.cluster.is_some() && !opened.events.is_empty());
+}

@@ -1,0 +1,11 @@
+//! Tests of file and wire formats, project detection, scheduling scenarios and the workspace layout. They start no
+//! server and do not need root.
+#![allow(clippy::unwrap_used)]
+
+mod bad_specs;
+mod detection;
+mod fuzz_corpus;
+mod golden;
+mod good_specs;
+mod layout;
+mod scenarios;
