@@ -1,6 +1,6 @@
 //! A private Docker or Podman engine and registry for one test, with their own directories, socket and bridge, and no
 //! host firewall rules. Everything in them is removed on drop.
-#![allow(dead_code)]
+#![allow(dead_code)] // each binary that includes this file uses only a part of it
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -8,7 +8,6 @@ use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use optimus_agent::testing::Claim;
@@ -36,9 +35,6 @@ const UP_MAX: Duration = Duration::from_secs(180);
 /// The message with which dockerd gives up on containerd after 15 s, which is too early on a busy machine.
 const CONTAINERD_TIMEOUT_MESSAGE: &str = "timeout waiting for containerd to start";
 
-/// Allows one engine at a time, since they share the host's network.
-static ENGINE_LOCK: Mutex<()> = Mutex::new(());
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Docker,
@@ -56,20 +52,21 @@ pub struct Engine {
     child: Option<Child>,
     /// CA certificates that the engine trusts. Without this, the test registry is not trusted.
     pub trust: Option<PathBuf>,
-    _one: MutexGuard<'static, ()>,
+    /// Held while Podman runs; see [`lock_podman`].
+    _lock: Option<File>,
 }
 
 impl Engine {
     /// A running engine with [`IMAGE`].
     pub fn new() -> Self {
-        let one = ENGINE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let net = Claim::new("bridges", 200);
-        let (bridge, bridge_ip) = (format!("optbr{}", std::process::id()), format!("10.219.{}.1", net.number + 20));
+        // The pid avoids a bridge that a killed test left behind. In hex, the name fits the limit of 15 bytes.
+        let (bridge, bridge_ip) = (format!("optbr{:x}-{}", std::process::id(), net.number), format!("10.219.{}.1", net.number + 20));
         run("ip", &["link", "add", &bridge, "type", "bridge"]);
         run("ip", &["addr", "add", &format!("{bridge_ip}/24"), "dev", &bridge]);
         run("ip", &["link", "set", &bridge, "up"]);
         let dir = tempfile::tempdir().unwrap();
-        let mut engine = Engine { kind: Kind::Docker, dir, bridge_ip, bridge, _net: Some(net), child: None, trust: None, _one: one };
+        let mut engine = Engine { kind: Kind::Docker, dir, bridge_ip, bridge, _net: Some(net), child: None, trust: None, _lock: None };
         engine.start();
         engine.import(IMAGE);
         engine
@@ -77,10 +74,10 @@ impl Engine {
 
     /// Podman as its packages set it up, behind its own socket.
     pub fn podman() -> Self {
-        let one = ENGINE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = lock_podman();
         let dir = tempfile::tempdir().unwrap();
         let (bridge, bridge_ip) = (String::new(), "127.0.0.1".to_owned());
-        let mut engine = Engine { kind: Kind::Podman, dir, bridge_ip, bridge, _net: None, child: None, trust: None, _one: one };
+        let mut engine = Engine { kind: Kind::Podman, dir, bridge_ip, bridge, _net: None, child: None, trust: None, _lock: Some(lock) };
         engine.start();
         engine.import(IMAGE);
         engine
@@ -215,6 +212,14 @@ impl Drop for Engine {
             }
         }
     }
+}
+
+/// Waits until no other test on this machine runs Podman. All its instances share one default network and its firewall
+/// chains. Docker engines need no lock, because each has its own bridge and adds no firewall rules.
+fn lock_podman() -> File {
+    let file = File::options().create(true).append(true).open(std::env::temp_dir().join("optimus-test-podman.lock")).unwrap();
+    file.lock().unwrap();
+    file
 }
 
 /// Unmounts everything under `dir`. Podman leaves mounts of containers whose creation was interrupted.
