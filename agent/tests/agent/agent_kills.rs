@@ -20,6 +20,7 @@ use optimus_common::spec::{Check, CommandLine, Kind, Probe, Sidecar, WorkloadSpe
 use optimus_common::time::Span;
 use optimus_common::units::Bytes;
 
+use crate::subprocess::AGENT_ENV;
 use crate::support::{CleanUp, Node, count_cgroups, runner, shell, until};
 
 const WORKLOADS: u128 = 50;
@@ -45,11 +46,10 @@ fn looping() -> WorkloadSpec {
     spec
 }
 
-/// Not a test: the agent process that other tests spawn. It runs all counters, or one crash-looping workload, and
+/// The agent process that other tests spawn. It runs all counters, or one crash-looping workload, and
 /// prints each status until it is killed.
-#[test]
-fn agent_under_fire() {
-    let Ok(dir) = env::var("OPTIMUS_TEST_DIR") else { return };
+pub fn agent_process() {
+    let dir = env::var("OPTIMUS_TEST_DIR").unwrap();
     let dir = Path::new(&dir);
     let config = config(dir, &env::var("OPTIMUS_TEST_OWNER").unwrap());
     tokio::runtime::Runtime::new().unwrap().block_on(async {
@@ -104,7 +104,7 @@ fn start_agent_with(dir: &Path, owner: &str, env: &[(&str, &str)]) -> Process {
     // Start with too few open files for this many workloads, so that the agent must raise its limit.
     let mut command = Command::new("prlimit");
     command.arg(format!("--nofile={FILES}:4096")).arg(env::current_exe().unwrap());
-    command.args(["--exact", "agent_under_fire", "--nocapture"]).env("OPTIMUS_TEST_DIR", dir).env("OPTIMUS_TEST_OWNER", owner);
+    command.env(AGENT_ENV, "agent_kills").env("OPTIMUS_TEST_DIR", dir).env("OPTIMUS_TEST_OWNER", owner);
     command.envs(env.iter().copied());
     Process(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap())
 }

@@ -12,13 +12,13 @@ use optimus_agent::testing::desired;
 use optimus_common::protocol::{AllocStatus, DesiredAlloc, DesiredSetFrame, Phase};
 use optimus_host::failpoint::{AGENT_POINTS, FAILPOINTS_ENV};
 
+use crate::subprocess::AGENT_ENV;
 use crate::support::{CleanUp, count_cgroups, runner, shell, until};
 
-/// Not a test: the agent process that the test spawns. One allocation is desired as running, stopped or absent, until
+/// The agent process that the test spawns. One allocation is desired as running, stopped or absent, until
 /// the process is killed.
-#[test]
-fn agent_process() {
-    let Ok(dir) = env::var("OPTIMUS_TEST_DIR") else { return };
+pub fn agent_process() {
+    let dir = env::var("OPTIMUS_TEST_DIR").unwrap();
     let (dir, wanted) = (Path::new(&dir), env::var("OPTIMUS_TEST_WANTED").unwrap());
     let config = AgentConfig {
         data_dir: dir.join("agent"),
@@ -65,7 +65,7 @@ struct Fixture {
 impl Fixture {
     fn agent(&self, wanted: &str, failpoints: &str) -> Child {
         let mut command = Command::new(env::current_exe().unwrap());
-        command.args(["--exact", "agent_process", "--nocapture"]).env("OPTIMUS_TEST_DIR", self.dir.path());
+        command.env(AGENT_ENV, "failpoints").env("OPTIMUS_TEST_DIR", self.dir.path());
         command.env("OPTIMUS_TEST_OWNER", &self.owner).env("OPTIMUS_TEST_WANTED", wanted).env(FAILPOINTS_ENV, failpoints);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()
     }

@@ -7,6 +7,7 @@ mod devices;
 mod failpoints;
 mod isolation;
 mod lifecycle;
+mod subprocess;
 mod support;
 mod survival;
 mod volumes;

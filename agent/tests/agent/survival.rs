@@ -14,15 +14,15 @@ use optimus_common::protocol::{AllocStatus, DesiredAlloc, DesiredSetFrame, Phase
 use optimus_common::reason::Reason;
 use optimus_common::spec::Check;
 
+use crate::subprocess::AGENT_ENV;
 use crate::support::{CleanUp, runner, shell, until};
 
 const ALLOC: u128 = 77;
 
-/// Not a test: the agent process that the other tests spawn. It runs one allocation and prints its statuses until it is
+/// The agent process that the other tests spawn. It runs one allocation and prints its statuses until it is
 /// killed, or until its stdin closes, which stops everything.
-#[test]
-fn agent_process() {
-    let Ok(dir) = env::var("OPTIMUS_TEST_DIR") else { return };
+pub fn agent_process() {
+    let dir = env::var("OPTIMUS_TEST_DIR").unwrap();
     let port: u16 = env::var("OPTIMUS_TEST_PORT").unwrap().parse().unwrap();
     let config = AgentConfig {
         data_dir: Path::new(&dir).join("agent"),
@@ -74,7 +74,7 @@ impl Process {
     }
     fn start_with(dir: &Path, owner: &str, port: u16, uid: Option<u32>, env: &[(&str, &str)]) -> Self {
         let mut command = Command::new(env::current_exe().unwrap());
-        command.args(["--exact", "agent_process", "--nocapture"]);
+        command.env(AGENT_ENV, "survival");
         command.env("OPTIMUS_TEST_DIR", dir).env("OPTIMUS_TEST_OWNER", owner).env("OPTIMUS_TEST_PORT", port.to_string());
         command.envs(env.iter().copied()).stdin(Stdio::piped()).stdout(Stdio::piped());
         if let Some(uid) = uid {

@@ -105,13 +105,17 @@ fn wal_files_in_a_bucket_keep_their_timestamps() {
     assert_eq!(storage.list_wal("db").unwrap(), files);
 }
 
-/// Environment variable that makes [`process_of_its_own`] act as a worker.
+/// Environment variable that makes this binary act as a worker, which runs the job on its stdin.
 const WORKER_ENV: &str = "OPTIMUS_TEST_BACKUP_WORKER";
 
-/// Not a test: the worker process that runs the job on its stdin.
-#[test]
-fn process_of_its_own() {
+#[used]
+#[unsafe(link_section = ".init_array")]
+static BEFORE_MAIN: extern "C" fn() = before_main;
+
+extern "C" fn before_main() {
     if env::var_os(WORKER_ENV).is_some() {
+        // SAFETY: plain signal(2). The standard library would do this only when it calls `main`.
+        unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
         std::process::exit(i32::from(!worker::run()));
     }
 }
@@ -119,7 +123,7 @@ fn process_of_its_own() {
 /// Runs a job in a worker process and returns its failure after the process has exited.
 fn failure_of(repository: RepositoryConfig, task: WorkerTask) -> BackupFailure {
     let mut worker = Command::new(env::current_exe().unwrap());
-    worker.args(["--exact", "process_of_its_own", "--nocapture"]).env(WORKER_ENV, "").stdin(Stdio::piped()).stdout(Stdio::piped());
+    worker.env(WORKER_ENV, "").stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut worker = worker.spawn().unwrap();
     let mut input = worker.stdin.take().unwrap();
     writeln!(input, "{}", serde_json::to_string(&WorkerJob { repository, task }).unwrap()).unwrap();

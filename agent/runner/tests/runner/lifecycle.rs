@@ -449,17 +449,3 @@ fn garbage_and_many_clients_do_not_disturb_the_run() {
     run.request(Request::Signal { signal: libc::SIGINT });
     assert_eq!(signal_of(&run.wait()), Some(libc::SIGINT));
 }
-
-#[test]
-fn measure_start_latency() {
-    let mut times: Vec<Duration> = (0..20)
-        .map(|_| {
-            let start = program("sleep");
-            let begun = Instant::now();
-            let _run = Run::start(&start);
-            begun.elapsed()
-        })
-        .collect();
-    times.sort();
-    println!("from starting a runner to its word: median {:?}, most {:?}", times[10], times[19]);
-}

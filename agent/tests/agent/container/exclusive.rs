@@ -24,9 +24,8 @@ fn exclusive() -> DesiredAlloc {
     replica(78, &spec, None)
 }
 
-/// Not a test: the agent process that the tests below spawn.
-#[test]
-fn agent_process() {
+/// The agent process that the tests below spawn.
+pub fn agent_process() {
     survival::run_agent_process(exclusive());
 }
 
@@ -85,7 +84,7 @@ fn an_exclusive_container_ends_with_its_lease_whether_its_agent_is_stopped_or_ki
     let engine = Engine::new();
     let dir = tempfile::tempdir().unwrap();
     let owner = format!("optimus-test-{}-lease", std::process::id());
-    let start = || Agent(survival::spawn_agent("exclusive::agent_process", &engine, dir.path(), &owner));
+    let start = || Agent(survival::spawn_agent("container::exclusive", &engine, dir.path(), &owner));
     let first = start();
     let pid = wait_for_pid(&engine, 1);
     drop(first);
@@ -122,7 +121,7 @@ fn exclusive_podman_container_ends_with_its_lease() {
     let engine = Engine::podman();
     let dir = tempfile::tempdir().unwrap();
     let owner = format!("optimus-test-{}-podlease", std::process::id());
-    let agent = Agent(survival::spawn_agent("exclusive::agent_process", &engine, dir.path(), &owner));
+    let agent = Agent(survival::spawn_agent("container::exclusive", &engine, dir.path(), &owner));
     let pid = wait_for_pid(&engine, 1);
     agent.signal(Signal::STOP);
     assert_ends_with_lease(&engine, 1, pid);

@@ -1,10 +1,10 @@
 //! Tests of the container driver against a private, real engine. Needs root; `scripts/setup test` installs the rest.
 
 mod engine;
-mod exclusive;
+pub mod exclusive;
 mod images;
 mod podman;
-mod survival;
+pub mod survival;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

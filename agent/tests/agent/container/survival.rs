@@ -14,23 +14,23 @@ use optimus_common::units::Bytes;
 
 use super::engine::{Engine, IMAGE};
 use super::{container_name, container_spec, leftover_cgroups, node, replica, web};
+use crate::subprocess::AGENT_ENV;
 use crate::support::{agent_in, runner, until};
 
 const LINES: usize = 30_000;
 /// A real server grants 8 s. This is longer, so that the next agent starts before expiry even on a busy machine.
 pub const LEASE: Duration = Duration::from_secs(12);
 
-/// Not a test: the agent process that the tests below spawn. It runs one allocation that prints numbered lines, until
+/// The agent process that the tests below spawn. It runs one allocation that prints numbered lines, until
 /// it is killed.
-#[test]
-fn agent_process() {
+pub fn agent_process() {
     run_agent_process(replica(77, &line_printer(), None));
 }
 
 /// In a process started by [`spawn_agent`], runs an agent with this allocation until it is killed or its stdin closes.
 /// It prints each status to stdout, and renews the lease as if a server had granted it.
 pub fn run_agent_process(alloc: DesiredAlloc) {
-    let Ok(dir) = std::env::var("OPTIMUS_TEST_DIR") else { return };
+    let dir = std::env::var("OPTIMUS_TEST_DIR").unwrap();
     let config = AgentConfig {
         data_dir: Path::new(&dir).join("agent"),
         runner: runner(),
@@ -90,10 +90,10 @@ fn line_printer() -> optimus_common::spec::WorkloadSpec {
     spec
 }
 
-/// Spawns an agent process. `test` names the test function that calls [`run_agent_process`].
-pub fn spawn_agent(test: &str, engine: &Engine, dir: &Path, owner: &str) -> Child {
+/// Spawns an agent process. `agent` is the value of [`AGENT_ENV`].
+pub fn spawn_agent(agent: &str, engine: &Engine, dir: &Path, owner: &str) -> Child {
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", test, "--nocapture"]).env("OPTIMUS_TEST_DIR", dir);
+    command.env(AGENT_ENV, agent).env("OPTIMUS_TEST_DIR", dir);
     command.env("OPTIMUS_TEST_OWNER", owner).env("OPTIMUS_TEST_ENGINE", engine.socket());
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap()
 }
@@ -113,7 +113,7 @@ fn repeated_agent_kills_duplicate_no_container_and_no_log_line() {
     let owner = format!("optimus-test-{}-ckill", std::process::id());
     // Kill later in each round: before anything exists, during create, during start, and while logs are copied.
     for round in 0..24u64 {
-        let mut process = spawn_agent("survival::agent_process", &engine, dir.path(), &owner);
+        let mut process = spawn_agent("container::survival", &engine, dir.path(), &owner);
         std::thread::sleep(Duration::from_millis(20 + round * 25)); // chooses the moment of the kill; it does not wait for anything
         process.kill().unwrap();
         process.wait().unwrap();
@@ -121,7 +121,7 @@ fn repeated_agent_kills_duplicate_no_container_and_no_log_line() {
     // The engine may still create a container for a killed agent's request. Nothing starts it, and the next agent
     // removes it.
     assert!(engine.docker(&["ps", "--quiet"]).lines().count() <= 1, "{:?}", engine.containers());
-    let mut last = spawn_agent("survival::agent_process", &engine, dir.path(), &owner);
+    let mut last = spawn_agent("container::survival", &engine, dir.path(), &owner);
     let mut statuses = BufReader::new(last.stdout.take().unwrap()).lines();
     let status = statuses.find_map(|line| {
         let status: AllocStatus = serde_json::from_str(line.unwrap().strip_prefix("status ")?).unwrap();
