@@ -116,7 +116,8 @@ async fn webhook_test_is_delivered_and_invalid_webhooks_are_rejected() {
     *listener.response_status.lock().unwrap() = 404;
     assert_eq!(test().await.json(), json!({"taken": false, "why": "it answered 404 Not Found"}));
     for (body, why) in [
-        (json!({"url": "http://169.254.169.254/latest/meta-data"}), "no address that is asked"),
+        // The same rule rejects metadata addresses, as its unit test shows. This URL could only reach the test's listener.
+        (json!({"url": listener.url.replace("127.0.0.1", "0.0.0.0")}), "no address that is asked"),
         (json!({"url": "ftp://example.com"}), "neither https:// nor http://"),
         (json!({"url": listener.url, "filter": "colour = red"}), "no `colour`"),
         (json!({"url": listener.url, "filter": "kind ="}), "`filter`"),

@@ -2,13 +2,14 @@
 //! successor can run.
 
 use std::fs;
-use std::net::{TcpListener, UdpSocket};
+use std::net::TcpListener;
 use std::process::Command;
 
 use optimus_tests::harness::{Sandbox, http_get, port_of, wait_for};
 use serde_json::Value;
 
 use crate::engine::{Engine, IMAGE};
+use crate::support::host_address;
 
 /// The agent's index among the sandbox's processes.
 const AGENT: usize = 1;
@@ -98,6 +99,8 @@ fn directory_with_a_dockerfile_is_built_and_serves_requests() {
 const LIMITED: &str =
     "RUN (n=0; while test $n -lt 1100; do sleep 60 & n=$((n + 1)); done; echo free > /processes) || echo limited > /processes\n";
 
+/// Dials only this test's own listener, at two addresses of the host. The unit test of the egress proxy covers the
+/// metadata addresses.
 #[test]
 fn the_steps_of_a_dockerfile_are_limited_and_do_not_reach_the_host() {
     let engine = Engine::new();
@@ -105,9 +108,7 @@ fn the_steps_of_a_dockerfile_are_limited_and_do_not_reach_the_host() {
     let host = TcpListener::bind("0.0.0.0:0").unwrap();
     host.set_nonblocking(true).unwrap();
     let port = host.local_addr().unwrap().port();
-    let own = UdpSocket::bind("0.0.0.0:0").unwrap();
-    own.connect("203.0.113.1:9").unwrap();
-    let own = own.local_addr().unwrap().ip();
+    let own = host_address();
     for (name, network, expected) in [("curious", "internet", "was not reached"), ("alone", "none", "unreachable")] {
         let file = format!(
             "name = \"{name}\"\nbuild = {{ dockerfile = \"Dockerfile\", network = \"{network}\" }}\nport = \"auto\"\ncontainer.ports.http = 8080\n"
@@ -116,7 +117,7 @@ fn the_steps_of_a_dockerfile_are_limited_and_do_not_reach_the_host() {
         let text = format!(
             "FROM {IMAGE}\nRUN : {name} # no layer of another build\n{}{}{LIMITED}CMD [\"httpd\", \"-f\", \"-p\", \"8080\", \"-h\", \"/\"]\n",
             probe_step(&own.to_string(), port),
-            probe_step("169.254.169.254", 80)
+            probe_step(&engine.bridge_ip, port)
         );
         let dir = sandbox.project(name, &[("optimus.toml", &file), ("Dockerfile", &text)]);
         sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);

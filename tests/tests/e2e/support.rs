@@ -1,4 +1,13 @@
 //! Helpers shared by the end-to-end tests.
 
+use std::net::{IpAddr, UdpSocket};
+
 /// The shared `engine` module expects this name.
 pub use optimus_tests::harness::wait_for as until;
+
+/// Returns this host's address on its default route. Connecting a UDP socket only looks up the route and sends nothing.
+pub fn host_address() -> IpAddr {
+    let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
+    socket.connect("203.0.113.1:9").unwrap();
+    socket.local_addr().unwrap().ip()
+}

@@ -14,6 +14,8 @@ use optimus_host::bundle::compute_digest;
 use optimus_tests::harness::{Sandbox, http_get, port_of, wait_for};
 use serde_json::Value;
 
+use crate::support::host_address;
+
 /// Prefixes of the environment variables that point package managers at their registries. Corporate nodes have such
 /// settings too.
 const SETTINGS: [&str; 14] = [
@@ -451,18 +453,15 @@ fn build_moves_to_another_node_on_failure_and_can_be_cancelled() {
     });
 }
 
+/// Dials only this test's own listeners. The unit test of the egress proxy covers the metadata addresses.
 #[test]
 fn a_build_reaches_neither_the_host_nor_the_control_plane() {
     let sandbox = cluster();
     let host = TcpListener::bind("0.0.0.0:0").unwrap();
     let port = host.local_addr().unwrap().port();
-    let own = std::net::UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
-        socket.connect("203.0.113.1:9")?;
-        socket.local_addr()
-    });
-    let own = own.unwrap().ip();
+    let own = host_address();
     let script = format!(
-        "import socket\nfor to in [('127.0.0.1', {port}), ('{own}', {port}), ('127.0.0.1', {}), ('169.254.169.254', 80)]:\n    \
+        "import socket\nfor to in [('127.0.0.1', {port}), ('{own}', {port}), ('127.0.0.1', {})]:\n    \
          try:\n        link = socket.create_connection(to, 3); link.sendall(b'x'); link.settimeout(3); print('reached', to, link.recv(1))\n    \
          except OSError as error: print('refused', to, error)\nraise SystemExit(1)\n",
         sandbox.api_port
@@ -471,7 +470,7 @@ fn a_build_reaches_neither_the_host_nor_the_control_plane() {
         let text = format!("name = \"curious\"\nrun = \"true\"\nbuild = {{ steps = [\"python3 look.py\"], network = \"{network}\" }}\n");
         let dir = sandbox.project("curious", &[("optimus.toml", &text), ("look.py", &script)]);
         let said = sandbox.run(&["deploy", dir.to_str().unwrap()]).all();
-        assert!(said.contains("refused ('127.0.0.1'") && said.contains("refused ('169.254.169.254'"), "{said}");
+        assert!(said.contains("refused ('127.0.0.1'") && said.contains(&format!("refused ('{own}'")), "{said}");
         assert!(!said.contains("reached ("), "{said}");
     }
     host.set_nonblocking(true).unwrap();
