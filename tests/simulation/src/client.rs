@@ -12,11 +12,11 @@ use optimus_core::state::command::AUDIT_SINCE_VERSION;
 use optimus_core::state::{Actor, ApplyResult, Command, DeployItem, SecretKey, State, WrappedDataKey};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::agents::call_server;
 use crate::entropy::Rng;
 use crate::history::Op;
 use crate::invariants::Event;
-use crate::server::facts;
+use crate::world::agents::call_server;
+use crate::world::server::facts;
 use crate::world::{World, part};
 
 /// Workloads that run replicas.

@@ -11,12 +11,12 @@ use optimus_control_plane::raft::Role;
 use optimus_core::state::Command;
 use tokio::time::{Instant, sleep};
 
-use crate::agents::call_server;
 use crate::client::Client;
 use crate::entropy::Rng;
 use crate::invariants::Event;
-use crate::server::Server;
 use crate::world::World;
+use crate::world::agents::call_server;
+use crate::world::server::Server;
 
 /// Time the administrator waits for a response.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(3);

@@ -13,7 +13,6 @@
 //! The simulator never sleeps in real time and never uses the operating system's time or randomness. See [`entropy`]
 //! for why each process runs only one seed.
 
-pub mod agents;
 pub mod client;
 pub mod clock;
 pub mod disk;
@@ -23,10 +22,8 @@ pub mod history;
 pub mod injected_bugs;
 pub mod invariants;
 pub mod model;
-pub mod net;
 pub mod operator;
 pub mod run;
 pub mod runner;
-pub mod server;
 pub mod trace;
 pub mod world;

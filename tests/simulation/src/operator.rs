@@ -10,10 +10,10 @@ use optimus_common::{Bytes, DeploymentId, Millicores, RunId, Span};
 use optimus_core::state::{Command, DeploymentAction, JobRunRequest, NewLimits, NodeChange, State};
 use tokio::time::sleep;
 
-use crate::agents::call_server;
 use crate::client::{Client, RETRY_BUDGET, key, spec};
 use crate::entropy::Rng;
 use crate::world::World;
+use crate::world::agents::call_server;
 
 /// Services that operators manage. Their replica counts and releases are not recorded in the history.
 pub const OPERATED_SERVICES: [&str; 2] = ["cart", "shop"];
@@ -109,7 +109,7 @@ impl Client {
         let deployment = DeploymentId(self.uuid());
         let value = self.rng.u64() % 1_000_000;
         let service = *self.rng.pick(&OPERATED_SERVICES).unwrap_or(&"shop");
-        let now = crate::clock::wall(&self.world);
+        let now = self.world.wall_time();
         let command = match self.rng.range(0..100) {
             0..22 => {
                 let spec = random_rollout_spec(service, value, &mut self.rng);
@@ -143,7 +143,7 @@ impl Client {
     /// Periodically resolves everything that is waiting for an operator, until the run ends.
     pub async fn run_cleanup(mut self) {
         while !self.world.is_done() {
-            let leads = |s: &Arc<crate::server::Server>| s.process().is_some_and(|p| p.store.status().is_leader);
+            let leads = |s: &Arc<crate::world::server::Server>| s.process().is_some_and(|p| p.store.status().is_leader);
             let leader = self.world.servers().into_iter().find(leads).and_then(|s| s.process());
             let commands = leader.map(|process| self.cleanup_commands(&process.store.state())).unwrap_or_default();
             for command in commands {

@@ -11,13 +11,13 @@ use optimus_core::state_compare::StateComparator;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::agents::{Host, call_server};
 use crate::client::{Client, SERVER_TOKEN, follow_events, has_audit_log};
 use crate::entropy::{Rng, seed_process};
 use crate::faults::{Nemesis, leader, voters};
 use crate::invariants::{Event, FinalState};
 use crate::operator::run_router;
-use crate::server::BOOTSTRAP_SERVER;
+use crate::world::agents::{Host, call_server};
+use crate::world::server::BOOTSTRAP_SERVER;
 use crate::world::{World, part};
 
 /// Timeout of each bootstrap step.
@@ -272,7 +272,7 @@ fn unsettled(world: &Arc<World>, comparers: &mut BTreeMap<u64, StateComparator>)
     if let Some(what) = states.iter().find_map(|(id, state)| world.checks(|c| c.model.pending_membership_change(*id, state))) {
         return reason(what);
     }
-    let now = crate::clock::wall(world);
+    let now = world.wall_time();
     let deployment = state.deployments.values().find(|d| !d.phase.is_final()).cloned();
     if let Some(deployment) = deployment {
         return Some(Box::new(move || {

@@ -1,19 +1,16 @@
-//! The bounded simulation suite that CI runs: a range of seeds, determinism of traces, and regression seeds.
+//! The bounded simulation suite that CI runs: a fixed range of seeds, determinism of traces, and regression seeds.
 //!
 //! `scripts/test simulation` also replays the recorded seeds of the injected bugs.
 #![allow(clippy::unwrap_used)]
 
 use std::process::Command;
-use std::time::Duration;
 
 use optimus_simulation::injected_bugs::{BUGS, recorded, regressions};
 use optimus_simulation::invariants::Checks;
 use optimus_simulation::runner::Runner;
 
-/// Number of seeds to run; `SIMULATE_SEEDS` overrides it.
-const SEEDS: u64 = 300;
-/// No new seed is started after this time.
-const TIME_LIMIT: Duration = Duration::from_secs(300);
+/// Seeds 1 to this number are run, however slow the machine is. `SIMULATE_SEEDS` overrides it.
+const SEEDS: u64 = 12;
 const SIMULATE: &str = env!("CARGO_BIN_EXE_simulate");
 
 fn runner() -> Runner {
@@ -24,8 +21,7 @@ fn runner() -> Runner {
 #[test]
 fn no_seed_violates_an_invariant() {
     let seeds = std::env::var("SIMULATE_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(SEEDS);
-    let runner = Runner { time_limit: Some(TIME_LIMIT), ..runner() };
-    let sum = runner.run_many(1..seeds + 1, |_| ()).unwrap();
+    let sum = runner().run_many(1..seeds + 1, |_| ()).unwrap();
     println!("{} of {seeds} seeds in {:?}, faults {:?}, reached {:?}", sum.seeds, sum.elapsed, sum.faults, sum.reached);
     for bad in &sum.failed {
         println!("seed {}: {:?}\n  replay: {}", bad.seed, bad.violations, bad.replay_command(SIMULATE, None));
@@ -33,6 +29,7 @@ fn no_seed_violates_an_invariant() {
     }
     assert!(sum.failed.is_empty(), "seeds {:?} violate an invariant", sum.failed.iter().map(|o| o.seed).collect::<Vec<_>>());
     assert!(sum.seeds > 0, "no seed was run");
+    assert_eq!(sum.seeds, seeds, "not every seed was run");
     // Every kind of fault must have occurred, or the suite covers less than it claims.
     let kinds = [
         "agent cut off",

@@ -1,21 +1,26 @@
 //! The simulated world: servers, network, hosts and clients under one virtual clock, and everything observed about
-//! them.
+//! them. The world owns these parts, and each part holds a handle to the world to reach the others.
+
+pub mod agents;
+pub mod net;
+pub mod server;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use optimus_common::NodeId;
+use optimus_common::{NodeId, Timestamp};
 use optimus_core::state::State;
 use tokio::time::Instant;
 
-use crate::agents::Host;
+use self::agents::Host;
+use self::net::Net;
+use self::server::Server;
+use crate::clock::EPOCH_MS;
 use crate::entropy::Rng;
 use crate::history::Op;
 use crate::invariants::{Checks, Event};
-use crate::net::Net;
-use crate::server::Server;
 use crate::trace::Trace;
 
 /// Longest gap between heartbeats that still counts as continuous. A server reports longer gaps to the leader.
@@ -84,6 +89,11 @@ impl World {
     /// Virtual microseconds since the start.
     pub fn now(&self) -> u64 {
         self.start.elapsed().as_micros() as u64
+    }
+
+    /// The true wall time, without skew.
+    pub fn wall_time(&self) -> Timestamp {
+        Timestamp(EPOCH_MS as u64 + self.now() / 1000)
     }
 
     /// Adds a line to the trace.

@@ -13,9 +13,9 @@ use optimus_control_plane::raft::{Peer, PeerError, PeerRpc, PeerTransport, RaftN
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
+use super::World;
+use super::server::NodeHooks;
 use crate::entropy::Rng;
-use crate::server::NodeHooks;
-use crate::world::World;
 
 /// Idle time after which a peer connection and all its calls fail. Mirrors the real `PEER_IDLE_TIMEOUT`.
 const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(3);

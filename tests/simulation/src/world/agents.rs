@@ -27,11 +27,11 @@ use optimus_core::reconciler::{desired_allocs, encode_desired};
 use optimus_core::state::{ApplyResult, Command, SecretKey, SecretVersion};
 use tokio::time::{sleep, timeout};
 
+use super::World;
+use super::server::{Process, Server};
 use crate::clock::SimClock;
 use crate::entropy::Rng;
 use crate::invariants::Event;
-use crate::server::{Process, Server};
-use crate::world::World;
 
 /// Response timeout for the first call to a server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

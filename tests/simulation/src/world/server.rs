@@ -22,12 +22,12 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::agents::Link;
+use super::agents::Link;
+use super::{World, part};
 use crate::clock::{SimClock, SimEntropy};
 use crate::disk::SimDisk;
 use crate::entropy::Rng;
 use crate::invariants::Event;
-use crate::world::{World, part};
 
 /// ID of the server that initialises the cluster. The others get their IDs when they join.
 pub const BOOTSTRAP_SERVER: u64 = 1;
