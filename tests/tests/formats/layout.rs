@@ -1,7 +1,8 @@
-//! Checks the direction of crate dependencies, and that the docs refer only to tests that exist.
+//! Checks the direction of crate and module dependencies, and that the docs refer only to tests that exist.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use optimus_tests::harness::repo_root;
@@ -42,6 +43,98 @@ fn agent_does_not_link_the_backup_engine() {
 #[test]
 fn runner_depends_only_on_libc() {
     assert_eq!(dependency_tree("optimus-runner"), ["optimus-runner", "libc"]);
+}
+
+/// Returns the non-test files under `dir` by their path relative to `src`, without comments and inline test modules.
+fn production_code(src: &Path, dir: &Path) -> BTreeMap<String, String> {
+    let mut files = BTreeMap::new();
+    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        let name = path.strip_prefix(src).unwrap().to_str().unwrap();
+        if path.is_dir() && !name.ends_with("tests") && name != "bin" {
+            files.extend(production_code(src, &path));
+        } else if name.ends_with(".rs") && !name.ends_with("tests.rs") {
+            let text = fs::read_to_string(&path).unwrap();
+            let lines: Vec<&str> = text.lines().map(|line| line.split("//").next().unwrap().trim()).collect();
+            let opens_module = |line: &&str| line.contains("mod ") && line.ends_with('{');
+            let opens_tests =
+                |&n: &usize| lines[n] == "#[cfg(test)]" && lines[n..].iter().find(|l| !l.starts_with('#')).is_some_and(opens_module);
+            files.insert(name.to_owned(), lines[..(0..lines.len()).find(opens_tests).unwrap_or(lines.len())].join("\n"));
+        }
+    }
+    files
+}
+
+fn identifiers(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty())
+}
+
+/// Returns the first segment of the path that `text` starts with, or of each path in a group such as `{a::b, c}`.
+fn first_segments(text: &str) -> Vec<&str> {
+    let (mut depth, mut starts) = (0, vec![text]);
+    for (at, c) in text.char_indices() {
+        depth += i32::from(c == '{') - i32::from(c == '}');
+        match (depth, c) {
+            (..=0, _) => break,
+            (1, ',') if !text[at + 1..].trim_start().starts_with('}') => starts.push(&text[at..]),
+            _ => {}
+        }
+    }
+    starts.into_iter().filter_map(|start| identifiers(start).next()).collect()
+}
+
+/// Returns the top-level modules that depend on themselves through other modules.
+fn modules_in_cycles(src: &Path) -> Vec<String> {
+    let mut files = production_code(src, src);
+    let root: String = ["main.rs", "lib.rs"].into_iter().filter_map(|name| files.remove(name)).collect();
+    // Maps each name in the crate root to its module: the modules themselves, and the items imported from them.
+    let mut owners: BTreeMap<&str, &str> = files.keys().filter_map(|path| identifiers(path).next()).map(|name| (name, name)).collect();
+    for import in root.split("use ").skip(1).filter_map(|rest| rest.split(';').next()) {
+        let mut names = identifiers(import).skip_while(|name| ["crate", "self"].contains(name));
+        if let Some(module) = names.next().and_then(|name| owners.get(name).copied()) {
+            names.for_each(|name| _ = owners.entry(name).or_insert(module));
+        }
+    }
+    let mut edges = BTreeSet::new();
+    for (path, code) in &files {
+        let from = identifiers(path).next().unwrap();
+        let to_root = "super::".repeat(path.matches('/').count() + usize::from(!path.ends_with("/mod.rs")));
+        let paths = code.match_indices("crate::").chain(code.match_indices(to_root.as_str()));
+        let names = paths.flat_map(|(at, prefix)| first_segments(&code[at + prefix.len()..]));
+        edges.extend(names.filter_map(|name| owners.get(name)).filter(|to| **to != from).map(|to| (from, *to)));
+    }
+    // Warshall's algorithm adds an edge for every indirect dependency.
+    for via in owners.values() {
+        let targets: Vec<&str> = edges.iter().filter(|(from, _)| from == via).map(|(_, to)| *to).collect();
+        let sources: Vec<&str> = edges.iter().filter(|(_, to)| to == via).map(|(from, _)| *from).collect();
+        edges.extend(sources.iter().flat_map(|from| targets.iter().map(move |to| (*from, *to))));
+    }
+    edges.into_iter().filter(|(from, to)| from == to).map(|(module, _)| module.to_owned()).collect()
+}
+
+#[test]
+fn no_crate_has_a_cycle_between_its_top_level_modules() {
+    let manifest = fs::read_to_string(repo_root().join("Cargo.toml")).unwrap();
+    let members = manifest.split("\nmembers = [").nth(1).and_then(|rest| rest.split(']').next()).unwrap();
+    let mut cycles: BTreeMap<_, _> =
+        members.split('"').skip(1).step_by(2).map(|dir| (dir, modules_in_cycles(&repo_root().join(dir).join("src")))).collect();
+    assert!(cycles.contains_key("agent"), "the workspace members were not found: {members}");
+    cycles.retain(|_, modules| !modules.is_empty());
+    assert!(cycles.is_empty(), "these modules depend on each other: {cycles:?}");
+}
+
+#[test]
+fn cycle_check_follows_imports_and_ignores_comments_and_tests() {
+    let src = tempfile::tempdir().unwrap();
+    let write = |path: &str, text: &str| fs::write(src.path().join(path), text).unwrap();
+    fs::create_dir(src.path().join("b")).unwrap();
+    write("lib.rs", "pub use a::Item;");
+    write("a.rs", "use crate::{d::{X, Y}, b::Z};");
+    write("b/inner.rs", "use super::super::c::X;");
+    write("c.rs", "// crate::a\n#[cfg(test)]\nmod tests {\nuse crate::a;\n}");
+    write("d.rs", "");
+    assert!(modules_in_cycles(src.path()).is_empty());
+    write("c.rs", "use crate::Item;");
+    assert_eq!(modules_in_cycles(src.path()), ["a", "b", "c"]);
 }
 
 /// The build script that embeds the console has no dependencies, so this test compiles it on its own.
