@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::backup::{BackupEvent, BackupFailure, BackupRequest, FailureKind};
-use optimus_common::build::{BuildRequest as BuildAsk, BuildUpdate};
 use optimus_common::protocol::{
-    BuildLogRequest, DesiredSetFrame, LogChunk, LogRequest, NodeFingerprint, Report, RepositoryServe, ServiceList, VolumeDeleteRequest,
+    BuildLogRequest, BuildRequest as BuildAsk, BuildUpdate, DesiredSetFrame, LogChunk, LogRequest, NodeFingerprint, Report,
+    RepositoryServe, ServiceList, VolumeDeleteRequest,
 };
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::{AllocId, BuildId};

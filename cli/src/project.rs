@@ -126,14 +126,6 @@ impl ProjectFile {
                 }
             }
         }
-        let refused = spec::unimplemented_fields(&parsed.spec);
-        if !refused.is_empty() {
-            // The server would reject this too; checking here needs no server.
-            let mut failure = Failure::usage(format!("{} asks for what this version does not do yet", self.display_name))
-                .with_code(&code::NOT_AVAILABLE_YET);
-            failure.causes = refused.into_iter().map(|fault| format!("{}: {}", fault.pointer, fault.message)).collect();
-            return Err(failure.hint("remove the fields named"));
-        }
         Ok(parsed)
     }
 

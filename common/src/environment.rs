@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::spec::job::Schedule;
-use crate::spec::{CronSchedule, Resources, WorkloadSpec};
+use crate::spec::{CronSchedule, InheritedFields, Resources, WorkloadSpec};
 use crate::time::{Span, Timestamp};
 use crate::units::{Bytes, Millicores};
 
@@ -119,25 +119,6 @@ impl fmt::Display for MaximumExceeded {
             MaximumExceeded::Memory { asked, most } => write!(f, "memory: asks for {}, at most {}", asked.human(), most.human()),
             MaximumExceeded::Copies { asked, most } => write!(f, "copies: asks for {asked}, at most {most}"),
         }
-    }
-}
-
-/// The fields that a project file omitted, which are inherited from the environment.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = Unsaid)]
-pub struct InheritedFields {
-    #[serde(default)]
-    pub cpu: bool,
-    #[serde(default)]
-    pub memory: bool,
-    /// Whether the workload receives all of the environment's secrets because it lists none.
-    #[serde(default)]
-    pub secrets: bool,
-}
-
-impl InheritedFields {
-    pub fn is_empty(self) -> bool {
-        self == InheritedFields::default()
     }
 }
 

@@ -2,13 +2,13 @@
 //!
 //! This crate does no I/O: it reads no clock, draws no random numbers, and opens no files or sockets. `optimus-host`
 //! implements the traits in [`env`] and [`disk`] for a real host, and a simulator can supply its own.
+#![forbid(unsafe_code)]
 
 pub mod api;
 pub mod artifact;
 pub mod attach;
 pub mod backup;
 pub mod breaker;
-pub mod build;
 pub mod cidr;
 pub mod clock_skew;
 pub mod codec;
@@ -25,9 +25,9 @@ pub mod protocol;
 pub mod rate_limit;
 pub mod reason;
 pub mod secret;
+pub mod signal;
 pub mod spec;
 pub mod stats;
-pub mod template;
 pub mod time;
 pub mod units;
 pub mod usage;

@@ -6,8 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use optimus_common::backup::{BackupEvent, BackupRequest};
-use optimus_common::build;
-use optimus_common::protocol::{Attach, BuildLogRequest, LogChunk, LogRequest, VolumeDeleteRequest};
+use optimus_common::protocol::{Attach, BuildLogRequest, BuildRequest, BuildUpdate, LogChunk, LogRequest, VolumeDeleteRequest};
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::usage::{HistoryRequest, HistoryResponse};
 use optimus_common::{NodeId, Span};
@@ -53,7 +52,7 @@ pub type BackupCall<'a> = Pin<Box<dyn Future<Output = Result<mpsc::Receiver<Back
 pub type FetchCall<'a> = Pin<Box<dyn Future<Output = Result<(), AgentCallError>> + Send + 'a>>;
 
 /// Progress updates of a build. The last update is the result.
-pub type BuildCall<'a> = Pin<Box<dyn Future<Output = Result<mpsc::Receiver<build::BuildUpdate>, AgentCallError>> + Send + 'a>>;
+pub type BuildCall<'a> = Pin<Box<dyn Future<Output = Result<mpsc::Receiver<BuildUpdate>, AgentCallError>> + Send + 'a>>;
 
 /// Sends requests to agents.
 pub trait AgentCalls: Send + Sync + 'static {
@@ -98,7 +97,7 @@ pub trait AgentCalls: Send + Sync + 'static {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
     /// Starts a build on an agent, or follows one in progress. Dropping the receiver does not cancel the build.
-    fn build(&self, _node: NodeId, _request: build::BuildRequest) -> BuildCall<'_> {
+    fn build(&self, _node: NodeId, _request: BuildRequest) -> BuildCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
     /// Streams a build's logs, in the same form as a replica's logs.

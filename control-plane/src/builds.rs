@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::api::v1::BuildPhase;
-use optimus_common::build::{BuildFailure, BuildJob, BuildProduct, BuildRequest, BuildUpdate};
+use optimus_common::protocol::{BuildFailure, BuildJob, BuildProduct, BuildRequest, BuildUpdate};
 use optimus_common::{BuildId, NodeId, Reason, Timestamp};
 use optimus_core::builds;
 use optimus_core::state::{ApplyResult, Build, BuildStep, Command};

@@ -5,7 +5,8 @@ use std::fs::File;
 use std::sync::Arc;
 
 use optimus_common::Bytes;
-use optimus_common::api::v1::{FieldError, ReadFileRequest, ReadFileResponse};
+use optimus_common::api::v1::{ReadFileRequest, ReadFileResponse};
+use optimus_common::spec::FieldError;
 use tokio::sync::Semaphore;
 
 /// Maximum size of an uploaded folder, which is held in memory while it is analyzed. `optimus deploy` accepts larger

@@ -69,7 +69,6 @@ pub fn msgpack(data: &[u8]) {
     if let Ok(workload) = blob.decode::<WorkloadSpec>() {
         let project = ProjectSpec { project: name("p"), environment: name("e"), workloads: [(name("w"), workload.clone())].into() };
         let faults = spec::check(&project);
-        let _ = spec::unimplemented_fields(&project);
         if faults.is_empty() {
             let again = Blob::encode(&workload).decode::<WorkloadSpec>().expect("our own bytes");
             assert_eq!(again, workload);

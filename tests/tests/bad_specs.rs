@@ -21,7 +21,7 @@ fn message(text: &str) -> String {
     let context = ParseContext { default_project: Name::new("shop").ok(), base_dir: PathBuf::from("/srv/shop"), environment };
     match spec::parse_toml("optimus.toml", text, &context) {
         Err(errors) => errors.to_string(),
-        Ok(parsed) => spec::unimplemented_fields(&parsed.spec).iter().map(|e| format!("{}: {}\n", e.pointer, e.message)).collect(),
+        Ok(_) => String::new(),
     }
 }
 

@@ -30,7 +30,6 @@ fn each_good_spec_is_read_as_expected() {
             "spec": parsed.spec,
             "warnings": parsed.warnings,
             "environments": parsed.environments,
-            "not_available": spec::unimplemented_fields(&parsed.spec),
         });
         let shown = format!("{}\n", serde_json::to_string_pretty(&shown).unwrap());
         let expected = path.with_extension("json");

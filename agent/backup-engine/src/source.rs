@@ -13,7 +13,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use base64::Engine as _;
-use optimus_common::backup::{BackupFailure, BackupSource, FailureKind, FileProblem, PROBLEMS_MAX, directory};
+use optimus_common::backup::{BackupFailure, BackupSource, FailureKind, FileProblem, PROBLEMS_MAX};
+use optimus_common::spec::backup::directory;
 use rustic_core::jiff::Timestamp;
 use rustic_core::repofile::{self, Node, NodeType};
 use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, Stat, openat, openat2, readlinkat};

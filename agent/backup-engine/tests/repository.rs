@@ -22,8 +22,9 @@ use optimus_backup_engine::storage::local::LocalStorage;
 use optimus_common::RunId;
 use optimus_common::backup::{
     BackupParams, BackupSource, BackupTaskOutput, DataSubset, FailureKind, FreezeParams, FreezeSwitch, RepositoryConfig, RepositoryStorage,
-    RestoreParams, directory,
+    RestoreParams,
 };
+use optimus_common::spec::backup::directory;
 use optimus_common::time::Span;
 use support::*;
 

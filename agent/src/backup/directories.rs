@@ -10,7 +10,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use optimus_common::backup::directory;
+use optimus_common::spec::backup::directory;
 use optimus_common::{Name, WorkloadKey};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 

@@ -4,19 +4,18 @@
 //! restored volumes where a replica sees its own. To achieve that, they are put in a scratch environment that no user
 //! can name.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
-use optimus_common::backup::destination::BackupDestination;
 use optimus_common::backup::{
     BackupEvent, BackupRequest, BackupTaskOutput, DrillParams, DrillSummary, FailureKind, Progress, ReplayParams, RepositoryConfig,
     RestoreParams, WorkerJob, WorkerTask,
 };
 use optimus_common::protocol::{Blob, DesiredAlloc};
 use optimus_common::spec::WorkloadSpec;
+use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{AllocId, Name, Timestamp};
 use tokio_util::sync::CancellationToken;
 

@@ -25,12 +25,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use optimus_common::backup::destination::BackupDestination;
-use optimus_common::backup::directory;
 use optimus_common::backup::{
     BackupEvent, BackupFailure, BackupOperation, BackupParams, BackupRequest, BackupSource, BackupTaskOutput, CopyParams, DumpCommands,
     FailureKind, Progress, ReplayParams, RepositoryConfig, RestoreParams, RestoreSummary, WorkerJob, WorkerTask,
 };
+use optimus_common::spec::backup::destination::BackupDestination;
+use optimus_common::spec::backup::directory;
 use optimus_common::wal::RECIPIENT;
 use optimus_common::{Name, RunId, Timestamp, WorkloadKey};
 use tokio::sync::{Semaphore, watch};

@@ -5,9 +5,9 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use optimus_common::backup::destination::BackupDestination;
 use optimus_common::backup::{BackupRequest, RepositoryAccess, RepositoryConfig, RepositoryStorage, S3Location};
 use optimus_common::protocol::RepositoryOpen;
+use optimus_common::spec::backup::destination::BackupDestination;
 use tokio::task::JoinSet;
 
 use super::Backups;

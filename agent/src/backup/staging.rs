@@ -13,7 +13,8 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use optimus_common::backup::{BackupRequest, directory};
+use optimus_common::backup::BackupRequest;
+use optimus_common::spec::backup::directory;
 use optimus_common::{Name, RunId, WorkloadKey};
 use optimus_host::failpoint::{self, RESTORE_STEP};
 use rustix::fs::{AtFlags, CWD, Mode, RenameFlags, mkdirat, renameat_with, statat, syncfs};

@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use optimus_common::backup::destination::BackupDestination;
 use optimus_common::backup::{
     BackupEvent, BackupRequest, BackupTaskOutput, CollectWalParams, ContinuousTask, FailureKind, RepositoryConfig, UnarchivedChanges,
     WalDestination, WalShippingParams, WorkerJob, WorkerTask,
 };
 use optimus_common::env::Clock;
+use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::wal::{ENCRYPTED_SUFFIX, RECIPIENT, SqliteSegment, complete_file_name};
 use optimus_common::{Name, Timestamp, WorkloadKey};
 use optimus_host::safe_tar::ConfinedDir;

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use optimus_common::WorkloadKey;
-use optimus_common::build::{Cache, CacheLocation};
+use optimus_common::spec::build::{Cache, CacheLocation};
 use optimus_host::bundle::compute_digest;
 use tokio::sync::OwnedMutexGuard;
 

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use optimus_common::BuildId;
-use optimus_common::build::BuildJob;
 use optimus_common::env::Env;
+use optimus_common::protocol::BuildJob;
 use optimus_host::open_files;
 use optimus_runner::StartFile;
 use serde_json::json;

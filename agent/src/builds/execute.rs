@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use optimus_common::build::{BuildFailure, BuildJob, BuildProduct, BuildUpdate, Cache};
 use optimus_common::env::Env;
-use optimus_common::protocol::ArtifactOffer;
+use optimus_common::protocol::{ArtifactOffer, BuildFailure, BuildJob, BuildProduct, BuildUpdate};
+use optimus_common::spec::build::Cache;
 use optimus_common::{Reason, Timestamp};
 use optimus_host::bundle::{PackError, PackOptions, PackedBundle, pack};
 use optimus_host::telemetry::ErrorChain;
@@ -17,9 +17,8 @@ use tokio::sync::watch;
 
 use super::sandbox::{self, BuildSandbox};
 use super::{Builds, caches, egress_proxy, image, join_optional, shebang};
-use crate::driver::process;
 use crate::driver::process::supervisor::{self, RunnerHandle};
-use crate::driver::{Run, StartError};
+use crate::driver::{Run, StartError, process};
 use crate::isolation::network::NetworkNamespace;
 use crate::launcher::toolchains;
 use crate::logs;

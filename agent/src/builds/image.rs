@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use optimus_common::artifact::ARTIFACT_MAX;
-use optimus_common::build::{BuildFailure, BuildJob, BuildNetwork, BuildProduct, BuildUpdate, PLACEHOLDER_IMAGE};
-use optimus_common::protocol::{LAST_LINES_MAX, TEXT_MAX};
+use optimus_common::protocol::{BuildFailure, BuildJob, BuildProduct, BuildUpdate, LAST_LINES_MAX, TEXT_MAX};
+use optimus_common::spec::build::{BuildNetwork, PLACEHOLDER_IMAGE};
 use optimus_common::units::Bytes;
 use optimus_host::bundle::{self, PackedBundle};
 use tokio::sync::watch;

@@ -4,7 +4,7 @@
 //! request ─► sandbox (directories, user, cgroup, network) ─► restore caches ─► steps, one runner each ─► save caches
 //!                                                                                └─► pack ─► upload to a server ─► done
 //! ```
-//! [`optimus_common::build`] defines the plan, and this module executes it. Requests are idempotent by ID: repeating
+//! [`optimus_common::spec::build`] defines the plan, and this module executes it. Requests are idempotent by ID: repeating
 //! one returns its progress. Only a build's logs and caches outlive it. A build that nobody is watching is stopped, and
 //! the next agent or another node starts it again.
 
@@ -18,15 +18,13 @@ mod sandbox;
 mod shebang;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use std::{fs, io};
 
 use optimus_common::BuildId;
-use optimus_common::build::{BuildRequest, BuildUpdate};
-use optimus_common::protocol::{BuildLogRequest, LogChunk};
+use optimus_common::protocol::{BuildLogRequest, BuildRequest, BuildUpdate, LogChunk};
 use serde::Deserialize;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;

@@ -3,16 +3,16 @@
 //! Steps always see their directories at the same paths, so that paths recorded in caches stay valid.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::{fs, io};
 
 use optimus_common::BuildId;
-use optimus_common::build::{BuildJob, BuildNetwork};
+use optimus_common::protocol::BuildJob;
 use optimus_common::spec::SandboxProfile;
+use optimus_common::spec::build::BuildNetwork;
 use optimus_host::open_files;
 use optimus_runner::{StartFile, User};
 

@@ -14,8 +14,8 @@ use std::time::Duration;
 use optimus_common::env::Clock;
 use optimus_common::protocol::{Blob, DesiredAlloc, NodeFingerprint};
 use optimus_common::reason::Reason;
+use optimus_common::spec::config_template::{self, Service, ServiceReplica, TemplateContext, TemplateNode, TemplateReplica, to_identifier};
 use optimus_common::spec::{ConfigFile, Driver, OnChange, WorkloadSpec};
-use optimus_common::template::{self, Service, ServiceReplica, TemplateContext, TemplateNode, TemplateReplica, to_identifier};
 use optimus_common::{AllocId, WorkloadKey};
 use optimus_host::files;
 use tokio::sync::watch;
@@ -203,8 +203,8 @@ impl ConfigFileRenderer {
 }
 
 fn render_file(name: &str, file: &ConfigFile, view: &TemplateContext) -> Result<RenderedFile, String> {
-    let bytes = template::render(&file.template, view)?;
-    let variables = if file.variables { template::parse_env_file(&bytes)? } else { vec![] };
+    let bytes = config_template::render(&file.template, view)?;
+    let variables = if file.variables { config_template::parse_env_file(&bytes)? } else { vec![] };
     let at = file.at.as_ref().map(PathBuf::from);
     Ok(RenderedFile { name: name.to_owned(), at, on_change: file.on_change, bytes, variables, path_variables: vec![] })
 }

@@ -13,7 +13,7 @@ use std::process::Stdio;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use optimus_common::build::{BuildPlan, Tool};
+use optimus_common::spec::build::{BuildPlan, Tool};
 use tokio::process::Command;
 
 use crate::driver::environment::DEFAULT_PATH;

@@ -6,10 +6,9 @@ use std::time::Duration;
 use optimus_common::Metric;
 use optimus_common::attach::{AttachExit, AttachRequest, STREAM_CHUNK_MAX, channel};
 use optimus_common::backup::BackupRequest;
-use optimus_common::build;
 use optimus_common::protocol::{
-    Attach, BackupEventFrame, BackupRequestFrame, Blob, BuildRequestFrame, BuildUpdateFrame, Message, PeerRejection, PrefetchRequestFrame,
-    PrefetchResponseFrame, StreamChunk, VolumeDeleteResponse,
+    Attach, BackupEventFrame, BackupRequestFrame, Blob, BuildRequest, BuildRequestFrame, BuildUpdateFrame, Message, PeerRejection,
+    PrefetchRequestFrame, PrefetchResponseFrame, StreamChunk, VolumeDeleteResponse,
 };
 use optimus_common::reason::code;
 use optimus_common::usage::{HistoryRequest, HistoryResponse};
@@ -136,7 +135,7 @@ async fn backup(handler: &Arc<dyn RequestHandler>, order: BackupRequest, writer:
 }
 
 /// Streams build updates. Returns as soon as the requester disconnects, so that an abandoned build can be detected.
-async fn build(handler: &Arc<dyn RequestHandler>, ask: build::BuildRequest, writer: &mut FrameWriter) -> Result<(), FrameError> {
+async fn build(handler: &Arc<dyn RequestHandler>, ask: BuildRequest, writer: &mut FrameWriter) -> Result<(), FrameError> {
     let (updates_tx, mut updates_rx) = mpsc::channel(1);
     let producing = handler.build(ask, updates_tx);
     let sending = async {

@@ -18,11 +18,10 @@ use optimus_common::AllocId;
 use optimus_common::api::v1::CheckResults;
 use optimus_common::attach::{AttachExit, AttachRequest, STREAM_CHUNK_MAX, channel};
 use optimus_common::backup::{BackupEvent, BackupOperation, BackupRequest};
-use optimus_common::build::{self, BuildUpdate};
 use optimus_common::log_pattern::pattern;
 use optimus_common::protocol::{
-    AllocStatus, BuildLogRequest, DesiredAlloc, DesiredSetFrame, LogChunk, LogRequest, NodeFingerprint, Phase, Report, RepositoryServe,
-    ServiceList, StreamChunk, VolumeDeleteRequest,
+    AllocStatus, BuildLogRequest, BuildRequest, BuildUpdate, DesiredAlloc, DesiredSetFrame, LogChunk, LogRequest, NodeFingerprint, Phase,
+    Report, RepositoryServe, ServiceList, StreamChunk, VolumeDeleteRequest,
 };
 use optimus_common::reason::Reason;
 use optimus_common::spec::{self, WorkloadSpec};
@@ -386,7 +385,7 @@ impl Manager {
         }
     }
 
-    async fn handle_build(&self, request: build::BuildRequest, out: mpsc::Sender<BuildUpdate>) {
+    async fn handle_build(&self, request: BuildRequest, out: mpsc::Sender<BuildUpdate>) {
         let Some(builds) = &self.ctx.builds else { return };
         let Some(mut latest) = builds.handle_request(request, &self.ctx) else { return };
         loop {
@@ -514,7 +513,7 @@ impl RequestHandler for Manager {
             let _ = tokio::task::spawn_blocking(move || files.persist_services()).await; // errors are logged by `persist_services`
         });
     }
-    fn build(&self, request: build::BuildRequest, out: mpsc::Sender<BuildUpdate>) -> BoxFuture<'_, ()> {
+    fn build(&self, request: BuildRequest, out: mpsc::Sender<BuildUpdate>) -> BoxFuture<'_, ()> {
         Box::pin(self.handle_build(request, out))
     }
     fn build_log(&self, request: BuildLogRequest, out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {

@@ -12,7 +12,7 @@ use optimus_common::api::v1::{
     RecoveryKeyRequest, RecoveryPoint, RemoveBackupsRequest, RemoveBackupsResponse, RestorePreview, RestoreRequest, WorkloadBackups,
 };
 use optimus_common::backup::DerivedRecoveryKey;
-use optimus_common::backup::destination::BackupDestination;
+use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Name, Span, Timestamp, WorkloadKey};
 use optimus_host::safe_tar::{CallbackReader, ConfinedDir};
 use sha2::{Digest as _, Sha256};
@@ -22,8 +22,7 @@ use crate::commands::scale::resolve_workload;
 use crate::commands::{ScopeArgs, Session, WaitArgs};
 use crate::error::{Exit, Failure, escape_control};
 use crate::output::{Terminal, format_age, format_elapsed, now, pluralize};
-use crate::password_prompt;
-use crate::target;
+use crate::{password_prompt, target};
 
 pub const EXAMPLES: &str = "Examples:
   optimus backup                                  workloads with backups, the newest of each, when the next is due

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use optimus_common::WorkloadKey;
 use optimus_common::api::v1::{Allocation, EndpointSet, Node, Page};
 use optimus_common::secret::SecretValue;
+use optimus_common::spec::config_template::{self, MASK, ServiceReplica, TemplateContext, TemplateReplica, to_identifier};
 use optimus_common::spec::{Driver, WorkloadSpec};
-use optimus_common::template::{self, MASK, ServiceReplica, TemplateContext, TemplateReplica, to_identifier};
 
 use crate::args::GlobalArgs;
 use crate::commands::{ScopeArgs, Session, deploy};
@@ -73,7 +73,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         let key = WorkloadKey { project: spec.project.clone(), environment: spec.environment.clone(), workload: name.clone() };
         let view = template_context(&key, workload, &inputs);
         for (file, made) in workload.inside.files.iter().filter(|(file, _)| wanted.as_ref().is_none_or(|wanted| wanted == *file)) {
-            let text = template::render(&made.template, &view).map_err(|why| {
+            let text = config_template::render(&made.template, &view).map_err(|why| {
                 let failure = Failure::usage(format!("cannot make the file {file} of {name}")).because(why);
                 failure.hint("`optimus explain files` says what a template sees")
             })?;
@@ -135,7 +135,7 @@ fn template_context(key: &WorkloadKey, spec: &WorkloadSpec, inputs: &TemplateInp
             name: copy.map_or_else(|| format!("{}-0", key.workload), |copy| copy.name.clone()),
             index: copy.map_or(0, |copy| copy.index),
         },
-        node: node.map_or_else(template::TemplateNode::default, |node| template::TemplateNode {
+        node: node.map_or_else(config_template::TemplateNode::default, |node| config_template::TemplateNode {
             name: node.name.clone(),
             address: node.address.clone(),
             arch: node.arch.clone(),

@@ -329,7 +329,7 @@ fn env_file(name: &str, value: &Value, context: &ComposeContext<'_>, fields: &mu
         };
         let mut variables = Vec::new();
         for line in text.lines() {
-            match optimus_common::template::parse_env_file(line.as_bytes()) {
+            match optimus_common::spec::config_template::parse_env_file(line.as_bytes()) {
                 Ok(found) => variables.extend(found),
                 Err(why) => imported.warn(&at, format!("{path}: {}", why.trim_start_matches("line 1: "))),
             }

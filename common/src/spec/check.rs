@@ -1,9 +1,12 @@
-//! Validation of specs from any source, and detection of fields that are not implemented yet.
+//! Validation of specs from any source.
 
+use std::collections::BTreeMap;
+
+use super::FieldError;
+use super::build::BuildPlan;
 use super::error::printable;
 use super::placement::{Placement, RULES_MAX, mount_path_error};
 use super::types::*;
-use crate::api::v1::FieldError;
 use crate::ids::Name;
 use crate::time::{SPAN_MAX, Span};
 use crate::units::{Bytes, Millicores};
@@ -41,14 +44,9 @@ pub fn check(project: &ProjectSpec) -> Vec<FieldError> {
     errors
 }
 
-/// Returns the fields that are parsed but not implemented yet, with JSON pointers. There are currently none.
-pub fn unimplemented_fields(_project: &ProjectSpec) -> Vec<FieldError> {
-    vec![]
-}
-
 /// Returns an error message if the workload depends on itself through `after`, directly or through other workloads in
 /// the file.
-pub(super) fn dependency_cycle_error(workloads: &std::collections::BTreeMap<Name, WorkloadSpec>, name: &Name) -> Option<String> {
+pub(super) fn dependency_cycle_error(workloads: &BTreeMap<Name, WorkloadSpec>, name: &Name) -> Option<String> {
     let path = super::update::find_after_cycle(|name| workloads.get(name).map_or(&[], |spec| spec.update.after.as_slice()), name)?;
     let path: Vec<&str> = path.iter().map(Name::as_str).collect();
     Some(format!("`after` goes in a circle: {}", path.join(" after ")))
@@ -159,7 +157,7 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
         health,
         restart,
         stop,
-        update: _,
+        update,
         logs,
         secrets,
         secret_values,
@@ -173,31 +171,11 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
         build,
         backup,
     } = spec;
-    rules.run(run, matches!(driver, Driver::Container { .. }));
     let in_container = matches!(driver, Driver::Container(_));
-    if let Driver::Container(container) = driver {
-        rules.container(container, run, ports);
-    }
-    // For a built image, the artifact is first the source and then the image.
-    rules.require(artifact.is_none() || !in_container || build.is_some(), "artifact", || {
-        "a container runs from its image, not from an artifact".into()
-    });
-    if let Some(dir) = dir
-        && artifact.is_some()
-        && !in_container
-    {
-        let below = !dir.contains('\0') && dir.split('/').all(|part| !matches!(part, "" | "." | ".."));
-        rules.require(below && dir.len() <= 4096, "dir", || format!("`dir` must be a path in the artifact, not `{}`", printable(dir)));
-    } else if let Some(dir) = dir {
-        rules.text("dir", dir);
-        let of = if in_container { "in the container" } else { "on the node" };
-        rules.require(dir.starts_with('/'), "dir", || format!("`dir` must be an absolute path {of}, not `{}`", printable(dir)));
-    }
-    if let Some(user) = user {
-        let plain = |c: char| c.is_ascii_alphanumeric() || "_.-$".contains(c) || (in_container && c == ':');
-        let good = !user.is_empty() && user.len() <= 64 && user.chars().all(plain) && user.split(':').count() <= 2;
-        rules.require(good && !user.starts_with(':'), "user", || "`user` must be the name of a user".into());
-    }
+    rules.run(run, in_container);
+    rules.driver(spec);
+    rules.dir(dir.as_deref(), artifact.is_some(), in_container);
+    rules.user(user.as_deref(), in_container);
     rules.env(env);
     rules.require(copies.unwrap_or(0) <= 10_000, "copies", || "`copies` must be from 0 to 10000".into());
     rules.ports(ports);
@@ -207,70 +185,24 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
             rules.probe(field, probe, ports);
         }
     }
-    rules.spans("restart", &[("delay", restart.delay), ("delay_max", restart.delay_max), ("reset_after", restart.reset_after)]);
-    rules.require(restart.delay >= Span(10), "restart.delay", || "`restart.delay` must be at least 10ms".into());
-    rules.require(restart.delay <= Span::secs(3600), "restart.delay", || "`restart.delay` must be at most 1h".into());
-    rules.require(restart.delay_max >= restart.delay, "restart.delay_max", || {
-        "`restart.delay_max` must not be shorter than `restart.delay`".into()
-    });
-    let Stop { signal, grace } = stop;
-    rules.require(SIGNALS.contains(&signal.as_str()), "stop.signal", || {
-        format!("`stop.signal` must be one of {}, not `{}`", SIGNALS.join(", "), printable(signal))
-    });
-    rules.require(*grace <= Span::secs(3600), "stop.grace", || "`stop.grace` must be at most 1h".into());
+    rules.restart(restart);
+    rules.stop(stop);
     super::update::check(&mut rules, spec);
-    let update = &spec.update;
-    rules.require(update.percent.is_none() || *kind == Kind::Daemon, "update.percent", || {
-        "`update.percent` is for a daemon; use `parallel`".into()
-    });
-    rules.require((1..=100).contains(&update.percent.unwrap_or(1)), "update.percent", || "`update.percent` must be from 1 to 100".into());
-    rules.require(logs.size >= LOG_MIN, "logs.size", || format!("`logs.size` must be at least {LOG_MIN}"));
-    rules.require(logs.age.is_none_or(|age| (Span::secs(60)..=SPAN_MAX).contains(&age)), "logs.age", || {
-        "`logs.age` must be from 1m to a year".into()
-    });
-    rules.require(logs.size.0 <= 1 << 40, "logs.size", || "`logs.size` must be at most 1T".into());
+    rules.update_percent(update, *kind);
+    rules.logs(logs);
     rules.require(secret_values.is_empty(), "secret_values", || "`secret_values` are told to agents; name `secrets`".into());
-    rules.require(secrets.len() <= LIST_MAX, "secrets", || format!("at most {LIST_MAX} secrets"));
-    for (n, secret) in secrets.iter().enumerate().take(LIST_MAX) {
-        let at = n.to_string();
-        rules.require_entry(is_variable_name(secret), "secrets", &at, || format!("`{}` {NOT_A_VARIABLE}", printable(secret)));
-        rules.require_entry(!is_reserved_variable(secret), "secrets", &at, || {
-            format!("`{secret}` is set by Optimus and cannot be a secret")
-        });
-        rules
-            .require_entry(!secrets[..n].contains(secret), "secrets", &at, || format!("the secret `{}` is there twice", printable(secret)));
-        rules.require_entry(!env.contains_key(secret), "secrets", &at, || {
-            format!("`{}` is a variable in `env` and a secret; it can be only one", printable(secret))
-        });
-    }
+    rules.secrets(secrets, env);
     super::runtime::check(&mut rules, spec);
-    rules.require(labels.len() <= LIST_MAX, "labels", || format!("at most {LIST_MAX} labels"));
-    for (key, value) in labels {
-        let good = !key.is_empty() && key.len() <= 63 && key.chars().all(|c| c.is_ascii_alphanumeric() || "_.-/".contains(c));
-        rules.require_key(good, "labels", key, || {
-            format!("`{}` cannot be a label: letters, digits and _ . - / only, 1 to 63 of them", printable(key))
-        });
-        rules.require_entry(value.len() <= 255 && !value.contains(char::is_control), "labels", key, || {
-            format!("the label `{}` is longer than 255 bytes or holds control characters", printable(key))
-        });
-    }
+    rules.labels(labels);
     rules.placement(placement, *kind);
     if placement.exclusive {
         rules.exclusive(spec);
     }
-    let alone = placement.volumes.iter().find(|name| !placement.shared.contains(name));
-    rules.require(alone.is_none() || update.strategy == super::Strategy::Rolling, "update.strategy", || {
-        let volume = alone.map_or("", Name::as_str);
-        format!("volume `{volume}` takes one copy at a time, so no two releases can run beside each other: update by `rolling`, or write \"shared {volume}\"")
-    });
-    for (field, message) in build.iter().flat_map(crate::build::BuildPlan::validation_errors) {
+    rules.unshared_volumes(placement, update);
+    for (field, message) in build.iter().flat_map(BuildPlan::validation_errors) {
         rules.require(false, &format!("build.{field}"), || message);
     }
-    rules.require(schedule.is_none() || *kind == Kind::Job, "schedule", || "`schedule` is a field of a job: [job.NAME]".into());
-    rules.require(timeout.is_none() || *kind == Kind::Job, "timeout", || "`timeout` is a field of a job: [job.NAME]".into());
-    rules.require(copies.is_none() || *kind != Kind::Daemon, "copies", || {
-        "`copies` is no field of a daemon: it runs once on every matching node".into()
-    });
+    rules.fields_of_kind(spec);
     rules.job(*kind, schedule.as_ref(), runs.as_ref());
     rules.backup(backup.as_deref(), placement);
     if let Some(timeout) = timeout {
@@ -346,7 +278,122 @@ impl Validator {
         }
     }
 
-    fn env(&mut self, env: &std::collections::BTreeMap<String, String>) {
+    fn driver(&mut self, spec: &WorkloadSpec) {
+        let WorkloadSpec { driver, run, artifact, ports, build, .. } = spec;
+        let in_container = matches!(driver, Driver::Container(_));
+        if let Driver::Container(container) = driver {
+            self.container(container, run, ports);
+        }
+        // For a built image, the artifact is first the source and then the image.
+        self.require(artifact.is_none() || !in_container || build.is_some(), "artifact", || {
+            "a container runs from its image, not from an artifact".into()
+        });
+    }
+
+    fn dir(&mut self, dir: Option<&str>, has_artifact: bool, in_container: bool) {
+        if let Some(dir) = dir
+            && has_artifact
+            && !in_container
+        {
+            let below = !dir.contains('\0') && dir.split('/').all(|part| !matches!(part, "" | "." | ".."));
+            self.require(below && dir.len() <= 4096, "dir", || format!("`dir` must be a path in the artifact, not `{}`", printable(dir)));
+        } else if let Some(dir) = dir {
+            self.text("dir", dir);
+            let of = if in_container { "in the container" } else { "on the node" };
+            self.require(dir.starts_with('/'), "dir", || format!("`dir` must be an absolute path {of}, not `{}`", printable(dir)));
+        }
+    }
+
+    fn user(&mut self, user: Option<&str>, in_container: bool) {
+        if let Some(user) = user {
+            let plain = |c: char| c.is_ascii_alphanumeric() || "_.-$".contains(c) || (in_container && c == ':');
+            let good = !user.is_empty() && user.len() <= 64 && user.chars().all(plain) && user.split(':').count() <= 2;
+            self.require(good && !user.starts_with(':'), "user", || "`user` must be the name of a user".into());
+        }
+    }
+
+    fn restart(&mut self, restart: &Restart) {
+        self.spans("restart", &[("delay", restart.delay), ("delay_max", restart.delay_max), ("reset_after", restart.reset_after)]);
+        self.require(restart.delay >= Span(10), "restart.delay", || "`restart.delay` must be at least 10ms".into());
+        self.require(restart.delay <= Span::secs(3600), "restart.delay", || "`restart.delay` must be at most 1h".into());
+        self.require(restart.delay_max >= restart.delay, "restart.delay_max", || {
+            "`restart.delay_max` must not be shorter than `restart.delay`".into()
+        });
+    }
+
+    fn stop(&mut self, stop: &Stop) {
+        let Stop { signal, grace } = stop;
+        self.require(SIGNALS.contains(&signal.as_str()), "stop.signal", || {
+            format!("`stop.signal` must be one of {}, not `{}`", SIGNALS.join(", "), printable(signal))
+        });
+        self.require(*grace <= Span::secs(3600), "stop.grace", || "`stop.grace` must be at most 1h".into());
+    }
+
+    fn update_percent(&mut self, update: &UpdatePolicy, kind: Kind) {
+        self.require(update.percent.is_none() || kind == Kind::Daemon, "update.percent", || {
+            "`update.percent` is for a daemon; use `parallel`".into()
+        });
+        self.require((1..=100).contains(&update.percent.unwrap_or(1)), "update.percent", || {
+            "`update.percent` must be from 1 to 100".into()
+        });
+    }
+
+    fn logs(&mut self, logs: &Logs) {
+        self.require(logs.size >= LOG_MIN, "logs.size", || format!("`logs.size` must be at least {LOG_MIN}"));
+        self.require(logs.age.is_none_or(|age| (Span::secs(60)..=SPAN_MAX).contains(&age)), "logs.age", || {
+            "`logs.age` must be from 1m to a year".into()
+        });
+        self.require(logs.size.0 <= 1 << 40, "logs.size", || "`logs.size` must be at most 1T".into());
+    }
+
+    fn secrets(&mut self, secrets: &[String], env: &BTreeMap<String, String>) {
+        self.require(secrets.len() <= LIST_MAX, "secrets", || format!("at most {LIST_MAX} secrets"));
+        for (n, secret) in secrets.iter().enumerate().take(LIST_MAX) {
+            let at = n.to_string();
+            self.require_entry(is_variable_name(secret), "secrets", &at, || format!("`{}` {NOT_A_VARIABLE}", printable(secret)));
+            self.require_entry(!is_reserved_variable(secret), "secrets", &at, || {
+                format!("`{secret}` is set by Optimus and cannot be a secret")
+            });
+            self.require_entry(!secrets[..n].contains(secret), "secrets", &at, || {
+                format!("the secret `{}` is there twice", printable(secret))
+            });
+            self.require_entry(!env.contains_key(secret), "secrets", &at, || {
+                format!("`{}` is a variable in `env` and a secret; it can be only one", printable(secret))
+            });
+        }
+    }
+
+    fn labels(&mut self, labels: &BTreeMap<String, String>) {
+        self.require(labels.len() <= LIST_MAX, "labels", || format!("at most {LIST_MAX} labels"));
+        for (key, value) in labels {
+            let good = !key.is_empty() && key.len() <= 63 && key.chars().all(|c| c.is_ascii_alphanumeric() || "_.-/".contains(c));
+            self.require_key(good, "labels", key, || {
+                format!("`{}` cannot be a label: letters, digits and _ . - / only, 1 to 63 of them", printable(key))
+            });
+            self.require_entry(value.len() <= 255 && !value.contains(char::is_control), "labels", key, || {
+                format!("the label `{}` is longer than 255 bytes or holds control characters", printable(key))
+            });
+        }
+    }
+
+    fn unshared_volumes(&mut self, placement: &Placement, update: &UpdatePolicy) {
+        let alone = placement.volumes.iter().find(|name| !placement.shared.contains(name));
+        self.require(alone.is_none() || update.strategy == super::Strategy::Rolling, "update.strategy", || {
+        let volume = alone.map_or("", Name::as_str);
+        format!("volume `{volume}` takes one copy at a time, so no two releases can run beside each other: update by `rolling`, or write \"shared {volume}\"")
+    });
+    }
+
+    fn fields_of_kind(&mut self, spec: &WorkloadSpec) {
+        let WorkloadSpec { kind, copies, schedule, timeout, .. } = spec;
+        self.require(schedule.is_none() || *kind == Kind::Job, "schedule", || "`schedule` is a field of a job: [job.NAME]".into());
+        self.require(timeout.is_none() || *kind == Kind::Job, "timeout", || "`timeout` is a field of a job: [job.NAME]".into());
+        self.require(copies.is_none() || *kind != Kind::Daemon, "copies", || {
+            "`copies` is no field of a daemon: it runs once on every matching node".into()
+        });
+    }
+
+    fn env(&mut self, env: &BTreeMap<String, String>) {
         self.require(env.len() <= LIST_MAX, "env", || format!("at most {LIST_MAX} variables"));
         for (key, value) in env {
             self.require_key(is_variable_name(key), "env", key, || format!("`{}` {NOT_A_VARIABLE}", printable(key)));

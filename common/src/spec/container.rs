@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::build::PLACEHOLDER_IMAGE;
 use super::check::Validator;
 use super::error::{nearest, printable};
 use super::node::{Node, Value};
 use super::read::{Fields, SpecReader};
 use super::types::{CommandLine, Port};
-use crate::build::PLACEHOLDER_IMAGE;
 use crate::time::Span;
 
 /// Maximum length of an image reference. Registries allow 255 characters for the name and 128 for the tag.

@@ -5,8 +5,10 @@ use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
 use super::ERRORS_MAX;
-use crate::api::v1::FieldError;
 use crate::reason::code;
 
 /// One error in a spec.
@@ -170,4 +172,11 @@ fn floor_char_boundary(text: &str, at: usize) -> usize {
         at -= 1;
     }
     at
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct FieldError {
+    /// JSON pointer into the body.
+    pub pointer: String,
+    pub message: String,
 }

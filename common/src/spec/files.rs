@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::check::Validator;
+use super::config_template::{self, TemplateReferences};
 use super::error::{nearest, printable};
 use super::node::{Node, Value};
 use super::read::{Fields, SpecReader};
 use super::types::WorkloadSpec;
 use crate::ids::Name;
-use crate::template::{self, TemplateReferences};
 
 /// Maximum number of config files per workload.
 const FILES_MAX: usize = 50;
@@ -92,7 +92,7 @@ impl ConfigFile {
     /// # Errors
     /// Returns a message if the template is invalid.
     pub fn set_template(&mut self, template: String) -> Result<(), String> {
-        let TemplateReferences { secrets, services } = template::find_references(&template)?;
+        let TemplateReferences { secrets, services } = config_template::find_references(&template)?;
         (self.secrets, self.services) = (secrets.into_iter().collect(), services.into_iter().collect());
         self.template = template;
         Ok(())
@@ -248,7 +248,7 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
         if file.is_unread() || template.len() > TEMPLATE_MAX {
             continue;
         }
-        match template::find_references(template) {
+        match config_template::find_references(template) {
             Ok(named) => {
                 let matches_template = named.secrets.iter().eq(secrets) && named.services.iter().eq(services);
                 rules.require_entry(matches_template, "files", name, || {

@@ -7,14 +7,17 @@
 //! template.
 
 pub mod backup;
+pub mod build;
 mod check;
 mod command;
+pub mod config_template;
 mod container;
 mod cron;
 mod edited;
 mod error;
 pub mod fields;
 mod files;
+mod inherited;
 pub mod job;
 mod job_fields;
 mod node;
@@ -34,15 +37,16 @@ mod values;
 mod window;
 
 pub use backup::{BackupPolicy, Consistency, ContinuousDatabase, DrillPolicy, RetentionPolicy};
-pub use check::{check, secret_name_error, unimplemented_fields};
+pub use check::{check, secret_name_error};
 pub(crate) use check::{is_variable_name, variable_name_error};
 pub use command::parse_line;
 pub use container::{Container, ContainerNetwork, Mount, MountSource, PullPolicy};
 pub use cron::{CronError, CronOccurrence, CronSchedule};
 pub use edited::parse_edited;
-pub use error::{SpecError, SpecErrors};
+pub use error::{FieldError, SpecError, SpecErrors};
 pub use fields::{explain_field, field, field_names};
 pub use files::{ConfigFile, OnChange, TEMPLATE_MAX};
+pub use inherited::InheritedFields;
 pub use job::{MissedRunPolicy, OverlapPolicy, PayloadRule, RunInput, RunOn, RunPolicy, Schedule};
 pub use placement::{Affinity, AssignedDevice, Attribute, Constraint, DeviceRequest, NodeField, Placement, Spread, VolumeMount};
 pub use promote::{PromotedSpec, promote_spec};
@@ -56,7 +60,6 @@ pub use window::DailyWindow;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use crate::environment::InheritedFields;
 use crate::ids::Name;
 
 /// Maximum size of a project file.

@@ -7,10 +7,9 @@
 
 use std::path::Path;
 
-use super::{Driver, ParseContext, ParsedProject, SpecError, SpecErrors, WorkloadSpec, parse_toml};
+use super::build::PLACEHOLDER_IMAGE;
+use super::{Driver, InheritedFields, ParseContext, ParsedProject, SpecError, SpecErrors, WorkloadSpec, parse_toml};
 use crate::artifact::Digest;
-use crate::build::PLACEHOLDER_IMAGE;
-use crate::environment::InheritedFields;
 use crate::ids::{Name, WorkloadKey};
 
 /// A placeholder for the project file's directory, which is unknown here. A path with this prefix was relative in the

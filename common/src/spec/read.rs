@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use super::InheritedFields;
 use super::check::{check_workload, dependency_cycle_error, warnings};
 use super::error::{SpecError, nearest, parse, printable};
 use super::node::{Entry, Node, Value};
@@ -12,7 +13,6 @@ use super::read_build::BuildSource;
 use super::suggest::{misplaced_key_hint, suggest_key};
 use super::values::{default_probe, example, name_hint};
 use super::{Container, ParseContext, ParsedProject, fields, types::*};
-use crate::environment::InheritedFields;
 use crate::ids::Name;
 use crate::time::Span;
 use crate::units::{Bytes, Millicores};

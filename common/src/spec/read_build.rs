@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
+use super::build::{AtRun, BuildNetwork, BuildPlan, Step, Tool};
 use super::error::{nearest, printable};
 use super::node::{Node, Value};
 use super::read::{Fields, SpecReader};
 use super::types::CommandLine;
-use crate::build::{AtRun, BuildNetwork, BuildPlan, Step, Tool};
 
 /// The source directory of a workload's build, and which settings are left to detection.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -34,8 +34,6 @@ fn nine_lines_are_enough_for_a_web_service() {
     assert_eq!((spec.resources.memory_request, spec.resources.memory_limit), (Bytes::mib(128), Bytes::mib(256)));
     assert_eq!(spec.health.readiness.as_ref().unwrap().check, Check::Http { path: "/healthz".into() });
     assert_eq!(spec.dir.as_deref(), Some("/srv/shop"));
-    let missing: Vec<String> = unimplemented_fields(&parsed.spec).into_iter().map(|e| e.pointer).collect();
-    assert!(missing.is_empty(), "{missing:?}");
     assert_eq!(spec.secrets, ["DATABASE_URL"]);
 }
 
@@ -134,7 +132,7 @@ fn containers_and_processes_can_be_exclusive() {
 #[test]
 fn the_template_is_valid_and_names_every_field() {
     let text = template();
-    assert!(unimplemented_fields(&parse_ok(&text).spec).is_empty());
+    parse_ok(&text);
     for name in field_names().iter().filter(|n| !n.contains('.')) {
         assert!(text.contains(&format!("{name} = ")) || text.contains(&format!("# {name}.")), "{name} is not in the template");
     }

@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::backup::BackupPolicy;
+use super::build::BuildPlan;
 use super::container::Container;
 use super::job::{RunPolicy, Schedule};
 use super::placement::Placement;
 use super::runtime::RuntimeSpec;
 pub use super::update::{CanaryStep, CountOrPercent, DisconnectPolicy, ReconnectKeep, ReleaseStep, Strategy, UpdatePolicy};
 use crate::artifact::Digest;
-use crate::build::BuildPlan;
 use crate::ids::Name;
 use crate::secret::SecretValue;
 use crate::time::Span;

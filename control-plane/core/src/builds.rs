@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use optimus_common::api::v1::BuildPhase;
-use optimus_common::build::{AtRun, BuildPlan, Tool};
 use optimus_common::reason::{InfeasibleNode, InfeasibleReason};
 use optimus_common::spec::Constraint;
+use optimus_common::spec::build::{AtRun, BuildPlan, Tool};
 use optimus_common::spec::placement::architecture;
 use optimus_common::{BuildId, NodeId, Reason, Span, Timestamp};
 

@@ -15,7 +15,8 @@ use utoipa::openapi::{
 };
 use utoipa::{PartialSchema, ToSchema};
 
-use optimus_common::api::v1::{FieldError, Problem};
+use optimus_common::api::v1::Problem;
+use optimus_common::spec::FieldError;
 
 use super::context::Consistency;
 use super::problem::PROBLEM_JSON;

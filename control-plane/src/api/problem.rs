@@ -8,8 +8,9 @@ use axum::response::Response;
 use http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER, UPGRADE, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
 use optimus_common::Span;
-use optimus_common::api::v1::{FieldError, Problem};
+use optimus_common::api::v1::Problem;
 use optimus_common::reason::{Code, code};
+use optimus_common::spec::FieldError;
 use optimus_core::state::command::CommandError;
 
 use super::middleware::RequestTrace;

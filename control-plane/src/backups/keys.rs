@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use optimus_common::backup::destination::{self, Bucket};
 use optimus_common::backup::{BackupLimits, BackupOperation, BackupRequest, DerivedRecoveryKey, RepositoryAccess};
 use optimus_common::env::Entropy;
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::BackupPolicy;
+use optimus_common::spec::backup::destination::{self, Bucket};
 use optimus_common::{NodeId, RunId, Timestamp, WorkloadKey};
 use optimus_core::backups;
 use optimus_core::state::{BackupRow, Command, SecretKey, SecretScope, SecretVersion, State};

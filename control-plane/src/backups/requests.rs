@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use optimus_common::backup::destination;
 use optimus_common::backup::{
     BackupOperation, BackupRequest, BackupTaskOutput, CopiedSnapshot, CreatedSnapshot, DataSubset, DrillParams, DrillSummary, DumpCommands,
     WalReplayEnd,
 };
+use optimus_common::spec::backup::destination;
 use optimus_common::spec::{CommandLine, Consistency};
 use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 use optimus_core::backups;

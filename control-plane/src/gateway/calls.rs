@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use optimus_common::NodeId;
 use optimus_common::backup::BackupRequest;
-use optimus_common::build::BuildRequest;
 use optimus_common::protocol::{
-    Attach, BackupEventFrame, BackupRequestFrame, Blob, BuildLogRequest, BuildRequestFrame, BuildUpdateFrame, LogChunk, LogRequest,
-    LogSearch, Message, Ping, PrefetchRequestFrame, PrefetchResponseFrame, VolumeDeleteRequest, VolumeDeleteResponse,
+    Attach, BackupEventFrame, BackupRequestFrame, Blob, BuildLogRequest, BuildRequest, BuildRequestFrame, BuildUpdateFrame, LogChunk,
+    LogRequest, LogSearch, Message, Ping, PrefetchRequestFrame, PrefetchResponseFrame, VolumeDeleteRequest, VolumeDeleteResponse,
 };
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::usage::HistoryRequest;

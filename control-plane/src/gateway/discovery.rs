@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use optimus_common::api::v1::Endpoint;
 use optimus_common::protocol::{Blob, ServiceList};
-use optimus_common::template::{Service, ServiceReplica};
+use optimus_common::spec::config_template::{Service, ServiceReplica};
 use optimus_common::{NodeId, WorkloadKey};
 use optimus_core::reconciler::desired_allocs;
 use optimus_core::state::State;

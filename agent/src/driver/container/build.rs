@@ -10,8 +10,8 @@ use bollard::query_parameters::{
 };
 use futures_util::{Stream, StreamExt, stream};
 use optimus_common::Bytes;
-use optimus_common::build::BuildPlan;
 use optimus_common::spec::Container;
+use optimus_common::spec::build::BuildPlan;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::engine::{CALL_TIMEOUT, Engine, EngineError};

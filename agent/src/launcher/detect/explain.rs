@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use optimus_common::build::{BuildPlan, CacheLocation, Tool};
 use optimus_common::spec::CommandLine;
+use optimus_common::spec::build::{BuildPlan, CacheLocation, Tool};
 
 use super::project_toml::quoted;
 use super::{Decision, Detected, Port};

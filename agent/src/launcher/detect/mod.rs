@@ -28,7 +28,7 @@ mod versions;
 use std::collections::BTreeMap;
 
 use optimus_common::Span;
-use optimus_common::build::{AtRun, BuildPlan, Cache, CacheLocation, PLACEHOLDER_IMAGE, Step, Tool};
+use optimus_common::spec::build::{AtRun, BuildPlan, Cache, CacheLocation, PLACEHOLDER_IMAGE, Step, Tool};
 use optimus_common::spec::{BuildSource, CommandLine, Container, Driver, WorkloadSpec};
 use serde::Serialize;
 

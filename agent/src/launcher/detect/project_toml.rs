@@ -4,8 +4,8 @@
 use std::fmt::Write as _;
 
 use optimus_common::Name;
-use optimus_common::build::{BuildPlan, Tool};
 use optimus_common::spec::CommandLine;
+use optimus_common::spec::build::{BuildPlan, Tool};
 
 use super::{Detected, Health, Port, Process};
 

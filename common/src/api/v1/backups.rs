@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-pub use super::operate::RunTrigger;
+use super::RunTrigger;
 use crate::backup::{SnapshotEntry, WalReplayEnd};
 use crate::ids::{Name, NodeId, WorkloadKey};
 use crate::spec::BackupPolicy;

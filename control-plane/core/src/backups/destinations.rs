@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use optimus_common::backup::destination::BackupDestination;
 use optimus_common::protocol::Phase;
+use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Name, NodeId, RunId, WorkloadKey};
 
 use super::{backup_sources, point_of, policy, uses_dump_command, volumes_of, wal_archive_config};

@@ -1,6 +1,6 @@
 //! Continuous backups: which workloads archive a write-ahead log (WAL), and to which destinations.
 
-use optimus_common::backup::destination::BackupDestination;
+use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{NodeId, Span, Timestamp, WorkloadKey};
 
 use super::{destinations, policy, zero_if_future};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use optimus_common::api::v1 as api;
-use optimus_common::backup::destination::BackupDestination;
 use optimus_common::backup::{RepositoryUsage, UnarchivedChanges};
+use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{DeploymentId, Name, NodeId, RunId, Span, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 

@@ -6,8 +6,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use optimus_common::api::v1::DeploymentPhase;
-use optimus_common::backup::destination::BackupDestination;
 use optimus_common::spec::WorkloadSpec;
+use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Name, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 

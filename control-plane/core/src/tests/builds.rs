@@ -2,7 +2,7 @@
 
 use optimus_common::api::v1::BuildPhase;
 use optimus_common::artifact::Digest;
-use optimus_common::build::{AtRun, BuildPlan, Tool};
+use optimus_common::spec::build::{AtRun, BuildPlan, Tool};
 
 use super::*;
 use crate::builds::{NO_ELIGIBLE_NODE_TIMEOUT, TRIES_MAX, decide};

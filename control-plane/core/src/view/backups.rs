@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use optimus_common::api::v1 as api;
 use optimus_common::backup::RepositoryUsage;
-use optimus_common::backup::destination::BackupDestination;
 use optimus_common::spec::BackupPolicy;
+use optimus_common::spec::backup::destination::BackupDestination;
 use optimus_common::{Reason, Timestamp, WorkloadKey};
 
 use super::whole_seconds;

@@ -1,9 +1,9 @@
 //! Actions on an existing workload: scale, restart, stop and remove.
 
 use axum::response::Response;
-use optimus_common::api::v1::{ActionResponse, FieldError, ScaleRequest};
+use optimus_common::api::v1::{ActionResponse, ScaleRequest};
 use optimus_common::reason::code;
-use optimus_common::spec::{self, ProjectSpec, WorkloadSpec};
+use optimus_common::spec::{self, FieldError, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, WorkloadKey};
 use optimus_core::state::{Command, NewLimits, REPLICAS_MAX, State};
 use optimus_core::view::{self, OperationRow};

@@ -16,9 +16,9 @@ use optimus_common::api::v1::{
     DownloadBackupRequest, DrillBackupRequest, Page, RecoveryPoint, RemoveBackupsRequest, RemoveBackupsResponse, RestorePreview,
     RestoreRequest, WorkloadBackups,
 };
-use optimus_common::backup::destination::BackupDestination as BackupPlace;
-use optimus_common::backup::directory::{self, DIRECTORIES_MAX};
 use optimus_common::backup::{BackupEvent, BackupOperation, BackupTaskOutput, FailureKind, Progress};
+use optimus_common::spec::backup::destination::BackupDestination as BackupPlace;
+use optimus_common::spec::backup::directory::{self, DIRECTORIES_MAX};
 use optimus_common::{RunId, WorkloadKey};
 use optimus_core::state::{self, BackupRow, BackupStep, BackupTask, Command, CommandError, POINTS_MAX, State, Trigger};
 use optimus_core::view::{self, OperationRow};

@@ -1,8 +1,9 @@
 //! Handlers for managing the control plane's servers.
 
 use axum::response::Response;
-use optimus_common::api::v1::{ActionResponse, ClusterView, FieldError, RotateCaRequest, StateDigest, TransferRequest, TransferResponse};
+use optimus_common::api::v1::{ActionResponse, ClusterView, RotateCaRequest, StateDigest, TransferRequest, TransferResponse};
 use optimus_common::reason::code;
+use optimus_common::spec::FieldError;
 use optimus_core::state::{Command, OVERLAP_BOUNDS, OVERLAP_DEFAULT, State, explain_rotation};
 
 use super::actions;

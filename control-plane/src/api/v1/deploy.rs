@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use http::StatusCode;
-use optimus_common::api::v1::{DeployRequest, DeployResponse, FieldError, Workload};
-use optimus_common::environment::InheritedFields;
+use optimus_common::api::v1::{DeployRequest, DeployResponse, Workload};
 use optimus_common::reason::{Code, code};
-use optimus_common::spec::{self, ProjectSpec, WorkloadSpec};
+use optimus_common::spec::{self, FieldError, InheritedFields, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, WorkloadKey};
 use optimus_core::state::command::DeployItem;
 use optimus_core::state::{ApplyResult, Command, Deployment, EnvironmentKey, SecretKey, SecretScope, State, VolumeKey};
@@ -140,8 +139,7 @@ pub(crate) fn validate_request(request: &DeployRequest) -> Result<(), ApiError> 
 
 /// Validates a spec, regardless of where it came from.
 pub(crate) fn check_spec(spec: &ProjectSpec) -> Result<(), ApiError> {
-    reject_field_errors(code::INVALID_SPEC, "breaks a rule", spec::check(spec))?;
-    reject_field_errors(code::NOT_AVAILABLE_YET, "not available yet", spec::unimplemented_fields(spec))
+    reject_field_errors(code::INVALID_SPEC, "breaks a rule", spec::check(spec))
 }
 
 /// Rejects a deploy that refers to a missing secret or volume. Otherwise the failure would only show after a build and

@@ -2,8 +2,9 @@
 
 use axum::response::Response;
 use optimus_common::DeploymentId;
-use optimus_common::api::v1::{ActionResponse, DeploymentActionRequest, FieldError};
+use optimus_common::api::v1::{ActionResponse, DeploymentActionRequest};
 use optimus_common::reason::code;
+use optimus_common::spec::FieldError;
 use optimus_core::state::{Command, DeploymentAction};
 
 use super::actions::commit_action;

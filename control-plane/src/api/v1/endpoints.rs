@@ -4,8 +4,9 @@
 use std::sync::Arc;
 
 use axum::response::Response;
-use optimus_common::api::v1::{ActionResponse, EndpointAck, EndpointSet, FieldError, Page, ReplicaTraffic};
+use optimus_common::api::v1::{ActionResponse, EndpointAck, EndpointSet, Page, ReplicaTraffic};
 use optimus_common::reason::code;
+use optimus_common::spec::FieldError;
 use optimus_core::deployments::analysis::{LATENCY_BUCKETS, Sample};
 use optimus_core::endpoints;
 use optimus_core::state::{self, Command, State};
@@ -14,9 +15,8 @@ use super::actions::commit_action;
 use super::workloads::{WorkloadsQuery, parse_key};
 use crate::api::context::Ctx;
 use crate::api::idempotency::ChangeQuery;
-use crate::api::json;
 use crate::api::problem::ApiError;
-use crate::api::watch;
+use crate::api::{json, watch};
 
 /// Maximum length of a router name.
 const ROUTER_NAME_MAX: usize = 100;

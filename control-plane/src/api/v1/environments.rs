@@ -8,9 +8,9 @@ use axum::response::Response;
 use optimus_common::api::environments::{
     Environment, EnvironmentDiff, EnvironmentRequest, PromoteRequest, PromoteResponse, ReleaseSide, SecretDiff, WorkloadDiff,
 };
-use optimus_common::api::v1::{FieldError, Page, QuotaLimits, ReleaseOrigin, RemoveResponse, SpecChange};
+use optimus_common::api::v1::{Page, QuotaLimits, ReleaseOrigin, RemoveResponse, SpecChange};
 use optimus_common::reason::code;
-use optimus_common::spec::{self, ProjectSpec, WorkloadSpec};
+use optimus_common::spec::{self, FieldError, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, WorkloadKey};
 use optimus_core::state::{
     ApplyResult, Command, CommandError, DeployItem, EnvironmentKey, Quota, QuotaKey, Release, ReleaseOriginRecord, State, Workload,

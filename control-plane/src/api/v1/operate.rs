@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use optimus_common::api::v1::{
-    DrainPreview, DrainRequest, FieldError, LabelRequest, Node, PoolRequest, RebalanceRequest, RebalanceResponse, RebalanceSettings,
+    DrainPreview, DrainRequest, LabelRequest, Node, PoolRequest, RebalanceRequest, RebalanceResponse, RebalanceSettings,
 };
 use optimus_common::reason::code;
+use optimus_common::spec::FieldError;
 use optimus_common::{Name, NodeId, Span};
 use optimus_core::state::{Command, NODE_LABELS_MAX, NodeChange, State};
 use optimus_core::{drain, view};

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use http::StatusCode;
-use optimus_common::api::v1::{ActiveJoinToken, FieldError, JoinTokenRequest, JoinTokenResponse, Page, RemoveResponse};
+use optimus_common::api::v1::{ActiveJoinToken, JoinTokenRequest, JoinTokenResponse, Page, RemoveResponse};
 use optimus_common::join_token::Role;
 use optimus_common::reason::code;
+use optimus_common::spec::FieldError;
 use optimus_common::{Span, TokenId};
 use optimus_core::state::{Command, JoinToken, State};
 

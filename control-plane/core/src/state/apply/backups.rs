@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use optimus_common::backup::{UnarchivedChanges, directory};
+use optimus_common::backup::UnarchivedChanges;
+use optimus_common::spec::backup::directory;
 use optimus_common::{Name, NodeId, RunId};
 
 use super::*;

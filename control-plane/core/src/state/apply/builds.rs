@@ -104,7 +104,7 @@ impl Applier<'_> {
                     return ApplyResult::Refused(CommandError::ArtifactNotStored(artifact));
                 }
                 let facts = self.state.nodes.get(&node).map(|node| &node.facts);
-                let version = |tool: &optimus_common::build::Tool| {
+                let version = |tool: &optimus_common::spec::build::Tool| {
                     let version = facts?.attributes.get(&format!("toolchain.{}", tool.name))?;
                     Some((tool.name.clone(), version.clone()))
                 };

@@ -169,7 +169,7 @@ pub fn parse_env_file(bytes: &[u8]) -> Result<Vec<(String, Zeroizing<String>)>, 
     for (n, line) in text.lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
         let none = || format!("line {}: write NAME=value", n + 1);
         let (name, value) = line.strip_prefix("export ").unwrap_or(line).split_once('=').ok_or_else(none)?;
-        if let Some(why) = crate::spec::variable_name_error(name) {
+        if let Some(why) = super::variable_name_error(name) {
             return Err(format!("line {}: {why}", n + 1));
         }
         let bare = ['"', '\''].iter().find_map(|quote| value.strip_prefix(*quote)?.strip_suffix(*quote));

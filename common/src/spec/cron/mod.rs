@@ -125,5 +125,4 @@ fn zone(name: &str) -> Result<TimeZone, CronError> {
 }
 
 #[cfg(test)]
-#[path = "cron_tests.rs"]
 mod tests;

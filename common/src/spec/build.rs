@@ -23,10 +23,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::placement::architecture;
+use super::{Attribute, CommandLine, Constraint};
 use crate::artifact::Digest;
-use crate::ids::{BuildId, WorkloadKey};
-use crate::spec::placement::architecture;
-use crate::spec::{Attribute, CommandLine, Constraint};
 use crate::time::Span;
 use crate::units::{Bytes, Millicores};
 
@@ -109,64 +108,6 @@ impl Default for BuildPlan {
             made: None,
         }
     }
-}
-
-/// A server's request to an agent to run or cancel a build.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum BuildRequest {
-    /// Starts the build, or resumes reporting its progress. The agent eventually stops a build that no server is
-    /// watching.
-    Make(Box<BuildJob>),
-    /// Cancels the build.
-    Stop(BuildId),
-}
-
-/// The details that an agent needs to run a build.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct BuildJob {
-    pub id: BuildId,
-    /// The workload whose caches the build uses.
-    pub key: WorkloadKey,
-    pub source: Digest,
-    /// The subdirectory of the source in which the steps run. Defaults to the root.
-    #[serde(default)]
-    pub dir: Option<String>,
-    pub plan: BuildPlan,
-    /// The addresses (`host:port`) of the control plane's servers, which the steps must not reach.
-    #[serde(default)]
-    pub servers: Vec<String>,
-}
-
-/// A progress update from a build. The last update is the result.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum BuildUpdate {
-    /// The current step, starting at 1. Step 0 is preparation.
-    Step(u32),
-    Done(BuildProduct),
-    /// The build failed and would fail on any node.
-    Failed(BuildFailure),
-    /// The build failed because of this node, and may succeed on another.
-    Broken(String),
-}
-
-/// The output of a successful build.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BuildProduct {
-    pub artifact: Digest,
-    /// The image ID, if the artifact is a container image.
-    #[serde(default)]
-    pub image: Option<String>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BuildFailure {
-    /// The cause, for example `exited with status 1`.
-    pub why: String,
-    /// The last lines of the step's output.
-    #[serde(default)]
-    pub last_lines: Vec<String>,
 }
 
 /// A program the node must have.
@@ -282,7 +223,7 @@ impl Tool {
         let attribute = format!("toolchain.{}", self.name);
         match range {
             Some(range) => format!("{attribute} version {range}").parse().ok(),
-            None => Some(Constraint { attribute: Attribute::Attr(attribute), test: crate::spec::placement::ValuePredicate::Exists }),
+            None => Some(Constraint { attribute: Attribute::Attr(attribute), test: super::placement::ValuePredicate::Exists }),
         }
     }
 }
@@ -363,7 +304,7 @@ impl BuildPlan {
         }
         require(dockerfile.is_none() || steps.is_empty(), "dockerfile", &|| "a build has steps or a Dockerfile, not both".into());
         for (name, value) in env {
-            require(crate::spec::is_variable_name(name) && !value.contains('\0'), "env", &|| {
+            require(super::is_variable_name(name) && !value.contains('\0'), "env", &|| {
                 format!("`{}` cannot be a variable of the build", name.escape_debug())
             });
         }

@@ -722,5 +722,4 @@ pub fn architecture(text: &str) -> &str {
 }
 
 #[cfg(test)]
-#[path = "placement_tests.rs"]
 mod tests;

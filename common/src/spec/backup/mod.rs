@@ -1,10 +1,15 @@
 //! A workload's backup policy: its types, parsing and validation.
 
+pub mod destination;
+pub mod directory;
+
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use self::destination::BackupDestination;
+use self::directory::{self, DIRECTORIES_MAX};
 use super::check::Validator;
 use super::error::{nearest, printable};
 use super::job::{MissedRunPolicy, Schedule};
@@ -13,8 +18,6 @@ use super::placement::Placement;
 use super::read::{Fields, SpecReader};
 use super::types::{CommandLine, Io};
 use super::window::DailyWindow;
-use crate::backup::destination::BackupDestination;
-use crate::backup::directory::{self, DIRECTORIES_MAX};
 use crate::ids::Name;
 use crate::time::{Span, Timestamp};
 use crate::units::{Bytes, Millicores};

@@ -1,0 +1,13 @@
+//! API types for access control (RBAC): users, roles, role bindings, API keys, sessions and the audit log.
+
+mod audit;
+mod keys;
+mod roles;
+mod sessions;
+mod users;
+
+pub use audit::*;
+pub use keys::*;
+pub use roles::*;
+pub use sessions::*;
+pub use users::*;

@@ -1,0 +1,46 @@
+//! API types for quotas.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::ids::Name;
+use crate::units::{Bytes, Millicores};
+
+/// The maximum total reservations of a project or environment. Set them with `PUT /v1/projects/{project}/quota` or its
+/// equivalent for an environment. Omitted resources are unlimited.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct QuotaLimits {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu: Option<Millicores>,
+    /// The maximum total of memory requests. Memory limits are not counted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory: Option<Bytes>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<Bytes>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copies: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub devices: Option<u32>,
+}
+
+/// The total reservations of all replicas that have not terminated.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct QuotaUsed {
+    pub cpu: Millicores,
+    pub memory: Bytes,
+    pub disk: Bytes,
+    pub copies: u64,
+    pub devices: u64,
+}
+
+/// The quota of a project, or of one of its environments.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Quota {
+    pub project: Name,
+    /// Unset for a project-wide quota.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub environment: Option<Name>,
+    pub limits: QuotaLimits,
+    pub used: QuotaUsed,
+}

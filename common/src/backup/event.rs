@@ -1,0 +1,250 @@
+//! The progress, results and failures that a backup worker reports.
+
+use serde::{Deserialize, Serialize};
+
+use crate::time::{Span, Timestamp};
+
+/// Maximum number of files listed in a failure.
+pub const PROBLEMS_MAX: usize = 20;
+/// Maximum number of entries in a directory listing.
+pub const ENTRIES_MAX: usize = 5000;
+
+/// A progress update or final result from the backup worker.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupEvent {
+    Progress(Progress),
+    /// A chunk of a requested archive. Only the agent sends this, never the worker.
+    Piece(#[serde(with = "serde_bytes")] Vec<u8>),
+    Done(BackupTaskOutput),
+    Failed(BackupFailure),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    pub files: u64,
+    pub bytes: u64,
+    /// The total size, if known.
+    #[serde(default)]
+    pub total_bytes: Option<u64>,
+}
+
+/// The result of a successful backup operation.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupTaskOutput {
+    Backup(CreatedSnapshot),
+    Snapshots(Vec<SnapshotInfo>),
+    Entries {
+        entries: Vec<SnapshotEntry>,
+        more: bool,
+    },
+    Restored(RestoreSummary),
+    Checked {
+        files: u64,
+        bytes: u64,
+    },
+    Forgotten {
+        snapshots: u64,
+        freed_bytes: u64,
+        held_bytes: u64,
+    },
+    Usage(RepositoryUsage),
+    Copied {
+        snapshots: Vec<CopiedSnapshot>,
+        usage: RepositoryUsage,
+    },
+    Drilled(DrillSummary),
+    /// The number of WAL files that were newly shipped.
+    Shipped {
+        files: u64,
+    },
+    /// The state of a WAL archive. Only the agent sends this.
+    Logged {
+        unsaved: Option<UnarchivedChanges>,
+        /// The WAL has no gaps since this time, so only later backups can be replayed to the present. If unset, all
+        /// can.
+        #[serde(default)]
+        begins: Option<Timestamp>,
+    },
+}
+
+/// Database changes that exist only on the database's own disk.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnarchivedChanges {
+    /// Changes before this time would survive the loss of the disk.
+    pub since: Timestamp,
+    /// A human-readable reason.
+    pub why: String,
+}
+
+/// A snapshot that was copied to another repository.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopiedSnapshot {
+    pub of: String,
+    /// The snapshot's ID in the target repository.
+    pub snapshot: String,
+}
+
+/// The result of a restore drill.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrillSummary {
+    pub restored: RestoreSummary,
+    /// Whether the workload's check command also verified the data.
+    pub checked: bool,
+}
+
+/// A summary of a newly created snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreatedSnapshot {
+    pub snapshot: String,
+    /// The point in time of the data.
+    pub at: Timestamp,
+    pub files: u64,
+    pub bytes: u64,
+    /// The size of the new data. `stored_bytes` is its size after compression.
+    pub added_bytes: u64,
+    pub stored_bytes: u64,
+    pub took: Span,
+    /// How long the workload was frozen.
+    #[serde(default)]
+    pub frozen: Option<Span>,
+    /// The number of unreadable files that were allowed to be skipped.
+    #[serde(default)]
+    pub missed: u64,
+    /// An additional human-readable note.
+    #[serde(default)]
+    pub note: String,
+    /// The repository's usage, including this snapshot.
+    #[serde(default)]
+    pub usage: Option<RepositoryUsage>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotInfo {
+    pub id: String,
+    pub workload: String,
+    pub host: String,
+    pub at: Timestamp,
+    pub files: u64,
+    pub bytes: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[schema(as = Entry)]
+pub struct SnapshotEntry {
+    pub name: String,
+    /// The entry type, such as `file`, `dir` or `symlink`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub size: u64,
+    #[serde(default)]
+    pub modified_at: Option<Timestamp>,
+}
+
+/// The result of a restore.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreSummary {
+    pub files: u64,
+    pub bytes: u64,
+    pub took: Span,
+    /// A human-readable location of the restored data, set by the agent.
+    #[serde(default)]
+    pub place: String,
+    /// The point that WAL replay reached.
+    #[serde(default)]
+    pub reached: Option<WalReplayEnd>,
+}
+
+/// The point that a database reaches when its WAL is replayed on top of a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[schema(as = Reached)]
+pub struct WalReplayEnd {
+    /// The time of the last replayed change. Unset if there is none after the backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last: Option<Timestamp>,
+    /// The time of the first change that is not replayed. Unset if the WAL ends first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<Timestamp>,
+    /// The number of WAL files replayed. Always 0 in a preview.
+    #[serde(default)]
+    pub files: u64,
+    /// A missing WAL file that ends the replay early.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing: Option<String>,
+    /// Changes since this time may not be archived yet. They are not counted here, but a restore includes them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending: Option<Timestamp>,
+}
+
+impl std::fmt::Display for WalReplayEnd {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.last {
+            Some(last) => write!(f, "the last change in it is of {last}")?,
+            None => f.write_str("no change was handed over since the backup")?,
+        }
+        match (&self.next, &self.missing) {
+            (Some(next), _) => write!(f, ", the first one left out of {next}")?,
+            (None, Some(missing)) => write!(f, "; later ones are lost, as {missing} is missing in the log")?,
+            (None, None) => f.write_str("; the log ends there")?,
+        }
+        match self.pending {
+            Some(since) => write!(f, "; what its database may have written since {since} is not handed over yet, and comes on top"),
+            None => Ok(()),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepositoryUsage {
+    /// Size of the repository.
+    pub stored_bytes: u64,
+    pub snapshots: u64,
+    /// The sum of the restored sizes of all snapshots.
+    pub restored_bytes: u64,
+    /// The size of the data after deduplication and before compression.
+    #[serde(default)]
+    pub unique_bytes: u64,
+}
+
+/// The error from a failed backup operation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{message}")]
+pub struct BackupFailure {
+    pub kind: FailureKind,
+    pub message: String,
+    /// The affected files, at most [`PROBLEMS_MAX`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<FileProblem>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FailureKind {
+    /// Some data could not be read or restored.
+    Incomplete,
+    /// Another process has locked the repository.
+    Locked,
+    WrongKey,
+    NoRepository,
+    NoSuchSnapshot,
+    /// The repository has missing or corrupt data.
+    Damaged,
+    Cancelled,
+    /// The disk or other storage backend failed.
+    Storage,
+    /// The job is invalid as requested.
+    Refused,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileProblem {
+    pub path: String,
+    pub error: String,
+}
+
+impl BackupFailure {
+    pub fn new(kind: FailureKind, message: impl Into<String>) -> Self {
+        BackupFailure { kind, message: message.into(), problems: vec![] }
+    }
+}

@@ -1,0 +1,210 @@
+//! A server's request to an agent for a backup operation.
+
+use serde::{Deserialize, Serialize};
+
+use super::{DataSubset, DerivedRecoveryKey};
+use crate::ids::{Name, RunId, WorkloadKey};
+use crate::secret::SecretValue;
+use crate::spec::Io;
+use crate::time::{Span, Timestamp};
+use crate::units::Millicores;
+
+/// A server's request to an agent to perform a backup operation.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct BackupRequest {
+    /// Makes the request idempotent: an agent that knows this ID reports the operation's progress instead of starting
+    /// it again.
+    pub id: RunId,
+    /// The run number, used to name what the operation creates.
+    pub number: u64,
+    pub workload: WorkloadKey,
+    /// The repository's [`crate::spec::backup::destination`]. If unset, the agent's default directory is used.
+    #[serde(default)]
+    pub to: Option<String>,
+    /// The means of access, if the destination is not a local directory.
+    #[serde(default)]
+    pub way: Option<RepositoryAccess>,
+    /// The destination of the workload's WAL under its current policy, in the same format as `to`.
+    #[serde(default)]
+    pub log_to: Option<String>,
+    /// Whether this is the first backup to the destination.
+    #[serde(default)]
+    pub first: bool,
+    #[serde(serialize_with = "crate::secret::sent")]
+    pub password: SecretValue,
+    /// Previous passwords, newest first. A repository switches to the current password when it is next opened.
+    #[serde(default)]
+    #[serde(serialize_with = "crate::secret::sent")]
+    pub former: Vec<SecretValue>,
+    #[serde(default)]
+    pub recovery: Option<DerivedRecoveryKey>,
+    #[serde(default)]
+    pub share: BackupLimits,
+    /// The workload's runs that were recorded as failed or cancelled. Any snapshot that one of them still created is
+    /// removed.
+    #[serde(default)]
+    pub lost: Vec<RunId>,
+    /// Whether the operation was cancelled. An agent that is working on it stops and leaves the existing data in place.
+    #[serde(default)]
+    pub called_off: bool,
+    pub task: BackupOperation,
+}
+
+/// Resource limits for backup operations. An unset field means no limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupLimits {
+    /// Upload rate to a remote repository, in bytes per second.
+    #[serde(default)]
+    pub rate: Option<u64>,
+    /// CPU limit on the node. Restores are exempt, because a user is waiting for them or measuring how long they take.
+    #[serde(default)]
+    pub cpu: Option<Millicores>,
+    /// I/O limits on the disk that holds the volumes. Restores are exempt, as for `cpu`.
+    #[serde(default)]
+    pub io: Io,
+}
+
+/// The means by which a node accesses a repository that is not in one of its local directories.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RepositoryAccess {
+    /// Directly, with this S3 access key.
+    Key {
+        #[serde(serialize_with = "crate::secret::sent")]
+        id: SecretValue,
+        #[serde(serialize_with = "crate::secret::sent")]
+        secret: SecretValue,
+    },
+    /// Relayed through the servers to the node that hosts the repository.
+    Servers,
+    /// Locally, because this node hosts the repository for other nodes.
+    Here,
+}
+
+/// The operation in a [`BackupRequest`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupOperation {
+    Backup {
+        volumes: Vec<Name>,
+        /// Absolute paths of host directories.
+        #[serde(default)]
+        directories: Vec<String>,
+        /// Hook commands to run in a replica before and after the backup. Empty means no hook.
+        #[serde(default)]
+        pre: Vec<String>,
+        #[serde(default)]
+        post: Vec<String>,
+        /// If set, the workload's replicas are frozen for at most this long while the final changes are read.
+        #[serde(default)]
+        freeze: Option<Span>,
+        /// Archive the database's WAL from this backup onwards, for point-in-time recovery.
+        #[serde(default)]
+        continuous: bool,
+        /// Back up the output of this command, run in a replica, instead of volumes.
+        #[serde(default)]
+        dump: Vec<String>,
+        /// See [`BackupParams::tolerate`](super::BackupParams::tolerate).
+        #[serde(default)]
+        tolerate: Vec<String>,
+        #[serde(default)]
+        exclude: Vec<String>,
+    },
+    List {
+        snapshot: String,
+        path: String,
+    },
+    Restore {
+        snapshot: String,
+        paths: Vec<String>,
+        /// The volumes in the backup.
+        #[serde(default)]
+        volumes: Vec<Name>,
+        #[serde(default)]
+        directories: Vec<String>,
+        /// Replace the data in the existing volumes. The workload must be stopped.
+        in_place: bool,
+        dry_run: bool,
+        /// Replay the database's WAL up to this time.
+        #[serde(default)]
+        until: Option<Timestamp>,
+        /// Feed the backup to a command in a replica instead of restoring volumes.
+        #[serde(default)]
+        load: Option<DumpCommands>,
+        /// The environment in which to create the new volumes, if not in place. Defaults to the workload's own.
+        #[serde(default)]
+        into: Option<Name>,
+    },
+    /// Reverts an in-place restore. The workload must be stopped.
+    Undo {
+        restore: RunId,
+        #[serde(default)]
+        directories: Vec<String>,
+    },
+    Check {
+        part: Option<DataSubset>,
+    },
+    Forget {
+        snapshots: Vec<String>,
+        hold: Span,
+        /// Time of the oldest backup that remains at the destination. Older WAL there is removed too.
+        #[serde(default)]
+        oldest: Option<Timestamp>,
+        /// Whether the repository will be left without backups of any workload.
+        #[serde(default)]
+        last: bool,
+    },
+    Usage,
+    /// Copies snapshots to another destination.
+    Copy {
+        snapshots: Vec<String>,
+        to: String,
+        #[serde(default)]
+        way: Option<RepositoryAccess>,
+        /// Whether this is the first copy to the destination.
+        first: bool,
+    },
+    /// Ships a database's WAL to its backup destinations, and reports whether all changes are archived.
+    Log {
+        volumes: Vec<Name>,
+        places: Vec<WalDestination>,
+    },
+    Drill(DrillParams),
+    /// Streams an archive of `path` as [`BackupEvent::Piece`](super::BackupEvent::Piece) events.
+    Fetch {
+        snapshot: String,
+        path: String,
+    },
+}
+
+/// A destination for a database's WAL, which is stored next to the backups that it continues.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct WalDestination {
+    /// The destination, as written in the policy.
+    pub to: String,
+    #[serde(default)]
+    pub way: Option<RepositoryAccess>,
+    /// Time of the oldest backup at the destination that the WAL continues.
+    pub from: Timestamp,
+}
+
+/// A workload's commands for dumping all of its data to stdout and loading it again.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct DumpCommands {
+    pub dump: Vec<String>,
+    pub load: Vec<String>,
+}
+
+/// Parameters of a restore drill, which restores a backup to an isolated location, checks it and removes it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct DrillParams {
+    pub snapshot: String,
+    /// For a database, also replay the WAL up to this time.
+    #[serde(default)]
+    pub until: Option<Timestamp>,
+    /// A command to run on the restored data, in the same way as a replica of the workload. Empty means no check.
+    #[serde(default)]
+    pub check: Vec<String>,
+    /// The timeout.
+    pub within: Span,
+}

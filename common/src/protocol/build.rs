@@ -1,0 +1,107 @@
+//! Frames and messages for running a build on an agent and uploading its artifact.
+
+use serde::{Deserialize, Serialize};
+
+use super::Blob;
+use crate::artifact::Digest;
+use crate::ids::{BuildId, WorkloadKey};
+use crate::spec::build::BuildPlan;
+use crate::units::Bytes;
+
+/// Asks an agent to start or cancel a build, or report its progress. Requests with the same ID refer to the same build.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct BuildRequestFrame {
+    /// An encoded [`BuildRequest`].
+    pub ask: Blob,
+}
+
+/// A progress update for a build. The last one is the result.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct BuildUpdateFrame {
+    /// An encoded [`BuildUpdate`].
+    pub word: Blob,
+}
+
+/// Like [`LogRequest`](super::LogRequest), for the output of a build.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct BuildLogRequest {
+    pub build: BuildId,
+    pub tail: Option<u32>,
+    pub follow: bool,
+}
+
+/// An agent's offer to upload a build's artifact, sent on a dedicated stream. The server replies with
+/// [`ArtifactAccept`], and the agent sends the file from that offset to the end of the stream. The server sends
+/// [`ArtifactAck`] once a majority of servers store it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArtifactOffer {
+    pub build: BuildId,
+    pub digest: Digest,
+    pub size: Bytes,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArtifactAccept {
+    pub offset: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArtifactAck {}
+
+/// A server's request to an agent to run or cancel a build.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BuildRequest {
+    /// Starts the build, or resumes reporting its progress. The agent eventually stops a build that no server is
+    /// watching.
+    Make(Box<BuildJob>),
+    /// Cancels the build.
+    Stop(BuildId),
+}
+
+/// The details that an agent needs to run a build.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct BuildJob {
+    pub id: BuildId,
+    /// The workload whose caches the build uses.
+    pub key: WorkloadKey,
+    pub source: Digest,
+    /// The subdirectory of the source in which the steps run. Defaults to the root.
+    #[serde(default)]
+    pub dir: Option<String>,
+    pub plan: BuildPlan,
+    /// The addresses (`host:port`) of the control plane's servers, which the steps must not reach.
+    #[serde(default)]
+    pub servers: Vec<String>,
+}
+
+/// A progress update from a build. The last update is the result.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BuildUpdate {
+    /// The current step, starting at 1. Step 0 is preparation.
+    Step(u32),
+    Done(BuildProduct),
+    /// The build failed and would fail on any node.
+    Failed(BuildFailure),
+    /// The build failed because of this node, and may succeed on another.
+    Broken(String),
+}
+
+/// The output of a successful build.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BuildProduct {
+    pub artifact: Digest,
+    /// The image ID, if the artifact is a container image.
+    #[serde(default)]
+    pub image: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BuildFailure {
+    /// The cause, for example `exited with status 1`.
+    pub why: String,
+    /// The last lines of the step's output.
+    #[serde(default)]
+    pub last_lines: Vec<String>,
+}

@@ -1,0 +1,165 @@
+//! An agent's reports on the status of its allocations.
+
+use serde::{Deserialize, Serialize};
+
+use super::Blob;
+use crate::ids::{AllocId, Name};
+use crate::reason::{Exit, Reason};
+use crate::spec::Resources;
+use crate::time::Timestamp;
+use crate::units::Bytes;
+
+/// Maximum size of an allocation's status as MessagePack. A larger status is neither sent nor accepted.
+pub const STATUS_MAX: usize = 64 << 10;
+/// Maximum size of workload-supplied text in a reason or status, in bytes.
+pub const TEXT_MAX: usize = 512;
+
+/// The changes on a node since its last report. The first report of a session contains the full state.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Report {
+    /// Generation of the desired set that the agent is applying.
+    pub generation: u64,
+    /// Encoded [`AllocStatus`] values.
+    pub statuses: Vec<Blob>,
+    /// Allocations the agent has stopped, cleaned up and forgotten.
+    pub gone: Vec<AllocId>,
+}
+
+/// The phase of a replica, as last reported by its agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Phase {
+    /// Placed, but not yet picked up by the agent.
+    Pending,
+    /// Being prepared or started.
+    Starting,
+    /// The process is running.
+    Running,
+    /// Exited and waiting to be restarted.
+    Backoff,
+    /// Being stopped.
+    Stopping,
+    /// Stopped as requested. Terminal.
+    Stopped,
+    /// Cannot run on this node, so the control plane must place a replacement. Terminal.
+    Failed,
+}
+
+impl Phase {
+    /// All phases, ordered so that `ALL[phase as usize]` is `phase`.
+    pub const ALL: [Phase; 7] =
+        [Phase::Pending, Phase::Starting, Phase::Running, Phase::Backoff, Phase::Stopping, Phase::Stopped, Phase::Failed];
+
+    pub fn is_terminal(self) -> bool {
+        matches!(self, Phase::Stopped | Phase::Failed)
+    }
+}
+
+/// The status of an allocation, as observed by its agent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AllocStatus {
+    pub id: AllocId,
+    /// Incremented by the node on each change. A status with an older number is ignored.
+    pub seq: u64,
+    pub phase: Phase,
+    /// Whether the readiness check passes. Without a check, whether the replica is running.
+    pub ready: bool,
+    /// When the replica became ready.
+    #[serde(default)]
+    pub ready_since: Option<Timestamp>,
+    /// The reason why the replica is not running and ready, if any.
+    #[serde(default)]
+    pub reason: Option<Reason>,
+    /// The number of starts after the first.
+    pub restarts: u32,
+    #[serde(default)]
+    pub pid: Option<u32>,
+    #[serde(default)]
+    pub started_at: Option<Timestamp>,
+    #[serde(default)]
+    pub last_exit: Option<Exit>,
+    /// Requested limits that this node does not enforce. This only happens in an unprivileged `optimus dev`.
+    #[serde(default)]
+    pub unenforced: Vec<String>,
+    /// The last lines of output, sent with failures only. At most [`LAST_LINES_MAX`], each at most [`TEXT_MAX`] bytes.
+    #[serde(default)]
+    pub last_lines: Vec<String>,
+    /// The limits currently applied. Unset if the agent is too old to report them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<Resources>,
+    /// The usage of the replica's volumes, measured periodically.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<VolumeUsage>,
+}
+
+/// The space used by a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeUsage {
+    pub name: Name,
+    /// Rounded to steps of about a sixteenth, because every status change is replicated to all servers.
+    pub used: Bytes,
+    /// The size limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<Bytes>,
+    /// Whether the file system enforces the limit.
+    #[serde(default)]
+    pub enforced: bool,
+}
+
+impl AllocStatus {
+    /// Returns the initial status of an allocation that has not been reported yet.
+    pub fn unknown(id: AllocId) -> Self {
+        AllocStatus {
+            id,
+            seq: 0,
+            phase: Phase::Pending,
+            ready: false,
+            ready_since: None,
+            reason: None,
+            restarts: 0,
+            pid: None,
+            started_at: None,
+            last_exit: None,
+            unenforced: vec![],
+            last_lines: vec![],
+            limits: None,
+            volumes: vec![],
+        }
+    }
+
+    /// Returns the reason for the last exit, if it was a failure and the replica has not been ready since.
+    fn crash_reason(&self) -> Option<Reason> {
+        let exit = self.last_exit.clone().filter(|exit| !self.ready && self.restarts > 0 && exit.code != Some(0))?;
+        Some(match exit.oom {
+            Some(oom) => Reason::OutOfMemory { exit, oom },
+            None => Reason::Exited { exit },
+        })
+    }
+
+    /// Returns the status's reason. If that is only "starting" or absent, the last crash is preferred.
+    pub fn effective_reason(&self) -> Option<Reason> {
+        let starts = matches!(self.reason, None | Some(Reason::Starting));
+        self.crash_reason().filter(|_| starts).or_else(|| self.reason.clone())
+    }
+
+    /// Like [`Self::effective_reason`], with the last log line attached to a failure.
+    pub fn diagnosis(&self) -> Option<Reason> {
+        let reason = match &self.reason {
+            // Right after a restart, the crash is more informative than a failing readiness check.
+            Some(Reason::NotReady { .. }) => self.crash_reason().or_else(|| self.reason.clone())?,
+            _ => self.effective_reason()?,
+        };
+        match self.last_lines.iter().rev().find(|line| !line.trim().is_empty()) {
+            Some(line) if !reason.is_benign() => {
+                let line = line.trim().chars().take(LAST_LINE_MAX).collect();
+                Some(Reason::LastLine { reason: Box::new(reason), line })
+            }
+            _ => Some(reason),
+        }
+    }
+}
+
+/// Maximum length of the log line in a reason, in characters.
+const LAST_LINE_MAX: usize = 200;
+/// Maximum number of log lines sent with a failure.
+pub const LAST_LINES_MAX: usize = 20;
