@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use self::destination::BackupDestination;
-use self::directory::{self, DIRECTORIES_MAX};
+use self::directory::DIRECTORIES_MAX;
 use super::check::Validator;
 use super::error::{nearest, printable};
 use super::job::{MissedRunPolicy, Schedule};
