@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use optimus_common::Span;
-use optimus_core::state::{Command, Rotation, RotationDecision, RotationPhase, evaluate_rotation, explain_rotation};
+use optimus_core::ca_rotation::{RotationDecision, evaluate_rotation, explain_rotation};
+use optimus_core::state::{Command, Rotation, RotationPhase};
 use tokio_util::sync::CancellationToken;
 
 use crate::store::Store;

@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use optimus_common::api::v1::{CaPhase, CaRotation, ClusterView, ServerRole, ServerView};
 use optimus_common::{NodeId, Timestamp, clock_skew, codec};
-use optimus_core::state::{Rewrap, RotationPhase, State, explain_rotation, rotation_waits_for};
+use optimus_core::ca_rotation::{explain_rotation, rotation_waits_for};
+use optimus_core::state::{Rewrap, RotationPhase, State};
 use optimus_host::telemetry::ErrorChain;
 use serde::{Deserialize, Serialize};
 

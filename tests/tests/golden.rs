@@ -24,20 +24,14 @@ use optimus_common::{
     AllocId, BuildId, Bytes, ClusterId, DeploymentId, Millicores, Name, NodeId, Reason, RunId, Span, Timestamp, TokenId, UserName,
     WorkloadKey,
 };
-use optimus_core::deployments::analysis::Sample;
-use optimus_core::state::BuildStep;
 use optimus_core::state::access::PasswordHash;
 use optimus_core::state::command::*;
-use optimus_core::state::{AccessChange, Actor, AuditEntry, AuditResult};
 use optimus_core::state::{
-    ArtifactChange, ArtifactProvenance, ClusterMember, Proposal, ReleaseOriginRecord, RotationPhase, RunPhase, ScheduledTime, SkipReason,
-    State,
+    AccessChange, Actor, ArtifactChange, ArtifactProvenance, AuditEntry, AuditResult, BackupOutcome, BackupPhase, BackupStep, BackupTask,
+    BuildStep, ClusterMember, DrillRecord, ObjectRef, PlacementStrategy, Pool, Proposal, Quota, QuotaKey, RecoveryPoint,
+    ReleaseOriginRecord, RepositoryUsageRecord, Rewrap, RotationPhase, RunPhase, Sample, ScheduledTime, SecretKey, SecretScope,
+    SecretVersion, SkipReason, State, Trigger, Volume, VolumeKey, Webhook, WebhookChange, WrappedDataKey,
 };
-use optimus_core::state::{BackupOutcome, BackupPhase, BackupStep, BackupTask, DrillRecord, RecoveryPoint, RepositoryUsageRecord, Trigger};
-use optimus_core::state::{
-    ObjectRef, PlacementStrategy, Pool, Quota, QuotaKey, Rewrap, SecretKey, SecretScope, Volume, VolumeKey, WrappedDataKey,
-};
-use optimus_core::state::{SecretVersion, Webhook, WebhookChange};
 use optimus_tests::harness::repo_root;
 use uuid::Uuid;
 

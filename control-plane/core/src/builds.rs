@@ -19,7 +19,7 @@ use optimus_common::spec::build::{AtRun, BuildPlan, Tool};
 use optimus_common::spec::placement::architecture;
 use optimus_common::{BuildId, NodeId, Reason, Span, Timestamp};
 
-use crate::reconciler::wait_ends_at;
+use crate::future_timestamps::wait_ends_at;
 use crate::scheduler::{self, attribute_value};
 use crate::state::{Build, BuildStep, DEFAULT_POOL, Node, State};
 

@@ -16,3 +16,12 @@ pub(crate) fn is_far_future(at: Timestamp, now: Timestamp) -> bool {
 pub(crate) fn zero_if_future(at: Timestamp, now: Timestamp) -> Timestamp {
     if is_far_future(at, now) { Timestamp(0) } else { at }
 }
+
+/// A wait that starts further ahead than this comes from a leader whose clock was wrong.
+const WAIT_START_SKEW_MAX: Span = Span::secs(30);
+
+/// Returns when a wait that began at `since` ends. A start time from a wrong clock may be hours ahead; such a wait ends
+/// now.
+pub(crate) fn wait_ends_at(since: Timestamp, wait: Span, now: Timestamp) -> Timestamp {
+    if since > now + WAIT_START_SKEW_MAX { now } else { since + wait }
+}

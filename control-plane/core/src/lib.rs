@@ -2,15 +2,29 @@
 //!
 //! This crate never reads a clock, draws a random number, or opens a file or socket. The proposer fixes every
 //! nondeterministic input and passes it as an argument, so `apply` produces the same state on every server.
+//!
+//! The modules form layers, and each imports only from those above it in this list:
+//!
+//! 1. [`access`] and `future_timestamps` define basic types and rules.
+//! 2. [`state`] holds the tables, commands and events, with their queries and predicates.
+//! 3. [`scheduler`], [`deployments`], [`jobs`], [`drain`] and the other feature modules make decisions.
+//! 4. [`reconciler`] combines those decisions into the next batch of changes.
+//! 5. [`apply`] turns commands into state, and [`view`] turns state into API types.
+//! 6. [`dry_run`] runs the reconciler and `apply` on a copy of the state.
+#![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod access;
+pub mod apply;
 pub mod backups;
 pub mod builds;
+pub mod ca_rotation;
 pub mod deployments;
 pub mod drain;
+pub mod dry_run;
 pub mod endpoints;
 mod future_timestamps;
+pub mod grants;
 pub mod jobs;
 pub mod reconciler;
 pub mod scheduler;

@@ -38,7 +38,8 @@ use http::header::{AUTHORIZATION, ORIGIN, UPGRADE};
 use http::{HeaderMap, Method};
 use optimus_common::env::Entropy;
 use optimus_common::{KeyId, Name, SessionId, Span, Timestamp, UserName};
-pub use optimus_core::access::{Grants, Permission, Permissions, Scope};
+pub use optimus_core::access::{Permission, Permissions, Scope};
+pub use optimus_core::grants::Grants;
 use optimus_core::state::access::{Access, ApiKey};
 use optimus_core::state::{AccessChange, State};
 

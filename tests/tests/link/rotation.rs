@@ -93,7 +93,7 @@ async fn ca_rotation_works_for_connected_offline_and_joining_agents() {
     .await;
     assert!(matches!(&*awake.status.borrow(), LinkStatus::Connected { .. }));
     assert_eq!(cluster.phase(), Some(RotationPhase::Sign), "the node that sleeps holds it up");
-    let why = optimus_core::state::explain_rotation(&cluster.server.store.now()).unwrap();
+    let why = optimus_core::ca_rotation::explain_rotation(&cluster.server.store.now()).unwrap();
     assert!(why.contains("; 1 node still holds a certificate of the old CA: asleep; "), "{why}");
 
     // Tokens of both CAs admit nodes.
@@ -200,7 +200,7 @@ async fn aborted_rotation_does_not_affect_agents() {
     cluster.propose_ok(cluster.server.identity.next_ca(&cluster.server.store.now(), DAY).unwrap()).await;
     until("the agent trusts the new CA", || cluster.server.store.now().nodes[&node].ca_trusted == 1).await;
     assert_eq!(cluster.phase(), Some(RotationPhase::Announce));
-    let why = optimus_core::state::explain_rotation(&cluster.server.store.now()).unwrap();
+    let why = optimus_core::ca_rotation::explain_rotation(&cluster.server.store.now()).unwrap();
     assert!(why.contains("; 1 server has not taken the new CA: ") && why.contains(" (s2); given up in 1h"), "{why}");
     cluster.propose_ok(Command::AbortRotation { number: 1 }).await;
     until("the agent trusts the old CA alone", || cluster.server.store.now().nodes[&node].ca_trusted == 0).await;

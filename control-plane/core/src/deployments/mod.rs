@@ -18,12 +18,10 @@
 
 pub mod analysis;
 pub(crate) mod gates;
-mod plan;
 mod preflight;
 mod release_step;
 mod step;
 
-pub use plan::{DeployPlan, MAX_SIMULATED_PASSES, PlannedAction, PlannedChange, PlannedChangeKind, WorkloadDryRun, plan_deploy};
 pub use preflight::{LeaderObservations, PrefetchResult, PrefetchTask, preflight};
 pub(crate) use preflight::{PrefetchStatus, prefetch_status};
 pub use release_step::RELEASE_STEP_MARGIN;
@@ -37,8 +35,7 @@ use optimus_common::protocol::{AllocStatus, Phase};
 use optimus_common::spec::{Driver, Strategy, WorkloadSpec};
 use optimus_common::{Span, Timestamp};
 
-use crate::reconciler::keeps_previous_release;
-use crate::state::{Alloc, Deployment, Release, State, Workload};
+use crate::state::{Alloc, Deployment, State, Workload, keeps_previous_release};
 
 /// A deployment fails before its deadline if a new replica restarts this often without becoming ready, or if a slot
 /// fails on this many nodes. Waiting longer would show nothing new.
@@ -102,30 +99,10 @@ pub(crate) fn serving_replicas(state: &State, workload: &Workload) -> u32 {
     kept.map_or(workload.copies, |before| before.min(workload.copies))
 }
 
-/// Returns whether a replica of release `from` can be updated in place to `to`, without a restart.
-pub fn can_update_in_place(state: &State, from: &Release, to: &Release) -> bool {
-    let fresh = |number: u64| state.release(&to.key, number).is_none_or(|r| r.fresh);
-    from.number != to.number
-        && !from.secrets_require_restart(&to.spec, &to.secrets)
-        && !(from.number + 1..=to.number).any(fresh)
-        && !from.spec.must_restart_for(&to.spec)
-}
-
 /// Returns the effective strategy. A deployment with no previous release, or with no replicas to restart, is rolling.
 pub fn strategy_of(old: Option<&WorkloadSpec>, new: &WorkloadSpec, fresh: bool) -> Strategy {
     match old {
         Some(old) if fresh || old.must_restart_for(new) => new.update.strategy,
         _ => Strategy::Rolling,
-    }
-}
-
-impl Deployment {
-    /// Returns whether the old replicas currently all stay alongside the new ones.
-    pub fn keeps_old(&self) -> bool {
-        match self.strategy {
-            Strategy::Rolling => false,
-            Strategy::Canary => !self.promoted,
-            Strategy::BlueGreen => self.step == 0,
-        }
     }
 }

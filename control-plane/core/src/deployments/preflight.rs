@@ -7,9 +7,8 @@ use optimus_common::spec::{Kind, RunOn};
 use optimus_common::{Bytes, DeploymentId, NodeId, Reason, Timestamp, WorkloadKey};
 
 use super::{fetch_timeout, serving_replicas};
-use crate::reconciler::daemon_nodes;
-use crate::scheduler::{self, AllocatedResources};
-use crate::state::{Deployment, JobRun, Release, RunPhase, State, VolumeKey, Workload};
+use crate::scheduler::{self, daemon_nodes};
+use crate::state::{AllocatedResources, Deployment, JobRun, Release, RunPhase, State, VolumeKey, Workload};
 
 /// Facts that the leader holds in memory, outside the replicated state.
 #[derive(Debug, Clone, Default)]

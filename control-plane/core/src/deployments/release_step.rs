@@ -9,7 +9,7 @@ use optimus_common::api::v1::DeploymentPhase;
 use optimus_common::protocol::RELEASE_SLOT;
 use optimus_common::{Reason, Span, Timestamp};
 
-use crate::reconciler::wait_ends_at;
+use crate::future_timestamps::wait_ends_at;
 use crate::state::{Alloc, Deployment, Release, State, Workload};
 
 /// Time allowed, in addition to the command's timeout, for a node to start the command and report its result.

@@ -4,10 +4,9 @@ use optimus_common::api::v1::DeploymentPhase;
 use optimus_common::spec::{Strategy, UpdatePolicy};
 use optimus_common::{Reason, Timestamp};
 
-use super::analysis::{self, Traffic};
-use super::{RELAPSES_MAX, ROUTERS_MAX_WAIT, ReleaseCommandGate};
-use crate::reconciler::wait_ends_at;
-use crate::state::{Deployment, DeploymentStep};
+use super::{RELAPSES_MAX, ROUTERS_MAX_WAIT, ReleaseCommandGate, analysis};
+use crate::future_timestamps::wait_ends_at;
+use crate::state::{Deployment, DeploymentStep, Traffic};
 
 /// The reconciler's counts for a deployment, including the decisions of the current pass.
 pub(crate) struct RolloutObservation<'a> {

@@ -136,7 +136,7 @@ impl DisruptionBudget<'_> {
     fn count(state: &State, workload: &Workload) -> u32 {
         let Some(release) = state.release(&workload.key, workload.release) else { return 0 };
         let copies = crate::deployments::serving_replicas(state, workload);
-        let stays = |a: &&std::sync::Arc<Alloc>| a.run && !a.migrate && a.is_ready() && crate::reconciler::is_node_reachable(state, a);
+        let stays = |a: &&std::sync::Arc<Alloc>| a.run && !a.migrate && a.is_ready() && crate::state::is_node_reachable(state, a);
         let ready: std::collections::BTreeSet<u32> =
             state.allocs_of(&workload.key).filter(|a| a.index < copies).filter(stays).map(|a| a.index).collect();
         let must = copies.saturating_sub(wave_size(&release.spec, copies));

@@ -12,8 +12,8 @@ use optimus_common::spec::Kind;
 use optimus_common::{AllocId, NodeId, Timestamp, WorkloadKey};
 
 use super::kind_of;
-use crate::scheduler::{AllocatedResources, affinity_weight, allocated_resources, attribute_value, fits_with};
-use crate::state::{Alloc, Node, PlacementStrategy, State};
+use crate::scheduler::{affinity_weight, allocated_resources, attribute_value, fits_with};
+use crate::state::{Alloc, AllocatedResources, Node, PlacementStrategy, State};
 
 /// Two nodes count as balanced if their utilization differs by at most this many thousandths.
 const BALANCE_TOLERANCE: u64 = 200;

@@ -136,9 +136,7 @@ fn start_waiting_runs(state: &State, workload: &Workload, rules: &RunPolicy, dec
     let lingers = |run: &&Arc<JobRun>| {
         run.phase.is_final()
             && run.started_at.is_some()
-            && run
-                .slots()
-                .any(|slot| state.allocs_in_slot(key, slot).any(|a| !a.has_ended() && crate::reconciler::is_node_reachable(state, a)))
+            && run.slots().any(|slot| state.allocs_in_slot(key, slot).any(|a| !a.has_ended() && crate::state::is_node_reachable(state, a)))
     };
     let waiting: Vec<u64> = state.live_runs(key).filter(|r| r.phase == RunPhase::Waiting).map(|r| r.number).collect();
     if waiting.is_empty() {

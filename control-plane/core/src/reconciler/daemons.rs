@@ -13,10 +13,14 @@ use optimus_common::api::v1::DeploymentPhase;
 use optimus_common::reason::InfeasibleReason;
 use optimus_common::{AllocId, NodeId, Reason, Timestamp};
 
-use super::{ENDED_ALLOCS_KEPT, ReconcilePass, is_node_reachable, keeps_previous_release, retry_at, wait_ends_at};
-use crate::deployments::{RESTARTS_MAX, can_update_in_place, deadline_at, failed_too_often};
-use crate::scheduler::{self, PlacementRequest, check_constraints};
-use crate::state::{Alloc, Deployment, DeploymentStep, Node, Placement, Release, State, Workload};
+use super::{ENDED_ALLOCS_KEPT, ReconcilePass, retry_at};
+use crate::deployments::{RESTARTS_MAX, deadline_at, failed_too_often};
+use crate::future_timestamps::wait_ends_at;
+use crate::scheduler::{self, PlacementRequest, check_constraints, daemon_nodes};
+use crate::state::{
+    Alloc, Deployment, DeploymentStep, Node, Placement, Release, State, Workload, can_update_in_place, is_node_reachable,
+    keeps_previous_release,
+};
 
 /// Rollout progress of a daemon on one node.
 #[derive(Debug, Clone, PartialEq)]
@@ -31,15 +35,6 @@ enum NodeProgress {
     Empty,
     /// The target release does not fit. Another release may keep running there.
     NoCapacity,
-}
-
-/// Returns the nodes that should run a daemon: those that match and are up. A cordoned node keeps its replica but gets
-/// no new one.
-pub fn daemon_nodes<'a>(state: &'a State, workload: &'a Workload, release: &'a Release) -> impl Iterator<Item = &'a Arc<Node>> {
-    state.nodes.values().filter(move |node| {
-        let holds = || state.allocs_on(node.id).any(|a| a.key == workload.key && a.run && !a.migrate);
-        node.up && check_constraints(node, &release.spec).is_ok() && (!node.cordoned || holds())
-    })
 }
 
 /// Lists the nodes that lack their daemon replica, each with the reason.

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use optimus_common::spec::{DisconnectPolicy, ReconnectKeep};
 use optimus_common::{Reason, Span, Timestamp};
 
-use super::slot::{Slot, is_node_reachable};
-use super::{ReconcilePass, wait_ends_at};
-use crate::state::{Alloc, State};
+use super::ReconcilePass;
+use super::slot::Slot;
+use crate::future_timestamps::wait_ends_at;
+use crate::state::{Alloc, State, is_node_reachable};
 
 /// For this long after a node returns, the last reported status of its allocations is treated as stale.
 const STATUS_GRACE_PERIOD: Span = Span::secs(3);

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use optimus_common::api::v1::DeploymentPhase;
 use optimus_common::{AllocId, NodeId, Reason, Timestamp};
 
-use super::{ReconcilePass, is_node_reachable};
+use super::ReconcilePass;
 use crate::jobs;
 use crate::scheduler::PlacementRequest;
-use crate::state::{Alloc, Command, DeploymentStep, JobRun, Placement, Release, RunPhase, State, Workload};
+use crate::state::{Alloc, Command, DeploymentStep, JobRun, Placement, Release, RunPhase, State, Workload, is_node_reachable};
 
 /// Number of a job's newest ended allocations whose records are kept.
 pub const JOB_ENDED_ALLOCS_KEPT: usize = 20;

@@ -23,11 +23,11 @@ mod slot_transitions;
 mod steady_state;
 mod target;
 
-pub use daemons::{daemon_nodes, daemon_parallelism};
+pub use daemons::daemon_parallelism;
 pub use desired::{OpenSecret, desired_allocs, encode_desired};
 pub use job_allocs::JOB_ENDED_ALLOCS_KEPT;
 pub use steady_state::WorkloadTracker;
-pub(crate) use target::{keeps_previous_release, replicas_for_step};
+pub(crate) use target::replicas_for_step;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,19 +36,20 @@ use optimus_common::protocol::RELEASE_SLOT;
 use optimus_common::spec::Kind;
 use optimus_common::{AllocId, Reason, Span, Timestamp, WorkloadKey};
 
+use self::rollout::Rollout;
+use self::slot::{Slot, SlotStage};
+use self::slot_transitions::SlotReconciler;
+use self::target::RolloutTarget;
 use crate::deployments::{
     self, LeaderObservations, PrefetchStatus, PrefetchTask, ROUTERS_MAX_WAIT, ReleaseCommandGate, StepDecision, awaits_release_command,
     prefetch_status, preflight, release_command_gate,
 };
-use crate::drain;
-use crate::endpoints;
-use crate::future_timestamps::is_far_future;
+use crate::future_timestamps::{is_far_future, wait_ends_at};
 use crate::scheduler::{self, PlacementRequest, PreemptionDecision, SchedulerView};
-use crate::state::{Alloc, Command, Deployment, DeploymentStep, Placement, Plan, Release, SlotFailures, State, Workload};
-use rollout::Rollout;
-use slot::{Slot, SlotStage};
-use slot_transitions::SlotReconciler;
-use target::RolloutTarget;
+use crate::state::{
+    Alloc, Command, Deployment, DeploymentStep, Placement, Plan, Release, SlotFailures, State, Workload, is_node_reachable,
+};
+use crate::{drain, endpoints};
 
 /// Maximum number of placements in one batch. The rest follow in the next batch.
 pub const PLACEMENTS_MAX: usize = 500;
@@ -60,8 +61,6 @@ pub const ENDED_ALLOCS_KEPT: usize = 2;
 /// doubles after the second.
 const RETRY_DELAY: Span = Span::secs(1);
 const RETRY_DELAY_MAX: Span = Span::secs(60);
-/// A stored timestamp further ahead than this comes from a leader whose clock was wrong.
-const MAX_CLOCK_SKEW: Span = Span::secs(30);
 
 /// The changes to propose now, and when to reconcile again if the state does not change.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -212,22 +211,11 @@ pub fn unplaced_slots(state: &State, workload: &Workload, now: Timestamp, limit:
     open.filter_map(|index| Some((index, unplaced_reason(state, workload, index, now)?))).take(limit).collect()
 }
 
-/// Returns when a wait that began at `since` ends. A start time from a wrong clock may be hours ahead; such a wait ends
-/// now.
-pub(crate) fn wait_ends_at(since: Timestamp, wait: Span, now: Timestamp) -> Timestamp {
-    if since > now + MAX_CLOCK_SKEW { now } else { since + wait }
-}
-
 /// Returns the earliest time at which the slot may get another allocation.
 fn retry_at(failures: &SlotFailures, now: Timestamp) -> Timestamp {
     let doublings = failures.count.saturating_sub(2).min(16);
     let delay = if failures.count < 2 { Span(0) } else { Span((RETRY_DELAY.0 << doublings).min(RETRY_DELAY_MAX.0)) };
     wait_ends_at(failures.last_at, delay, now)
-}
-
-/// Returns whether the allocation's node is up.
-pub(crate) fn is_node_reachable(state: &State, alloc: &Alloc) -> bool {
-    slot::is_node_reachable(state, alloc)
 }
 
 /// Working state of one reconcile pass.
@@ -415,7 +403,7 @@ impl<'a> ReconcilePass<'a> {
         let mut left = false;
         for alloc in self.state.allocs_of(&workload.key).filter(|a| !a.has_ended()) {
             // An unreachable node does not block the removal. It stops the allocation when it returns.
-            left |= slot::is_node_reachable(self.state, alloc) || self.may_hold_lease(alloc);
+            left |= is_node_reachable(self.state, alloc) || self.may_hold_lease(alloc);
             if alloc.run {
                 self.stop(alloc, Reason::StopRequested);
             }

@@ -8,11 +8,11 @@ use optimus_common::spec::Strategy;
 use optimus_common::{Reason, Timestamp};
 
 use super::disconnected;
-use super::slot::{Slot, SlotStage, is_node_reachable};
+use super::slot::{Slot, SlotStage};
 use super::target::RolloutTarget;
 use crate::deployments::{self, RESTARTS_MAX, ReleaseCommandGate, RolloutDiagnosis, RolloutObservation, StepDecision};
 use crate::scheduler;
-use crate::state::{Alloc, Deployment, State, Workload};
+use crate::state::{Alloc, Deployment, State, Workload, is_node_reachable};
 
 pub(super) struct Rollout<'a> {
     pub state: &'a State,

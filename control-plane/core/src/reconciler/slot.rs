@@ -5,7 +5,7 @@ use std::sync::Arc;
 use optimus_common::{Reason, Span, Timestamp};
 
 use super::disconnected::{Reconnected, find_reconnected};
-use crate::state::{Alloc, Release, State, Workload};
+use crate::state::{Alloc, Release, State, Workload, is_node_reachable};
 
 /// The allocations with one replica index. A slot holds one in steady state, and two while it moves to another release
 /// or away from a lost node.
@@ -115,14 +115,9 @@ pub(super) fn runs_after_stop_hook(alloc: &Alloc) -> bool {
     matches!(alloc.status.as_ref().and_then(|s| s.reason.as_ref()), Some(Reason::AfterStopRuns { .. }))
 }
 
-/// Returns whether the allocation's node is up.
-pub(super) fn is_node_reachable(state: &State, alloc: &Alloc) -> bool {
-    state.nodes.get(&alloc.node).is_some_and(|n| n.up)
-}
-
 /// Returns when a ready allocation will have been ready for `min_ready`.
 fn healthy_at(state: &State, alloc: &Alloc, now: Timestamp, min_ready: Span) -> Option<Timestamp> {
     let resized = state.release(&alloc.key, alloc.release).is_none_or(|release| !alloc.awaits_limits(&release.spec));
     let since = alloc.status.as_ref().filter(|_| resized && alloc.is_ready())?.ready_since?;
-    Some(super::wait_ends_at(since, min_ready, now))
+    Some(crate::future_timestamps::wait_ends_at(since, min_ready, now))
 }

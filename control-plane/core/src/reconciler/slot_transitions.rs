@@ -9,13 +9,12 @@ use optimus_common::{AllocId, NodeId, Reason, Span};
 use uuid::Uuid;
 
 use super::disconnected::is_unknown;
-use super::slot::{Slot, SlotStage, is_node_reachable};
+use super::slot::{Slot, SlotStage};
 use super::target::RolloutTarget;
 use super::{ReconcilePass, retry_at};
-use crate::deployments::can_update_in_place;
 use crate::endpoints;
 use crate::scheduler::{self, PlacementRequest};
-use crate::state::{Alloc, Placement, Release, Workload};
+use crate::state::{Alloc, Placement, Release, Workload, can_update_in_place, is_node_reachable};
 
 /// Interval for checking whether an exclusive allocation on an unreachable node has been fenced.
 const FENCE_POLL_INTERVAL: Span = Span::millis(500);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use optimus_common::api::v1::DeploymentPhase;
 use optimus_common::spec::{Strategy, WorkloadSpec};
 
-use crate::state::{Deployment, Release, State, Workload};
+use crate::state::{Deployment, Release, State, Workload, keeps_previous_release};
 
 /// Limits on how fast replicas are replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -132,12 +132,6 @@ fn max_running_replicas(state: &State, spec: &WorkloadSpec, workload: &Workload,
     let leaves = if state.allocs_of(&workload.key).any(|a| a.run && a.migrate) { surge } else { 0 };
     let beside = if deployment.strategy == Strategy::BlueGreen { copies } else { spec.update.canary.resolve_ceil(copies) };
     all + beside + leaves
-}
-
-/// Returns whether replicas of the previous release may still be placed.
-pub(crate) fn keeps_previous_release(workload: &Workload, newest: &Deployment) -> bool {
-    let held = newest.phase == DeploymentPhase::Failed && workload.release == newest.release;
-    newest.from_release.is_some() && (newest.phase.is_forward() || held)
 }
 
 /// Returns how many replicas of its release a deployment requires at its current step.

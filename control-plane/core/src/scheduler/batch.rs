@@ -10,13 +10,11 @@ use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::WorkloadSpec;
 use optimus_common::{NodeId, Timestamp, WorkloadKey};
 
-use super::constraint;
-use super::fit;
 use super::score::{FAILURE_PENALTY, Score, ScoreInputs, spread_bonus};
 use super::spread::{self, SpreadCounts, SpreadValues};
 use super::view::NodeEntry;
-use crate::deployments::can_update_in_place;
-use crate::state::{Alloc, PlacementStrategy, Release, State};
+use super::{constraint, fit};
+use crate::state::{Alloc, PlacementStrategy, Release, State, can_update_in_place};
 
 /// Results that all nodes of a class share for this release.
 #[derive(Debug, Clone)]

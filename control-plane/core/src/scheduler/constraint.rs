@@ -1,15 +1,13 @@
 //! Static constraints, which do not depend on what runs on a node: driver, architecture, pool and attribute rules.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use optimus_common::codec;
-use optimus_common::protocol::NodeFingerprint;
 use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::placement::architecture;
 use optimus_common::spec::{Affinity, Attribute, Constraint, Driver, NodeField, Placement, WorkloadSpec};
 
-use crate::state::{DEFAULT_POOL, Node};
+use crate::state::{DEFAULT_POOL, Node, Release, State, Workload};
 
 /// Returns a node's value for an attribute.
 pub fn attribute_value<'n>(node: &'n Node, attribute: &Attribute) -> Option<Cow<'n, str>> {
@@ -94,14 +92,11 @@ pub(crate) fn uses_unique_attributes(spec: &WorkloadSpec) -> bool {
         || spread.iter().any(|s| own(&s.attribute))
 }
 
-/// Hashes a node's attributes into a class. Nodes of one class get the same results in this module, except for their
-/// unique attributes.
-pub(crate) fn class_of(node: &Node) -> u128 {
-    let NodeFingerprint { cpu, memory, arch, kernel, cgroup, drivers, attributes, disk, .. } = &node.facts;
-    let attributes: BTreeMap<&String, &String> = attributes.iter().filter(|(name, _)| *name != "hostname").collect();
-    let class_key = (cpu, memory, arch, kernel, cgroup, drivers, node.labels(), attributes, node.pool(), disk);
-    let hash = blake3::hash(&codec::to_msgpack(&class_key));
-    let mut first = [0; 16];
-    first.copy_from_slice(&hash.as_bytes()[..16]);
-    u128::from_be_bytes(first)
+/// Returns the nodes that should run a daemon: those that match and are up. A cordoned node keeps its replica but gets
+/// no new one.
+pub fn daemon_nodes<'a>(state: &'a State, workload: &'a Workload, release: &'a Release) -> impl Iterator<Item = &'a Arc<Node>> {
+    state.nodes.values().filter(move |node| {
+        let holds = || state.allocs_on(node.id).any(|a| a.key == workload.key && a.run && !a.migrate);
+        node.up && check_constraints(node, &release.spec).is_ok() && (!node.cordoned || holds())
+    })
 }

@@ -7,11 +7,8 @@ use optimus_common::protocol::DeviceGroup;
 use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::{DeviceRequest, WorkloadSpec};
 
-use super::fit::{AllocatedResources, allocated_resources};
-use crate::state::{Node, State};
-
-/// A node's device: its kind (`nvidia/gpu/a100`) and ID.
-pub type Device = (String, String);
+use super::fit::allocated_resources;
+use crate::state::{AllocatedResources, Device, Node, State};
 
 /// Returns the full kind of a group's devices, such as `nvidia/gpu/a100`.
 pub fn kind_of(group: &DeviceGroup) -> String {

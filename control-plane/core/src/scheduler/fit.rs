@@ -1,6 +1,5 @@
 //! Feasibility checks for placements. They run when a plan is made and again when it is committed.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use optimus_common::injected_bugs::is_injected;
@@ -8,80 +7,8 @@ use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::{Kind, WorkloadSpec};
 use optimus_common::{AllocId, Bytes, Millicores, Name, NodeId, Timestamp, WorkloadKey};
 
-use super::device::{self, Device};
-use super::{constraint, quota};
-use crate::state::{Alloc, Node, QuotaKey, State, VolumeKey};
-
-/// The resources of a node that are held by allocations that have not stopped.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct AllocatedResources {
-    /// Millicores.
-    pub cpu: u64,
-    /// Bytes.
-    pub memory: u64,
-    /// Bytes.
-    pub disk: u64,
-    /// Number of allocations that hold each port. It exceeds one only if an agent reports an ended allocation as
-    /// running again.
-    pub ports: BTreeMap<u16, u32>,
-    pub devices: BTreeMap<Device, u32>,
-    /// Number of allocations at each priority.
-    pub priorities: BTreeMap<u8, u32>,
-    pub allocs: u32,
-}
-
-fn increment<K: Ord>(held: &mut BTreeMap<K, u32>, key: K) {
-    *held.entry(key).or_default() += 1;
-}
-
-fn decrement<K: Ord>(held: &mut BTreeMap<K, u32>, key: &K) {
-    if let Some(n) = held.get_mut(key) {
-        *n -= 1;
-        if *n == 0 {
-            held.remove(key);
-        }
-    }
-}
-
-impl AllocatedResources {
-    pub(crate) fn add(&mut self, ports: &[(String, u16)], devices: &[Device], spec: &WorkloadSpec) {
-        self.allocs += 1;
-        ports.iter().for_each(|(_, port)| increment(&mut self.ports, *port));
-        devices.iter().for_each(|device| increment(&mut self.devices, device.clone()));
-        increment(&mut self.priorities, spec.placement.priority);
-        self.cpu += u64::from(spec.resources.cpu.0);
-        self.memory += spec.resources.memory_request.0;
-        self.disk += spec.placement.disk.0;
-    }
-
-    /// Adds an allocation. If its release is missing, which should not happen, only the count increases.
-    pub(crate) fn add_alloc(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
-        match spec {
-            Some(spec) => self.add(&alloc.ports, &alloc.devices, spec),
-            None => self.allocs += 1,
-        }
-    }
-
-    pub(crate) fn remove_alloc(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
-        self.allocs = self.allocs.saturating_sub(1);
-        let Some(spec) = spec else { return };
-        alloc.ports.iter().for_each(|(_, port)| decrement(&mut self.ports, port));
-        alloc.devices.iter().for_each(|device| decrement(&mut self.devices, device));
-        decrement(&mut self.priorities, &spec.placement.priority);
-        self.cpu = self.cpu.saturating_sub(u64::from(spec.resources.cpu.0));
-        self.memory = self.memory.saturating_sub(spec.resources.memory_request.0);
-        self.disk = self.disk.saturating_sub(spec.placement.disk.0);
-    }
-
-    /// Returns the totals without `alloc`.
-    pub(crate) fn without(&self, alloc: &Alloc, spec: &WorkloadSpec) -> AllocatedResources {
-        let mut rest = self.clone();
-        if alloc.holds_resources() {
-            rest.remove_alloc(alloc, Some(spec));
-        }
-        rest
-    }
-}
+use super::{constraint, device, quota};
+use crate::state::{Alloc, AllocatedResources, Node, QuotaKey, ReservedResources, State, VolumeKey};
 
 /// Returns the resources held on a node, from an index in the state. An allocation holds its resources until it is
 /// reported as ended.
@@ -222,7 +149,7 @@ pub(crate) fn check_resources(
 /// quotas must allow the increase.
 pub fn fits_resized(state: &State, alloc: &Alloc, old: &WorkloadSpec, new: &WorkloadSpec) -> bool {
     let Some(node) = state.nodes.get(&alloc.node) else { return false };
-    let given_back = quota::ReservedResources::for_replica(Some(old));
+    let given_back = ReservedResources::for_replica(Some(old));
     let used = |scope: &QuotaKey| {
         let mut used = quota::usage(state, scope);
         used.subtract(&given_back);

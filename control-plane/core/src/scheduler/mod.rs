@@ -23,14 +23,14 @@ mod spread;
 mod tests;
 mod view;
 
-pub use constraint::{attribute_value, check_constraints};
-pub use device::{Device, assign_devices, kind_of as device_kind};
+pub use constraint::{attribute_value, check_constraints, daemon_nodes};
+pub use device::{assign_devices, kind_of as device_kind};
 pub use explain::{explain_placement, unschedulable_reason};
-pub use fit::{AllocatedResources, allocated_resources, fits, fits_resized, fits_with};
+pub use fit::{allocated_resources, fits, fits_resized, fits_with};
 pub use preempt::{PREEMPTION_DISTANCE, PreemptionDecision};
-pub use quota::{ReservedResources, usage};
+pub use quota::usage;
 pub use score::Score;
 pub use view::{NodeEvaluation, PlacementRequest, SchedulerView};
 
-pub(crate) use constraint::{affinity_weight, class_of};
+pub(crate) use constraint::affinity_weight;
 pub(crate) use fit::capacity;

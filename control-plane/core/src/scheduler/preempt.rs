@@ -7,10 +7,9 @@
 use optimus_common::reason::InfeasibleReason;
 use optimus_common::{AllocId, NodeId, Timestamp};
 
-use super::device;
-use super::fit::{self, AllocatedResources};
 use super::view::{PlacementRequest, SchedulerView};
-use crate::state::{Alloc, Node, Release, State};
+use super::{device, fit};
+use crate::state::{Alloc, AllocatedResources, Node, Release, State};
 
 /// An allocation can be preempted only by a workload whose priority is at least this much higher.
 pub const PREEMPTION_DISTANCE: u8 = 10;

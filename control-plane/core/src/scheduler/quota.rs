@@ -4,52 +4,7 @@ use optimus_common::WorkloadKey;
 use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::WorkloadSpec;
 
-use crate::state::{Quota, QuotaKey, State};
-
-/// The total resources reserved by a set of allocations.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct ReservedResources {
-    /// Millicores.
-    pub cpu: u64,
-    /// Bytes.
-    pub memory: u64,
-    /// Bytes.
-    pub disk: u64,
-    pub copies: u64,
-    pub devices: u64,
-}
-
-impl ReservedResources {
-    /// Returns the reservation of one replica. If its release is gone, only the replica is counted.
-    pub fn for_replica(spec: Option<&WorkloadSpec>) -> ReservedResources {
-        let Some(spec) = spec else { return ReservedResources { copies: 1, ..ReservedResources::default() } };
-        ReservedResources {
-            cpu: u64::from(spec.resources.cpu.0),
-            memory: spec.resources.memory_request.0,
-            disk: spec.placement.disk.0,
-            copies: 1,
-            devices: spec.placement.devices.iter().map(|d| u64::from(d.count)).sum(),
-        }
-    }
-
-    pub fn add(&mut self, other: &ReservedResources) {
-        let ReservedResources { cpu, memory, disk, copies, devices } = other;
-        self.cpu = self.cpu.saturating_add(*cpu);
-        self.memory = self.memory.saturating_add(*memory);
-        self.disk = self.disk.saturating_add(*disk);
-        self.copies = self.copies.saturating_add(*copies);
-        self.devices = self.devices.saturating_add(*devices);
-    }
-
-    pub fn subtract(&mut self, other: &ReservedResources) {
-        let ReservedResources { cpu, memory, disk, copies, devices } = other;
-        self.cpu = self.cpu.saturating_sub(*cpu);
-        self.memory = self.memory.saturating_sub(*memory);
-        self.disk = self.disk.saturating_sub(*disk);
-        self.copies = self.copies.saturating_sub(*copies);
-        self.devices = self.devices.saturating_sub(*devices);
-    }
-}
+use crate::state::{Quota, QuotaKey, ReservedResources, State};
 
 /// Returns the resources that a project or environment reserves on reachable nodes.
 pub fn usage(state: &State, key: &QuotaKey) -> ReservedResources {

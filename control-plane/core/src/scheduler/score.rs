@@ -5,8 +5,8 @@
 
 use optimus_common::spec::WorkloadSpec;
 
-use super::fit::{AllocatedResources, capacity};
-use crate::state::{Node, PlacementStrategy};
+use super::fit::capacity;
+use crate::state::{AllocatedResources, Node, PlacementStrategy};
 
 /// The maximum value of a term.
 pub const MAX_TERM: u32 = 1000;

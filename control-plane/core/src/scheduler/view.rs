@@ -8,11 +8,9 @@ use optimus_common::spec::WorkloadSpec;
 use optimus_common::{AllocId, Name, NodeId, Timestamp, WorkloadKey};
 
 use super::batch::PlacementBatch;
-use super::fit::{self, AllocatedResources};
-use super::quota::{self, ReservedResources};
 use super::score::Score;
-use super::{constraint, device};
-use crate::state::{Alloc, Node, QuotaKey, Release, State, VolumeKey};
+use super::{constraint, device, fit, quota};
+use crate::state::{Alloc, AllocatedResources, Node, QuotaKey, Release, ReservedResources, State, VolumeKey};
 
 /// A request to place one allocation.
 #[derive(Debug, Clone, Copy)]

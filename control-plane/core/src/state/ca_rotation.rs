@@ -17,10 +17,8 @@
 use optimus_common::{NodeId, Span, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::tables::{Cluster, State};
+use super::Cluster;
 
-/// Maximum number of pending members listed by name.
-const NAMED_MAX: usize = 5;
 /// Time that servers and live nodes have to trust the new CA before the rotation is aborted. Nothing has changed for
 /// any member by then.
 pub const ANNOUNCE_TIMEOUT: Span = Span(3_600_000);
@@ -77,7 +75,7 @@ pub struct Rotation {
 }
 
 impl Rotation {
-    /// Returns the time limit of the current phase. [`evaluate_rotation`] decides what happens when it is reached.
+    /// Returns the time limit of the current phase. [`evaluate_rotation`](crate::ca_rotation::evaluate_rotation) decides what happens when it is reached.
     pub fn limit(&self) -> Span {
         match self.phase {
             RotationPhase::Announce => ANNOUNCE_TIMEOUT,
@@ -155,126 +153,4 @@ impl Cluster {
             RotationPhase::Sign => rotation.from,
         })
     }
-}
-
-/// The next step of a rotation.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RotationDecision {
-    /// No rotation is in progress.
-    Idle,
-    /// The phase is complete, and these members are left behind.
-    Advance(PendingMembers),
-    /// The announcement timed out waiting for these members, so the old CA stays.
-    Abort(PendingMembers),
-    Wait(PendingMembers),
-}
-
-/// The members that have not completed the current phase.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PendingMembers {
-    pub servers: Vec<u64>,
-    pub nodes: Vec<NodeId>,
-}
-
-/// Decides the next step of the rotation. The leader calls this before proposing a step, and `apply` calls it again.
-pub fn evaluate_rotation(state: &State) -> RotationDecision {
-    let Some(rotation) = state.cluster.as_ref().and_then(|c| c.authorities.rotation.as_ref()) else { return RotationDecision::Idle };
-    let new = rotation.number;
-    let late = rotation.remaining() == Span(0);
-    let servers = state.servers.values().filter(|row| match rotation.phase {
-        RotationPhase::Announce => row.ca_trusted < new,
-        RotationPhase::Sign => row.ca_trusted < new || row.ca_signer < new,
-    });
-    let nodes = state.nodes.values().filter(|row| match rotation.phase {
-        RotationPhase::Announce => row.up && row.ca_trusted < new,
-        // Nodes that are down count too, except those that an earlier rotation already left behind.
-        RotationPhase::Sign => (row.ca_trusted < new || row.ca_signer < new) && (row.up || row.ca_trusted >= rotation.from),
-    });
-    let left = PendingMembers { servers: servers.map(|row| row.id).collect(), nodes: nodes.map(|row| row.id).collect() };
-    let is_up = |id: &NodeId| state.nodes.get(id).is_some_and(|row| row.up);
-    let nodes_hold = match rotation.phase {
-        _ if rotation.force => false,
-        // A node that is up is not locked out by a timeout. It has a problem that an operator should see.
-        RotationPhase::Sign if late => left.nodes.iter().any(is_up),
-        _ => !left.nodes.is_empty(),
-    };
-    // A server that was left behind could not rejoin, so wait for it or for an operator to remove it.
-    if left.servers.is_empty() && !nodes_hold && !state.servers.is_empty() {
-        return RotationDecision::Advance(left);
-    }
-    match rotation.phase {
-        RotationPhase::Announce if late => RotationDecision::Abort(left),
-        RotationPhase::Sign if late => {
-            RotationDecision::Wait(PendingMembers { nodes: left.nodes.into_iter().filter(is_up).collect(), ..left })
-        }
-        _ => RotationDecision::Wait(left),
-    }
-}
-
-/// Describes the members that the rotation is waiting for.
-pub fn rotation_waits_for(state: &State) -> Vec<String> {
-    let Some(rotation) = state.cluster.as_ref().and_then(|c| c.authorities.rotation.as_ref()) else { return vec![] };
-    match evaluate_rotation(state) {
-        RotationDecision::Idle | RotationDecision::Advance(_) => vec![],
-        RotationDecision::Wait(left) | RotationDecision::Abort(left) => describe_pending(state, rotation.phase, &left),
-    }
-}
-
-fn describe_pending(state: &State, phase: RotationPhase, left: &PendingMembers) -> Vec<String> {
-    let what = match phase {
-        RotationPhase::Announce => ("has not taken the new CA", "have not taken the new CA"),
-        RotationPhase::Sign => ("still holds a certificate of the old CA", "still hold certificates of the old CA"),
-    };
-    let mut out = Vec::new();
-    if !left.servers.is_empty() {
-        let named =
-            left.servers.iter().map(|id| state.servers.get(id).map_or_else(|| id.to_string(), |row| format!("{id} ({})", row.name)));
-        out.push(describe_members("server", what, named.collect()));
-    }
-    if !left.nodes.is_empty() {
-        out.push(describe_members("node", what, node_names(state, &left.nodes)));
-    }
-    out
-}
-
-/// Describes the rotation's phase, pending members and remaining time in one sentence.
-pub fn explain_rotation(state: &State) -> Option<String> {
-    let rotation = state.cluster.as_ref()?.authorities.rotation.as_ref()?;
-    // Round up to minutes, the resolution at which the leader measures.
-    let left = match rotation.remaining() {
-        Span(0) => None,
-        Span(left) => Some(Span(left.div_ceil(60_000) * 60_000)),
-    };
-    let (phase, until) = match (rotation.phase, left) {
-        (RotationPhase::Announce, Some(left)) => ("the new CA is announced, the old one signs", format!("given up in {left}")),
-        (RotationPhase::Announce, None) => ("the new CA is announced, the old one signs", "given up now".to_owned()),
-        (RotationPhase::Sign, Some(left)) => {
-            ("the new CA signs, the old one is still trusted", format!("in {left} dropped without those who are away"))
-        }
-        (RotationPhase::Sign, None) => ("the new CA signs, the old one is still trusted", format!("overdue after {}", rotation.limit())),
-    };
-    let why = rotation_waits_for(state);
-    Some(match why.is_empty() {
-        true => format!("CA rotation: {phase}"),
-        false => format!("CA rotation: {phase}; {}; {until}", why.join("; ")),
-    })
-}
-
-/// Describes why the announcement was aborted.
-pub(crate) fn explain_abort(state: &State, left: &PendingMembers) -> String {
-    describe_pending(state, RotationPhase::Announce, left).join("; ")
-}
-
-/// Returns the display names of nodes.
-pub(crate) fn node_names(state: &State, nodes: &[NodeId]) -> Vec<String> {
-    nodes.iter().map(|id| state.nodes.get(id).map_or_else(|| id.to_string(), |row| row.facts.name.clone())).collect()
-}
-
-/// Formats a sentence such as `2 nodes still hold certificates of the old CA: host-3, host-7`.
-pub(crate) fn describe_members(kind: &str, (one, many): (&str, &str), names: Vec<String>) -> String {
-    let count = names.len();
-    let more = if count > NAMED_MAX { format!(" and {} more", count - NAMED_MAX) } else { String::new() };
-    let named = names.iter().take(NAMED_MAX).map(String::as_str).collect::<Vec<_>>().join(", ");
-    let (s, what) = if count == 1 { ("", one) } else { ("s", many) };
-    format!("{count} {kind}{s} {what}: {named}{more}")
 }

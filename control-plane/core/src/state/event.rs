@@ -1,6 +1,4 @@
-//! The details of events.
-//!
-//! Details are stored as values and formatted when read, as in the [audit log](super::audit_snapshot).
+//! Stored events and their details.
 
 use std::fmt;
 
@@ -10,7 +8,75 @@ use optimus_common::join_token::Role;
 use optimus_common::{KeyId, Reason, Span, Timestamp, clock_skew};
 use serde::{Deserialize, Serialize};
 
-use super::{Binding, CommandError, Event, RunPhase, SkipReason};
+use super::{Binding, CommandError, RunPhase, SkipReason};
+
+pub const EVENTS_KEPT: usize = 10_000;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Event {
+    pub index: u64,
+    pub n: u32,
+    pub at: Timestamp,
+    pub kind: EventKind,
+    /// The object that the event is about, such as `shop/prod/web`, `shop/prod/web-0` or `node/host-1`.
+    pub subject: String,
+    /// The message text, used if not all servers supported structured details when the event occurred.
+    pub message: String,
+    #[serde(default)]
+    pub reason: Option<Reason>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub what: Option<EventDetail>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EventKind {
+    ClusterCreated,
+    ClusterUpgraded,
+    ServerJoined,
+    ServerLeaving,
+    ServerLeft,
+    NodeJoined,
+    NodeUp,
+    NodeDown,
+    NodeRemoved,
+    CaRotation,
+    ClockSkew,
+    TokenCreated,
+    TokenRefused,
+    DeploymentStarted,
+    DeploymentEnded,
+    WorkloadScaled,
+    WorkloadStopped,
+    WorkloadRemoved,
+    CopyPlaced,
+    CopyStarted,
+    CopyReady,
+    CopyNotReady,
+    CopyExited,
+    CopyStopped,
+    CopyFailed,
+    DeploymentShifted,
+    DeploymentPromoted,
+    DeploymentPaused,
+    CopyUpdated,
+    RunStarted,
+    RunEnded,
+    RunSkipped,
+    NodeChanged,
+    NodeDraining,
+    NodeDrained,
+    Rebalanced,
+    SecretSet,
+    /// A user attached to a replica.
+    CopyEntered,
+    Backup,
+    EnvironmentChanged,
+    DeploymentHeld,
+    DeploymentApproved,
+    AccessChanged,
+    Build,
+}
 
 /// The details of one event. New variants must be added at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

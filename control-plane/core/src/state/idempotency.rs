@@ -1,17 +1,26 @@
-//! Stored results of requests, so that a retry takes effect only once.
-//!
-//! There are two kinds of request ID. A request with an `Idempotency-Key` may be retried for a day, at any server.
-//! Evicting its result early would break that guarantee, so a sender that exceeds its limit gets an error instead. All
-//! other requests are retried only by the servers themselves, within seconds, so the oldest of their results are
-//! evicted.
+//! Stored results of requests, so that a retry takes effect only once.  There are two kinds of request ID. A request
+//! with an `Idempotency-Key` may be retried for a day, at any server. Evicting its result early would break that
+//! guarantee, so a sender that exceeds its limit gets an error instead. All other requests are retried only by the
+//! servers themselves, within seconds, so the oldest of their results are evicted.
 
 use std::sync::Arc;
 
 use optimus_common::ids::RequestId;
 use optimus_common::{Span, Timestamp};
+use serde::{Deserialize, Serialize};
 
-use super::{ApplyResult, IdempotencyRecord, State};
+use super::{ApplyResult, State};
 use crate::future_timestamps::is_far_future;
+
+/// The stored result of a request, returned for its retries.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdempotencyRecord {
+    pub at: Timestamp,
+    pub index: u64,
+    /// Digest of the request body, to detect a different body under the same key.
+    pub digest: Vec<u8>,
+    pub answer: ApplyResult,
+}
 
 /// Number of results kept for requests without an idempotency key.
 pub const REQUESTS_KEPT: usize = 10_000;
@@ -50,19 +59,19 @@ pub(super) fn weight(answer: &ApplyResult) -> u64 {
 
 impl State {
     /// Returns whether one more result can be kept for the guaranteed time.
-    pub(super) fn can_store_result(&self, id: RequestId) -> bool {
+    pub(crate) fn can_store_result(&self, id: RequestId) -> bool {
         let held = sender(id).map(|sender| self.indexes.keyed_weight.get(&sender).copied().unwrap_or_default());
         held.is_none_or(|held| held < IDEMPOTENCY_KEYS_PER_SENDER_MAX && self.indexes.keyed.len() < IDEMPOTENCY_KEYS_MAX)
     }
 
-    pub(super) fn store_result(&mut self, id: RequestId, answered: IdempotencyRecord) {
+    pub(crate) fn store_result(&mut self, id: RequestId, answered: IdempotencyRecord) {
         self.indexes.index_result(id, &answered);
         self.requests.insert(id, Arc::new(answered));
     }
 
     /// Evicts expired results, and the oldest unkeyed ones over the limit. The expiry of a result with a far-future
     /// timestamp is unknown, so it is evicted only while there is no space for `next`.
-    pub(super) fn evict_results(&mut self, at: Timestamp, next: Option<RequestId>) {
+    pub(crate) fn evict_results(&mut self, at: Timestamp, next: Option<RequestId>) {
         for keyed in [false, true] {
             loop {
                 let rows = if keyed { &self.indexes.keyed } else { &self.indexes.requests };

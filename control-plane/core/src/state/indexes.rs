@@ -9,9 +9,10 @@ use optimus_common::spec::WorkloadSpec;
 use optimus_common::{AllocId, DeploymentId, Name, NodeId, WorkloadKey};
 use uuid::Uuid;
 
-use super::tables::*;
-use super::{EnvironmentKey, idempotency};
-use crate::scheduler::{self, AllocatedResources, ReservedResources};
+use super::{
+    Alloc, AllocatedResources, Deployment, EnvironmentKey, IdempotencyRecord, JobRun, Node, Release, ReservedResources, State, Workload,
+    class_of, idempotency,
+};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Indexes {
@@ -163,7 +164,7 @@ impl State {
     }
 
     pub(crate) fn class_of(&self, node: &Node) -> u128 {
-        self.indexes.classes.get(&node.id).copied().unwrap_or_else(|| scheduler::class_of(node))
+        self.indexes.classes.get(&node.id).copied().unwrap_or_else(|| class_of(node))
     }
 
     /// Returns a workload's stored deployments, oldest first.
@@ -257,7 +258,7 @@ impl State {
 
     /// Recomputes a node's class after its facts have changed.
     pub(crate) fn update_node_class(&mut self, id: NodeId) {
-        if let Some(class) = self.nodes.get(&id).map(|node| scheduler::class_of(node)) {
+        if let Some(class) = self.nodes.get(&id).map(|node| class_of(node)) {
             self.indexes.classes.insert(id, class);
         }
     }
@@ -324,7 +325,7 @@ impl State {
                 }
             }
         }
-        fresh.classes = self.nodes.iter().map(|(id, node)| (*id, scheduler::class_of(node))).collect();
+        fresh.classes = self.nodes.iter().map(|(id, node)| (*id, class_of(node))).collect();
         for deployment in self.deployments.values() {
             insert(&mut fresh.deployments, deployment.key.clone(), deployment.id);
         }

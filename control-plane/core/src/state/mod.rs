@@ -1,49 +1,66 @@
-//! The replicated state. Its tables are persistent maps, so a reader takes a snapshot with one cheap clone.
+//! The replicated state: tables, commands and events. [`crate::apply`] applies commands to it.
+//!
+//! The tables are persistent maps, so a reader takes a snapshot with one cheap clone.
 
 pub mod access;
-mod alloc;
-pub mod apply;
+mod allocs;
 mod artifacts;
 pub mod audit;
 pub mod audit_snapshot;
 mod backups;
 mod builds;
 pub mod ca_rotation;
+mod cluster;
 pub mod command;
+mod deployments;
+mod drains;
 mod environments;
 mod etag;
 mod event;
 mod idempotency;
 mod indexes;
-mod operations;
-mod placing;
+mod jobs;
+mod nodes;
+mod pools;
+mod quotas;
+mod resources;
 mod secrets;
 pub mod snapshot;
 mod subscribers;
-pub mod tables;
+mod tables;
+mod traffic;
+mod volumes;
 mod webhooks;
+mod workloads;
 
 pub use access::{Access, AccessChange, AccessChangeError, Binding, Subject};
-pub use apply::attach_message;
+pub use allocs::*;
 pub use artifacts::*;
 pub use audit::{Actor, Audit, AuditEntry, AuditResult, AuditRow};
 pub use audit_snapshot::AuditSnapshot;
 pub use backups::*;
 pub use builds::*;
-pub use ca_rotation::{
-    CaRotationState, ClusterMember, OVERLAP_BOUNDS, OVERLAP_DEFAULT, PendingMembers, Rewrap, Rotation, RotationDecision, RotationPhase,
-    evaluate_rotation, explain_rotation, rotation_waits_for,
-};
+pub use ca_rotation::{CaRotationState, ClusterMember, OVERLAP_BOUNDS, OVERLAP_DEFAULT, Rewrap, Rotation, RotationPhase};
+pub use cluster::*;
 pub use command::{
     ApplyResult, Command, CommandError, DeployItem, DeploymentAction, DeploymentStep, JobRunRequest, LEVEL, NewLimits, NodeChange,
     Placement, Plan, Proposal, RunStep, ServerFacts,
 };
+pub use deployments::*;
+pub use drains::*;
 pub use environments::*;
 pub use etag::ObjectRef;
-pub use event::EventDetail;
+pub use event::*;
 pub use idempotency::*;
-pub use placing::*;
+pub use jobs::*;
+pub use nodes::*;
+pub use pools::*;
+pub use quotas::*;
+pub use resources::*;
 pub use secrets::*;
 pub use subscribers::*;
 pub use tables::*;
+pub use traffic::*;
+pub use volumes::*;
 pub use webhooks::*;
+pub use workloads::*;

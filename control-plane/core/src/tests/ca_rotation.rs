@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::{facts, id};
+use crate::ca_rotation::{RotationDecision, evaluate_rotation, explain_rotation, rotation_waits_for};
 use crate::state::*;
 use optimus_common::join_token::Role;
 use optimus_common::{ClusterId, NodeId, Span, Timestamp, TokenId};

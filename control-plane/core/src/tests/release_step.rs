@@ -65,7 +65,7 @@ fn finished_command_releases_resources_without_stop() {
     world.release_command_exit = Some(0);
     world.step_agents();
     assert!(world.commands()[0].run);
-    assert_eq!(scheduler::allocated_resources(&world.state, command.node), scheduler::AllocatedResources::default());
+    assert_eq!(scheduler::allocated_resources(&world.state, command.node), AllocatedResources::default());
 }
 
 #[test]

@@ -40,7 +40,7 @@ fn active_deployments(state: &State) -> impl Iterator<Item = &std::sync::Arc<Dep
 /// number of serving slots.
 fn bounds(state: &State, workload: &Workload) -> (u32, u32, u32) {
     let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
-    let deployment = newest.filter(|d| !d.phase.is_final() || crate::reconciler::keeps_previous_release(workload, d));
+    let deployment = newest.filter(|d| !d.phase.is_final() || crate::state::keeps_previous_release(workload, d));
     let own = update_of(state, &workload.key, workload.release);
     let copies = workload.copies;
     let slots = deployment.and_then(|d| d.from_copies).unwrap_or(copies).max(copies);

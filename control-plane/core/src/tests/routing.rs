@@ -217,7 +217,7 @@ fn migrating_replica_stops_after_replacement_is_ready() {
 
 #[test]
 fn dry_run_matches_real_deploy() {
-    use crate::deployments::{PlannedAction, PlannedChangeKind, plan_deploy};
+    use crate::dry_run::{PlannedAction, PlannedChangeKind, plan_deploy};
     for update in [rolling(1), rolling(3), canary(), blue_green(), UpdatePolicy { auto_promote: true, ..canary() }] {
         let mut world = World::new(2);
         world.deploy("web", versioned_spec(1, 4, update.clone()));
@@ -268,7 +268,7 @@ fn conditional_deploy_rejects_stale_revision() {
 
 #[test]
 fn canary_analysis_uses_only_current_step_counts() {
-    use crate::deployments::analysis::Sample;
+    use crate::state::Sample;
     let step = |weight| optimus_common::spec::CanaryStep { weight, bake: Span::secs(60) };
     let update = UpdatePolicy { strategy: Strategy::Canary, steps: vec![step(10), step(50)], ..UpdatePolicy::default() };
     let mut world = World::new(2);

@@ -5,10 +5,9 @@ use optimus_common::api::v1 as api;
 use optimus_common::api::v1::{DeploymentPhase, DeploymentStepView, ReasonView};
 use optimus_common::spec::{Kind, Strategy};
 
-use crate::deployments::analysis::{self, Sample};
-use crate::deployments::{self, ReleaseCommandGate, preflight, release_command_gate};
-use crate::reconciler;
-use crate::state::{Deployment, PhaseHistoryEntry, State};
+use crate::deployments::{self, ReleaseCommandGate, analysis, preflight, release_command_gate};
+use crate::state::{Deployment, PhaseHistoryEntry, Sample, State};
+use crate::{reconciler, scheduler};
 
 pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
     let Deployment {
@@ -52,7 +51,7 @@ pub fn deployment(state: &State, row: &Deployment) -> api::Deployment {
     let wanted = workload.map_or(0, |w| match counted_release {
         // A job is deployed once it may run. It has replicas only while runs are active.
         Some(release) if release.spec.kind == Kind::Job => 0,
-        Some(release) if release.spec.kind == Kind::Daemon => reconciler::daemon_nodes(state, w, release).count() as u32,
+        Some(release) if release.spec.kind == Kind::Daemon => scheduler::daemon_nodes(state, w, release).count() as u32,
         _ if phase.is_forward() => reconciler::replicas_for_step(state, w, row),
         _ => w.copies,
     });

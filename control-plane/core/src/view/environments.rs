@@ -6,7 +6,7 @@ use optimus_common::api::environments as api;
 use optimus_common::api::v1::{ReasonView, ReleaseOrigin};
 use optimus_common::{Name, Reason, Timestamp};
 
-use super::{live_allocs, wanted_and_ready};
+use super::workloads::{live_allocs, wanted_and_ready};
 use crate::state::{Environment, EnvironmentKey, ReleaseOriginRecord, State, Workload};
 
 /// Number of workloads listed with an environment.

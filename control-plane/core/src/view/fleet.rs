@@ -8,8 +8,9 @@ use optimus_common::api::v1::WorkloadPhase;
 use optimus_common::protocol::Phase;
 use optimus_common::{Timestamp, WorkloadKey};
 
+use super::jobs::job_problem;
 use super::summary::SummaryCache;
-use super::wanted_and_ready;
+use super::workloads::wanted_and_ready;
 use crate::state::{Alloc, Release, State, Workload};
 
 /// Number of degraded workloads listed by name.
@@ -20,7 +21,7 @@ const DEGRADED_SHOWN: usize = 20;
 pub(super) fn phase(state: &State, row: &Workload, release: Option<&Arc<Release>>, live: &[&Arc<Alloc>]) -> (WorkloadPhase, u32, u32) {
     let (wanted, ready) = wanted_and_ready(state, row, release, live);
     let under_way = row.deployment.and_then(|id| state.deployments.get(&id)).is_some_and(|d| !d.phase.is_final());
-    let failing = super::operate::job_problem(state, row, release).is_some();
+    let failing = job_problem(state, row, release).is_some();
     let phase = match (row.stopped, under_way, ready >= wanted && !failing) {
         (true, ..) => WorkloadPhase::Stopped,
         (_, true, _) => WorkloadPhase::Deploying,

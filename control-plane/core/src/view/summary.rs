@@ -11,7 +11,9 @@ use optimus_common::api::v1::WorkloadPhase;
 use optimus_common::protocol::Phase;
 use optimus_common::spec::Kind;
 
-use super::{fleet, is_on_live_node, live_allocs};
+use super::allocations::is_on_live_node;
+use super::fleet;
+use super::workloads::live_allocs;
 use crate::state::{State, Workload};
 use crate::state_diff::ChangedObject;
 

@@ -15,7 +15,8 @@ use optimus_common::api::access::{
 use optimus_common::api::v1::{Page, RemoveResponse};
 use optimus_common::secret::SecretValue;
 use optimus_common::{Name, UserName, codec};
-use optimus_core::access::{BuiltinRole, Grant, Grants};
+use optimus_core::access::BuiltinRole;
+use optimus_core::grants::{Grant, Grants};
 use optimus_core::state::access::{AccessChangeError, Subject};
 use optimus_core::state::{self, AccessChange, Command, CommandError, State};
 use serde::Deserialize;

@@ -307,7 +307,7 @@ async fn open_session(
 /// enough. Checks only the newest events.
 fn has_recent_event(state: &State, alloc: &Alloc, by: &str, description: &str, now: Timestamp) -> bool {
     const SCAN_MAX: usize = 200;
-    let message = optimus_core::state::attach_message(by, description);
+    let message = optimus_core::apply::attach_message(by, description);
     let newest = state.events.values().rev().take(SCAN_MAX).take_while(|event| event.at.0 + FORWARD_EVENT_INTERVAL_MS > now.0);
     let subject = alloc.subject();
     newest.into_iter().any(|event| event.subject == subject && event.render_message() == message)

@@ -4,7 +4,8 @@ use axum::response::Response;
 use optimus_common::api::v1::{ActionResponse, ClusterView, RotateCaRequest, StateDigest, TransferRequest, TransferResponse};
 use optimus_common::reason::code;
 use optimus_common::spec::FieldError;
-use optimus_core::state::{Command, OVERLAP_BOUNDS, OVERLAP_DEFAULT, State, explain_rotation};
+use optimus_core::ca_rotation::explain_rotation;
+use optimus_core::state::{Command, OVERLAP_BOUNDS, OVERLAP_DEFAULT, State};
 
 use super::actions;
 use crate::api::context::{Ctx, Freshness};

@@ -7,9 +7,8 @@ use axum::response::Response;
 use optimus_common::api::v1::{ActionResponse, EndpointAck, EndpointSet, Page, ReplicaTraffic};
 use optimus_common::reason::code;
 use optimus_common::spec::FieldError;
-use optimus_core::deployments::analysis::{LATENCY_BUCKETS, Sample};
 use optimus_core::endpoints;
-use optimus_core::state::{self, Command, State};
+use optimus_core::state::{self, Command, LATENCY_BUCKETS, Sample, State};
 
 use super::actions::commit_action;
 use super::workloads::{WorkloadsQuery, parse_key};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::response::Response;
 use http::header::ACCEPT;
 use optimus_common::api::v1::{Event, PAGE_DEFAULT, Page};
-use optimus_core::access;
+use optimus_core::grants::event_scope;
 use optimus_core::state::{self, EVENTS_KEPT, State};
 use optimus_core::view;
 
@@ -96,7 +96,7 @@ fn parse_position(text: &str) -> Result<EventPosition, ApiError> {
 }
 
 fn is_visible(event: &state::Event, reader: &Principal) -> bool {
-    reader.may(Permission::Events, &Scope::Everything) || reader.may(Permission::Events, &access::event_scope(event))
+    reader.may(Permission::Events, &Scope::Everything) || reader.may(Permission::Events, &event_scope(event))
 }
 
 /// Returns the position just before the newest `count` events that `reader` may see.

@@ -7,7 +7,7 @@ use axum::response::Response;
 use optimus_common::api::v1::{DeployRequest, PlanResponse, PlannedMove, PlannedWorkload, ReasonView, SpecChange};
 use optimus_common::spec::{ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, Reason, Timestamp, WorkloadKey};
-use optimus_core::deployments::{PlannedAction, PlannedChangeKind, WorkloadDryRun, plan_deploy};
+use optimus_core::dry_run::{PlannedAction, PlannedChangeKind, WorkloadDryRun, plan_deploy};
 use optimus_core::state::State;
 use optimus_core::state::command::DeployItem;
 use serde::Serialize;

@@ -1,4 +1,4 @@
-//! Captures an object before and after a command, for the audit log. Secret values are never included.
+//! Writes the audit log, with a snapshot of the object before and after each command. Secret values are never included.
 
 use optimus_common::environment::EnvironmentRules;
 use optimus_common::{KeyId, Name, NodeId, SessionId, TokenId, UserName};
@@ -9,8 +9,42 @@ use crate::state::audit::truncate_utf8;
 use crate::state::audit_snapshot::{AuditSnapshot, AuditSubject, AuditedApiKey, AuditedProvider, AuditedWorkload};
 use crate::state::{EnvironmentKey, QuotaKey, SecretKey, SecretScope, VolumeKey, Webhook, WebhookChange};
 
+impl Applier<'_> {
+    /// Applies a command and appends its audit entry, atomically.
+    pub(super) fn apply_audited(&mut self, actor: Actor, command: Command) -> ApplyResult {
+        self.actor = Some(actor.who.clone());
+        let named = audit_subject(&command);
+        let target = audit_target(&command);
+        let before = target.as_ref().map(|target| target.snapshot(self.state));
+        let answer = self.dispatch(command);
+        if is_injected("refusals-untold") && matches!(answer, ApplyResult::Refused(_)) {
+            return answer;
+        }
+        let after = target.as_ref().map(|target| target.snapshot(self.state));
+        let result = match &answer {
+            ApplyResult::Done { .. } | ApplyResult::Deployed { .. } => AuditResult::Done,
+            ApplyResult::Unchanged { .. } => AuditResult::Unchanged,
+            ApplyResult::Refused(refusal) => AuditResult::Refused(refusal.clone()),
+        };
+        let change = before.zip(after).filter(|(before, after)| before != after);
+        self.audit(vec![AuditEntry { at: self.at, actor, named, result, change, times: 1 }]);
+        answer
+    }
+
+    /// Returns whether the actor is a user, as opposed to the holder of the admin token.
+    pub(super) fn actor_is_user(&self) -> bool {
+        self.actor.as_ref().is_some_and(|who| who.starts_with("user "))
+    }
+
+    pub(super) fn audit(&mut self, entries: Vec<AuditEntry>) -> ApplyResult {
+        let audit: &mut Audit = Arc::make_mut(&mut self.state.audit);
+        entries.into_iter().for_each(|entry| audit.push(entry));
+        self.done()
+    }
+}
+
 /// The object that a command changes.
-pub(super) enum AuditTarget {
+enum AuditTarget {
     Workloads(Vec<WorkloadKey>),
     Secret(SecretKey),
     Quota(QuotaKey),
@@ -42,7 +76,7 @@ const ROLES_MAX: usize = 50;
 /// Maximum length of each text in an environment's rules, which may contain dozens.
 const RULE_TEXT_MAX: usize = 100;
 
-pub(super) fn audit_target(command: &Command) -> Option<AuditTarget> {
+fn audit_target(command: &Command) -> Option<AuditTarget> {
     Some(match command {
         Command::If { then, .. } => return audit_target(then),
         Command::Deploy { items } | Command::DeployIf { items, .. } | Command::Promote { items, .. } => {
@@ -85,7 +119,7 @@ pub(super) fn audit_target(command: &Command) -> Option<AuditTarget> {
 }
 
 /// Returns the subject of a command whose request names it in the body rather than in the path.
-pub(super) fn audit_subject(command: &Command) -> Option<AuditSubject> {
+fn audit_subject(command: &Command) -> Option<AuditSubject> {
     Some(match command {
         Command::If { then, .. } => return audit_subject(then),
         // A deployment that awaits approval has changed nothing that a snapshot would show.

@@ -5,8 +5,7 @@ use optimus_common::protocol::RELEASE_SLOT;
 use optimus_common::spec::Kind;
 
 use super::*;
-use crate::scheduler::Device;
-use crate::state::EnvironmentKey;
+use crate::state::{Device, EnvironmentKey};
 
 impl Applier<'_> {
     pub(super) fn apply_plan(&mut self, plan: Plan) -> ApplyResult {
@@ -164,7 +163,7 @@ impl Applier<'_> {
     /// Returns the newest deployment if replicas of its previous release may still be placed.
     pub(super) fn deployment_keeping_previous(&self, workload: &Workload) -> Option<&Arc<Deployment>> {
         let newest = workload.deployment.and_then(|id| self.state.deployments.get(&id));
-        newest.filter(|d| crate::reconciler::keeps_previous_release(workload, d))
+        newest.filter(|d| crate::state::keeps_previous_release(workload, d))
     }
 
     /// Marks an allocation for replacement on another node.
@@ -190,7 +189,7 @@ impl Applier<'_> {
         };
         let wanted = self.state.workloads.get(&alloc.key).is_some_and(|w| w.release == release);
         if !wanted
-            || !crate::deployments::can_update_in_place(self.state, old, new)
+            || !crate::state::can_update_in_place(self.state, old, new)
             || !scheduler::fits_resized(self.state, &alloc, &old.spec, &new.spec)
         {
             return false;

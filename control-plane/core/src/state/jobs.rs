@@ -1,15 +1,17 @@
-//! Stored rows for jobs and their runs, drains and rebalancing.
+//! Stored jobs and their runs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::OrdSet;
 use optimus_common::protocol::Phase;
-use optimus_common::{Reason, RunId, Span, Timestamp, WorkloadKey};
+use optimus_common::{Reason, RunId, Timestamp, WorkloadKey};
 use serde::{Deserialize, Serialize};
 
 use super::{Alloc, State};
-use crate::future_timestamps::zero_if_future;
+
+/// Maximum number of queued and active runs across all jobs.
+pub const RUNS_MAX: usize = 2000;
 
 /// The scheduling state of one job. It is created with the first release and removed with the workload.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -172,65 +174,6 @@ pub fn scheduled_run_id(job: &WorkloadKey, at: Timestamp) -> RunId {
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&hash.as_bytes()[..16]);
     RunId(uuid::Builder::from_custom_bytes(bytes).into_uuid())
-}
-
-/// The settings and progress of a node's drain.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Drain {
-    pub started_at: Timestamp,
-    /// Remaining allocations are stopped at this time, even without capacity elsewhere.
-    #[serde(default)]
-    pub deadline: Option<Timestamp>,
-    /// Leave daemons running.
-    #[serde(default)]
-    pub keep_daemons: bool,
-    /// Whether the node was cordoned before the drain. Cancelling restores this.
-    #[serde(default)]
-    pub was_cordoned: bool,
-    /// Time at which the node had no allocations left.
-    #[serde(default)]
-    pub done_at: Option<Timestamp>,
-}
-
-/// The rebalancing settings and the budget used so far.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RebalanceRow {
-    /// Rebalance automatically, not only on request.
-    pub automatic: bool,
-    /// Maximum number of replicas moved per interval.
-    pub moves: u32,
-    pub every: Span,
-    /// Start of the current interval. `moved` counts the moves since then.
-    #[serde(default)]
-    pub since: Timestamp,
-    #[serde(default)]
-    pub moved: u32,
-}
-
-impl Default for RebalanceRow {
-    fn default() -> Self {
-        RebalanceRow { automatic: false, moves: 3, every: Span::secs(600), since: Timestamp(0), moved: 0 }
-    }
-}
-
-impl super::Node {
-    /// Returns the node's labels. Operator labels override those of the agent.
-    pub fn labels(&self) -> BTreeMap<String, String> {
-        let mut labels = self.facts.labels.clone();
-        labels.extend(self.labels.iter().map(|(k, v)| (k.clone(), v.clone())));
-        labels
-    }
-    pub fn pool(&self) -> &str {
-        self.pool.as_ref().or(self.facts.pool.as_ref()).map_or(super::DEFAULT_POOL, |pool| pool.as_str())
-    }
-    /// Returns whether the node has an unfinished drain.
-    pub fn is_draining(&self) -> bool {
-        self.drain.as_ref().is_some_and(|d| d.done_at.is_none())
-    }
-    /// Returns whether the port is blocked because a foreign process recently held it.
-    pub(crate) fn is_port_blocked(&self, port: u16, now: Timestamp) -> bool {
-        self.blocked_ports.get(&port).is_some_and(|until| zero_if_future(*until, now + super::PORT_BLOCKED_FOR) > now)
-    }
 }
 
 impl State {

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::state::ca_rotation::{self, CaRotationState, ClusterMember, Rewrap, Rotation, RotationDecision, RotationPhase};
+use crate::ca_rotation;
+use crate::ca_rotation::RotationDecision;
+use crate::state::ca_rotation::{ANNOUNCE_TIMEOUT, CaRotationState, ClusterMember, Rewrap, Rotation, RotationPhase};
 use crate::state::{SecretScope, WrappedDataKey};
 
 impl Applier<'_> {
@@ -25,7 +27,7 @@ impl Applier<'_> {
             None if number != newest.saturating_add(1) => return ApplyResult::Refused(CommandError::RotationUnderWay),
             None => {}
         }
-        let (shortest, longest) = ca_rotation::OVERLAP_BOUNDS;
+        let (shortest, longest) = OVERLAP_BOUNDS;
         let (from, phase) = (*signing, RotationPhase::Announce);
         *newest = number;
         *steps += 1;
@@ -140,7 +142,7 @@ impl Applier<'_> {
         let left = match ca_rotation::evaluate_rotation(self.state) {
             RotationDecision::Advance(left) => left,
             RotationDecision::Abort(left) => {
-                let why = format!("after {}: {}", ca_rotation::ANNOUNCE_TIMEOUT, ca_rotation::explain_abort(self.state, &left));
+                let why = format!("after {}: {}", ANNOUNCE_TIMEOUT, ca_rotation::explain_abort(self.state, &left));
                 self.drop_announced(number, &why);
                 return self.done();
             }

@@ -123,9 +123,8 @@ impl Applier<'_> {
         if !matches!(deployment.phase, Shifting | Baking | Promoting) {
             return Err(DeploymentActionError::Unproved(deployment.phase));
         }
-        let ready = |a: &&Arc<Alloc>| {
-            a.run && a.release == deployment.release && a.is_ready() && crate::reconciler::is_node_reachable(self.state, a)
-        };
+        let ready =
+            |a: &&Arc<Alloc>| a.run && a.release == deployment.release && a.is_ready() && crate::state::is_node_reachable(self.state, a);
         let ready = self.state.allocs_of(&deployment.key).filter(ready).count() as u32;
         if ready < wanted { Err(DeploymentActionError::NotReady { ready, wanted }) } else { Ok(()) }
     }

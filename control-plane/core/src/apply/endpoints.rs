@@ -1,9 +1,9 @@
 //! Tracks endpoint generations and the routers' acknowledgements.
 
 use super::*;
-use crate::deployments::analysis::Sample;
 use crate::endpoints::ROUTER_TIMEOUT;
 use crate::future_timestamps::zero_if_future;
+use crate::state::Sample;
 
 /// An identical acknowledgement within this time is ignored.
 const ACK_DEDUP_WINDOW: Span = Span::secs(30);

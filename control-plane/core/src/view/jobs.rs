@@ -1,18 +1,14 @@
-//! Converts jobs, runs, drains and rebalancing to API types.
+//! Converts jobs and their runs to API types.
 
 use std::sync::Arc;
 
-use optimus_common::api::v1 as api;
-use optimus_common::api::v1::ReasonView;
+use optimus_common::Timestamp;
+use optimus_common::api::v1::{self as api, ReasonView};
 use optimus_common::spec::Kind;
-use optimus_common::{NodeId, Timestamp};
 
-use crate::drain;
+use super::REPLICAS_SHOWN;
 use crate::jobs;
-use crate::state::{Alloc, JobRow, JobRun, Node, RebalanceRow, Release, RunPhase, SkipReason, State, Trigger, Workload};
-
-/// Number of replicas listed with a run or as remaining in a drain.
-const REPLICAS_SHOWN: usize = 100;
+use crate::state::{Alloc, JobRow, JobRun, Release, RunPhase, SkipReason, State, Trigger, Workload};
 
 fn run_phase(phase: RunPhase) -> api::RunPhase {
     match phase {
@@ -122,49 +118,4 @@ pub(super) fn job_problem(state: &State, row: &Workload, release: Option<&Arc<Re
     }
     let last = state.runs_of(&row.key).rev().find(|r| r.phase.is_final() && r.phase != RunPhase::Cancelled)?;
     if last.phase == RunPhase::Failed { last.reason.clone() } else { None }
-}
-
-pub(super) fn drain(state: &State, row: &Node) -> Option<api::DrainView> {
-    let drain = row.drain.as_ref()?;
-    let left = if drain.done_at.is_some() { vec![] } else { drain::remaining_allocs(state, row.id) };
-    let left = left.into_iter().take(REPLICAS_SHOWN).map(|(copy, why)| api::DrainRemainingReplica { copy, why }).collect();
-    Some(api::DrainView {
-        started_at: drain.started_at,
-        deadline: drain.deadline,
-        keep_daemons: drain.keep_daemons,
-        done_at: drain.done_at,
-        left,
-    })
-}
-
-pub fn drain_preview(state: &State, node: NodeId, keep_daemons: bool, now: Timestamp) -> api::DrainPreview {
-    let drain::DrainSimulation { replicas: copies, waves } = drain::preview(state, node, keep_daemons, now);
-    let fate = |drain::PreviewedReplica { replica: copy, key: _, fate }| {
-        let (fate, to, reason) = match fate {
-            drain::DrainEffect::Moves { to: _, to_name } => ("moves", Some(to_name), None),
-            drain::DrainEffect::Waits { why } => ("waits", None, Some(ReasonView::from(&why))),
-            drain::DrainEffect::Finishes => ("finishes", None, None),
-            drain::DrainEffect::StopsLast => ("stops_last", None, None),
-            drain::DrainEffect::Stays => ("stays", None, None),
-        };
-        api::DrainPreviewEntry { copy, fate: fate.into(), to, reason }
-    };
-    api::DrainPreview { node, copies: copies.into_iter().map(fate).collect(), waves }
-}
-
-pub fn rebalance_settings(state: &State) -> api::RebalanceSettings {
-    let RebalanceRow { automatic, moves, every, .. } = state.rebalance.unwrap_or_default();
-    api::RebalanceSettings { automatic, moves, every }
-}
-
-pub fn rebalance_moves(state: &State, moves: &[drain::ProposedMove]) -> Vec<api::RebalanceMove> {
-    let name = |node: &NodeId| state.nodes.get(node).map_or_else(|| node.to_string(), |n| n.facts.name.clone());
-    let to_api = |m: &drain::ProposedMove| api::RebalanceMove {
-        allocation: m.alloc,
-        copy: m.replica.clone(),
-        from: name(&m.from),
-        to: name(&m.to),
-        why: m.why.clone(),
-    };
-    moves.iter().map(to_api).collect()
 }

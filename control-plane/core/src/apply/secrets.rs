@@ -1,8 +1,7 @@
 //! Applies changes to secrets. This module only sees encrypted values.
 
 use super::*;
-use crate::state::secrets::SEALED_MAX;
-use crate::state::{SECRETS_MAX, Secret, SecretKey, SecretScope, SecretVersion, VERSIONS_KEPT, WrappedDataKey};
+use crate::state::{SEALED_MAX, SECRETS_MAX, Secret, SecretKey, SecretScope, SecretVersion, VERSIONS_KEPT, WrappedDataKey};
 
 impl Applier<'_> {
     pub(super) fn set_secret(&mut self, key: SecretKey, sealed: Vec<u8>, vault: WrappedDataKey) -> ApplyResult {

@@ -23,22 +23,22 @@ mod environments;
 mod jobs;
 mod node_maintenance;
 mod nodes;
-mod placing;
 mod plan;
+mod pools;
+mod quotas;
 mod reports;
 mod secrets;
 mod servers;
 mod subscribers;
+mod volumes;
 mod webhooks;
 mod workloads;
 
 pub use attach::attach_message;
 
-use super::ca_rotation::CaRotationState;
-use super::command::*;
-use super::event::EventDetail;
-use super::tables::*;
 use crate::scheduler;
+use crate::state::command::*;
+use crate::state::*;
 
 impl State {
     /// Applies one committed proposal. Proposals that are batched into one log entry share an index.

@@ -10,7 +10,7 @@ use optimus_common::spec::Kind;
 use optimus_common::{AllocId, NodeId, Reason, Span, Timestamp, WorkloadKey};
 use uuid::Uuid;
 
-use super::{gates, preflight};
+use crate::deployments::{gates, preflight};
 use crate::reconciler::reconcile_some;
 use crate::state::{ApplyResult, Command, CommandError, DeployItem, DeploymentStep, Proposal, State};
 

@@ -1,0 +1,433 @@
+//! The commands that can be proposed to the Raft log, and their results.
+//!
+//! A command fixes every nondeterministic input: IDs, times, ports and resolved defaults.
+
+mod error;
+mod params;
+mod plan;
+mod result;
+
+pub use error::*;
+pub use params::*;
+pub use plan::*;
+pub use result::*;
+
+use std::collections::BTreeMap;
+
+use optimus_common::environment::EnvironmentRules;
+use optimus_common::ids::RequestId;
+use optimus_common::join_token::Role;
+use optimus_common::protocol::{AllocStatus, NodeFingerprint};
+use optimus_common::spec::Kind;
+use optimus_common::{AllocId, BuildId, ClusterId, DeploymentId, Name, NodeId, Span, Timestamp, TokenId, WorkloadKey};
+use serde::{Deserialize, Serialize};
+
+use super::ca_rotation::{ClusterMember, RotationPhase};
+use super::{
+    AccessChange, Actor, ArtifactChange, AuditEntry, BackupStep, BuildStep, EnvironmentKey, ObjectRef, Pool, Quota, QuotaKey,
+    ReleaseOriginRecord, Rewrap, Sample, SecretKey, SecretScope, Volume, VolumeKey, WebhookChange, WrappedDataKey,
+};
+
+/// A command with its timestamp and the data that makes a retry idempotent.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Proposal {
+    /// The proposer's wall clock, the only clock that the state machine uses.
+    pub at: Timestamp,
+    /// For user requests, the request ID and the digest of the request body.
+    #[serde(default)]
+    pub request: Option<(RequestId, Vec<u8>)>,
+    pub command: Command,
+}
+
+/// A change to the replicated state. The large variants are not boxed, because commands are few and short-lived.
+#[allow(clippy::large_enum_variant)]
+/// New variants must be added at the end, and may be proposed only once the cluster version allows them.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum Command {
+    /// Creates the cluster. This is the first command, and a second one changes nothing.
+    CreateCluster {
+        id: ClusterId,
+        ca_certificate: Vec<u8>,
+        ca_key_sealed: Vec<u8>,
+    },
+    CreateToken {
+        id: TokenId,
+        secret_hash: Vec<u8>,
+        expires_at: Timestamp,
+        uses: u32,
+        #[serde(default, skip_serializing_if = "Role::is_agent")]
+        role: Role,
+    },
+    RevokeToken {
+        id: TokenId,
+    },
+    /// Consumes one use of a join token and admits the node.
+    AdmitNode {
+        token: TokenId,
+        node: NodeId,
+        name: String,
+        key_fingerprint: Vec<u8>,
+        certificate_expires_at: Timestamp,
+    },
+    /// A node's agent has connected, or its facts have changed.
+    NodeUp {
+        node: NodeId,
+        facts: NodeFingerprint,
+    },
+    NodeDown {
+        node: NodeId,
+    },
+    NodeCertificate {
+        node: NodeId,
+        key_fingerprint: Vec<u8>,
+        expires_at: Timestamp,
+    },
+    /// Deploys several workloads of one environment atomically.
+    Deploy {
+        items: Vec<DeployItem>,
+    },
+    /// Starts a rolling restart by creating a release with the same spec.
+    Restart {
+        key: WorkloadKey,
+        deployment: DeploymentId,
+    },
+    Scale {
+        key: WorkloadKey,
+        copies: u32,
+        deployment: DeploymentId,
+    },
+    /// Stops all replicas. A later deploy or restart starts them again.
+    StopWorkload {
+        key: WorkloadKey,
+    },
+    RemoveWorkload {
+        key: WorkloadKey,
+    },
+    /// One batch of the reconciler's decisions.
+    Plan(Plan),
+    /// A batch of status changes from one node's agent.
+    Report {
+        node: NodeId,
+        statuses: Vec<AllocStatus>,
+        gone: Vec<AllocId>,
+    },
+    /// Consumes one use of a join token, admits a server and assigns its ID. Only a cluster's sole server needs no
+    /// token.
+    AdmitServer {
+        token: Option<TokenId>,
+        server: ServerFacts,
+        key_fingerprint: Vec<u8>,
+    },
+    /// A server has started with changed facts.
+    ServerUp {
+        id: u64,
+        server: ServerFacts,
+    },
+    /// Raises the cluster version to `to`, which all servers support.
+    RaiseVersion {
+        to: u32,
+    },
+    /// Starts removing a server. The server first loses its vote.
+    RemoveServer {
+        id: u64,
+    },
+    /// Completes the removal of a server that has lost its vote. Peers then reject its key.
+    ForgetServer {
+        id: u64,
+    },
+    /// Revokes a node. Its key is rejected, and its allocations count as gone.
+    RemoveNode {
+        node: NodeId,
+    },
+    /// Announces CA `number` with its certificate, its encrypted key and a cross certificate from the signing CA.
+    RotateCa {
+        number: u32,
+        certificate: Vec<u8>,
+        key_sealed: Vec<u8>,
+        cross: Vec<u8>,
+        /// Maximum time for which both CAs are trusted.
+        overlap: Span,
+    },
+    /// Lifts the [`RecoveryHold`](super::RecoveryHold) of a restored cluster.
+    ResumeCluster,
+    /// Aborts the rotation to CA `number`. This is possible only while the old CA signs.
+    AbortRotation {
+        number: u32,
+    },
+    /// Lets the current phase of the CA rotation proceed without waiting for nodes.
+    ForceRotation,
+    /// Ends phase `from` of the rotation to CA `number`.
+    StepRotation {
+        number: u32,
+        from: RotationPhase,
+    },
+    /// A member reports the newest CA that it trusts, and the CA that signed its certificate.
+    MemberCa {
+        member: ClusterMember,
+        trusted: u32,
+        signer: u32,
+    },
+    /// Records how long the phase of the rotation to CA `number` has lasted, by the leaders' monotonic clocks.
+    RotationWaited {
+        number: u32,
+        phase: RotationPhase,
+        waited: Span,
+    },
+    /// Records that a member's clock is significantly skewed (milliseconds ahead), or is back in sync (`None`).
+    MemberClock {
+        member: ClusterMember,
+        skew_ms: Option<i64>,
+    },
+    /// A user's action on a workload's newest deployment.
+    Steer {
+        key: WorkloadKey,
+        act: DeploymentAction,
+        #[serde(default)]
+        why: Option<String>,
+        /// ID for the new deployment, if the action starts one.
+        deployment: DeploymentId,
+    },
+    /// Like [`Command::Deploy`], but only if none of the workloads has changed after `revision`.
+    DeployIf {
+        items: Vec<DeployItem>,
+        revision: u64,
+    },
+    /// A router acknowledges all endpoints up to a generation.
+    AckEndpoints {
+        router: String,
+        generation: u64,
+    },
+    /// A user requests a run of a job.
+    StartRun(JobRunRequest),
+    CancelRun {
+        key: WorkloadKey,
+        number: u64,
+    },
+    /// The leader's decisions about job runs.
+    RunSteps(Vec<RunStep>),
+    /// An operator changes a node's settings.
+    ChangeNode {
+        node: NodeId,
+        change: NodeChange,
+    },
+    /// A draining node has no allocations left.
+    NodeDrained {
+        node: NodeId,
+    },
+    /// Configures rebalancing.
+    SetRebalance {
+        automatic: bool,
+        moves: u32,
+        every: Span,
+    },
+    /// Marks allocations for migration to rebalance the nodes, within the budget.
+    Rebalance {
+        moves: Vec<AllocId>,
+    },
+    /// Sets the quota of a project or environment. Running replicas are not affected.
+    SetQuota {
+        key: QuotaKey,
+        quota: Quota,
+    },
+    RemoveQuota {
+        key: QuotaKey,
+    },
+    SetPool {
+        pool: Pool,
+    },
+    RemovePool {
+        name: Name,
+    },
+    /// Registers a volume on a node, or moves it there.
+    SetVolume {
+        volume: Volume,
+    },
+    RemoveVolume {
+        key: VolumeKey,
+    },
+    /// Like [`Command::AckEndpoints`], with the router's traffic counts since its last report.
+    CountTraffic {
+        router: String,
+        generation: u64,
+        counts: Vec<(AllocId, Sample)>,
+    },
+    /// Changes a service's resource limits by creating a release that its replicas adopt in place.
+    Resize {
+        key: WorkloadKey,
+        limits: NewLimits,
+        /// The new replica count, if it changes too.
+        #[serde(default)]
+        copies: Option<u32>,
+        deployment: DeploymentId,
+    },
+    /// Replaces the root key.
+    Rewrap(Rewrap),
+    /// Adds a new version of a secret.
+    SetSecret {
+        key: SecretKey,
+        sealed: Vec<u8>,
+        /// The data key that encrypts the value: the environment's key, or a new one if it has none yet.
+        vault: WrappedDataKey,
+    },
+    RemoveSecret {
+        key: SecretKey,
+    },
+    /// A named subscriber acknowledges all events up to `seq`.
+    AckEvents {
+        subscriber: String,
+        seq: u64,
+    },
+    /// Records an event that says who attached to a replica and what they did.
+    EnterCopy {
+        alloc: AllocId,
+        by: String,
+        what: String,
+    },
+    /// Changes which servers hold which artifacts.
+    Artifact(ArtifactChange),
+    /// Applies `then` only if the object's ETag still equals `stamp`.
+    If {
+        row: ObjectRef,
+        /// `None` requires that the object does not exist.
+        stamp: Option<u64>,
+        then: Box<Command>,
+    },
+    /// Changes a workload's backup state.
+    Backup {
+        key: WorkloadKey,
+        step: BackupStep,
+    },
+    /// Sets an environment's repository key if it has none. Without an environment, sets the key derived from the
+    /// recovery key.
+    SetBackupKey {
+        environment: Option<SecretScope>,
+        sealed: Vec<u8>,
+        /// The data key that encrypts `sealed`.
+        vault: WrappedDataKey,
+        /// Replace an existing key.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        replace: bool,
+    },
+    /// Sets an environment's rules, creating the environment if necessary.
+    SetEnvironment {
+        key: EnvironmentKey,
+        rules: EnvironmentRules,
+        /// Requires that the rules were last changed at this index. 0 requires that the environment does not exist.
+        if_revision: Option<u64>,
+    },
+    RemoveEnvironment {
+        key: EnvironmentKey,
+    },
+    /// Like [`Command::DeployIf`], for releases promoted from another environment.
+    Promote {
+        items: Vec<DeployItem>,
+        /// The source release of each workload.
+        origins: BTreeMap<Name, ReleaseOriginRecord>,
+        revision: u64,
+    },
+    /// Changes users, roles or credentials.
+    Access(AccessChange),
+    /// Wraps a command with its actor, so that the change and its audit entry are committed atomically.
+    Acted {
+        by: Box<Actor>,
+        command: Box<Command>,
+    },
+    /// Appends audit entries for requests that were denied or changed no state.
+    Audit(Vec<AuditEntry>),
+    /// Updates a workload to the newest versions of its secrets. Replicas restart only if necessary.
+    TakeSecrets {
+        key: WorkloadKey,
+        deployment: DeploymentId,
+    },
+    /// Changes a build.
+    Build {
+        id: BuildId,
+        step: BuildStep,
+    },
+    /// Changes a webhook.
+    Webhook(WebhookChange),
+    /// Records that a second host with this node's identity was rejected.
+    NodeTwice {
+        node: NodeId,
+        name: String,
+        address: String,
+    },
+}
+
+/// The highest [`Cluster::version`](super::Cluster::version) that this build supports.
+pub const LEVEL: u32 = 4;
+/// The cluster version from which commands carry their actor.
+pub const AUDIT_SINCE_VERSION: u32 = 4;
+
+impl Command {
+    /// Returns whether the command is a user action that belongs in the audit log, rather than internal bookkeeping.
+    pub fn is_auditable(&self) -> bool {
+        if let Command::If { then, .. } = self {
+            return then.is_auditable();
+        }
+        use AccessChange::{AddSigningKey, Refresh, Used};
+        !matches!(
+            self,
+            Command::Access(AddSigningKey { .. } | Refresh { .. } | Used { .. })
+                | Command::AckEndpoints { .. }
+                | Command::AckEvents { .. }
+                | Command::CountTraffic { .. }
+                | Command::Audit(_)
+                | Command::Acted { .. }
+                | Command::Webhook(WebhookChange::Told { .. })
+        )
+    }
+
+    /// Returns the lowest cluster version at which every server can decode this command. It must not be proposed
+    /// earlier.
+    pub fn level(&self) -> u32 {
+        match self {
+            Command::AckEvents { .. } | Command::ResumeCluster => 4,
+            Command::EnterCopy { .. } | Command::NodeTwice { .. } => 4,
+            // An older server would drop the fields that it does not know.
+            Command::Deploy { items } | Command::DeployIf { items, .. } if items.iter().any(|item| !item.spec.inside.is_default()) => 4,
+            // An older server would start a replacement while the replica is still running.
+            Command::Deploy { items } | Command::DeployIf { items, .. } if items.iter().any(|item| item.spec.placement.exclusive) => 4,
+            Command::Artifact(_) | Command::ChangeNode { change: NodeChange::Set { .. }, .. } => 4,
+            // An older agent would run the workload in a host directory.
+            Command::Deploy { items } if items.iter().any(|item| item.spec.artifact.is_some()) => 4,
+            Command::If { then, .. } => then.level().max(4),
+            Command::Backup { .. } | Command::SetBackupKey { .. } => 4,
+            // An older server would drop the backup policy.
+            Command::Deploy { items } | Command::DeployIf { items, .. } if items.iter().any(|item| item.spec.backup.is_some()) => 4,
+            Command::SetEnvironment { .. } | Command::RemoveEnvironment { .. } | Command::Promote { .. } => 4,
+            Command::Steer { act: DeploymentAction::Approve { .. }, .. } => 4,
+            Command::Access(_) | Command::Audit(_) | Command::TakeSecrets { .. } | Command::Build { .. } | Command::Webhook(_) => 4,
+            Command::Acted { command, .. } => command.level().max(AUDIT_SINCE_VERSION),
+            Command::Resize { .. } | Command::CountTraffic { .. } => 3,
+            Command::Steer { .. } | Command::AckEndpoints { .. } | Command::DeployIf { .. } => 3,
+            Command::Plan(plan) => plan.level(),
+            Command::StartRun(_)
+            | Command::CancelRun { .. }
+            | Command::RunSteps(_)
+            | Command::ChangeNode { .. }
+            | Command::NodeDrained { .. }
+            | Command::SetRebalance { .. }
+            | Command::Rebalance { .. } => 3,
+            // An older server can decode these specs, but would misinterpret them.
+            Command::Deploy { items } if items.iter().any(|i| i.spec.kind != Kind::Service) => 3,
+            Command::RemoveServer { .. } | Command::ForgetServer { .. } | Command::RemoveNode { .. } => 2,
+            Command::Rewrap(_) => 3,
+            Command::RotateCa { .. } | Command::AbortRotation { .. } | Command::ForceRotation | Command::StepRotation { .. } => 3,
+            Command::MemberCa { .. } | Command::MemberClock { .. } | Command::RotationWaited { .. } => 3,
+            Command::SetQuota { .. }
+            | Command::RemoveQuota { .. }
+            | Command::SetPool { .. }
+            | Command::RemovePool { .. }
+            | Command::SetVolume { .. }
+            | Command::RemoveVolume { .. }
+            | Command::SetSecret { .. }
+            | Command::RemoveSecret { .. } => 3,
+            // An older server would not deliver the secrets.
+            Command::Deploy { items } if items.iter().any(|item| !item.spec.secrets.is_empty()) => 3,
+            // An older server would ignore the placement rules.
+            Command::Deploy { items } if items.iter().any(|item| !item.spec.placement.is_default()) => 3,
+            _ => 1,
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The parameter types of commands.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use optimus_common::spec::{Resources, WorkloadSpec};
+use optimus_common::{AllocId, Bytes, DeploymentId, Millicores, Name, Reason, RunId, Timestamp, WorkloadKey};
+use serde::{Deserialize, Serialize};
+
+use crate::state::{RunPhase, ScheduledTime, SkipReason};
+
+/// An action that a user can take on a workload's newest deployment.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeploymentAction {
+    /// Promotes the healthy new release.
+    Promote,
+    /// Stops the rollout. Failed replicas are still replaced.
+    Pause,
+    Resume,
+    /// Cancels the deployment and keeps or restores the previous release.
+    Abort,
+    /// Deploys the failed release again.
+    Retry,
+    /// Rolls back to the given release, or to the previous one.
+    RollBack {
+        to: Option<u64>,
+    },
+    /// Approves the held deployment.
+    Approve {
+        by: String,
+    },
+}
+
+/// Requested resource limits. `None` keeps the current value.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewLimits {
+    #[serde(default)]
+    pub cpu: Option<Millicores>,
+    #[serde(default)]
+    pub memory_request: Option<Bytes>,
+    #[serde(default)]
+    pub memory_limit: Option<Bytes>,
+}
+
+impl NewLimits {
+    /// Applies the limits to `now`. If only one of memory request and limit is given, the other is adjusted so that the
+    /// request does not exceed the limit.
+    pub fn applied_to(self, now: Resources) -> Resources {
+        let cpu = self.cpu.unwrap_or(now.cpu);
+        let (memory_request, memory_limit) = match (self.memory_request, self.memory_limit) {
+            (None, Some(limit)) => (now.memory_request.min(limit), limit),
+            (Some(request), None) => (request, now.memory_limit.max(request)),
+            (request, limit) => (request.unwrap_or(now.memory_request), limit.unwrap_or(now.memory_limit)),
+        };
+        Resources { cpu, memory_request, memory_limit, ..now }
+    }
+}
+
+/// A user's request for a job run.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct JobRunRequest {
+    pub key: WorkloadKey,
+    pub id: RunId,
+    #[serde(default)]
+    pub params: BTreeMap<String, String>,
+    #[serde(default)]
+    pub payload: Option<Arc<Vec<u8>>>,
+}
+
+/// One decision of the leader about a job's runs, validated again when it is applied.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum RunStep {
+    /// Activates the schedule of `release`. Scheduled times up to `decided` are ignored.
+    Arm { key: WorkloadKey, release: u64, decided: Timestamp, next: Option<ScheduledTime> },
+    /// The scheduled time `due` has come.
+    Due { key: WorkloadKey, due: ScheduledTime, start: Result<RunId, SkipReason>, next: Option<ScheduledTime> },
+    /// Creates the run that a new release triggers.
+    Deploy { key: WorkloadKey, release: u64, id: RunId },
+    /// Starts a queued run.
+    Begin { key: WorkloadKey, number: u64 },
+    /// One of the run's allocations has succeeded.
+    Done { key: WorkloadKey, number: u64, alloc: AllocId },
+    /// An attempt has failed. The next one may be placed at `retry_at`; without that, the run has failed.
+    Tried { key: WorkloadKey, number: u64, alloc: AllocId, retry_at: Option<Timestamp> },
+    /// Ends a run for a reason other than its allocations' results.
+    End { key: WorkloadKey, number: u64, phase: RunPhase, reason: Option<Reason> },
+}
+
+/// An operator's change to a node.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum NodeChange {
+    /// Sets labels, and removes those whose value is `None`.
+    Labels(BTreeMap<String, Option<String>>),
+    Pool(Option<Name>),
+    Cordon,
+    /// Also cancels a drain.
+    Uncordon,
+    Drain {
+        deadline: Option<Timestamp>,
+        keep_daemons: bool,
+    },
+    CancelDrain,
+    /// Replaces all settings at once. Clearing `cordoned` also cancels a drain.
+    Set {
+        labels: BTreeMap<String, String>,
+        pool: Option<Name>,
+        cordoned: bool,
+    },
+}
+
+/// The facts that a server reports about itself.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ServerFacts {
+    pub name: String,
+    /// UDP `host:port` for peers and agents.
+    pub address: String,
+    /// `host:port` of the API.
+    pub api: String,
+    /// Software version, for display.
+    pub version: String,
+    /// The server's [`LEVEL`](super::LEVEL).
+    pub level: u32,
+}
+
+/// One workload of a deploy.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct DeployItem {
+    pub key: WorkloadKey,
+    pub spec: Arc<WorkloadSpec>,
+    #[serde(default)]
+    pub source: Option<Arc<str>>,
+    pub deployment: DeploymentId,
+}

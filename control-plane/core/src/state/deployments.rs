@@ -1,0 +1,158 @@
+//! Stored deployments, and the routers that they shift traffic through.
+
+use optimus_common::api::v1::DeploymentPhase;
+use optimus_common::spec::Strategy;
+use optimus_common::{AllocId, DeploymentId, Reason, Span, Timestamp, WorkloadKey};
+use serde::{Deserialize, Serialize};
+
+use super::{Approval, Traffic, Workload};
+
+/// Number of ended deployments kept per workload.
+pub const DEPLOYMENTS_KEPT: usize = 20;
+/// Maximum number of routers that acknowledge endpoints.
+pub const ROUTERS_MAX: usize = 256;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Deployment {
+    pub id: DeploymentId,
+    pub key: WorkloadKey,
+    pub release: u64,
+    #[serde(default)]
+    pub from_release: Option<u64>,
+    pub trigger: String,
+    pub phase: DeploymentPhase,
+    pub created_at: Timestamp,
+    #[serde(default)]
+    pub ended_at: Option<Timestamp>,
+    /// Maximum time without progress.
+    pub deadline: Span,
+    /// The highest number of replicas that were ready at once. `progress_at` is when it last grew.
+    pub progress: u32,
+    pub progress_at: Timestamp,
+    #[serde(default)]
+    pub reason: Option<Reason>,
+    /// Start time of the current phase.
+    #[serde(default)]
+    pub since: Option<Timestamp>,
+    #[serde(default = "rolling")]
+    pub strategy: Strategy,
+    /// Index of the current canary step. For blue-green, 1 once the old replicas may stop.
+    #[serde(default)]
+    pub step: u32,
+    /// Percentage of traffic sent to the new release. `None` weights all replicas equally.
+    #[serde(default)]
+    pub weight: Option<u32>,
+    #[serde(default)]
+    pub paused: Option<Pause>,
+    /// The canaries were promoted, so the remaining replicas may be replaced.
+    #[serde(default)]
+    pub promoted: bool,
+    /// A user aborted the deployment. It ends as cancelled once the previous release runs again.
+    #[serde(default)]
+    pub called_off: bool,
+    /// The replica count before the deployment, which a rollback restores.
+    #[serde(default)]
+    pub from_copies: Option<u32>,
+    /// Number of times that healthy replicas became unready again.
+    #[serde(default)]
+    pub relapses: u32,
+    /// The deployment has passed its preflight checks.
+    #[serde(default)]
+    pub prepared: bool,
+    /// The reason why nodes do not have the image or artifact yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lacks: Option<Reason>,
+    /// The allocation that runs or ran the release command. Set only once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release_step: Option<AllocId>,
+    /// The approval that admitted the deployment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub approval: Option<Approval>,
+    /// The routers' counts since the current step began.
+    #[serde(default, skip_serializing_if = "is_nothing")]
+    pub traffic: Traffic,
+    /// History of phases and traffic weights. Empty if the deployment began before all servers supported it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub way: Vec<PhaseHistoryEntry>,
+    /// The requester, as named in the audit log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub asked_by: Option<String>,
+    /// The build that the deployment waits or waited for before starting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build: Option<optimus_common::BuildId>,
+}
+
+/// An entry in a deployment's history: a new phase or traffic weight.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PhaseHistoryEntry {
+    pub at: Timestamp,
+    pub phase: DeploymentPhase,
+    pub weight: Option<u32>,
+    /// Requests per 1000 that went to the new release at this weight, as counted by routers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counted: Option<u32>,
+}
+
+/// Maximum number of history entries per deployment. Later entries are dropped.
+const PHASE_HISTORY_MAX: usize = 64;
+
+impl Deployment {
+    /// Appends the current phase and weight to the history if they have changed.
+    pub(crate) fn record_phase(&mut self, at: Timestamp) {
+        let now = (self.phase, self.weight);
+        if self.way.len() < PHASE_HISTORY_MAX && self.way.last().is_none_or(|last| (last.phase, last.weight) != now) {
+            self.way.push(PhaseHistoryEntry { at, phase: now.0, weight: now.1, counted: None });
+        }
+    }
+
+    /// Stores the measured traffic share in the history and resets the counts, before the weight changes.
+    pub(crate) fn finish_traffic_sample(&mut self) {
+        let (new, old) = (u128::from(self.traffic.new.requests), u128::from(self.traffic.old.requests));
+        let weight = self.weight;
+        if let Some(last) = self.way.last_mut().filter(|last| last.weight == weight && new + old > 0) {
+            last.counted = Some((new * 1000 / (new + old)) as u32);
+        }
+        self.traffic = Traffic::default();
+    }
+}
+
+fn is_nothing(traffic: &Traffic) -> bool {
+    *traffic == Traffic::default()
+}
+
+fn rolling() -> Strategy {
+    Strategy::Rolling
+}
+
+/// A router, which sends requests to replicas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RouterRow {
+    /// The router has acknowledged all endpoints up to this index.
+    pub generation: u64,
+    pub heard_at: Timestamp,
+}
+
+/// A user's pause of a deployment.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pause {
+    pub since: Timestamp,
+    #[serde(default)]
+    pub why: Option<String>,
+}
+
+/// Returns whether replicas of the previous release may still be placed.
+pub(crate) fn keeps_previous_release(workload: &Workload, newest: &Deployment) -> bool {
+    let held = newest.phase == DeploymentPhase::Failed && workload.release == newest.release;
+    newest.from_release.is_some() && (newest.phase.is_forward() || held)
+}
+
+impl Deployment {
+    /// Returns whether the old replicas currently all stay alongside the new ones.
+    pub fn keeps_old(&self) -> bool {
+        match self.strategy {
+            Strategy::Rolling => false,
+            Strategy::Canary => !self.promoted,
+            Strategy::BlueGreen => self.step == 0,
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! Stored drains and rebalancing settings.
+
+use optimus_common::{Span, Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// The settings and progress of a node's drain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Drain {
+    pub started_at: Timestamp,
+    /// Remaining allocations are stopped at this time, even without capacity elsewhere.
+    #[serde(default)]
+    pub deadline: Option<Timestamp>,
+    /// Leave daemons running.
+    #[serde(default)]
+    pub keep_daemons: bool,
+    /// Whether the node was cordoned before the drain. Cancelling restores this.
+    #[serde(default)]
+    pub was_cordoned: bool,
+    /// Time at which the node had no allocations left.
+    #[serde(default)]
+    pub done_at: Option<Timestamp>,
+}
+
+/// The rebalancing settings and the budget used so far.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RebalanceRow {
+    /// Rebalance automatically, not only on request.
+    pub automatic: bool,
+    /// Maximum number of replicas moved per interval.
+    pub moves: u32,
+    pub every: Span,
+    /// Start of the current interval. `moved` counts the moves since then.
+    #[serde(default)]
+    pub since: Timestamp,
+    #[serde(default)]
+    pub moved: u32,
+}
+
+impl Default for RebalanceRow {
+    fn default() -> Self {
+        RebalanceRow { automatic: false, moves: 3, every: Span::secs(600), since: Timestamp(0), moved: 0 }
+    }
+}

@@ -1,0 +1,60 @@
+//! Stored volumes, and queries for their users.
+
+use std::fmt;
+use std::sync::Arc;
+
+use optimus_common::{Name, NodeId};
+use serde::{Deserialize, Serialize};
+
+use super::{Alloc, State, Workload};
+
+pub const VOLUMES_MAX: usize = 100_000;
+
+/// Identifies a volume. Its name is unique within its environment.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct VolumeKey {
+    pub project: Name,
+    pub environment: Name,
+    pub name: Name,
+}
+
+impl fmt::Display for VolumeKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}/{}", self.project, self.environment, self.name)
+    }
+}
+
+/// A volume, which lives on one node. Workloads that use it run on that node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Volume {
+    pub key: VolumeKey,
+    pub node: NodeId,
+}
+
+impl State {
+    fn workloads_in_volume_environment<'s>(&'s self, key: &'s VolumeKey) -> impl Iterator<Item = &'s Arc<Workload>> + 's {
+        self.workloads_in(&key.project, &key.environment)
+    }
+
+    /// Returns the allocations that use a volume and have not ended.
+    pub fn volume_holders<'s>(&'s self, key: &'s VolumeKey) -> impl Iterator<Item = &'s Arc<Alloc>> + 's {
+        let uses = |alloc: &&Arc<Alloc>| {
+            !alloc.has_ended() && self.release(&alloc.key, alloc.release).is_some_and(|r| r.spec.placement.volumes.contains(&key.name))
+        };
+        self.workloads_in_volume_environment(key).flat_map(|row| self.allocs_of(&row.key)).filter(uses)
+    }
+
+    /// Returns the workloads whose current release uses a volume.
+    pub fn volume_workloads<'s>(&'s self, key: &'s VolumeKey) -> impl Iterator<Item = &'s Arc<Workload>> + 's {
+        let asks = |row: &&Arc<Workload>| {
+            !row.removing && self.release(&row.key, row.release).is_some_and(|r| r.spec.placement.volumes.contains(&key.name))
+        };
+        self.workloads_in_volume_environment(key).filter(asks)
+    }
+
+    /// Names one user of a volume, preferring a live allocation over a workload that merely refers to it.
+    pub fn volume_user(&self, key: &VolumeKey) -> Option<String> {
+        let holder = self.volume_holders(key).next().map(|alloc| alloc.subject());
+        holder.or_else(|| self.volume_workloads(key).next().map(|row| row.key.to_string()))
+    }
+}

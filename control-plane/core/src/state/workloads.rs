@@ -1,0 +1,122 @@
+//! Stored workloads and their releases.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use optimus_common::spec::WorkloadSpec;
+use optimus_common::{DeploymentId, Name, Timestamp, WorkloadId, WorkloadKey};
+use serde::{Deserialize, Serialize};
+
+use super::tables::is_false;
+use super::{ReleaseOriginRecord, State};
+
+pub const RELEASES_KEPT: usize = 20;
+pub const WORKLOADS_MAX: usize = 100_000;
+/// Maximum number of replicas per workload.
+pub const REPLICAS_MAX: u32 = 10_000;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Workload {
+    pub key: WorkloadKey,
+    /// The target release, which should be running.
+    pub release: u64,
+    /// The highest release number assigned so far.
+    pub newest: u64,
+    /// The last release that was deployed successfully.
+    #[serde(default)]
+    pub stable: Option<u64>,
+    pub copies: u32,
+    pub stopped: bool,
+    /// The workload is removed once its last replica is gone.
+    pub removing: bool,
+    pub created_at: Timestamp,
+    pub updated_at: Timestamp,
+    pub revision: u64,
+    /// The newest deployment that has started.
+    #[serde(default)]
+    pub deployment: Option<DeploymentId>,
+    /// A deployment that may not start yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held: Option<DeploymentId>,
+}
+
+impl Workload {
+    /// Derives the workload's ID from its immutable fields.
+    pub fn id(&self) -> WorkloadId {
+        let hash = blake3::hash(format!("workload {}\0{}", self.key, self.created_at.0).as_bytes());
+        let mut bytes = [0; 16];
+        bytes.copy_from_slice(&hash.as_bytes()[..16]);
+        WorkloadId(uuid::Builder::from_custom_bytes(bytes).into_uuid())
+    }
+}
+
+/// An immutable version of a workload.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Release {
+    pub key: WorkloadKey,
+    pub number: u64,
+    pub spec: Arc<WorkloadSpec>,
+    #[serde(default)]
+    pub source: Option<Arc<str>>,
+    pub created_at: Timestamp,
+    /// Replicas must restart for this release, even if the spec would allow an in-place update.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub fresh: bool,
+    /// Pinned versions of the release's secrets, so that a rollback restores them too.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub secrets: BTreeMap<String, u64>,
+    /// The environment has not admitted this release yet, so anything that starts it must wait for that.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub held: bool,
+    /// The release of another environment from which this one was promoted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<ReleaseOriginRecord>,
+}
+
+impl Release {
+    /// Returns whether both releases have the same spec and secret versions.
+    pub fn is_equivalent_to(&self, other: &Release) -> bool {
+        self.spec == other.spec && self.secrets == other.secrets
+    }
+
+    /// Returns whether a replica of this release must restart to get the secret versions `secrets` of `spec`.
+    pub fn secrets_require_restart(&self, spec: &WorkloadSpec, secrets: &BTreeMap<String, u64>) -> bool {
+        let needs = |name: &String| self.spec.restarts_for_secret(name) || spec.restarts_for_secret(name);
+        self.secrets.keys().chain(secrets.keys()).any(|name| self.secrets.get(name) != secrets.get(name) && needs(name))
+    }
+}
+
+impl State {
+    /// Returns an environment's workloads in name order, without scanning other workloads.
+    pub fn workloads_in<'s>(&'s self, project: &'s Name, environment: &'s Name) -> impl Iterator<Item = &'s Arc<Workload>> + 's {
+        self.workloads_after(project, environment, None)
+    }
+
+    /// Like [`Self::workloads_in`], but starts after the key `after`, which may belong to another environment.
+    pub fn workloads_after<'s>(
+        &'s self,
+        project: &'s Name,
+        environment: &'s Name,
+        after: Option<&WorkloadKey>,
+    ) -> impl Iterator<Item = &'s Arc<Workload>> + use<'s> {
+        // No valid name sorts before this one.
+        let first =
+            Name::new("a").ok().map(|workload| WorkloadKey { project: project.clone(), environment: environment.clone(), workload });
+        let from = first.map(|first| match after.filter(|after| **after >= first) {
+            Some(after) => Bound::Excluded(after.clone()),
+            None => Bound::Included(first),
+        });
+        let rows = from.map(|from| self.workloads.range((from, Bound::Unbounded))).into_iter().flatten();
+        rows.take_while(move |(key, _)| key.project == *project && key.environment == *environment).map(|(_, row)| row)
+    }
+}
+
+/// Returns whether a replica of release `from` can be updated in place to `to`, without a restart.
+pub fn can_update_in_place(state: &State, from: &Release, to: &Release) -> bool {
+    let fresh = |number: u64| state.release(&to.key, number).is_none_or(|r| r.fresh);
+    from.number != to.number
+        && !from.secrets_require_restart(&to.spec, &to.secrets)
+        && !(from.number + 1..=to.number).any(fresh)
+        && !from.spec.must_restart_for(&to.spec)
+}

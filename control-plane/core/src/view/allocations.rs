@@ -1,0 +1,84 @@
+//! Converts allocation rows to API types.
+
+use optimus_common::Reason;
+use optimus_common::api::v1::{self as api, ReasonView};
+
+use crate::state::{Alloc, State};
+
+pub(super) fn is_on_live_node(state: &State, alloc: &Alloc) -> bool {
+    state.nodes.get(&alloc.node).is_some_and(|n| n.up)
+}
+
+/// Returns why an allocation is not running and ready, or `None` if it is.
+pub(super) fn allocation_reason(state: &State, alloc: &Alloc) -> Option<Reason> {
+    let node = state.nodes.get(&alloc.node);
+    if let Some(node) = node.filter(|n| !n.up && !alloc.has_ended()) {
+        return Some(Reason::NodeDown { node: node.facts.name.clone(), since: node.changed_at });
+    }
+    match (&alloc.status, alloc.run) {
+        (None, true) => Some(Reason::WaitingForNode { node: node.map_or_else(|| alloc.node.to_string(), |n| n.facts.name.clone()) }),
+        (Some(status), true) => status.effective_reason(),
+        // An allocation's own failure is more informative than the reason for stopping it.
+        (status, false) => {
+            let reported = status.as_ref().and_then(|s| s.reason.clone());
+            reported.filter(|r| !r.is_benign()).or_else(|| alloc.stop_reason.clone())
+        }
+    }
+}
+
+pub(super) fn endpoint(state: &State, alloc: &Alloc) -> Option<String> {
+    let (_, port) = alloc.ports.first()?;
+    let address = &state.nodes.get(&alloc.node)?.facts.address;
+    Some(if address.contains(':') { format!("http://[{address}]:{port}") } else { format!("http://{address}:{port}") })
+}
+
+pub fn allocation(state: &State, row: &Alloc) -> api::Allocation {
+    let Alloc {
+        id,
+        key,
+        index,
+        release,
+        node,
+        ports,
+        devices: _,
+        run,
+        stop_reason: _,
+        created_at,
+        status,
+        migrate: _,
+        draining_since: _,
+        unrouted_at: _,
+    } = row;
+    let node_row = state.nodes.get(node);
+    let status = status.as_ref();
+    api::Allocation {
+        id: *id,
+        key: key.clone(),
+        name: row.name(),
+        index: *index,
+        release: *release,
+        node: Some(*node),
+        node_name: node_row.map(|n| n.facts.name.clone()),
+        desired_run: *run,
+        phase: row.phase(),
+        ready: row.is_ready(),
+        current: is_on_live_node(state, row),
+        restarts: status.map_or(0, |s| s.restarts),
+        pid: status.and_then(|s| s.pid),
+        ports: ports.iter().cloned().collect(),
+        endpoint: endpoint(state, row),
+        created_at: *created_at,
+        started_at: status.and_then(|s| s.started_at),
+        reason: allocation_reason(state, row).as_ref().map(ReasonView::from),
+        last_exit: status.and_then(|s| s.last_exit.clone()),
+        unenforced: status.map(|s| s.unenforced.clone()).unwrap_or_default(),
+        last_lines: status.map(|s| s.last_lines.clone()).unwrap_or_default(),
+        limits: status.and_then(|s| s.limits),
+        devices: allocation_devices(row),
+        volumes: state.release(key, *release).map(|r| r.spec.placement.volumes.clone()).unwrap_or_default(),
+    }
+}
+
+pub(super) fn allocation_devices(alloc: &Alloc) -> Vec<api::AllocationDevice> {
+    alloc.devices.iter().map(|(kind, id)| api::AllocationDevice { kind: kind.clone(), id: id.clone() }).collect()
+}

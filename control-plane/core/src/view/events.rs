@@ -1,0 +1,71 @@
+//! Converts event rows to API types.
+
+use optimus_common::api::v1::{self as api, ReasonView};
+
+use crate::state::Event;
+
+pub fn event(row: &Event) -> api::Event {
+    let Event { index, n, at, kind, subject, message: _, reason, what: _ } = row;
+    // The stored name of an event kind is also its public name.
+    let kind = serde_name(kind);
+    api::Event {
+        index: *index,
+        n: *n,
+        at: *at,
+        kind,
+        subject: subject.clone(),
+        message: row.render_message(),
+        reason: reason.as_ref().map(ReasonView::from),
+    }
+}
+
+fn serde_name(kind: &crate::state::EventKind) -> String {
+    use crate::state::EventKind::*;
+    match kind {
+        ClusterCreated => "cluster_created",
+        ClusterUpgraded => "cluster_upgraded",
+        ServerJoined => "server_joined",
+        ServerLeaving => "server_leaving",
+        ServerLeft => "server_left",
+        NodeJoined => "node_joined",
+        NodeUp => "node_up",
+        NodeDown => "node_down",
+        NodeRemoved => "node_removed",
+        TokenCreated => "token_created",
+        TokenRefused => "token_refused",
+        DeploymentStarted => "deployment_started",
+        DeploymentEnded => "deployment_ended",
+        WorkloadScaled => "workload_scaled",
+        WorkloadStopped => "workload_stopped",
+        WorkloadRemoved => "workload_removed",
+        CopyPlaced => "copy_placed",
+        CopyStarted => "copy_started",
+        CopyReady => "copy_ready",
+        CopyNotReady => "copy_not_ready",
+        CopyExited => "copy_exited",
+        CopyStopped => "copy_stopped",
+        CaRotation => "ca_rotation",
+        ClockSkew => "clock_skew",
+        CopyFailed => "copy_failed",
+        DeploymentShifted => "deployment_shifted",
+        DeploymentPromoted => "deployment_promoted",
+        DeploymentPaused => "deployment_paused",
+        CopyUpdated => "copy_updated",
+        SecretSet => "secret_set",
+        CopyEntered => "copy_entered",
+        Backup => "backup",
+        EnvironmentChanged => "environment_changed",
+        Build => "build",
+        DeploymentHeld => "deployment_held",
+        DeploymentApproved => "deployment_approved",
+        RunStarted => "run_started",
+        RunEnded => "run_ended",
+        RunSkipped => "run_skipped",
+        NodeChanged => "node_changed",
+        NodeDraining => "node_draining",
+        NodeDrained => "node_drained",
+        Rebalanced => "rebalanced",
+        AccessChanged => "access_changed",
+    }
+    .to_owned()
+}

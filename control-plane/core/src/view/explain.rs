@@ -1,0 +1,185 @@
+//! Explains the state of a workload or replica, for `optimus explain`.
+
+use std::sync::Arc;
+
+use optimus_common::api::v1::{self as api, WorkloadPhase};
+use optimus_common::protocol::Phase;
+use optimus_common::spec::{Kind, Resources};
+use optimus_common::{Reason, Timestamp};
+
+use super::allocations::allocation_reason;
+use super::workloads::missing_spec;
+use super::{allocation, backups, event, whole_seconds, workload};
+use crate::state::{Alloc, State, Workload};
+use crate::{reconciler, scheduler};
+
+/// Number of events included in an explanation.
+const EVENTS_SHOWN: usize = 10;
+/// Number of nodes evaluated in an explanation.
+const NODES_SHOWN: usize = 10;
+
+/// Explains a workload's current status.
+pub fn explain_workload(state: &State, row: &Workload, now: Timestamp) -> api::Explanation {
+    let shown = workload(state, row, now);
+    let key = &row.key;
+    let mut evidence = vec![format!(
+        "release {} should run with {} {}; {} running, {} ready",
+        row.release,
+        shown.copies_wanted,
+        if shown.copies_wanted == 1 { "copy" } else { "copies" },
+        shown.copies_running,
+        shown.copies_ready
+    )];
+    if let Some(d) = &shown.deployment {
+        let name = d.phase.as_str();
+        evidence.push(format!("newest deployment ({}) of release {}: {name}", d.trigger, d.release));
+        if let Some(reason) = &d.reason {
+            let so = if d.phase.is_final() { "it ended so because" } else { "it waits because" };
+            evidence.push(format!("{so}: {}", reason.message));
+        }
+    }
+    for alloc in state.allocs_of(key).filter(|a| a.run && !a.is_ready()).take(EVENTS_SHOWN) {
+        let why = allocation_reason(state, alloc).map_or_else(|| "no reason reported".to_owned(), |r| r.to_string());
+        evidence.push(format!("{}: {why}", alloc.name()));
+    }
+    for (index, reason) in reconciler::unplaced_slots(state, row, now, EVENTS_SHOWN) {
+        evidence.push(format!("{}-{index} is not placed: {reason}", key.workload));
+    }
+    evidence.extend(backups::describe_backups(state, key, now));
+    evidence.extend(placement_evidence(state, row, now));
+    let subject = key.to_string();
+    let summary = match (&shown.reason, shown.phase) {
+        (_, WorkloadPhase::Stopped) => format!("{} is stopped on request", key.workload),
+        (_, WorkloadPhase::Ready) if shown.spec.kind == Kind::Job => {
+            format!("{} is well: {} copies of its runs are at work", key.workload, shown.copies_ready)
+        }
+        (_, WorkloadPhase::Ready) => format!("{} is ready: {} of {} copies", key.workload, shown.copies_ready, shown.copies_wanted),
+        (Some(reason), _) => {
+            format!("{}: {} of {} copies ready: {}", key.workload, shown.copies_ready, shown.copies_wanted, reason.message)
+        }
+        (None, _) => format!("{}: {} of {} copies ready", key.workload, shown.copies_ready, shown.copies_wanted),
+    };
+    api::Explanation {
+        summary,
+        allocation: None,
+        hint: shown.reason.as_ref().filter(|_| shown.phase != WorkloadPhase::Ready).map(|r| r.hint.clone()),
+        workload: shown,
+        evidence,
+        events: events_of(state, |s| s == subject || s.strip_prefix(&subject).is_some_and(|rest| rest.starts_with('-'))),
+    }
+}
+
+/// Describes how each node rates one more replica, best first: its score terms, or the check it fails and by how much.
+fn placement_evidence(state: &State, row: &Workload, now: Timestamp) -> Vec<String> {
+    let Some(release) = state.release(&row.key, row.release).filter(|_| !row.stopped) else { return vec![] };
+    let evaluations = scheduler::explain_placement(state, &row.key, &release.spec, now);
+    let more = evaluations.len().saturating_sub(NODES_SHOWN);
+    let mut lines: Vec<String> = evaluations
+        .into_iter()
+        .take(NODES_SHOWN)
+        .map(|j| match j.result {
+            Ok(score) => {
+                let terms: Vec<String> = score.terms().iter().map(|(name, value)| format!("{name} {value}")).collect();
+                format!("another copy could run on {} ({} of 1000 each)", j.name, terms.join(", "))
+            }
+            Err(refusal) => format!("another copy could not run on {}: {refusal}", j.name),
+        })
+        .collect();
+    if more > 0 {
+        lines.push(format!("and {more} more nodes"));
+    }
+    lines
+}
+
+/// Explains an allocation's current status.
+pub fn explain_allocation(state: &State, row: &Alloc, now: Timestamp) -> api::Explanation {
+    let shown = allocation(state, row);
+    let name = row.name();
+    let mut evidence = Vec::new();
+    let node = shown.node_name.clone().unwrap_or_else(|| row.node.to_string());
+    evidence.push(format!("release {} placed on {node} at {}", row.release, row.created_at));
+    if !shown.current {
+        evidence.push(format!("{node} is not answering; what follows is what was last seen"));
+    }
+    if let (Some(pid), Some(at)) = (shown.pid, shown.started_at) {
+        evidence.push(format!("process {pid} started at {at}, {} ago", whole_seconds(now.since(at))));
+    }
+    if let Some(Resources { cpu, memory_limit, .. }) = row.status.as_ref().and_then(|s| s.limits) {
+        let wanted = state.release(&row.key, row.release).filter(|release| row.awaits_limits(&release.spec));
+        let late = wanted.map_or_else(String::new, |release| {
+            let Resources { cpu, memory_limit, .. } = release.spec.resources;
+            format!("; release {} asks for {cpu} cores and {}", release.number, memory_limit.human())
+        });
+        evidence.push(format!("it may use {cpu} cores and {} of memory{late}", memory_limit.human()));
+    }
+    if shown.restarts > 0 {
+        evidence.push(format!("restarted {} {}", shown.restarts, if shown.restarts == 1 { "time" } else { "times" }));
+    }
+    if let Some(exit) = &shown.last_exit {
+        let mut line = format!("last end: {exit} at {}", exit.at);
+        if let Some(oom) = exit.oom {
+            line.push_str(&format!("; out of memory: limit {}, peak {}", oom.limit.human(), oom.peak.human()));
+        }
+        evidence.push(line);
+    }
+    for device in &shown.devices {
+        evidence.push(format!("it has device {} {} for itself", device.kind, device.id));
+    }
+    for volume in &shown.volumes {
+        evidence.push(format!("it uses volume {volume} of {node}"));
+    }
+    for limit in &shown.unenforced {
+        evidence.push(format!("not enforced on this node: {limit}"));
+    }
+    let phase = match shown.phase {
+        Phase::Running if shown.ready => "running and ready".to_owned(),
+        Phase::Running => "running, not ready".to_owned(),
+        Phase::Backoff => "waiting for its next start".to_owned(),
+        Phase::Starting if shown.restarts > 0 => "starting again".to_owned(),
+        other => format!("{other:?}").to_lowercase(),
+    };
+    let summary = match &shown.reason {
+        Some(reason) if !matches!(reason.detail, Reason::Starting) => format!("{name} is {phase}: {}", reason.message),
+        _ => format!("{name} is {phase}"),
+    };
+    let subject = row.subject();
+    let workload_row = state.workload(&row.key);
+    let shown_workload = workload_row.map_or_else(|| workload_of_orphan(row), |w| workload(state, w, now));
+    api::Explanation {
+        summary,
+        hint: shown.reason.as_ref().filter(|r| !r.detail.is_benign()).map(|r| r.hint.clone()),
+        allocation: Some(shown),
+        workload: shown_workload,
+        evidence,
+        events: events_of(state, |s| s == subject),
+    }
+}
+
+/// Returns a placeholder workload for an allocation that has briefly outlived its workload's row.
+fn workload_of_orphan(row: &Alloc) -> api::Workload {
+    api::Workload {
+        id: None,
+        key: row.key.clone(),
+        release: row.release,
+        phase: WorkloadPhase::Stopped,
+        copies_wanted: 0,
+        copies_ready: 0,
+        copies_running: 0,
+        restarts: 0,
+        created_at: row.created_at,
+        updated_at: row.created_at,
+        revision: 0,
+        spec: Arc::new(missing_spec()),
+        deployment: None,
+        reason: None,
+        endpoints: vec![],
+        usage: None,
+    }
+}
+
+fn events_of(state: &State, about: impl Fn(&str) -> bool) -> Vec<api::Event> {
+    let mut found: Vec<api::Event> =
+        state.events.values().rev().filter(|e| about(&e.subject)).take(EVENTS_SHOWN).map(|e| event(e)).collect();
+    found.reverse();
+    found
+}

@@ -1,0 +1,121 @@
+//! Converts node rows to API types.
+
+use optimus_common::api::v1::{self as api, NodePhase};
+use optimus_common::protocol::{HostReserve, NodeFingerprint};
+use optimus_common::{Bytes, Millicores, Timestamp};
+
+use super::drains::drain;
+use super::volumes::volumes_on;
+use crate::scheduler;
+use crate::state::{Alloc, Node, State};
+
+/// Resolution of `last_seen`, in milliseconds. A live node is seen continuously, so a finer value would make every
+/// response differ from the client's cached one.
+const LAST_SEEN_RESOLUTION_MS: u64 = 10_000;
+
+/// Converts a node. A node that is up counts as last seen at `now`, because it holds a valid lease.
+pub fn node(state: &State, row: &Node, now: Timestamp) -> api::Node {
+    let Node {
+        id,
+        facts,
+        joined_at,
+        up,
+        changed_at,
+        certificate_expires_at,
+        key_fingerprint: _,
+        cordoned,
+        blocked_ports: _,
+        ca_trusted: _,
+        ca_signer: _,
+        clock_skew_ms,
+        labels: _,
+        pool: _,
+        drain: _,
+    } = row;
+    let NodeFingerprint {
+        name,
+        version,
+        cpu,
+        memory,
+        arch,
+        kernel,
+        cgroup,
+        unenforced,
+        drivers,
+        ports: _,
+        address,
+        boot_id: _,
+        labels: _,
+        attributes,
+        pool: _,
+        disk,
+        disk_free,
+        reserved,
+        devices: _,
+        load: _,
+        conditions,
+    } = facts.clone();
+    let taken = scheduler::allocated_resources(state, *id);
+    api::Node {
+        id: *id,
+        name,
+        phase: if *up { NodePhase::Up } else { NodePhase::Down },
+        address,
+        version,
+        arch,
+        kernel,
+        cgroup,
+        unenforced,
+        drivers,
+        cpu,
+        cpu_reserved: Millicores(u32::try_from(taken.cpu).unwrap_or(u32::MAX)),
+        memory,
+        memory_reserved: Bytes(taken.memory),
+        copies: taken.allocs,
+        joined_at: *joined_at,
+        last_seen: if *up { Timestamp(now.0 / LAST_SEEN_RESOLUTION_MS * LAST_SEEN_RESOLUTION_MS).max(*changed_at) } else { *changed_at },
+        certificate_expires_at: *certificate_expires_at,
+        clock_skew_ms: *clock_skew_ms,
+        conditions,
+        labels: row.labels(),
+        pool: row.pool().to_owned(),
+        cordoned: *cordoned,
+        drain: drain(state, row),
+        disk,
+        disk_reserved: Bytes(taken.disk),
+        disk_free,
+        host_reserve: host_reserve(reserved),
+        attributes,
+        devices: devices(state, row),
+        volumes: volumes_on(state, row),
+    }
+}
+
+/// Number of devices listed with a node.
+const DEVICES_SHOWN: usize = 1000;
+
+pub(super) fn host_reserve(reserve: HostReserve) -> api::NodeReserve {
+    let HostReserve { cpu, memory, disk } = reserve;
+    api::NodeReserve { cpu, memory, disk }
+}
+
+/// Lists a node's devices, each with the allocation that holds it.
+pub(super) fn devices(state: &State, node: &Node) -> Vec<api::NodeDevice> {
+    if node.facts.devices.is_empty() {
+        return vec![];
+    }
+    let holds = |alloc: &Alloc, kind: &str, id: &str| alloc.holds_resources() && alloc.devices.iter().any(|(k, i)| k == kind && i == id);
+    let mut shown = Vec::new();
+    for group in &node.facts.devices {
+        let kind = scheduler::device_kind(group);
+        for id in &group.ids {
+            if shown.len() == DEVICES_SHOWN {
+                return shown;
+            }
+            let holder = state.allocs_on(node.id).find(|alloc| holds(alloc, &kind, id)).map(|alloc| alloc.subject());
+            let paths = group.paths.get(id).cloned().unwrap_or_default();
+            shown.push(api::NodeDevice { kind: kind.clone(), id: id.clone(), paths, holder });
+        }
+    }
+    shown
+}

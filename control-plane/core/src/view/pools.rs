@@ -1,0 +1,62 @@
+//! Converts node pools to API types.
+
+use std::collections::BTreeSet;
+
+use optimus_common::api::v1 as api;
+use optimus_common::{Bytes, Millicores};
+
+use super::{NAMES_SHOWN, cores};
+use crate::scheduler;
+use crate::state::{DEFAULT_POOL, PlacementStrategy, Pool, State};
+
+/// Returns the names of all pools that have settings or nodes. Scans all nodes.
+pub fn pool_names(state: &State) -> BTreeSet<String> {
+    let set = state.pools.keys().map(|name| name.to_string());
+    set.chain(state.nodes.values().map(|node| node.pool().to_owned())).chain([DEFAULT_POOL.to_owned()]).collect()
+}
+
+/// Converts a pool, or returns `None` if it has no nodes and no settings. Scans all nodes.
+pub fn pool(state: &State, name: &str) -> Option<api::Pool> {
+    let row = state.pools.iter().find(|(known, _)| known.as_str() == name).map(|(_, row)| row);
+    let mut shown = api::Pool {
+        name: name.to_owned(),
+        layout: match row.map(|row| row.layout).unwrap_or_default() {
+            PlacementStrategy::Spread => api::PoolLayout::Spread,
+            PlacementStrategy::BinPack => api::PoolLayout::BinPack,
+        },
+        set: row.is_some(),
+        nodes: 0,
+        nodes_up: 0,
+        node_names: vec![],
+        copies: 0,
+        cpu: Millicores(0),
+        cpu_reserved: Millicores(0),
+        memory: Bytes(0),
+        memory_reserved: Bytes(0),
+    };
+    let (mut cpu, mut cpu_reserved) = (0, 0);
+    for node in state.nodes.values().filter(|node| node.pool() == name) {
+        shown.nodes += 1;
+        shown.nodes_up += u32::from(node.up);
+        if shown.node_names.len() < NAMES_SHOWN {
+            shown.node_names.push(node.facts.name.clone());
+        }
+        let (node_cpu, node_memory, _) = scheduler::capacity(node);
+        let taken = scheduler::allocated_resources(state, node.id);
+        (cpu, cpu_reserved) = (cpu + node_cpu, cpu_reserved + taken.cpu);
+        shown.memory.0 += node_memory;
+        shown.memory_reserved.0 += taken.memory;
+        shown.copies += taken.allocs;
+    }
+    (shown.cpu, shown.cpu_reserved) = (cores(cpu), cores(cpu_reserved));
+    (shown.set || shown.nodes > 0 || name == DEFAULT_POOL).then_some(shown)
+}
+
+/// Builds the stored row for a request's pool settings.
+pub fn pool_row(name: optimus_common::Name, settings: api::PoolSettings) -> Pool {
+    let layout = match settings.layout {
+        api::PoolLayout::Spread => PlacementStrategy::Spread,
+        api::PoolLayout::BinPack => PlacementStrategy::BinPack,
+    };
+    Pool { name, layout }
+}

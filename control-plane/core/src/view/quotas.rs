@@ -1,0 +1,26 @@
+//! Converts quotas to API types.
+
+use optimus_common::Bytes;
+use optimus_common::api::v1 as api;
+
+use super::cores;
+use crate::scheduler;
+use crate::state::{Quota, QuotaKey, ReservedResources, State};
+
+pub fn quota(state: &State, key: &QuotaKey, row: &Quota) -> api::Quota {
+    let Quota { cpu, memory, disk, copies, devices } = *row;
+    let ReservedResources { cpu: used_cpu, memory: used_memory, disk: used_disk, copies: used_copies, devices: used_devices } =
+        scheduler::usage(state, key);
+    api::Quota {
+        project: key.project.clone(),
+        environment: key.environment.clone(),
+        limits: api::QuotaLimits { cpu, memory, disk, copies, devices },
+        used: api::QuotaUsed {
+            cpu: cores(used_cpu),
+            memory: Bytes(used_memory),
+            disk: Bytes(used_disk),
+            copies: used_copies,
+            devices: used_devices,
+        },
+    }
+}

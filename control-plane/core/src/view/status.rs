@@ -1,0 +1,88 @@
+//! Summarizes the status of the cluster.
+
+use optimus_common::api::v1::{self as api, DeploymentPhase};
+use optimus_common::{Reason, WorkloadKey};
+
+use super::{SummaryCache, deployments};
+use crate::state::{Deployment, State, Workload};
+
+/// Describes a deployment of the workload that needs user action to continue, if any.
+fn awaiting_user_action(state: &State, row: &Workload) -> Option<String> {
+    // Other phases wait for nodes. Finding their exact reason checks every node, which is too slow for thousands of
+    // deployments.
+    let may_wait = |d: &Deployment| match d.phase {
+        DeploymentPhase::Held | DeploymentPhase::Building | DeploymentPhase::Preparing => true,
+        DeploymentPhase::Promoting => d.keeps_old(),
+        _ => false,
+    };
+    let newest = [row.held, row.deployment].into_iter().flatten().filter_map(|id| state.deployments.get(&id));
+    newest.filter(|d| !d.phase.is_final() && (d.paused.is_some() || may_wait(d))).find_map(|d| {
+        let reason = deployments::deployment_reason(state, d)?;
+        let asks =
+            matches!(reason, Reason::AwaitingApproval { .. } | Reason::AwaitingPromotion | Reason::Missing { .. } | Reason::Paused { .. });
+        asks.then(|| format!("{} waits: {reason}", row.key))
+    })
+}
+
+/// Summarizes the cluster's status. Returns `None` before the cluster is created.
+pub fn status(
+    state: &State,
+    leader: Option<u64>,
+    term: u64,
+    servers: u32,
+    summaries: &SummaryCache,
+    is_visible: impl Fn(&WorkloadKey) -> bool,
+) -> Option<api::ClusterStatus> {
+    let cluster = state.cluster.as_ref()?;
+    let nodes_up = state.nodes.values().filter(|n| n.up).count() as u32;
+    let nodes_down = state.nodes.len() as u32 - nodes_up;
+    let (mut wanted, mut ready) = (0, 0);
+    let mut troubled: Option<(String, u32, u32)> = None;
+    let mut waits = None;
+    let mut workloads = 0;
+    for (row, workload_summary) in summaries.all(state).filter(|(row, _)| is_visible(&row.key)) {
+        workloads += 1;
+        let copies = workload_summary.copies_wanted;
+        let up = workload_summary.copies_ready.min(copies);
+        wanted += copies;
+        ready += up;
+        if up < copies && troubled.is_none() {
+            troubled = Some((row.key.to_string(), up, copies));
+        }
+        if workload_summary.deployments > 0 {
+            waits = waits.or_else(|| awaiting_user_action(state, row));
+        }
+    }
+    let plural = |n: u32, one: &str, many: &str| if n == 1 { format!("{n} {one}") } else { format!("{n} {many}") };
+    let mut summary = match troubled {
+        None if workloads == 0 => "nothing is deployed yet".to_owned(),
+        None if wanted == 1 => format!("the only copy of {} is ready", plural(workloads, "workload", "workloads")),
+        None => format!("all {} of {} are ready", plural(wanted, "copy", "copies"), plural(workloads, "workload", "workloads")),
+        Some((key, up, copies)) => format!("{ready} of {} ready; {key} has {up} of {copies}", plural(wanted, "copy", "copies")),
+    };
+    if let Some(waits) = waits {
+        summary.push_str(&format!("; {waits}"));
+    }
+    if nodes_down > 0 {
+        summary.push_str(&format!("; {} down", plural(nodes_down, "node is", "nodes are")));
+    }
+    if state.nodes.is_empty() {
+        summary.push_str("; no node has joined");
+    }
+    if state.is_in_recovery_hold() {
+        summary.push_str("; it was restored, and changes nothing until `optimus cluster resume`");
+    }
+    Some(api::ClusterStatus {
+        cluster: cluster.id,
+        index: state.index,
+        leader,
+        term,
+        servers,
+        nodes_up,
+        nodes_down,
+        workloads,
+        copies_wanted: wanted,
+        copies_ready: ready,
+        summary,
+    })
+}

@@ -1,0 +1,142 @@
+//! Converts workload rows to API types.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use optimus_common::api::v1::{self as api, ReasonView, WorkloadPhase};
+use optimus_common::protocol::Phase;
+use optimus_common::spec::Kind;
+use optimus_common::{Bytes, Millicores, Reason, Timestamp};
+
+use super::allocations::{allocation_reason, endpoint, is_on_live_node};
+use super::jobs::{job_problem, job_replica_counts};
+use super::{deployment, fleet};
+use crate::state::{Alloc, Release, State, Workload};
+use crate::{reconciler, scheduler};
+
+/// Number of endpoints listed with a workload.
+const ENDPOINTS_SHOWN: usize = 20;
+
+pub fn workload(state: &State, row: &Workload, now: Timestamp) -> api::Workload {
+    let Workload {
+        key,
+        release,
+        newest: _,
+        stable: _,
+        copies: _,
+        stopped: _,
+        removing: _,
+        created_at,
+        updated_at,
+        revision,
+        deployment: _,
+        held: _,
+    } = row;
+    let allocs = live_allocs(state, row);
+    let current = state.release(key, *release);
+    let (phase, wanted, ready) = fleet::phase(state, row, current, &allocs);
+    // If every slot of a service has a ready replica, none is unplaced.
+    let all_placed = ready >= wanted && current.is_some_and(|r| r.spec.kind == Kind::Service);
+    // Also report restarts, and problems of replicas that are still ready, such as a full log disk.
+    let reason = why_not_ready(state, row, &allocs, all_placed, now)
+        .or_else(|| allocs.iter().find_map(|a| a.status.as_ref()?.reason.clone()).filter(|r| !r.is_benign()))
+        .or_else(|| crate::backups::backup_problem(state, key));
+    api::Workload {
+        id: Some(row.id()),
+        key: key.clone(),
+        release: *release,
+        phase,
+        copies_wanted: wanted,
+        copies_ready: ready,
+        copies_running: allocs.iter().filter(|a| a.phase() == Phase::Running).count() as u32,
+        restarts: allocs.iter().filter_map(|a| a.status.as_ref()).map(|s| s.restarts).sum(),
+        created_at: *created_at,
+        updated_at: *updated_at,
+        revision: *revision,
+        // A workload always has its release, because one command writes both.
+        spec: current.map_or_else(|| Arc::new(missing_spec()), |r| r.spec.clone()),
+        deployment: state.newest_deployment(row).map(|d| deployment(state, d)),
+        reason: if phase == WorkloadPhase::Stopped { None } else { reason.as_ref().map(ReasonView::from) },
+        endpoints: allocs.iter().filter(|a| a.run && a.is_ready()).filter_map(|a| endpoint(state, a)).take(ENDPOINTS_SHOWN).collect(),
+        usage: None,
+    }
+}
+
+/// Returns a placeholder spec for a missing release.
+pub(super) fn missing_spec() -> optimus_common::spec::WorkloadSpec {
+    use optimus_common::Span;
+    use optimus_common::spec::*;
+    WorkloadSpec {
+        kind: Kind::Service,
+        driver: Driver::Process,
+        run: CommandLine::Argv(vec![]),
+        artifact: None,
+        dir: None,
+        env: BTreeMap::new(),
+        user: None,
+        copies: None,
+        ports: vec![],
+        resources: Resources { cpu: Millicores(0), memory_request: Bytes(0), memory_limit: Bytes(0), pids: 0, io: Default::default() },
+        health: Health { readiness: None, liveness: None },
+        restart: Restart { delay: Span(0), delay_max: Span(0), reset_after: Span(0) },
+        stop: Stop { signal: "TERM".into(), grace: Span(0) },
+        update: UpdatePolicy::default(),
+        logs: Logs { size: Bytes(0), age: None },
+        secrets: vec![],
+        secret_values: BTreeMap::new(),
+        inside: RuntimeSpec::default(),
+        labels: BTreeMap::new(),
+        placement: Default::default(),
+        schedule: None,
+        timeout: None,
+        disconnect: None,
+        runs: None,
+        build: None,
+        backup: None,
+    }
+}
+
+/// Returns a workload's allocations that have not ended, ordered by slot.
+pub(super) fn live_allocs<'a>(state: &'a State, row: &'a Workload) -> Vec<&'a Arc<Alloc>> {
+    state.allocs_of(&row.key).filter(|a| !a.has_ended()).collect()
+}
+
+/// Returns a workload's desired replica count, and how many of its [`live_allocs`] are ready. `release` is the target
+/// release.
+pub(super) fn wanted_and_ready(state: &State, row: &Workload, release: Option<&Arc<Release>>, live: &[&Arc<Alloc>]) -> (u32, u32) {
+    let ready = |a: &&&Arc<Alloc>| a.run && a.is_ready() && is_on_live_node(state, a);
+    // During a replacement, two allocations in one slot count once.
+    let slots_ready = || {
+        let mut slots: Vec<u32> = live.iter().filter(|a| a.index < row.copies).filter(ready).map(|a| a.index).collect();
+        slots.dedup();
+        slots.len() as u32
+    };
+    match release.map(|r| r.spec.kind) {
+        _ if row.stopped => (0, slots_ready()),
+        Some(Kind::Daemon) => {
+            let nodes = release.map_or(0, |release| scheduler::daemon_nodes(state, row, release).count());
+            (nodes as u32, live.iter().filter(ready).map(|a| a.node).collect::<BTreeSet<_>>().len() as u32)
+        }
+        Some(Kind::Job) => job_replica_counts(state, row),
+        _ => (row.copies, slots_ready()),
+    }
+}
+
+/// Returns the most relevant reason why not all replicas are ready. `all_placed` means that no replica is missing.
+fn why_not_ready(state: &State, row: &Workload, live: &[&Arc<Alloc>], all_placed: bool, now: Timestamp) -> Option<Reason> {
+    if row.stopped {
+        return None;
+    }
+    let mut calm = None;
+    for alloc in live.iter().filter(|a| a.run && !(a.is_ready() && is_on_live_node(state, a))) {
+        match allocation_reason(state, alloc) {
+            Some(reason) if !reason.is_benign() => return Some(reason),
+            reason => calm = calm.or(reason),
+        }
+    }
+    if all_placed {
+        return calm;
+    }
+    let unplaced = reconciler::unplaced_slots(state, row, now, 1).pop().map(|(_, reason)| reason);
+    unplaced.or_else(|| job_problem(state, row, state.release(&row.key, row.release))).or(calm)
+}
