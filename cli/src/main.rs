@@ -5,34 +5,24 @@
 
 #![allow(clippy::result_large_err, reason = "a verb fails once, at its end: the size of its error costs nothing")]
 
-mod args;
 mod client;
 mod commands;
-mod context;
 mod daemon;
-mod error;
-mod follow;
-mod import;
-mod output;
-mod password_prompt;
-mod progress;
+mod dirs;
+mod flags;
 mod project;
-mod remote_source;
-mod socket;
-mod source;
-mod target;
-mod token_refresh;
-mod uploaded;
+mod ui;
 
 use std::process::ExitCode;
 
 use clap::Parser;
 use rustix::process::{Resource, Rlimit, setrlimit};
 
-use args::{Cli, Command};
+use commands::args::{Cli, Command};
 use commands::rollout::RolloutAction;
-use error::{Exit, Failure};
-use output::Terminal;
+use flags::GlobalArgs;
+use ui::error::{Exit, Failure};
+use ui::output::Terminal;
 
 fn main() -> ExitCode {
     // Disable core dumps: this process handles keys and secrets. Lowering a limit always succeeds.
@@ -85,7 +75,7 @@ fn run(cli: Cli, terminal: Terminal) -> Result<(), Failure> {
 }
 
 /// Dispatches the commands that may call a server.
-async fn run_client_command(global: args::GlobalArgs, verb: Command, terminal: Terminal) -> Result<(), Failure> {
+async fn run_client_command(global: GlobalArgs, verb: Command, terminal: Terminal) -> Result<(), Failure> {
     match verb {
         Command::Deploy(args) => commands::deploy::run(&args, &global, terminal).await,
         Command::Plan(args) => commands::plan::run(&args, &global, terminal).await,

@@ -10,10 +10,10 @@ use optimus_common::{Cidr, KeyId, Name, SessionId, Span, UserName};
 
 use super::login::{format_role_binding, read_password};
 use super::providers;
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure, escape_control};
-use crate::output::{self, Terminal};
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::output::{self, Terminal};
 
 pub const EXAMPLES: &str = "Examples:
   optimus access users add ana                       asks for a password; they may do nothing yet
@@ -209,7 +209,7 @@ fn parse_scope(text: Option<&str>) -> Result<AccessScope, Failure> {
         [Some(project), Some(environment)] | [Some(project), Some(environment), Some(_)] => {
             Ok(AccessScope { project: Some(project.clone()), environment: Some(environment.clone()) })
         }
-        _ => Err(Failure::usage(format!("`{}` is neither a project nor an environment of one", crate::error::escape_control(text)))
+        _ => Err(Failure::usage(format!("`{}` is neither a project nor an environment of one", crate::ui::error::escape_control(text)))
             .hint("write `shop` or `shop/prod`")),
     }
 }

@@ -8,8 +8,8 @@ use std::path::PathBuf;
 
 use optimus_common::Name;
 
-use crate::commands::data_dir;
-use crate::error::{Exit, Failure};
+use crate::dirs::data_dir;
+use crate::ui::error::{Exit, Failure};
 
 pub const EXAMPLES: &str = "Examples:
   optimus agent --join-file token.txt          join with a token of `optimus nodes join-token`

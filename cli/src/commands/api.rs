@@ -6,10 +6,10 @@ use optimus_control_plane::api::openapi;
 use reqwest::Method;
 use serde_json::Value;
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Failure, closest_match};
-use crate::output::Terminal;
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Failure, closest_match};
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus api                                       what can be asked, and the verb that does the same
@@ -368,7 +368,7 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
-    use crate::args::Cli;
+    use crate::commands::args::Cli;
 
     /// Returns whether `words` names an existing subcommand.
     fn is_command(words: &str) -> bool {

@@ -10,10 +10,10 @@ use optimus_control_plane::api::v1::audit::AuditChainVerifier;
 use optimus_control_plane::auth::jwt;
 use serde_json::Value;
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure, escape_control};
-use crate::output::{self, Terminal};
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::output::{self, Terminal};
 
 pub const EXAMPLES: &str = "Examples:
   optimus audit                                what was changed and denied last, by whom

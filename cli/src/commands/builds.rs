@@ -3,10 +3,11 @@
 use optimus_common::BuildId;
 use optimus_common::api::v1::{Build, BuildPhase, LogRecord, Page};
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure, escape_control};
-use crate::output::{Terminal, format_age, format_elapsed, now};
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::output::{Terminal, format_age, format_elapsed, now};
+use crate::ui::progress::format_log_line;
 
 pub const EXAMPLES: &str = "Examples:
   optimus builds                 list them, newest first
@@ -48,11 +49,6 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         terminal.line(&format_log_line(&record))?;
     }
     Ok(())
-}
-
-/// Formats a line of build output, with terminal control characters neutralised.
-pub fn format_log_line(record: &LogRecord) -> String {
-    escape_control(&record.text)
 }
 
 async fn fetch_builds(session: &Session) -> Result<Page<Build>, Failure> {

@@ -5,8 +5,8 @@ use std::io::Write;
 use clap::CommandFactory;
 use clap_complete::Shell;
 
-use crate::args::Cli;
-use crate::error::Failure;
+use super::args::Cli;
+use crate::ui::error::Failure;
 
 pub const EXAMPLES: &str = "Examples:
   source <(optimus completion bash)

@@ -9,10 +9,11 @@ use optimus_common::secret::SecretValue;
 use optimus_common::spec::config_template::{self, MASK, ServiceReplica, TemplateContext, TemplateReplica, to_identifier};
 use optimus_common::spec::{Driver, WorkloadSpec};
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session, deploy};
-use crate::error::Failure;
-use crate::output::Terminal;
+use crate::client::Session;
+use crate::commands::deploy;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::Failure;
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus config render                    the files of this project, with secrets masked

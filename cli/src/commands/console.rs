@@ -2,10 +2,10 @@
 
 use optimus_common::api::v1::LoginCodeResponse;
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::Failure;
-use crate::output::Terminal;
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::Failure;
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus console                          a link that opens the web console, logged in

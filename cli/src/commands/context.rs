@@ -2,9 +2,9 @@
 
 use optimus_common::Name;
 
-use crate::context::{self, ContextStore};
-use crate::error::{Exit, Failure};
-use crate::output::Terminal;
+use crate::client::context::{self, ContextStore};
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus context                              list the clusters this machine knows
@@ -52,7 +52,7 @@ fn require_context(store: &ContextStore, name: &str) -> Result<(), Failure> {
     if names.iter().any(|held| held == name) {
         return Ok(());
     }
-    let missing = Failure::new(Exit::NotFound, format!("there is no context `{}`", crate::error::escape_control(name)));
+    let missing = Failure::new(Exit::NotFound, format!("there is no context `{}`", crate::ui::error::escape_control(name)));
     Err(if names.is_empty() { missing } else { missing.hint(format!("there are: {}", names.join(", "))) })
 }
 

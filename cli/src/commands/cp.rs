@@ -7,11 +7,11 @@ use optimus_common::attach::{AttachExit, STREAM_CHUNK_MAX, channel};
 use optimus_host::safe_tar::{CallbackReader, CallbackWriter, ConfinedDir};
 use tokio::sync::mpsc;
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure};
-use crate::output::{Terminal, pluralize};
-use crate::socket::ReplicaMessage;
+use crate::client::Session;
+use crate::client::socket::ReplicaMessage;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::{Terminal, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
   optimus cp web-0:/var/log/app.log .     a file of the copy, here

@@ -10,15 +10,14 @@ use optimus_common::spec::{ParsedProject, ProjectSpec, WorkloadSpec};
 use optimus_common::{DeploymentId, Name, WorkloadKey};
 use serde_json::Value;
 
-use crate::args::GlobalArgs;
+use crate::client::upload::SourceDirs;
+use crate::client::{Session, follow, target, upload};
 use crate::commands::plan::PlanFile;
-use crate::commands::{ScopeArgs, Session, WaitArgs};
-use crate::error::{Exit, Failure};
-use crate::output::{Terminal, format_elapsed, now, pluralize};
-use crate::progress::headline;
-use crate::project::ProjectFile;
-use crate::source::SourceDirs;
-use crate::{follow, remote_source, source, target};
+use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
+use crate::project::{ProjectFile, remote_source};
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::{Terminal, format_elapsed, now, pluralize};
+use crate::ui::progress::headline;
 
 pub const EXAMPLES: &str = "Examples:
   optimus deploy                          this directory, and wait until all copies are ready
@@ -81,7 +80,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     };
     let session = session?;
     if let Some(sources) = sources {
-        source::upload_sources(&session, &mut request.spec, &sources).await?;
+        upload::upload_sources(&session, &mut request.spec, &sources).await?;
     }
     if args.dry_run {
         return dry_run(&session, &request).await;
@@ -104,7 +103,7 @@ fn read_plan(path: &Path) -> Result<DeployRequest, Failure> {
 pub async fn deploy_paths(session: &Session, paths: &[PathBuf], limit: Option<Duration>) -> Result<(), Failure> {
     for path in paths {
         let (mut request, sources) = build_request(path, &ScopeArgs::default(), Some(session), &session.terminal).await?;
-        source::upload_sources(session, &mut request.spec, &sources).await?;
+        upload::upload_sources(session, &mut request.spec, &sources).await?;
         deploy(session, &request, limit).await?;
     }
     Ok(())
@@ -286,7 +285,7 @@ async fn resume(session: &Session, ids: &[DeploymentId], limit: Option<Duration>
         deployments.push(answer.value);
     }
     let keys: Vec<WorkloadKey> = deployments.iter().map(|deployment| deployment.key.clone()).collect();
-    let limit = limit.unwrap_or(super::WAIT_DEFAULT);
+    let limit = limit.unwrap_or(crate::flags::WAIT_DEFAULT);
     let ended = wait_for_deployments(session, deployments, index, limit, None).await;
     let (Ok(last_seen) | Err((_, last_seen))) = &ended;
     if session.terminal.json {
@@ -401,7 +400,7 @@ fn diff_json(field: &str, from: &Value, to: &Value, found: &mut Vec<(String, Val
 fn format_value(value: &Value) -> String {
     match value {
         Value::Null => "unset".to_owned(),
-        value => crate::error::escape_control(&value.to_string()),
+        value => crate::ui::error::escape_control(&value.to_string()),
     }
 }
 

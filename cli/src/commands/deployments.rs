@@ -3,12 +3,12 @@
 use optimus_common::DeploymentId;
 use optimus_common::api::v1::{Deployment, DeploymentPhase, Page, TrafficSide, TrafficView};
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Failure, escape_control};
-use crate::output::{Paint, Terminal, format_age, now};
-use crate::progress::headline;
-use crate::target::{self, Scope};
+use crate::client::{Session, target};
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::project::Scope;
+use crate::ui::error::{Failure, escape_control};
+use crate::ui::output::{Paint, Terminal, format_age, now};
+use crate::ui::progress::headline;
 
 pub const EXAMPLES: &str = "Examples:
   optimus deployments                 the newest of all workloads

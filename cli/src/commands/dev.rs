@@ -5,9 +5,9 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use crate::commands::agent::parse_port_range;
-use crate::commands::data_dir;
-use crate::error::Failure;
-use crate::output::Terminal;
+use crate::dirs::data_dir;
+use crate::ui::error::Failure;
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus dev                     a one-machine cluster; deploy to it from another terminal

@@ -14,8 +14,8 @@ use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
 use crate::client;
-use crate::error::{Exit, Failure};
-use crate::output::Terminal;
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::Terminal;
 
 /// Interval between polls for the approval.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

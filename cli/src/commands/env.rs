@@ -5,11 +5,11 @@ use optimus_common::api::v1::{Page, ReleaseOrigin, RemoveResponse, SpecChange};
 use optimus_common::environment::{EnvironmentRules, FreezeWindow, FrozenUntil, ResourceDefaults, ResourceMaximum};
 use optimus_common::{Bytes, Millicores, Name, Span, Timestamp};
 
-use crate::args::GlobalArgs;
+use crate::client::Session;
 use crate::commands::scale::parse_memory;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure, escape_control};
-use crate::output::Terminal;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus env                                      list environments and what runs there

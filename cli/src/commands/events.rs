@@ -5,10 +5,10 @@ use std::time::Duration;
 use optimus_common::api::v1::Event;
 use tokio::time::Instant;
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure, escape_control};
-use crate::output::{Terminal, clock_time, format_age, now};
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::output::{Terminal, clock_time, format_age, now};
 
 pub const EXAMPLES: &str = "Examples:
   optimus events                    the latest

@@ -8,11 +8,11 @@ use rustix::termios::{OptionalActions, Termios};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure};
-use crate::output::Terminal;
-use crate::socket::{ReplicaMessage, ReplicaReceiver, ReplicaSender};
+use crate::client::Session;
+use crate::client::socket::{ReplicaMessage, ReplicaReceiver, ReplicaSender};
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus exec web-0 -- sh                     a shell in the copy

@@ -4,12 +4,11 @@ use optimus_common::api::v1::{CheckResult, CheckResults, Explanation};
 use optimus_common::reason::{CODES, Code};
 use optimus_common::spec;
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure, closest_match, escape_control};
-use crate::output::{Terminal, clock_time, format_age, now};
-use crate::progress::stage;
-use crate::target;
+use crate::client::{Session, target};
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Exit, Failure, closest_match, escape_control};
+use crate::ui::output::{Terminal, clock_time, format_age, now};
+use crate::ui::progress::stage;
 
 pub const EXAMPLES: &str = "Examples:
   optimus explain web-0          why is this copy as it is

@@ -4,7 +4,7 @@ use optimus_common::secret::SecretValue;
 use serde::Deserialize;
 
 use crate::client::root_cause;
-use crate::error::{Exit, Failure};
+use crate::ui::error::{Exit, Failure};
 
 /// Variable in which GitLab, Kubernetes or a script provides the token.
 const TOKEN_VAR: &str = "OPTIMUS_IDENTITY_TOKEN";

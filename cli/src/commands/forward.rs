@@ -9,12 +9,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::args::GlobalArgs;
-use crate::client::Client;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure};
-use crate::output::Terminal;
-use crate::socket::ReplicaMessage;
+use crate::client::socket::ReplicaMessage;
+use crate::client::{Client, Session};
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus port-forward db-0 5432        localhost:5432 is port 5432 of the copy

@@ -2,9 +2,9 @@
 
 use clap::CommandFactory;
 
-use crate::args::Cli;
-use crate::error::{Failure, closest_match};
-use crate::output::Terminal;
+use super::args::Cli;
+use crate::ui::error::{Failure, closest_match};
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus help deploy

@@ -4,10 +4,10 @@ use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-use crate::error::{Exit, Failure};
-use crate::import::{COMPOSE_FILES, PROCFILE, reader};
-use crate::output::Terminal;
+use crate::project::import::{COMPOSE_FILES, PROCFILE, reader};
 use crate::project::{FILE_NAME, ProjectFile};
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus import                       the compose.yaml or Procfile that is here

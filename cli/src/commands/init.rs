@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use optimus_agent::launcher::detect::{self, Detected, Directory, Options};
 use optimus_common::{Name, spec};
 
-use crate::error::{Exit, Failure};
-use crate::output::Terminal;
 use crate::project::{FILE_NAME, project_name_from_dir};
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus init                    write ./optimus.toml for the project that is here

@@ -2,11 +2,11 @@
 
 use optimus_common::api::v1::{Job, Page};
 
-use crate::args::GlobalArgs;
+use crate::client::Session;
 use crate::commands::run::phase_label;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Failure, escape_control};
-use crate::output::{Terminal, format_age, now};
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Failure, escape_control};
+use crate::ui::output::{Terminal, format_age, now};
 
 pub const EXAMPLES: &str = "Examples:
   optimus jobs                 list jobs, when they run next and how they last ended

@@ -9,13 +9,14 @@ use optimus_common::secret::SecretValue;
 use reqwest::Url;
 use zeroize::Zeroizing;
 
-use crate::args::GlobalArgs;
 use crate::client;
-use crate::commands::{ScopeArgs, Session, device_login, federated_login};
-use crate::context::{self, Context, ContextStore, Overrides};
-use crate::error::{Exit, Failure};
-use crate::output::Terminal;
-use crate::password_prompt;
+use crate::client::Session;
+use crate::client::context::{self, Context, ContextStore, Overrides};
+use crate::commands::{device_login, federated_login};
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::Terminal;
+use crate::ui::password_prompt;
 
 pub const LOGIN: &str = "Examples:
   optimus login                                         in a browser, here or on another machine

@@ -9,12 +9,11 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::args::GlobalArgs;
-use crate::client::{Client, JsonLines};
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure, escape_control};
-use crate::output::{Terminal, clock_time};
-use crate::target::{self, Scope};
+use crate::client::{Client, JsonLines, Session, target};
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::project::Scope;
+use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::output::{Terminal, clock_time};
 
 pub const EXAMPLES: &str = "Examples:
   optimus logs web               the last lines of all copies of web, in order of time

@@ -6,9 +6,10 @@ use std::time::Duration;
 use optimus_common::api::v1::{DrainPreview, DrainRequest, LabelRequest, Node, NodeDevice, PoolRequest};
 use optimus_common::{Name, Span};
 
-use crate::commands::{Session, WaitArgs};
-use crate::error::{Exit, Failure, escape_control};
-use crate::output::{format_elapsed, pluralize};
+use crate::client::Session;
+use crate::flags::WaitArgs;
+use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::output::{format_elapsed, pluralize};
 
 /// Interval between polls of a drain.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -6,10 +6,11 @@ use optimus_common::api::v1::{
 use optimus_common::join_token::{JoinToken, Role};
 use optimus_common::{Name, Span, TokenId, clock_skew};
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session, node_actions};
-use crate::error::Failure;
-use crate::output::{Terminal, format_age, now, pluralize};
+use crate::client::Session;
+use crate::commands::node_actions;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::Failure;
+use crate::ui::output::{Terminal, format_age, now, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
   optimus nodes                            list hosts

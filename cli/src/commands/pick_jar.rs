@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use optimus_agent::launcher::jar;
 
-use crate::error::{Exit, Failure};
+use crate::ui::error::{Exit, Failure};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

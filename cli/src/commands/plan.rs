@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use optimus_common::api::v1::{PlanResponse, PlannedWorkload};
 use serde::{Deserialize, Serialize};
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session, deploy, env};
-use crate::error::{Exit, Failure, escape_control};
-use crate::output::{Terminal, pluralize};
-use crate::source;
+use crate::client::{Session, upload};
+use crate::commands::{deploy, env};
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::output::{Terminal, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
   optimus plan                        what a deploy of this directory would do
@@ -45,7 +45,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let session = Session::open(global, &args.scope, terminal);
     let (mut request, sources) = deploy::build_request(&args.path, &args.scope, session.as_ref().ok(), &terminal).await?;
     let session = session?;
-    source::upload_sources(&session, &mut request.spec, &sources).await?;
+    upload::upload_sources(&session, &mut request.spec, &sources).await?;
     let plan = session.client.post::<PlanResponse>("/v1/plan", &request, "cannot plan the deploy").await?.value;
     let file = PlanFile { plan, source: request.source };
     if let Some(path) = &args.out {

@@ -3,10 +3,10 @@
 use optimus_common::Name;
 use optimus_common::api::v1::{Page, Pool, PoolLayout, PoolSettings, RemoveResponse};
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Failure, escape_control};
-use crate::output::{Terminal, pluralize};
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Failure, escape_control};
+use crate::ui::output::{Terminal, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
   optimus pool                           list pools

@@ -4,10 +4,10 @@ use optimus_common::Name;
 use optimus_common::api::environments::Project;
 use optimus_common::api::v1::Page;
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Failure, escape_control};
-use crate::output::{Terminal, format_age, now};
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Failure, escape_control};
+use crate::ui::output::{Terminal, format_age, now};
 
 pub const EXAMPLES: &str = "Examples:
   optimus projects                       what there is of each

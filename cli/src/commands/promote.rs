@@ -4,10 +4,11 @@ use optimus_common::Name;
 use optimus_common::api::environments::{PromoteRequest, PromoteResponse};
 use optimus_common::api::v1::DeployResponse;
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session, WaitArgs, deploy, plan, rollout};
-use crate::error::{Exit, Failure, escape_control};
-use crate::output::Terminal;
+use crate::client::Session;
+use crate::commands::{deploy, plan, rollout};
+use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
+use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus promote web                                      its canaries take over

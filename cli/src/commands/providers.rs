@@ -8,9 +8,9 @@ use optimus_common::api::v1::{Page, RemoveResponse};
 use optimus_common::{Name, UserName};
 
 use super::login::read_password;
-use crate::commands::Session;
-use crate::context::read_ca;
-use crate::error::{Failure, escape_control};
+use crate::client::Session;
+use crate::client::context::read_ca;
+use crate::ui::error::{Failure, escape_control};
 
 pub const EXAMPLES: &str = "Examples:
   optimus access providers                          who else may say who somebody is

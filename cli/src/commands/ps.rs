@@ -2,12 +2,12 @@
 
 use optimus_common::api::v1::{Allocation, Page};
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Failure, escape_control};
-use crate::output::{Terminal, format_age, now};
-use crate::progress::colored_stage;
-use crate::target::{self, Scope};
+use crate::client::{Session, target};
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::project::Scope;
+use crate::ui::error::{Failure, escape_control};
+use crate::ui::output::{Terminal, format_age, now};
+use crate::ui::progress::colored_stage;
 
 pub const EXAMPLES: &str = "Examples:
   optimus ps                  copies of all workloads

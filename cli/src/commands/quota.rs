@@ -3,10 +3,10 @@
 use optimus_common::api::v1::{Page, Quota, QuotaLimits, QuotaUsed, RemoveResponse};
 use optimus_common::{Bytes, Millicores, Name};
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure};
-use crate::output::Terminal;
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus quota                                    list quotas with what is used of them

@@ -3,10 +3,10 @@
 use optimus_common::Span;
 use optimus_common::api::v1::{RebalanceRequest, RebalanceResponse, RebalanceSettings};
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Failure, escape_control};
-use crate::output::{Terminal, pluralize};
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Failure, escape_control};
+use crate::ui::output::{Terminal, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
   optimus rebalance --dry-run                      what would move, and why

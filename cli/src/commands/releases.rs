@@ -3,11 +3,10 @@
 use optimus_common::api::releases::Release;
 use optimus_common::api::v1::Page;
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure, escape_control};
-use crate::output::{Terminal, format_age, now};
-use crate::target;
+use crate::client::{Session, target};
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::output::{Terminal, format_age, now};
 
 pub const EXAMPLES: &str = "Examples:
   optimus releases web             the releases kept, newest first

@@ -2,12 +2,11 @@
 
 use optimus_common::api::v1::ActionResponse;
 
-use crate::args::GlobalArgs;
+use crate::client::{Session, target};
 use crate::commands::scale::resolve_workload;
-use crate::commands::{ScopeArgs, Session, WaitArgs};
-use crate::error::Failure;
-use crate::output::Terminal;
-use crate::target;
+use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
+use crate::ui::error::Failure;
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus restart web

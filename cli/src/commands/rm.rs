@@ -5,12 +5,11 @@ use std::io::BufRead;
 use optimus_common::WorkloadKey;
 use optimus_common::api::v1::ActionResponse;
 
-use crate::args::GlobalArgs;
+use crate::client::{Session, target};
 use crate::commands::scale::resolve_workload;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure};
-use crate::output::Terminal;
-use crate::target;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus rm web                     asks for the name first

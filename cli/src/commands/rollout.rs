@@ -3,12 +3,11 @@
 
 use optimus_common::api::v1::{ActionResponse, DeploymentActionRequest};
 
-use crate::args::GlobalArgs;
+use crate::client::{Session, target};
 use crate::commands::scale::resolve_workload;
-use crate::commands::{ScopeArgs, Session, WaitArgs};
-use crate::error::Failure;
-use crate::output::Terminal;
-use crate::target;
+use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
+use crate::ui::error::Failure;
+use crate::ui::output::Terminal;
 
 pub const APPROVE: &str = "Examples:
   optimus approve web --env prod

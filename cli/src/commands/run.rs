@@ -10,12 +10,11 @@ use optimus_common::Name;
 use optimus_common::api::v1::{JobRun, RunPhase, RunRequest, RunResponse};
 use optimus_common::spec::job::PAYLOAD_MAX;
 
-use crate::args::GlobalArgs;
+use crate::client::{Session, target};
 use crate::commands::scale::resolve_workload;
-use crate::commands::{ScopeArgs, Session, WaitArgs};
-use crate::error::{Exit, Failure, escape_control};
-use crate::output::{Terminal, format_elapsed, now};
-use crate::target;
+use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
+use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::output::{Terminal, format_elapsed, now};
 
 pub const EXAMPLES: &str = "Examples:
   optimus run migrate                          start a run and wait for its end

@@ -2,13 +2,12 @@
 
 use optimus_common::api::v1::{JobRun, Page, RunPhase, RunResponse, RunTrigger};
 
-use crate::args::GlobalArgs;
+use crate::client::{Session, target};
 use crate::commands::run::phase_label;
 use crate::commands::scale::resolve_workload;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Failure, escape_control};
-use crate::output::{Terminal, format_age, format_elapsed, now};
-use crate::target;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Failure, escape_control};
+use crate::ui::output::{Terminal, format_age, format_elapsed, now};
 
 pub const EXAMPLES: &str = "Examples:
   optimus runs report                list the runs of a job, newest first

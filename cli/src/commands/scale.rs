@@ -2,11 +2,10 @@
 
 use optimus_common::api::v1::{ActionResponse, ScaleRequest};
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session, WaitArgs};
-use crate::error::{Exit, Failure};
-use crate::output::{Terminal, pluralize};
-use crate::target;
+use crate::client::{Session, target};
+use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::{Terminal, pluralize};
 use optimus_common::{Bytes, Millicores};
 
 pub const EXAMPLES: &str = "Examples:

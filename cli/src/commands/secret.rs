@@ -10,11 +10,11 @@ use optimus_common::secret::{SECRET_MAX, SecretValue};
 use optimus_host::env::HostEnv;
 use zeroize::Zeroizing;
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Failure, escape_control};
-use crate::output::Terminal;
-use crate::password_prompt;
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Failure, escape_control};
+use crate::ui::output::Terminal;
+use crate::ui::password_prompt;
 
 pub const EXAMPLES: &str = "Examples:
   optimus secret                                        list secrets, who reads them, never a value

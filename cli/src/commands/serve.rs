@@ -12,8 +12,8 @@ use tower::ServiceExt;
 use tower_http::compression::CompressionLayer;
 use tower_http::services::{ServeDir, ServeFile};
 
-use crate::error::{Exit, Failure};
-use crate::output::Terminal;
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus serve public            the files of public/ on $PORT, or 8080

@@ -3,8 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use optimus_common::Cidr;
-use optimus_common::Span;
+use optimus_common::{Cidr, Span};
 use optimus_control_plane::api::Limits;
 use optimus_control_plane::recovery::archiver::{self, ArchiveOptions};
 use optimus_control_plane::recovery::schedule::{EVERY_MIN, ScheduleOptions};
@@ -13,9 +12,9 @@ use optimus_control_plane::server::HttpOptions;
 use optimus_control_plane::sources::Sources;
 
 use crate::commands::cluster::keys::RootKeyArgs;
-use crate::commands::data_dir;
-use crate::error::Failure;
-use crate::uploaded::UploadedSourceReader;
+use crate::dirs::data_dir;
+use crate::project::uploaded::UploadedSourceReader;
+use crate::ui::error::Failure;
 
 pub const EXAMPLES: &str = "Examples:
   optimus server                                              for this machine only

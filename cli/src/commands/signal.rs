@@ -3,10 +3,10 @@
 use optimus_common::api::v1::{ActionResponse, SignalRequest};
 use optimus_common::attach::Signal;
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::Failure;
-use crate::output::Terminal;
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::Failure;
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus signal web-0 HUP       reload its configuration, if that is what it does then

@@ -2,10 +2,10 @@
 
 use optimus_common::api::v1::{ClusterStatus, Page, ReasonView, Workload, WorkloadPhase};
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Failure, escape_control};
-use crate::output::{Paint, Terminal, format_age, now};
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Failure, escape_control};
+use crate::ui::output::{Paint, Terminal, format_age, now};
 
 pub const EXAMPLES: &str = "Examples:
   optimus status

@@ -7,10 +7,10 @@ use std::path::PathBuf;
 
 use serde_json::{Map, Value, json};
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure};
-use crate::output::{Terminal, now};
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::{Terminal, now};
 
 pub const EXAMPLES: &str = "Examples:
   optimus support-bundle                     write support-bundle.json: read it, then send it

@@ -5,10 +5,10 @@ use std::time::Duration;
 use optimus_common::Name;
 use optimus_common::api::usage::{UsageList, UsageRow};
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::Failure;
-use crate::output::{Terminal, format_age, pluralize};
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::Failure;
+use crate::ui::output::{Terminal, format_age, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
   optimus top                        the copies that use most CPU

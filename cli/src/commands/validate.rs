@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use optimus_common::Name;
 use optimus_common::spec::Driver;
 
-use crate::error::Failure;
-use crate::output::{Terminal, pluralize};
 use crate::project::ProjectFile;
+use crate::ui::error::Failure;
+use crate::ui::output::{Terminal, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
   optimus validate                     every environment of ./optimus.toml

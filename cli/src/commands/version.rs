@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use optimus_common::api::v1::Version;
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::Failure;
-use crate::output::Terminal;
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::Failure;
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus version
@@ -55,6 +55,6 @@ async fn fetch_server_version(global: &GlobalArgs, terminal: Terminal) -> Result
     let asked = session.client.get::<Version>("/v1/version", &[], "cannot ask the server's version");
     match tokio::time::timeout(SERVER_TIMEOUT, asked).await {
         Ok(answer) => Ok(answer?.value),
-        Err(_) => Err(crate::error::unreachable(session.client.url(), format!("no answer within {} s", SERVER_TIMEOUT.as_secs()))),
+        Err(_) => Err(crate::ui::error::unreachable(session.client.url(), format!("no answer within {} s", SERVER_TIMEOUT.as_secs()))),
     }
 }

@@ -5,10 +5,10 @@ use std::io::BufRead;
 use optimus_common::Name;
 use optimus_common::api::v1::{Page, RemoveResponse, Volume, VolumeRequest};
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure, escape_control};
-use crate::output::Terminal;
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus volume                                   list volumes and who holds them

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use optimus_backup_engine::wal::push::push;
 use optimus_common::wal::{SOCKET_VARIABLE, WalResponse};
 
-use crate::error::{Exit, Failure, escape_control};
+use crate::ui::error::{Exit, Failure, escape_control};
 
 pub const EXAMPLES: &str = "Examples:
   archive_command = 'optimus wal push %p'         in postgresql.conf, with archive_mode = on and archive_timeout = 60";

@@ -10,10 +10,10 @@ use optimus_host::env::HostEnv;
 use zeroize::Zeroizing;
 
 use super::login::read_password;
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure, escape_control};
-use crate::output::{Terminal, format_age, now};
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::output::{Terminal, format_age, now};
 
 pub const EXAMPLES: &str = "Examples:
   optimus webhooks                                who is told of what happens, and whether they listen

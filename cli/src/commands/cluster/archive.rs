@@ -8,8 +8,8 @@ use serde::Serialize;
 
 use super::failure_from_error;
 use super::keys::DecryptArgs;
-use crate::error::Failure;
-use crate::output::Terminal;
+use crate::ui::error::Failure;
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus cluster archive /backup/archive --from state.age --identity key.txt";

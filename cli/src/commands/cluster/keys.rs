@@ -11,9 +11,9 @@ use optimus_host::files;
 use zeroize::Zeroizing;
 
 use super::failure_from_error;
-use crate::error::{Exit, Failure};
-use crate::output::Terminal;
-use crate::password_prompt;
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::Terminal;
+use crate::ui::password_prompt;
 
 /// Maximum size of an age identity file.
 const IDENTITIES_MAX: usize = 64 << 10;

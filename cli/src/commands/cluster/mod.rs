@@ -14,10 +14,11 @@ use std::path::PathBuf;
 use optimus_common::Span;
 use optimus_host::telemetry::ErrorChain;
 
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session, data_dir};
-use crate::error::{Exit, Failure};
-use crate::output::Terminal;
+use crate::client::Session;
+use crate::dirs::data_dir;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus cluster                                                the servers and how they are

@@ -9,8 +9,8 @@ use serde::Serialize;
 
 use super::keys::{DecryptArgs, RootKeyArgs, read_root_key};
 use super::{confirm, failure_from_error, server_dir};
-use crate::error::Failure;
-use crate::output::Terminal;
+use crate::ui::error::Failure;
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus cluster recover --dry-run       say what this server holds; do it on each survivor, go on with the newest

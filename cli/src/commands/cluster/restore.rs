@@ -9,8 +9,8 @@ use serde::Serialize;
 
 use super::keys::{DecryptArgs, read_root_key};
 use super::{failure_from_error, server_dir};
-use crate::error::Failure;
-use crate::output::Terminal;
+use crate::ui::error::Failure;
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus cluster restore state.age --identity key.txt --root-key root.key.age

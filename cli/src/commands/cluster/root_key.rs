@@ -9,9 +9,9 @@ use optimus_host::files;
 
 use super::keys::{EncryptArgs, RootKeyArgs};
 use super::{failure_from_error, server_dir};
-use crate::commands::Session;
-use crate::error::{Exit, Failure};
-use crate::output::Terminal;
+use crate::client::Session;
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus cluster root-key export --to root.key.age --recipient age1...    on a server, as its user

@@ -5,8 +5,8 @@ use std::time::Duration;
 use optimus_common::Span;
 use optimus_common::api::v1::{ActionResponse, ClusterView, RotateCaRequest};
 
-use crate::commands::Session;
-use crate::error::{Exit, Failure};
+use crate::client::Session;
+use crate::ui::error::{Exit, Failure};
 
 pub(super) const EXAMPLES: &str = "Examples:
   optimus cluster rotate-ca                   begin, and return at once

@@ -6,9 +6,9 @@ use optimus_common::api::v1::{
 };
 use optimus_common::join_token::Role;
 
-use crate::commands::Session;
-use crate::error::Failure;
-use crate::output::pluralize;
+use crate::client::Session;
+use crate::ui::error::Failure;
+use crate::ui::output::pluralize;
 
 pub(super) async fn show(session: &Session, with_summary: bool) -> Result<(), Failure> {
     let terminal = session.terminal;

@@ -11,10 +11,10 @@ use serde::Serialize;
 
 use super::failure_from_error;
 use super::keys::{DecryptArgs, EncryptArgs, read_root_key};
-use crate::args::GlobalArgs;
-use crate::commands::{ScopeArgs, Session};
-use crate::error::{Exit, Failure};
-use crate::output::Terminal;
+use crate::client::Session;
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus cluster snapshot --to state.age --recipient age1...

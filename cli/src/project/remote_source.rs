@@ -8,9 +8,9 @@ use optimus_common::Name;
 use optimus_common::spec::ParsedProject;
 use tempfile::TempDir;
 
-use crate::error::{Exit, Failure, escape_control};
-use crate::output::Terminal;
 use crate::project::{ProjectFile, project_name_from_dir};
+use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::output::Terminal;
 
 /// Transports that git may use. The others can run programs named in the URL.
 const PROTOCOLS: &str = "file:git:http:https:ssh";

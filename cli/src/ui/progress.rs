@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
-use optimus_common::api::v1::{Allocation, Deployment, DeploymentPhase};
+use optimus_common::api::v1::{Allocation, Deployment, DeploymentPhase, LogRecord};
 use optimus_common::protocol::{Phase, RELEASE_SLOT};
 use optimus_common::time::Timestamp;
 use optimus_common::{AllocId, DeploymentId};
 
-use crate::error::escape_control;
-use crate::output::{Paint, Terminal, clock_time, format_age};
+use super::error::escape_control;
+use super::output::{Paint, Terminal, clock_time, format_age};
 
 /// Maximum number of replicas shown per deployment on a terminal. Replicas that are not ready come first.
 const REPLICAS_SHOWN_MAX: usize = 12;
@@ -160,7 +160,7 @@ impl ProgressView {
     /// Prints a message alongside the progress.
     pub fn note(&self, text: &str) {
         match self {
-            ProgressView::Lines(lines) => lines.terminal.note(&format!("{} {text}", clock_time(crate::output::now()))),
+            ProgressView::Lines(lines) => lines.terminal.note(&format!("{} {text}", clock_time(crate::ui::output::now()))),
             // Fails only if stderr is closed.
             ProgressView::Redrawn(redrawn) => drop(redrawn.all.println(text)),
         }
@@ -259,6 +259,11 @@ fn render_lines(progress: &Progress, now: Timestamp, paint: Paint) -> Vec<String
         lines.push(format!("  and {hidden} more"));
     }
     lines
+}
+
+/// Formats a line of build output, with terminal control characters neutralised.
+pub fn format_log_line(record: &LogRecord) -> String {
+    escape_control(&record.text)
 }
 
 #[cfg(test)]
@@ -367,7 +372,7 @@ mod tests {
 
     #[test]
     fn plain_lines_appear_once_for_each_change() {
-        let mut plain = PlainRenderer::new(Terminal::detect(crate::output::ColorChoice::Never, false));
+        let mut plain = PlainRenderer::new(Terminal::detect(crate::ui::output::ColorChoice::Never, false));
         let id = DeploymentId(Uuid::from_u128(1));
         let mut all = BTreeMap::from([(
             id,

@@ -25,7 +25,8 @@ use optimus_control_plane::api::SOCKET_FILE;
 use optimus_control_plane::auth::TOKEN_FILE;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Exit, Failure, closest_match};
+use crate::dirs::{absolute_env, data_dir};
+use crate::ui::error::{Exit, Failure, closest_match};
 
 /// Maximum size of a context file or CA file.
 const FILE_MAX: u64 = 256 * 1024;
@@ -251,11 +252,6 @@ fn check_name(name: &str) -> Result<&str, ContextError> {
     if starts && name.len() <= 63 && name.chars().all(good) { Ok(name) } else { Err(ContextError::Name(name.to_owned())) }
 }
 
-/// Reads a path from an environment variable. Relative paths are ignored, as the XDG specification requires.
-pub fn absolute_env(name: &str) -> Option<PathBuf> {
-    std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute())
-}
-
 fn read_bounded(path: &Path) -> io::Result<String> {
     let mut text = String::new();
     fs::File::open(path)?.take(FILE_MAX).read_to_string(&mut text)?;
@@ -369,7 +365,7 @@ pub fn resolve(store: &ContextStore, flag: Option<&str>, env: Overrides) -> Resu
 
 /// Returns a context for the server on this host, if its socket is at the default path and accepts connections.
 fn local_server_context() -> Option<Context> {
-    let socket = crate::commands::data_dir("server", true).ok()?.join(SOCKET_FILE);
+    let socket = data_dir("server", true).ok()?.join(SOCKET_FILE);
     UnixStream::connect(&socket).ok()?;
     Some(Context { url: "https://localhost:7600".to_owned(), socket: Some(socket), ..Context::default() })
 }

@@ -15,10 +15,10 @@ use reqwest::{Method, Response, StatusCode, Url, header};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::context::Context;
-use crate::error::{Exit, Failure, escape_control, unreachable};
-use crate::socket::{self, ReplicaReceiver, ReplicaSender};
-use crate::token_refresh::TokenRefresher;
+use super::context::Context;
+use super::socket::{self, ReplicaReceiver, ReplicaSender};
+use super::token_refresh::TokenRefresher;
+use crate::ui::error::{Exit, Failure, escape_control, unreachable};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of an ordinary request.

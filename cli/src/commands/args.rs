@@ -1,14 +1,14 @@
 //! Top-level command-line definition.
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 
-use crate::commands::{
+use super::{
     access, agent, api, audit, backup, builds, cluster, completion, config, console, context, cp, deploy, deployments, dev, env, events,
     exec, explain, forward, help, import, init, jobs, login, logs, nodes, pick_jar, plan, pool, projects, promote, ps, quota, rebalance,
     releases, restart, rm, rollout, run, runs, scale, secret, serve, server, signal, status, stop, support_bundle, top, validate, version,
     volume, wal, webhooks,
 };
-use crate::output::ColorChoice;
+use crate::flags::GlobalArgs;
 
 /// Deploy and run workloads on your own hosts
 #[derive(Debug, Parser)]
@@ -27,21 +27,6 @@ pub struct Cli {
     pub global: GlobalArgs,
     #[command(subcommand)]
     pub verb: Command,
-}
-
-/// Options accepted by every command.
-#[derive(Debug, Clone, Default, Args)]
-#[command(next_help_heading = "Global options")]
-pub struct GlobalArgs {
-    /// Name of the context (cluster) to use; overrides OPTIMUS_CONTEXT
-    #[arg(long, global = true, value_name = "NAME")]
-    pub context: Option<String>,
-    /// Print API objects as JSON; streams print one object per line
-    #[arg(long, global = true)]
-    pub json: bool,
-    /// When to use colour
-    #[arg(long, global = true, value_name = "WHEN", default_value = "auto")]
-    pub color: ColorChoice,
 }
 
 #[derive(Debug, Subcommand)]

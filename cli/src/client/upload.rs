@@ -16,9 +16,9 @@ use optimus_common::spec::{BuildSource, Driver, ProjectSpec, WorkloadSpec};
 use optimus_host::bundle::{PackError, PackOptions, PackedBundle, pack};
 use optimus_host::telemetry::ErrorChain;
 
-use crate::commands::Session;
-use crate::error::{Exit, Failure};
-use crate::output::pluralize;
+use super::Session;
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::pluralize;
 
 /// Bytes per upload request, small enough to meet the request timeout on a slow connection.
 const CHUNK_SIZE: u64 = 4 << 20;
@@ -126,7 +126,7 @@ async fn upload(session: &Session, dir: &Path) -> Result<Digest, Failure> {
         }
     }
     let clear = if terminal.stderr_tty { "\r\x1b[K" } else { "" };
-    let took = crate::output::format_elapsed(began.elapsed().into());
+    let took = crate::ui::output::format_elapsed(began.elapsed().into());
     terminal.note(&format!("{clear}uploaded {}, {}, in {took}", pluralize(files as u64, "file", "files"), size.human()));
     Ok(digest)
 }

@@ -1,5 +1,12 @@
 //! Finds, reads and validates project files (`optimus.toml`).
 
+pub mod import;
+pub mod remote_source;
+mod scope;
+pub mod uploaded;
+
+pub use scope::Scope;
+
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -9,8 +16,7 @@ use optimus_common::Name;
 use optimus_common::reason::code;
 use optimus_common::spec::{self, ParsedProject};
 
-use crate::error::{Exit, Failure};
-use crate::target::Scope;
+use crate::ui::error::{Exit, Failure};
 
 pub const FILE_NAME: &str = "optimus.toml";
 

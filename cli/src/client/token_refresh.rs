@@ -10,9 +10,9 @@ use optimus_common::secret::SecretValue;
 use optimus_common::{Span, Timestamp};
 use reqwest::Url;
 
-use crate::context::{Context, ContextStore, Login};
-use crate::error::{Exit, Failure};
-use crate::output;
+use super::context::{Context, ContextStore, Login};
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output;
 
 /// A token is refreshed this long before it expires, so that it is still valid when the request arrives.
 const EXPIRY_MARGIN: Span = Span::secs(60);

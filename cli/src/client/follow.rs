@@ -11,12 +11,10 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::client::Client;
-use crate::commands::{Session, builds};
-use crate::error::{Exit, Failure, escape_control};
-use crate::output::now;
-use crate::progress::{Progress, ProgressView};
-use crate::target;
+use super::{Client, Session, target};
+use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::output::now;
+use crate::ui::progress::{Progress, ProgressView, format_log_line};
 
 /// Interval between polls of the replicas, and of a deployment whose server does not hold long polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
@@ -129,7 +127,7 @@ fn unfinished(all: &BTreeMap<DeploymentId, Progress>) -> String {
     let open: Vec<String> = all
         .values()
         .filter(|progress| !progress.deployment.phase.is_final())
-        .map(|progress| crate::progress::headline(&progress.deployment))
+        .map(|progress| crate::ui::progress::headline(&progress.deployment))
         .collect();
     open.join("; ")
 }
@@ -184,7 +182,7 @@ async fn watch_build(client: Client, id: BuildId, updates: mpsc::Sender<Update>)
             while let Ok(Some(record)) = lines.next::<LogRecord>().await {
                 seen += 1;
                 // A reopened stream starts from the beginning, so skip the lines already shown.
-                if seen > shown && updates.send(Update::BuildOutput(builds::format_log_line(&record))).await.is_err() {
+                if seen > shown && updates.send(Update::BuildOutput(format_log_line(&record))).await.is_err() {
                     return;
                 }
             }

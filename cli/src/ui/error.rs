@@ -8,7 +8,7 @@ use std::io;
 use optimus_common::api::v1::Problem;
 use optimus_common::reason::{Code, code};
 
-use crate::output::{Paint, Terminal};
+use super::output::{Paint, Terminal};
 
 /// Exit codes of the process; `optimus help exit-codes` documents them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

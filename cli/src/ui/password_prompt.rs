@@ -3,8 +3,8 @@
 use std::io::{self, BufRead as _, Write as _};
 use std::os::fd::AsRawFd as _;
 
-use crate::error::Failure;
-use crate::output::Terminal;
+use super::error::Failure;
+use super::output::Terminal;
 
 /// Prints `prompt` and reads one line without echoing it.
 ///

@@ -1,0 +1,14 @@
+//! The connection to a cluster. A [`context`] names the cluster and the credential, a [`Client`] sends requests, and a
+//! [`Session`] adds the terminal and the scope of one command.
+
+pub mod context;
+pub mod follow;
+mod http;
+mod session;
+pub mod socket;
+pub mod target;
+mod token_refresh;
+pub mod upload;
+
+pub use self::http::*;
+pub use self::session::Session;

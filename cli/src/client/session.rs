@@ -1,0 +1,175 @@
+//! The state shared by commands that call the API, and their common requests and waits.
+
+use std::time::Duration;
+
+use optimus_common::api::v1::{ActionResponse, Allocation, ClusterStatus, Page};
+use optimus_common::protocol::Phase;
+use serde_json::Value;
+
+use super::context::{self, Context, ContextStore, Overrides};
+use super::{Client, follow, target};
+use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
+use crate::project::{self, Scope};
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::Terminal;
+
+/// Interval between polls of the replicas.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+/// State shared by commands that call the API.
+pub struct Session {
+    pub terminal: Terminal,
+    pub client: Client,
+    /// `--project` and `--env`.
+    pub scope: Scope,
+    /// Project and environment from the local project file, or else from the context. They resolve ambiguous names.
+    pub defaults: Scope,
+}
+
+impl Session {
+    /// Loads the context. Sends no request.
+    pub fn open(global: &GlobalArgs, scope: &ScopeArgs, terminal: Terminal) -> Result<Self, Failure> {
+        let store = ContextStore::open().map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot find the contexts"))?;
+        let context = context::resolve(&store, global.context.as_deref(), Overrides::from_env())?;
+        Session::from_context(context, scope.scope(), terminal)
+    }
+
+    /// Creates a session from an existing context, such as the one `optimus dev` has just created.
+    pub fn from_context(context: Context, scope: Scope, terminal: Terminal) -> Result<Self, Failure> {
+        let client = Client::new(&context)?;
+        let defaults = project::current_dir_scope().or(&Scope { project: context.project, environment: context.environment });
+        Ok(Session { terminal, client, scope, defaults })
+    }
+
+    /// Fetches the cluster status for a read-only command. Without a leader, the session switches to stale reads and
+    /// prints a warning, because an outage is when users most need to inspect the cluster.
+    pub async fn with_stale_fallback(self, what: &str) -> Result<(Self, ClusterStatus), Failure> {
+        let (client, answer) = self.client.get_or_stale::<ClusterStatus>("/v1/status", what).await?;
+        if let Some(age) = answer.staleness {
+            let when = if age == "unknown" { "of an unknown age".to_owned() } else { format!("{age} old") };
+            let paint = self.terminal.stderr_paint();
+            self.terminal.note(&format!(
+                "{} no server leads, so nothing can be changed; this is what {} knows, {when}. `optimus cluster` tells who is missing",
+                paint.busy("warning:"),
+                self.client.url()
+            ));
+        }
+        Ok((Session { client, ..self }, answer.value))
+    }
+
+    /// Returns whether any node can run containers. Assumes so if there are no nodes or the user may not list them.
+    pub async fn runs_containers(&self) -> Result<bool, Failure> {
+        let one = ("page_size", "1".to_owned());
+        let with_driver = ("filter", "drivers : \"container\"".to_owned());
+        let any = |query: Vec<(&'static str, String)>| async move {
+            let nodes = self.client.get::<Page<Value>>("/v1/nodes", &query, "cannot tell whether containers run").await;
+            nodes.map(|nodes| !nodes.value.items.is_empty())
+        };
+        match any(vec![one.clone(), with_driver]).await {
+            Ok(false) => Ok(!any(vec![one]).await?),
+            Err(failure) if failure.exit == Exit::Denied => Ok(true),
+            found => found,
+        }
+    }
+
+    /// Stores the CA certificates that the cluster reports, so that this machine still trusts it after a CA rotation.
+    pub fn save_ca_bundle(&self, ca_pem: &str) {
+        if let Ok(store) = ContextStore::open()
+            && let Err(error) = store.update_ca(|context| self.client.matches_context(context), ca_pem)
+        {
+            tracing::warn!(%error, "the cluster's CA certificates could not be stored");
+        }
+    }
+
+    /// Resolves `text` to the API path and name of a replica. For a workload, picks the first ready replica, or else
+    /// the first running one.
+    pub async fn resolve_replica(&self, text: &str) -> Result<(String, String), Failure> {
+        let target::ResolvedTarget { key, replica: copy } = target::resolve(&self.client, text, &self.scope, &self.defaults).await?;
+        let name = match copy {
+            Some(copy) => copy.to_string(),
+            None => {
+                let path = format!("{}/allocations", target::path(&key));
+                let replicas = self.client.list::<Allocation>(&path, &[], "cannot list the copies").await?.items;
+                let running = replicas.into_iter().filter(|copy| copy.phase == Phase::Running).min_by_key(|copy| (!copy.ready, copy.index));
+                let none = || Failure::new(Exit::Conflict, format!("no copy of {key} is running")).hint(format!("optimus explain {key}"));
+                running.ok_or_else(none)?.name
+            }
+        };
+        Ok((format!("{}/allocations/{name}", target::path(&key)), name))
+    }
+
+    /// Waits for the deployment that an action started, if any, and reports the outcome.
+    pub async fn finish_action(
+        &self,
+        answer: ActionResponse,
+        wait: &WaitArgs,
+        message: &str,
+        request_id: Option<&str>,
+    ) -> Result<(), Failure> {
+        let ActionResponse { index, deployment, changed } = answer;
+        if !changed {
+            self.terminal.note("nothing to do: it was so already");
+        }
+        let Some((deployment, limit)) = deployment.zip(wait.limit()) else {
+            self.terminal.note(message);
+            return Ok(());
+        };
+        let ended = follow::until_finished(self, vec![deployment], index, Some(limit)).await?;
+        for progress in ended.values() {
+            if let Some(failure) = follow::deployment_failure(&self.client, progress, request_id).await {
+                return Err(failure);
+            }
+        }
+        self.terminal.note(message);
+        Ok(())
+    }
+
+    /// Waits until no replica of the workload is running.
+    pub async fn wait_until_gone(&self, path: &str, limit: Duration, resume: &str) -> Result<(), Failure> {
+        let pending = |replicas: &[Allocation]| {
+            // Ignore replicas on unreachable nodes: waiting for them would never end.
+            let left = replicas.iter().filter(|replica| !replica.phase.is_terminal() && replica.current).count();
+            (left > 0).then(|| format!("{left} still running"))
+        };
+        self.wait_for(path, limit, resume, pending).await
+    }
+
+    /// Waits until `wanted` replicas are ready and no others are running.
+    pub async fn wait_until_scaled(&self, path: &str, wanted: u32, limit: Duration, resume: &str) -> Result<(), Failure> {
+        let pending = |replicas: &[Allocation]| {
+            let ready = replicas.iter().filter(|replica| replica.desired_run && replica.ready).count();
+            let leaving = replicas.iter().filter(|replica| !replica.desired_run && !replica.phase.is_terminal() && replica.current).count();
+            (ready != wanted as usize || leaving > 0).then(|| format!("{ready} of {wanted} ready, {leaving} still stopping"))
+        };
+        self.wait_for(path, limit, resume, pending).await
+    }
+
+    /// Polls the replicas until `pending` returns `None`. Ctrl-C stops the wait, not the operation.
+    async fn wait_for(
+        &self,
+        path: &str,
+        limit: Duration,
+        resume: &str,
+        pending: impl Fn(&[Allocation]) -> Option<String>,
+    ) -> Result<(), Failure> {
+        let started = tokio::time::Instant::now();
+        let interrupt = tokio::signal::ctrl_c();
+        tokio::pin!(interrupt);
+        loop {
+            let all = [("all", "true".to_owned())];
+            let replicas = self.client.list::<Allocation>(&format!("{path}/allocations"), &all, "cannot list the copies").await?.items;
+            let Some(left) = pending(&replicas) else { return Ok(()) };
+            if started.elapsed() >= limit {
+                let failure = Failure::new(Exit::TimedOut, format!("not finished after {} s; the work goes on", limit.as_secs()));
+                return Err(failure.because(left).hint(resume));
+            }
+            tokio::select! {
+                () = tokio::time::sleep(POLL_INTERVAL.min(limit)) => {}
+                _ = &mut interrupt => {
+                    self.terminal.note(&format!("detached; the work goes on ({left})\n  hint: {resume}"));
+                    return Err(Failure::quiet(Exit::Interrupted));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! `optimus backup cancel`: cancels a backup operation.
+
+use optimus_common::WorkloadKey;
+use optimus_common::api::v1::{BackupPhase, BackupRun, Operation, OperationState, Page};
+
+use super::format::task_label;
+use crate::client::{Session, target};
+use crate::ui::error::{Exit, Failure, escape_control};
+
+/// Cancels the current run, or the run with this number, and waits until it has ended.
+pub(super) async fn cancel(session: &Session, key: &WorkloadKey, number: Option<u64>) -> Result<(), Failure> {
+    let terminal = session.terminal;
+    let what = format!("cannot call off what is done with the backups of {key}");
+    let scope = [("project", key.project.to_string()), ("environment", key.environment.to_string())];
+    let page: Page<Operation> = session.client.list("/v1/operations", &scope, &what).await?;
+    let runs = format!("{}/backup-runs/", target::path(key));
+    // Operations are listed newest first. Newer runs can overtake one that is waiting for its time window.
+    let mut live = page.items.iter().filter(|work| work.state <= OperationState::Working && work.path.starts_with(&runs));
+    let found = match number {
+        Some(number) => live.find(|work| work.path == format!("{runs}{number}")),
+        None => live.max_by_key(|work| work.state),
+    };
+    let Some(Operation { id, path, .. }) = found else {
+        return Err(Failure::new(Exit::NotFound, what).because("nothing of that is under way").hint("optimus backup"));
+    };
+    session.client.post::<Operation>(&format!("/v1/operations/{id}:cancel"), &serde_json::json!({}), &what).await?;
+    let mut run = session.client.get::<BackupRun>(path, &[], &what).await?;
+    let mut index = 0;
+    while !run.value.phase.is_final() {
+        index = run.index.unwrap_or(index);
+        run = session.client.long_poll::<BackupRun>(path, index, &what).await?;
+    }
+    if terminal.json {
+        terminal.json_document(&run.value)?;
+    }
+    match run.value.phase {
+        BackupPhase::Cancelled => {
+            terminal.note(&format!("the {} of {key} was called off", task_label(run.value.task)));
+            Ok(())
+        }
+        _ => Err(Failure::new(Exit::Conflict, what).because(format!("it was over before: {}", escape_control(&run.value.message)))),
+    }
+}

@@ -1,0 +1,81 @@
+//! `optimus backup keys` and `verify-recovery-key`: manage the recovery key and repository passwords.
+
+use std::io::BufRead as _;
+
+use optimus_backup_engine::recovery;
+use optimus_common::Name;
+use optimus_common::api::v1::{BackupKeyResponse, RecoveryKey, RecoveryKeyRequest};
+use optimus_common::backup::DerivedRecoveryKey;
+use sha2::{Digest as _, Sha256};
+
+use crate::client::Session;
+use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::password_prompt;
+
+pub(super) async fn rotate_key(session: &Session, environment: &str) -> Result<(), Failure> {
+    let names = environment.split_once('/').and_then(|(project, env)| Name::new(project).ok().zip(Name::new(env).ok()));
+    let Some((project, env)) = names else {
+        return Err(
+            Failure::usage(format!("`{}` is no environment", escape_control(environment))).hint("optimus backup keys rotate shop/prod")
+        );
+    };
+    let at = format!("/v1/projects/{project}/envs/{env}:rotate-backup-key");
+    let answer = session.client.post::<BackupKeyResponse>(&at, &serde_json::json!({}), "cannot change the password").await?.value;
+    if session.terminal.json {
+        session.terminal.json_document(&answer)?;
+        return Ok(());
+    }
+    session.terminal.note(&format!("the repositories of {project}/{env} take their new password with the next backup"));
+    session.terminal.note("after a leak begin a new repository as well: who once opened one may have kept what opens it for ever");
+    Ok(())
+}
+
+const KEY_PATH: &str = "/v1/backups/recovery-key";
+
+pub(super) async fn show_recovery_key(session: &Session) -> Result<(), Failure> {
+    let terminal = session.terminal;
+    let key = session.client.get::<RecoveryKey>(KEY_PATH, &[], "cannot tell of the recovery key").await?.value;
+    if terminal.json {
+        terminal.json_document(&key)?;
+        return Ok(());
+    }
+    terminal.line(&format!("recovery key of {}", key.created_at))?;
+    terminal.note("test the one you wrote down: optimus backup verify-recovery-key");
+    Ok(())
+}
+
+pub(super) async fn create_key(session: &Session) -> Result<(), Failure> {
+    let terminal = session.terminal;
+    let key = recovery::generate();
+    let DerivedRecoveryKey { salt, derived } = recovery::access(&key);
+    let request = RecoveryKeyRequest { salt, derived };
+    session.client.put::<RecoveryKey>(KEY_PATH, &request, "cannot set the recovery key").await?;
+    // The key itself is only printed to standard output. It is never sent to the server.
+    terminal.line(&key)?;
+    terminal.note("Write this recovery key down and keep it away from the cluster; it is not shown again.");
+    terminal.note("It opens each repository from the next backup on: RESTIC_PASSWORD=KEY restic -r REPOSITORY snapshots");
+    terminal.note("  hint: optimus backup verify-recovery-key");
+    Ok(())
+}
+
+pub(super) async fn verify_key(session: &Session) -> Result<(), Failure> {
+    let terminal = session.terminal;
+    let known = session.client.get::<RecoveryKey>(KEY_PATH, &[], "cannot tell of the recovery key").await?.value;
+    let typed = if terminal.stdin_tty {
+        password_prompt::prompt_hidden("Recovery key: ", &terminal)?
+    } else {
+        let mut line = String::new();
+        std::io::stdin().lock().read_line(&mut line)?;
+        line
+    };
+    let derived = recovery::derive(&recovery::normalize(&typed), &known.salt)
+        .map_err(|error| Failure::new(Exit::Failed, "cannot test the recovery key").because(error.to_string()))?;
+    let check: String = Sha256::digest(derived.reveal()).iter().map(|byte| format!("{byte:02x}")).collect();
+    if check != known.check {
+        return Err(Failure::new(Exit::Failed, "this is not the recovery key")
+            .because(format!("the present one is of {}", known.created_at))
+            .hint("optimus backup keys create"));
+    }
+    terminal.note(&format!("this is the recovery key of {}", known.created_at));
+    Ok(())
+}

@@ -1,0 +1,108 @@
+//! `optimus backup ls` and `show`: list the workloads with backups, a workload's backups, or a backup's files.
+
+use optimus_common::WorkloadKey;
+use optimus_common::api::v1::{BackupFiles, BackupPhase, Page, RecoveryPoint, WorkloadBackups};
+
+use super::format::{format_destination, format_size, short_id, task_label};
+use crate::client::{Session, target};
+use crate::ui::error::{Failure, escape_control};
+use crate::ui::output::{format_age, format_elapsed, now};
+
+pub(super) async fn list(session: &Session) -> Result<(), Failure> {
+    let terminal = session.terminal;
+    let page: Page<WorkloadBackups> = session.client.list("/v1/backups", &session.scope.query(), "cannot list backups").await?;
+    if terminal.json {
+        terminal.json_document(&page)?;
+        return Ok(());
+    }
+    if page.items.is_empty() {
+        terminal.note("no workload has backups\n  hint: backup = \"0 3 * * *\" in its project file, or `optimus backup run WORKLOAD`");
+        return Ok(());
+    }
+    let (now, paint) = (now(), terminal.stdout_paint());
+    let row = |backups: &WorkloadBackups| {
+        let last = backups.last_run.as_ref().map_or_else(String::new, |run| match run.phase {
+            BackupPhase::Succeeded if backups.concern.is_some() => {
+                paint.bad(&escape_control(backups.concern.as_deref().unwrap_or_default()))
+            }
+            BackupPhase::Failed => paint.bad(&format!("{} failed: {}", task_label(run.task), escape_control(&run.message))),
+            BackupPhase::Succeeded => paint.good("ok"),
+            BackupPhase::Cancelled => paint.dim(&format!("{} called off", task_label(run.task))),
+            _ => paint.busy(&format!("{} is under way", task_label(run.task))),
+        });
+        vec![
+            backups.key.to_string(),
+            backups.count.to_string(),
+            backups.newest.as_ref().map_or_else(|| "-".into(), |point| format_age(now.since(point.at))),
+            backups.newest.as_ref().map_or_else(|| "-".into(), |point| format_size(point.bytes)),
+            // Print "never" instead of a dash: an untested backup deserves attention.
+            backups.proved.as_ref().map_or_else(|| paint.dim("never"), |proved| format!("{} old", format_age(now.since(proved.of)))),
+            backups.next_at.map_or_else(|| "-".into(), |at| format!("in {}", format_age(at.since(now)))),
+            match backups.copies.iter().map(|copies| copies.missing).max() {
+                None => "-".into(),
+                Some(0) => paint.good("all there"),
+                Some(missing) if backups.copies.iter().any(|copies| copies.failed.is_some()) => paint.bad(&format!("{missing} missing")),
+                Some(missing) => paint.busy(&format!("{missing} missing")),
+            },
+            last,
+        ]
+    };
+    terminal.table(&["WORKLOAD", "BACKUPS", "NEWEST", "SIZE", "PROVED", "NEXT", "COPIES", "LAST"], page.items.iter().map(row).collect())?;
+    Ok(())
+}
+
+pub(super) async fn list_recovery_points(session: &Session, key: &WorkloadKey) -> Result<(), Failure> {
+    let terminal = session.terminal;
+    let at = format!("{}/backups", target::path(key));
+    let page: Page<RecoveryPoint> =
+        session.client.list(&at, &[("copies", "true".to_owned())], &format!("cannot list the backups of {key}")).await?;
+    if terminal.json {
+        terminal.json_document(&page)?;
+        return Ok(());
+    }
+    if page.items.is_empty() {
+        terminal.note(&format!("{key} has no backups yet\n  hint: optimus backup run {key}"));
+        return Ok(());
+    }
+    let now = now();
+    let row = |point: &RecoveryPoint| {
+        vec![
+            short_id(&point.id).to_owned(),
+            point.at.to_string(),
+            format_age(now.since(point.at)),
+            if point.missed > 0 { format!("{}, {} missing", point.files, point.missed) } else { point.files.to_string() },
+            format_size(point.bytes),
+            format_size(point.stored_bytes),
+            point.frozen.map_or_else(|| "-".into(), format_elapsed),
+            escape_control(&format_destination(Some(&point.node_name), point.to.as_deref())),
+            point.copy_of.as_ref().map_or_else(|| "-".into(), |of| short_id(of).to_owned()),
+        ]
+    };
+    terminal
+        .table(&["BACKUP", "OF", "AGE", "FILES", "SIZE", "NEW", "STOOD STILL", "IN", "COPY OF"], page.items.iter().map(row).collect())?;
+    Ok(())
+}
+
+pub(super) async fn list_files(session: &Session, key: &WorkloadKey, backup: &str, path: Option<&str>) -> Result<(), Failure> {
+    let terminal = session.terminal;
+    if backup.is_empty() || !backup.chars().all(|c| c.is_ascii_hexdigit()) {
+        return Err(Failure::usage(format!("`{}` is no id of a backup", escape_control(backup))).hint(format!("optimus backup ls {key}")));
+    }
+    let at = format!("{}/backups/{backup}/files", target::path(key));
+    let query: Vec<(&str, String)> = path.map(|path| ("path", path.to_owned())).into_iter().collect();
+    let files = session.client.get::<BackupFiles>(&at, &query, "cannot look into the backup").await?.value;
+    if terminal.json {
+        terminal.json_document(&files)?;
+        return Ok(());
+    }
+    let row = |entry: &optimus_common::backup::SnapshotEntry| {
+        let size = if entry.kind == "file" { format_size(entry.size) } else { "-".into() };
+        let changed = entry.modified_at.map_or_else(|| "-".into(), |at| at.to_string());
+        vec![entry.kind.clone(), size, changed, escape_control(&entry.name)]
+    };
+    terminal.table(&["TYPE", "SIZE", "CHANGED", "NAME"], files.entries.iter().map(row).collect())?;
+    if files.more {
+        terminal.note("there are more than are listed");
+    }
+    Ok(())
+}

@@ -1,0 +1,122 @@
+//! `optimus backup`: creates, browses, verifies, restores and removes backups.
+
+mod args;
+mod cancel;
+mod format;
+mod get;
+mod keys;
+mod list;
+mod restore;
+mod rm;
+mod usage;
+mod wait;
+
+pub use args::{Args, EXAMPLES};
+
+use optimus_common::api::v1::{
+    BackupRunResponse, CheckBackupsRequest, CreateBackupRequest, DownloadBackupRequest, DrillBackupRequest, RemoveBackupsRequest,
+};
+use optimus_common::{Name, WorkloadKey};
+
+use self::args::{BackupCommand, KeysCommand, RestoreArgs};
+use self::cancel::cancel;
+use self::get::download;
+use self::keys::{create_key, rotate_key, show_recovery_key, verify_key};
+use self::list::{list, list_files, list_recovery_points};
+use self::restore::restore;
+use self::rm::remove;
+use self::usage::{list_repositories, show_usage};
+use self::wait::wait_for_run;
+use super::scale::resolve_workload;
+use crate::client::{Session, target};
+use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::error::Failure;
+use crate::ui::output::Terminal;
+
+pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+    let none = ScopeArgs::default();
+    let scope = match &args.what {
+        Some(
+            BackupCommand::Run { scope, .. }
+            | BackupCommand::Ls { scope, .. }
+            | BackupCommand::Show { scope, .. }
+            | BackupCommand::Restore(RestoreArgs { scope, .. })
+            | BackupCommand::Check { scope, .. }
+            | BackupCommand::Drill { scope, .. }
+            | BackupCommand::Get { scope, .. }
+            | BackupCommand::Cancel { scope, .. }
+            | BackupCommand::Rm { scope, .. }
+            | BackupCommand::Usage { scope, .. },
+        ) => scope,
+        _ => &none,
+    };
+    let session = Session::open(global, scope, terminal)?;
+    match &args.what {
+        None | Some(BackupCommand::Ls { workload: None, .. }) => list(&session).await,
+        Some(BackupCommand::Ls { workload: Some(workload), .. }) => {
+            list_recovery_points(&session, &resolve_backup_workload(&session, workload, "backup ls").await?).await
+        }
+        Some(BackupCommand::Run { workload, directories, on, wait, .. }) => {
+            let key = resolve_backup_workload(&session, workload, "backup run").await?;
+            let path = format!("{}:backup", target::path(&key));
+            let request = CreateBackupRequest { directories: directories.clone(), on: on.clone() };
+            let answer = session.client.post::<BackupRunResponse>(&path, &request, &format!("cannot back up {key}")).await?.value;
+            wait_for_run(&session, &key, answer, wait).await
+        }
+        Some(BackupCommand::Check { workload, read_data, copies_in, wait, .. }) => {
+            let key = resolve_backup_workload(&session, workload, "backup check").await?;
+            let request = CheckBackupsRequest { read_data: *read_data, copies_in: copies_in.clone() };
+            let path = format!("{}:check-backups", target::path(&key));
+            let answer =
+                session.client.post::<BackupRunResponse>(&path, &request, &format!("cannot check the backups of {key}")).await?.value;
+            wait_for_run(&session, &key, answer, wait).await
+        }
+        Some(BackupCommand::Get { workload, backup, path, to, .. }) => {
+            let key = resolve_backup_workload(&session, workload, "backup get").await?;
+            download(&session, &key, DownloadBackupRequest { backup: backup.clone(), path: path.clone() }, to).await
+        }
+        Some(BackupCommand::Drill { workload, copies_in, wait, .. }) => {
+            let key = resolve_backup_workload(&session, workload, "backup drill").await?;
+            let (path, what) = (format!("{}:drill-backup", target::path(&key)), format!("cannot try a backup of {key}"));
+            let request = DrillBackupRequest { copies_in: copies_in.clone() };
+            let answer = session.client.post::<BackupRunResponse>(&path, &request, &what).await?.value;
+            wait_for_run(&session, &key, answer, wait).await
+        }
+        Some(BackupCommand::Show { workload, backup, path, .. }) => {
+            let key = resolve_backup_workload(&session, workload, "backup show").await?;
+            list_files(&session, &key, backup, path.as_deref()).await
+        }
+        Some(BackupCommand::Restore(restored)) => restore(&session, restored).await,
+        Some(BackupCommand::Cancel { workload, number, .. }) => {
+            cancel(&session, &resolve_backup_workload(&session, workload, "backup cancel").await?, *number).await
+        }
+        Some(BackupCommand::Rm { workload, backups, all, yes, .. }) => {
+            let may_go_on = *yes || terminal.stdin_tty && terminal.stderr_tty;
+            if !may_go_on {
+                return Err(Failure::usage(format!("cannot ask whether to remove backups of `{workload}`"))
+                    .because("this is no terminal, and removing is not undone")
+                    .hint("add --yes to the command"));
+            }
+            let key = resolve_backup_workload(&session, workload, "backup rm").await?;
+            remove(&session, &key, RemoveBackupsRequest { backups: backups.clone(), all: *all, anyway: true }, *yes).await
+        }
+        Some(BackupCommand::Usage { workload: None, .. }) => list_repositories(&session).await,
+        Some(BackupCommand::Usage { workload: Some(workload), .. }) => {
+            let key = resolve_backup_workload(&session, workload, "backup usage").await?;
+            show_usage(&session, &key).await
+        }
+        Some(BackupCommand::Keys { what: None }) => show_recovery_key(&session).await,
+        Some(BackupCommand::Keys { what: Some(KeysCommand::Create) }) => create_key(&session).await,
+        Some(BackupCommand::Keys { what: Some(KeysCommand::Rotate { environment }) }) => rotate_key(&session, environment).await,
+        Some(BackupCommand::VerifyRecoveryKey) => verify_key(&session).await,
+    }
+}
+
+/// Resolves a workload name. A fully qualified name is not looked up, because backups outlive their workload.
+async fn resolve_backup_workload(session: &Session, word: &str, verb: &str) -> Result<WorkloadKey, Failure> {
+    let names: Vec<Name> = word.split('/').filter_map(|part| Name::new(part).ok()).collect();
+    match <[Name; 3]>::try_from(names) {
+        Ok([project, environment, workload]) if word.split('/').count() == 3 => Ok(WorkloadKey { project, environment, workload }),
+        _ => resolve_workload(session, word, verb).await,
+    }
+}

@@ -1,0 +1,46 @@
+//! `optimus backup rm`: removes backups.
+
+use std::io::BufRead as _;
+
+use optimus_common::WorkloadKey;
+use optimus_common::api::v1::{RemoveBackupsRequest, RemoveBackupsResponse};
+
+use crate::client::{Session, target};
+use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::output::pluralize;
+
+/// Removes backups, after showing what would be lost.
+pub(super) async fn remove(session: &Session, key: &WorkloadKey, mut request: RemoveBackupsRequest, yes: bool) -> Result<(), Failure> {
+    let (terminal, what) = (session.terminal, format!("cannot remove backups of {key}"));
+    let path = format!("{}:remove-backups", target::path(key));
+    let dry_run = [("dry_run", "true".to_owned())];
+    let planned = session.client.post_query::<RemoveBackupsResponse>(&path, &dry_run, &request, &what).await?.value;
+    if planned.backups.is_empty() {
+        if terminal.json {
+            terminal.json_document(&planned)?;
+        }
+        terminal.note(&format!("{key} has no backups"));
+        return Ok(());
+    }
+    let named = pluralize(planned.backups.len() as u64, "backup", "backups");
+    for lost in &planned.loses {
+        terminal.note(&format!("mind: {}", escape_control(lost)));
+    }
+    if !yes {
+        terminal.note(&format!("{named} of {key} and all copies of them are removed. This is not undone."));
+        terminal.note_raw(&format!("Type {} to go on: ", terminal.stderr_paint().bold(key.workload.as_str())));
+        let mut typed = String::new();
+        std::io::stdin().lock().read_line(&mut typed)?;
+        if typed.trim() != key.workload.as_str() {
+            return Err(Failure::new(Exit::Failed, "nothing was removed").because("what was typed is not its name"));
+        }
+    }
+    // Remove exactly the previewed backups, even if more have appeared since.
+    (request.backups, request.all) = (planned.backups, false);
+    let answer = session.client.post::<RemoveBackupsResponse>(&path, &request, &what).await?.value;
+    if terminal.json {
+        terminal.json_document(&answer)?;
+    }
+    terminal.note(&format!("{named} of {key} removed; what only they needed is freed after a week"));
+    Ok(())
+}

@@ -1,0 +1,57 @@
+//! `optimus backup usage`: shows the storage that repositories use.
+
+use optimus_common::WorkloadKey;
+use optimus_common::api::v1::{BackupRepository, BackupUsage, Page};
+
+use super::format::{format_destination, format_ratio, format_size};
+use crate::client::{Session, target};
+use crate::ui::error::{Failure, escape_control};
+use crate::ui::output::pluralize;
+
+pub(super) async fn show_usage(session: &Session, key: &WorkloadKey) -> Result<(), Failure> {
+    let terminal = session.terminal;
+    let at = format!("{}/backup-usage", target::path(key));
+    let usage = session.client.get::<BackupUsage>(&at, &[], "cannot tell what the backups take").await?.value;
+    if terminal.json {
+        terminal.json_document(&usage)?;
+        return Ok(());
+    }
+    let BackupUsage { stored_bytes, backups, restored_bytes, unique_bytes } = usage;
+    let ratio = format_ratio(restored_bytes, stored_bytes);
+    terminal.line(&format!("{} take {}", pluralize(backups, "backup", "backups"), format_size(stored_bytes)))?;
+    terminal.line(&format!("restored, all of them together would take {}: {ratio} times as much", format_size(restored_bytes)))?;
+    terminal.line(&format!(
+        "{} of that are different, and are compressed {} times",
+        format_size(unique_bytes),
+        format_ratio(unique_bytes, stored_bytes)
+    ))?;
+    Ok(())
+}
+
+pub(super) async fn list_repositories(session: &Session) -> Result<(), Failure> {
+    let terminal = session.terminal;
+    let page: Page<BackupRepository> =
+        session.client.list("/v1/backups/repositories", &session.scope.query(), "cannot list the repositories of backups").await?;
+    if terminal.json {
+        terminal.json_document(&page)?;
+        return Ok(());
+    }
+    if page.items.is_empty() {
+        terminal.note("nothing has been backed up yet\n  hint: optimus backup run WORKLOAD");
+        return Ok(());
+    }
+    let row = |row: &BackupRepository| {
+        vec![
+            format!("{}/{}", row.project, row.environment),
+            escape_control(&format_destination(row.node_name.as_deref(), row.to.as_deref())),
+            row.backups.to_string(),
+            format_size(row.stored_bytes),
+            format_size(row.restored_bytes),
+            format_ratio(row.restored_bytes, row.unique_bytes),
+            format_ratio(row.unique_bytes, row.stored_bytes),
+        ]
+    };
+    let heads = ["ENVIRONMENT", "IN", "BACKUPS", "TAKES", "RESTORED", "DEDUPLICATED", "COMPRESSED"];
+    terminal.table(&heads, page.items.iter().map(row).collect())?;
+    Ok(())
+}

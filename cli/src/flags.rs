@@ -1,0 +1,62 @@
+//! Command-line flags that many commands share.
+
+use std::time::Duration;
+
+use clap::Args;
+use optimus_common::{Name, Span};
+
+use crate::project::Scope;
+use crate::ui::output::ColorChoice;
+
+/// Options accepted by every command.
+#[derive(Debug, Clone, Default, Args)]
+#[command(next_help_heading = "Global options")]
+pub struct GlobalArgs {
+    /// Name of the context (cluster) to use; overrides OPTIMUS_CONTEXT
+    #[arg(long, global = true, value_name = "NAME")]
+    pub context: Option<String>,
+    /// Print API objects as JSON; streams print one object per line
+    #[arg(long, global = true)]
+    pub json: bool,
+    /// When to use colour
+    #[arg(long, global = true, value_name = "WHEN", default_value = "auto")]
+    pub color: ColorChoice,
+}
+
+/// Default time a command waits for its change to take effect.
+pub const WAIT_DEFAULT: Duration = Duration::from_secs(30 * 60);
+
+/// `--project` and `--env`
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct ScopeArgs {
+    /// Project of the workload
+    #[arg(long, short = 'p', value_name = "PROJECT")]
+    pub project: Option<Name>,
+    /// Environment of the workload
+    #[arg(long = "env", short = 'e', value_name = "ENV")]
+    pub environment: Option<Name>,
+}
+
+impl ScopeArgs {
+    pub fn scope(&self) -> Scope {
+        Scope { project: self.project.clone(), environment: self.environment.clone() }
+    }
+}
+
+/// `--no-wait` and `--timeout`
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct WaitArgs {
+    /// Return as soon as the server accepts the request
+    #[arg(long)]
+    pub no_wait: bool,
+    /// Maximum time to wait, such as 90s or 5m; on timeout the operation continues (exit code 7) [default: 30m]
+    #[arg(long, value_name = "TIME", conflicts_with = "no_wait")]
+    pub timeout: Option<Span>,
+}
+
+impl WaitArgs {
+    /// Returns the time to wait, or `None` for `--no-wait`.
+    pub fn limit(&self) -> Option<Duration> {
+        (!self.no_wait).then(|| self.timeout.map_or(WAIT_DEFAULT, Span::as_duration))
+    }
+}

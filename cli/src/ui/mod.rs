@@ -1,0 +1,6 @@
+//! Everything that the user sees or types: output, errors, progress displays and prompts.
+
+pub mod error;
+pub mod output;
+pub mod password_prompt;
+pub mod progress;
