@@ -11,8 +11,10 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use optimus_common::backup::{FreezeParams, FreezeSwitch};
+use optimus_common::backup::{FreezeParams, FreezeSwitch, WORKER_SUBCOMMAND};
 
+/// Flag that makes the [`WORKER_SUBCOMMAND`] command thaw cgroups instead of running a job.
+const THAW_FLAG: &str = "--thaw";
 const POLL: Duration = Duration::from_millis(2);
 /// Maximum wait for the agent's reply. The agent polls several times a second.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -23,6 +25,13 @@ pub enum FreezeError {
     Write(#[from] io::Error),
     #[error("the workload did not stand still in time")]
     TooSlow,
+}
+
+/// Returns the command that runs this binary as the thaw helper.
+pub(crate) fn thaw_helper() -> Command {
+    let mut helper = Command::new("/proc/self/exe");
+    helper.args([WORKER_SUBCOMMAND, THAW_FLAG]);
+    helper
 }
 
 /// Asks the agent which cgroups must be frozen now, if `freeze` names a query file. Switches that lift this process's

@@ -17,9 +17,8 @@ use rustic_core::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::crypt::{Cipher, id_of};
-use crate::restic::storage_failed;
 use crate::source::Counters;
-use crate::storage::{Kind, Storage};
+use crate::storage::{Kind, Storage, storage_failed};
 
 /// This interval and `STALE` are restic's values.
 const REFRESH: Duration = Duration::from_secs(5 * 60);

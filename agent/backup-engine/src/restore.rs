@@ -22,9 +22,8 @@ use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, mknodat, sy
 
 use crate::archive::BlobOpener;
 use crate::crypt::{Cipher, id_of};
-use crate::restic::storage_failed;
 use crate::source::{Counters, FileErrors, unix_mode};
-use crate::storage::{Kind, Storage};
+use crate::storage::{Kind, Storage, storage_failed};
 
 /// Name of the staging directory. One move out of it is cheaper than a temporary name for each file.
 const STAGING_DIR: &str = ".optimus-restore";

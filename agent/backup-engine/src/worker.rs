@@ -4,14 +4,13 @@
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use optimus_common::backup::{
-    BackupEvent, BackupFailure, BackupTaskOutput, ContinuousTask, FailureKind, FreezeSwitch, Progress, UnarchivedChanges,
-    WORKER_SUBCOMMAND, WorkerJob, WorkerTask,
+    BackupEvent, BackupFailure, BackupTaskOutput, ContinuousTask, FailureKind, FreezeSwitch, Progress, UnarchivedChanges, WorkerJob,
+    WorkerTask,
 };
 use optimus_common::time::Timestamp;
 use serde::Serialize;
@@ -25,8 +24,6 @@ use crate::sqlite;
 use crate::storage::{append_only_server, ship, wal_files};
 use crate::wal;
 
-/// Flag that makes the [`WORKER_SUBCOMMAND`] command call [`thaw`] instead of [`run`].
-pub const THAW: &str = "--thaw";
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 /// Interval at which redundant files are removed from a WAL archive.
 const TRIM_EVERY: Duration = Duration::from_secs(600);
@@ -36,13 +33,6 @@ const MMAP_THRESHOLD: i32 = 1 << 20;
 /// Amount of free heap memory that is kept for smaller allocations.
 #[cfg(target_env = "gnu")]
 const TRIM_THRESHOLD: i32 = 4 << 20;
-
-/// Returns the command that runs this binary as the thaw helper.
-pub(crate) fn thaw_helper() -> Command {
-    let mut helper = Command::new("/proc/self/exe");
-    helper.args([WORKER_SUBCOMMAND, THAW]);
-    helper
-}
 
 /// Thaws the cgroups listed in `switches` (JSON) once stdin closes.
 ///

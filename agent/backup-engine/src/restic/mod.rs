@@ -31,7 +31,7 @@ use crate::crypt::Cipher;
 use crate::engine::Engine;
 use crate::lock::Lock;
 use crate::source::Counters;
-use crate::storage::{self, Kind, Storage};
+use crate::storage::{self, Kind, Storage, storage_failed};
 use crate::storage_guard::StorageGuard;
 use crate::{keys, recovery, restore, wal};
 
@@ -60,10 +60,6 @@ fn failure(kind: FailureKind) -> impl Fn(Box<RusticError>) -> BackupFailure {
 fn one_line(error: &RusticError) -> String {
     let text = error.display_log();
     text.strip_prefix("Error: ").unwrap_or(&text).lines().map(str::trim).collect::<Vec<_>>().join(" ")
-}
-
-pub(crate) fn storage_failed(error: impl std::fmt::Display) -> BackupFailure {
-    BackupFailure::new(FailureKind::Storage, format!("the storage of the repository failed: {error}"))
 }
 
 impl Restic {

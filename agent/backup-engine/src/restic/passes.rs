@@ -9,9 +9,8 @@ use rustic_core::TreeId;
 use rustic_core::jiff::{Timestamp, Zoned};
 
 use crate::archive::{AddedBlobs, Archiver, PassResult};
-use crate::freeze::{self, FreezeError, FreezeGuard, ThawHelper};
+use crate::freeze::{self, FreezeError, FreezeGuard, ThawHelper, thaw_helper};
 use crate::source::SourceRoot;
-use crate::worker::thaw_helper;
 
 /// Maximum number of passes while the workload is running.
 const PASSES_MAX: u32 = 3;

@@ -24,8 +24,9 @@ use super::frames::{ChangedPages, Salts, WalIndex, WalPosition};
 use super::{SHM_SUFFIX, WAL_SUFFIX, database_id, find_databases, is_missing, is_wal_mode, open, with_suffix};
 use crate::clock::{Clock, wall_time as now};
 use crate::source::SourceRoot;
+use crate::storage::wal_files::ARCHIVE_INTERVAL;
 use crate::storage::{WalFile, wal_files};
-use crate::wal::{ARCHIVE_INTERVAL, recipient, seal};
+use crate::wal::{recipient, seal};
 
 /// Poll interval. A WAL usually restarts after 1,000 pages. The shorter interval applies after a change, when more are
 /// likely.

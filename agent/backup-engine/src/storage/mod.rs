@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use optimus_common::backup::RepositoryStorage;
+use optimus_common::backup::{BackupFailure, FailureKind, RepositoryStorage};
 use optimus_common::time::{Span, Timestamp};
 use rand::Rng as _;
 use rustic_core::Id;
@@ -129,4 +129,9 @@ pub fn open_throttled(site: &RepositoryStorage, rate: Option<u64>) -> io::Result
 /// Retry delays: exponential backoff with jitter.
 fn retry_delays() -> impl Iterator<Item = Duration> {
     (0..TRIES - 1).map(|n| (BACKOFF_MIN * 2u32.pow(n)).min(BACKOFF_MAX).mul_f64(rand::rng().random_range(0.7..1.3)))
+}
+
+/// Converts a storage error to the failure that is reported to the requester.
+pub(crate) fn storage_failed(error: impl std::fmt::Display) -> BackupFailure {
+    BackupFailure::new(FailureKind::Storage, format!("the storage of the repository failed: {error}"))
 }

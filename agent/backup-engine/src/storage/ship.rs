@@ -14,10 +14,9 @@ use std::time::{Duration, SystemTime};
 
 use optimus_common::backup::{RepositoryStorage, UnarchivedChanges, WalShippingParams};
 
-use super::wal_files::{list, list_except, redundant_files, unneeded_files};
+use super::wal_files::{ARCHIVE_INTERVAL, list, list_except, redundant_files, unneeded_files};
 use super::{Kind, Storage, WalFile, open_throttled};
 use crate::clock::{Clock, wall_time};
-use crate::wal::ARCHIVE_INTERVAL;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A change must reach the destination within ten seconds. Two of them are reserved for the transfer.

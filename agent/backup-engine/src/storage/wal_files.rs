@@ -19,6 +19,8 @@ use super::local::link_into_place;
 use super::{Storage, WalFile};
 use crate::clock::wall_time;
 
+/// Maximum delay until a database change is archived.
+pub const ARCHIVE_INTERVAL: Duration = Duration::from_secs(7);
 /// Grace period for a redundant file, during which a restore may still be reading it.
 const READ_GRACE: Span = Span::secs(3600);
 /// A temporary file that has not changed for this long is abandoned.

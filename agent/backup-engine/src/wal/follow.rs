@@ -21,9 +21,10 @@ use rustix::fs::OFlags;
 use super::collect::{collect_pending, current_segment, last_part_time, read_file};
 use super::records::{PAGE, SEGMENT_HEADER_LEN, SegmentHeader, page_position};
 use super::recovery::{CONTROL, find_data_dirs, system_identifier};
-use super::{ARCHIVE_INTERVAL, recipient, seal};
+use super::{recipient, seal};
 use crate::clock::{Clock, wall_time};
 use crate::source::SourceRoot;
+use crate::storage::wal_files::ARCHIVE_INTERVAL;
 use crate::storage::{WalFile, wal_files};
 
 /// Interval at which the inbox of a containerized replica is emptied.

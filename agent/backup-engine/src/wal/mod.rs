@@ -15,7 +15,6 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use age::secrecy::{ExposeSecret as _, SecretString};
 use age::x25519::{Identity, Recipient};
@@ -28,8 +27,6 @@ use crate::storage::{Storage, WalFile, wal_files};
 pub const KEY_TAG: &str = "wal-key";
 pub const KEY_DIR: &str = "wal-key";
 pub const KEY_FILE: &str = "key.txt";
-/// Maximum delay until a database change is archived.
-pub const ARCHIVE_INTERVAL: Duration = Duration::from_secs(7);
 /// A fast zstd level, because a busy database waits for archiving.
 const LEVEL: i32 = 3;
 
