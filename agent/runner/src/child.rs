@@ -12,9 +12,7 @@ use std::path::Path;
 
 use optimus_runner::{StartFile, Step, User};
 
-use crate::output::Output;
 use crate::sandbox::Sandbox;
-use crate::sidecars::Sidecars;
 use crate::sys;
 
 /// Delay between two readiness checks of a sidecar.
@@ -40,7 +38,7 @@ impl StartError {
 }
 
 /// Everything that the child needs, allocated before the fork.
-struct SpawnPlan {
+pub struct SpawnPlan {
     main: Command,
     /// Commands to run first, each with the message to print if it fails.
     before: Vec<(Command, CString)>,
@@ -74,7 +72,7 @@ fn c_string(bytes: &[u8]) -> Result<CString, StartError> {
 }
 
 impl SpawnPlan {
-    fn new(start: &StartFile) -> Result<Self, StartError> {
+    pub fn new(start: &StartFile) -> Result<Self, StartError> {
         let mut strings = Vec::new();
         let mut pointers = |texts: &mut dyn Iterator<Item = Vec<u8>>| -> Result<Vec<*const libc::c_char>, StartError> {
             let mut list = Vec::new();
@@ -144,20 +142,6 @@ pub struct Stdio<'a> {
     pub terminal: bool,
 }
 
-/// Starts the sidecars and then the main program. Returns its PID, its output and the sidecars.
-pub fn start(start: &StartFile) -> Result<(u32, Output, Sidecars), StartError> {
-    let prepared = SpawnPlan::new(start)?;
-    let (out_read, out_write) = sys::pipe().map_err(StartError::prepare)?;
-    let (err_read, err_write) = sys::pipe().map_err(StartError::prepare)?;
-    let copies = || Ok::<_, io::Error>((out_write.try_clone()?, err_write.try_clone()?));
-    let sidecars = Sidecars::start(start, copies().map_err(StartError::prepare)?)?;
-    let started = fork(start, &prepared, &Stdio { input: None, output: &out_write, errors: &err_write, terminal: false });
-    let pid = started.inspect_err(|_| sidecars.signal(libc::SIGKILL))?;
-    sys::nonblocking(out_read.as_raw_fd()).map_err(StartError::prepare)?;
-    sys::nonblocking(err_read.as_raw_fd()).map_err(StartError::prepare)?;
-    Ok((pid, Output::new(out_read, err_read, start.log_segment, start.log_segments, start.log_age_ms), sidecars))
-}
-
 /// Starts a program with its own mount namespace, set up like the main program's.
 pub fn spawn_sidecar(start: &StartFile, stdio: &Stdio<'_>) -> Result<u32, StartError> {
     fork(start, &SpawnPlan::new(start)?, stdio)
@@ -175,7 +159,7 @@ pub fn spawn_exec(start: &StartFile, main: u32, stdio: &Stdio<'_>) -> Result<u32
 }
 
 /// Forks, and returns the PID once the child has executed the program.
-fn fork(start: &StartFile, prepared: &SpawnPlan, stdio: &Stdio<'_>) -> Result<u32, StartError> {
+pub fn fork(start: &StartFile, prepared: &SpawnPlan, stdio: &Stdio<'_>) -> Result<u32, StartError> {
     let (error_reader, error_writer) = sys::pipe().map_err(StartError::prepare)?;
     // SAFETY: the child makes only plain system calls, on memory prepared above, and ends in exec or _exit. This
     // process has one thread, so no other thread can hold a lock at the fork.

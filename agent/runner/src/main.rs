@@ -85,7 +85,7 @@ fn run(dir: &Path) -> io::Result<()> {
 
     // The locks are released when the runner exits, after all processes of the run are gone.
     let held = acquire_locks(&start.lock_files).map_err(|why| child::StartError { step: Step::Mount, errno: 0, detail: why.to_string() });
-    let started = held.and_then(|held| Ok((held, child::start(&start)?)));
+    let started = held.and_then(|held| Ok((held, start_programs(&start)?)));
     let (_held, (child, output, sidecars)) = match started {
         Ok(started) => started,
         Err(failure) => {
@@ -170,6 +170,20 @@ impl ExitFile {
             }
         }
     }
+}
+
+/// Starts the sidecars and then the main program. Returns its PID, its output and the sidecars.
+fn start_programs(start: &StartFile) -> Result<(u32, Output, Sidecars), child::StartError> {
+    let prepared = child::SpawnPlan::new(start)?;
+    let (out_read, out_write) = sys::pipe().map_err(child::StartError::prepare)?;
+    let (err_read, err_write) = sys::pipe().map_err(child::StartError::prepare)?;
+    let copies = || Ok::<_, io::Error>((out_write.try_clone()?, err_write.try_clone()?));
+    let sidecars = Sidecars::start(start, copies().map_err(child::StartError::prepare)?)?;
+    let started = child::fork(start, &prepared, &child::Stdio { input: None, output: &out_write, errors: &err_write, terminal: false });
+    let pid = started.inspect_err(|_| sidecars.signal(libc::SIGKILL))?;
+    sys::nonblocking(out_read.as_raw_fd()).map_err(child::StartError::prepare)?;
+    sys::nonblocking(err_read.as_raw_fd()).map_err(child::StartError::prepare)?;
+    Ok((pid, Output::new(out_read, err_read, start.log_segment, start.log_segments, start.log_age_ms), sidecars))
 }
 
 fn failure_end(failure: child::StartError) -> RunOutcome {

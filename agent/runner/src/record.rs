@@ -64,6 +64,11 @@ pub fn invalid_data(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
 }
 
+/// Parses a `KEY=VALUE` environment variable.
+pub(crate) fn variable(pair: &str) -> io::Result<(String, String)> {
+    pair.split_once('=').map(|(k, v)| (k.into(), v.into())).ok_or_else(|| invalid_data("env without ="))
+}
+
 pub fn number<T: std::str::FromStr>(key: &str, value: &str) -> io::Result<T> {
     value.parse().map_err(|_| invalid_data(&format!("`{key}` is not a number in range: {value:?}")))
 }
