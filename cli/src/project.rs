@@ -4,10 +4,10 @@ use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use optimus_agent::launcher::detect::{self, Detected, Directory, Options};
 use optimus_common::Name;
 use optimus_common::reason::code;
 use optimus_common::spec::{self, ParsedProject};
+use optimus_detect::{self as detect, Detected, Directory, Options};
 
 use crate::error::{Exit, Failure};
 use crate::target::Scope;

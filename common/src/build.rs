@@ -1,5 +1,5 @@
 //! Build plans, which turn a source directory into an artifact. A plan is the contract between its author (language
-//! detection, or a user in `optimus.toml`) and its executor (a node's launcher).
+//! detection, or a user in `optimus.toml`) and its executor (a node's agent).
 //!
 //! A plan is self-contained, and the executor has no language-specific logic. A build proceeds as follows:
 //!

@@ -22,9 +22,9 @@ use std::fs;
 use std::io;
 use std::path::PathBuf;
 
-use optimus_agent::launcher::detect::{self, Detected, Directory, Entry, Listing, Options};
 use optimus_common::Name;
 use optimus_common::spec::{self, ParseContext};
+use optimus_detect::{self as detect, Detected, Directory, Entry, Listing, Options};
 use optimus_tests::harness::repo_root;
 
 /// A lower bound on the number of cases, to detect missing files.

@@ -4,8 +4,8 @@ use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
 
-use optimus_agent::launcher::detect::{self, Detected, Directory, Options};
 use optimus_common::{Name, spec};
+use optimus_detect::{self as detect, Detected, Directory, Options};
 
 use crate::error::{Exit, Failure};
 use crate::output::Terminal;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use optimus_agent::launcher::jar;
+use optimus_detect::jar;
 
 use crate::error::{Exit, Failure};
 

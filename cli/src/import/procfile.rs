@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use optimus_agent::launcher::detect::{self, Directory, Options};
 use optimus_common::Name;
+use optimus_detect::{self as detect, Directory, Options};
 use serde_json::{Map, Value};
 
 use super::{Imported, ImportedWorkload};

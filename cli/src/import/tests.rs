@@ -6,9 +6,9 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use optimus_agent::launcher::detect::{self, Directory, Options};
 use optimus_common::Name;
 use optimus_common::spec::{ParseContext, check, parse_toml};
+use optimus_detect::{self as detect, Directory, Options};
 
 use super::reader;
 

@@ -8,11 +8,14 @@
 //! A Procfile decides what is started, whatever the language. Otherwise the precedence is: a Dockerfile (where
 //! containers run), Go, Rust, Java, .NET, Python, Node.js, a static site, `start.sh`. Beside another language's
 //! manifest, `package.json` only contributes build steps.
+//!
+//! [`jar`] runs later, as a step of a Java build, and picks the jar to start.
 
 mod docker;
 mod dotnet;
 mod explain;
 mod go;
+pub mod jar;
 mod java;
 mod node;
 mod ports;
