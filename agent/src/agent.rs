@@ -21,30 +21,30 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::alloc::lease::Leases;
+use crate::alloc::reports::Reports;
 use crate::alloc::worker::Context;
-use crate::artifacts::Artifacts;
 use crate::attach::RunRegistry;
 use crate::backup::{self, Backups};
 use crate::builds::{BuildConfig, Builds};
-use crate::conditions::{self, Conditions};
-use crate::config_files::ConfigFileRenderer;
-use crate::devices::Devices;
 use crate::driver::Driver;
 use crate::driver::container::images::ImageGcWatermarks;
 use crate::driver::container::{ContainerConfig, ContainerDriver};
 use crate::driver::dynamic_user::WorkloadUser;
 use crate::driver::mock::MockDriver;
 use crate::driver::process::{ProcessConfig, ProcessDriver};
-use crate::fingerprint::{self, ConfiguredFacts};
-use crate::launcher::toolchains::{self, Toolchains};
 use crate::ledger::{self, LedgerError, Sealer};
+use crate::link::handler::RequestHandler;
 use crate::manager::Manager;
-use crate::manager::reports::Reports;
 use crate::metrics::collector::{Collector, SAMPLE_INTERVAL};
 use crate::metrics::history::HistoryConfig;
-use crate::node_config;
-use crate::volumes;
-use crate::workloads::RequestHandler;
+use crate::node;
+use crate::node::conditions::{self, Conditions};
+use crate::node::devices::Devices;
+use crate::node::fingerprint::{self, ConfiguredFacts};
+use crate::node::toolchains::{self, Toolchains};
+use crate::storage::artifacts::Artifacts;
+use crate::storage::config_files::ConfigFileRenderer;
+use crate::storage::volumes;
 
 /// Maximum time a detaching agent waits for its own tasks. A start in progress is allowed to finish.
 const DETACH_DEADLINE: Duration = Duration::from_secs(35);
@@ -150,7 +150,7 @@ impl Agent {
         let sealer = sealer.map_err(|source| AgentError::File { step: "open", path: key, source })?;
         let (writer, held) = ledger::open(&data_dir, &sealer, &env)?;
 
-        let placing = node_config::read(&data_dir).await.map_err(|source| AgentError::File {
+        let placing = node::config::read(&data_dir).await.map_err(|source| AgentError::File {
             step: "read",
             path: data_dir.join("node.toml"),
             source,

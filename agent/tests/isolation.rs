@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use optimus_agent::isolation::{CgroupRoot, ControlGroup, Disk, Limits, Version, detect};
+use optimus_agent::storage::volumes;
 use optimus_agent::testing::{desired, spec};
-use optimus_agent::volumes;
 use optimus_common::protocol::HostReserve;
 use optimus_common::spec::Io;
 use optimus_common::{Bytes, Millicores};

@@ -15,12 +15,12 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use optimus_agent::agent::{Agent, AgentError};
-use optimus_agent::artifacts::Artifacts;
 use optimus_agent::driver::dynamic_user::WorkloadUser;
 use optimus_agent::driver::process::{ProcessConfig, ProcessDriver};
 use optimus_agent::driver::{Driver, StartRequest};
 use optimus_agent::isolation::cgroup_of;
 use optimus_agent::ledger::{self, Sealer};
+use optimus_agent::storage::artifacts::Artifacts;
 use optimus_agent::testing::{desired, probe, spec, test_env};
 use optimus_common::api::v1::CheckResults;
 use optimus_common::attach::AttachRequest;

@@ -7,8 +7,8 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, chown, lchown, symlink};
 use std::path::Path;
 
+use optimus_agent::storage::volumes;
 use optimus_agent::testing::desired;
-use optimus_agent::volumes;
 use optimus_common::protocol::{Phase, VolumeDeleteRequest};
 use optimus_common::reason::Reason;
 use optimus_common::spec::{VolumeMount, WorkloadSpec};

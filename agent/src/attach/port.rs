@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{AttachChannels, namespaces, output_chunk};
 use crate::driver::Run;
-use crate::ports;
+use crate::network::ports;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -18,9 +18,9 @@ use optimus_common::{RunId, Span, WorkloadKey};
 use super::continuous::lock;
 use super::dump::Spool;
 use crate::attach::RunRegistry;
-use crate::config_files::disk::TmpfsRoot;
 use crate::driver::Run;
 use crate::isolation::cgroup_of;
+use crate::storage::config_files::disk::TmpfsRoot;
 
 /// Interval between checks for the worker's query.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

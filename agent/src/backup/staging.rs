@@ -20,7 +20,7 @@ use rustix::fs::{AtFlags, CWD, Mode, RenameFlags, mkdirat, renameat_with, statat
 use rustix::io::Errno;
 
 use super::directories;
-use crate::volumes::PRE_RESTORE_PREFIX;
+use crate::storage::volumes::PRE_RESTORE_PREFIX;
 
 /// The journal in a staging directory: the inodes that are to leave it or, for a restore alongside, their new names. No
 /// volume can have this name.

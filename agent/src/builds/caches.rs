@@ -15,8 +15,8 @@ use optimus_common::build::{Cache, CacheLocation};
 use optimus_host::bundle::compute_digest;
 use tokio::sync::OwnedMutexGuard;
 
-use crate::artifacts::Owner;
 use crate::manager::make_dir;
+use crate::storage::artifacts::Owner;
 
 /// Size limit of all caches together.
 const BYTES_MAX: u64 = 20 << 30;
@@ -123,7 +123,7 @@ impl Caches {
         all.sort_unstable();
         let mut kept = 0;
         for (used_at, path) in all.into_iter().rev() {
-            kept += crate::artifacts::dir_size(&path);
+            kept += crate::storage::artifacts::dir_size(&path);
             let is_used = images.is_err() && path.ends_with(IMAGES);
             if !is_used && (kept > BYTES_MAX || SystemTime::now().duration_since(used_at).unwrap_or_default() >= CACHE_TTL) {
                 fs::remove_dir_all(path)?;

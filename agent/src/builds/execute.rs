@@ -21,9 +21,9 @@ use crate::driver::process;
 use crate::driver::process::supervisor::{self, RunnerHandle};
 use crate::driver::{Run, StartError};
 use crate::isolation::network::NetworkNamespace;
-use crate::launcher::toolchains;
 use crate::logs;
 use crate::manager::make_dir;
+use crate::node::toolchains;
 
 /// A build is stopped when free space falls below this, because the node's workloads use the same disk.
 const DISK_FREE_MIN: u64 = 512 << 20;

@@ -33,11 +33,11 @@ use tokio_util::sync::CancellationToken;
 
 use self::caches::Caches;
 use crate::alloc::worker::Context;
-use crate::artifacts::Artifacts;
 use crate::driver::container::{ContainerDriver, remove_cgroup_dirs};
 use crate::isolation::CgroupRoot;
+use crate::link::handler::LogError;
 use crate::logs;
-use crate::workloads::LogError;
+use crate::storage::artifacts::Artifacts;
 
 /// Number of builds whose logs are kept.
 const LOGS_KEPT: usize = 100;

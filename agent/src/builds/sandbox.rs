@@ -17,14 +17,14 @@ use optimus_host::open_files;
 use optimus_runner::{StartFile, User};
 
 use super::{Builds, join_optional};
-use crate::artifacts::{Owner, copy_tree};
 use crate::driver::environment::{DEFAULT_PATH, default_path, uninstalled_executable};
 use crate::driver::process::sandbox;
 use crate::driver::users;
 use crate::isolation::network::{EgressSockets, NetworkNamespace, RESOLVER};
 use crate::isolation::{ControlGroup, Limits};
-use crate::launcher::toolchains;
 use crate::manager::make_dir;
+use crate::node::toolchains;
+use crate::storage::artifacts::{Owner, copy_tree};
 
 /// Maximum number of processes and threads in a build.
 const PIDS: u32 = 1024;

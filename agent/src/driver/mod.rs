@@ -25,9 +25,9 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::attach::command::{Command, CommandExit, Input, Output};
-use crate::config_files::disk::RenderedFiles;
+pub use crate::link::handler::BoxFuture;
 use crate::metrics::group::CgroupStatFiles;
-pub use crate::workloads::BoxFuture;
+use crate::storage::config_files::disk::RenderedFiles;
 
 /// Capabilities of a driver on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 
 use super::{grpc, tls};
 use crate::driver::{ExecOutput, Run, exec_captured};
-use crate::ports;
+use crate::network::ports;
 
 /// Maximum number of response body bytes read.
 pub const BODY_MAX: usize = 4 << 10;

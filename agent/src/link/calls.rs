@@ -20,8 +20,8 @@ use tokio::sync::mpsc;
 
 use super::logs;
 use crate::attach::{AttachChannels, CHUNK_QUEUE_MAX};
+use crate::link::handler::RequestHandler;
 use crate::metrics::history::{Query, Subject};
-use crate::workloads::RequestHandler;
 
 /// Maximum request size. The largest request is an exec command.
 const REQUEST_MAX: usize = 64 << 10;

@@ -12,7 +12,7 @@ use optimus_host::transport::{FrameError, FrameWriter};
 use tokio::sync::mpsc;
 
 use super::calls::refuse;
-use crate::workloads::{BoxFuture, LogError};
+use crate::link::handler::{BoxFuture, LogError};
 
 /// Maximum bytes of text per chunk, and per line.
 pub const CHUNK_TEXT_MAX: usize = 64 << 10;

@@ -12,6 +12,7 @@
 //! ```
 
 mod calls;
+pub mod handler;
 mod identity;
 mod join;
 mod logs;
@@ -34,7 +35,7 @@ pub use identity::{AgentIdentity, IdentityError};
 pub use join::{JoinError, join, join_or_open};
 use session::SessionEnd;
 
-use crate::workloads::RequestHandler;
+use crate::link::handler::RequestHandler;
 
 /// Initial and maximum delay between connection attempts.
 ///

@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::{Link, LinkStatus, calls, renewal, usage};
-use crate::artifacts::ServerLink;
+use crate::storage::artifacts::ServerLink;
 
 /// Time without any packet after which the server is considered dead. Servers ping every second, so a node whose server
 /// died reconnects to another within two seconds. Packets are used instead of a faster heartbeat, which would cost a

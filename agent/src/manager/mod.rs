@@ -4,7 +4,6 @@
 //! waits for a server: at startup, the ledger's set is processed as if it had just arrived.
 
 pub mod reconcile;
-pub mod reports;
 mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,17 +33,17 @@ use tokio_util::sync::CancellationToken;
 
 use self::reconcile::{HeldState, Step};
 use crate::alloc::worker::{Context, Worker, alloc_dir};
-use crate::artifacts::ServerLink;
 use crate::attach::{self, ATTACHED_MAX, AttachChannels};
 use crate::backup::DrillTarget;
 use crate::driver::{Driver, Run};
 use crate::ledger::{AllocRecord, LedgerContents, Sealer};
+use crate::link::handler::{BoxFuture, LogError, OlderGeneration, RequestHandler};
 use crate::logs::{self, retention};
 use crate::metrics::collector::{Collector, QueryResult, Unavailable};
 use crate::metrics::history::{Query, Subject};
 use crate::metrics::rates::Reading;
-use crate::volumes;
-use crate::workloads::{BoxFuture, LogError, OlderGeneration, RequestHandler};
+use crate::storage::artifacts::ServerLink;
+use crate::storage::volumes;
 
 /// File name of the encrypted copy of a desired allocation in its directory, from which a lost ledger can be rebuilt.
 pub(crate) const ALLOC_FILE: &str = "alloc";
@@ -556,5 +555,4 @@ pub(crate) fn make_dir(path: &Path) -> std::io::Result<()> {
 }
 
 #[cfg(test)]
-#[path = "manager_tests.rs"]
 mod tests;

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use optimus_agent::agent::{Agent, AgentConfig, AgentError};
 use optimus_agent::attach::AttachChannels;
+use optimus_agent::link::handler::RequestHandler;
 use optimus_agent::testing::{Ports, env_ahead, test_env};
-use optimus_agent::workloads::RequestHandler;
 use optimus_common::AllocId;
 use optimus_common::attach::{AttachExit, AttachRequest, STREAM_CHUNK_MAX, channel};
 use optimus_common::env::Env;

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use optimus_agent::driver::script::Script;
-use optimus_agent::workloads::{BoxFuture, LogError, OlderGeneration, RequestHandler};
+use optimus_agent::link::handler::{BoxFuture, LogError, OlderGeneration, RequestHandler};
 use optimus_common::env::Env;
 use optimus_common::protocol::{
     ALLOCS_PER_NODE_MAX, AllocStatus, Blob, DesiredAlloc, DesiredSetFrame, LogChunk, LogRequest, NodeFingerprint, Phase, Report,

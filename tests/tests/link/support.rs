@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use optimus_agent::artifacts::ServerLink;
+use optimus_agent::link::handler::{BoxFuture, LogError, OlderGeneration, RequestHandler};
 use optimus_agent::link::{AgentIdentity, Link, LinkStatus};
-use optimus_agent::workloads::{BoxFuture, LogError, OlderGeneration, RequestHandler};
+use optimus_agent::storage::artifacts::ServerLink;
 use optimus_common::env::{Clock, Env};
 use optimus_common::join_token::Role;
 use optimus_common::protocol::{AllocStatus, Blob, DesiredSetFrame, LogChunk, LogLine, LogRequest, NodeFingerprint, Phase, Report};

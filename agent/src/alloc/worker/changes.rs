@@ -9,7 +9,7 @@ use optimus_common::spec::{Kind, OnChange};
 
 use super::{Worker, run_blocking};
 use crate::alloc::machine::Event;
-use crate::config_files;
+use crate::storage::config_files;
 
 /// Allocations whose config files changed restart at a random time within this window. They all depend on the service
 /// that moved, and must not be down at the same time.

@@ -12,7 +12,7 @@ use super::{Worker, run_blocking};
 use crate::alloc::machine::Event;
 use crate::driver::Run;
 use crate::health::prober::{self, ProbeOutcome, ProberConfig, ResultSink};
-use crate::ports;
+use crate::network::ports;
 
 /// Capacity of the result channel of each probe. The prober waits when it is full.
 const OUTCOME_QUEUE_MAX: usize = 4;

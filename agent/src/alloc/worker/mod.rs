@@ -33,18 +33,18 @@ use self::checks::Probes;
 use super::lease::{LeaseDemand, Leases};
 use super::machine::{Event, Goal, Machine, Now, Policy, State};
 use super::status;
-use crate::artifacts::Artifacts;
+use crate::alloc::reports::Reports;
 use crate::attach::RunRegistry;
 use crate::backup::{Backups, FollowGuard};
 use crate::builds::Builds;
-use crate::config_files::{ConfigFileRenderer, Services};
 use crate::driver::{BoxFuture, Driver, RecoveredRun, Run, RunEnd, StartError};
 use crate::health::prober::ProbeOutcome;
 use crate::health::results::CheckHistory;
 use crate::ledger::{AllocRecord, LedgerWriter};
 use crate::logs;
-use crate::manager::reports::Reports;
 use crate::metrics::collector::Collector;
+use crate::storage::artifacts::Artifacts;
+use crate::storage::config_files::{ConfigFileRenderer, Services};
 
 /// Interval for polling a running allocation for conditions that raise no event, such as dropped log lines.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

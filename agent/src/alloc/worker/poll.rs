@@ -13,8 +13,8 @@ use super::{POLL_INTERVAL, Worker, run_blocking};
 use crate::alloc::machine::Event;
 use crate::driver::Run;
 use crate::logs;
-use crate::ports;
-use crate::volumes;
+use crate::network::ports;
+use crate::storage::volumes;
 
 /// Number of polls without dropped lines after which the log loss condition clears.
 const POLLS_TO_CLEAR_LOG_LOSS: u32 = 6;

@@ -12,10 +12,10 @@ use tokio_util::sync::CancellationToken;
 use super::{POLL_INTERVAL, StartFuture, Worker, run_blocking};
 use crate::alloc::lease::Leases;
 use crate::alloc::machine::{Action, Event, Goal, State};
-use crate::config_files;
 use crate::driver::environment::missing_secret;
 use crate::driver::{ExecOutput, Run, RunEnd, StartError, StartRequest, exec_captured};
 use crate::logs;
+use crate::storage::config_files;
 
 impl Worker {
     pub(super) async fn perform(&mut self, action: Action, events: &mut VecDeque<Event>) {

@@ -13,10 +13,10 @@ use optimus_common::units::{Bytes, Millicores};
 use optimus_common::wal::{INBOX_IN_CONTAINER, INBOX_VARIABLE};
 
 use super::sidecars;
-use crate::config_files::disk::RenderedFiles;
-use crate::devices::DeviceAccess;
 use crate::driver::environment::job_run_variables;
-use crate::volumes::AllocVolume;
+use crate::node::devices::DeviceAccess;
+use crate::storage::config_files::disk::RenderedFiles;
+use crate::storage::volumes::AllocVolume;
 
 /// Label that names the agent that owns a container, image or volume. Objects without this agent's label are never
 /// touched.
@@ -334,7 +334,7 @@ mod tests {
             env: BTreeMap::from([("OPTIMUS_DEVICE_GPU".to_owned(), "/dev/g0".to_owned())]),
             ..DeviceAccess::default()
         };
-        let volumes = crate::volumes::for_alloc(std::path::Path::new("/volumes"), &alloc, &spec);
+        let volumes = crate::storage::volumes::for_alloc(std::path::Path::new("/volumes"), &alloc, &spec);
         let context = CreateContext {
             owner: "me",
             node: "n1",

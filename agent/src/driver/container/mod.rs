@@ -56,9 +56,9 @@ pub(crate) use self::sweep::remove_cgroup_dirs;
 use super::process::limits::Enforcer;
 use super::{BoxFuture, Driver, Fingerprint, RecoveredRun, Run, RunEnd, StartError, StartRequest};
 use crate::alloc::worker::alloc_dir;
-use crate::artifacts::Artifacts;
 use crate::isolation::{ControlGroup, cgroup_of};
 use crate::logs::segments;
+use crate::storage::artifacts::Artifacts;
 
 /// Maximum number of concurrent container starts. More do not make the engine faster.
 const STARTS_MAX: usize = 16;
@@ -84,7 +84,7 @@ pub struct ContainerConfig {
     /// Name of the agent's parent cgroup. The parent cgroup of containers is its sibling.
     pub cgroup_owner: String,
     /// Devices that the node offers.
-    pub devices: crate::devices::Devices,
+    pub devices: crate::node::devices::Devices,
     /// Holds the volumes; an absolute path.
     pub volumes_dir: PathBuf,
     /// Source of images that were built by cluster nodes.

@@ -22,14 +22,14 @@ use super::run::run_blocking;
 use super::{RunParts, Shared, exit_status, lease, sidecars};
 use crate::alloc::worker::alloc_dir;
 use crate::backup;
-use crate::config_files::disk::FileReader;
 use crate::driver::environment;
 use crate::driver::process::limits::Enforcement;
 use crate::driver::process::prepare::check_ports_free;
 use crate::driver::{Run, StartError, StartRequest};
 use crate::logs::retention;
 use crate::manager::make_dir;
-use crate::volumes::{self, AllocVolume};
+use crate::storage::config_files::disk::FileReader;
+use crate::storage::volumes::{self, AllocVolume};
 
 /// How long a start waits for an unavailable engine, which is usually just restarting.
 const ENGINE_WAIT: Duration = Duration::from_secs(5);
@@ -297,7 +297,7 @@ fn classify_start_error(error: EngineError, request: &StartRequest, container: &
     let port = request.alloc.ports.iter().find(|(_, port)| text.contains(&format!(":{port}")));
     if let (true, Some((name, port))) = (taken, port) {
         let fixed = request.spec.ports.iter().any(|p| p.name.as_str() == name && p.fixed.is_some());
-        let holder = crate::ports::holder(*port);
+        let holder = crate::network::ports::holder(*port);
         return StartError { reason: Reason::PortTaken { port: *port, holder }, elsewhere: !fixed };
     }
     let command = || {

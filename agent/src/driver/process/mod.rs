@@ -35,12 +35,12 @@ use super::container::remove_cgroup_dirs;
 use super::dynamic_user::WorkloadUser;
 use super::{BoxFuture, Driver, Fingerprint, RecoveredRun, Run, RunEnd, StartError, StartRequest};
 use crate::alloc::worker::alloc_dir;
-use crate::artifacts::{ArtifactTree, Artifacts};
-use crate::devices::Devices;
-use crate::fingerprint;
 use crate::isolation::ControlGroup;
 use crate::logs::{retention, segments};
-use crate::volumes;
+use crate::node::devices::Devices;
+use crate::node::fingerprint;
+use crate::storage::artifacts::{ArtifactTree, Artifacts};
+use crate::storage::volumes;
 
 /// Number of log segments kept per attempt. Starting a new one deletes the oldest.
 const LOG_SEGMENTS: u32 = 4;

@@ -17,19 +17,19 @@ use optimus_common::wal::SOCKET_VARIABLE;
 use super::ProcessConfig;
 use super::sandbox::{self, SandboxPolicy};
 use crate::alloc::worker::alloc_dir;
-use crate::artifacts::{Owner, copy_tree};
 use crate::backup::wal::SOCKET;
-use crate::config_files::disk::{FileReader, RenderedFiles};
 use crate::driver::dynamic_user::{self, WorkloadUser};
 use crate::driver::environment;
 use crate::driver::users::{self, User};
 use crate::driver::{StartError, StartRequest};
 use crate::isolation::DeviceNode;
-use crate::launcher::toolchains;
 use crate::logs::retention;
 use crate::manager::make_dir;
-use crate::ports;
-use crate::volumes;
+use crate::network::ports;
+use crate::node::toolchains;
+use crate::storage::artifacts::{Owner, copy_tree};
+use crate::storage::config_files::disk::{FileReader, RenderedFiles};
+use crate::storage::volumes;
 
 /// A fully resolved start.
 #[derive(Debug, Clone, PartialEq)]

@@ -15,11 +15,11 @@ use optimus_common::{AllocId, BuildId};
 use optimus_host::transport::{FrameReader, FrameWriter};
 use tokio::sync::mpsc;
 
-use crate::artifacts::ServerLink;
 use crate::attach::AttachChannels;
 use crate::metrics::collector::{QueryResult, Unavailable};
 use crate::metrics::history::{Query, Subject};
 use crate::metrics::rates::Reading;
+use crate::storage::artifacts::ServerLink;
 
 /// The offered desired set is older than the current one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -1,6 +1,6 @@
 //! Determines which devices an allocation may and may not open.
 //!
-//! Only devices discovered through the node configuration ([`crate::node_config`]) are managed. An allocation may open
+//! Only devices discovered through the node configuration ([`crate::node::config`]) are managed. An allocation may open
 //! the files of its assigned devices, but not those of other managed devices. Unmanaged devices keep the host's
 //! permissions.
 

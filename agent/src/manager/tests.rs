@@ -13,8 +13,8 @@ use optimus_common::spec::Check;
 use optimus_common::time::{Span, Timestamp};
 use tokio_util::task::TaskTracker;
 
-use super::reports::Reports;
 use super::*;
+use crate::alloc::reports::Reports;
 use crate::backup::Backups;
 use crate::driver::StartError;
 use crate::driver::mock::MockDriver;
@@ -64,7 +64,7 @@ impl TestNode {
             artifacts: None,
             // No cgroup can have this name.
             backups: Some(Backups::new(self.dir.path(), &self.dir.path().join("volumes"), "\0", BTreeMap::new())),
-            files: Arc::new(crate::config_files::ConfigFileRenderer::new("optimus-test", None)),
+            files: Arc::new(crate::storage::config_files::ConfigFileRenderer::new("optimus-test", None)),
             builds: None,
         };
         let drivers = BTreeMap::from([("process", Arc::new(self.mock.clone()) as Arc<dyn Driver>)]);

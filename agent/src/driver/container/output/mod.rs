@@ -237,5 +237,4 @@ fn open_segment(run_dir: &Path, number: u64) -> io::Result<File> {
 }
 
 #[cfg(test)]
-#[path = "output_tests.rs"]
 mod tests;

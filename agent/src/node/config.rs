@@ -30,7 +30,7 @@ use tokio::io::AsyncReadExt;
 
 use crate::backup::AllowedDirectories;
 use crate::builds::Settings;
-use crate::nvml::{self, NvmlError};
+use crate::node::nvml::{self, NvmlError};
 
 const FILE_MAX: usize = 64 << 10;
 const COMMANDS_MAX: usize = 8;

@@ -9,8 +9,8 @@ use optimus_common::units::{Bytes, Millicores};
 use procfs::Current;
 
 use crate::driver::Fingerprint;
-use crate::launcher::toolchains::Toolchains;
-use crate::node_config::NodeConfig;
+use crate::node::config::NodeConfig;
+use crate::node::toolchains::Toolchains;
 
 /// Node properties that come from the agent's configuration rather than from detection.
 #[derive(Debug, Clone, PartialEq)]
@@ -154,7 +154,7 @@ pub fn memory() -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::launcher::toolchains::Toolchain;
+    use crate::node::toolchains::Toolchain;
 
     #[test]
     fn gathers_cores_memory_and_boot_id() {

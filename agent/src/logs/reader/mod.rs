@@ -338,5 +338,4 @@ fn truncate_text(mut text: String) -> String {
 }
 
 #[cfg(test)]
-#[path = "reader_tests.rs"]
 mod tests;

@@ -26,7 +26,7 @@ use optimus_common::spec::{Driver, Kind, WorkloadSpec};
 use optimus_common::time::{Span, Timestamp};
 
 use super::backoff;
-use crate::artifacts::FETCH_TIMEOUT;
+use crate::storage::artifacts::FETCH_TIMEOUT;
 
 /// Maximum time for the driver to complete a start. The driver's own timeouts are shorter, so this only fires when the
 /// driver is stuck.
@@ -358,5 +358,4 @@ impl Machine {
 }
 
 #[cfg(test)]
-#[path = "machine_tests.rs"]
 mod tests;

@@ -1,3 +1,0 @@
-//! Toolchains of this node.
-
-pub mod toolchains;
