@@ -8,32 +8,31 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use optimus_common::env::Env;
 use optimus_common::{Bytes, Span};
 use optimus_host::open_files;
 use optimus_host::spawn::restart_on_panic;
 use tokio::sync::Notify;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
-use crate::alloc::lease::Leases;
+use crate::alloc::context::AllocContext;
 use crate::alloc::reports::Reports;
-use crate::alloc::worker::Context;
-use crate::attach::RunRegistry;
 use crate::backup::{self, Backups};
 use crate::builds::{BuildConfig, Builds};
+use crate::data_dir::{ALLOCS, ARTIFACTS, VOLUMES, make_dir};
 use crate::driver::Driver;
 use crate::driver::container::images::ImageGcWatermarks;
 use crate::driver::container::{ContainerConfig, ContainerDriver};
 use crate::driver::dynamic_user::WorkloadUser;
 use crate::driver::mock::MockDriver;
 use crate::driver::process::{ProcessConfig, ProcessDriver};
+use crate::handlers;
+use crate::handlers::facts::NodeFacts;
 use crate::ledger::{self, LedgerError, Sealer};
-use crate::link::handler::RequestHandler;
+use crate::link::handler::Handlers;
 use crate::manager::Manager;
 use crate::metrics::collector::{Collector, SAMPLE_INTERVAL};
 use crate::metrics::history::HistoryConfig;
@@ -42,9 +41,9 @@ use crate::node::conditions::{self, Conditions};
 use crate::node::devices::Devices;
 use crate::node::fingerprint::{self, ConfiguredFacts};
 use crate::node::toolchains::{self, Toolchains};
+use crate::runtime::Runtime;
 use crate::storage::artifacts::Artifacts;
 use crate::storage::config_files::ConfigFileRenderer;
-use crate::storage::volumes;
 
 /// Maximum time a detaching agent waits for its own tasks. A start in progress is allowed to finish.
 const DETACH_DEADLINE: Duration = Duration::from_secs(35);
@@ -53,8 +52,6 @@ const DETACH_DEADLINE: Duration = Duration::from_secs(35);
 const METRICS_RETENTION: Span = Span::secs(6 * 3600);
 const METRICS_BYTES_MAX: Bytes = Bytes::mib(256);
 
-/// Directory of the artifact cache, relative to the agent's data directory.
-const ARTIFACTS: &str = "artifacts";
 /// Interval between reports of the host's load average. Each change costs a cluster commit.
 const LOAD_REPORT_INTERVAL: Duration = Duration::from_secs(300);
 /// Interval between toolchain scans. Installed tools rarely change, and a scan spawns several processes.
@@ -109,8 +106,8 @@ pub enum AgentError {
 
 /// A running agent.
 pub struct Agent {
-    manager: Arc<Manager>,
-    ctx: Arc<Context>,
+    handlers: Handlers,
+    ctx: Arc<AllocContext>,
     process: Arc<ProcessDriver>,
     container: Arc<ContainerDriver>,
     /// Lock on the data directory, held for the lifetime of the agent.
@@ -118,8 +115,14 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Starts the agent. Allocations in the ledger are recovered or started before this returns.
-    pub async fn start(config: AgentConfig, env: Env) -> Result<Agent, AgentError> {
+    /// Starts the agent. Allocations in the ledger are recovered or started before the future resolves.
+    ///
+    /// The future is boxed so that its code is generated once, in this crate, and not in every caller.
+    pub fn start(config: AgentConfig, env: Env) -> BoxFuture<'static, Result<Agent, AgentError>> {
+        Box::pin(Agent::open(config, env))
+    }
+
+    async fn open(config: AgentConfig, env: Env) -> Result<Agent, AgentError> {
         let AgentConfig {
             data_dir,
             runner,
@@ -150,14 +153,14 @@ impl Agent {
         let sealer = sealer.map_err(|source| AgentError::File { step: "open", path: key, source })?;
         let (writer, held) = ledger::open(&data_dir, &sealer, &env)?;
 
-        let placing = node::config::read(&data_dir).await.map_err(|source| AgentError::File {
+        let node_config = node::config::read(&data_dir).await.map_err(|source| AgentError::File {
             step: "read",
             path: data_dir.join("node.toml"),
             source,
         })?;
-        let volumes_dir = data_dir.join(volumes::DIR);
-        let devices = Devices::new(placing.devices.clone());
-        let node_info = ConfiguredFacts { name, address, ports, labels, data_dir: data_dir.clone(), node_config: placing };
+        let volumes_dir = data_dir.join(VOLUMES);
+        let devices = Devices::new(node_config.devices.clone());
+        let node_info = ConfiguredFacts { name, address, ports, labels, data_dir: data_dir.clone(), node_config };
         let build = node_info.node_config.build.clone();
         let node = node_info.name.clone().unwrap_or_else(|| rustix::system::uname().nodename().to_string_lossy().into_owned());
         let artifacts_dir = data_dir.join(ARTIFACTS);
@@ -213,57 +216,53 @@ impl Agent {
         let metrics = Collector::start(history, SAMPLE_INTERVAL, Arc::clone(&env.clock))
             .inspect_err(|error| tracing::error!(%error, "nothing will be measured on this node"))
             .ok();
-        let ctx = Arc::new(Context {
-            env,
+        let ctx = Arc::new(AllocContext {
+            runtime: Runtime::new(env),
             reports: Arc::new(Reports::new(held.epoch)),
             ledger: Arc::new(writer),
             allocs_dir,
-            detach: CancellationToken::new(),
-            leave: CancellationToken::new(),
-            tasks: TaskTracker::new(),
             worker_ended: Notify::new(),
             metrics,
-            leases: Leases::default(),
-            run_registry: RunRegistry::default(),
+            leases: Arc::default(),
+            run_registry: Arc::default(),
             checks: Arc::default(),
             artifacts: Some(artifacts),
-            backups: Some(backups),
+            backups,
             files: Arc::new(files),
-            builds: Some(builds),
         });
         // The mock replaces the process driver. Only the agent's configuration can enable it, never a spec.
-        let runs: Arc<dyn Driver> = if mock { Arc::new(MockDriver::new(ctx.env.clone())) } else { Arc::clone(&process) as _ };
+        let runs: Arc<dyn Driver> = if mock { Arc::new(MockDriver::new(ctx.runtime.env.clone())) } else { Arc::clone(&process) as _ };
         let drivers = BTreeMap::from([(process.name(), runs), (container.name(), Arc::clone(&container) as Arc<dyn Driver>)]);
-        let manager = Manager::start(Arc::clone(&ctx), drivers, sealer, facts, held).await;
-        if let Some(backups) = &ctx.backups {
-            let of = Arc::clone(&manager);
-            backup::wal::listen(&data_dir, backups, Arc::new(move |pid| of.owner_of(pid)), &ctx);
-            backups.run_pending_hooks(&ctx);
-        }
-        let agent = Agent { manager, ctx, process, container, _lock: lock };
-        agent.spawn_fingerprint_task(node_info);
+        // The facts must be set first: config files of recovered allocations can refer to them.
+        let facts = Arc::new(NodeFacts::new(facts, Arc::clone(&ctx.files)));
+        let manager = Manager::start(Arc::clone(&ctx), drivers, sealer, held).await;
+        let handlers = handlers::create(&manager, &ctx, Arc::clone(&facts), builds);
+        backup::wal::listen(&data_dir, &ctx.backups, Arc::new(move |pid| manager.owner_of(pid)), &ctx.runtime);
+        ctx.backups.run_pending_hooks(&ctx.for_backups());
+        let agent = Agent { handlers, ctx, process, container, _lock: lock };
+        agent.spawn_fingerprint_task(node_info, facts);
         Ok(agent)
     }
 
     /// Spawns the task that reports container engine availability, node conditions and installed toolchains to the
     /// control plane. The toolchain scan runs in the background, so no workload waits for it.
-    fn spawn_fingerprint_task(&self, node_info: ConfiguredFacts) {
-        let (manager, process, container) = (Arc::clone(&self.manager), Arc::clone(&self.process), Arc::clone(&self.container));
-        let (detach, leave) = (self.ctx.detach.clone(), self.ctx.leave.clone());
-        let clock = Arc::clone(&self.ctx.env.clock);
-        self.ctx.spawn("facts", async move {
+    fn spawn_fingerprint_task(&self, node_info: ConfiguredFacts, published: Arc<NodeFacts>) {
+        let (process, container) = (Arc::clone(&self.process), Arc::clone(&self.container));
+        let (detach, leave) = (self.ctx.runtime.detach.clone(), self.ctx.runtime.leave.clone());
+        let clock = Arc::clone(&self.ctx.runtime.env.clock);
+        self.ctx.runtime.spawn("facts", async move {
             let drivers = || [process.fingerprint(), container.fingerprint()];
             let gather = |tools: &Toolchains| fingerprint::gather(&node_info, process.cgroup(), &drivers(), tools);
             let keep = || async {
                 let mut changes = container.changes();
                 let mut tools = Toolchains::new();
-                let mut search: Pin<Box<dyn Future<Output = Toolchains> + Send>> = Box::pin(toolchains::find());
+                let mut search: BoxFuture<'static, Toolchains> = Box::pin(toolchains::find());
                 let (mut facts, mut conditions) = (gather(&tools), Conditions::default());
                 let mut loaded_at = clock.monotonic();
                 loop {
                     let engine = container.engine_available();
                     facts.conditions = conditions.update(conditions::sample(&node_info.data_dir, clock.now(), clock.monotonic(), engine));
-                    manager.set_facts(facts.clone());
+                    published.set(facts.clone());
                     tokio::select! {
                         found = &mut search => {
                             tools = found;
@@ -290,9 +289,9 @@ impl Agent {
         });
     }
 
-    /// Returns the handler for requests from the control plane link.
-    pub fn request_handler(&self) -> Arc<dyn RequestHandler> {
-        Arc::clone(&self.manager) as Arc<dyn RequestHandler>
+    /// Returns the handlers for requests from the control plane link.
+    pub fn handlers(&self) -> Handlers {
+        self.handlers.clone()
     }
 
     /// Deletes unused container images that were pulled for workloads, according to the given watermarks. Returns the
@@ -304,9 +303,9 @@ impl Agent {
     /// Stops all workloads with their own grace periods, kills any that remain at `deadline`, and removes the cgroups.
     /// The workloads stay in the desired set and restart with the next agent. Returns true if all exited in time.
     pub async fn stop_all(self, deadline: Duration) -> bool {
-        self.ctx.leave.cancel();
+        self.ctx.runtime.leave.cancel();
         let in_time = self.join_tasks(deadline).await;
-        self.ctx.detach.cancel();
+        self.ctx.runtime.detach.cancel();
         self.process.remove_all().await;
         self.container.remove_all().await;
         let files = Arc::clone(&self.ctx.files);
@@ -317,19 +316,19 @@ impl Agent {
 
     /// Shuts down the agent and leaves all workloads running for the next agent to recover.
     pub async fn detach(self) {
-        self.ctx.detach.cancel();
+        self.ctx.runtime.detach.cancel();
         if !self.join_tasks(DETACH_DEADLINE).await {
-            tracing::error!(tasks = self.ctx.tasks.len(), "tasks of the agent did not end in time");
+            tracing::error!(tasks = self.ctx.runtime.tasks.len(), "tasks of the agent did not end in time");
         }
         self.container.close().await;
     }
 
     /// Waits for the agent's tasks to finish. Returns false if `deadline` passes first.
     async fn join_tasks(&self, deadline: Duration) -> bool {
-        self.ctx.tasks.close();
+        self.ctx.runtime.tasks.close();
         tokio::select! {
-            () = self.ctx.tasks.wait() => true,
-            () = self.ctx.env.clock.sleep(deadline) => false,
+            () = self.ctx.runtime.tasks.wait() => true,
+            () = self.ctx.runtime.env.clock.sleep(deadline) => false,
         }
     }
 }
@@ -360,9 +359,9 @@ fn create_dirs(data_dir: &Path) -> Result<PathBuf, AgentError> {
     if let Some(parent) = data_dir.parent() {
         fs::create_dir_all(parent).map_err(file("create", parent))?;
     }
-    let allocs_dir = data_dir.join("allocs");
+    let allocs_dir = data_dir.join(ALLOCS);
     for dir in [data_dir, &allocs_dir] {
-        crate::manager::make_dir(dir).map_err(file("create", dir))?;
+        make_dir(dir).map_err(file("create", dir))?;
     }
     // Must be absolute: workloads use paths below it from their own working directories.
     fs::canonicalize(&allocs_dir).map_err(file("find", &allocs_dir))

@@ -7,7 +7,9 @@ pub mod alloc;
 pub mod attach;
 pub mod backup;
 pub mod builds;
+pub mod data_dir;
 pub mod driver;
+mod handlers;
 pub mod health;
 pub mod isolation;
 pub mod ledger;
@@ -17,6 +19,7 @@ pub mod manager;
 pub mod metrics;
 pub mod network;
 pub mod node;
+pub mod runtime;
 pub mod storage;
 #[doc(hidden)]
 pub mod testing;

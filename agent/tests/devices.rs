@@ -64,7 +64,7 @@ fn opener(dir: &Path) -> WorkloadSpec {
 #[test]
 fn only_the_assigned_allocation_can_open_a_device() {
     let (mut node, dir) = node_with_devices();
-    let offered = node.handler().facts().devices;
+    let offered = node.handlers().facts.facts().devices;
     assert_eq!((offered.len(), offered[0].ids.len()), (1, 2));
     let (with_a, with_b, without) =
         (desired(1, &with_device("a", opener(&dir))), desired(2, &with_device("b", opener(&dir))), desired(3, &opener(&dir)));

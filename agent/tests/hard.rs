@@ -56,18 +56,18 @@ fn agent_under_fire() {
     let config = config(dir, &env::var("OPTIMUS_TEST_OWNER").unwrap());
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let agent = support::agent(config).await;
-        let workloads = agent.request_handler();
+        let handlers = agent.handlers();
         let allocs = match env::var_os("OPTIMUS_TEST_LOOP") {
             Some(_) => vec![replica(1, &looping())],
             None => (1..=WORKLOADS).map(|n| replica(n, &counter(dir))).collect(),
         };
-        workloads.accept(DesiredSetFrame { generation: 1, allocs }).await.unwrap();
-        let mut report = workloads.full_report();
+        handlers.allocs.accept(DesiredSetFrame { generation: 1, allocs }).await.unwrap();
+        let mut report = handlers.allocs.full_report();
         loop {
             for status in &report.statuses {
                 println!("status {}", serde_json::to_string(&status.decode::<AllocStatus>().unwrap()).unwrap());
             }
-            report = workloads.next_report().await;
+            report = handlers.allocs.next_report().await;
         }
     });
 }

@@ -106,7 +106,7 @@ fn agent_crash_affects_no_workload_and_loses_no_exit_code() {
     let missed = node.until(leaves.id, "running again", |s| s.phase == Phase::Running && s.restarts == 1);
     assert_eq!(missed.last_exit.unwrap().code, Some(42));
     assert!(node.logs(leaves.id, None).starts_with(&["up".into(), "bye".into()]));
-    assert_eq!(node.handler().generation(), 1, "from the ledger");
+    assert_eq!(node.handlers().allocs.generation(), 1, "from the ledger");
 }
 
 #[test]
@@ -316,7 +316,7 @@ fn a_stop_ends_all_processes_also_those_that_ignore_it_and_removes_the_cgroups()
     let id = a.id.to_string();
     until("its cgroups are gone", || node.cgroups().iter().all(|c| !c.to_string_lossy().contains(&id)).then_some(()));
     node.drop_all();
-    until("forgotten", || node.handler().full_report().gone.contains(&a.id).then_some(()));
+    until("forgotten", || node.handlers().allocs.full_report().gone.contains(&a.id).then_some(()));
 }
 
 #[test]

@@ -45,15 +45,15 @@ fn agent_process() {
     let generation = ["run", "stop", "none"].iter().position(|w| *w == wanted).unwrap() as u64 + 1;
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let agent = support::agent(config).await;
-        let workloads = agent.request_handler();
-        workloads.accept(DesiredSetFrame { generation, allocs }).await.unwrap();
-        let mut report = workloads.full_report();
+        let handlers = agent.handlers();
+        handlers.allocs.accept(DesiredSetFrame { generation, allocs }).await.unwrap();
+        let mut report = handlers.allocs.full_report();
         loop {
             for status in &report.statuses {
                 println!("status {}", serde_json::to_string(&status.decode::<AllocStatus>().unwrap()).unwrap());
             }
             report.gone.iter().for_each(|id| println!("gone {id}"));
-            report = workloads.next_report().await;
+            report = handlers.allocs.next_report().await;
         }
     });
 }

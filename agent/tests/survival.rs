@@ -45,16 +45,16 @@ fn agent_process() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let agent = support::agent(config).await;
-        let workloads = agent.request_handler();
-        workloads.accept(DesiredSetFrame { generation: 1, allocs: vec![alloc] }).await.unwrap();
+        let handlers = agent.handlers();
+        handlers.allocs.accept(DesiredSetFrame { generation: 1, allocs: vec![alloc] }).await.unwrap();
         let closed = tokio::task::spawn_blocking(|| std::io::stdin().lines().count());
         let report = async {
-            let mut report = workloads.full_report();
+            let mut report = handlers.allocs.full_report();
             loop {
                 for status in &report.statuses {
                     println!("status {}", serde_json::to_string(&status.decode::<AllocStatus>().unwrap()).unwrap());
                 }
-                report = workloads.next_report().await;
+                report = handlers.allocs.next_report().await;
             }
         };
         tokio::select! {

@@ -82,8 +82,8 @@ fn volume_is_erased_on_request_only_when_unused() {
     let kept = node.config.data_dir.join("volumes/p/dev/data");
     let erase = |node: &Node| {
         let (project, environment) = (alloc.key.project.clone(), alloc.key.environment.clone());
-        let (workloads, volume) = (node.handler(), VolumeDeleteRequest { project, environment, name: "data".parse().unwrap() });
-        node.block_on(async { workloads.erase_volume(volume).await })
+        let (handlers, volume) = (node.handlers(), VolumeDeleteRequest { project, environment, name: "data".parse().unwrap() });
+        node.block_on(async { handlers.volumes.erase_volume(volume).await })
     };
     assert!(erase(&node).unwrap_err().contains("data.lock") && kept.join("file").exists());
     node.stop(alloc.id);

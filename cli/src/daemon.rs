@@ -130,7 +130,7 @@ pub async fn agent(config: AgentConfig) -> anyhow::Result<()> {
     println!("Optimus agent {} on {name}, node {}", env!("CARGO_PKG_VERSION"), identity.node);
     println!("  data         {}", config.data_dir.display());
     let shutdown = CancellationToken::new();
-    let link = tokio::spawn(link::run(identity, agent.request_handler(), env, shutdown.child_token()));
+    let link = tokio::spawn(link::run(identity, agent.handlers(), env, shutdown.child_token()));
     let ended = shutdown_signal().await;
     shutdown.cancel();
     let _ = link.await;
@@ -175,7 +175,7 @@ pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
     let session = Session::from_context(context, Scope::default(), terminal).map_err(|failure| anyhow::anyhow!("{}", failure.summary))?;
     print_banner(&terminal, &server, &data_dir, keep);
     print_console_link(&session).await;
-    warn_unenforced(&terminal, &agent.request_handler().facts());
+    warn_unenforced(&terminal, &agent.handlers().facts.facts());
 
     let mut stop_requested = std::pin::pin!(shutdown_signal());
     let deployed = deploy_paths(&session, &dirs, Some(DEPLOY_DEADLINE));
@@ -264,7 +264,7 @@ async fn dev_agent(
         env.clone(),
     )
     .await?;
-    let link = tokio::spawn(link::run(identity, agent.request_handler(), env.clone(), shutdown.child_token()));
+    let link = tokio::spawn(link::run(identity, agent.handlers(), env.clone(), shutdown.child_token()));
     Ok((agent, link))
 }
 

@@ -6,37 +6,7 @@ use tokio::sync::mpsc;
 
 use super::{AttachChannels, CHUNK_QUEUE_MAX};
 use crate::driver::Run;
-
-/// A command to execute inside a run, with the run's user, limits, environment, files and working directory.
-pub struct Command {
-    pub argv: Vec<String>,
-    pub terminal: Option<Terminal>,
-    /// Closed when the client disconnects.
-    pub input: mpsc::Receiver<Input>,
-    pub output: mpsc::Sender<Output>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Input {
-    Bytes(Vec<u8>),
-    /// End of input.
-    End,
-    Resize(TerminalSize),
-    Signal(i32),
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Output {
-    pub is_stderr: bool,
-    pub bytes: Vec<u8>,
-}
-
-/// Exit status of a command.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CommandExit {
-    Code(i32),
-    Signal(i32),
-}
+use crate::driver::command::{Command, CommandExit, Input, Output};
 
 pub(super) async fn serve(run: &dyn Run, argv: Vec<String>, terminal: Option<Terminal>, channels: AttachChannels) -> AttachExit {
     let AttachChannels { mut from_client, to_client } = channels;

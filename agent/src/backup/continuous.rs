@@ -15,8 +15,8 @@ use tokio::sync::OwnedMutexGuard;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Backups;
-use super::wal::inbox_of;
-use crate::alloc::worker::Context;
+use crate::data_dir::wal_inbox;
+use crate::runtime::Runtime;
 
 /// Delay before a failed worker is restarted.
 pub(super) const RESTART_DELAY: Duration = Duration::from_secs(5);
@@ -43,7 +43,7 @@ pub(super) fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Backups {
     /// Follows a workload's databases if its policy is continuous, until the last returned guard is dropped.
-    pub fn follow(self: &Arc<Self>, key: &WorkloadKey, spec: &WorkloadSpec, ctx: &Context) -> Option<Arc<FollowGuard>> {
+    pub fn follow(self: &Arc<Self>, key: &WorkloadKey, spec: &WorkloadSpec, runtime: &Runtime) -> Option<Arc<FollowGuard>> {
         let policy = spec.backup.as_deref().filter(|policy| policy.continuous.is_some())?;
         let mut all = lock(&self.followed);
         let databases = all.entry(key.clone()).or_default();
@@ -55,9 +55,9 @@ impl Backups {
         databases.followed = Arc::downgrade(&followed);
         let volumes = if policy.volumes.is_empty() { &spec.placement.volumes } else { &policy.volumes };
         let (exclusive, unsaved) = (Arc::clone(&databases.exclusive), Arc::clone(&databases.unsaved));
-        let (this, clock) = (Arc::clone(self), Arc::clone(&ctx.env.clock));
+        let (this, clock) = (Arc::clone(self), Arc::clone(&runtime.env.clock));
         let (key, volumes, policy) = (key.clone(), volumes.clone(), policy.clone());
-        ctx.spawn("databases", async move {
+        runtime.spawn("databases", async move {
             let exclusive = exclusive.lock_owned().await;
             let keep = || async {
                 while !stop.is_cancelled() {
@@ -94,7 +94,7 @@ impl Backups {
         let volumes = volumes.iter().map(|name| BackupSource { name: name.to_string(), path: above.join(name.as_str()) }).collect();
         let request = match policy.continuous {
             Some(ContinuousDatabase::Postgres) => {
-                ContinuousTask::Postgres(WalWatchParams { log, volumes, inbox: Some(inbox_of(&self.data_dir, key)) })
+                ContinuousTask::Postgres(WalWatchParams { log, volumes, inbox: Some(wal_inbox(&self.data_dir, key)) })
             }
             _ => ContinuousTask::Sqlite(WalWatchParams { log, volumes, inbox: None }),
         };

@@ -4,18 +4,16 @@
 //! The agent accesses them as root while others can change them. Symlinks are therefore resolved only in the operator's
 //! own path. Below it, neither the agent nor the worker follows any.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use optimus_common::WorkloadKey;
 use optimus_common::backup::directory;
-use optimus_common::{Name, WorkloadKey};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 
-/// The directories that each project may access, including everything below them.
-pub type AllowedDirectories = BTreeMap<Name, Vec<PathBuf>>;
+use crate::node::config::AllowedDirectories;
 
 /// Opens a directory, refusing any symlink in its path.
 pub(super) fn open(path: &Path) -> io::Result<File> {
@@ -58,6 +56,8 @@ pub(super) fn check_swappable(at: &Path, volumes: &Path) -> Result<(), String> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use std::os::unix::fs::symlink;
+
+    use optimus_common::Name;
 
     use super::*;
 

@@ -21,8 +21,8 @@ use optimus_common::{AllocId, Name, Timestamp};
 use tokio_util::sync::CancellationToken;
 
 use super::dump::Spool;
-use super::{Backups, Requester, failed};
-use crate::alloc::worker::{Context, alloc_dir};
+use super::{BackupContext, Backups, Requester, failed};
+use crate::data_dir::alloc_dir;
 use crate::driver::{Driver, RunEnd, StartRequest};
 use crate::logs;
 
@@ -85,7 +85,7 @@ impl Backups {
         drill: &DrillParams,
         repository: RepositoryConfig,
         drill_target: Option<DrillTarget>,
-        ctx: &Context,
+        ctx: &BackupContext,
         requester: &Requester,
     ) -> BackupEvent {
         let environment = Name::new(format!("{SCRATCH}{}", request.id.0.simple()));
@@ -134,7 +134,7 @@ async fn run_check(
     drill: &DrillParams,
     environment: &Name,
     drill_target: DrillTarget,
-    ctx: &Context,
+    ctx: &BackupContext,
     called_off: &CancellationToken,
 ) -> Result<(), String> {
     let DrillTarget { alloc, driver } = drill_target;

@@ -14,8 +14,8 @@ use optimus_common::backup::BackupFailure;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
-use crate::attach::command::{Command, CommandExit, Input, Output};
 use crate::driver::Run;
+use crate::driver::command::{Command, CommandExit, Input, Output};
 
 /// Name of the dump file, which has a directory of its own.
 pub const FILE: &str = "dump";

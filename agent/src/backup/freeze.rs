@@ -17,8 +17,8 @@ use optimus_common::{RunId, Span, WorkloadKey};
 
 use super::continuous::lock;
 use super::dump::Spool;
-use crate::attach::RunRegistry;
 use crate::driver::Run;
+use crate::driver::registry::RunRegistry;
 use crate::isolation::cgroup_of;
 use crate::storage::config_files::disk::TmpfsRoot;
 

@@ -40,12 +40,14 @@ use self::dump::Spool;
 use self::freeze::FreezeCoordinator;
 use self::repositories::Tunnels;
 use self::staging::Staging;
-use crate::alloc::worker::Context;
+use crate::driver::registry::RunRegistry;
 use crate::driver::{Run, exec_captured};
 use crate::isolation::CgroupRoot;
-use crate::storage::artifacts::ServerLink;
+use crate::network::ServerLink;
+use crate::node::config::AllowedDirectories;
+use crate::runtime::Runtime;
+use crate::storage::config_files::ConfigFileRenderer;
 pub use continuous::FollowGuard;
-pub use directories::AllowedDirectories;
 pub use drill::DrillTarget;
 
 /// Timeout of a pre- or post-backup hook.
@@ -75,6 +77,15 @@ pub struct Backups {
     followed: Mutex<BTreeMap<WorkloadKey, continuous::FollowerState>>,
     /// Post-backup hooks that a previous agent did not get to run.
     pending_hooks: post_hook::PendingHooks,
+}
+
+/// The parts of the agent that backup operations use to reach workloads.
+pub struct BackupContext {
+    pub runtime: Runtime,
+    /// Holds the run directory of a drill's check.
+    pub allocs_dir: PathBuf,
+    pub files: Arc<ConfigFileRenderer>,
+    pub run_registry: Arc<RunRegistry>,
 }
 
 fn failed(kind: FailureKind, message: impl Into<String>) -> BackupEvent {
@@ -153,7 +164,7 @@ impl Backups {
         request: BackupRequest,
         runs: Vec<Arc<dyn Run>>,
         drill_target: Option<DrillTarget>,
-        ctx: &Arc<Context>,
+        ctx: &Arc<BackupContext>,
     ) -> watch::Receiver<BackupEvent> {
         let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = requests.get(&request.id) {
@@ -178,8 +189,8 @@ impl Backups {
         }
         requests.insert(request.id, TrackedRequest { events: told.clone(), cancel: requester.cancel.clone() });
         drop(requests);
-        let (this, detach, leave, shared) = (self.clone(), ctx.detach.clone(), ctx.leave.clone(), Arc::clone(ctx));
-        ctx.spawn("backup", async move {
+        let (this, detach, leave, shared) = (self.clone(), ctx.runtime.detach.clone(), ctx.runtime.leave.clone(), Arc::clone(ctx));
+        ctx.runtime.spawn("backup", async move {
             let last = tokio::select! {
                 last = this.execute(&request, runs, drill_target, &shared, &requester) => last,
                 // The worker exits when its stdin closes. The requester retries with the next agent.
@@ -196,7 +207,7 @@ impl Backups {
         request: &BackupRequest,
         runs: Vec<Arc<dyn Run>>,
         drill_target: Option<DrillTarget>,
-        ctx: &Context,
+        ctx: &BackupContext,
         asker: &Requester,
     ) -> BackupEvent {
         let mut tunnels = Tunnels::new();
@@ -255,7 +266,7 @@ impl Backups {
         order: &BackupRequest,
         repository: RepositoryConfig,
         LocalContext { runs, requester: asker }: LocalContext<'_>,
-        ctx: &Context,
+        ctx: &BackupContext,
     ) -> BackupEvent {
         let BackupOperation::Backup { volumes: names, directories, pre, post, freeze, continuous, dump, tolerate, exclude } = &order.task
         else {
@@ -304,7 +315,7 @@ impl Backups {
                 let backup = BackupParams { id, workload, host, sources, may_create, freeze, wal, tolerate, exclude };
                 let answering = async {
                     match &coordinator {
-                        Some(coordinator) => coordinator.serve_queries(&*ctx.env.clock).await,
+                        Some(coordinator) => coordinator.serve_queries(&*ctx.runtime.env.clock).await,
                         None => std::future::pending().await,
                     }
                 };

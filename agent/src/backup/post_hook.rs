@@ -16,9 +16,8 @@ use optimus_common::WorkloadKey;
 use optimus_common::env::Clock;
 use tokio::sync::Mutex;
 
-use super::{Backups, run_hook};
-use crate::alloc::worker::Context;
-use crate::attach::RunRegistry;
+use super::{BackupContext, Backups, run_hook};
+use crate::driver::registry::RunRegistry;
 
 /// Directory in the agent's backup directory, with one record per workload.
 const PENDING_DIR: &str = ".after";
@@ -68,14 +67,14 @@ impl Backups {
     }
 
     /// Runs the hooks that a previous agent left pending.
-    pub fn run_pending_hooks(self: &Arc<Self>, ctx: &Arc<Context>) {
+    pub fn run_pending_hooks(self: &Arc<Self>, ctx: &Arc<BackupContext>) {
         for key in self.pending_hooks.keys() {
             let (this, key, shared) = (Arc::clone(self), key.clone(), Arc::clone(ctx));
-            ctx.spawn("after a backup", async move {
+            ctx.runtime.spawn("after a backup", async move {
                 tokio::select! {
-                    () = this.run_pending_hook(&key, &shared.run_registry, &*shared.env.clock) => {}
-                    () = shared.detach.cancelled() => {} // the next agent runs it
-                    () = shared.leave.cancelled() => {}
+                    () = this.run_pending_hook(&key, &shared.run_registry, &*shared.runtime.env.clock) => {}
+                    () = shared.runtime.detach.cancelled() => {} // the next agent runs it
+                    () = shared.runtime.leave.cancelled() => {}
                 }
             });
         }

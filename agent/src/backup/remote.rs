@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::Backups;
-use crate::storage::artifacts::ServerLink;
+use crate::network::ServerLink;
 
 /// Timeout for opening a connection. The worker retries after it.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);

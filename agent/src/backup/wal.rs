@@ -25,10 +25,9 @@ use tokio::sync::Semaphore;
 
 use super::Backups;
 use super::repositories::require_mounted;
-use crate::alloc::worker::Context;
+use crate::data_dir::WAL_SOCKET;
+use crate::runtime::Runtime;
 
-/// Name of the socket in the agent's data directory.
-pub const SOCKET: &str = "agent.sock";
 /// Maximum number of concurrent pushes. Others wait.
 const CONCURRENT_MAX: usize = 16;
 /// Read and write timeout. A replica may be frozen for a backup in the middle of a push.
@@ -44,8 +43,8 @@ const STARTED_DIR: &str = ".logs";
 pub type OwnerOf = Arc<dyn Fn(u32) -> Option<Arc<DesiredAlloc>> + Send + Sync>;
 
 /// Accepts pushes until the agent stops.
-pub fn listen(data_dir: &Path, backups: &Arc<Backups>, owner_of: OwnerOf, ctx: &Arc<Context>) {
-    let path = data_dir.join(SOCKET);
+pub fn listen(data_dir: &Path, backups: &Arc<Backups>, owner_of: OwnerOf, runtime: &Runtime) {
+    let path = data_dir.join(WAL_SOCKET);
     let bound = match fs::remove_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         // Any user may connect. The peer's credentials identify the caller.
@@ -56,9 +55,9 @@ pub fn listen(data_dir: &Path, backups: &Arc<Backups>, owner_of: OwnerOf, ctx: &
         Err(error) => return tracing::error!(path = %path.display(), %error, "no database can hand over its log of changes"),
     };
     let (backups, permits) = (Arc::clone(backups), Arc::new(Semaphore::new(CONCURRENT_MAX)));
-    let for_each = Arc::clone(ctx);
-    let end = (ctx.detach.clone(), ctx.leave.clone());
-    ctx.spawn("wal", async move {
+    let for_each = runtime.clone();
+    let end = (runtime.detach.clone(), runtime.leave.clone());
+    runtime.spawn("wal", async move {
         let keep = || async {
             loop {
                 let accepted = tokio::select! {
@@ -85,19 +84,6 @@ pub fn listen(data_dir: &Path, backups: &Arc<Backups>, owner_of: OwnerOf, ctx: &
         };
         restart_on_panic("wal", &*for_each.env.clock, &end.0, keep).await;
     });
-}
-
-/// Creates the inbox where a workload's containers put WAL files. Only they and the agent can reach it. It is
-/// world-writable, because the image decides their user.
-pub fn inbox(data_dir: &Path, key: &WorkloadKey) -> io::Result<PathBuf> {
-    let dir = inbox_of(data_dir, key);
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
-    fs::set_permissions(&dir, fs::Permissions::from_mode(0o1777))?;
-    Ok(dir)
-}
-
-pub(super) fn inbox_of(data_dir: &Path, key: &WorkloadKey) -> PathBuf {
-    data_dir.join("handed-over").join(key.project.as_str()).join(key.environment.as_str()).join(key.workload.as_str())
 }
 
 /// Where a pushed file is stored, and the key to encrypt it for.

@@ -24,9 +24,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::continuous::{RESTART_DELAY, lock};
 use super::repositories::Tunnels;
-use super::wal::inbox_of;
 use super::{Backups, Requester, failed};
-use crate::alloc::worker::Context;
+use crate::data_dir::wal_inbox;
+use crate::runtime::Runtime;
 
 /// Shipped files stay on this node for this long, so that a restore to a recent time needs no network.
 const LOCAL_RETENTION: Duration = Duration::from_secs(24 * 3600);
@@ -59,12 +59,12 @@ impl Backups {
         request: &BackupRequest,
         volumes: &[Name],
         destinations: &[WalDestination],
-        ctx: &Arc<Context>,
+        runtime: &Runtime,
         out: mpsc::Sender<BackupEvent>,
     ) {
         tokio::select! {
             () = out.closed() => {}
-            last = self.maintain_wal_once(request, volumes, destinations, ctx) => drop(out.send(last).await), // the receiver may have just closed
+            last = self.maintain_wal_once(request, volumes, destinations, runtime) => drop(out.send(last).await), // the receiver may have just closed
         }
     }
 
@@ -73,7 +73,7 @@ impl Backups {
         request: &BackupRequest,
         volumes: &[Name],
         destinations: &[WalDestination],
-        ctx: &Arc<Context>,
+        runtime: &Runtime,
     ) -> BackupEvent {
         let log = match self.writable_wal_dir(&request.workload, request.log_to.as_deref()) {
             Ok(log) => log,
@@ -103,7 +103,8 @@ impl Backups {
             since: timestamp(since),
             why: "its database has not handed them over; are archive_mode, archive_command and archive_timeout set?".into(),
         });
-        let missing: Vec<UnarchivedChanges> = destinations.iter().filter_map(|destination| self.ship(request, destination, ctx)).collect();
+        let missing: Vec<UnarchivedChanges> =
+            destinations.iter().filter_map(|destination| self.ship(request, destination, runtime)).collect();
         if missing.is_empty() && !destinations.is_empty() && !BackupDestination::is_local(request.log_to.as_deref()) {
             self.trim_shipped(request, &log).await;
         }
@@ -158,7 +159,7 @@ impl Backups {
 
     /// Archives the files that containerized replicas have put in the inbox.
     async fn collect_inbox(&self, request: &BackupRequest, log: &Path, volumes: &[PathBuf]) -> Result<(), String> {
-        let inbox = inbox_of(&self.data_dir, &request.workload);
+        let inbox = wal_inbox(&self.data_dir, &request.workload);
         let is_whole = |entry: fs::DirEntry| !entry.file_name().to_string_lossy().starts_with('.');
         if !fs::read_dir(&inbox).is_ok_and(|entries| entries.flatten().any(is_whole)) {
             return Ok(());
@@ -184,7 +185,7 @@ impl Backups {
     }
 
     /// Starts or renews shipping to a destination. Returns the changes that have not arrived there yet.
-    fn ship(self: &Arc<Self>, request: &BackupRequest, destination: &WalDestination, ctx: &Arc<Context>) -> Option<UnarchivedChanges> {
+    fn ship(self: &Arc<Self>, request: &BackupRequest, destination: &WalDestination, runtime: &Runtime) -> Option<UnarchivedChanges> {
         let (key, wanted) = ((request.workload.clone(), destination.to.clone()), (request.clone(), destination.clone()));
         let mut all = lock(&self.wal_shippers);
         if let Some(known) = all.get(&key)
@@ -193,12 +194,12 @@ impl Backups {
             return lock(&known.missing).clone();
         }
         all.retain(|_, known| !known.wanted.is_closed());
-        let missing = UnarchivedChanges { since: ctx.env.clock.now(), why: format!("they are on their way to {}", destination.to) };
+        let missing = UnarchivedChanges { since: runtime.env.clock.now(), why: format!("they are on their way to {}", destination.to) };
         let (sender, wanted) = watch::channel(wanted);
         let shipped = ShipperHandle { wanted: sender, missing: Arc::new(Mutex::new(Some(missing.clone()))) };
-        let (this, shared, unsaved) = (Arc::clone(self), Arc::clone(ctx), Arc::clone(&shipped.missing));
+        let (this, shared, unsaved) = (Arc::clone(self), runtime.clone(), Arc::clone(&shipped.missing));
         all.insert(key, shipped);
-        ctx.spawn("log", async move {
+        runtime.spawn("log", async move {
             tokio::select! {
                 () = this.keep_shipping(wanted, &unsaved, &*shared.env.clock) => {}
                 () = shared.detach.cancelled() => {} // the next agent resumes

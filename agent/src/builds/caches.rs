@@ -15,7 +15,7 @@ use optimus_common::build::{Cache, CacheLocation};
 use optimus_host::bundle::compute_digest;
 use tokio::sync::OwnedMutexGuard;
 
-use crate::manager::make_dir;
+use crate::data_dir::make_dir;
 use crate::storage::artifacts::Owner;
 
 /// Size limit of all caches together.

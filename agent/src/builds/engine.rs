@@ -21,6 +21,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::execute::{BuildLogWriter, ExecuteError, blocking, start_in};
 use super::{Builds, sandbox};
+use crate::data_dir::make_dir;
 use crate::driver::container::engine::Engine;
 use crate::driver::environment::default_path;
 use crate::driver::{Run, dynamic_user, process, users};
@@ -28,7 +29,6 @@ use crate::isolation::network::{EgressSockets, NetworkNamespace, RESOLVER};
 use crate::isolation::{ControlGroup, Limits};
 use crate::ledger::error_chain;
 use crate::logs;
-use crate::manager::make_dir;
 
 /// Paths at which the engine sees its files and images. Remapped users must be able to reach them, and socket paths are
 /// limited to 107 bytes.

@@ -17,12 +17,12 @@ use tokio::sync::watch;
 
 use super::sandbox::{self, BuildSandbox};
 use super::{Builds, caches, egress_proxy, image, join_optional, shebang};
+use crate::data_dir::make_dir;
 use crate::driver::process;
 use crate::driver::process::supervisor::{self, RunnerHandle};
 use crate::driver::{Run, StartError};
 use crate::isolation::network::NetworkNamespace;
 use crate::logs;
-use crate::manager::make_dir;
 use crate::node::toolchains;
 
 /// A build is stopped when free space falls below this, because the node's workloads use the same disk.

@@ -21,10 +21,10 @@ use tokio::sync::watch;
 use super::engine::{self, ImageEngine};
 use super::execute::{BuildLogWriter, ExecuteError, blocking, disk_is_full, upload_artifact};
 use super::{Builds, dockerfile, egress_proxy, sandbox};
+use crate::data_dir::make_dir;
 use crate::driver::container::build::{BuildError, build_image, save_image, start_network_holder};
 use crate::isolation::network::{EgressSockets, NetworkNamespace, RESOLVER};
 use crate::logs;
-use crate::manager::make_dir;
 
 /// Limit on the engine's output. The rest is dropped, with a notice in the log.
 const OUTPUT_MAX: u64 = 8 << 20;

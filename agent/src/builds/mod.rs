@@ -27,16 +27,15 @@ use std::time::Duration;
 use optimus_common::BuildId;
 use optimus_common::build::{BuildRequest, BuildUpdate};
 use optimus_common::protocol::{BuildLogRequest, LogChunk};
-use serde::Deserialize;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::caches::Caches;
-use crate::alloc::worker::Context;
 use crate::driver::container::{ContainerDriver, remove_cgroup_dirs};
 use crate::isolation::CgroupRoot;
-use crate::link::handler::LogError;
-use crate::logs;
+use crate::logs::{self, LogError};
+use crate::node::config::BuildSection;
+use crate::runtime::Runtime;
 use crate::storage::artifacts::Artifacts;
 
 /// Number of builds whose logs are kept.
@@ -47,24 +46,13 @@ const RESULTS_KEPT: usize = 200;
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The operator's settings for every build on this node, from `[build]` in `node.toml`. They usually point to package
-/// mirrors.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Settings {
-    /// Environment variables for every step, such as `PIP_INDEX_URL`.
-    pub env: BTreeMap<String, String>,
-    /// A directory that is copied into every build's home, for files such as `.npmrc` and `.m2/settings.xml`.
-    pub home: Option<PathBuf>,
-}
-
 /// The node's configuration and services that builds use.
 pub struct BuildConfig {
     pub data_dir: PathBuf,
     pub runner: PathBuf,
     pub allow_unenforced: bool,
     pub cgroup_owner: String,
-    pub settings: Settings,
+    pub settings: BuildSection,
     pub artifacts: Arc<Artifacts>,
     pub container: Arc<ContainerDriver>,
 }
@@ -91,7 +79,7 @@ impl Builds {
     /// Opens the build directory, and kills and deletes what a previous agent's builds left behind.
     pub fn open(config: BuildConfig) -> io::Result<Arc<Self>> {
         let dir = config.data_dir.join("builds");
-        crate::manager::make_dir(&dir)?;
+        crate::data_dir::make_dir(&dir)?;
         let cgroups = CgroupRoot::open(&config.cgroup_owner).ok(); // the driver has already warned if there are none
         let caches = Caches::open(&config.data_dir.join("build-caches"))?;
         let builds = Builds { dir, cgroups, caches, config, tracked: Mutex::default(), users: Arc::default() };
@@ -135,7 +123,7 @@ impl Builds {
     }
 
     /// Starts a build or finds it by its ID, and returns its updates. Returns `None` for a stop request.
-    pub fn handle_request(self: &Arc<Self>, request: BuildRequest, ctx: &Context) -> Option<watch::Receiver<BuildUpdate>> {
+    pub fn handle_request(self: &Arc<Self>, request: BuildRequest, runtime: &Runtime) -> Option<watch::Receiver<BuildUpdate>> {
         let mut tracked = self.tracked.lock().unwrap_or_else(PoisonError::into_inner);
         let order = match request {
             BuildRequest::Make(order) => *order,
@@ -160,8 +148,8 @@ impl Builds {
         let end = CancellationToken::new();
         tracked.insert(order.id, TrackedBuild { updates: told.clone(), cancel: end.clone() });
         drop(tracked);
-        let (this, detach, leave, env) = (self.clone(), ctx.detach.clone(), ctx.leave.clone(), ctx.env.clone());
-        ctx.spawn("build", async move {
+        let (this, detach, leave, env) = (self.clone(), runtime.detach.clone(), runtime.leave.clone(), runtime.env.clone());
+        runtime.spawn("build", async move {
             let abandoned = async {
                 let mut unwatched = Duration::ZERO;
                 // One receiver belongs to the map of tracked builds.
@@ -216,9 +204,9 @@ impl Builds {
     }
 
     /// Streams a build's logs. With `follow`, continues until the build ends.
-    pub async fn logs(&self, request: BuildLogRequest, ctx: &Context, out: mpsc::Sender<LogChunk>) -> Result<(), LogError> {
+    pub async fn logs(&self, request: BuildLogRequest, runtime: &Runtime, out: mpsc::Sender<LogChunk>) -> Result<(), LogError> {
         let BuildLogRequest { build, tail, follow } = request;
-        let (dir, clock) = (self.dir_of(build), &*ctx.env.clock);
+        let (dir, clock) = (self.dir_of(build), &*runtime.env.clock);
         if !dir.is_dir() {
             return Err(LogError::NoSuchBuild(build));
         }
@@ -233,7 +221,7 @@ impl Builds {
                 let _ = updates.wait_for(|update| !matches!(update, BuildUpdate::Step(_))).await;
                 clock.sleep(logs::reader::FOLLOW_POLL_INTERVAL * 3).await;
             } => Ok(()),
-            () = ctx.detach.cancelled() => Ok(()),
+            () = runtime.detach.cancelled() => Ok(()),
         }
     }
 }

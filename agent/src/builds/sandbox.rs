@@ -17,13 +17,13 @@ use optimus_host::open_files;
 use optimus_runner::{StartFile, User};
 
 use super::{Builds, join_optional};
-use crate::driver::environment::{DEFAULT_PATH, default_path, uninstalled_executable};
+use crate::data_dir::make_dir;
+use crate::driver::environment::{default_path, uninstalled_executable};
 use crate::driver::process::sandbox;
 use crate::driver::users;
 use crate::isolation::network::{EgressSockets, NetworkNamespace, RESOLVER};
 use crate::isolation::{ControlGroup, Limits};
-use crate::manager::make_dir;
-use crate::node::toolchains;
+use crate::node::toolchains::{self, DEFAULT_PATH};
 use crate::storage::artifacts::{Owner, copy_tree};
 
 /// Maximum number of processes and threads in a build.

@@ -14,7 +14,7 @@ use optimus_common::reason::Reason;
 use optimus_common::spec::WorkloadSpec;
 
 use super::users::User;
-use crate::manager::make_dir;
+use crate::data_dir::make_dir;
 
 /// Start and size of the uid range. It lies in a block that systemd's uid table lists as unused, so nothing else
 /// assigns these ids.

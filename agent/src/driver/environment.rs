@@ -12,9 +12,7 @@ use optimus_common::{Bytes, Reason};
 
 use super::StartError;
 use super::users::User;
-
-/// Default `PATH`, used unless the spec sets one.
-pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+use crate::node::toolchains::DEFAULT_PATH;
 
 /// Returns [`DEFAULT_PATH`] followed by this executable's directory, so that `optimus serve` is found even if Optimus
 /// is not installed.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
 use optimus_common::env::Env;
 use optimus_common::reason::{Exit, Reason};
@@ -13,8 +14,9 @@ use optimus_common::time::{Span, Timestamp};
 use tokio::sync::watch;
 
 use super::script;
-use super::{BoxFuture, Driver, Fingerprint, RecoveredRun, Run, RunEnd, RunError, StartError, StartRequest, Stats};
-use crate::attach::command::{Command, CommandExit, Input};
+use super::{Driver, RecoveredRun, Run, RunEnd, RunError, StartError, StartRequest, Stats};
+use crate::driver::command::{Command, CommandExit, Input};
+use crate::node::fingerprint::DriverFingerprint;
 
 /// Commands executed inside runs, each with its argv and stdin.
 pub type RecordedCommands = Arc<Mutex<Vec<(Vec<String>, Vec<u8>)>>>;
@@ -113,8 +115,8 @@ impl Driver for MockDriver {
     fn name(&self) -> &'static str {
         "mock"
     }
-    fn fingerprint(&self) -> Fingerprint {
-        Fingerprint { name: "mock", usable: true, unenforced: vec![] }
+    fn fingerprint(&self) -> DriverFingerprint {
+        DriverFingerprint { name: "mock", usable: true, unenforced: vec![] }
     }
     fn start(&self, request: StartRequest) -> BoxFuture<'static, Result<Arc<dyn Run>, StartError>> {
         let this = self.clone();

@@ -3,11 +3,13 @@
 //! A [`Driver`] starts runs and recovers those of a previous agent. A [`Run`] is one live run. Drivers make no
 //! decisions: the allocation state machine decides whether and when to restart.
 
+pub mod command;
 pub mod container;
 pub mod dynamic_user;
 pub mod environment;
 pub mod mock;
 pub mod process;
+pub mod registry;
 pub mod script;
 pub mod users;
 
@@ -15,6 +17,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
 use optimus_common::protocol::DesiredAlloc;
 use optimus_common::reason::Reason;
@@ -24,19 +27,10 @@ use optimus_common::units::Bytes;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::attach::command::{Command, CommandExit, Input, Output};
-pub use crate::link::handler::BoxFuture;
+use self::command::{Command, CommandExit, Input, Output};
 use crate::metrics::group::CgroupStatFiles;
+use crate::node::fingerprint::DriverFingerprint;
 use crate::storage::config_files::disk::RenderedFiles;
-
-/// Capabilities of a driver on this host.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fingerprint {
-    pub name: &'static str,
-    pub usable: bool,
-    /// Limits that the driver cannot enforce on this host, each with the reason.
-    pub unenforced: Vec<String>,
-}
 
 /// Parameters for starting a run.
 #[derive(Debug, Clone)]
@@ -138,7 +132,7 @@ pub struct RunError {
 /// Starts and recovers runs of one kind. Object-safe. The driver bounds the duration of every future.
 pub trait Driver: Send + Sync + 'static {
     fn name(&self) -> &'static str;
-    fn fingerprint(&self) -> Fingerprint;
+    fn fingerprint(&self) -> DriverFingerprint;
     /// Starts a run. Dropping the future may leave a half-started run, which [`Driver::reap`] removes.
     fn start(&self, request: StartRequest) -> BoxFuture<'static, Result<Arc<dyn Run>, StartError>>;
     /// Prefetches the image or artifact of a spec without starting a run.

@@ -18,9 +18,9 @@ use optimus_host::transport::{FrameError, FrameReader, FrameWriter};
 
 use tokio::sync::mpsc;
 
+use super::handler::Handlers;
 use super::logs;
 use crate::attach::{AttachChannels, CHUNK_QUEUE_MAX};
-use crate::link::handler::RequestHandler;
 use crate::metrics::history::{Query, Subject};
 
 /// Maximum request size. The largest request is an exec command.
@@ -30,34 +30,36 @@ const CHUNK_OVERHEAD: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves one stream opened by the server.
-pub(super) async fn serve(handler: Arc<dyn RequestHandler>, send: quinn::SendStream, receive: quinn::RecvStream) {
+pub(super) async fn serve(handlers: Arc<Handlers>, send: quinn::SendStream, receive: quinn::RecvStream) {
     let mut writer = FrameWriter::new(send);
     let mut reader = FrameReader::new(receive, REQUEST_MAX);
     let result = match tokio::time::timeout(REQUEST_TIMEOUT, reader.next()).await {
-        Ok(Ok(Some(Message::LogRequest(request)))) => logs::stream_response(|out| handler.logs(request, out), &mut writer).await,
-        Ok(Ok(Some(Message::LogSearch(search)))) => logs::stream_response(|out| handler.logs(search.into(), out), &mut writer).await,
-        Ok(Ok(Some(Message::HistoryRequest(request)))) => history(&handler, request, &mut writer).await,
-        Ok(Ok(Some(Message::Attach(request)))) => return attach(&handler, request, reader, writer).await,
-        Ok(Ok(Some(Message::RepositoryServe(at)))) => return handler.serve_repository(at, reader, writer).await,
-        Ok(Ok(Some(Message::BuildLogRequest(request)))) => logs::stream_response(|out| handler.build_log(request, out), &mut writer).await,
+        Ok(Ok(Some(Message::LogRequest(request)))) => logs::stream_response(|out| handlers.logs.logs(request, out), &mut writer).await,
+        Ok(Ok(Some(Message::LogSearch(search)))) => logs::stream_response(|out| handlers.logs.logs(search.into(), out), &mut writer).await,
+        Ok(Ok(Some(Message::HistoryRequest(request)))) => history(&handlers, request, &mut writer).await,
+        Ok(Ok(Some(Message::Attach(request)))) => return attach(&handlers, request, reader, writer).await,
+        Ok(Ok(Some(Message::RepositoryServe(at)))) => return handlers.backups.serve_repository(at, reader, writer).await,
+        Ok(Ok(Some(Message::BuildLogRequest(request)))) => {
+            logs::stream_response(|out| handlers.builds.build_log(request, out), &mut writer).await
+        }
         Ok(Ok(Some(Message::BuildRequestFrame(BuildRequestFrame { ask })))) => match ask.decode() {
-            Ok(ask) => build(&handler, ask, &mut writer).await,
+            Ok(ask) => build(&handlers, ask, &mut writer).await,
             Err(error) => refuse(&mut writer, code::BAD_REQUEST.code, error.to_string()).await,
         },
         Ok(Ok(Some(Message::BackupRequestFrame(BackupRequestFrame { order })))) => match order.decode() {
-            Ok(order) => backup(&handler, order, &mut writer).await,
+            Ok(order) => backup(&handlers, order, &mut writer).await,
             Err(error) => refuse(&mut writer, code::BAD_REQUEST.code, error.to_string()).await,
         },
         Ok(Ok(Some(Message::PrefetchRequestFrame(PrefetchRequestFrame { spec })))) => match spec.decode() {
             Ok(spec) => {
-                let error = handler.prefetch(spec).await.err();
+                let error = handlers.prefetch.prefetch(spec).await.err();
                 let sent = writer.send(PrefetchResponseFrame { error }).await;
                 sent.and_then(|()| writer.finish())
             }
             Err(error) => refuse(&mut writer, code::BAD_REQUEST.code, error.to_string()).await,
         },
         Ok(Ok(Some(Message::VolumeDeleteRequest(volume)))) => {
-            let error = handler.erase_volume(volume).await.err();
+            let error = handlers.volumes.erase_volume(volume).await.err();
             let sent = writer.send(VolumeDeleteResponse { error }).await;
             sent.and_then(|()| writer.finish())
         }
@@ -80,7 +82,7 @@ pub(super) async fn refuse(writer: &mut FrameWriter, code: &str, message: String
 }
 
 /// Serves an attach session: relays input and output, and finally sends the exit status.
-async fn attach(handler: &Arc<dyn RequestHandler>, request: Attach, mut reader: FrameReader, mut writer: FrameWriter) {
+async fn attach(handlers: &Handlers, request: Attach, mut reader: FrameReader, mut writer: FrameWriter) {
     let Attach { alloc, ask } = request;
     let (input_tx, from_client) = mpsc::channel(CHUNK_QUEUE_MAX);
     let (to_client, mut output_rx) = mpsc::channel(CHUNK_QUEUE_MAX);
@@ -101,7 +103,7 @@ async fn attach(handler: &Arc<dyn RequestHandler>, request: Attach, mut reader: 
     };
     let work = async move {
         match ask.decode::<AttachRequest>() {
-            Ok(ask) => handler.attach(alloc, ask, AttachChannels { from_client, to_client }).await,
+            Ok(ask) => handlers.attach.attach(alloc, ask, AttachChannels { from_client, to_client }).await,
             Err(_) => AttachExit::Error("this agent does not know what is asked; it is older than the server".to_owned()),
         }
     };
@@ -122,9 +124,9 @@ async fn attach(handler: &Arc<dyn RequestHandler>, request: Attach, mut reader: 
     }
 }
 
-async fn backup(handler: &Arc<dyn RequestHandler>, order: BackupRequest, writer: &mut FrameWriter) -> Result<(), FrameError> {
+async fn backup(handlers: &Handlers, order: BackupRequest, writer: &mut FrameWriter) -> Result<(), FrameError> {
     let (updates_tx, mut updates_rx) = mpsc::channel(1);
-    let producing = handler.backup(order, updates_tx);
+    let producing = handlers.backups.backup(order, updates_tx);
     let sending = async {
         while let Some(line) = updates_rx.recv().await {
             writer.send(BackupEventFrame { line: Blob::encode(&line) }).await?;
@@ -136,9 +138,9 @@ async fn backup(handler: &Arc<dyn RequestHandler>, order: BackupRequest, writer:
 }
 
 /// Streams build updates. Returns as soon as the requester disconnects, so that an abandoned build can be detected.
-async fn build(handler: &Arc<dyn RequestHandler>, ask: build::BuildRequest, writer: &mut FrameWriter) -> Result<(), FrameError> {
+async fn build(handlers: &Handlers, ask: build::BuildRequest, writer: &mut FrameWriter) -> Result<(), FrameError> {
     let (updates_tx, mut updates_rx) = mpsc::channel(1);
-    let producing = handler.build(ask, updates_tx);
+    let producing = handlers.builds.build(ask, updates_tx);
     let sending = async {
         loop {
             let word = tokio::select! {
@@ -157,14 +159,14 @@ async fn build(handler: &Arc<dyn RequestHandler>, ask: build::BuildRequest, writ
     }
 }
 
-async fn history(handler: &Arc<dyn RequestHandler>, request: HistoryRequest, writer: &mut FrameWriter) -> Result<(), FrameError> {
+async fn history(handlers: &Handlers, request: HistoryRequest, writer: &mut FrameWriter) -> Result<(), FrameError> {
     let HistoryRequest { alloc, metrics, from, to, step } = request;
     let known: Vec<Metric> = metrics.iter().filter_map(|id| Metric::from_id(*id)).collect();
     if known.len() != metrics.len() {
         return refuse(writer, code::BAD_REQUEST.code, "this agent does not know all of these metrics".into()).await;
     }
     let query = Query { subject: alloc.map_or(Subject::Host, Subject::Alloc), metrics: known, from, to, step };
-    match handler.history(query).await {
+    match handlers.metrics.history(query).await {
         Ok(Ok(series)) => {
             writer.send(HistoryResponse { series }).await?;
             writer.finish()

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use optimus_common::protocol::{LogChunk, LogLine};
 use optimus_common::reason::code;
 use optimus_host::telemetry::ErrorChain;
@@ -12,7 +13,7 @@ use optimus_host::transport::{FrameError, FrameWriter};
 use tokio::sync::mpsc;
 
 use super::calls::refuse;
-use crate::link::handler::{BoxFuture, LogError};
+use crate::logs::LogError;
 
 /// Maximum bytes of text per chunk, and per line.
 pub const CHUNK_TEXT_MAX: usize = 64 << 10;

@@ -35,7 +35,8 @@ pub use identity::{AgentIdentity, IdentityError};
 pub use join::{JoinError, join, join_or_open};
 use session::SessionEnd;
 
-use crate::link::handler::RequestHandler;
+use self::handler::Handlers;
+use crate::network::ServerLink;
 
 /// Initial and maximum delay between connection attempts.
 ///
@@ -72,7 +73,7 @@ pub enum LinkStatus {
 /// Maintains the session with the control plane.
 pub struct Link {
     identity: Mutex<AgentIdentity>,
-    handler: Arc<dyn RequestHandler>,
+    handlers: Arc<Handlers>,
     env: Env,
     status: watch::Sender<LinkStatus>,
     /// Tracks whether the next connection must renew the certificate.
@@ -84,19 +85,26 @@ pub struct Link {
 pub type EndpointFactory = Box<dyn Fn() -> Result<quinn::Endpoint, transport::SetupError> + Send + Sync>;
 
 /// Maintains the session with the control plane until `shutdown`.
-pub async fn run(identity: AgentIdentity, handler: Arc<dyn RequestHandler>, env: Env, shutdown: CancellationToken) {
-    Link::new(identity, handler, env).run(shutdown).await;
+pub async fn run(identity: AgentIdentity, handlers: Handlers, env: Env, shutdown: CancellationToken) {
+    Link::new(identity, handlers, env).run(shutdown).await;
 }
 
 impl Link {
-    pub fn new(identity: AgentIdentity, workloads: Arc<dyn RequestHandler>, env: Env) -> Self {
+    pub fn new(identity: AgentIdentity, handlers: Handlers, env: Env) -> Self {
         Link {
             identity: Mutex::new(identity),
-            handler: workloads,
+            handlers: Arc::new(handlers),
             env,
             status: watch::Sender::new(LinkStatus::Connecting),
             renewal: Default::default(),
             endpoints: Box::new(transport::client_endpoint),
+        }
+    }
+
+    /// Notifies the listeners that a connection was established (`Some`) or lost (`None`).
+    fn set_connection(&self, link: Option<ServerLink>) {
+        for listener in &self.handlers.connection_listeners {
+            listener.set_connection(link.clone());
         }
     }
 

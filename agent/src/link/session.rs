@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::{Link, LinkStatus, calls, renewal, usage};
-use crate::storage::artifacts::ServerLink;
+use crate::network::ServerLink;
 
 /// Time without any packet after which the server is considered dead. Servers ping every second, so a node whose server
 /// died reconnects to another within two seconds. Packets are used instead of a faster heartbeat, which would cost a
@@ -95,9 +95,9 @@ pub async fn run(link: &Link, endpoint: &Endpoint, address: &str, connect_timeou
         Ok(EstablishedSession { connection, reader, writer, version }) => {
             tracing::info!(server = address, "connected to the control plane");
             link.status.send_replace(LinkStatus::Connected { server: address.to_owned() });
-            link.handler.set_connection(Some(ServerLink { connection: connection.clone(), version }));
+            link.set_connection(Some(ServerLink { connection: connection.clone(), version }));
             let end = serve(link, &connection, reader, writer, version).await;
-            link.handler.set_connection(None);
+            link.set_connection(None);
             connection.close(close::DONE.into(), b""); // no-op if already closed
             end
         }
@@ -141,8 +141,13 @@ async fn connect(link: &Link, endpoint: &Endpoint, address: &str, connect_timeou
         let csr = identity.key.signing_request().map_err(|e| SessionEnd::failed(ErrorChain(&e).to_string()))?;
         RenewRequest { csr }.into()
     } else {
-        Hello { versions: PROTOCOL, node: identity.node, generation: link.handler.generation(), facts: Blob::encode(&link.handler.facts()) }
-            .into()
+        Hello {
+            versions: PROTOCOL,
+            node: identity.node,
+            generation: link.handlers.allocs.generation(),
+            facts: Blob::encode(&link.handlers.facts.facts()),
+        }
+        .into()
     };
     let greeting = async {
         let (send, receive) = connection.open_bi().await.map_err(quinn::ReadError::ConnectionLost)?;
@@ -206,8 +211,8 @@ async fn serve(link: &Link, connection: &Connection, reader: FrameReader, writer
 /// Sends changes to the node's facts within the session, so that attached clients stay connected.
 async fn send_fact_changes(link: &Link, out: &mpsc::Sender<Message>) -> SessionEnd {
     loop {
-        link.handler.facts_changed().await;
-        let facts = Blob::encode(&link.handler.facts());
+        link.handlers.facts.facts_changed().await;
+        let facts = Blob::encode(&link.handlers.facts.facts());
         if out.send(FingerprintUpdate { facts }.into()).await.is_err() {
             return SessionEnd::lost("the session is ending");
         }
@@ -276,7 +281,7 @@ async fn read_loop(
                     }
                 }
             }
-            Message::ServiceList(services) => link.handler.update_services(services),
+            Message::ServiceList(services) => link.handlers.services.update_services(services),
             Message::UsageInterval(asked) => {
                 every.send_replace(asked.every.clamp(USAGE_INTERVAL_WATCHED, USAGE_INTERVAL));
             }
@@ -294,7 +299,7 @@ async fn read_loop(
 async fn request_leases(link: &Link, out: &mpsc::Sender<Message>) -> SessionEnd {
     let clock = &link.env.clock;
     loop {
-        link.handler.wants_lease().await;
+        link.handlers.lease.wants_lease().await;
         // Round down, so that rounding never extends a lease.
         let at = clock.monotonic().as_millis() as u64;
         if out.send(LeaseRequest { at }.into()).await.is_err() {
@@ -322,17 +327,17 @@ async fn apply_desired_sets(
             Ok(()) = grants.changed() => {
                 let grant = *grants.borrow_and_update();
                 if let Some(LeaseGrant { at }) = grant {
-                    link.handler.on_lease_granted(Duration::from_millis(at) + lease::LEASE);
+                    link.handlers.lease.on_lease_granted(Duration::from_millis(at) + lease::LEASE);
                 }
                 continue;
             }
         }
         let Some(set) = desired.borrow_and_update().clone() else { continue };
         let (generation, allocs) = (set.generation, set.allocs.len());
-        match link.handler.accept(set).await {
+        match link.handlers.allocs.accept(set).await {
             Ok(()) => {
                 tracing::debug!(generation, allocs, "took a desired set");
-                let done = Report { generation: link.handler.generation(), statuses: vec![], gone: vec![] };
+                let done = Report { generation: link.handlers.allocs.generation(), statuses: vec![], gone: vec![] };
                 if out.send(done.into()).await.is_err() {
                     return SessionEnd::lost("the session is ending");
                 }
@@ -344,7 +349,7 @@ async fn apply_desired_sets(
 
 async fn write_loop(link: &Link, mut writer: FrameWriter, mut outgoing: mpsc::Receiver<Message>) -> SessionEnd {
     let result: Result<(), FrameError> = async {
-        send_report(&mut writer, link.handler.full_report()).await?;
+        send_report(&mut writer, link.handlers.allocs.full_report()).await?;
         loop {
             tokio::select! {
                 biased;
@@ -352,7 +357,7 @@ async fn write_loop(link: &Link, mut writer: FrameWriter, mut outgoing: mpsc::Re
                     Some(message) => writer.send(message).await?,
                     None => return Ok(()),
                 },
-                report = link.handler.next_report() => send_report(&mut writer, report).await?,
+                report = link.handlers.allocs.next_report() => send_report(&mut writer, report).await?,
             }
         }
     }
@@ -404,7 +409,7 @@ async fn serve_streams(link: &Link, connection: &Connection) -> SessionEnd {
         tokio::select! {
             stream = connection.accept_bi() => match stream {
                 Ok((send, receive)) => {
-                    open.spawn(calls::serve(link.handler.clone(), send, receive));
+                    open.spawn(calls::serve(link.handlers.clone(), send, receive));
                 }
                 Err(error) => return SessionEnd::from_connection_error(&error, SessionEnd::lost),
             },

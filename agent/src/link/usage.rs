@@ -26,7 +26,7 @@ pub(super) async fn send(link: &Link, connection: &Connection, version: u16, mut
     let mut writer = FrameWriter::new(stream);
     let mut encoder = UsageEncoder::default();
     loop {
-        if let Some(usage) = encoder.next(link.handler.readings())
+        if let Some(usage) = encoder.next(link.handlers.metrics.readings())
             && let Err(error) = writer.send(usage).await
         {
             return SessionEnd::from_frame_error(&error, SessionEnd::lost);

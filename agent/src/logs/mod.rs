@@ -9,4 +9,19 @@ pub mod reader;
 pub mod retention;
 pub mod segments;
 
+use optimus_common::{AllocId, BuildId};
+
 pub use reader::{last_lines, stream};
+
+/// Failure to read the logs of an allocation or build.
+#[derive(Debug, thiserror::Error)]
+pub enum LogError {
+    #[error("this node holds no allocation {0}")]
+    NoSuchAlloc(AllocId),
+    #[error("cannot search for `{text}`: {why}")]
+    Pattern { text: String, why: String },
+    #[error("this node has nothing of build {0} any more")]
+    NoSuchBuild(BuildId),
+    #[error("failed to read the log")]
+    Read(#[source] std::io::Error),
+}

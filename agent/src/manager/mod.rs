@@ -1,4 +1,4 @@
-//! The allocation manager: accepts desired sets, runs one worker per allocation, and serves requests about them.
+//! The allocation manager: accepts desired sets and runs one worker per allocation.
 //!
 //! `accept` writes the set to the ledger and then reconciles. A worker that exits wakes the reconcile loop. Nothing
 //! waits for a server: at startup, the ledger's set is processed as if it had just arrived.
@@ -8,50 +8,34 @@ mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use optimus_common::AllocId;
-use optimus_common::api::v1::CheckResults;
-use optimus_common::attach::{AttachExit, AttachRequest, STREAM_CHUNK_MAX, channel};
-use optimus_common::backup::{BackupEvent, BackupOperation, BackupRequest};
-use optimus_common::build::{self, BuildUpdate};
-use optimus_common::log_pattern::pattern;
-use optimus_common::protocol::{
-    AllocStatus, BuildLogRequest, DesiredAlloc, DesiredSetFrame, LogChunk, LogRequest, NodeFingerprint, Phase, Report, RepositoryServe,
-    ServiceList, StreamChunk, VolumeDeleteRequest,
-};
+use futures_util::future::BoxFuture;
+use optimus_common::protocol::{AllocStatus, DesiredAlloc, DesiredSetFrame, Phase, Report};
 use optimus_common::reason::Reason;
 use optimus_common::spec::{self, WorkloadSpec};
+use optimus_common::{AllocId, WorkloadKey};
 use optimus_host::failpoint;
 use optimus_host::spawn::restart_on_panic;
-use optimus_host::transport::{FrameReader, FrameWriter};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::reconcile::{HeldState, Step};
-use crate::alloc::worker::{Context, Worker, alloc_dir};
-use crate::attach::{self, ATTACHED_MAX, AttachChannels};
-use crate::backup::DrillTarget;
+use crate::alloc::context::AllocContext;
+use crate::alloc::worker::Worker;
+use crate::data_dir::{alloc_dir, make_dir};
 use crate::driver::{Driver, Run};
 use crate::ledger::{AllocRecord, LedgerContents, Sealer};
-use crate::link::handler::{BoxFuture, LogError, OlderGeneration, RequestHandler};
-use crate::logs::{self, retention};
-use crate::metrics::collector::{Collector, QueryResult, Unavailable};
-use crate::metrics::history::{Query, Subject};
-use crate::metrics::rates::Reading;
-use crate::storage::artifacts::ServerLink;
-use crate::storage::volumes;
+use crate::link::handler::{AllocHandler, OlderGeneration};
+use crate::logs::retention;
 
 /// File name of the encrypted copy of a desired allocation in its directory, from which a lost ledger can be rebuilt.
 pub(crate) const ALLOC_FILE: &str = "alloc";
 /// Interval of the periodic reconcile pass, so that a missed wakeup only causes a delay.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Interval at which backup progress is resent as a keepalive.
-const BACKUP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of ancestors followed from a process.
 const ANCESTORS_MAX: usize = 32;
 
@@ -82,44 +66,28 @@ struct Inner {
 
 /// Runs the workloads of this node. There is one per data directory.
 pub struct Manager {
-    ctx: Arc<Context>,
+    ctx: Arc<AllocContext>,
     /// Drivers by the name used in specs.
     drivers: BTreeMap<&'static str, Arc<dyn Driver>>,
     sealer: Sealer,
-    facts: watch::Sender<NodeFingerprint>,
-    /// The facts last sent to the control plane.
-    reported_facts: Mutex<Option<NodeFingerprint>>,
     inner: Mutex<Inner>,
     /// Serializes desired sets in order of arrival.
     accepting: tokio::sync::Mutex<()>,
-    /// Limits concurrent attach sessions.
-    attach_permits: Semaphore,
 }
 
 impl Manager {
     /// Recovers the state from the ledger and the run directories, and starts reconciling.
     pub async fn start(
-        ctx: Arc<Context>,
+        ctx: Arc<AllocContext>,
         drivers: BTreeMap<&'static str, Arc<dyn Driver>>,
         sealer: Sealer,
-        facts: NodeFingerprint,
         held: LedgerContents,
     ) -> Arc<Self> {
         let LedgerContents { generation, epoch: _, desired, records, rebuilt } = held;
         let allocs = desired.into_iter().map(|(id, alloc)| (id, Arc::new(alloc))).collect();
         let inner = Inner { desired: DesiredSet { generation, allocs }, records, ..Inner::default() };
         ctx.reports.set_generation(generation);
-        ctx.files.set_node(&facts);
-        let manager = Arc::new(Manager {
-            ctx,
-            drivers,
-            sealer,
-            facts: watch::Sender::new(facts),
-            reported_facts: Mutex::default(),
-            inner: Mutex::new(inner),
-            accepting: tokio::sync::Mutex::default(),
-            attach_permits: Semaphore::new(ATTACHED_MAX),
-        });
+        let manager = Arc::new(Manager { ctx, drivers, sealer, inner: Mutex::new(inner), accepting: tokio::sync::Mutex::default() });
         manager.restore(rebuilt).await;
         let keep = {
             let inner = manager.lock();
@@ -135,21 +103,11 @@ impl Manager {
         }
         manager.reconcile();
         let looping = Arc::clone(&manager);
-        manager.ctx.spawn("reconcile", async move {
+        manager.ctx.runtime.spawn("reconcile", async move {
             let ctx = &looping.ctx;
-            restart_on_panic("reconcile", &*ctx.env.clock, &ctx.detach, || looping.reconcile_loop()).await;
+            restart_on_panic("reconcile", &*ctx.runtime.env.clock, &ctx.runtime.detach, || looping.reconcile_loop()).await;
         });
         manager
-    }
-
-    /// Updates the node's facts.
-    pub fn set_facts(&self, facts: NodeFingerprint) {
-        self.ctx.files.set_node(&facts);
-        self.facts.send_if_modified(|now| {
-            let changed = *now != facts;
-            *now = facts;
-            changed
-        });
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -160,9 +118,9 @@ impl Manager {
         loop {
             tokio::select! {
                 () = self.ctx.worker_ended.notified() => {}
-                () = self.ctx.env.clock.sleep(RECONCILE_INTERVAL) => {}
-                () = self.ctx.detach.cancelled() => return,
-                () = self.ctx.leave.cancelled() => return,
+                () = self.ctx.runtime.env.clock.sleep(RECONCILE_INTERVAL) => {}
+                () = self.ctx.runtime.detach.cancelled() => return,
+                () = self.ctx.runtime.leave.cancelled() => return,
             }
             self.reconcile();
         }
@@ -171,7 +129,7 @@ impl Manager {
     /// Runs one reconcile pass over the full desired and held state. Fast, because workers do everything that takes
     /// time.
     fn reconcile(&self) {
-        if self.ctx.detach.is_cancelled() || self.ctx.leave.is_cancelled() {
+        if self.ctx.runtime.detach.is_cancelled() || self.ctx.runtime.leave.is_cancelled() {
             return; // the agent is shutting down; start nothing new
         }
         let mut inner = self.lock();
@@ -209,7 +167,7 @@ impl Manager {
         drop(inner);
         if forgotten {
             let dir = self.ctx.allocs_dir.clone();
-            self.ctx.spawn("retention", async move {
+            self.ctx.runtime.spawn("retention", async move {
                 let swept = tokio::task::spawn_blocking(move || retention::sweep_ended(&dir, &keep)).await;
                 if let Ok(Err(error)) = swept {
                     tracing::warn!(%error, "failed to delete the output of ended allocations");
@@ -230,18 +188,18 @@ impl Manager {
         inner.orphans.remove(&alloc.id); // the worker recovers the run itself
         let record = inner.records.remove(&alloc.id);
         let refusal = match alloc.spec() {
-            Ok(spec) => match self.drivers.get(driver_name(&spec.driver)) {
+            Ok(spec) => match self.driver_for(&spec) {
                 Some(driver) => {
                     self.write_alloc_file(&alloc, false);
                     let (ctx, driver, checkpoint) = (Arc::clone(&self.ctx), Arc::clone(driver), Arc::new(Mutex::new(record)));
-                    return self.ctx.spawn("alloc", async move {
+                    return self.ctx.runtime.spawn("alloc", async move {
                         let work = || {
                             let (ctx, driver, alloc, checkpoint) =
                                 (Arc::clone(&ctx), Arc::clone(&driver), Arc::clone(&alloc), Arc::clone(&checkpoint));
                             Worker::new(ctx, driver, alloc, spec.clone(), stop.clone(), updates.clone(), checkpoint).run()
                         };
-                        restart_on_panic("alloc", &*ctx.env.clock, &ctx.detach, work).await;
-                        ended.store(!ctx.detach.is_cancelled(), Ordering::Release);
+                        restart_on_panic("alloc", &*ctx.runtime.env.clock, &ctx.runtime.detach, work).await;
+                        ended.store(!ctx.runtime.detach.is_cancelled(), Ordering::Release);
                         ctx.worker_ended.notify_one();
                     });
                 }
@@ -278,7 +236,7 @@ impl Manager {
     fn kill_orphans(&self, orphans: BTreeMap<AllocId, Arc<dyn Run>>) {
         for (id, run) in orphans {
             tracing::warn!(alloc = %id, pid = run.pid(), "killing a run that no set names");
-            self.ctx.spawn("orphan", async move {
+            self.ctx.runtime.spawn("orphan", async move {
                 if let Err(error) = run.kill().await {
                     tracing::error!(alloc = %id, error = %crate::ledger::error_chain(&error), "failed to kill it");
                 }
@@ -333,6 +291,21 @@ impl Manager {
         Ok(())
     }
 
+    /// Returns the driver that runs a spec, if this node has it.
+    pub fn driver_for(&self, spec: &WorkloadSpec) -> Option<&Arc<dyn Driver>> {
+        self.drivers.get(driver_name(&spec.driver))
+    }
+
+    /// Whether this node holds an allocation, running or not.
+    pub fn holds(&self, alloc: AllocId) -> bool {
+        self.lock().held.contains_key(&alloc)
+    }
+
+    /// Returns the allocations of a workload that this node holds, in ID order.
+    pub fn allocs_of(&self, workload: &WorkloadKey) -> Vec<Arc<DesiredAlloc>> {
+        self.lock().held.values().filter(|handle| handle.alloc.key == *workload).map(|handle| Arc::clone(&handle.alloc)).collect()
+    }
+
     /// Returns the allocation that a process belongs to. Blocks briefly.
     pub fn owner_of(&self, pid: u32) -> Option<Arc<DesiredAlloc>> {
         let held: Vec<_> = self.lock().held.values().map(|handle| Arc::clone(&handle.alloc)).collect();
@@ -343,189 +316,20 @@ impl Manager {
             run.is_some_and(|run| above.contains(&run.pid()) || run.pids().contains(&pid))
         })
     }
-
-    async fn handle_backup(&self, order: BackupRequest, out: mpsc::Sender<BackupEvent>) {
-        let Some(backups) = &self.ctx.backups else { return };
-        if let BackupOperation::Fetch { snapshot, path } = &order.task {
-            return backups.fetch(&order, snapshot, path, out).await;
-        }
-        if let BackupOperation::Log { volumes, places } = &order.task {
-            return backups.maintain_wal(&order, volumes, places, &self.ctx, out).await;
-        }
-        let of_workload: Vec<Arc<DesiredAlloc>> =
-            self.lock().held.values().filter(|handle| handle.alloc.key == order.workload).map(|handle| Arc::clone(&handle.alloc)).collect();
-        // An allocation that is still being recovered or started would not be frozen and would write during the backup.
-        // The requester retries.
-        let is_starting = |alloc: &Arc<DesiredAlloc>| {
-            let status = self.ctx.reports.status(alloc.id);
-            alloc.run && status.is_none_or(|status| status.phase == Phase::Starting)
-        };
-        if matches!(order.task, BackupOperation::Backup { .. }) && of_workload.iter().any(is_starting) {
-            return;
-        }
-        let runs = of_workload.iter().filter_map(|alloc| self.ctx.run_registry.get(alloc.id)).collect();
-        let copy = of_workload.last().and_then(|alloc| {
-            let driver = self.drivers.get(driver_name(&alloc.spec().ok()?.driver))?;
-            Some(DrillTarget { alloc: Arc::clone(alloc), driver: Arc::clone(driver) })
-        });
-        let mut latest = backups.begin(order, runs, copy, &self.ctx);
-        loop {
-            let line = latest.borrow_and_update().clone();
-            let over = !matches!(line, BackupEvent::Progress(_));
-            if out.send(line).await.is_err() || over {
-                return;
-            }
-            // A hook command in the workload may run long without any progress, so repeat the last update.
-            tokio::select! {
-                changed = latest.changed() => if changed.is_err() {
-                    return;
-                },
-                () = self.ctx.env.clock.sleep(BACKUP_KEEPALIVE_INTERVAL) => {}
-            }
-        }
-    }
-
-    async fn handle_build(&self, request: build::BuildRequest, out: mpsc::Sender<BuildUpdate>) {
-        let Some(builds) = &self.ctx.builds else { return };
-        let Some(mut latest) = builds.handle_request(request, &self.ctx) else { return };
-        loop {
-            let update = latest.borrow_and_update().clone();
-            let over = !matches!(update, BuildUpdate::Step(_));
-            if out.send(update).await.is_err() || over {
-                return;
-            }
-            tokio::select! {
-                changed = latest.changed() => if changed.is_err() { return },
-                () = out.closed() => return,
-            }
-        }
-    }
-
-    async fn read_logs(&self, request: LogRequest, out: mpsc::Sender<LogChunk>) -> Result<(), LogError> {
-        let LogRequest { alloc, since, tail, follow, grep } = request;
-        let grep = grep.map(|text| pattern(&text).map_err(|why| LogError::Pattern { text, why })).transpose()?;
-        let dir = alloc_dir(&self.ctx.allocs_dir, alloc);
-        if !self.lock().held.contains_key(&alloc) && !dir.is_dir() {
-            return Err(LogError::NoSuchAlloc(alloc));
-        }
-        let clock = Arc::clone(&self.ctx.env.clock);
-        tokio::select! {
-            read = logs::stream(dir, since, tail, grep, follow, &*clock, out) => read.map_err(LogError::Read),
-            () = self.ctx.detach.cancelled() => Ok(()),
-        }
-    }
 }
 
-impl RequestHandler for Manager {
-    fn set_connection(&self, link: Option<ServerLink>) {
-        if let Some(backups) = &self.ctx.backups {
-            backups.set_link(link.clone());
-        }
-        if let Some(artifacts) = &self.ctx.artifacts {
-            artifacts.set_link(link);
-        }
-    }
-    fn facts(&self) -> NodeFingerprint {
-        let facts = self.facts.borrow().clone();
-        *self.reported_facts.lock().unwrap_or_else(PoisonError::into_inner) = Some(facts.clone());
-        facts
-    }
-    fn facts_changed(&self) -> BoxFuture<'_, ()> {
-        let mut facts = self.facts.subscribe();
-        let latest = || self.reported_facts.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        Box::pin(async move {
-            // Cannot fail: `self` owns the sender.
-            let _ = facts.wait_for(|now| latest().is_none_or(|latest| latest != *now)).await;
-        })
-    }
+impl AllocHandler for Manager {
     fn generation(&self) -> u64 {
         self.lock().desired.generation
     }
     fn accept(&self, desired: DesiredSetFrame) -> BoxFuture<'_, Result<(), OlderGeneration>> {
         Box::pin(self.apply_desired_set(desired))
     }
-    fn prefetch(&self, spec: WorkloadSpec) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async move {
-            let Some(driver) = self.drivers.get(driver_name(&spec.driver)) else { return Ok(()) };
-            driver.fetch(Arc::new(spec)).await.map_err(|error| error.reason.to_string())
-        })
-    }
-    fn erase_volume(&self, volume: VolumeDeleteRequest) -> BoxFuture<'_, Result<(), String>> {
-        let volumes_dir = self.ctx.allocs_dir.with_file_name(volumes::DIR);
-        Box::pin(async move {
-            let erased = tokio::task::spawn_blocking(move || volumes::erase(&volumes_dir, &volume)).await;
-            erased.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
-        })
-    }
     fn full_report(&self) -> Report {
         self.ctx.reports.full()
     }
     fn next_report(&self) -> BoxFuture<'_, Report> {
         Box::pin(self.ctx.reports.next())
-    }
-    fn wants_lease(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.ctx.leases.wait_for_demand())
-    }
-    fn on_lease_granted(&self, until: Duration) {
-        self.ctx.leases.renew(until);
-    }
-    fn readings(&self) -> Vec<(Subject, Reading)> {
-        self.ctx.metrics.as_ref().map(Collector::latest).unwrap_or_default()
-    }
-    fn history(&self, query: Query) -> BoxFuture<'_, Result<QueryResult, Unavailable>> {
-        Box::pin(async move { self.ctx.metrics.as_ref().ok_or(Unavailable)?.query(query).await })
-    }
-    fn attach(&self, alloc: AllocId, request: AttachRequest, channels: AttachChannels) -> BoxFuture<'_, AttachExit> {
-        Box::pin(async move {
-            if request == AttachRequest::Checks {
-                let results = CheckResults { items: self.ctx.checks.for_alloc(alloc) };
-                let bytes = serde_json::to_vec(&results).unwrap_or_default();
-                for piece in bytes.chunks(STREAM_CHUNK_MAX) {
-                    let _ = channels.to_client.send(StreamChunk { channel: channel::OUTPUT, bytes: piece.to_vec() }).await; // the requester may be gone
-                }
-                return AttachExit::Code(0);
-            }
-            let Ok(_permit) = self.attach_permits.try_acquire() else {
-                return AttachExit::Error(format!(
-                    "{ATTACHED_MAX} are inside the copies of this node already; try again when one has left"
-                ));
-            };
-            match self.ctx.run_registry.get(alloc) {
-                Some(run) => attach::serve(run, request, channels).await,
-                None => AttachExit::Error("the copy is not running".to_owned()),
-            }
-        })
-    }
-    fn backup(&self, order: BackupRequest, out: mpsc::Sender<BackupEvent>) -> BoxFuture<'_, ()> {
-        Box::pin(self.handle_backup(order, out))
-    }
-    fn serve_repository(&self, at: RepositoryServe, reader: FrameReader, writer: FrameWriter) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            if let Some(backups) = &self.ctx.backups {
-                backups.serve_repository(at, reader, writer).await;
-            }
-        })
-    }
-    fn update_services(&self, services: ServiceList) {
-        self.ctx.files.update_services(&services.services);
-        let files = Arc::clone(&self.ctx.files);
-        self.ctx.spawn("services", async move {
-            let _ = tokio::task::spawn_blocking(move || files.persist_services()).await; // errors are logged by `persist_services`
-        });
-    }
-    fn build(&self, request: build::BuildRequest, out: mpsc::Sender<BuildUpdate>) -> BoxFuture<'_, ()> {
-        Box::pin(self.handle_build(request, out))
-    }
-    fn build_log(&self, request: BuildLogRequest, out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {
-        Box::pin(async move {
-            match &self.ctx.builds {
-                Some(builds) => builds.logs(request, &self.ctx, out).await,
-                None => Err(LogError::NoSuchBuild(request.build)),
-            }
-        })
-    }
-    fn logs(&self, request: LogRequest, out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {
-        Box::pin(self.read_logs(request, out))
     }
 }
 
@@ -542,15 +346,6 @@ fn driver_name(driver: &spec::Driver) -> &'static str {
     match driver {
         spec::Driver::Process => "process",
         spec::Driver::Container { .. } => "container",
-    }
-}
-
-/// Creates a directory that workload users can traverse but not list.
-pub(crate) fn make_dir(path: &Path) -> std::io::Result<()> {
-    use std::os::unix::fs::DirBuilderExt;
-    match fs::DirBuilder::new().mode(0o711).create(path) {
-        Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => Ok(()),
-        made => made,
     }
 }
 

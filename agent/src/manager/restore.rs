@@ -10,7 +10,7 @@ use optimus_common::AllocId;
 use optimus_common::protocol::DesiredAlloc;
 
 use super::{ALLOC_FILE, Manager};
-use crate::alloc::worker::alloc_dir;
+use crate::data_dir::alloc_dir;
 use crate::driver::{RecoveredRun, Run};
 use crate::ledger::KIND_DESIRED;
 

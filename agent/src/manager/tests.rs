@@ -5,20 +5,25 @@ use std::path::PathBuf;
 use std::pin::Pin;
 
 use optimus_common::RunId;
-use optimus_common::backup::{BackupTaskOutput, DumpCommands, FailureKind};
+use optimus_common::backup::{BackupEvent, BackupOperation, BackupRequest, BackupTaskOutput, DumpCommands, FailureKind};
 use optimus_common::env::{Clock, Env};
-use optimus_common::protocol::AllocStatus;
+use optimus_common::protocol::{LogRequest, NodeFingerprint};
 use optimus_common::secret::SecretValue;
 use optimus_common::spec::Check;
 use optimus_common::time::{Span, Timestamp};
-use tokio_util::task::TaskTracker;
+use tokio::sync::mpsc;
 
 use super::*;
 use crate::alloc::reports::Reports;
 use crate::backup::Backups;
 use crate::driver::StartError;
 use crate::driver::mock::MockDriver;
+use crate::handlers::backup::BackupRequests;
+use crate::handlers::logs::LogRequests;
 use crate::ledger;
+use crate::link::handler::{BackupHandler, LogHandler};
+use crate::logs::LogError;
+use crate::runtime::Runtime;
 use crate::testing::{desired, probe, spec, test_env};
 
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -48,14 +53,11 @@ impl TestNode {
         fs::create_dir_all(self.allocs_dir()).unwrap();
         let sealer = Sealer::from_file(&self.dir.path().join("ledger.key"), Arc::clone(&env.entropy)).unwrap();
         let (writer, held) = ledger::open(self.dir.path(), &sealer, &env).unwrap();
-        let ctx = Context {
-            env,
+        let ctx = AllocContext {
+            runtime: Runtime::new(env),
             reports: Arc::new(Reports::new(held.epoch)),
             ledger: Arc::new(writer),
             allocs_dir: self.allocs_dir(),
-            detach: CancellationToken::new(),
-            leave: CancellationToken::new(),
-            tasks: TaskTracker::new(),
             worker_ended: tokio::sync::Notify::new(),
             metrics: None,
             leases: Default::default(),
@@ -63,20 +65,19 @@ impl TestNode {
             checks: Default::default(),
             artifacts: None,
             // No cgroup can have this name.
-            backups: Some(Backups::new(self.dir.path(), &self.dir.path().join("volumes"), "\0", BTreeMap::new())),
+            backups: Backups::new(self.dir.path(), &self.dir.path().join("volumes"), "\0", BTreeMap::new()),
             files: Arc::new(crate::storage::config_files::ConfigFileRenderer::new("optimus-test", None)),
-            builds: None,
         };
         let drivers = BTreeMap::from([("process", Arc::new(self.mock.clone()) as Arc<dyn Driver>)]);
-        let facts = NodeFingerprint::default();
-        self.manager = Some(Manager::start(Arc::new(ctx), drivers, sealer, facts, held).await);
+        ctx.files.set_node(&NodeFingerprint::default());
+        self.manager = Some(Manager::start(Arc::new(ctx), drivers, sealer, held).await);
     }
     /// Stops the agent and leaves its runs alive.
     async fn detach(&mut self) {
         let manager = self.manager.take().unwrap();
-        manager.ctx.detach.cancel();
-        manager.ctx.tasks.close();
-        tokio::time::timeout(DEADLINE, manager.ctx.tasks.wait()).await.unwrap();
+        manager.ctx.runtime.detach.cancel();
+        manager.ctx.runtime.tasks.close();
+        tokio::time::timeout(DEADLINE, manager.ctx.runtime.tasks.wait()).await.unwrap();
         assert_eq!(Arc::strong_count(&manager.ctx), 1, "a task still holds the agent");
     }
     async fn restart(&mut self) {
@@ -85,6 +86,12 @@ impl TestNode {
     }
     fn manager(&self) -> &Arc<Manager> {
         self.manager.as_ref().unwrap()
+    }
+    fn log_handler(&self) -> LogRequests {
+        LogRequests { manager: Arc::clone(self.manager()), ctx: Arc::clone(&self.manager().ctx) }
+    }
+    fn backup_handler(&self) -> BackupRequests {
+        BackupRequests { manager: Arc::clone(self.manager()), ctx: Arc::clone(&self.manager().ctx) }
     }
     async fn accept(&self, generation: u64, allocs: Vec<DesiredAlloc>) {
         self.manager().accept(DesiredSetFrame { generation, allocs }).await.unwrap();
@@ -322,7 +329,7 @@ async fn logs_of_unknown_allocation_are_refused() {
     let node = TestNode::new().await;
     let (out, _lines) = mpsc::channel(1);
     let request = LogRequest { alloc: AllocId(uuid::Uuid::from_u128(9)), since: None, tail: None, follow: false, grep: None };
-    assert!(matches!(node.manager().logs(request, out).await, Err(LogError::NoSuchAlloc(_))));
+    assert!(matches!(node.log_handler().logs(request, out).await, Err(LogError::NoSuchAlloc(_))));
 }
 
 fn spec_with_after_stop(kind: spec::Kind) -> WorkloadSpec {
@@ -432,8 +439,9 @@ async fn backup_does_not_start_while_an_allocation_is_starting() {
             tolerate: vec![],
             exclude: vec![],
         };
+        let handler = node.backup_handler();
         let (out, mut said) = mpsc::channel(1);
-        tokio::join!(node.manager().backup(cancelled_request(backup), out), said.recv()).1
+        tokio::join!(handler.backup(cancelled_request(backup), out), said.recv()).1
     };
     node.accept(1, vec![runs.clone()]).await;
     node.running(runs.id).await;
@@ -460,7 +468,7 @@ async fn restore_completed_by_previous_agent_is_not_cancelled() {
     let volumes = node.dir.path().join("volumes");
     fs::create_dir_all(volumes.join(format!("p/dev/.before-web.{}", order.id))).unwrap();
     let backups = Backups::new(node.dir.path(), &volumes, "\0", BTreeMap::new()); // as above
-    let mut told = backups.begin(order, vec![], None, &node.manager().ctx);
+    let mut told = backups.begin(order, vec![], None, &node.manager().ctx.for_backups());
     let last =
         tokio::time::timeout(DEADLINE, told.wait_for(|line| !matches!(line, BackupEvent::Progress(_)))).await.unwrap().unwrap().clone();
     assert!(matches!(&last, BackupEvent::Done(BackupTaskOutput::Restored(done)) if done.place.contains("in place")), "{last:?}");
@@ -489,7 +497,7 @@ async fn cancelling_interrupted_dump_load_restores_previous_data() {
     fs::create_dir_all(&kept).unwrap();
     fs::write(kept.join("dump"), "before").unwrap();
     fs::write(kept.join("of"), order.id.to_string()).unwrap();
-    let ctx = &node.manager().ctx;
+    let ctx = &node.manager().ctx.for_backups();
     let copy = || vec![ctx.run_registry.get(a.id).unwrap()];
     let asked = [(vec![], "needs a copy that runs", true), (copy(), "what was there before is back", true), (copy(), "cancelled", false)];
     for (runs, said, says_where) in asked {

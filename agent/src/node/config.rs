@@ -10,7 +10,7 @@
 //! NVIDIA GPUs are detected without a command, through the driver's library. `nvidia = false` disables this, and
 //! `nvidia = "/path/libnvidia-ml.so.1"` sets the library's path.
 //!
-//! `[build]` holds the settings for every build on this node: see [`crate::builds::Settings`].
+//! `[build]` holds the settings for every build on this node: see [`BuildSection`].
 //!
 //! `[backup.directories]` lists the host directories, including their subdirectories, that each project may back up:
 //! `shop = ["/srv/shop"]`.
@@ -19,7 +19,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -28,9 +28,7 @@ use optimus_common::{Bytes, Millicores, Name};
 use serde::Deserialize;
 use tokio::io::AsyncReadExt;
 
-use crate::backup::AllowedDirectories;
-use crate::builds::Settings;
-use crate::node::nvml::{self, NvmlError};
+use super::nvml::{self, NvmlError};
 
 const FILE_MAX: usize = 64 << 10;
 const COMMANDS_MAX: usize = 8;
@@ -44,9 +42,22 @@ pub struct NodeConfig {
     pub labels: BTreeMap<String, String>,
     pub reserved: HostReserve,
     pub devices: Vec<DeviceGroup>,
-    pub build: Settings,
+    pub build: BuildSection,
     pub backup: BackupSection,
 }
+
+/// The `[build]` section: settings for every build on this node. They usually point to package mirrors.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct BuildSection {
+    /// Environment variables for every step, such as `PIP_INDEX_URL`.
+    pub env: BTreeMap<String, String>,
+    /// A directory that is copied into every build's home, for files such as `.npmrc` and `.m2/settings.xml`.
+    pub home: Option<PathBuf>,
+}
+
+/// The directories that each project may access, including everything below them.
+pub type AllowedDirectories = BTreeMap<Name, Vec<PathBuf>>;
 
 /// The `[backup]` section.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
@@ -63,7 +74,7 @@ struct NodeToml {
     reserved: Reserved,
     devices: Vec<Vec<String>>,
     nvidia: Nvidia,
-    build: Settings,
+    build: BuildSection,
     backup: BackupSection,
 }
 
@@ -193,7 +204,7 @@ mod tests {
         assert_eq!(config.devices[0].paths["0"], ["/dev/fpga0"]);
         std::fs::write(dir.path().join("node.toml"), "[backup.directories]\nshop = [\"/srv/shop\"]").unwrap();
         let backup = read(dir.path()).await.unwrap().backup;
-        assert_eq!(backup.directories[&"shop".parse::<Name>().unwrap()], [std::path::PathBuf::from("/srv/shop")]);
+        assert_eq!(backup.directories[&"shop".parse::<Name>().unwrap()], [PathBuf::from("/srv/shop")]);
         std::fs::write(dir.path().join("node.toml"), "[backup.directories]\nshop = [\"srv\"]").unwrap();
         assert!(read(dir.path()).await.unwrap_err().to_string().contains("no whole path"));
         std::fs::write(dir.path().join("node.toml"), "pol = \"gpu\"").unwrap();

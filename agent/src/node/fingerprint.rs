@@ -8,9 +8,17 @@ use optimus_common::spec::placement::architecture;
 use optimus_common::units::{Bytes, Millicores};
 use procfs::Current;
 
-use crate::driver::Fingerprint;
 use crate::node::config::NodeConfig;
 use crate::node::toolchains::Toolchains;
+
+/// Capabilities of a driver on this host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DriverFingerprint {
+    pub name: &'static str,
+    pub usable: bool,
+    /// Limits that the driver cannot enforce on this host, each with the reason.
+    pub unenforced: Vec<String>,
+}
 
 /// Node properties that come from the agent's configuration rather than from detection.
 #[derive(Debug, Clone, PartialEq)]
@@ -28,22 +36,22 @@ pub struct ConfiguredFacts {
 
 /// Collects the facts of this host. Unreadable values are logged and left empty, because a node with incomplete facts
 /// is better than none.
-pub fn gather(settings: &ConfiguredFacts, cgroup: &str, drivers: &[Fingerprint], tools: &Toolchains) -> NodeFingerprint {
-    let ConfiguredFacts { name, address, ports, labels, data_dir, node_config: placing } = settings;
+pub fn gather(settings: &ConfiguredFacts, cgroup: &str, drivers: &[DriverFingerprint], tools: &Toolchains) -> NodeFingerprint {
+    let ConfiguredFacts { name, address, ports, labels, data_dir, node_config: config } = settings;
     let host = rustix::system::uname();
     let unenforced = drivers.iter().flat_map(|d| d.unenforced.iter().cloned()).collect();
     let (disk, disk_free) = disk_space(data_dir);
     let mut labels = labels.clone();
-    labels.extend(placing.labels.clone());
+    labels.extend(config.labels.clone());
     let mut attributes = attributes(&host, cgroup, drivers);
     attributes.extend(tools.iter().map(|(name, tool)| (format!("toolchain.{name}"), tool.version.clone())));
     NodeFingerprint {
         attributes,
-        pool: placing.pool.clone(),
+        pool: config.pool.clone(),
         disk,
         disk_free,
-        reserved: placing.reserved,
-        devices: placing.devices.clone(),
+        reserved: config.reserved,
+        devices: config.devices.clone(),
         load: load(),
         name: name.clone().unwrap_or_else(|| host.nodename().to_string_lossy().into_owned()),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -63,7 +71,7 @@ pub fn gather(settings: &ConfiguredFacts, cgroup: &str, drivers: &[Fingerprint],
 }
 
 /// Returns the attributes that placement constraints can match, in addition to the standard node fields.
-fn attributes(host: &rustix::system::Uname, cgroup: &str, drivers: &[Fingerprint]) -> BTreeMap<String, String> {
+fn attributes(host: &rustix::system::Uname, cgroup: &str, drivers: &[DriverFingerprint]) -> BTreeMap<String, String> {
     let text = |value: &std::ffi::CStr| value.to_string_lossy().into_owned();
     let mut found = BTreeMap::from([
         ("kernel.name".to_owned(), text(host.sysname()).to_lowercase()),
@@ -166,9 +174,9 @@ mod tests {
             data_dir: "/".into(),
             node_config: NodeConfig::default(),
         };
-        let driver = Fingerprint { name: "process", usable: true, unenforced: vec!["cpu: no controller".into()] };
+        let driver = DriverFingerprint { name: "process", usable: true, unenforced: vec!["cpu: no controller".into()] };
         let tools = Toolchains::from([("go", Toolchain { version: "1.22.1".into(), dir: "/usr/local/go/bin".into() })]);
-        let facts = gather(&settings, "v1", &[driver, Fingerprint { name: "container", usable: false, unenforced: vec![] }], &tools);
+        let facts = gather(&settings, "v1", &[driver, DriverFingerprint { name: "container", usable: false, unenforced: vec![] }], &tools);
         assert!(facts.cpu.0 >= 1000 && facts.memory.0 > 1 << 20);
         assert!(facts.disk.0 > 0 && facts.load.is_multiple_of(LOAD_STEP));
         assert_eq!(facts.attributes["kernel.name"], "linux");

@@ -16,8 +16,8 @@ use std::time::Duration;
 use optimus_common::build::{BuildPlan, Tool};
 use tokio::process::Command;
 
-use crate::driver::environment::DEFAULT_PATH;
-
+/// Default `PATH` of workloads and builds, and the first place where toolchains are searched for.
+pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Timeout for one program to print its version.
 ///
 /// The first run loads it from disk, possibly on a busy host that has just booted. A program that times out is not

@@ -137,8 +137,8 @@ fn exclusive_podman_container_ends_with_its_lease() {
 fn exclusive_container_that_exits_immediately_reports_its_exit_code() {
     let engine = Engine::new();
     let mut node = node(&engine);
-    until("the engine is there", || node.handler().facts().drivers.contains(&"container".to_owned()).then_some(()));
-    node.handler().on_lease_granted(Duration::from_secs(600)); // the monotonic clock started with this agent
+    until("the engine is there", || node.handlers().facts.facts().drivers.contains(&"container".to_owned()).then_some(()));
+    node.handlers().lease.on_lease_granted(Duration::from_secs(600)); // the monotonic clock started with this agent
     let mut spec = container_spec("exit 3");
     spec.placement.exclusive = true;
     let copy = replica(79, &spec, None);

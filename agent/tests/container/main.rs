@@ -73,7 +73,7 @@ fn ten_replicas_start_together_serve_their_ports_and_leave_nothing() {
     let engine = Engine::new();
     engine.docker(&["run", "--detach", "--name", "stranger", "--label", "optimus.alloc=not-ours", IMAGE, "sleep", "1000"]);
     let mut node = node(&engine);
-    until("the engine is there", || node.handler().facts().drivers.contains(&"container".to_owned()).then_some(()));
+    until("the engine is there", || node.handlers().facts.facts().drivers.contains(&"container".to_owned()).then_some(()));
     let (plain, mut inner) = (web(), web());
     if let Driver::Container(container) = &mut inner.driver {
         container.ports.insert("http".into(), 8080);

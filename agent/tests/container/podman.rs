@@ -12,7 +12,7 @@ use crate::{container_spec, get, leftover_cgroups, node, replica, web};
 fn podman_runs_replicas_like_docker() {
     let engine = Engine::podman();
     let mut node = node(&engine);
-    until("the engine is there", || node.handler().facts().drivers.contains(&"container".to_owned()).then_some(()));
+    until("the engine is there", || node.handlers().facts.facts().drivers.contains(&"container".to_owned()).then_some(()));
     let mut spec = web();
     let web = replica(1, &spec, Some(node.ports.0));
     let mut hog = container_spec("echo eating; exec dd if=/dev/zero of=/dev/null bs=300M count=1");

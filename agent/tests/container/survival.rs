@@ -48,25 +48,25 @@ pub fn run_agent_process(alloc: DesiredAlloc) {
     runtime.block_on(async {
         let env = test_env();
         let agent = agent_in(config, env.clone()).await;
-        let workloads = agent.request_handler();
+        let handlers = agent.handlers();
         // Wait for the engine, as a server would: a start without it would count as a restart.
-        while !workloads.facts().drivers.contains(&"container".to_owned()) {
-            workloads.facts_changed().await;
+        while !handlers.facts.facts().drivers.contains(&"container".to_owned()) {
+            handlers.facts.facts_changed().await;
         }
-        workloads.accept(DesiredSetFrame { generation: 1, allocs: vec![alloc] }).await.unwrap();
+        handlers.allocs.accept(DesiredSetFrame { generation: 1, allocs: vec![alloc] }).await.unwrap();
         let closed = tokio::task::spawn_blocking(|| std::io::stdin().lines().count());
         let report = async {
-            let mut report = workloads.full_report();
+            let mut report = handlers.allocs.full_report();
             loop {
                 for status in &report.statuses {
                     println!("status {}", serde_json::to_string(&status.decode::<AllocStatus>().unwrap()).unwrap());
                 }
-                report = workloads.next_report().await;
+                report = handlers.allocs.next_report().await;
             }
         };
         let renew = async {
             loop {
-                workloads.on_lease_granted(env.clock.monotonic() + LEASE);
+                handlers.lease.on_lease_granted(env.clock.monotonic() + LEASE);
                 env.clock.sleep(LEASE_RENEW_INTERVAL).await;
             }
         };
@@ -181,15 +181,15 @@ fn engine_outage_is_reported_and_containers_return_with_it() {
     node.add_desired([web.clone(), plain.clone()]);
     node.ready(web.id);
     let process = node.until(plain.id, "running", |s| s.phase == Phase::Running);
-    let has_driver = |node: &crate::support::Node| node.handler().facts().drivers.contains(&"container".to_owned());
+    let has_driver = |node: &crate::support::Node| node.handlers().facts.facts().drivers.contains(&"container".to_owned());
     assert!(has_driver(&node));
     engine.stop();
     while has_driver(&node) {
-        let workloads = node.handler();
-        node.block_on(async { workloads.facts_changed().await }); // also wakes for unrelated changes
+        let handlers = node.handlers();
+        node.block_on(async { handlers.facts.facts_changed().await }); // also wakes for unrelated changes
     }
-    assert!(node.handler().facts().unenforced.iter().any(|u| u.starts_with("container: ")), "{:?}", node.handler().facts());
-    let is_missed = |node: &crate::support::Node| node.handler().facts().conditions.iter().any(|c| c.kind == "engine_down");
+    assert!(node.handlers().facts.facts().unenforced.iter().any(|u| u.starts_with("container: ")), "{:?}", node.handlers().facts.facts());
+    let is_missed = |node: &crate::support::Node| node.handlers().facts.facts().conditions.iter().any(|c| c.kind == "engine_down");
     until("it is told of the node", || is_missed(&node).then_some(()));
     // Whether the container ended with the engine or is merely unknown, the reason names the engine and nothing hangs.
     let down = |s: &AllocStatus| matches!(s.reason.as_ref().map(Reason::root_cause), Some(Reason::EngineDown { .. }));

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use optimus_agent::agent::{Agent, AgentConfig, AgentError};
 use optimus_agent::attach::AttachChannels;
-use optimus_agent::link::handler::RequestHandler;
+use optimus_agent::link::handler::Handlers;
 use optimus_agent::testing::{Ports, env_ahead, test_env};
 use optimus_common::AllocId;
 use optimus_common::attach::{AttachExit, AttachRequest, STREAM_CHUNK_MAX, channel};
@@ -132,8 +132,8 @@ impl Node {
     pub fn agent(&self) -> &Agent {
         self.agent.as_ref().unwrap()
     }
-    pub fn handler(&self) -> Arc<dyn RequestHandler> {
-        self.agent.as_ref().unwrap().request_handler()
+    pub fn handlers(&self) -> Handlers {
+        self.agent.as_ref().unwrap().handlers()
     }
 
     /// Adds or replaces allocations in the desired set and sends it to the agent.
@@ -152,14 +152,14 @@ impl Node {
     fn send_desired_set(&mut self) {
         self.generation += 1;
         let set = DesiredSetFrame { generation: self.generation, allocs: self.allocs.values().cloned().collect() };
-        self.block_on(async { self.handler().accept(set).await }).unwrap();
+        self.block_on(async { self.handlers().allocs.accept(set).await }).unwrap();
     }
 
     /// Waits until the reported status of an allocation satisfies `good`.
     pub fn until(&mut self, id: AllocId, what: &str, good: impl Fn(&AllocStatus) -> bool) -> AllocStatus {
         let deadline = Instant::now() + DEADLINE;
-        let handler = self.handler();
-        let mut report = handler.full_report();
+        let handlers = self.handlers();
+        let mut report = handlers.allocs.full_report();
         let mut history = vec![];
         loop {
             for status in report.statuses.drain(..) {
@@ -174,7 +174,7 @@ impl Node {
                 return status.clone();
             }
             let left = deadline.saturating_duration_since(Instant::now());
-            let next = handler.next_report();
+            let next = handlers.allocs.next_report();
             report = self
                 .runtime
                 .as_ref()
@@ -189,10 +189,10 @@ impl Node {
 
     pub fn logs(&self, alloc: AllocId, tail: Option<u32>) -> Vec<String> {
         let (out, mut lines) = mpsc::channel::<LogChunk>(16);
-        let handler = self.handler();
+        let handlers = self.handlers();
         self.block_on(async move {
             let request = LogRequest { alloc, since: None, tail, follow: false, grep: None };
-            let read = handler.logs(request, out);
+            let read = handlers.logs.logs(request, out);
             let gather = async {
                 let mut texts = vec![];
                 while let Some(chunk) = lines.recv().await {
@@ -210,7 +210,7 @@ impl Node {
     pub fn attach(&self, alloc: AllocId, ask: AttachRequest, input: &[u8]) -> (AttachExit, Vec<u8>) {
         let (input_tx, from_client) = mpsc::channel(16);
         let (to_client, mut output_rx) = mpsc::channel::<StreamChunk>(16);
-        let handler = self.handler();
+        let handlers = self.handlers();
         self.block_on(async move {
             let feed = async {
                 for piece in input.chunks(STREAM_CHUNK_MAX).chain([&[][..]]) {
@@ -224,7 +224,8 @@ impl Node {
                 }
                 output
             };
-            let (end, output, ()) = tokio::join!(handler.attach(alloc, ask, AttachChannels { from_client, to_client }), gather, feed);
+            let (end, output, ()) =
+                tokio::join!(handlers.attach.attach(alloc, ask, AttachChannels { from_client, to_client }), gather, feed);
             (end, output)
         })
     }

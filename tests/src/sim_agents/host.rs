@@ -9,8 +9,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use optimus_agent::driver::script::Script;
-use optimus_agent::link::handler::{BoxFuture, LogError, OlderGeneration, RequestHandler};
+use optimus_agent::link::handler::{AllocHandler, FactsHandler, Handlers, LogHandler, OlderGeneration};
+use optimus_agent::logs::LogError;
+use optimus_agent::testing::Unsupported;
 use optimus_common::env::Env;
 use optimus_common::protocol::{
     ALLOCS_PER_NODE_MAX, AllocStatus, Blob, DesiredAlloc, DesiredSetFrame, LogChunk, LogRequest, NodeFingerprint, Phase, Report,
@@ -308,10 +311,27 @@ impl Host {
     }
 }
 
-impl RequestHandler for Host {
-    fn facts(&self) -> NodeFingerprint {
-        self.facts.clone()
+impl Host {
+    /// Returns the handlers to pass to the link.
+    pub fn handlers(self: &Arc<Self>) -> Handlers {
+        Handlers {
+            allocs: self.clone(),
+            facts: self.clone(),
+            lease: Arc::new(Unsupported),
+            services: Arc::new(Unsupported),
+            metrics: Arc::new(Unsupported),
+            logs: self.clone(),
+            attach: Arc::new(Unsupported),
+            prefetch: Arc::new(Unsupported),
+            volumes: Arc::new(Unsupported),
+            backups: Arc::new(Unsupported),
+            builds: Arc::new(Unsupported),
+            connection_listeners: vec![],
+        }
     }
+}
+
+impl AllocHandler for Host {
     fn generation(&self) -> u64 {
         self.lock().generation
     }
@@ -368,6 +388,18 @@ impl RequestHandler for Host {
             }
         })
     }
+}
+
+impl FactsHandler for Host {
+    fn facts(&self) -> NodeFingerprint {
+        self.facts.clone()
+    }
+    fn facts_changed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
+}
+
+impl LogHandler for Host {
     fn logs(&self, request: LogRequest, _out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {
         Box::pin(std::future::ready(Err(LogError::NoSuchAlloc(request.alloc))))
     }

@@ -293,7 +293,7 @@ impl SimAgent {
         let cut = Arc::clone(&self.cut);
         let address = std::net::SocketAddr::from(([0, 0, 0, 0], 0));
         let endpoints = Box::new(move || socket::endpoint(&cut).map_err(|source| SetupError::Bind { address, source }));
-        let link = Link::new(self.identity.clone(), Arc::clone(&self.host) as _, env.clone()).with_endpoints(endpoints);
+        let link = Link::new(self.identity.clone(), self.host.handlers(), env.clone()).with_endpoints(endpoints);
         self.status = link.status();
         let shutdown = CancellationToken::new();
         let task = tokio::spawn(link.run(shutdown.clone()));

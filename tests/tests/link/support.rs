@@ -10,9 +10,12 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use optimus_agent::link::handler::{BoxFuture, LogError, OlderGeneration, RequestHandler};
+use futures_util::future::BoxFuture;
+use optimus_agent::link::handler::{AllocHandler, ConnectionListener, FactsHandler, Handlers, LeaseHandler, LogHandler, OlderGeneration};
 use optimus_agent::link::{AgentIdentity, Link, LinkStatus};
-use optimus_agent::storage::artifacts::ServerLink;
+use optimus_agent::logs::LogError;
+use optimus_agent::network::ServerLink;
+use optimus_agent::testing::Unsupported;
 use optimus_common::env::{Clock, Env};
 use optimus_common::join_token::Role;
 use optimus_common::protocol::{AllocStatus, Blob, DesiredSetFrame, LogChunk, LogLine, LogRequest, NodeFingerprint, Phase, Report};
@@ -338,27 +341,27 @@ pub fn status(id: AllocId, seq: u64) -> AllocStatus {
     }
 }
 
-impl RequestHandler for FakeWorkloads {
-    fn set_connection(&self, link: Option<ServerLink>) {
-        self.sessions.fetch_add(link.is_some().into(), Ordering::Relaxed);
+impl FakeWorkloads {
+    /// Returns the handlers to pass to the link.
+    pub fn handlers(self: &Arc<Self>) -> Handlers {
+        Handlers {
+            allocs: self.clone(),
+            facts: self.clone(),
+            lease: self.clone(),
+            services: Arc::new(Unsupported),
+            metrics: Arc::new(Unsupported),
+            logs: self.clone(),
+            attach: Arc::new(Unsupported),
+            prefetch: Arc::new(Unsupported),
+            volumes: Arc::new(Unsupported),
+            backups: Arc::new(Unsupported),
+            builds: Arc::new(Unsupported),
+            connection_listeners: vec![self.clone()],
+        }
     }
-    fn facts(&self) -> NodeFingerprint {
-        let cpu = *self.cpu.borrow();
-        self.cpu_reported.store(cpu, Ordering::Relaxed);
-        let boot_id = self.boot_id.clone();
-        NodeFingerprint { name: "test-host".into(), ports: (20_000, 20_100), cpu: Millicores(cpu), boot_id, ..NodeFingerprint::default() }
-    }
-    fn facts_changed(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async {
-            let _ = self.cpu.subscribe().wait_for(|cpu| *cpu != self.cpu_reported.load(Ordering::Relaxed)).await;
-        })
-    }
-    fn wants_lease(&self) -> BoxFuture<'_, ()> {
-        if self.exclusive { Box::pin(std::future::ready(())) } else { Box::pin(std::future::pending()) }
-    }
-    fn on_lease_granted(&self, until: Duration) {
-        self.leases.lock().unwrap().push((HostClock.monotonic(), until));
-    }
+}
+
+impl AllocHandler for FakeWorkloads {
     fn generation(&self) -> u64 {
         self.generation.load(Ordering::Relaxed)
     }
@@ -388,6 +391,32 @@ impl RequestHandler for FakeWorkloads {
             }
         })
     }
+}
+
+impl FactsHandler for FakeWorkloads {
+    fn facts(&self) -> NodeFingerprint {
+        let cpu = *self.cpu.borrow();
+        self.cpu_reported.store(cpu, Ordering::Relaxed);
+        let boot_id = self.boot_id.clone();
+        NodeFingerprint { name: "test-host".into(), ports: (20_000, 20_100), cpu: Millicores(cpu), boot_id, ..NodeFingerprint::default() }
+    }
+    fn facts_changed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            let _ = self.cpu.subscribe().wait_for(|cpu| *cpu != self.cpu_reported.load(Ordering::Relaxed)).await;
+        })
+    }
+}
+
+impl LeaseHandler for FakeWorkloads {
+    fn wants_lease(&self) -> BoxFuture<'_, ()> {
+        if self.exclusive { Box::pin(std::future::ready(())) } else { Box::pin(std::future::pending()) }
+    }
+    fn on_lease_granted(&self, until: Duration) {
+        self.leases.lock().unwrap().push((HostClock.monotonic(), until));
+    }
+}
+
+impl LogHandler for FakeWorkloads {
     fn logs(&self, request: LogRequest, out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {
         Box::pin(async move {
             let held = *self.lines.lock().unwrap();
@@ -407,6 +436,12 @@ impl RequestHandler for FakeWorkloads {
     }
 }
 
+impl ConnectionListener for FakeWorkloads {
+    fn set_connection(&self, link: Option<ServerLink>) {
+        self.sessions.fetch_add(link.is_some().into(), Ordering::Relaxed);
+    }
+}
+
 /// A running agent link.
 pub struct Agent {
     pub workloads: Arc<FakeWorkloads>,
@@ -417,7 +452,7 @@ pub struct Agent {
 
 impl Agent {
     pub fn start(identity: AgentIdentity, workloads: Arc<FakeWorkloads>, env: &Env) -> Self {
-        let link = Link::new(identity, workloads.clone(), env.clone());
+        let link = Link::new(identity, workloads.handlers(), env.clone());
         let (status, stop) = (link.status(), CancellationToken::new());
         let task = tokio::spawn(link.run(stop.clone()));
         Agent { workloads, status, stop, task }

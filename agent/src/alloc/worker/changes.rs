@@ -59,7 +59,7 @@ impl Worker {
                 tracing::warn!(alloc = %self.alloc.id, signal, error = %crate::ledger::error_chain(&error), "failed to signal it");
             }
         }
-        let at = || self.ctx.env.clock.monotonic() + RESTART_WINDOW.mul_f64(self.ctx.env.random_fraction());
+        let at = || self.ctx.runtime.env.clock.monotonic() + RESTART_WINDOW.mul_f64(self.ctx.runtime.env.random_fraction());
         self.pending_restart = match (restart_files.is_empty(), self.pending_restart.take()) {
             (true, _) => None,
             (false, Some((at, _))) => Some((at, restart_files.join(", "))),

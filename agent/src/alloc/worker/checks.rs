@@ -34,7 +34,7 @@ impl Worker {
     /// Starts the probes of a run. `ready` is its last known readiness.
     pub(super) fn start_probes(&self, run: &Arc<dyn Run>, ready: bool) -> Probes {
         let health = &self.spec.health;
-        let (end, started) = (CancellationToken::new(), self.ctx.env.clock.monotonic().saturating_sub(run.uptime()));
+        let (end, started) = (CancellationToken::new(), self.ctx.runtime.env.clock.monotonic().saturating_sub(run.uptime()));
         let readiness = health.readiness.as_ref().and_then(|p| self.spawn_probe(run, p, started, true, ready, &end));
         let liveness = health.liveness.as_ref().and_then(|p| self.spawn_probe(run, p, started, false, false, &end));
         Probes { readiness, liveness, end }
@@ -66,8 +66,8 @@ impl Worker {
             ResultSink { alloc: self.alloc.id, check: if eager { "readiness" } else { "liveness" }, to: Arc::clone(&self.ctx.checks) };
         let config =
             ProberConfig { probe: probe.clone(), port, inner_port: inside, run: Arc::clone(run), started, eager, resumed_good, sink: tell };
-        let (end, detach, clock) = (end.clone(), self.ctx.detach.clone(), Arc::clone(&self.ctx.env.clock));
-        self.ctx.spawn("probe", async move {
+        let (end, detach, clock) = (end.clone(), self.ctx.runtime.detach.clone(), Arc::clone(&self.ctx.runtime.env.clock));
+        self.ctx.runtime.spawn("probe", async move {
             tokio::select! {
                 () = prober::run(config, clock, out) => {}
                 () = end.cancelled() => {}
@@ -126,7 +126,7 @@ impl Worker {
 
     pub(super) fn set_ready(&mut self, ready: bool) {
         if ready && !self.status.ready {
-            self.status.ready_since = Some(self.ctx.env.clock.now());
+            self.status.ready_since = Some(self.ctx.runtime.env.clock.now());
         }
         self.status.ready = ready;
     }

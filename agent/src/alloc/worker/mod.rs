@@ -19,78 +19,31 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use optimus_common::AllocId;
-use optimus_common::env::Env;
 use optimus_common::protocol::{AllocStatus, DesiredAlloc, Phase};
 use optimus_common::reason::Reason;
 use optimus_common::spec::{Kind, WorkloadSpec};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use self::checks::Probes;
-use super::lease::{LeaseDemand, Leases};
-use super::machine::{Event, Goal, Machine, Now, Policy, State};
+use super::context::AllocContext;
+use super::lease::LeaseDemand;
+use super::machine::{Event, Goal, Machine, Policy, State};
 use super::status;
-use crate::alloc::reports::Reports;
-use crate::attach::RunRegistry;
-use crate::backup::{Backups, FollowGuard};
-use crate::builds::Builds;
-use crate::driver::{BoxFuture, Driver, RecoveredRun, Run, RunEnd, StartError};
+use crate::backup::FollowGuard;
+use crate::data_dir::alloc_dir;
+use crate::driver::{Driver, RecoveredRun, Run, RunEnd, StartError};
 use crate::health::prober::ProbeOutcome;
-use crate::health::results::CheckHistory;
-use crate::ledger::{AllocRecord, LedgerWriter};
+use crate::ledger::AllocRecord;
 use crate::logs;
-use crate::metrics::collector::Collector;
-use crate::storage::artifacts::Artifacts;
-use crate::storage::config_files::{ConfigFileRenderer, Services};
+use crate::storage::config_files::Services;
 
 /// Interval for polling a running allocation for conditions that raise no event, such as dropped log lines.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between progress reports for an artifact download.
 const FETCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-
-/// State shared by all workers of an agent.
-pub struct Context {
-    pub env: Env,
-    pub reports: Arc<Reports>,
-    pub ledger: Arc<LedgerWriter>,
-    /// Holds `<alloc>/<attempt>/`.
-    pub allocs_dir: PathBuf,
-    /// Cancelled when the agent shuts down and leaves its runs alive.
-    pub detach: CancellationToken,
-    /// Cancelled when the agent shuts down and stops its runs. They restart with the next agent.
-    pub leave: CancellationToken,
-    /// Probe and worker tasks, joined at agent shutdown.
-    pub tasks: TaskTracker,
-    /// Notified when a worker exits.
-    pub worker_ended: Notify,
-    /// `None` if metrics collection is disabled.
-    pub metrics: Option<Collector>,
-    /// The lease that exclusive allocations need in order to run.
-    pub leases: Leases,
-    /// Live runs that clients can attach to.
-    pub run_registry: RunRegistry,
-    /// Latest health check results.
-    pub checks: Arc<CheckHistory>,
-    /// `None` if this agent does not fetch artifacts.
-    pub artifacts: Option<Arc<Artifacts>>,
-    /// `None` if this agent does not make backups.
-    pub backups: Option<Arc<Backups>>,
-    pub files: Arc<ConfigFileRenderer>,
-    /// `None` if this agent does not run builds.
-    pub builds: Option<Arc<Builds>>,
-}
-
-impl Context {
-    pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.env.spawn.spawn(name, Box::pin(self.tasks.track_future(task)));
-    }
-    fn now(&self) -> Now {
-        Now { wall: self.env.clock.now(), mono: self.env.clock.monotonic() }
-    }
-}
 
 type StartFuture = BoxFuture<'static, Result<Arc<dyn Run>, StartError>>;
 
@@ -99,7 +52,7 @@ pub type AllocCheckpoint = Arc<Mutex<Option<AllocRecord>>>;
 
 /// Drives one allocation from start to its final state.
 pub struct Worker {
-    ctx: Arc<Context>,
+    ctx: Arc<AllocContext>,
     driver: Arc<dyn Driver>,
     alloc: Arc<DesiredAlloc>,
     spec: Arc<WorkloadSpec>,
@@ -175,7 +128,7 @@ impl Worker {
     /// Creates a worker. Cancelling `stop` stops the allocation. `checkpoint` holds the progress made by a previous
     /// agent or worker.
     pub fn new(
-        ctx: Arc<Context>,
+        ctx: Arc<AllocContext>,
         driver: Arc<dyn Driver>,
         alloc: Arc<DesiredAlloc>,
         spec: WorkloadSpec,
@@ -289,7 +242,7 @@ impl Worker {
             Some(Probes { readiness, liveness, .. }) => (readiness.as_mut(), liveness.as_mut()),
             None => (None, None),
         };
-        let clock = &self.ctx.env.clock;
+        let clock = &self.ctx.runtime.env.clock;
         let pause = self.machine.deadline().map(|at| at.saturating_sub(clock.monotonic()));
         let outdated = self.pending_restart.as_ref().map(|(at, _)| at.saturating_sub(clock.monotonic()));
         let names_services = !self.spec.referenced_services().is_empty();
@@ -300,8 +253,8 @@ impl Worker {
             ended = async { run.as_ref().expect("guarded").wait().await }, if run.is_some() => Wakeup::Ended(ended),
             result = async { self.starting.as_mut().expect("guarded").await }, if self.starting.is_some() => Wakeup::Started(result),
             () = self.stop.cancelled(), if may_stop => Wakeup::Stop,
-            () = self.ctx.leave.cancelled(), if may_stop => Wakeup::Stop,
-            () = self.ctx.detach.cancelled(), if self.starting.is_none() || fetching => Wakeup::Detach,
+            () = self.ctx.runtime.leave.cancelled(), if may_stop => Wakeup::Stop,
+            () = self.ctx.runtime.detach.cancelled(), if self.starting.is_none() || fetching => Wakeup::Detach,
             finding = async { readiness.as_mut().expect("guarded").recv().await }, if readiness.is_some() && running => Wakeup::Readiness(finding),
             finding = async { liveness.as_mut().expect("guarded").recv().await }, if liveness.is_some() && running => Wakeup::Liveness(finding),
             () = clock.sleep(pause.unwrap_or_default()), if pause.is_some() => Wakeup::Deadline,
@@ -406,7 +359,7 @@ impl Worker {
 
     /// Whether the allocation is stopping only because of agent shutdown. The next agent restarts it.
     fn is_leaving(&self) -> bool {
-        self.ctx.leave.is_cancelled() && !self.stop.is_cancelled()
+        self.ctx.runtime.leave.is_cancelled() && !self.stop.is_cancelled()
     }
 
     /// Reports the status to the control plane and records it in the ledger, if it changed.
@@ -470,11 +423,6 @@ impl Worker {
     fn alloc_dir(&self) -> PathBuf {
         alloc_dir(&self.ctx.allocs_dir, self.alloc.id)
     }
-}
-
-/// Returns the directory that holds the attempts of an allocation.
-pub fn alloc_dir(allocs_dir: &std::path::Path, alloc: AllocId) -> PathBuf {
-    allocs_dir.join(alloc.to_string())
 }
 
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {

@@ -32,7 +32,7 @@ const POLLS_PER_LOG_COMPACTION: u32 = 12;
 impl Worker {
     /// Checks for dropped log lines and driver-reported problems, and retries pending limit changes.
     pub(super) async fn poll_run(&mut self) {
-        self.next_poll_at = self.ctx.env.clock.monotonic() + POLL_INTERVAL;
+        self.next_poll_at = self.ctx.runtime.env.clock.monotonic() + POLL_INTERVAL;
         if self.resize_error.is_some() {
             self.apply_limits().await;
         }
@@ -70,7 +70,7 @@ impl Worker {
         if self.spec.placement.disk.0 > 0 && self.poll_count.is_multiple_of(POLLS_PER_DISK_CHECK) {
             self.check_disk_usage(Arc::clone(&run)).await;
         }
-        if !self.spec.placement.volumes.is_empty() && self.ctx.env.clock.monotonic() >= self.next_volume_check_at {
+        if !self.spec.placement.volumes.is_empty() && self.ctx.runtime.env.clock.monotonic() >= self.next_volume_check_at {
             self.check_volume_usage().await;
         }
         let Some(dropped_lines) = run_blocking(move || run.dropped_lines()).await else { return };
@@ -137,9 +137,9 @@ impl Worker {
     /// Measures volume usage. A full volume is only reported, because a restart would not help.
     async fn check_volume_usage(&mut self) {
         let (dir, alloc, spec) = (self.ctx.allocs_dir.clone(), Arc::clone(&self.alloc), Arc::clone(&self.spec));
-        let began = self.ctx.env.clock.monotonic();
+        let began = self.ctx.runtime.env.clock.monotonic();
         let Some((all, full)) = run_blocking(move || volumes::measure(&dir, &alloc, &spec)).await else { return };
-        let now = self.ctx.env.clock.monotonic();
+        let now = self.ctx.runtime.env.clock.monotonic();
         self.next_volume_check_at = now + VOLUME_CHECK_INTERVAL.max(now.saturating_sub(began) * VOLUME_CHECK_BACKOFF_FACTOR);
         self.status.volumes = all;
         let reported = matches!(self.running_reason, Some(Reason::VolumeFull { .. }));

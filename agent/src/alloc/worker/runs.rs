@@ -46,9 +46,9 @@ impl Worker {
                     }
                     // Run the hook in a separate task: the run may exit, or its deadline pass, first.
                     Some(command) => {
-                        let (argv, clock) = (command.argv(), Arc::clone(&self.ctx.env.clock));
-                        let (detach, began) = (self.ctx.detach.clone(), clock.monotonic());
-                        self.ctx.spawn("before-stop", async move {
+                        let (argv, clock) = (command.argv(), Arc::clone(&self.ctx.runtime.env.clock));
+                        let (detach, began) = (self.ctx.runtime.detach.clone(), clock.monotonic());
+                        self.ctx.runtime.spawn("before-stop", async move {
                             let done = tokio::select! {
                                 done = exec_captured(&*run, argv, grace.as_duration()) => done,
                                 () = detach.cancelled() => return, // the next agent repeats the stop
@@ -77,7 +77,7 @@ impl Worker {
                     self.driver.reap(self.alloc.id, attempt).await;
                     self.remove_files(attempt);
                     let reason = Reason::ExitUnknown { what: "its start was given up".to_owned() };
-                    events.push_back(Event::Ended { attempt, reason, jitter: self.ctx.env.random_fraction() });
+                    events.push_back(Event::Ended { attempt, reason, jitter: self.ctx.runtime.env.random_fraction() });
                 }
             },
         }
@@ -90,7 +90,7 @@ impl Worker {
         if self.lease.is_none() && !config_files::has_any(&self.spec) {
             return self.driver.start(request);
         }
-        let (driver, files, clock) = (Arc::clone(&self.driver), Arc::clone(&self.ctx.files), Arc::clone(&self.ctx.env.clock));
+        let (driver, files, clock) = (Arc::clone(&self.driver), Arc::clone(&self.ctx.files), Arc::clone(&self.ctx.runtime.env.clock));
         let stop = if self.final_state.is_none() { self.stop.clone() } else { CancellationToken::new() };
         let renewals = self.lease.as_ref().map(|(renewals, _)| renewals.clone());
         Box::pin(async move {
@@ -128,7 +128,7 @@ impl Worker {
             }
             Err(StartError { reason, elsewhere }) => {
                 tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, elsewhere, "failed to start");
-                let (attempt, jitter) = (self.attempt, self.ctx.env.random_fraction());
+                let (attempt, jitter) = (self.attempt, self.ctx.runtime.env.random_fraction());
                 self.remove_files(attempt);
                 if self.final_state.is_none() {
                     self.failed_since_ready = true;
@@ -151,13 +151,13 @@ impl Worker {
         let ready = ready || self.spec.health.readiness.is_none();
         self.running_reason = (!ready).then_some(Reason::Starting);
         self.set_ready(ready);
-        self.next_poll_at = self.ctx.env.clock.monotonic() + POLL_INTERVAL;
+        self.next_poll_at = self.ctx.runtime.env.clock.monotonic() + POLL_INTERVAL;
         self.probes = Some(self.start_probes(&run, ready));
         if let (Some(metrics), Some(files)) = (&self.ctx.metrics, run.group_files()) {
             metrics.watch(self.alloc.id, files);
         }
         self.ctx.run_registry.insert(self.alloc.id, &self.alloc.key, Arc::clone(&run));
-        self.followed = self.ctx.backups.as_ref().and_then(|backups| backups.follow(&self.alloc.key, &self.spec, &self.ctx));
+        self.followed = self.ctx.backups.follow(&self.alloc.key, &self.spec, &self.ctx.runtime);
         self.run = Some(run);
     }
 
@@ -180,7 +180,7 @@ impl Worker {
         tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, attempt, reason = %ended.reason, "ended");
         self.record_exit(attempt, &ended).await;
         self.failed_since_ready |= !matches!(self.machine.state(), State::Ending { goal: Goal::Stop, .. });
-        let jitter = self.ctx.env.random_fraction();
+        let jitter = self.ctx.runtime.env.random_fraction();
         self.feed(Event::Ended { attempt: newest, reason: ended.reason, jitter }).await;
         failpoint::hit("agent.stopped");
         self.clean_up(attempt);

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 use super::engine::CALL_TIMEOUT;
 use super::run::ContainerRun;
-use crate::attach::command::{Command, CommandExit, Input, Output};
+use crate::driver::command::{Command, CommandExit, Input, Output};
 
 /// Initial interval for polling whether the command has exited; it doubles each time. Usually the command has exited by
 /// the time its output ends.

@@ -14,9 +14,9 @@ use optimus_runner::{GATE_FILE, Request, StartFile};
 
 use super::Shared;
 use super::run::run_blocking;
+use crate::data_dir::make_dir;
 use crate::driver::process::supervisor::{self, RunDirState};
 use crate::driver::{Run, RunEnd, StartError, StartRequest, process};
-use crate::manager::make_dir;
 
 /// The watchdog's directory, inside the run directory.
 const DIR: &str = "lease";

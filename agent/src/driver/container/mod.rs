@@ -35,6 +35,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bollard::models::ContainerInspectResponse;
+use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
 use optimus_common::env::Env;
 use optimus_common::reason::Reason;
@@ -54,10 +55,11 @@ use self::record::{CONTAINER_FILE, ContainerRecord, END_FILE, EndRecord, contain
 use self::run::{ContainerHandle, ContainerRun, run_blocking};
 pub(crate) use self::sweep::remove_cgroup_dirs;
 use super::process::limits::Enforcer;
-use super::{BoxFuture, Driver, Fingerprint, RecoveredRun, Run, RunEnd, StartError, StartRequest};
-use crate::alloc::worker::alloc_dir;
+use super::{Driver, RecoveredRun, Run, RunEnd, StartError, StartRequest};
+use crate::data_dir::alloc_dir;
 use crate::isolation::{ControlGroup, cgroup_of};
 use crate::logs::segments;
+use crate::node::fingerprint::DriverFingerprint;
 use crate::storage::artifacts::Artifacts;
 
 /// Maximum number of concurrent container starts. More do not make the engine faster.
@@ -418,7 +420,7 @@ impl Driver for ContainerDriver {
     fn name(&self) -> &'static str {
         "container"
     }
-    fn fingerprint(&self) -> Fingerprint {
+    fn fingerprint(&self) -> DriverFingerprint {
         let shared = &self.shared;
         let (usable, unenforced) = match shared.engine.state() {
             EngineState::Up(up) => (true, up.facts.unenforced.clone()),
@@ -426,7 +428,7 @@ impl Driver for ContainerDriver {
             EngineState::Down(why) if shared.engine.expected() => (false, vec![format!("container: {why}")]),
             EngineState::Down(_) => (false, vec![]),
         };
-        Fingerprint { name: "container", usable, unenforced }
+        DriverFingerprint { name: "container", usable, unenforced }
     }
     fn start(&self, request: StartRequest) -> BoxFuture<'static, Result<Arc<dyn Run>, StartError>> {
         Box::pin(Arc::clone(&self.shared).start(request))

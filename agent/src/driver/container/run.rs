@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bollard::query_parameters::{KillContainerOptionsBuilder, LogsOptionsBuilder, WaitContainerOptionsBuilder};
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
 use optimus_common::env::Env;
 use optimus_common::reason::Reason;
@@ -22,8 +23,8 @@ use super::lease::{self, LeaseWatchdog};
 use super::output::OutputStore;
 use super::record::{self, END_FILE, EndRecord};
 use super::{exec, exit_status};
-use crate::attach::command::{Command, CommandExit};
-use crate::driver::{BoxFuture, Run, RunEnd, RunError, Stats};
+use crate::driver::command::{Command, CommandExit};
+use crate::driver::{Run, RunEnd, RunError, Stats};
 use crate::isolation::ControlGroup;
 
 /// Maximum number of log messages per write.

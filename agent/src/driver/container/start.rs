@@ -20,14 +20,12 @@ use super::output::OutputStore;
 use super::record::{self, CONTAINER_FILE, ContainerRecord, container_name};
 use super::run::run_blocking;
 use super::{RunParts, Shared, exit_status, lease, sidecars};
-use crate::alloc::worker::alloc_dir;
-use crate::backup;
+use crate::data_dir::{alloc_dir, create_wal_inbox, make_dir};
 use crate::driver::environment;
 use crate::driver::process::limits::Enforcement;
 use crate::driver::process::prepare::check_ports_free;
 use crate::driver::{Run, StartError, StartRequest};
 use crate::logs::retention;
-use crate::manager::make_dir;
 use crate::storage::config_files::disk::FileReader;
 use crate::storage::volumes::{self, AllocVolume};
 
@@ -131,7 +129,7 @@ impl Shared {
             }
             let continuous =
                 start_request.spec.backup.as_ref().is_some_and(|policy| policy.continuous == Some(ContinuousDatabase::Postgres));
-            let inbox = continuous.then(|| backup::wal::inbox(&this.config.data_dir, &start_request.alloc.key)).transpose();
+            let inbox = continuous.then(|| create_wal_inbox(&this.config.data_dir, &start_request.alloc.key)).transpose();
             let inbox = inbox.map_err(|e| StartError::step("make a place for its log", e))?;
             let (record, enforced, store) = this.prepare(&start_request, in_our_group)?;
             match optimus_runner::acquire_locks(&record.alone) {

@@ -14,7 +14,7 @@ use super::engine::{CALL_TIMEOUT, EngineError};
 use super::record::container_name;
 use super::run::run_blocking;
 use super::{Shared, cgroup_owner};
-use crate::alloc::worker::alloc_dir;
+use crate::data_dir::alloc_dir;
 use crate::driver::process::limits;
 use crate::logs::segments;
 

@@ -24,7 +24,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Interest};
 
 use super::run::run_blocking;
 use super::supervisor;
-use crate::attach::command::{Command, CommandExit, Input, Output};
+use crate::driver::command::{Command, CommandExit, Input, Output};
 
 /// How long output is still read after the command exits, in case other processes hold it open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);

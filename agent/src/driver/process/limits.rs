@@ -10,7 +10,7 @@ use optimus_common::reason::Reason;
 use optimus_common::spec::{Io, Resources};
 use optimus_common::units::Bytes;
 
-use crate::alloc::worker::alloc_dir;
+use crate::data_dir::alloc_dir;
 use crate::isolation::{CgroupRoot, ControlGroup, DeviceNode, Disk, KEPT_FOR_HOST, Limits};
 use crate::ledger::error_chain;
 use crate::logs::segments;

@@ -18,6 +18,7 @@ use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
 use optimus_common::env::{Clock, Env};
 use optimus_common::protocol::HostReserve;
@@ -33,12 +34,12 @@ use self::sandbox::SandboxPolicy;
 use self::supervisor::{RunDirState, RunnerHandle};
 use super::container::remove_cgroup_dirs;
 use super::dynamic_user::WorkloadUser;
-use super::{BoxFuture, Driver, Fingerprint, RecoveredRun, Run, RunEnd, StartError, StartRequest};
-use crate::alloc::worker::alloc_dir;
+use super::{Driver, RecoveredRun, Run, RunEnd, StartError, StartRequest};
+use crate::data_dir::alloc_dir;
 use crate::isolation::ControlGroup;
 use crate::logs::{retention, segments};
 use crate::node::devices::Devices;
-use crate::node::fingerprint;
+use crate::node::fingerprint::{self, DriverFingerprint};
 use crate::storage::artifacts::{ArtifactTree, Artifacts};
 use crate::storage::volumes;
 
@@ -321,8 +322,8 @@ impl Driver for ProcessDriver {
     fn name(&self) -> &'static str {
         "process"
     }
-    fn fingerprint(&self) -> Fingerprint {
-        Fingerprint { name: "process", usable: true, unenforced: self.enforcer.unenforced() }
+    fn fingerprint(&self) -> DriverFingerprint {
+        DriverFingerprint { name: "process", usable: true, unenforced: self.enforcer.unenforced() }
     }
     fn start(&self, request: StartRequest) -> BoxFuture<'static, Result<Arc<dyn Run>, StartError>> {
         Box::pin(self.clone().start_run(request))

@@ -16,15 +16,13 @@ use optimus_common::wal::SOCKET_VARIABLE;
 
 use super::ProcessConfig;
 use super::sandbox::{self, SandboxPolicy};
-use crate::alloc::worker::alloc_dir;
-use crate::backup::wal::SOCKET;
+use crate::data_dir::{WAL_SOCKET, alloc_dir, make_dir};
 use crate::driver::dynamic_user::{self, WorkloadUser};
 use crate::driver::environment;
 use crate::driver::users::{self, User};
 use crate::driver::{StartError, StartRequest};
 use crate::isolation::DeviceNode;
 use crate::logs::retention;
-use crate::manager::make_dir;
 use crate::network::ports;
 use crate::node::toolchains;
 use crate::storage::artifacts::{Owner, copy_tree};
@@ -131,7 +129,7 @@ pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Pat
         binds.extend(lists);
     }
     let continuous = spec.backup.as_ref().is_some_and(|policy| policy.continuous == Some(ContinuousDatabase::Postgres));
-    let socket = config.allocs_dir.with_file_name(SOCKET).display().to_string();
+    let socket = config.allocs_dir.with_file_name(WAL_SOCKET).display().to_string();
     let agent = continuous.then(|| (SOCKET_VARIABLE.to_owned(), socket));
     let mut extra_env: BTreeMap<String, String> = share.env.into_iter().chain(volumes).chain(agent).collect();
     if let Some(rendered) = files {

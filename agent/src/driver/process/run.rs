@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use optimus_common::env::Env;
 use optimus_common::reason::Reason;
 use optimus_common::time::{Span, Timestamp};
@@ -17,8 +18,8 @@ use tokio::io::unix::AsyncFd;
 
 use super::exec;
 use super::supervisor::{self, RunnerHandle};
-use crate::attach::command::{Command, CommandExit};
-use crate::driver::{BoxFuture, Run, RunEnd, RunError, Stats};
+use crate::driver::command::{Command, CommandExit};
+use crate::driver::{Run, RunEnd, RunError, Stats};
 use crate::isolation::ControlGroup;
 use crate::metrics::group::CgroupStatFiles;
 

@@ -12,7 +12,8 @@ use optimus_host::telemetry::ErrorChain;
 use optimus_host::transport::{FrameReader, FrameWriter};
 use tokio::io::AsyncWriteExt as _;
 
-use super::{Artifacts, ServerLink};
+use super::Artifacts;
+use crate::network::ServerLink;
 
 /// Time limit for a download, including the time the server needs to fetch the artifact itself.
 pub const FETCH_TIMEOUT: Duration = Duration::from_secs(900);

@@ -24,6 +24,8 @@ use optimus_host::bundle::{UnpackLimits, unpack};
 use optimus_host::telemetry::ErrorChain;
 use tokio::sync::watch;
 
+use crate::network::ServerLink;
+
 pub use self::copy::{Owner, copy_tree, dir_size};
 pub use self::fetch::FETCH_TIMEOUT;
 
@@ -33,14 +35,6 @@ const PARTIAL: &str = "partial";
 const TREES_BYTES_MAX: Bytes = Bytes::mib(20 * 1024);
 /// A tree that is unused for this long is evicted.
 const TREE_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
-
-/// The current connection to a server.
-#[derive(Debug, Clone)]
-pub struct ServerLink {
-    pub connection: quinn::Connection,
-    /// Protocol version.
-    pub version: u16,
-}
 
 /// The reason an artifact could not be fetched or unpacked.
 #[derive(Debug, thiserror::Error)]

@@ -8,7 +8,8 @@ use optimus_host::telemetry::ErrorChain;
 use optimus_host::transport::{FrameReader, FrameWriter};
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
 
-use super::{Artifacts, ServerLink};
+use super::Artifacts;
+use crate::network::ServerLink;
 
 /// Time limit for the upload, including replication to other servers.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(900);

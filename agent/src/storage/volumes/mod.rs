@@ -17,8 +17,8 @@ use optimus_common::spec::{Kind, WorkloadSpec};
 use optimus_common::units::Bytes;
 use optimus_host::safe_tar::ConfinedDir;
 
-/// Directory of all volumes, a sibling of the allocations directory.
-pub const DIR: &str = "volumes";
+use crate::data_dir::VOLUMES;
+
 /// Prefix of directories that hold the pre-restore contents of volumes. Volume names cannot contain a dot.
 pub const PRE_RESTORE_PREFIX: &str = ".before-";
 /// Minimum granularity of reported usage.
@@ -113,7 +113,7 @@ pub fn prepare(dir: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
 /// full. Blocking: walks the files unless the kernel tracks usage.
 pub fn measure(allocs_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> (Vec<VolumeUsage>, Option<VolumeUsage>) {
     let (mut all, mut full) = (Vec::new(), None);
-    for (name, used) in spec.placement.volumes.iter().zip(for_alloc(&allocs_dir.with_file_name(DIR), alloc, spec)) {
+    for (name, used) in spec.placement.volumes.iter().zip(for_alloc(&allocs_dir.with_file_name(VOLUMES), alloc, spec)) {
         let size = spec.placement.sizes.get(name).copied();
         let counted = quota::apply(&used.dir, size).unwrap_or_else(|error| {
             tracing::warn!(volume = %name, %error, "failed to bound a volume");

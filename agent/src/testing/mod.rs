@@ -1,6 +1,8 @@
 //! Shared helpers for tests that start real agents: a real clock, entropy and spawner, small specs, and machine-wide
 //! unique numbers and ports.
 
+mod unsupported;
+
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::os::linux::net::SocketAddrExt as _;
@@ -18,6 +20,8 @@ use optimus_common::protocol::{Blob, DesiredAlloc};
 use optimus_common::spec::{Check, CommandLine, Driver, Health, Kind, Logs, Probe, Resources, Restart, Stop, UpdatePolicy, WorkloadSpec};
 use optimus_common::time::{Span, Timestamp};
 use optimus_common::units::{Bytes, Millicores};
+
+pub use self::unsupported::Unsupported;
 
 struct RealEnv {
     began: Instant,

@@ -1,0 +1,50 @@
+//! Admits attach sessions, and serves health check results.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use optimus_common::AllocId;
+use optimus_common::api::v1::CheckResults;
+use optimus_common::attach::{AttachExit, AttachRequest, STREAM_CHUNK_MAX, channel};
+use optimus_common::protocol::StreamChunk;
+use tokio::sync::Semaphore;
+
+use crate::alloc::context::AllocContext;
+use crate::attach::{self, ATTACHED_MAX, AttachChannels};
+use crate::link::handler::AttachHandler;
+
+pub struct AttachRequests {
+    ctx: Arc<AllocContext>,
+    /// Limits concurrent attach sessions.
+    permits: Semaphore,
+}
+
+impl AttachRequests {
+    pub fn new(ctx: Arc<AllocContext>) -> Self {
+        AttachRequests { ctx, permits: Semaphore::new(ATTACHED_MAX) }
+    }
+}
+
+impl AttachHandler for AttachRequests {
+    fn attach(&self, alloc: AllocId, request: AttachRequest, channels: AttachChannels) -> BoxFuture<'_, AttachExit> {
+        Box::pin(async move {
+            if request == AttachRequest::Checks {
+                let results = CheckResults { items: self.ctx.checks.for_alloc(alloc) };
+                let bytes = serde_json::to_vec(&results).unwrap_or_default();
+                for chunk in bytes.chunks(STREAM_CHUNK_MAX) {
+                    let _ = channels.to_client.send(StreamChunk { channel: channel::OUTPUT, bytes: chunk.to_vec() }).await; // the requester may be gone
+                }
+                return AttachExit::Code(0);
+            }
+            let Ok(_permit) = self.permits.try_acquire() else {
+                return AttachExit::Error(format!(
+                    "{ATTACHED_MAX} are inside the copies of this node already; try again when one has left"
+                ));
+            };
+            match self.ctx.run_registry.get(alloc) {
+                Some(run) => attach::serve(run, request, channels).await,
+                None => AttachExit::Error("the copy is not running".to_owned()),
+            }
+        })
+    }
+}

@@ -1,0 +1,51 @@
+//! Holds the node's current facts, and tracks whether the control plane has them.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use futures_util::future::BoxFuture;
+use optimus_common::protocol::NodeFingerprint;
+use tokio::sync::watch;
+
+use crate::link::handler::FactsHandler;
+use crate::storage::config_files::ConfigFileRenderer;
+
+pub struct NodeFacts {
+    facts: watch::Sender<NodeFingerprint>,
+    /// The facts last sent to the control plane.
+    reported_facts: Mutex<Option<NodeFingerprint>>,
+    /// Receives every change, because templates can refer to the facts.
+    files: Arc<ConfigFileRenderer>,
+}
+
+impl NodeFacts {
+    pub fn new(facts: NodeFingerprint, files: Arc<ConfigFileRenderer>) -> Self {
+        files.set_node(&facts);
+        NodeFacts { facts: watch::Sender::new(facts), reported_facts: Mutex::default(), files }
+    }
+
+    /// Updates the node's facts.
+    pub fn set(&self, facts: NodeFingerprint) {
+        self.files.set_node(&facts);
+        self.facts.send_if_modified(|now| {
+            let changed = *now != facts;
+            *now = facts;
+            changed
+        });
+    }
+}
+
+impl FactsHandler for NodeFacts {
+    fn facts(&self) -> NodeFingerprint {
+        let facts = self.facts.borrow().clone();
+        *self.reported_facts.lock().unwrap_or_else(PoisonError::into_inner) = Some(facts.clone());
+        facts
+    }
+    fn facts_changed(&self) -> BoxFuture<'_, ()> {
+        let mut facts = self.facts.subscribe();
+        let latest = || self.reported_facts.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        Box::pin(async move {
+            // Cannot fail: `self` owns the sender.
+            let _ = facts.wait_for(|now| latest().is_none_or(|latest| latest != *now)).await;
+        })
+    }
+}

@@ -1,0 +1,53 @@
+//! The agent's implementations of the traits in [`crate::link::handler`], one file per feature.
+//!
+//! Handlers may query the allocation manager, which does not know them. The manager itself handles desired sets.
+
+mod attach;
+pub mod backup;
+mod build;
+pub mod facts;
+mod lease;
+pub mod logs;
+mod metrics;
+mod prefetch;
+mod services;
+mod volumes;
+
+use std::sync::Arc;
+
+use self::attach::AttachRequests;
+use self::backup::BackupRequests;
+use self::build::BuildRequests;
+use self::facts::NodeFacts;
+use self::logs::LogRequests;
+use self::metrics::MetricsRequests;
+use self::prefetch::PrefetchRequests;
+use self::services::ServiceUpdates;
+use self::volumes::VolumeRequests;
+use crate::alloc::context::AllocContext;
+use crate::builds::Builds;
+use crate::data_dir::VOLUMES;
+use crate::link::handler::{ConnectionListener, Handlers};
+use crate::manager::Manager;
+
+/// Creates the handlers of a running agent.
+pub fn create(manager: &Arc<Manager>, ctx: &Arc<AllocContext>, facts: Arc<NodeFacts>, builds: Arc<Builds>) -> Handlers {
+    let mut connection_listeners: Vec<Arc<dyn ConnectionListener>> = vec![ctx.backups.clone()];
+    if let Some(artifacts) = &ctx.artifacts {
+        connection_listeners.push(artifacts.clone());
+    }
+    Handlers {
+        allocs: manager.clone(),
+        facts,
+        lease: ctx.leases.clone(),
+        services: Arc::new(ServiceUpdates { files: ctx.files.clone(), runtime: ctx.runtime.clone() }),
+        metrics: Arc::new(MetricsRequests { ctx: ctx.clone() }),
+        logs: Arc::new(LogRequests { manager: manager.clone(), ctx: ctx.clone() }),
+        attach: Arc::new(AttachRequests::new(ctx.clone())),
+        prefetch: Arc::new(PrefetchRequests { manager: manager.clone() }),
+        volumes: Arc::new(VolumeRequests { volumes_dir: ctx.allocs_dir.with_file_name(VOLUMES) }),
+        backups: Arc::new(BackupRequests { manager: manager.clone(), ctx: ctx.clone() }),
+        builds: Arc::new(BuildRequests { builds, runtime: ctx.runtime.clone() }),
+        connection_listeners,
+    }
+}

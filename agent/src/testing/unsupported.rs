@@ -1,0 +1,86 @@
+//! A handler for the features that a simulated agent does not have.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use optimus_common::AllocId;
+use optimus_common::attach::{AttachExit, AttachRequest};
+use optimus_common::backup::{BackupEvent, BackupFailure, BackupRequest, FailureKind};
+use optimus_common::build::{BuildRequest, BuildUpdate};
+use optimus_common::protocol::{BuildLogRequest, LogChunk, RepositoryServe, ServiceList, VolumeDeleteRequest};
+use optimus_common::spec::WorkloadSpec;
+use optimus_host::transport::{FrameReader, FrameWriter};
+use tokio::sync::mpsc;
+
+use crate::attach::AttachChannels;
+use crate::link::handler::{
+    AttachHandler, BackupHandler, BuildHandler, LeaseHandler, MetricsHandler, PrefetchHandler, ServiceHandler, VolumeHandler,
+};
+use crate::logs::LogError;
+use crate::metrics::collector::{QueryResult, Unavailable};
+use crate::metrics::history::{Query, Subject};
+use crate::metrics::rates::Reading;
+
+/// Refuses requests and ignores updates. A prefetch succeeds, because a simulated agent has nothing to download.
+pub struct Unsupported;
+
+impl LeaseHandler for Unsupported {
+    fn wants_lease(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
+    fn on_lease_granted(&self, _until: Duration) {}
+}
+
+impl ServiceHandler for Unsupported {
+    fn update_services(&self, _services: ServiceList) {}
+}
+
+impl MetricsHandler for Unsupported {
+    fn readings(&self) -> Vec<(Subject, Reading)> {
+        vec![]
+    }
+    fn history(&self, _query: Query) -> BoxFuture<'_, Result<QueryResult, Unavailable>> {
+        Box::pin(async { Err(Unavailable) })
+    }
+}
+
+impl AttachHandler for Unsupported {
+    fn attach(&self, _alloc: AllocId, _request: AttachRequest, _channels: AttachChannels) -> BoxFuture<'_, AttachExit> {
+        Box::pin(async { AttachExit::Error("there is nothing to go into".to_owned()) })
+    }
+}
+
+impl PrefetchHandler for Unsupported {
+    fn prefetch(&self, _spec: WorkloadSpec) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { Ok(()) })
+    }
+}
+
+impl VolumeHandler for Unsupported {
+    fn erase_volume(&self, _volume: VolumeDeleteRequest) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { Err("this agent has no volumes".to_owned()) })
+    }
+}
+
+impl BackupHandler for Unsupported {
+    fn backup(&self, _request: BackupRequest, out: mpsc::Sender<BackupEvent>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let failure = BackupFailure::new(FailureKind::Refused, "this agent makes no backups");
+            let _ = out.send(BackupEvent::Failed(failure)).await; // the requester may be gone
+        })
+    }
+    fn serve_repository(&self, _at: RepositoryServe, _reader: FrameReader, _writer: FrameWriter) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+}
+
+impl BuildHandler for Unsupported {
+    fn build(&self, _request: BuildRequest, out: mpsc::Sender<BuildUpdate>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let _ = out.send(BuildUpdate::Broken("this agent builds nothing".to_owned())).await; // the requester may be gone
+        })
+    }
+    fn build_log(&self, request: BuildLogRequest, _out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {
+        Box::pin(async move { Err(LogError::NoSuchBuild(request.build)) })
+    }
+}
