@@ -17,6 +17,17 @@ use crate::network::ports;
 /// Capacity of the result channel of each probe. The prober waits when it is full.
 const OUTCOME_QUEUE_MAX: usize = 4;
 
+/// Health of an allocation.
+#[derive(Default)]
+pub(super) struct HealthState {
+    pub(super) probes: Option<Probes>,
+    /// The reason a running allocation is unhealthy or degraded.
+    pub(super) running_reason: Option<Reason>,
+    /// Whether the allocation has failed since it was last ready. If so, its last log lines are kept after a stop,
+    /// because they explain the failure.
+    pub(super) failed_since_ready: bool,
+}
+
 /// The health checks of one run.
 pub(super) struct Probes {
     pub(super) readiness: Option<mpsc::Receiver<ProbeOutcome>>,
@@ -59,13 +70,12 @@ impl Worker {
             return None;
         };
         let by_engine = matches!(&self.spec.driver, Driver::Container(container) if container.network != ContainerNetwork::Host);
-        let asked = self.alloc.ports.iter().find(|(_, host)| *host == port);
-        let inside = asked.filter(|_| by_engine && matches!(probe.check, Check::Tcp)).map(|asked| self.inner_port(asked));
+        let mapping = self.alloc.ports.iter().find(|(_, host)| *host == port);
+        let inner_port = mapping.filter(|_| by_engine && matches!(probe.check, Check::Tcp)).map(|mapping| self.inner_port(mapping));
         let (out, outcomes) = mpsc::channel(OUTCOME_QUEUE_MAX);
-        let tell =
+        let sink =
             ResultSink { alloc: self.alloc.id, check: if eager { "readiness" } else { "liveness" }, to: Arc::clone(&self.ctx.checks) };
-        let config =
-            ProberConfig { probe: probe.clone(), port, inner_port: inside, run: Arc::clone(run), started, eager, resumed_good, sink: tell };
+        let config = ProberConfig { probe: probe.clone(), port, inner_port, run: Arc::clone(run), started, eager, resumed_good, sink };
         let (end, detach, clock) = (end.clone(), self.ctx.runtime.detach.clone(), Arc::clone(&self.ctx.runtime.env.clock));
         self.ctx.runtime.spawn("probe", async move {
             tokio::select! {
@@ -88,8 +98,8 @@ impl Worker {
     pub(super) async fn on_readiness(&mut self, outcome: Option<ProbeOutcome>) {
         match outcome {
             Some(ProbeOutcome::Good) => {
-                self.running_reason = None;
-                self.failed_since_ready = false;
+                self.health.running_reason = None;
+                self.health.failed_since_ready = false;
                 self.status.last_lines = vec![];
                 self.set_ready(true);
             }
@@ -102,12 +112,12 @@ impl Worker {
                     None => self.alloc.ports.first().map(|p| self.inner_port(p)),
                 };
                 let listening = run_blocking(move || ports::listening(&run.pids())).await.unwrap_or_default();
-                self.running_reason = Some(Reason::NotReady { probe, last, listening, port });
-                self.failed_since_ready = true;
+                self.health.running_reason = Some(Reason::NotReady { probe, last, listening, port });
+                self.health.failed_since_ready = true;
                 self.status.last_lines = self.last_lines(self.attempt).await;
                 self.set_ready(false);
             }
-            None => self.probes.as_mut().into_iter().for_each(|p| p.readiness = None),
+            None => self.health.probes.as_mut().into_iter().for_each(|p| p.readiness = None),
         }
     }
 
@@ -120,7 +130,7 @@ impl Worker {
                 self.feed(Event::LivenessFailed { attempt: self.attempt, reason }).await;
             }
             Some(ProbeOutcome::Good | ProbeOutcome::Failing { .. }) => {}
-            None => self.probes.as_mut().into_iter().for_each(|p| p.liveness = None),
+            None => self.health.probes.as_mut().into_iter().for_each(|p| p.liveness = None),
         }
     }
 

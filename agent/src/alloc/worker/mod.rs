@@ -4,12 +4,15 @@
 //! result, an exit, a health check result or a deadline. Dropping the task leaves the run untouched: agent shutdown
 //! never stops a workload implicitly.
 //!
-//! [`runs`] starts and stops runs, [`checks`] handles health checks, [`changes`] applies in-place updates, [`poll`]
-//! checks conditions that raise no event, and [`after_stop`] runs the post-stop hook.
+//! [`runs`] starts and stops runs, [`checks`] handles health checks, [`changes`] applies in-place updates, [`files`]
+//! refreshes config files, [`lease`] passes on lease renewals, [`poll`] checks conditions that raise no event, and
+//! [`after_stop`] runs the post-stop hook.
 
 mod after_stop;
 mod changes;
 mod checks;
+mod files;
+mod lease;
 mod poll;
 mod runs;
 
@@ -27,9 +30,11 @@ use optimus_common::spec::{Kind, WorkloadSpec};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::checks::Probes;
+use self::checks::{HealthState, Probes};
+use self::files::FileState;
+use self::lease::LeaseState;
+use self::poll::PollState;
 use super::context::AllocContext;
-use super::lease::LeaseDemand;
 use super::machine::{Event, Goal, Machine, Policy, State};
 use super::status;
 use crate::backup::FollowGuard;
@@ -38,7 +43,6 @@ use crate::driver::{Driver, RecoveredRun, Run, RunEnd, StartError};
 use crate::health::prober::ProbeOutcome;
 use crate::ledger::AllocRecord;
 use crate::logs;
-use crate::storage::config_files::Services;
 
 /// Interval for polling a running allocation for conditions that raise no event, such as dropped log lines.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -71,33 +75,16 @@ pub struct Worker {
     starting: Option<StartFuture>,
     /// Cancels the start in progress; see [`crate::driver::StartRequest::cancel`].
     cancel_start: CancellationToken,
-    probes: Option<Probes>,
-    /// The reason a running allocation is unhealthy or degraded.
-    running_reason: Option<Reason>,
-    /// Whether the allocation has failed since it was last ready. If so, its last log lines are kept after a stop,
-    /// because they explain the failure.
-    failed_since_ready: bool,
     /// The last attempt started. `skipped` counts the attempt numbers up to it that are not restarts, for example
     /// because an agent died before running them.
     attempt: u32,
     skipped: u32,
-    dropped_lines: u64,
-    polls_without_drops: u32,
-    poll_count: u32,
-    /// Time of the next poll. Absolute, so that other wakeups do not postpone it.
-    next_poll_at: Duration,
-    /// Time of the next volume usage measurement.
-    next_volume_check_at: Duration,
     cleaning: FuturesUnordered<BoxFuture<'static, ()>>,
-    services: watch::Receiver<Arc<Services>>,
-    /// Time of a pending restart for changed config files, and the names of those files.
-    pending_restart: Option<(Duration, String)>,
-    /// The reason the config files could not be rendered or written.
-    render_error: Option<Reason>,
-    /// Whether a config file refresh is deferred until the run has been up for a while.
-    refresh_deferred: bool,
-    /// Lease renewals, for an exclusive allocation.
-    lease: Option<(watch::Receiver<Duration>, LeaseDemand)>,
+    files: FileState,
+    health: HealthState,
+    polling: PollState,
+    /// `None` unless the allocation is exclusive.
+    lease: Option<LeaseState>,
     /// Keeps continuous backup of the allocation's databases active while it runs.
     followed: Option<Arc<FollowGuard>>,
 }
@@ -134,9 +121,9 @@ impl Worker {
         spec: WorkloadSpec,
         stop: CancellationToken,
         updates: watch::Receiver<Arc<DesiredAlloc>>,
-        noted: AllocCheckpoint,
+        checkpoint: AllocCheckpoint,
     ) -> Self {
-        let record = noted.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let record = checkpoint.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let end = |phase, status: &AllocStatus| status::final_state(phase, status.reason.clone());
         let over = record.as_ref().and_then(|record| Some((end(record.over?, &record.status), spec.after_stop_spec()?)));
         let (over, spec) = match over {
@@ -156,42 +143,30 @@ impl Worker {
             }
             None => (Machine::new(policy, 0), AllocStatus::unknown(alloc.id), 0, 0),
         };
-        let cleaning = FuturesUnordered::new();
-        let (run, starting, probes, running_reason) = (None, None, None, None);
-        let (dropped_lines, calm_looks, spec) = (0, 0, Arc::new(spec));
-        let services = ctx.files.changes();
-        let lease = spec.placement.exclusive.then(|| (ctx.leases.renewals(), ctx.leases.register_demand()));
+        let files = FileState::new(ctx.files.changes());
+        let lease = spec.placement.exclusive.then(|| LeaseState::new(&ctx.leases));
         Worker {
             ctx,
             driver,
             alloc,
-            spec,
+            spec: Arc::new(spec),
             stop,
             updates,
-            checkpoint: noted,
+            checkpoint,
             resize_error: None,
             machine,
             final_state: over,
             has_run: false,
             status,
-            run,
-            starting,
+            run: None,
+            starting: None,
             cancel_start: CancellationToken::new(),
-            probes,
-            running_reason,
-            failed_since_ready: false,
             attempt,
             skipped,
-            dropped_lines,
-            polls_without_drops: calm_looks,
-            poll_count: 0,
-            next_poll_at: Duration::ZERO,
-            next_volume_check_at: Duration::ZERO,
-            cleaning,
-            services,
-            pending_restart: None,
-            render_error: None,
-            refresh_deferred: false,
+            cleaning: FuturesUnordered::new(),
+            files,
+            health: HealthState::default(),
+            polling: PollState::default(),
             lease,
             followed: None,
         }
@@ -237,16 +212,16 @@ impl Worker {
         let run = self.run.clone();
         let running = matches!(self.machine.state(), State::Running { .. });
         let fetching = self.is_fetching();
-        let mut lease = self.lease.as_mut().map(|(renewals, _)| renewals).filter(|_| run.is_some());
-        let (mut readiness, mut liveness) = match &mut self.probes {
+        let mut lease = self.lease.as_mut().map(|lease| &mut lease.renewals).filter(|_| run.is_some());
+        let (mut readiness, mut liveness) = match &mut self.health.probes {
             Some(Probes { readiness, liveness, .. }) => (readiness.as_mut(), liveness.as_mut()),
             None => (None, None),
         };
         let clock = &self.ctx.runtime.env.clock;
         let pause = self.machine.deadline().map(|at| at.saturating_sub(clock.monotonic()));
-        let outdated = self.pending_restart.as_ref().map(|(at, _)| at.saturating_sub(clock.monotonic()));
+        let outdated = self.files.pending_restart.as_ref().map(|(at, _)| at.saturating_sub(clock.monotonic()));
         let names_services = !self.spec.referenced_services().is_empty();
-        let look = self.next_poll_at.saturating_sub(clock.monotonic());
+        let until_poll = self.polling.next_at.saturating_sub(clock.monotonic());
         let may_stop = !stop_seen && self.final_state.is_none();
         tokio::select! {
             biased;
@@ -260,10 +235,10 @@ impl Worker {
             () = clock.sleep(pause.unwrap_or_default()), if pause.is_some() => Wakeup::Deadline,
             Some(()) = self.cleaning.next(), if !self.cleaning.is_empty() => Wakeup::Cleaned,
             Ok(()) = self.updates.changed() => Wakeup::Update,
-            Ok(()) = self.services.changed(), if running && names_services && !self.refresh_deferred => Wakeup::Services,
+            Ok(()) = self.files.services.changed(), if running && names_services && !self.files.refresh_deferred => Wakeup::Services,
             () = clock.sleep(outdated.unwrap_or_default()), if running && outdated.is_some() => Wakeup::RestartDue,
             Ok(()) = async { lease.as_mut().expect("guarded").changed().await }, if lease.is_some() => Wakeup::Lease,
-            () = clock.sleep(look), if running => Wakeup::Poll,
+            () = clock.sleep(until_poll), if running => Wakeup::Poll,
             () = clock.sleep(FETCH_PROGRESS_INTERVAL), if self.starting.is_some() && self.spec.artifact.is_some() => Wakeup::Fetching,
         }
     }
@@ -368,10 +343,10 @@ impl Worker {
             // The next agent finds the ended run and starts it again.
             return self.ctx.ledger.record(self.alloc.id, None);
         }
-        let lacking = || self.resize_error.clone().or_else(|| self.render_error.clone());
+        let lacking = || self.resize_error.clone().or_else(|| self.files.render_error.clone());
         let state = self.final_state.as_ref().unwrap_or(self.machine.state());
         let stops = matches!(state, State::Ending { goal: Goal::Stop, .. } | State::Stopped { .. });
-        let (phase, reason) = match status::describe(state, self.running_reason.clone().or_else(lacking)) {
+        let (phase, reason) = match status::describe(state, self.health.running_reason.clone().or_else(lacking)) {
             (_, Some(last)) if self.final_state.is_some() && !self.machine.is_final() => {
                 (Phase::Stopping, Some(Reason::AfterStopRuns { last: Box::new(last) }))
             }
@@ -392,7 +367,7 @@ impl Worker {
             self.status.pid = None;
             self.status.started_at = None;
         }
-        if !self.failed_since_ready && stops {
+        if !self.health.failed_since_ready && stops {
             self.status.last_lines = vec![];
         }
         if self.ctx.reports.publish(&mut self.status) {
@@ -416,7 +391,7 @@ impl Worker {
     /// Detaches from the run and leaves it alive. Any start in progress has already finished, so the next agent finds a
     /// complete run.
     async fn detached(&mut self) {
-        self.probes = None;
+        self.health.probes = None;
         while self.cleaning.next().await.is_some() {}
     }
 

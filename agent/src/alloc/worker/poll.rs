@@ -29,62 +29,76 @@ const POLLS_PER_LIMIT_CHECK: u32 = 3;
 /// Polls between log compression passes.
 const POLLS_PER_LOG_COMPACTION: u32 = 12;
 
+/// Schedule and counters of the periodic checks.
+#[derive(Default)]
+pub(super) struct PollState {
+    /// Time of the next poll. Absolute, so that other wakeups do not postpone it.
+    pub(super) next_at: Duration,
+    /// Time of the next volume usage measurement.
+    next_volume_check_at: Duration,
+    count: u32,
+    /// Log lines that the run had dropped at the last poll.
+    pub(super) dropped_lines: u64,
+    polls_without_drops: u32,
+}
+
 impl Worker {
     /// Checks for dropped log lines and driver-reported problems, and retries pending limit changes.
     pub(super) async fn poll_run(&mut self) {
-        self.next_poll_at = self.ctx.runtime.env.clock.monotonic() + POLL_INTERVAL;
+        self.polling.next_at = self.ctx.runtime.env.clock.monotonic() + POLL_INTERVAL;
         if self.resize_error.is_some() {
             self.apply_limits().await;
         }
-        if self.refresh_deferred {
+        if self.files.refresh_deferred {
             self.refresh_files().await;
         }
         let Some(run) = self.run.clone() else { return };
         match run.degraded_reason() {
-            Some(trouble) => self.running_reason = Some(trouble),
+            Some(trouble) => self.health.running_reason = Some(trouble),
             // The next readiness result restores the readiness reason.
-            None if matches!(self.running_reason, Some(Reason::EngineDown { .. })) => {
-                self.running_reason = (!self.status.ready).then_some(Reason::Starting);
+            None if matches!(self.health.running_reason, Some(Reason::EngineDown { .. })) => {
+                self.health.running_reason = (!self.status.ready).then_some(Reason::Starting);
             }
             None => {}
         }
         self.check_listening_ports(Arc::clone(&run)).await;
-        self.poll_count = self.poll_count.wrapping_add(1);
-        if self.poll_count.is_multiple_of(POLLS_PER_LOG_COMPACTION) {
+        self.polling.count = self.polling.count.wrapping_add(1);
+        if self.polling.count.is_multiple_of(POLLS_PER_LOG_COMPACTION) {
             self.compact_logs(run.attempt()).await;
         }
         let found = Arc::clone(&run);
-        if self.poll_count.is_multiple_of(POLLS_PER_LIMIT_CHECK) && run_blocking(move || is_outside_cgroup(&*found)).await == Some(true) {
+        if self.polling.count.is_multiple_of(POLLS_PER_LIMIT_CHECK) && run_blocking(move || is_outside_cgroup(&*found)).await == Some(true)
+        {
             let why = "somebody moved it out of its control group".to_owned();
             let reason = Reason::LimitNotEnforceable { what: "its limits".to_owned(), why };
             tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting it");
             return self.feed(Event::LivenessFailed { attempt: run.attempt(), reason }).await;
         }
-        if self.poll_count.is_multiple_of(POLLS_PER_LIMIT_CHECK)
+        if self.polling.count.is_multiple_of(POLLS_PER_LIMIT_CHECK)
             && let Some(limits) = self.status.limits.filter(|_| self.resize_error.is_none())
             && self.driver.has_drifted(self.alloc.id, run.attempt(), limits).await
         {
             tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, "somebody changed its limits: setting them again");
             self.resize_error = self.driver.resize(self.alloc.id, run.attempt(), limits).await.err();
         }
-        if self.spec.placement.disk.0 > 0 && self.poll_count.is_multiple_of(POLLS_PER_DISK_CHECK) {
+        if self.spec.placement.disk.0 > 0 && self.polling.count.is_multiple_of(POLLS_PER_DISK_CHECK) {
             self.check_disk_usage(Arc::clone(&run)).await;
         }
-        if !self.spec.placement.volumes.is_empty() && self.ctx.runtime.env.clock.monotonic() >= self.next_volume_check_at {
+        if !self.spec.placement.volumes.is_empty() && self.ctx.runtime.env.clock.monotonic() >= self.polling.next_volume_check_at {
             self.check_volume_usage().await;
         }
         let Some(dropped_lines) = run_blocking(move || run.dropped_lines()).await else { return };
-        if dropped_lines > self.dropped_lines {
-            self.dropped_lines = dropped_lines;
-            self.polls_without_drops = 0;
-            if self.running_reason.is_none() || matches!(self.running_reason, Some(Reason::LogDiskFull { .. })) {
+        if dropped_lines > self.polling.dropped_lines {
+            self.polling.dropped_lines = dropped_lines;
+            self.polling.polls_without_drops = 0;
+            if self.health.running_reason.is_none() || matches!(self.health.running_reason, Some(Reason::LogDiskFull { .. })) {
                 let path = self.ctx.allocs_dir.display().to_string();
-                self.running_reason = Some(Reason::LogDiskFull { path, dropped_lines });
+                self.health.running_reason = Some(Reason::LogDiskFull { path, dropped_lines });
             }
-        } else if matches!(self.running_reason, Some(Reason::LogDiskFull { .. })) {
-            self.polls_without_drops += 1;
-            if self.polls_without_drops >= POLLS_TO_CLEAR_LOG_LOSS {
-                self.running_reason = None;
+        } else if matches!(self.health.running_reason, Some(Reason::LogDiskFull { .. })) {
+            self.polling.polls_without_drops += 1;
+            if self.polling.polls_without_drops >= POLLS_TO_CLEAR_LOG_LOSS {
+                self.health.running_reason = None;
             }
         }
     }
@@ -92,11 +106,11 @@ impl Worker {
     /// Updates the listening ports of an allocation that is not ready. A probe reports the same failure only once, but
     /// the program may start listening later.
     async fn check_listening_ports(&mut self, run: Arc<dyn Run>) {
-        if !matches!(self.running_reason, Some(Reason::NotReady { port: Some(_), .. })) {
+        if !matches!(self.health.running_reason, Some(Reason::NotReady { port: Some(_), .. })) {
             return;
         }
         let Some(found) = run_blocking(move || ports::listening(&run.pids())).await else { return };
-        if let Some(Reason::NotReady { listening, .. }) = &mut self.running_reason
+        if let Some(Reason::NotReady { listening, .. }) = &mut self.health.running_reason
             && *listening != found
         {
             *listening = found;
@@ -121,16 +135,16 @@ impl Worker {
         let (limit, attempt) = (self.spec.placement.disk, run.attempt());
         let Some(used) = run_blocking(move || run.disk_used()).await.flatten() else { return };
         let reason = Reason::OverDisk { used, limit };
-        let reported = matches!(self.running_reason, Some(Reason::OverDisk { .. }));
+        let reported = matches!(self.health.running_reason, Some(Reason::OverDisk { .. }));
         if used > limit {
             tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting it");
             self.feed(Event::LivenessFailed { attempt, reason }).await;
         } else if used.0 / 9 >= limit.0 / 10 {
-            if self.running_reason.is_none() || reported {
-                self.running_reason = Some(reason);
+            if self.health.running_reason.is_none() || reported {
+                self.health.running_reason = Some(reason);
             }
         } else if reported {
-            self.running_reason = None;
+            self.health.running_reason = None;
         }
     }
 
@@ -140,11 +154,11 @@ impl Worker {
         let began = self.ctx.runtime.env.clock.monotonic();
         let Some((all, full)) = run_blocking(move || volumes::measure(&dir, &alloc, &spec)).await else { return };
         let now = self.ctx.runtime.env.clock.monotonic();
-        self.next_volume_check_at = now + VOLUME_CHECK_INTERVAL.max(now.saturating_sub(began) * VOLUME_CHECK_BACKOFF_FACTOR);
+        self.polling.next_volume_check_at = now + VOLUME_CHECK_INTERVAL.max(now.saturating_sub(began) * VOLUME_CHECK_BACKOFF_FACTOR);
         self.status.volumes = all;
-        let reported = matches!(self.running_reason, Some(Reason::VolumeFull { .. }));
-        if self.running_reason.is_none() || reported {
-            self.running_reason = full
+        let reported = matches!(self.health.running_reason, Some(Reason::VolumeFull { .. }));
+        if self.health.running_reason.is_none() || reported {
+            self.health.running_reason = full
                 .and_then(|VolumeUsage { name, used, size, .. }| Some(Reason::VolumeFull { volume: name.to_string(), used, size: size? }));
         }
     }

@@ -22,9 +22,9 @@ impl Worker {
         match action {
             Action::Start { attempt } => {
                 self.attempt = attempt;
-                self.running_reason = None;
+                self.health.running_reason = None;
                 (self.status.limits, self.resize_error) = (Some(self.spec.resources), None);
-                (self.pending_restart, self.render_error) = (None, None);
+                (self.files.pending_restart, self.files.render_error) = (None, None);
                 self.cancel_start = CancellationToken::new();
                 if self.final_state.is_some() {
                     self.persist_after_stop().await;
@@ -36,7 +36,7 @@ impl Worker {
             }
             Action::Stop { attempt } => {
                 let Some(run) = self.run.clone().filter(|r| r.attempt() == attempt) else { return };
-                self.probes = None;
+                self.health.probes = None;
                 let (signal, grace) = (signal_number(&self.spec.stop.signal), self.spec.stop.grace);
                 let alloc = self.alloc.id;
                 match &self.spec.inside.before_stop {
@@ -92,7 +92,7 @@ impl Worker {
         }
         let (driver, files, clock) = (Arc::clone(&self.driver), Arc::clone(&self.ctx.files), Arc::clone(&self.ctx.runtime.env.clock));
         let stop = if self.final_state.is_none() { self.stop.clone() } else { CancellationToken::new() };
-        let renewals = self.lease.as_ref().map(|(renewals, _)| renewals.clone());
+        let renewals = self.lease.as_ref().map(|lease| lease.renewals.clone());
         Box::pin(async move {
             let needed = async {
                 let made = files.render_for_start(&request.alloc, &request.spec, attempt, &*clock).await.map_err(StartError::retryable)?;
@@ -131,7 +131,7 @@ impl Worker {
                 let (attempt, jitter) = (self.attempt, self.ctx.runtime.env.random_fraction());
                 self.remove_files(attempt);
                 if self.final_state.is_none() {
-                    self.failed_since_ready = true;
+                    self.health.failed_since_ready = true;
                     self.status.last_lines = self.last_lines(attempt).await;
                 }
                 self.feed(Event::StartFailed { attempt, reason, elsewhere, jitter }).await;
@@ -147,12 +147,12 @@ impl Worker {
         let copy = self.final_state.is_none().then_some(&run);
         (self.status.pid, self.status.started_at) = (copy.map(|run| run.pid()), copy.map(|run| run.started_at()));
         self.status.unenforced = run.unenforced();
-        self.dropped_lines = 0;
+        self.polling.dropped_lines = 0;
         let ready = ready || self.spec.health.readiness.is_none();
-        self.running_reason = (!ready).then_some(Reason::Starting);
+        self.health.running_reason = (!ready).then_some(Reason::Starting);
         self.set_ready(ready);
-        self.next_poll_at = self.ctx.runtime.env.clock.monotonic() + POLL_INTERVAL;
-        self.probes = Some(self.start_probes(&run, ready));
+        self.polling.next_at = self.ctx.runtime.env.clock.monotonic() + POLL_INTERVAL;
+        self.health.probes = Some(self.start_probes(&run, ready));
         if let (Some(metrics), Some(files)) = (&self.ctx.metrics, run.group_files()) {
             metrics.watch(self.alloc.id, files);
         }
@@ -168,7 +168,7 @@ impl Worker {
         self.run = None;
         self.followed = None;
         self.ctx.run_registry.remove(self.alloc.id);
-        self.probes = None;
+        self.health.probes = None;
         if let Some(metrics) = &self.ctx.metrics {
             metrics.forget(self.alloc.id);
         }
@@ -179,7 +179,7 @@ impl Worker {
     pub(super) async fn finish_run(&mut self, attempt: u32, newest: u32, ended: RunEnd) {
         tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, attempt, reason = %ended.reason, "ended");
         self.record_exit(attempt, &ended).await;
-        self.failed_since_ready |= !matches!(self.machine.state(), State::Ending { goal: Goal::Stop, .. });
+        self.health.failed_since_ready |= !matches!(self.machine.state(), State::Ending { goal: Goal::Stop, .. });
         let jitter = self.ctx.runtime.env.random_fraction();
         self.feed(Event::Ended { attempt: newest, reason: ended.reason, jitter }).await;
         failpoint::hit("agent.stopped");
