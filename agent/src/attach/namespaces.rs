@@ -98,9 +98,7 @@ mod tests {
 
     #[test]
     fn file_thread_is_not_root_and_cannot_be_killed_by_workload() {
-        if !rustix::process::geteuid().is_root() {
-            return; // only root can assume other credentials
-        }
+        assert!(rustix::process::geteuid().is_root(), "this test needs root: it assumes the credentials of another user");
         let rights = Credentials { uid: 60_001, gid: 60_002, groups: vec![], capabilities: CapabilitySet::empty() };
         let looked = std::thread::spawn(move || {
             rights.apply().unwrap();

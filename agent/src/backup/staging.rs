@@ -425,7 +425,7 @@ pub(super) mod tests {
 
     /// An existing volume, a new volume and a host directory.
     const NAMES: [&str; 3] = ["data", "more", "@srv@site"];
-    /// Environment variable with the root directory for [`agent_that_dies`].
+    /// Environment variable with the root directory. It is set only in the child process.
     const ROOT: &str = "OPTIMUS_TEST_RESTORE";
 
     fn staging_in(root: &Path) -> Staging {
@@ -448,11 +448,9 @@ pub(super) mod tests {
         ["volumes/data", "volumes/more", "srv/site"].map(|at| fs::read_to_string(root.join(at).join("file")).unwrap_or_default())
     }
 
-    /// Not a test: the child process that commits or undoes a restore.
-    #[test]
-    fn agent_that_dies() {
-        let Ok(root) = env::var(ROOT) else { return };
-        let staging = staging_in(Path::new(&root));
+    /// The work of the child process: commits the restore if it is staged, and otherwise undoes it.
+    fn commit_or_undo(root: &Path) {
+        let staging = staging_in(root);
         if staging.dir().exists() { staging.commit() } else { staging.undo() }.unwrap();
     }
 
@@ -464,9 +462,10 @@ pub(super) mod tests {
         recover_interrupted_swap(&volumes, &|_, path| Ok(root.join(path.trim_start_matches('/'))));
     }
 
+    /// Re-executes the current test as a child process with a failpoint at `step`. Returns whether it was killed there.
     fn is_killed_at(step: u32, root: &Path) -> bool {
         let mut agent = Command::new(env::current_exe().unwrap());
-        agent.args(["--exact", "backup::staging::tests::agent_that_dies"]).env(ROOT, root).stdout(Stdio::null());
+        agent.args(["--exact", std::thread::current().name().unwrap()]).env(ROOT, root).stdout(Stdio::null());
         let status = agent.env(failpoint::FAILPOINTS_ENV, format!("{RESTORE_STEP}=kill@{step}")).status().unwrap();
         assert!(status.success() || status.signal() == Some(libc::SIGKILL), "{status}");
         !status.success()
@@ -474,6 +473,9 @@ pub(super) mod tests {
 
     #[test]
     fn kill_at_any_step_of_a_restore_or_undo_loses_nothing() {
+        if let Ok(root) = env::var(ROOT) {
+            return commit_or_undo(Path::new(&root));
+        }
         let (old, new) = (["old", "", "old"], ["new"; 3]);
         for (is_undone, is_given_up) in [(false, false), (true, false), (false, true), (true, true)] {
             for step in 1.. {

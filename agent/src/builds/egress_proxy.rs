@@ -189,7 +189,10 @@ mod tests {
     #[tokio::test]
     async fn dns_is_forwarded_over_ipv4_and_ipv6() {
         for address in ["127.0.0.1:0", "[::1]:0"] {
-            let Ok(resolver) = UdpSocket::bind(address).await else { continue }; // a host without IPv6
+            let resolver = match UdpSocket::bind(address).await {
+                Err(_) if address.starts_with('[') => continue, // a host without IPv6
+                bound => bound.unwrap(),
+            };
             let at = resolver.local_addr().unwrap();
             let answer = async {
                 let mut question = [0; 8];

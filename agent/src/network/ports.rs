@@ -119,7 +119,10 @@ mod tests {
     #[test]
     fn a_listener_on_any_address_takes_the_port_and_is_named() {
         for address in ["127.0.0.1:0", "0.0.0.0:0", "[::]:0"] {
-            let Ok(listener) = TcpListener::bind(address) else { continue }; // a host without IPv6
+            let listener = match TcpListener::bind(address) {
+                Err(_) if address.starts_with('[') => continue, // a host without IPv6
+                bound => bound.unwrap(),
+            };
             let port = listener.local_addr().unwrap().port();
             assert!(!is_free(port).unwrap(), "{address}");
             let holder = holder(port).unwrap();
