@@ -22,7 +22,6 @@ mod ports;
 mod procfile;
 mod project_toml;
 mod python;
-mod python_app;
 mod rust;
 mod site;
 mod tree;

@@ -6,9 +6,9 @@ use std::sync::LazyLock;
 use regex::Regex;
 use toml::{Table, Value};
 
-use super::python::{Dependencies, MAINS};
-use super::tree::SourceTree;
-use super::{DetectError, Draft, Health, MORE_MEMORY, Port, port_of};
+use super::{Dependencies, MAINS};
+use crate::tree::SourceTree;
+use crate::{DetectError, Draft, Health, MORE_MEMORY, Port, port_of};
 
 fn pattern(text: &str) -> Regex {
     Regex::new(text).expect("a pattern of ours, used by the corpus")
@@ -133,7 +133,7 @@ pub(super) fn start(tree: &SourceTree<'_>, project: &Table, all: &Dependencies, 
         let mut files = tree.files("");
         files.retain(|name| name.ends_with(".py") && name != "setup.py");
         draft.no_start = Some(match files.as_slice() {
-            [] => DetectError::new("this is a Python project, but there is no program in it", super::START_HINT),
+            [] => DetectError::new("this is a Python project, but there is no program in it", crate::START_HINT),
             [one, ..] => DetectError::new(
                 format!("this is a Python project, but which file starts it? There is {}", files.join(", ")),
                 format!("call it main.py, or add a Procfile with a line `web: python {one}`"),
@@ -206,7 +206,7 @@ fn serve_dashboard(tree: &SourceTree<'_>, framework: &str, draft: &mut Draft) {
     files.sort_by_key(|name| MAINS.iter().position(|main| main == name).unwrap_or(MAINS.len()));
     let Some(file) = files.into_iter().find(imports) else {
         draft.no_start =
-            Some(DetectError::new(format!("{framework} is among the dependencies, but no file at the root imports it"), super::START_HINT));
+            Some(DetectError::new(format!("{framework} is among the dependencies, but no file at the root imports it"), crate::START_HINT));
         return;
     };
     if framework == "streamlit" {

@@ -1,4 +1,6 @@
-//! Detects a Python project's package manager and dependencies. `python_app` decides what to start.
+//! Detects a Python project's package manager and dependencies. [`app`] decides what to start.
+
+mod app;
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -7,7 +9,7 @@ use regex::Regex;
 use toml::{Table, Value};
 
 use super::tree::SourceTree;
-use super::{AtRun, DetectError, Draft, python_app, versions};
+use super::{AtRun, DetectError, Draft, versions};
 
 /// Common entry-point files, most likely first.
 pub(super) const MAINS: [&str; 10] =
@@ -238,7 +240,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     if locks.is_empty() && manager != Manager::Pip {
         draft.notes.push("there is no lock file, so each build may take other versions".into());
     }
-    python_app::start(tree, &project, &all, draft);
+    app::start(tree, &project, &all, draft);
     Ok(())
 }
 
