@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use optimus_common::WorkloadKey;
-use optimus_common::backup::directory;
+use optimus_common::spec::backup::directory;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 
 use crate::node::config::AllowedDirectories;

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use optimus_common::build::{BuildRequest, BuildUpdate};
-use optimus_common::protocol::{BuildLogRequest, LogChunk};
+use optimus_common::protocol::{BuildLogRequest, BuildRequest, BuildUpdate, LogChunk};
 use tokio::sync::mpsc;
 
 use crate::builds::Builds;

@@ -10,9 +10,9 @@ use futures_util::future::BoxFuture;
 use optimus_common::AllocId;
 use optimus_common::attach::{AttachExit, AttachRequest};
 use optimus_common::backup::{BackupEvent, BackupRequest};
-use optimus_common::build::{BuildRequest, BuildUpdate};
 use optimus_common::protocol::{
-    BuildLogRequest, DesiredSetFrame, LogChunk, LogRequest, NodeFingerprint, Report, RepositoryServe, ServiceList, VolumeDeleteRequest,
+    BuildLogRequest, BuildRequest, BuildUpdate, DesiredSetFrame, LogChunk, LogRequest, NodeFingerprint, Report, RepositoryServe,
+    ServiceList, VolumeDeleteRequest,
 };
 use optimus_common::spec::WorkloadSpec;
 use optimus_host::transport::{FrameReader, FrameWriter};
