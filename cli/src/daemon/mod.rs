@@ -119,7 +119,7 @@ pub async fn agent(config: AgentConfig) -> anyhow::Result<()> {
     println!("Optimus agent {} on {name}, node {}", env!("CARGO_PKG_VERSION"), identity.node);
     println!("  data         {}", config.data_dir.display());
     let shutdown = CancellationToken::new();
-    let link = tokio::spawn(link::run(identity, agent.request_handler(), env, shutdown.child_token()));
+    let link = tokio::spawn(link::run(identity, agent.handlers(), env, shutdown.child_token()));
     let ended = shutdown_signal().await;
     shutdown.cancel();
     let _ = link.await;

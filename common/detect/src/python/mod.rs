@@ -1,0 +1,334 @@
+//! Detects a Python project's package manager and dependencies. [`app`] decides what to start.
+
+mod app;
+
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
+use regex::Regex;
+use toml::{Table, Value};
+
+use super::tree::SourceTree;
+use super::{AtRun, DetectError, Draft, versions};
+
+/// Common entry-point files, most likely first.
+pub(super) const MAINS: [&str; 10] =
+    ["main.py", "app.py", "server.py", "wsgi.py", "asgi.py", "start.py", "run.py", "bot.py", "hello.py", "__main__.py"];
+const MANIFESTS: [&str; 10] = [
+    "requirements.txt",
+    "pyproject.toml",
+    "Pipfile",
+    "uv.lock",
+    "poetry.lock",
+    "pdm.lock",
+    "Pipfile.lock",
+    "setup.py",
+    "setup.cfg",
+    "manage.py",
+];
+/// Maximum number of requirements files that are followed through includes.
+const INCLUDES_MAX: usize = 20;
+
+static NAME: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"^[A-Za-z0-9][A-Za-z0-9._-]*").expect("a pattern of ours, used by the corpus"));
+
+/// The project's dependencies by normalized name, and the files that declare them.
+#[derive(Default)]
+pub(super) struct Dependencies {
+    names: BTreeSet<String>,
+    /// The files that determine what is installed.
+    files: Vec<String>,
+    /// Whether part of the source itself is installed, so that any change to it matters.
+    installs_source: bool,
+    /// The main file that declares them, for messages.
+    pub from: String,
+}
+
+impl Dependencies {
+    pub fn has(&self, name: &str) -> bool {
+        self.names.contains(name)
+    }
+
+    /// Returns the first of `names` that is a dependency.
+    pub fn first<'n>(&self, names: &[&'n str]) -> Option<&'n str> {
+        names.iter().copied().find(|name| self.has(name))
+    }
+
+    /// Adds a requirement such as `uvicorn[standard]>=0.30 ; python_version > "3.8"`.
+    fn add(&mut self, requirement: &str) {
+        let requirement = requirement.trim();
+        let Some(name) = NAME.find(requirement) else { return };
+        let plain = normalize_name(name.as_str());
+        // FastAPI's `standard` extra includes uvicorn.
+        if plain == "fastapi" && requirement[name.end()..].trim_start().starts_with("[") && requirement.contains("standard") {
+            self.names.insert("uvicorn".into());
+        }
+        self.names.insert(plain);
+    }
+
+    /// Reads a requirements file and its includes.
+    fn read(&mut self, tree: &SourceTree<'_>, path: &str) {
+        if self.files.len() >= INCLUDES_MAX || self.files.iter().any(|known| known == path) {
+            return;
+        }
+        let Some(text) = tree.text(path) else { return };
+        self.files.push(path.to_owned());
+        for line in text.replace("\\\n", " ").lines() {
+            let line = line.split(" #").next().unwrap_or("").trim();
+            let words: Vec<&str> = line.split([' ', '=']).filter(|word| !word.is_empty()).collect();
+            match words.as_slice() {
+                [] => {}
+                [first, ..] if first.starts_with('#') => {}
+                ["-r" | "--requirement" | "-c" | "--constraint", other, ..] => {
+                    let dir = path.rsplit_once('/').map_or(String::new(), |(dir, _)| format!("{dir}/"));
+                    let other = format!("{dir}{}", other.trim_start_matches("./"));
+                    self.read(tree, &other);
+                }
+                ["-e" | "--editable", ..] => self.installs_source = true,
+                [first, ..] if first.starts_with('-') => {}
+                [first, ..] if first.starts_with(['.', '/']) || line.contains("file:") => self.installs_source = true,
+                _ => self.add(line),
+            }
+        }
+    }
+}
+
+fn normalize_name(name: &str) -> String {
+    name.to_lowercase().replace(['_', '.'], "-")
+}
+
+/// The package manager, chosen by its lock file or its configuration.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Manager {
+    Pip,
+    Uv,
+    Poetry,
+    Pdm,
+    Pipenv,
+}
+
+const LOCKS: [(&str, Manager); 4] =
+    [("uv.lock", Manager::Uv), ("poetry.lock", Manager::Poetry), ("pdm.lock", Manager::Pdm), ("Pipfile.lock", Manager::Pipenv)];
+
+pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
+    // A single script beside package.json does not make a Python project.
+    tree.first(&MANIFESTS).or_else(|| tree.first(&MAINS).filter(|_| !tree.has("package.json"))).map(str::to_owned)
+}
+
+/// Detects a typo such as `requirments.txt` when there is no other dependency manifest.
+pub(super) fn misspelt(tree: &SourceTree<'_>) -> Option<DetectError> {
+    if tree.first(&MANIFESTS[..7]).is_some() {
+        return None;
+    }
+    let near = |name: &String| {
+        let plain = name.to_lowercase().replace(['_', '-', ' '], "");
+        let is_other = matches!(name.as_str(), "requirements.in");
+        !is_other
+            && (strsim::damerau_levenshtein(&plain, "requirements.txt") <= 2 || plain == "requirements" || plain == "requirements.txt.txt")
+    };
+    let name = tree.files("").into_iter().find(near)?;
+    let quoted = if name.contains(' ') { format!("\"{name}\"") } else { name.clone() };
+    Some(DetectError::new(
+        format!("`{name}` is not read; the file is called requirements.txt"),
+        format!("rename it: mv {quoted} requirements.txt"),
+    ))
+}
+
+fn table(tree: &SourceTree<'_>, path: &str) -> Result<Table, DetectError> {
+    let text = tree.text(path).unwrap_or_default();
+    text.parse::<Table>().map_err(|error| {
+        let line = error.span().map_or(1, |span| text[..span.start.min(text.len())].lines().count().max(1));
+        let why = error.message().lines().next().unwrap_or("").to_owned();
+        DetectError::new(format!("{path} cannot be read, line {line}: {why}"), "correct it; it must be TOML")
+    })
+}
+
+fn value_at<'t>(table: &'t Table, path: &[&str]) -> Option<&'t Value> {
+    let (first, rest) = path.split_first()?;
+    rest.iter().try_fold(table.get(*first)?, |value, key| value.get(*key))
+}
+
+fn texts(value: Option<&Value>) -> Vec<String> {
+    value.and_then(Value::as_array).into_iter().flatten().filter_map(|v| v.as_str().map(str::to_owned)).collect()
+}
+
+/// Returns the requested Python version and its source. A pin takes precedence over a range.
+fn version(tree: &SourceTree<'_>, project: &Table, pipfile: &Table) -> (Option<String>, String) {
+    let first = |text: String| text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#')).unwrap_or("").to_owned();
+    if let Some(text) = tree.text(".python-version") {
+        return (versions::pin(&first(text), 2), ".python-version".into());
+    }
+    if let Some((text, file)) = versions::from_version_manager(tree, &["python"]) {
+        return (versions::pin(&text, 2), file.into());
+    }
+    if let Some(text) = tree.text("runtime.txt") {
+        return (versions::pin(first(text).trim_start_matches("python-"), 2), "runtime.txt".into());
+    }
+    let of_pipfile = ["python_full_version", "python_version"].iter().find_map(|key| value_at(pipfile, &["requires", key])?.as_str());
+    if let Some(text) = of_pipfile {
+        return (versions::pin(text, 2), "Pipfile".into());
+    }
+    let asked =
+        value_at(project, &["project", "requires-python"]).or_else(|| value_at(project, &["tool", "poetry", "dependencies", "python"]));
+    match asked.and_then(Value::as_str) {
+        Some(text) => (versions::range(text), "pyproject.toml".into()),
+        None => (None, "nothing asks for one".into()),
+    }
+}
+
+pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
+    let project = if tree.has("pyproject.toml") { table(tree, "pyproject.toml")? } else { Table::new() };
+    let pipfile = if tree.has("Pipfile") { table(tree, "Pipfile")? } else { Table::new() };
+    let locks: Vec<&(&str, Manager)> = LOCKS.iter().filter(|(lock, _)| tree.has(lock)).collect();
+    if let [(one, _), (other, _), ..] = locks.as_slice() {
+        return Err(DetectError::new(
+            format!("{one} and {other} are lock files of two package managers, and only one of them can be right"),
+            format!("delete the one you do not use: rm {other}"),
+        ));
+    }
+    let poetry = value_at(&project, &["tool", "poetry"]).is_some();
+    let requirements = tree.has("requirements.txt");
+    let (manager, because) = match locks.first() {
+        Some((lock, manager)) => (*manager, (*lock).to_owned()),
+        None if requirements => (Manager::Pip, "requirements.txt".into()),
+        None if value_at(&project, &["tool", "uv"]).is_some() => (Manager::Uv, "[tool.uv] in pyproject.toml".into()),
+        None if poetry => (Manager::Poetry, "[tool.poetry] in pyproject.toml".into()),
+        None if value_at(&project, &["tool", "pdm"]).is_some() => (Manager::Pdm, "[tool.pdm] in pyproject.toml".into()),
+        None if tree.has("Pipfile") => (Manager::Pipenv, "Pipfile".into()),
+        None => (Manager::Pip, marker_file(tree).unwrap_or_default()),
+    };
+    let mut all = Dependencies::default();
+    if manager == Manager::Pip && !requirements {
+        // A misspelt file matters only in this case.
+        if let Some(error) = misspelt(tree) {
+            return Err(error);
+        }
+    }
+    if requirements {
+        all.read(tree, "requirements.txt");
+        all.from = "requirements.txt".into();
+    }
+    let listed = texts(value_at(&project, &["project", "dependencies"]));
+    listed.iter().for_each(|one| all.add(one));
+    for path in [&["tool", "poetry", "dependencies"][..], &["packages"]] {
+        let from = if path.len() == 1 { &pipfile } else { &project };
+        for (name, value) in value_at(from, path).and_then(Value::as_table).into_iter().flatten() {
+            all.installs_source |= value.get("path").is_some();
+            let extras = texts(value.get("extras")).join(",");
+            all.add(&format!("{name}[{extras}]"));
+        }
+    }
+    if all.from.is_empty() || !locks.is_empty() {
+        all.from = if tree.has("Pipfile") && manager == Manager::Pipenv { "Pipfile" } else { "pyproject.toml" }.into();
+    }
+    if requirements && manager != Manager::Pip {
+        draft.notes.push(format!("requirements.txt is not used: {because} says more"));
+    }
+
+    draft.title = "Python".into();
+    let (version, version_because) = version(tree, &project, &pipfile);
+    // Installed packages are tied to one minor version.
+    draft.tool("python", version, &version_because, AtRun::SameMinor);
+    draft.run_env(&[
+        ("PYTHONDONTWRITEBYTECODE", "1"),
+        ("PYTHONFAULTHANDLER", "1"),
+        ("PYTHONHASHSEED", "random"),
+        ("PYTHONUNBUFFERED", "1"),
+    ]);
+    draft.build.path.push(".venv/bin".into());
+    let packaged = project.contains_key("build-system");
+    install(tree, draft, manager, &because, &all, &listed, packaged);
+    if locks.is_empty() && manager != Manager::Pip {
+        draft.notes.push("there is no lock file, so each build may take other versions".into());
+    }
+    app::start(tree, &project, &all, draft);
+    Ok(())
+}
+
+fn install(
+    tree: &SourceTree<'_>,
+    draft: &mut Draft,
+    manager: Manager,
+    because: &str,
+    all: &Dependencies,
+    listed: &[String],
+    packaged: bool,
+) {
+    const DEPENDENCIES: &str = "dependencies";
+    let versions = [".python-version", "runtime.txt", ".tool-versions"].into_iter().filter(|file| tree.has(file)).map(str::to_owned);
+    // The virtual environment is cached for as long as these files are unchanged.
+    let keyed = |draft: &mut Draft, files: &[&str]| {
+        let files = files.iter().filter(|file| tree.has(file)).map(|file| (*file).to_owned());
+        draft.keyed_cache(DEPENDENCIES, ".venv", files.chain(versions.clone()).collect());
+        Some(DEPENDENCIES)
+    };
+    match manager {
+        Manager::Pip => {
+            draft.build_env(&[("PIP_DISABLE_PIP_VERSION_CHECK", "1"), ("PIP_NO_INPUT", "1")]);
+            let venv = ["python3", "-m", "venv", ".venv"];
+            let files: Vec<&str> = all.files.iter().map(String::as_str).collect();
+            if !files.is_empty() {
+                let fills = if all.installs_source { None } else { keyed(draft, &files) };
+                draft.step_that_fills(fills, "install", because, &venv);
+                draft.step_that_fills(fills, "install", because, &["pip", "install", "-r", "requirements.txt"]);
+            } else if packaged || tree.has("setup.py") {
+                draft.step("install", because, &venv);
+                draft.step("install", because, &["pip", "install", "."]);
+            } else if !listed.is_empty() {
+                // An application rather than a package: install its dependencies and run it in place.
+                let fills = keyed(draft, &["pyproject.toml"]);
+                draft.step_that_fills(fills, "install", because, &venv);
+                let argv: Vec<&str> = ["pip", "install"].into_iter().chain(listed.iter().map(String::as_str)).collect();
+                draft.step_that_fills(fills, "install", because, &argv);
+            } else {
+                draft.build.path.clear();
+                return;
+            }
+            draft.cache("packages", ".cache/pip");
+        }
+        Manager::Uv => {
+            draft.tool("uv", None, because, AtRun::No);
+            // Use the node's Python, because one that uv downloads would be missing at run time.
+            draft.build_env(&[("UV_PYTHON_DOWNLOADS", "never"), ("UV_LINK_MODE", "copy"), ("UV_COMPILE_BYTECODE", "1")]);
+            let locked = tree.has("uv.lock");
+            let sync = if locked { vec!["uv", "sync", "--locked", "--no-dev"] } else { vec!["uv", "sync", "--no-dev"] };
+            let with = |more: &[&'static str]| sync.iter().copied().chain(more.iter().copied()).collect::<Vec<_>>();
+            let fills = if locked && !all.installs_source { keyed(draft, &["uv.lock", "pyproject.toml"]) } else { None };
+            draft.step_that_fills(fills, "install", because, &with(&["--no-install-project"]));
+            if packaged {
+                draft.step("package", "[build-system] in pyproject.toml", &with(&["--no-editable"]));
+            }
+            draft.cache("packages", ".cache/uv");
+        }
+        Manager::Poetry => {
+            draft.tool("poetry", None, because, AtRun::No);
+            draft.build_env(&[("POETRY_VIRTUALENVS_IN_PROJECT", "true")]);
+            let fills =
+                if tree.has("poetry.lock") && !all.installs_source { keyed(draft, &["poetry.lock", "pyproject.toml"]) } else { None };
+            let argv = ["poetry", "install", "--no-interaction", "--no-ansi", "--only", "main", "--no-root"];
+            draft.step_that_fills(fills, "install", because, &argv);
+            draft.cache("packages", ".cache/pypoetry");
+        }
+        Manager::Pdm => {
+            draft.tool("pdm", None, because, AtRun::No);
+            draft.build_env(&[("PDM_CHECK_UPDATE", "false")]);
+            let locked = tree.has("pdm.lock");
+            let argv: &[&str] = if locked {
+                &["pdm", "install", "--check", "--prod", "--no-editable"]
+            } else {
+                &["pdm", "install", "--prod", "--no-editable"]
+            };
+            draft.step("install", because, argv);
+            draft.cache("packages", ".cache/pdm");
+        }
+        Manager::Pipenv => {
+            draft.tool("pipenv", None, because, AtRun::No);
+            draft.build_env(&[("PIPENV_VENV_IN_PROJECT", "1")]);
+            let locked = tree.has("Pipfile.lock");
+            let fills = if locked && !all.installs_source { keyed(draft, &["Pipfile.lock", "Pipfile"]) } else { None };
+            let argv: &[&str] =
+                if locked { &["pipenv", "install", "--deploy", "--ignore-pipfile"] } else { &["pipenv", "install", "--skip-lock"] };
+            draft.step_that_fills(fills, "install", because, argv);
+            draft.cache("packages", ".cache/pipenv");
+        }
+    }
+}
