@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use optimus_agent::launcher::jar;
+use optimus_detect::jar;
 
-use crate::error::{Exit, Failure};
+use crate::ui::error::{Exit, Failure};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

@@ -12,19 +12,19 @@ use tokio_util::sync::CancellationToken;
 use super::{POLL_INTERVAL, StartFuture, Worker, run_blocking};
 use crate::alloc::lease::Leases;
 use crate::alloc::machine::{Action, Event, Goal, State};
-use crate::config_files;
 use crate::driver::environment::missing_secret;
 use crate::driver::{ExecOutput, Run, RunEnd, StartError, StartRequest, exec_captured};
 use crate::logs;
+use crate::storage::config_files;
 
 impl Worker {
     pub(super) async fn perform(&mut self, action: Action, events: &mut VecDeque<Event>) {
         match action {
             Action::Start { attempt } => {
                 self.attempt = attempt;
-                self.running_reason = None;
+                self.health.running_reason = None;
                 (self.status.limits, self.resize_error) = (Some(self.spec.resources), None);
-                (self.pending_restart, self.render_error) = (None, None);
+                (self.files.pending_restart, self.files.render_error) = (None, None);
                 self.cancel_start = CancellationToken::new();
                 if self.final_state.is_some() {
                     self.persist_after_stop().await;
@@ -36,7 +36,7 @@ impl Worker {
             }
             Action::Stop { attempt } => {
                 let Some(run) = self.run.clone().filter(|r| r.attempt() == attempt) else { return };
-                self.probes = None;
+                self.health.probes = None;
                 let (signal, grace) = (signal_number(&self.spec.stop.signal), self.spec.stop.grace);
                 let alloc = self.alloc.id;
                 match &self.spec.inside.before_stop {
@@ -46,9 +46,9 @@ impl Worker {
                     }
                     // Run the hook in a separate task: the run may exit, or its deadline pass, first.
                     Some(command) => {
-                        let (argv, clock) = (command.argv(), Arc::clone(&self.ctx.env.clock));
-                        let (detach, began) = (self.ctx.detach.clone(), clock.monotonic());
-                        self.ctx.spawn("before-stop", async move {
+                        let (argv, clock) = (command.argv(), Arc::clone(&self.ctx.runtime.env.clock));
+                        let (detach, began) = (self.ctx.runtime.detach.clone(), clock.monotonic());
+                        self.ctx.runtime.spawn("before-stop", async move {
                             let done = tokio::select! {
                                 done = exec_captured(&*run, argv, grace.as_duration()) => done,
                                 () = detach.cancelled() => return, // the next agent repeats the stop
@@ -77,7 +77,7 @@ impl Worker {
                     self.driver.reap(self.alloc.id, attempt).await;
                     self.remove_files(attempt);
                     let reason = Reason::ExitUnknown { what: "its start was given up".to_owned() };
-                    events.push_back(Event::Ended { attempt, reason, jitter: self.ctx.env.random_fraction() });
+                    events.push_back(Event::Ended { attempt, reason, jitter: self.ctx.runtime.env.random_fraction() });
                 }
             },
         }
@@ -90,9 +90,9 @@ impl Worker {
         if self.lease.is_none() && !config_files::has_any(&self.spec) {
             return self.driver.start(request);
         }
-        let (driver, files, clock) = (Arc::clone(&self.driver), Arc::clone(&self.ctx.files), Arc::clone(&self.ctx.env.clock));
+        let (driver, files, clock) = (Arc::clone(&self.driver), Arc::clone(&self.ctx.files), Arc::clone(&self.ctx.runtime.env.clock));
         let stop = if self.final_state.is_none() { self.stop.clone() } else { CancellationToken::new() };
-        let renewals = self.lease.as_ref().map(|(renewals, _)| renewals.clone());
+        let renewals = self.lease.as_ref().map(|lease| lease.renewals.clone());
         Box::pin(async move {
             let needed = async {
                 let made = files.render_for_start(&request.alloc, &request.spec, attempt, &*clock).await.map_err(StartError::retryable)?;
@@ -128,10 +128,10 @@ impl Worker {
             }
             Err(StartError { reason, elsewhere }) => {
                 tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, elsewhere, "failed to start");
-                let (attempt, jitter) = (self.attempt, self.ctx.env.random_fraction());
+                let (attempt, jitter) = (self.attempt, self.ctx.runtime.env.random_fraction());
                 self.remove_files(attempt);
                 if self.final_state.is_none() {
-                    self.failed_since_ready = true;
+                    self.health.failed_since_ready = true;
                     self.status.last_lines = self.last_lines(attempt).await;
                 }
                 self.feed(Event::StartFailed { attempt, reason, elsewhere, jitter }).await;
@@ -147,17 +147,17 @@ impl Worker {
         let copy = self.final_state.is_none().then_some(&run);
         (self.status.pid, self.status.started_at) = (copy.map(|run| run.pid()), copy.map(|run| run.started_at()));
         self.status.unenforced = run.unenforced();
-        self.dropped_lines = 0;
+        self.polling.dropped_lines = 0;
         let ready = ready || self.spec.health.readiness.is_none();
-        self.running_reason = (!ready).then_some(Reason::Starting);
+        self.health.running_reason = (!ready).then_some(Reason::Starting);
         self.set_ready(ready);
-        self.next_poll_at = self.ctx.env.clock.monotonic() + POLL_INTERVAL;
-        self.probes = Some(self.start_probes(&run, ready));
+        self.polling.next_at = self.ctx.runtime.env.clock.monotonic() + POLL_INTERVAL;
+        self.health.probes = Some(self.start_probes(&run, ready));
         if let (Some(metrics), Some(files)) = (&self.ctx.metrics, run.group_files()) {
             metrics.watch(self.alloc.id, files);
         }
         self.ctx.run_registry.insert(self.alloc.id, &self.alloc.key, Arc::clone(&run));
-        self.followed = self.ctx.backups.as_ref().and_then(|backups| backups.follow(&self.alloc.key, &self.spec, &self.ctx));
+        self.followed = self.ctx.backups.follow(&self.alloc.key, &self.spec, &self.ctx.runtime);
         self.run = Some(run);
     }
 
@@ -168,7 +168,7 @@ impl Worker {
         self.run = None;
         self.followed = None;
         self.ctx.run_registry.remove(self.alloc.id);
-        self.probes = None;
+        self.health.probes = None;
         if let Some(metrics) = &self.ctx.metrics {
             metrics.forget(self.alloc.id);
         }
@@ -179,8 +179,8 @@ impl Worker {
     pub(super) async fn finish_run(&mut self, attempt: u32, newest: u32, ended: RunEnd) {
         tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, attempt, reason = %ended.reason, "ended");
         self.record_exit(attempt, &ended).await;
-        self.failed_since_ready |= !matches!(self.machine.state(), State::Ending { goal: Goal::Stop, .. });
-        let jitter = self.ctx.env.random_fraction();
+        self.health.failed_since_ready |= !matches!(self.machine.state(), State::Ending { goal: Goal::Stop, .. });
+        let jitter = self.ctx.runtime.env.random_fraction();
         self.feed(Event::Ended { attempt: newest, reason: ended.reason, jitter }).await;
         failpoint::hit("agent.stopped");
         self.clean_up(attempt);

@@ -1,0 +1,327 @@
+//! Follows deployments to completion and reports how they ended. Deployments are long-polled; their replicas are polled
+//! at a short interval.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use optimus_common::api::v1::{Allocation, Build, Deployment, DeploymentPhase, LogRecord, Page};
+use optimus_common::reason::{Reason, code};
+use optimus_common::{BuildId, DeploymentId, Name};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::{Client, Session, target};
+use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::output::now;
+use crate::ui::progress::{Progress, ProgressView, format_log_line};
+
+/// Interval between polls of the replicas, and of a deployment whose server does not hold long polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
+/// Time the server may be unreachable (during a restart or leader change) before following fails.
+const UNREACHABLE_MAX: Duration = Duration::from_secs(60);
+/// Number of log lines shown for a failing replica.
+pub const LAST_LINES_MAX: usize = 20;
+/// Timeout for fetching those lines.
+const LAST_LINES_TIMEOUT: Duration = Duration::from_secs(5);
+/// Capacity of the channel from the watchers to the view.
+const UPDATES_MAX: usize = 64;
+
+enum Update {
+    Deployment(Box<Deployment>),
+    Replicas(DeploymentId, Vec<Allocation>),
+    /// A line of output from a build that a deployment is waiting for.
+    BuildOutput(String),
+    /// The server is temporarily unreachable.
+    Unreachable(String),
+    Failed(Failure),
+}
+
+/// Follows all `deployments` until they have ended, `timeout` expires, or the user presses Ctrl-C.
+///
+/// # Errors
+/// Exit code 7 on timeout, 130 on Ctrl-C, and 8 if the server stays unreachable. The deployments continue in each case.
+pub async fn until_finished(
+    session: &Session,
+    deployments: Vec<Deployment>,
+    index: u64,
+    timeout: Option<Duration>,
+) -> Result<BTreeMap<DeploymentId, Progress>, Failure> {
+    let mut view = ProgressView::new(session.terminal);
+    let (sender, mut updates) = mpsc::channel(UPDATES_MAX);
+    // Dropping the set on return stops the watchers.
+    let mut watchers = JoinSet::new();
+    let mut all = BTreeMap::new();
+    let mut builds = BTreeSet::new();
+    for deployment in deployments {
+        if let Some(build) = deployment.build.filter(|build| !deployment.phase.is_final() && builds.insert(*build)) {
+            watchers.spawn(watch_build(session.client.clone(), build, sender.clone()));
+        }
+        if !deployment.is_settled() {
+            watchers.spawn(watch(session.client.clone(), deployment.clone(), index, sender.clone()));
+        }
+        all.insert(deployment.id, Progress { deployment, replicas: Vec::new() });
+    }
+    drop(sender);
+    view.show(&all, now());
+    let deadline = timeout.map(|timeout| Instant::now() + timeout);
+    let interrupt = tokio::signal::ctrl_c();
+    tokio::pin!(interrupt);
+    let mut tick = tokio::time::interval(Duration::from_secs(1));
+    loop {
+        tokio::select! {
+            // Biased, so that Ctrl-C is handled before the first replica is shown and a flood of updates cannot starve
+            // the timeout.
+            biased;
+            interrupted = &mut interrupt => {
+                drop(view);
+                if interrupted.is_ok() {
+                    session.terminal.note(&format!("detached; the deployment goes on\n  hint: {}", resume_hint(&all)));
+                }
+                return Err(Failure::quiet(Exit::Interrupted));
+            }
+            () = sleep_until(deadline) => {
+                drop(view);
+                let limit = timeout.unwrap_or_default().as_secs();
+                return Err(Failure::new(Exit::TimedOut, format!("not finished after {limit} s; the deployment goes on")).because(unfinished(&all)).hint(resume_hint(&all)));
+            }
+            update = updates.recv() => match update {
+                None => return Ok(all),
+                Some(Update::Deployment(deployment)) => {
+                    if let Some(progress) = all.get_mut(&deployment.id) {
+                        progress.deployment = *deployment;
+                    }
+                }
+                Some(Update::Replicas(id, copies)) => {
+                    if let Some(progress) = all.get_mut(&id) {
+                        progress.replicas = keep_failed(std::mem::take(&mut progress.replicas), copies);
+                    }
+                }
+                Some(Update::BuildOutput(line)) => view.print(&line),
+                Some(Update::Unreachable(why)) => view.note(&format!("the server does not answer, trying again: {}", escape_control(&why))),
+                Some(Update::Failed(failure)) => {
+                    return Err(Failure { hint: Some(resume_hint(&all)), ..failure });
+                }
+            },
+            _ = tick.tick() => {}
+        }
+        view.show(&all, now());
+    }
+}
+
+async fn sleep_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Returns a hint with the command that resumes following.
+fn resume_hint(all: &BTreeMap<DeploymentId, Progress>) -> String {
+    let ids: Vec<String> =
+        all.values().filter(|progress| !progress.deployment.phase.is_final()).map(|progress| progress.deployment.id.to_string()).collect();
+    format!("follow it again with `optimus deploy --resume {}`", ids.join(","))
+}
+
+fn unfinished(all: &BTreeMap<DeploymentId, Progress>) -> String {
+    let open: Vec<String> = all
+        .values()
+        .filter(|progress| !progress.deployment.phase.is_final())
+        .map(|progress| crate::ui::progress::headline(&progress.deployment))
+        .collect();
+    open.join("; ")
+}
+
+/// Returns the new replica list plus the failed replicas that have dropped out of it, since they may explain a failure.
+fn keep_failed(old: Vec<Allocation>, mut new: Vec<Allocation>) -> Vec<Allocation> {
+    for replica in old {
+        if replica.reason.is_some() && !replica.ready && !new.iter().any(|other| other.id == replica.id) {
+            new.push(Allocation { desired_run: false, ..replica });
+        }
+    }
+    new
+}
+
+/// Sends updates for one deployment until it has ended.
+async fn watch(client: Client, deployment: Deployment, index: u64, updates: mpsc::Sender<Update>) {
+    let copies_path = format!("{}/allocations", target::path(&deployment.key));
+    let id = deployment.id;
+    let poll_replicas = async {
+        loop {
+            let _ = send_replicas(&client, &copies_path, id, &updates).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        () = watch_deployment(&client, id, index, &updates) => {}
+        () = poll_replicas => {}
+    }
+    let _ = send_replicas(&client, &copies_path, id, &updates).await;
+}
+
+/// Forwards the whole output of a build. The deployment reports whether the build succeeded.
+async fn watch_build(client: Client, id: BuildId, updates: mpsc::Sender<Update>) {
+    let path = format!("/v1/builds/{id}");
+    let (mut index, mut shown) = (0, 0);
+    loop {
+        let build = match client.long_poll::<Build>(&path, index, "cannot follow the build").await {
+            Ok(answer) => {
+                index = answer.index.unwrap_or(index);
+                answer.value
+            }
+            Err(failure) if failure.exit != Exit::Unreachable => return,
+            Err(_) => {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            }
+        };
+        if build.node.is_some()
+            && let Ok(mut lines) = client.stream(&format!("{path}/logs"), &[("follow", "true".into())], "cannot follow the build").await
+        {
+            let mut seen = 0;
+            while let Ok(Some(record)) = lines.next::<LogRecord>().await {
+                seen += 1;
+                // A reopened stream starts from the beginning, so skip the lines already shown.
+                if seen > shown && updates.send(Update::BuildOutput(format_log_line(&record))).await.is_err() {
+                    return;
+                }
+            }
+            shown = shown.max(seen);
+        }
+        if build.phase.is_final() {
+            return;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn send_replicas(client: &Client, path: &str, id: DeploymentId, updates: &mpsc::Sender<Update>) -> Result<(), Failure> {
+    let copies: Page<Allocation> = client.list(path, &[("all", "true".into())], "cannot list the copies").await?;
+    // The receiver is gone only once following has stopped.
+    let _ = updates.send(Update::Replicas(id, copies.items)).await;
+    Ok(())
+}
+
+async fn watch_deployment(client: &Client, id: DeploymentId, mut index: u64, updates: &mpsc::Sender<Update>) {
+    let path = format!("/v1/deployments/{id}");
+    let mut unreachable_since: Option<Instant> = None;
+    loop {
+        let sent_at = Instant::now();
+        match client.long_poll::<Deployment>(&path, index, "cannot follow the deployment").await {
+            Ok(answer) => {
+                unreachable_since = None;
+                let last = answer.value.is_settled();
+                if updates.send(Update::Deployment(Box::new(answer.value))).await.is_err() || last {
+                    return;
+                }
+                // An immediate response without a change means that the server does not hold long polls.
+                let changed = answer.index.is_some_and(|at| at > index);
+                index = answer.index.unwrap_or(index).max(index);
+                if !changed && sent_at.elapsed() < POLL_INTERVAL {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+            }
+            Err(failure) => {
+                let since = *unreachable_since.get_or_insert(sent_at);
+                if failure.exit != Exit::Unreachable || since.elapsed() > UNREACHABLE_MAX {
+                    let _ = updates.send(Update::Failed(failure)).await;
+                    return;
+                }
+                if since == sent_at {
+                    let _ = updates.send(Update::Unreachable(failure.causes.join(": "))).await;
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+}
+
+/// Builds the error for a deployment that ended unsuccessfully. Returns `None` otherwise.
+pub async fn deployment_failure(client: &Client, progress: &Progress, request_id: Option<&str>) -> Option<Failure> {
+    let Deployment { key, phase, reason, from_release, release, .. } = &progress.deployment;
+    let (exit, what) = match (phase, from_release) {
+        (DeploymentPhase::Succeeded, _) => return None,
+        (phase, _) if phase.is_forward() => return None,
+        (DeploymentPhase::Superseded, _) => (Exit::Conflict, format!("deployment of {key} release {release} was superseded")),
+        (DeploymentPhase::Cancelled, _) => (Exit::Conflict, format!("deployment of {key} release {release} was cancelled")),
+        (DeploymentPhase::RolledBack | DeploymentPhase::RollingBack, Some(from)) => {
+            (Exit::DeploymentFailed, format!("deployment of {key} release {release} failed and was rolled back to release {from}"))
+        }
+        (_, _) => (Exit::DeploymentFailed, format!("deployment of {key} release {release} failed")),
+    };
+    let mut failure = Failure::new(exit, what);
+    failure.request_id = request_id.map(str::to_owned);
+    match reason {
+        Some(reason) => {
+            failure.code = Some(reason.code.clone());
+            failure.causes.push(reason.message.clone());
+            failure.hint = Some(reason.hint.clone()).filter(|hint| !hint.is_empty());
+        }
+        None => failure.code = Some(code::DEADLINE_PASSED.code.to_owned()),
+    }
+    if let Some(Reason::BuildFailed { last_lines, .. }) = reason.as_ref().map(|reason| &reason.detail)
+        && !last_lines.is_empty()
+    {
+        failure.detail.push("its last lines:".into());
+        failure.detail.extend(last_lines.iter().map(|line| format!("  {}", escape_control(line))));
+        return Some(failure);
+    }
+    if exit == Exit::DeploymentFailed
+        && let Some(replica) = failing_replica(progress)
+    {
+        if let Some(reason) = replica
+            .reason
+            .as_ref()
+            .filter(|reason| !reason.detail.is_benign() && !failure.causes.iter().any(|why| why.contains(&reason.message)))
+        {
+            failure.causes.push(format!("{}: {}", replica.name, reason.message));
+        }
+        let lines = last_lines(client, replica, *phase).await;
+        if lines.is_empty() {
+            failure.detail.push(format!("{} printed nothing", replica.name));
+        } else {
+            failure.detail.push(format!("last lines of {}:", replica.name));
+            failure.detail.extend(lines.iter().map(|line| format!("  {} | {}", replica.name, escape_control(line))));
+        }
+        let rolled_back = from_release.is_some() && *phase != DeploymentPhase::Failed;
+        if !rolled_back {
+            failure.detail.push(format!("look closer: optimus explain {}/{}/{}", key.project, key.environment, replica.name));
+        }
+    }
+    Some(failure)
+}
+
+/// Returns the replica that caused the failure: the one named in the reason, or else the first that is not ready.
+fn failing_replica(progress: &Progress) -> Option<&Allocation> {
+    let named = match progress.deployment.reason.as_ref().map(|reason| &reason.detail) {
+        Some(Reason::DeadlinePassed { copy: Some(replica), .. }) => progress.new_replicas().find(|other| other.name == *replica),
+        _ => None,
+    };
+    named
+        .or_else(|| progress.new_replicas().find(|replica| !replica.ready && replica.reason.is_some()))
+        .or_else(|| progress.new_replicas().find(|replica| !replica.ready))
+}
+
+/// Returns the tail of a replica's log, from its status if present and otherwise from the logs API.
+async fn last_lines(client: &Client, replica: &Allocation, phase: DeploymentPhase) -> Vec<String> {
+    let mut lines = replica.last_lines.clone();
+    // After a rollback the name refers to the old release's replica again, so its log is not fetched.
+    if lines.is_empty() && phase == DeploymentPhase::Failed && Name::new(replica.name.as_str()).is_ok() {
+        let sent_at = tokio::time::timeout(LAST_LINES_TIMEOUT, fetch_log_tail(client, replica)).await;
+        lines = sent_at.unwrap_or_else(|_| Ok(Vec::new())).unwrap_or_default();
+    }
+    lines.split_off(lines.len().saturating_sub(LAST_LINES_MAX))
+}
+
+async fn fetch_log_tail(client: &Client, replica: &Allocation) -> Result<Vec<String>, Failure> {
+    let query = [("copy", replica.name.clone()), ("tail", LAST_LINES_MAX.to_string())];
+    let mut stream = client.stream(&format!("{}/logs", target::path(&replica.key)), &query, "cannot read the log").await?;
+    let mut lines = Vec::new();
+    while let Some(record) = stream.next::<LogRecord>().await? {
+        lines.push(record.text);
+        if lines.len() > LAST_LINES_MAX {
+            lines.remove(0);
+        }
+    }
+    Ok(lines)
+}

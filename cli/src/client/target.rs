@@ -1,0 +1,227 @@
+//! Resolves a name such as `web`, `staging/web`, `shop/staging/web` or `web-0` to a workload or replica.
+//!
+//! The server is queried for workloads with that name. The local project file and the context choose among several
+//! matches. A name that remains ambiguous is rejected with the list of candidates.
+
+use optimus_common::reason::code;
+use optimus_common::{Name, WorkloadKey};
+
+use super::Client;
+use crate::project::Scope;
+use crate::ui::error::{Exit, Failure, closest_match};
+
+/// Maximum number of candidates listed in an error.
+const CANDIDATES_MAX: usize = 10;
+
+/// A parsed workload or replica name with its optional scope.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TargetName {
+    pub scope: Scope,
+    /// Name of the workload or replica.
+    pub name: Name,
+}
+
+/// The workload, and optionally the replica, that a name resolved to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ResolvedTarget {
+    pub key: WorkloadKey,
+    /// Set if a replica such as `web-0` was named.
+    pub replica: Option<Name>,
+}
+
+impl TargetName {
+    /// Parses `name`, `env/name` or `project/env/name`.
+    ///
+    /// # Errors
+    /// Exit code 2 if a part is not a valid name, or there are more than three parts.
+    pub fn parse(text: &str) -> Result<Self, Failure> {
+        let parts: Vec<&str> = text.split('/').collect();
+        let name = |part: &str| {
+            Name::new(part).map_err(|error| {
+                Failure::usage(format!("`{text}` is not a workload or a copy"))
+                    .because(error.to_string())
+                    .hint("write `web`, `env/web`, `project/env/web`, or `web-0` for a copy")
+            })
+        };
+        let (project, environment, last) = match parts.as_slice() {
+            [last] => (None, None, last),
+            [environment, last] => (None, Some(name(environment)?), last),
+            [project, environment, last] => (Some(name(project)?), Some(name(environment)?), last),
+            _ => {
+                return Err(Failure::usage(format!("`{text}` is not a workload or a copy"))
+                    .because("it has more than three parts")
+                    .hint("write `web`, `env/web`, `project/env/web`, or `web-0` for a copy"));
+            }
+        };
+        Ok(TargetName { scope: Scope { project, environment }, name: name(last)? })
+    }
+
+    /// Returns `web` if the name could be its replica `web-0` or its release command `web-release`.
+    fn workload_of_replica(&self) -> Option<Name> {
+        let (workload, index) = self.name.as_str().rsplit_once('-')?;
+        if index == "release" {
+            return Name::new(workload).ok(); // the workload's release command
+        }
+        let canonical = index == "0" || !index.starts_with('0');
+        index.parse::<u32>().ok().filter(|_| canonical)?;
+        Name::new(workload).ok()
+    }
+}
+
+/// The result of matching a name against the existing workloads.
+#[derive(Debug, PartialEq, Eq)]
+enum Resolution {
+    One(ResolvedTarget),
+    Several(Vec<WorkloadKey>),
+    None,
+}
+
+/// Matches a name against `keys`. `defaults` is used only to choose among several matches.
+fn choose(address: &TargetName, scope: &Scope, defaults: &Scope, keys: &[WorkloadKey]) -> Resolution {
+    let named = |name: &Name| -> Vec<&WorkloadKey> { keys.iter().filter(|key| key.workload == *name && scope.contains(key)).collect() };
+    // A workload can itself be named `web-0`, so an exact match takes precedence.
+    let (mut matches, mut copy) = (named(&address.name), None);
+    if matches.is_empty()
+        && let Some(workload) = address.workload_of_replica()
+    {
+        (matches, copy) = (named(&workload), Some(address.name.clone()));
+    }
+    for narrower in [defaults.clone(), Scope { environment: None, ..defaults.clone() }] {
+        let narrowed: Vec<&WorkloadKey> = matches.iter().copied().filter(|key| narrower.contains(key)).collect();
+        if matches.len() > 1 && !narrowed.is_empty() {
+            matches = narrowed;
+        }
+    }
+    match matches.as_slice() {
+        [] => Resolution::None,
+        [key] => Resolution::One(ResolvedTarget { key: (*key).clone(), replica: copy }),
+        several => Resolution::Several(several.iter().map(|key| (*key).clone()).collect()),
+    }
+}
+
+/// Resolves `text` to a workload or replica. `scope` comes from `--project` and `--env`.
+///
+/// # Errors
+/// Exit code 3 if there is no such workload, or 2 if the name is ambiguous.
+pub async fn resolve(client: &Client, text: &str, scope: &Scope, defaults: &Scope) -> Result<ResolvedTarget, Failure> {
+    let address = TargetName::parse(text)?;
+    let scope = address.scope.or(scope);
+    let what = format!("cannot find `{text}`");
+    let names = [Some(address.name.clone()), address.workload_of_replica()];
+    let named: Vec<String> = names.iter().flatten().map(|name| format!("workload = \"{name}\"")).collect();
+    let keys = list_keys(client, &scope, Some(named.join(" OR ")), &what).await?;
+    match choose(&address, &scope, defaults, &keys) {
+        Resolution::One(found) => Ok(found),
+        Resolution::Several(keys) => Err(ambiguous(text, &keys)),
+        Resolution::None => {
+            let all = list_keys(client, &scope, None, &what).await?;
+            let failure = Failure::new(Exit::NotFound, what).because("no workload or copy has that name").with_code(&code::NOT_FOUND);
+            let near = closest_match(address.name.as_str(), all.iter().map(|key| key.workload.as_str()));
+            Err(match near {
+                Some(near) => failure.hint(format!("did you mean `{near}`? `optimus status` lists all")),
+                None => failure.hint("`optimus status` lists all workloads"),
+            })
+        }
+    }
+}
+
+/// Lists the keys of the workloads in `scope` that match `filter`.
+async fn list_keys(client: &Client, scope: &Scope, filter: Option<String>, what: &str) -> Result<Vec<WorkloadKey>, Failure> {
+    let mut query = scope.query();
+    query.push(("fields", "project,environment,workload".to_owned()));
+    query.extend(filter.map(|filter| ("filter", filter)));
+    Ok(client.list("/v1/workloads", &query, what).await?.items)
+}
+
+/// Builds the error for a name that matches several workloads.
+pub fn ambiguous(text: &str, keys: &[WorkloadKey]) -> Failure {
+    let mut failure = Failure::usage(format!("`{text}` may mean {} workloads", keys.len()));
+    failure.detail = keys.iter().take(CANDIDATES_MAX).map(ToString::to_string).collect();
+    if keys.len() > CANDIDATES_MAX {
+        failure.detail.push(format!("and {} more", keys.len() - CANDIDATES_MAX));
+    }
+    failure.hint("write one of them in full, or narrow it with --project and --env")
+}
+
+/// The API path of a workload.
+pub fn path(key: &WorkloadKey) -> String {
+    format!("/v1/projects/{}/envs/{}/workloads/{}", key.project, key.environment, key.workload)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn keys(texts: &[&str]) -> Vec<WorkloadKey> {
+        texts
+            .iter()
+            .map(|text| {
+                let address = TargetName::parse(text).unwrap();
+                let Scope { project, environment } = address.scope;
+                WorkloadKey { project: project.unwrap(), environment: environment.unwrap(), workload: address.name }
+            })
+            .collect()
+    }
+
+    fn scope(project: Option<&str>, environment: Option<&str>) -> Scope {
+        let name = |text: &str| Name::new(text).unwrap();
+        Scope { project: project.map(name), environment: environment.map(name) }
+    }
+
+    /// Resolves `text` and describes the result in one line.
+    fn describe(text: &str, defaults: &Scope, all: &[&str]) -> String {
+        let address = TargetName::parse(text).unwrap();
+        match choose(&address, &address.scope, defaults, &keys(all)) {
+            Resolution::One(ResolvedTarget { key, replica: None }) => key.to_string(),
+            Resolution::One(ResolvedTarget { key, replica: Some(copy) }) => format!("{key} copy {copy}"),
+            Resolution::Several(keys) => format!("several: {keys:?}"),
+            Resolution::None => "none".into(),
+        }
+    }
+
+    #[test]
+    fn short_names_resolve_to_the_only_match() {
+        let all = ["shop/dev/web", "shop/prod/api", "blog/dev/api"];
+        let open = Scope::default();
+        assert_eq!(describe("web", &open, &all), "shop/dev/web");
+        assert_eq!(describe("web-0", &open, &all), "shop/dev/web copy web-0");
+        assert_eq!(describe("prod/api", &open, &all), "shop/prod/api");
+        assert_eq!(describe("blog/dev/api-12", &open, &all), "blog/dev/api copy api-12");
+        assert_eq!(describe("api", &open, &all), "several: [shop/prod/api, blog/dev/api]");
+        assert_eq!(describe("wbe", &open, &all), "none");
+        assert_eq!(describe("web-00", &open, &all), "none");
+        assert_eq!(describe("shop/prod/web", &open, &all), "none");
+    }
+
+    #[test]
+    fn defaults_decide_between_several_and_never_hide_the_only_one() {
+        let all = ["shop/dev/web", "shop/prod/web", "blog/dev/api"];
+        assert_eq!(describe("web", &scope(Some("shop"), Some("prod")), &all), "shop/prod/web");
+        assert_eq!(describe("web", &scope(Some("blog"), Some("prod")), &all), "several: [shop/dev/web, shop/prod/web]");
+        assert_eq!(describe("api", &scope(Some("shop"), Some("prod")), &all), "blog/dev/api");
+        assert_eq!(describe("web", &scope(Some("shop"), Some("qa")), &all), "several: [shop/dev/web, shop/prod/web]");
+        let two = ["shop/dev/web", "blog/dev/web"];
+        assert_eq!(describe("web", &scope(Some("blog"), Some("prod")), &two), "blog/dev/web");
+    }
+
+    #[test]
+    fn scopes_intersect() {
+        let (shop, prod) = (scope(Some("shop"), None), scope(None, Some("prod")));
+        assert_eq!(shop.intersect(&prod), Some(scope(Some("shop"), Some("prod"))));
+        assert_eq!(shop.intersect(&scope(Some("blog"), Some("prod"))), None);
+        assert_eq!(Scope::default().intersect(&shop), Some(shop));
+    }
+
+    #[test]
+    fn workload_can_be_named_like_a_replica() {
+        assert_eq!(describe("web-0", &Scope::default(), &["shop/dev/web", "shop/dev/web-0"]), "shop/dev/web-0");
+    }
+
+    #[test]
+    fn bad_addresses_are_usage_errors() {
+        for bad in ["", "/web", "a/b/c/d", "Web", "a//b", "web/"] {
+            assert_eq!(TargetName::parse(bad).unwrap_err().exit, Exit::Usage, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Uploads the source of a project to the cluster.
+//!
+//! The directory of the project file is packed, and uploaded unless the cluster already has it. Workloads whose `dir`
+//! is inside it run from that artifact, on any node. A workload with another `dir` runs in that directory on its node.
+//! An image is built from only the directory of its Dockerfile.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use optimus_common::Name;
+use optimus_common::api::v1::Artifact;
+use optimus_common::artifact::Digest;
+use optimus_common::spec::{BuildSource, Driver, ProjectSpec, WorkloadSpec};
+use optimus_host::bundle::{PackError, PackOptions, PackedBundle, pack};
+use optimus_host::telemetry::ErrorChain;
+
+use super::Session;
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::pluralize;
+
+/// Bytes per upload request, small enough to meet the request timeout on a slow connection.
+const CHUNK_SIZE: u64 = 4 << 20;
+/// Maximum time an upload may go without progress.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// Interval between checks of whether a majority of the servers has the artifact.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Local directories that hold a project's sources.
+#[derive(Debug)]
+pub struct SourceDirs {
+    /// The directory of the project file.
+    pub base: PathBuf,
+    /// The build source of each workload.
+    pub built: BTreeMap<Name, BuildSource>,
+}
+
+/// Uploads the sources that the workloads run from or are built from, and records the artifacts in `spec`.
+///
+/// # Errors
+/// Fails if a directory cannot be packed or the cluster rejects it.
+pub async fn upload_sources(session: &Session, spec: &mut ProjectSpec, sources: &SourceDirs) -> Result<(), Failure> {
+    let SourceDirs { base, built } = sources;
+    let mut images: BTreeMap<&Path, Digest> = BTreeMap::new();
+    for (name, workload) in &mut spec.workloads {
+        let of_image = workload.build.as_ref().is_some_and(|plan| plan.dockerfile.is_some()) && workload.artifact.is_none();
+        let Some(source) = built.get(name).filter(|_| of_image) else { continue };
+        let digest = match images.get(&*source.dir) {
+            Some(digest) => *digest,
+            None => upload(session, &source.dir).await?,
+        };
+        images.insert(&source.dir, digest);
+        workload.artifact = Some(digest);
+    }
+    let below = |workload: &WorkloadSpec| {
+        let dir = workload.dir.as_deref().filter(|_| workload.driver == Driver::Process && workload.artifact.is_none())?;
+        Some(Path::new(dir).strip_prefix(base).ok()?.to_str()?.to_owned())
+    };
+    if !spec.workloads.values().any(|workload| below(workload).is_some()) {
+        return Ok(());
+    }
+    let digest = upload(session, base).await?;
+    for workload in spec.workloads.values_mut() {
+        if let Some(below) = below(workload) {
+            workload.artifact = Some(digest);
+            workload.dir = Some(below).filter(|below| !below.is_empty());
+        }
+    }
+    Ok(())
+}
+
+async fn upload(session: &Session, dir: &Path) -> Result<Digest, Failure> {
+    let what = format!("cannot upload {}", dir.display());
+    let failed = |why: String| Failure::new(Exit::Failed, &what).because(why);
+    let from = dir.to_owned();
+    let packed = tokio::task::spawn_blocking(move || {
+        let mut file = tempfile::tempfile().map_err(PackError::Write)?;
+        Ok::<_, PackError>((pack(&from, &mut file, &PackOptions::source())?, file))
+    });
+    let packed = packed.await.map_err(|error| failed(error.to_string()))?;
+    let (PackedBundle { digest, size, files, .. }, file) = packed.map_err(|error| pack_failure(&what, &error))?;
+
+    let (path, client, terminal) = (format!("/v1/artifacts/{digest}"), &session.client, &session.terminal);
+    let began = Instant::now();
+    let mut last_progress = began;
+    let mut artifact = client.get::<Artifact>(&path, &[], &what).await?.value;
+    if artifact.stored {
+        return Ok(digest);
+    }
+    while !artifact.stored {
+        if last_progress.elapsed() > STALL_TIMEOUT {
+            let holders = artifact.holders.len();
+            return Err(failed(format!(
+                "{holders} of the {} servers needed have it after {} s",
+                artifact.holders_needed,
+                STALL_TIMEOUT.as_secs()
+            ))
+            .hint("`optimus cluster` tells which server is missing"));
+        }
+        let before = (artifact.received, artifact.holders.len());
+        let offset = artifact.received.0.min(size.0);
+        // If this server has the whole artifact but could not notify the others yet, an empty upload makes it retry.
+        if offset < size.0 || artifact.size.is_none() {
+            let mut part = vec![0; (size.0 - offset).min(CHUNK_SIZE) as usize];
+            file.read_exact_at(&mut part, offset).map_err(|error| failed(error.to_string()))?;
+            let query = [("offset", offset.to_string()), ("size", size.0.to_string())];
+            match client.put_bytes::<Artifact>(&path, &query, part, &what).await {
+                Ok(answer) => artifact = answer.value,
+                // Another client is uploading the same artifact, and its progress counts for this upload too.
+                Err(failure) if failure.exit == Exit::Conflict => {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                    artifact = client.get::<Artifact>(&path, &[], &what).await?.value;
+                }
+                Err(failure) => return Err(failure),
+            }
+            if terminal.stderr_tty {
+                terminal.note_raw(&format!("\r\x1b[Kuploading: {} of {}", artifact.received.human(), size.human()));
+            }
+        } else {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            artifact = client.get::<Artifact>(&path, &[], &what).await?.value;
+        }
+        if before != (artifact.received, artifact.holders.len()) {
+            last_progress = Instant::now();
+        }
+    }
+    let clear = if terminal.stderr_tty { "\r\x1b[K" } else { "" };
+    let took = crate::ui::output::format_elapsed(began.elapsed().into());
+    terminal.note(&format!("{clear}uploaded {}, {}, in {took}", pluralize(files as u64, "file", "files"), size.human()));
+    Ok(digest)
+}
+
+fn pack_failure(what: &str, error: &PackError) -> Failure {
+    let failure = Failure::new(Exit::Usage, what).because(ErrorChain(error).to_string());
+    match error {
+        PackError::TooLarge { .. } => failure.hint("name what is not needed in .optimusignore; data belongs into a volume"),
+        PackError::LinkOut { .. } | PackError::Special { .. } => failure.hint("remove it, or name it in .optimusignore"),
+        _ => failure,
+    }
+}

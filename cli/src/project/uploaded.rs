@@ -1,0 +1,199 @@
+//! The server's implementation of [`SourceAnalyzer`]: reads a directory uploaded from a browser the way `optimus deploy`
+//! reads a local one.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use optimus_common::api::v1::{DeployRequest, ReadFileRequest, ReadFileResponse};
+use optimus_common::artifact::Digest;
+use optimus_common::spec::{self, Driver, ParseContext, ParsedProject, WorkloadSpec};
+use optimus_control_plane::sources::{SourceAnalysisError, SourceAnalyzer, UPLOADED_MAX};
+use optimus_detect::{self as detect, Entry, Listing, Options};
+use optimus_host::bundle::read_contents;
+
+/// Maximum number of files in an uploaded directory.
+const FILES_MAX: usize = 20_000;
+/// Virtual path of the uploaded directory.
+const BASE: &str = "/.uploaded";
+
+pub struct UploadedSourceReader;
+
+/// A view of one subdirectory of the upload.
+struct UploadedDir<'f> {
+    files: &'f BTreeMap<String, Option<Vec<u8>>>,
+    prefix: String,
+}
+
+impl UploadedDir<'_> {
+    fn path(&self, below: &str) -> String {
+        [&*self.prefix, below].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/")
+    }
+}
+
+impl Listing for UploadedDir<'_> {
+    fn list(&self, dir: &str) -> io::Result<Vec<Entry>> {
+        let dir = self.path(dir);
+        let start = if dir.is_empty() { String::new() } else { format!("{dir}/") };
+        let below = self.files.range(start.clone()..).take_while(|(path, _)| path.starts_with(&start));
+        let names = below.filter_map(|(path, file)| {
+            let name = path.strip_prefix(&start).filter(|name| !name.is_empty() && !name.contains('/'))?;
+            Some(Entry { name: name.to_owned(), is_dir: file.is_none() })
+        });
+        Ok(names.collect())
+    }
+
+    fn read(&self, path: &str, most: usize) -> io::Result<Option<Vec<u8>>> {
+        Ok(self.files.get(&self.path(path)).and_then(Option::as_ref).map(|bytes| bytes[..bytes.len().min(most)].to_vec()))
+    }
+}
+
+fn unreadable(detail: impl Into<String>, hint: impl Into<String>) -> SourceAnalysisError {
+    SourceAnalysisError { detail: detail.into(), hint: Some(hint.into()), errors: vec![] }
+}
+
+impl SourceAnalyzer for UploadedSourceReader {
+    fn read(&self, bundle: File, asked: &ReadFileRequest, containers: bool) -> Result<ReadFileResponse, SourceAnalysisError> {
+        let digest = asked.files.ok_or_else(|| unreadable("no folder is named", "upload one first"))?;
+        let files = read_contents(bundle, UPLOADED_MAX, FILES_MAX)
+            .map_err(|error| unreadable(error.to_string(), "`optimus deploy` in the folder takes larger ones"))?;
+        let (text, found) = match asked.source.trim() {
+            "" => {
+                let found =
+                    detect::detect(&UploadedDir { files: &files, prefix: String::new() }, &Options { containers, ..Options::default() })
+                        .map_err(|error| unreadable(error.message, error.hint))?;
+                (detect::project_file(&asked.project, &found), Some(found.title))
+            }
+            _ => (asked.source.clone(), None),
+        };
+        let context = ParseContext {
+            default_project: Some(asked.project.clone()),
+            base_dir: BASE.into(),
+            environment: Some(asked.environment.clone()),
+        };
+        let mut parsed = spec::parse_toml("optimus.toml", &text, &context).map_err(|errors| SourceAnalysisError {
+            detail: errors.to_string().trim_end().to_owned(),
+            hint: None,
+            errors: errors.field_errors(),
+        })?;
+        detect_builds(&mut parsed, &files, containers)?;
+        let ParsedProject { spec: mut project, warnings, inherited: unsaid, sources, environments: _ } = parsed;
+        for (name, workload) in &mut project.workloads {
+            let built = sources.get(name).map(|source| source.dir.as_path());
+            attach_artifact(workload, built, digest)
+                .map_err(|why| unreadable(format!("{name}: {why}"), "`optimus deploy` in the folder can"))?;
+        }
+        let request = DeployRequest { spec: project, source: Some(text.clone()), if_revision: None, if_plan: None, unsaid };
+        Ok(ReadFileResponse { request, warnings, source: Some(text), found })
+    }
+}
+
+/// Runs build detection for the workloads whose build the file leaves unspecified.
+fn detect_builds(
+    parsed: &mut ParsedProject,
+    files: &BTreeMap<String, Option<Vec<u8>>>,
+    containers: bool,
+) -> Result<(), SourceAnalysisError> {
+    for (name, source) in &parsed.sources {
+        let Some(workload) = parsed.spec.workloads.get_mut(name).filter(|_| source.detect) else { continue };
+        let language = workload.build.as_ref().and_then(|plan| plan.language.clone());
+        let at = source.dir.strip_prefix(BASE).ok().and_then(Path::to_str).unwrap_or_default().to_owned();
+        match detect::detect(&UploadedDir { files, prefix: at }, &Options { language, containers }) {
+            Ok(found) => detect::complete(workload, source, found),
+            Err(_) if source.has_explicit_steps() => {}
+            Err(error) => return Err(unreadable(format!("cannot tell how to build {name}: {}", error.message), error.hint)),
+        }
+    }
+    Ok(())
+}
+
+/// Points a workload at the uploaded artifact, to run from it or be built from it. `built` is the build directory, if
+/// the workload has a build.
+fn attach_artifact(workload: &mut WorkloadSpec, built: Option<&Path>, digest: Digest) -> Result<(), &'static str> {
+    if workload.build.as_ref().is_some_and(|plan| plan.dockerfile.is_some()) {
+        if built.is_some_and(|dir| dir != Path::new(BASE)) {
+            return Err("an image is built of the whole folder here, not of one in it");
+        }
+        workload.artifact = Some(digest);
+        return Ok(());
+    }
+    if workload.driver != Driver::Process {
+        return Ok(());
+    }
+    let Some(below) = workload.dir.as_deref().and_then(|dir| Path::new(dir).strip_prefix(BASE).ok()?.to_str().map(str::to_owned)) else {
+        return Ok(());
+    };
+    workload.artifact = Some(digest);
+    workload.dir = Some(below).filter(|below| !below.is_empty());
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::io::Seek as _;
+
+    use optimus_common::Name;
+    use optimus_host::bundle::{PackOptions, pack};
+
+    use super::*;
+
+    fn read(files: &[(&str, &str)], source: &str) -> Result<ReadFileResponse, SourceAnalysisError> {
+        let dir = tempfile::tempdir().unwrap();
+        for (path, text) in files {
+            let path = dir.path().join(path);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        }
+        let mut file = tempfile::tempfile().unwrap();
+        let packed = pack(dir.path(), &mut file, &PackOptions::source()).unwrap();
+        file.rewind().unwrap();
+        let name = |text| Name::new(text).unwrap();
+        let request =
+            ReadFileRequest { source: source.into(), project: name("shop"), environment: name("dev"), files: Some(packed.digest) };
+        UploadedSourceReader.read(file, &request, true)
+    }
+
+    #[test]
+    fn folder_without_project_file_is_detected() {
+        let app = "import os\nfrom flask import Flask\napp = Flask(__name__)\napp.run(port=int(os.environ['PORT']))\n";
+        let answer = read(&[("app.py", app), ("requirements.txt", "flask\n")], "").unwrap();
+        assert_eq!(answer.found.as_deref(), Some("Python with Flask"));
+        let (name, spec) = answer.request.spec.workloads.first_key_value().unwrap();
+        assert_eq!((name.as_str(), spec.artifact.is_some(), spec.build.is_some(), spec.dir.as_deref()), ("shop", true, true, None));
+        // The generated text is a valid project file and yields the same spec.
+        let again = read(&[("app.py", app), ("requirements.txt", "flask\n")], answer.source.as_deref().unwrap()).unwrap();
+        assert_eq!((again.request.spec, again.found), (answer.request.spec, None));
+    }
+
+    #[test]
+    fn a_build_without_caches_does_every_step() {
+        let files = [("requirements.txt", "flask\n"), ("app.py", "print(1)\n")];
+        let plan = |caches: &str| {
+            let answer = read(&files, &format!("name = \"web\"\nrun = \"python app.py\"\nbuild = {{ {caches} }}\n")).unwrap();
+            answer.request.spec.workloads[&Name::new("web").unwrap()].build.clone().unwrap()
+        };
+        let (usual, anew) = (plan("timeout = \"5m\""), plan("caches = false"));
+        assert!(usual.caches.len() == 2 && usual.steps.iter().all(|step| step.fills.is_some()), "{usual:?}");
+        assert!(anew.caches.is_empty() && anew.steps.iter().all(|step| step.fills.is_none()), "{anew:?}");
+        assert_eq!(anew.steps.len(), usual.steps.len());
+    }
+
+    #[test]
+    fn workloads_run_in_their_directories_of_the_folder() {
+        let source = "[service.api]\nrun = \"./serve\"\ndir = \"api\"\n[service.db]\nimage = \"postgres:17\"\n";
+        let answer = read(&[("api/serve", "#!/bin/sh\n")], source).unwrap();
+        let of = |name: &str| &answer.request.spec.workloads[&Name::new(name).unwrap()];
+        assert_eq!((of("api").dir.as_deref(), of("api").artifact.is_some()), (Some("api"), true));
+        assert_eq!(of("db").artifact, None);
+    }
+
+    #[test]
+    fn errors_name_their_line() {
+        let error = read(&[("a", "")], "name = \"web\"\nruns = \"./app\"\n").unwrap_err();
+        assert!(error.detail.contains("optimus.toml:2") && !error.errors.is_empty(), "{error:?}");
+        assert!(read(&[("notes.txt", "")], "").unwrap_err().hint.is_some());
+    }
+}

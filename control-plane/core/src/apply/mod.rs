@@ -1,0 +1,230 @@
+//! Applies commands, which is the only way the state changes. `apply` is total and deterministic: a rejected command is
+//! an ordinary result.
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use optimus_common::api::v1::DeploymentPhase;
+use optimus_common::injected_bugs::is_injected;
+use optimus_common::protocol::{AllocStatus, NodeFingerprint, Phase};
+use optimus_common::{AllocId, NodeId, Reason, Span, Timestamp, WorkloadKey};
+
+mod access;
+mod artifacts;
+mod attach;
+mod audit;
+mod backups;
+mod builds;
+mod ca_rotation;
+mod deployment_actions;
+mod deployments;
+mod endpoints;
+mod environments;
+mod jobs;
+mod node_maintenance;
+mod nodes;
+mod plan;
+mod pools;
+mod quotas;
+mod reports;
+mod secrets;
+mod servers;
+mod subscribers;
+mod volumes;
+mod webhooks;
+mod workloads;
+
+pub use attach::attach_message;
+
+use crate::scheduler;
+use crate::state::command::*;
+use crate::state::*;
+
+impl State {
+    /// Applies one committed proposal. Proposals that are batched into one log entry share an index.
+    pub fn apply(&mut self, index: u64, proposal: Proposal) -> ApplyResult {
+        let Proposal { at, request, command } = proposal;
+        if let Some((id, digest)) = &request
+            && let Some(known) = self.requests.get(id)
+            && !is_injected("no-request-dedup")
+        {
+            self.index = index;
+            return if known.digest == *digest { known.answer.clone() } else { ApplyResult::Refused(CommandError::RequestReused) };
+        }
+        self.index = index;
+        if let Some((id, _)) = &request
+            && !self.can_store_result(*id)
+        {
+            self.evict_results(at, Some(*id));
+            if !self.can_store_result(*id) {
+                return ApplyResult::Refused(CommandError::KeysUsedUp);
+            }
+        }
+        let mut step = Applier { at, index, state: self, actor: None };
+        let answer = step.dispatch(command);
+        if let Some((id, digest)) = request {
+            self.store_result(id, IdempotencyRecord { at, index, digest, answer: answer.clone() });
+            self.evict_results(at, None);
+        }
+        answer
+    }
+}
+
+/// Context for applying one command.
+struct Applier<'a> {
+    at: Timestamp,
+    index: u64,
+    state: &'a mut State,
+    /// The principal responsible for the command, if any.
+    actor: Option<String>,
+}
+
+impl Applier<'_> {
+    fn dispatch(&mut self, command: Command) -> ApplyResult {
+        // Proposers check the version first. This check catches a proposer with a stale view.
+        let cluster = self.state.cluster.as_ref().map_or(LEVEL, |c| c.version);
+        if command.level() > cluster {
+            return ApplyResult::Refused(CommandError::NotYet { cluster, needed: command.level() });
+        }
+        match command {
+            Command::CreateCluster { id, ca_certificate, ca_key_sealed } => {
+                if self.state.cluster.is_some() {
+                    return ApplyResult::Refused(CommandError::ClusterExists);
+                }
+                self.state.cluster = Some(Cluster {
+                    id,
+                    created_at: self.at,
+                    ca_certificate,
+                    ca_key_sealed,
+                    version: 1,
+                    authorities: CaRotationState::default(),
+                    rest: None,
+                });
+                self.event(EventKind::ClusterCreated, "cluster", EventDetail::ClusterCreated, None);
+                self.done()
+            }
+            Command::CreateToken { id, secret_hash, expires_at, uses, role } => self.create_token(id, secret_hash, expires_at, uses, role),
+            Command::RevokeToken { id } => match self.state.tokens.remove(&id) {
+                Some(_) => self.done(),
+                None => self.unchanged(),
+            },
+            Command::AdmitNode { token, node, name, key_fingerprint, certificate_expires_at } => {
+                self.admit_node(token, node, name, key_fingerprint, certificate_expires_at)
+            }
+            Command::NodeUp { node, facts } => self.node_up(node, facts),
+            Command::NodeDown { node } => self.node_down(node),
+            Command::RemoveNode { node } => self.remove_node(node),
+            Command::NodeCertificate { node, key_fingerprint, expires_at } => self.node_certificate(node, key_fingerprint, expires_at),
+            Command::Deploy { items } => self.deploy(items),
+            Command::DeployIf { items, revision } => self.deploy_if(items, revision),
+            Command::Restart { key, deployment } => self.restart(key, deployment, true),
+            Command::TakeSecrets { key, deployment } => self.restart(key, deployment, false),
+            Command::Scale { key, copies, deployment } => self.scale(key, copies, deployment),
+            Command::Resize { key, limits, copies, deployment } => self.resize(key, limits, copies, deployment),
+            Command::Rewrap(rewrap) => self.rewrap(rewrap),
+            Command::StopWorkload { key } => self.stop_workload(key),
+            Command::RemoveWorkload { key } => self.remove_workload(key),
+            Command::Plan(plan) => self.apply_plan(plan),
+            Command::Report { node, statuses, gone } => self.report(node, statuses, gone),
+            Command::AdmitServer { token, server, key_fingerprint } => self.admit_server(token, server, key_fingerprint),
+            Command::ServerUp { id, server } => self.server_up(id, server),
+            Command::RaiseVersion { to } => self.raise_version(to),
+            Command::ResumeCluster => match self.state.cluster.as_mut().and_then(|cluster| cluster.rest.take()) {
+                Some(_) => {
+                    self.event(EventKind::ClusterCreated, "cluster", EventDetail::ClusterResumed, None);
+                    self.done()
+                }
+                None => self.unchanged(),
+            },
+            Command::RemoveServer { id } => self.remove_server(id),
+            Command::ForgetServer { id } => self.forget_server(id),
+            Command::RotateCa { number, certificate, key_sealed, cross, overlap } => {
+                self.rotate_ca(number, certificate, key_sealed, cross, overlap)
+            }
+            Command::RotationWaited { number, phase, waited } => self.rotation_waited(number, phase, waited),
+            Command::AbortRotation { number } => self.abort_rotation(number),
+            Command::ForceRotation => self.force_rotation(),
+            Command::StepRotation { number, from } => self.step_rotation(number, from),
+            Command::MemberCa { member, trusted, signer } => self.member_ca(member, trusted, signer),
+            Command::MemberClock { member, skew_ms } => self.member_clock(member, skew_ms),
+            Command::AckEndpoints { router, generation } => self.ack_endpoints(router, generation),
+            Command::CountTraffic { router, generation, counts } => self.count_traffic(router, generation, counts),
+            Command::Steer { key, act, why, deployment } => self.deployment_action(key, act, why, deployment),
+            Command::StartRun(order) => self.start_run(order),
+            Command::CancelRun { key, number } => self.cancel_run(key, number),
+            Command::RunSteps(steps) => self.run_steps(steps),
+            Command::ChangeNode { node, change } => self.change_node(node, change),
+            Command::NodeDrained { node } => self.node_drained(node),
+            Command::SetRebalance { automatic, moves, every } => self.set_rebalance(automatic, moves, every),
+            Command::Rebalance { moves } => self.mark_for_rebalance(moves),
+            Command::SetQuota { key, quota } => self.set_quota(key, quota),
+            Command::RemoveQuota { key } => self.remove_quota(&key),
+            Command::SetPool { pool } => self.set_pool(pool),
+            Command::RemovePool { name } => self.remove_pool(&name),
+            Command::SetVolume { volume } => self.set_volume(volume),
+            Command::RemoveVolume { key } => self.remove_volume(&key),
+            Command::SetSecret { key, sealed, vault } => self.set_secret(key, sealed, vault),
+            Command::RemoveSecret { key } => self.remove_secret(key),
+            Command::AckEvents { subscriber, seq } => self.ack_events(subscriber, seq),
+            Command::EnterCopy { alloc, by, what } => self.record_attach(alloc, &by, &what),
+            Command::Artifact(change) => self.change_artifact(change),
+            Command::If { row, stamp, then } => match self.state.etag(&row) == stamp {
+                true => self.dispatch(*then),
+                false => ApplyResult::Refused(CommandError::NotAsSeen(row)),
+            },
+            Command::Backup { key, step } => self.backup_step(key, step),
+            Command::SetBackupKey { environment, sealed, vault, replace } => self.set_backup_key(environment, sealed, vault, replace),
+            Command::SetEnvironment { key, rules, if_revision } => self.set_environment(key, rules, if_revision),
+            Command::RemoveEnvironment { key } => self.remove_environment(key),
+            Command::Promote { items, origins, revision } => self.promote_releases(items, &origins, revision),
+            Command::Access(change) => self.change_access(change),
+            Command::Acted { by, command } => self.apply_audited(*by, *command),
+            Command::Audit(entries) => self.audit(entries),
+            Command::Build { id, step } => self.build_step(id, step),
+            Command::Webhook(change) => self.change_webhook(change),
+            Command::NodeTwice { node, name, address } => self.record_duplicate_node(node, &name, &address),
+        }
+    }
+
+    fn done(&self) -> ApplyResult {
+        ApplyResult::Done { index: self.index }
+    }
+    fn unchanged(&self) -> ApplyResult {
+        ApplyResult::Unchanged { index: self.index }
+    }
+
+    /// Returns whether every server supports `level`, and therefore stores the same data.
+    fn cluster_supports(&self, level: u32) -> bool {
+        self.state.cluster.as_ref().is_some_and(|cluster| cluster.version >= level)
+    }
+
+    /// Records an event and evicts the oldest events over the limit.
+    fn event(&mut self, kind: EventKind, subject: &str, what: impl Into<EventDetail>, reason: Option<Reason>) {
+        let n = match self.state.events.get_max() {
+            Some(((index, n), _)) if *index == self.index && !is_injected("event-index-reused") => n + 1,
+            _ => 0,
+        };
+        let (subject, what) = (subject.to_owned(), Some(what.into()));
+        let mut event = Event { index: self.index, n, at: self.at, kind, subject, message: String::new(), reason, what };
+        if !self.cluster_supports(4) {
+            (event.message, event.what) = (event.render_message(), None);
+        }
+        self.state.events.insert((self.index, n), Arc::new(event));
+        while self.state.events.len() > EVENTS_KEPT {
+            let Some(oldest) = self.state.events.get_min().map(|(key, _)| *key) else { break };
+            self.state.events.remove(&oldest);
+        }
+    }
+}
+
+/// Removes the rows for which `keep` returns `false`.
+fn retain<K: Ord + Clone, V: Clone>(table: &mut OrdMap<K, V>, keep: impl Fn(&K, &V) -> bool) {
+    let drop: Vec<K> = table.iter().filter(|(k, v)| !keep(k, v)).map(|(k, _)| k.clone()).collect();
+    for key in drop {
+        table.remove(&key);
+    }
+}
+
+fn too_many(what: &str, limit: u64) -> ApplyResult {
+    ApplyResult::Refused(CommandError::TooMany { what: what.into(), limit })
+}
