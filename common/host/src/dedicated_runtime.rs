@@ -4,14 +4,10 @@
 //! worker that finds nothing to do, which costs more than the write itself on a host with few cores. A long computation
 //! on a shared worker would also delay heartbeats. A server therefore runs Raft and QUIC here, and everything else (the
 //! API and the leader's loops) on the main runtime. Blocking work goes to `spawn_blocking` as usual.
-//!
-//! The thread does not sleep between closely spaced writes; see [`busy_poll`].
 
 use std::future::Future;
 
 use tokio::runtime::{Builder, EnterGuard, Handle, Runtime};
-
-use crate::busy_poll;
 
 /// A single-worker runtime. Dropping it cancels its tasks, so join them first for a graceful shutdown.
 #[derive(Debug)]
@@ -23,7 +19,7 @@ impl DedicatedRuntime {
     /// # Errors
     /// Fails if the thread or the epoll instance cannot be created.
     pub fn new(name: &str) -> std::io::Result<Self> {
-        Ok(Self(Some(busy_poll::build(Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all())?)))
+        Ok(Self(Some(Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build()?)))
     }
 
     /// Returns a handle for spawning tasks on this runtime.
@@ -54,12 +50,12 @@ impl Drop for DedicatedRuntime {
     }
 }
 
-/// Runs `task` on the runtime `home` and waits for its result. Dropping the future aborts the task.
+/// Runs `task` on `runtime` and waits for its result. Dropping the future aborts the task.
 ///
 /// # Panics
 /// Panics if `task` panics or the runtime has shut down.
-pub async fn run_on<T: Send + 'static>(home: &Handle, task: impl Future<Output = T> + Send + 'static) -> T {
-    match tokio_util::task::AbortOnDropHandle::new(home.spawn(task)).await {
+pub async fn run_on<T: Send + 'static>(runtime: &Handle, task: impl Future<Output = T> + Send + 'static) -> T {
+    match tokio_util::task::AbortOnDropHandle::new(runtime.spawn(task)).await {
         Ok(done) => done,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
@@ -74,17 +70,17 @@ mod tests {
 
     #[tokio::test]
     async fn tasks_run_on_their_own_thread_and_end_with_it() {
-        let home = DedicatedRuntime::new("home-test").expect("a runtime");
-        let name = home.run(async { std::thread::current().name().map(str::to_owned) }).await;
-        assert_eq!(name.as_deref(), Some("home-test"));
-        let inner = home.run(async { tokio::spawn(async { std::thread::current().id() }).await.expect("a task") }).await;
+        let runtime = DedicatedRuntime::new("dedicated-test").expect("a runtime");
+        let name = runtime.run(async { std::thread::current().name().map(str::to_owned) }).await;
+        assert_eq!(name.as_deref(), Some("dedicated-test"));
+        let inner = runtime.run(async { tokio::spawn(async { std::thread::current().id() }).await.expect("a task") }).await;
         assert_ne!(inner, std::thread::current().id());
         let (kept, ended) = tokio::sync::oneshot::channel::<()>();
-        home.handle().spawn(async move {
+        runtime.handle().spawn(async move {
             let _kept = kept;
             std::future::pending::<()>().await
         });
-        drop(home);
+        drop(runtime);
         let ended = tokio::time::timeout(std::time::Duration::from_secs(10), ended).await;
         assert!(ended.expect("it is cancelled").is_err());
     }

@@ -2,7 +2,6 @@
 //! QUIC and logging helpers that the server and the agent share.
 
 pub mod bundle;
-pub mod busy_poll;
 pub mod clock;
 pub mod dedicated_runtime;
 pub mod dial;

@@ -24,10 +24,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
-use openraft::{AsyncRuntime, EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftLogReader, StorageIOError};
+use openraft::{AsyncRuntime, ErrorSubject, ErrorVerb, OptionalSend, RaftLogReader, StorageIOError};
 use optimus_common::disk::Disk;
 use optimus_common::injected_bugs::is_injected;
-use optimus_host::busy_poll;
 use rand_core_06::RngCore;
 use redb::Database;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -334,12 +333,6 @@ impl LogStore {
     }
 }
 
-/// Whether `entries` hold exactly one command. With more, writers are waiting for each other, not for a thread to wake
-/// up.
-fn is_single_command(entries: &[Entry]) -> bool {
-    matches!(entries, [Entry { payload: EntryPayload::Normal(batch), .. }] if batch.0.len() == 1)
-}
-
 fn storage_error(subject: ErrorSubject<u64>, verb: ErrorVerb, e: &StoreError) -> StorageError {
     StorageIOError::new(subject, verb, openraft::AnyError::error(e.chain())).into()
 }
@@ -421,9 +414,6 @@ impl RaftLogStorage<Types> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        if is_single_command(&entries) {
-            busy_poll::record_step();
-        }
         // openraft 0.9 waits for the callback before it continues, so waiting here costs nothing. It also means that
         // entries become readable and durable at the same moment.
         let marks: Option<Vec<EntrySummary>> = has_hooks().then(|| entries.iter().map(EntrySummary::from).collect());
