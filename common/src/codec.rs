@@ -1,4 +1,4 @@
-//! Wire and disk encodings. This is the only module that uses bincode.
+//! Wire and disk encodings. This is the only module that uses bincode and rmp-serde.
 //!
 //! **Wire** ([`frame`]): `length u32 LE | kind u16 LE | version u16 LE | payload`, with the payload in bincode 2
 //! (standard configuration). The length counts the bytes after it. Trailing bytes are rejected. The meaning of a kind
@@ -80,8 +80,15 @@ pub fn frame_head(head: [u8; FRAME_HEAD]) -> Result<(u16, u16, usize), DecodeErr
     Ok((u16::from_le_bytes([head[4], head[5]]), u16::from_le_bytes([head[6], head[7]]), length - 4))
 }
 
-/// Deepest nesting accepted in MessagePack.
+/// Deepest nesting accepted by [`from_msgpack`]. Reasons can nest, so the recursion on untrusted input needs a bound.
 const MSGPACK_DEPTH_MAX: usize = 64;
+/// Deepest nesting accepted by [`from_msgpack_lenient`]. Lowering it could make an existing Raft log unreadable.
+const MSGPACK_LENIENT_DEPTH_MAX: usize = 1024;
+
+/// An error from the MessagePack encoder.
+pub type MsgpackWriteError = rmp_serde::encode::Error;
+/// An error from the MessagePack decoder.
+pub type MsgpackReadError = rmp_serde::decode::Error;
 
 /// Encodes `value` as MessagePack with field names.
 pub fn to_msgpack<T: Serialize>(value: &T) -> Vec<u8> {
@@ -91,20 +98,36 @@ pub fn to_msgpack<T: Serialize>(value: &T) -> Vec<u8> {
 }
 
 fn write_msgpack<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
-    rmp_serde::encode::write_named(bytes, value).expect("stored types serialise");
+    try_write_msgpack(bytes, value).expect("stored types serialise");
+}
+
+/// Appends `value` as MessagePack with field names. Unlike [`to_msgpack`], it does not panic if serialization fails.
+pub fn try_write_msgpack<T: Serialize>(bytes: &mut Vec<u8>, value: &T) -> Result<(), MsgpackWriteError> {
+    rmp_serde::encode::write_named(bytes, value)
 }
 
 /// Decodes MessagePack. Trailing bytes are an error.
 pub fn from_msgpack<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    let mut rest = bytes;
-    let mut reader = rmp_serde::Deserializer::new(&mut rest);
-    reader.set_max_depth(MSGPACK_DEPTH_MAX); // reasons can nest; bound the recursion on untrusted input
-    let value = T::deserialize(&mut reader).map_err(|e| DecodeError::Payload(e.to_string()))?;
-    let left = rest.len();
-    if left != 0 {
-        return Err(DecodeError::Trailing(left));
+    match read_msgpack(bytes, MSGPACK_DEPTH_MAX) {
+        Ok((value, 0)) => Ok(value),
+        Ok((_, left)) => Err(DecodeError::Trailing(left)),
+        Err(error) => Err(DecodeError::Payload(error.to_string())),
     }
-    Ok(value)
+}
+
+/// Decodes MessagePack from the Raft log. It allows deeper nesting than [`from_msgpack`] and ignores trailing bytes,
+/// because a committed command that one release accepts and another refuses would stop servers.
+pub fn from_msgpack_lenient<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, MsgpackReadError> {
+    read_msgpack(bytes, MSGPACK_LENIENT_DEPTH_MAX).map(|(value, _)| value)
+}
+
+/// Returns the value and the number of bytes after it. This is the only MessagePack reader, because every further
+/// reader type would compile the `Deserialize` code of all stored types again.
+fn read_msgpack<T: DeserializeOwned>(mut bytes: &[u8], depth_max: usize) -> Result<(T, usize), MsgpackReadError> {
+    let mut reader = rmp_serde::Deserializer::new(&mut bytes);
+    reader.set_max_depth(depth_max);
+    let value = T::deserialize(&mut reader)?;
+    Ok((value, bytes.len()))
 }
 
 /// Encodes `value` as MessagePack inside a disk envelope.
@@ -170,6 +193,16 @@ pub fn from_envelope<T: DeserializeOwned>(kind: u16, version: u16, bytes: &[u8])
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lenient_reader_accepts_deep_nesting_and_trailing_bytes() {
+        const ARRAY_OF_ONE: u8 = 0x91;
+        let nested = [vec![ARRAY_OF_ONE; 2 * MSGPACK_DEPTH_MAX], vec![7]].concat();
+        assert!(from_msgpack::<serde::de::IgnoredAny>(&nested).is_err());
+        assert!(from_msgpack_lenient::<serde::de::IgnoredAny>(&nested).is_ok());
+        assert_eq!(from_msgpack::<u8>(&[7, 8]), Err(DecodeError::Trailing(1)));
+        assert_eq!(from_msgpack_lenient::<u8>(&[7, 8]).unwrap(), 7);
+    }
 
     #[test]
     fn envelope_round_trips_and_detects_damage() {

@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
+use optimus_common::codec::MsgpackReadError;
 use optimus_common::{Bytes, Span};
 use optimus_core::state::{ApplyResult, Command, Proposal, State};
 use tokio::sync::watch;
@@ -54,6 +55,14 @@ pub struct CoreMachine {
 impl Machine for CoreMachine {
     type Command = Proposal;
     type Response = ApplyResult;
+
+    fn decode_command(bytes: &[u8]) -> Result<Proposal, MsgpackReadError> {
+        Proposal::from_bytes(bytes)
+    }
+
+    fn decode_response(bytes: &[u8]) -> Result<ApplyResult, MsgpackReadError> {
+        ApplyResult::from_bytes(bytes)
+    }
 
     fn apply(&mut self, index: u64, proposal: Proposal) -> ApplyResult {
         // Several commands share one entry, so the entry's final state is known only when the next entry begins.

@@ -27,6 +27,7 @@ use super::network::forwarded::{self, ForwardOutcome};
 use super::network::{PeerError, PeerRpc};
 use super::route::{Counters, Jitter, LeaderLocator, RetryBudget};
 use super::runtime::Runtime;
+use super::stored::to_msgpack_named;
 use super::tuning::Tuning;
 use super::types::Blob;
 
@@ -136,7 +137,7 @@ impl<M: Machine> Proposer<M> {
     fn enqueue(&self, commands: Vec<Blob>) -> Result<oneshot::Receiver<Outcome<M::Response>>, ForwardOutcome> {
         // A command in the log that this binary cannot decode would stop every server.
         for command in &commands {
-            if let Err(e) = rmp_serde::from_slice::<M::Command>(&command.0) {
+            if let Err(e) = M::decode_command(&command.0) {
                 return Err(ForwardOutcome::Refused(format!("the command does not decode here: {e}")));
             }
         }
@@ -151,7 +152,8 @@ impl<M: Machine> Proposer<M> {
     fn encode_outcome(&self, outcome: Outcome<M::Response>) -> ForwardOutcome {
         match outcome {
             Ok((index, answers)) => {
-                let answers: Result<Vec<Blob>, _> = answers.iter().map(|a| rmp_serde::to_vec_named(a).map(|b| Blob(b.into()))).collect();
+                let answers: Result<Vec<Blob>, _> =
+                    answers.iter().map(|a| to_msgpack_named(a).map(|b| Blob(Bytes::copy_from_slice(&b)))).collect();
                 match answers {
                     Ok(answers) => ForwardOutcome::Done { index, answers },
                     Err(e) => {
@@ -294,7 +296,7 @@ fn decode_outcome<M: Machine>(taken: ForwardOutcome, expected: usize) -> Outcome
             if answers.len() != expected {
                 return Err(wrong(format!("{} answers to {expected} commands", answers.len())));
             }
-            let answers = answers.iter().map(|a| rmp_serde::from_slice(&a.0)).collect::<Result<_, _>>();
+            let answers = answers.iter().map(|a| M::decode_response(&a.0)).collect::<Result<_, _>>();
             answers.map(|answers| (index, answers)).map_err(|e| wrong(e.to_string()))
         }
         ForwardOutcome::NotLeader { leader } => Err(ProposeError::NoLeader { leader }),

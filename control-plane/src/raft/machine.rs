@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 
+use optimus_common::codec::{self, MsgpackReadError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -18,6 +19,17 @@ pub trait Machine: Send + Sync + 'static {
     type Command: Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static;
     /// The result of applying a command, including refusals.
     type Response: Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static;
+
+    /// Decodes a command. The default is compiled into every crate that runs a node, so a machine with a large command
+    /// type calls a non-generic function instead.
+    fn decode_command(bytes: &[u8]) -> Result<Self::Command, MsgpackReadError> {
+        codec::from_msgpack_lenient(bytes)
+    }
+
+    /// Decodes the response to a forwarded command; see [`Machine::decode_command`].
+    fn decode_response(bytes: &[u8]) -> Result<Self::Response, MsgpackReadError> {
+        codec::from_msgpack_lenient(bytes)
+    }
 
     /// Applies one committed command. Deterministic and total.
     ///

@@ -226,7 +226,7 @@ fn apply<M: Machine>(machine: &mut M, entry: &Entry) -> Result<(), SalvageError>
     let EntryPayload::Normal(batch) = &entry.payload else { return Ok(()) };
     let index = entry.log_id.index;
     for (n, bytes) in batch.0.iter().enumerate() {
-        let command = rmp_serde::from_slice(&bytes.0).map_err(|e| SalvageError::Command { index, n, reason: e.to_string() })?;
+        let command = M::decode_command(&bytes.0).map_err(|e| SalvageError::Command { index, n, reason: e.to_string() })?;
         machine.apply(index, command);
     }
     Ok(())

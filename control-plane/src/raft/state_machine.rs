@@ -75,7 +75,7 @@ impl<M: Machine> StateMachine<M> {
     fn apply_batch(&mut self, id: LogId, batch: &Batch) -> Result<BatchResponses, StorageError> {
         let mut commands = Vec::with_capacity(batch.0.len());
         for (n, bytes) in batch.0.iter().enumerate() {
-            match rmp_serde::from_slice::<M::Command>(&bytes.0) {
+            match M::decode_command(&bytes.0) {
                 Ok(command) => commands.push(command),
                 // Skipping the command would make this server's history diverge from its peers'.
                 Err(e) => {

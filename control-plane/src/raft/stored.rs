@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use openraft::{BasicNode, CommittedLeaderId, EntryPayload};
+use optimus_common::codec::{self, MsgpackWriteError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -21,9 +22,9 @@ const V1: u16 = 1;
 const INITIAL_CAPACITY: usize = 1 << 10;
 
 /// Encodes as MessagePack with field names. The buffer has spare capacity, so copy it for long-term storage.
-pub(crate) fn to_msgpack_named<T: Serialize>(value: &T) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+pub(crate) fn to_msgpack_named<T: Serialize>(value: &T) -> Result<Vec<u8>, MsgpackWriteError> {
     let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
-    rmp_serde::encode::write_named(&mut bytes, value)?;
+    codec::try_write_msgpack(&mut bytes, value)?;
     Ok(bytes)
 }
 
@@ -36,7 +37,7 @@ pub(crate) fn encode<T: Serialize>(kind: Kind, position: u64, value: &T) -> Vec<
 /// Opens and decodes a sealed record.
 pub(crate) fn decode<T: DeserializeOwned>(kind: Kind, position: u64, bytes: &[u8]) -> Result<T, Damage> {
     match record::open(kind, position, bytes)? {
-        (V1, payload) => rmp_serde::from_slice(payload).map_err(|e| Damage::Content(e.to_string())),
+        (V1, payload) => codec::from_msgpack_lenient(payload).map_err(|e| Damage::Content(e.to_string())),
         (version, _) => Err(Damage::Version(version)),
     }
 }

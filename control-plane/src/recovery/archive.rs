@@ -88,7 +88,7 @@ struct ProposalTime {
 
 /// Returns when a command was proposed, or `None` if the bytes are not a command.
 pub(crate) fn time_of(command: &[u8]) -> Option<Timestamp> {
-    rmp_serde::from_slice::<ProposalTime>(command).ok().map(|c| c.at)
+    codec::from_msgpack_lenient::<ProposalTime>(command).ok().map(|c| c.at)
 }
 
 /// Earliest and latest time of the commands of `entries`.

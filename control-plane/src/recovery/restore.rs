@@ -181,7 +181,7 @@ fn replay(source: &RestoreSource<'_>, restored: &mut RestoredState) -> Result<()
 
 fn decode(entry: &LogEntry) -> Result<Vec<Proposal>, RestoreError> {
     let one = |(n, bytes): (usize, &bytes::Bytes)| {
-        rmp_serde::from_slice(bytes).map_err(|e| RestoreError::Command { index: entry.index, n, reason: e.to_string() })
+        Proposal::from_bytes(bytes).map_err(|e| RestoreError::Command { index: entry.index, n, reason: e.to_string() })
     };
     entry.commands.iter().enumerate().map(one).collect()
 }

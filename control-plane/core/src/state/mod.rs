@@ -10,6 +10,7 @@ mod backups;
 mod builds;
 pub mod ca_rotation;
 pub mod command;
+mod decode;
 mod environments;
 mod etag;
 mod event;

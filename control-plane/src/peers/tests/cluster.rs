@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
+use optimus_common::codec;
 use optimus_common::disk::sim::MemDisk;
 use serde::{Deserialize, Serialize};
 
@@ -28,10 +29,10 @@ impl Machine for KvMachine {
     }
     fn snapshot(&self) -> Capture {
         let values = self.values.clone();
-        Box::new(move || rmp_serde::to_vec_named(&values).unwrap())
+        Box::new(move || codec::to_msgpack(&values))
     }
     fn restore(&mut self, bytes: &[u8]) -> Result<(), String> {
-        self.values = rmp_serde::from_slice(bytes).map_err(|e| e.to_string())?;
+        self.values = codec::from_msgpack(bytes).map_err(|e| e.to_string())?;
         Ok(())
     }
     fn published(&mut self, _: u64) {

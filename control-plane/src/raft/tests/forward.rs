@@ -1,5 +1,7 @@
 //! Tests of reads and writes on followers in a healthy cluster.
 
+use optimus_common::codec;
+
 use super::super::network::forwarded::{self, ForwardOutcome, ReadIndexResponse};
 use super::super::types::Blob;
 use super::super::{IoMode, MAX_BATCH_COMMANDS, PeerError, PeerRpc, ProposeError, ReadError};
@@ -93,7 +95,7 @@ async fn concurrent_reads_share_a_round() {
 async fn follower_never_forwards_a_forwarded_request() {
     let (cluster, leader, others) = cluster_with_leader().await;
     let (follower, other) = (others[0], others[1]);
-    let command = Blob(rmp_serde::to_vec_named(&set("x", 1)).unwrap().into());
+    let command = Blob(codec::to_msgpack(&set("x", 1)).into());
     let request = forwarded::encode_propose(follower, vec![vec![command.clone()], vec![command]]);
     let answer = cluster.node(follower).handle_peer_rpc(other, PeerRpc::Propose, request).await.unwrap();
     let not_leader = ForwardOutcome::NotLeader { leader: Some(leader) };
@@ -111,8 +113,8 @@ async fn follower_never_forwards_a_forwarded_request() {
 #[tokio::test(start_paused = true)]
 async fn leader_refuses_a_command_it_cannot_decode() {
     let (cluster, leader, others) = cluster_with_leader().await;
-    let good = || Blob(rmp_serde::to_vec_named(&set("good", 1)).unwrap().into());
-    let strange = Blob(rmp_serde::to_vec_named(&BTreeMap::from([("Multiply", 3)])).unwrap().into());
+    let good = || Blob(codec::to_msgpack(&set("good", 1)).into());
+    let strange = Blob(codec::to_msgpack(&BTreeMap::from([("Multiply", 3)])).into());
     let request = forwarded::encode_propose(leader, vec![vec![good(), strange], vec![good()]]);
     let answer = cluster.node(leader).handle_peer_rpc(others[0], PeerRpc::Propose, request).await.unwrap();
     let taken = forwarded::decode_outcomes(&answer).unwrap();

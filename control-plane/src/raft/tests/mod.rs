@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use optimus_common::codec;
 use serde::{Deserialize, Serialize};
 
 use super::{Capture, Machine, RaftConfig, RaftNode, Tuning};
@@ -92,11 +93,11 @@ impl Machine for Kv {
 
     fn snapshot(&self) -> Capture {
         let state = self.state.clone();
-        Box::new(move || rmp_serde::to_vec_named(&state).unwrap())
+        Box::new(move || codec::to_msgpack(&state))
     }
 
     fn restore(&mut self, bytes: &[u8]) -> Result<(), String> {
-        self.state = rmp_serde::from_slice(bytes).map_err(|e| e.to_string())?;
+        self.state = codec::from_msgpack(bytes).map_err(|e| e.to_string())?;
         Ok(())
     }
 

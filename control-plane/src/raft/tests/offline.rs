@@ -1,5 +1,6 @@
 //! Tests of creating and reading stores offline.
 
+use optimus_common::codec;
 use optimus_common::disk::Disk;
 use optimus_common::disk::sim::{Crash, MemDisk};
 
@@ -10,7 +11,7 @@ const INDEX: u64 = 5_000_000_007;
 
 fn sample_state() -> Vec<u8> {
     let state = State { values: BTreeMap::from([("k".to_owned(), 7)]), history: vec![(3, "before".to_owned())], ..State::default() };
-    rmp_serde::to_vec_named(&state).unwrap()
+    codec::to_msgpack(&state)
 }
 
 fn sample_seed() -> Seed {
@@ -178,7 +179,7 @@ async fn entries_are_read_by_range_and_reveal_purges() {
     let last = *indexes.last().unwrap();
     let all = node.read_entries(0, u64::MAX, usize::MAX).await.unwrap();
     assert_eq!(all.iter().map(|e| e.index).collect::<Vec<_>>(), (0..=last).collect::<Vec<_>>());
-    let commands: Vec<Command> = all.iter().flat_map(|e| &e.commands).map(|c| rmp_serde::from_slice(c).unwrap()).collect();
+    let commands: Vec<Command> = all.iter().flat_map(|e| &e.commands).map(|c| codec::from_msgpack(c).unwrap()).collect();
     assert_eq!(commands, (0..10).map(|v| set("k", v)).collect::<Vec<_>>());
     assert_eq!(node.read_entries(3, 5, usize::MAX).await.unwrap().len(), 3);
     assert_eq!(node.read_entries(3, 5, 1).await.unwrap().len(), 1, "at least one");

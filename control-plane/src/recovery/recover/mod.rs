@@ -13,6 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use optimus_common::codec::MsgpackReadError;
 use optimus_common::disk::Disk;
 use optimus_common::env::Env;
 use optimus_core::state::{ApplyResult, Proposal, State};
@@ -96,6 +97,14 @@ pub struct OfflineState(pub State);
 impl Machine for OfflineState {
     type Command = Proposal;
     type Response = ApplyResult;
+
+    fn decode_command(bytes: &[u8]) -> Result<Proposal, MsgpackReadError> {
+        Proposal::from_bytes(bytes)
+    }
+
+    fn decode_response(bytes: &[u8]) -> Result<ApplyResult, MsgpackReadError> {
+        ApplyResult::from_bytes(bytes)
+    }
 
     fn apply(&mut self, index: u64, proposal: Proposal) -> ApplyResult {
         self.0.apply(index, proposal)
