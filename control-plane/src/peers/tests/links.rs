@@ -1,6 +1,7 @@
 //! Tests of the link between one caller and one server.
 
 use super::*;
+use crate::peers::link::Link;
 use crate::peers::{BODY_MAX, PART_MAX};
 
 type Calls = Vec<tokio::task::JoinHandle<Result<Bytes, PeerError>>>;
@@ -103,6 +104,20 @@ async fn slow_responses_do_not_trigger_a_redial() {
     eventually("one connection, as the peer acknowledged every packet and so is there", || two.used() == 1).await;
 }
 
+/// Creates a caller whose connections to `peer` have no idle timeout. If it reaches a restarted server, then its link
+/// has detected the dead connection by other means.
+fn caller_without_idle_timeout(world: &Fixture, peer: &Peer) -> Arc<QuicPeers> {
+    let caller = world.caller(1);
+    let mut transport = quinn::TransportConfig::default();
+    transport.max_idle_timeout(None);
+    let mut config = caller.client_config(peer.id).unwrap();
+    config.transport_config(Arc::new(transport));
+    let (link, stop) = (Link::new(peer, caller.endpoint.clone(), config, caller.settings.env.clone()), caller.stop.child_token());
+    caller.tasks.spawn(link.clone().run(stop.clone()));
+    caller.links().insert(peer.id, (link, stop));
+    caller
+}
+
 /// Repeats short calls, as a leader does, until one succeeds.
 async fn until_answered(from: &Arc<QuicPeers>, to: &Peer) {
     let deadline = Instant::now() + Duration::from_secs(20);
@@ -114,8 +129,8 @@ async fn until_answered(from: &Arc<QuicPeers>, to: &Peer) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_server_is_reached_again_soon_after_it_is_back() {
     let world = Fixture::new();
-    let (mut two, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
-    let mut took = Vec::new();
+    let mut two = world.start(2, Arc::new(Echo::default()));
+    let one = caller_without_idle_timeout(&world, &two.peer());
     for away in [0, 30, 150, 400, 1500] {
         let peer = two.peer();
         until_answered(&one, &peer).await;
@@ -126,27 +141,23 @@ async fn a_killed_server_is_reached_again_soon_after_it_is_back() {
             let _ = one.call(peer.clone(), PeerRpc::Append, Bytes::new(), Duration::from_millis(100).min(back - Instant::now())).await;
         }
         two = TestServer::start(settings, Arc::new(Echo::default()), Some(addr));
-        let up = Instant::now();
         until_answered(&one, &peer).await;
-        took.push((away, up.elapsed().as_millis()));
+        assert!(two.accepted() > 0, "the restarted server answered, after {away} ms away");
     }
-    println!("away for, reached after (ms): {took:?}");
-    assert!(took.iter().all(|(_, ms)| *ms < 2000), "that is the idle timeout at work: {took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silent_connection_is_redialed_before_the_idle_timeout() {
     let world = Fixture::new();
-    let (two, one) = (world.start(2, Arc::new(Echo::default())), world.caller(1));
+    let two = world.start(2, Arc::new(Echo::default()));
     let peer = two.peer();
+    let one = caller_without_idle_timeout(&world, &peer);
     until_answered(&one, &peer).await;
     let (settings, addr) = two.kill();
     let server = PeerServer::new(&settings, Arc::new(Echo::default()), None);
-    let _two = TestServer::serve_with(settings, server, Some(addr), &[99; 32]);
-    let up = Instant::now();
+    let two = TestServer::serve_with(settings, server, Some(addr), &[99; 32]);
     until_answered(&one, &peer).await;
-    println!("noticed the silence and reached it after {:?}", up.elapsed());
-    assert!(up.elapsed() < Duration::from_secs(2), "that is the idle timeout at work");
+    assert!(two.accepted() > 0, "the restarted server answered");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

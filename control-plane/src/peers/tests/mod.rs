@@ -130,7 +130,9 @@ fn listen(settings: &PeerSettings, at: Option<SocketAddr>, secret: &[u8; 32]) ->
     let certificate = FixedCertificate(settings.certificate.resolve(&[], &[]).unwrap());
     let alpn = [ALPN_AGENT, ALPN_RAFT];
     let tls = tls::machine_server(&settings.roots, Arc::new(certificate), settings.pins.clone(), &alpn, &settings.env.clock).unwrap();
-    let config = transport::server_config(tls).unwrap();
+    let mut config = transport::server_config(tls).unwrap();
+    // QUIC uses the shorter idle timeout of the two ends. Leave the choice to the caller, so that a test can have none.
+    Arc::get_mut(&mut config.transport).unwrap().max_idle_timeout(None);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let at = at.unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
     let deadline = Instant::now() + Duration::from_secs(10);
