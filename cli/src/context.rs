@@ -19,10 +19,10 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
+use optimus_api::SOCKET_FILE;
 use optimus_common::reason::code;
 use optimus_common::{Name, Timestamp, UserName};
-use optimus_control_plane::api::SOCKET_FILE;
-use optimus_control_plane::auth::TOKEN_FILE;
+use optimus_control_plane::identity::admin_token::TOKEN_FILE;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Exit, Failure, closest_match};

@@ -11,17 +11,17 @@ use anyhow::{Context as _, bail};
 use optimus_agent::agent::Agent;
 use optimus_agent::driver::dynamic_user::WorkloadUser;
 use optimus_agent::link;
+use optimus_api::SOCKET_FILE;
 use optimus_common::env::Env;
 use optimus_common::join_token::Role;
 use optimus_common::protocol::NodeFingerprint;
 use optimus_common::{Name, Span};
-use optimus_control_plane::api::SOCKET_FILE;
-use optimus_control_plane::join_tokens::JoinTokens;
-use optimus_control_plane::server::{self, Server};
-use optimus_control_plane::sources::Sources;
+use optimus_control_plane::artifacts::sources::Sources;
+use optimus_control_plane::identity::join_tokens::JoinTokens;
 use optimus_host::env::HostEnv;
 use optimus_host::open_files;
 use optimus_host::telemetry::{self, Format};
+use optimus_server::Server;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -60,7 +60,7 @@ pub async fn server(config: ServerConfig) -> anyhow::Result<()> {
     open_files::raise_limit();
     let data_dir = config.data_dir.clone();
     let agent_listen = config.agent_listen;
-    let config = server::ServerConfig {
+    let config = optimus_server::ServerConfig {
         data_dir: config.data_dir,
         api_listen: config.api_listen,
         agent_listen: config.agent_listen,
@@ -70,7 +70,7 @@ pub async fn server(config: ServerConfig) -> anyhow::Result<()> {
         recovery: config.recovery,
         http: config.http,
     };
-    let server = Box::pin(Server::start(config, HostEnv::new())).await?;
+    let server = Server::start(config, HostEnv::new()).await?;
     let socket = std::path::absolute(data_dir.join(SOCKET_FILE)).context("failed to find the data directory")?;
     let credentials = context::write_context("server", &Context { socket: Some(socket), ..admin_context(&server) })?;
     println!("Optimus server {}", env!("CARGO_PKG_VERSION"));
@@ -147,7 +147,7 @@ pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
     let DevConfig { dirs, data_dir, api_listen, agent_listen, ports, keep, terminal } = config;
     let env = HostEnv::new();
     let ours = DevData::open(&data_dir)?;
-    let server_config = server::ServerConfig {
+    let server_config = optimus_server::ServerConfig {
         data_dir: data_dir.join("server"),
         api_listen,
         agent_listen,
@@ -156,9 +156,9 @@ pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
         join: None,
         recovery: Default::default(),
         // Allow webhooks to a program under development on the same machine.
-        http: server::HttpOptions { local_webhooks: true, sources: Some(Sources::new(UploadedSourceReader)), ..Default::default() },
+        http: optimus_server::HttpOptions { local_webhooks: true, sources: Some(Sources::new(UploadedSourceReader)), ..Default::default() },
     };
-    let server = Box::pin(Server::start(server_config, env.clone())).await?;
+    let server = Server::start(server_config, env.clone()).await?;
     let before = context::current();
     let context = admin_context(&server);
     context::write_context("dev", &context)?;
@@ -331,7 +331,7 @@ fn print_banner(terminal: &Terminal, server: &Server, data_dir: &Path, keep: boo
 /// Prints a login link for the console. Nothing depends on it, so a failure is only reported.
 async fn print_console_link(session: &Session) {
     let terminal = session.terminal;
-    if !optimus_control_plane::api::console_is_built() {
+    if !optimus_api::console_is_built() {
         return terminal.note("  console not in this binary: build it with `scripts/web build`, then build again\n");
     }
     match console::create_login_link(session).await {

@@ -10,7 +10,7 @@ use optimus_agent::launcher::detect::{self, Entry, Listing, Options};
 use optimus_common::api::v1::{DeployRequest, ReadFileRequest, ReadFileResponse};
 use optimus_common::artifact::Digest;
 use optimus_common::spec::{self, Driver, ParseContext, ParsedProject, WorkloadSpec};
-use optimus_control_plane::sources::{SourceAnalysisError, SourceAnalyzer, UPLOADED_MAX};
+use optimus_control_plane::artifacts::sources::{SourceAnalysisError, SourceAnalyzer, UPLOADED_MAX};
 use optimus_host::bundle::read_contents;
 
 /// Maximum number of files in an uploaded directory.

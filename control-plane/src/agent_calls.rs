@@ -14,9 +14,9 @@ use optimus_common::{NodeId, Span};
 use optimus_host::transport::{FrameReader, FrameWriter};
 use tokio::sync::mpsc;
 
-pub use crate::gateway::cluster_usage::ClusterUsageHistory;
-pub use crate::gateway::usage::{NodeUsage, UsageSample};
-pub use crate::gateway::workload_usage::WorkloadUsageHistory;
+use crate::telemetry::cluster_usage::ClusterUsageHistory;
+use crate::telemetry::usage::NodeUsage;
+use crate::telemetry::workload_usage::WorkloadUsageHistory;
 
 /// Error from a request to an agent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -25,7 +25,7 @@ fn is_allowed(address: IpAddr, local: bool) -> bool {
 }
 
 /// DNS resolver that filters out disallowed addresses, so that the connection uses an address that was checked.
-pub(crate) struct FilteringResolver {
+pub struct FilteringResolver {
     pub local: bool,
 }
 

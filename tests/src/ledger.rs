@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use optimus_control_plane::raft::{Capture, Machine};
+use optimus_raft::{Capture, Machine};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of recorded faults. One is enough to fail a test.

@@ -11,7 +11,7 @@ use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use optimus_control_plane::api::server::{CONNECTIONS_PER_ADDRESS, HANDSHAKE_TIMEOUT};
+use optimus_api::limits::{CONNECTIONS_PER_ADDRESS, HANDSHAKE_TIMEOUT};
 use optimus_host::open_files;
 use optimus_tests::harness::*;
 

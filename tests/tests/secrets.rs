@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use optimus_api::auth::oidc::id_token::{self, ExpectedClaims, Jwk};
 use optimus_common::Timestamp;
-use optimus_control_plane::auth::oidc::id_token::{self, ExpectedClaims, Jwk};
 use optimus_runner::START_FILE;
 use optimus_tests::harness::*;
 use serde_json::json;

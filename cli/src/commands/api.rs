@@ -2,7 +2,8 @@
 
 use std::io::{Read, Write};
 
-use optimus_control_plane::api::openapi;
+use CliEquivalent::{ApiOnly, Command};
+use optimus_api::openapi;
 use reqwest::Method;
 use serde_json::Value;
 
@@ -20,7 +21,7 @@ pub const EXAMPLES: &str = "Examples:
   optimus api PUT /v2/pools/gpu @pool.json -H 'If-Match: *'";
 
 /// Maximum size of a request body.
-const BODY_MAX: u64 = optimus_control_plane::api::BODY_MAX as u64;
+const BODY_MAX: u64 = optimus_api::BODY_MAX as u64;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -48,8 +49,6 @@ enum CliEquivalent {
     /// The operation is meant for programs, or is one step of a command.
     ApiOnly(&'static str),
 }
-
-use CliEquivalent::{ApiOnly, Command};
 
 /// The CLI equivalent of every API operation. A test checks that the table is complete, so the CLI keeps up with the
 /// API.

@@ -4,10 +4,10 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::PathBuf;
 
+use optimus_api::v1::audit::AuditChainVerifier;
 use optimus_common::api::access::{AuditHead, AuditRecord};
 use optimus_common::api::v1::{PAGE_MAX, Page};
-use optimus_control_plane::api::v1::audit::AuditChainVerifier;
-use optimus_control_plane::auth::jwt;
+use optimus_control_plane::identity::jwt;
 use serde_json::Value;
 
 use crate::args::GlobalArgs;

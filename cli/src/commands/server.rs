@@ -3,14 +3,14 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use optimus_api::Limits;
 use optimus_common::Cidr;
 use optimus_common::Span;
-use optimus_control_plane::api::Limits;
+use optimus_control_plane::artifacts::sources::Sources;
 use optimus_control_plane::recovery::archiver::{self, ArchiveOptions};
 use optimus_control_plane::recovery::schedule::{EVERY_MIN, ScheduleOptions};
 use optimus_control_plane::recovery::{CryptError, EncryptionKey, RecoveryOptions};
-use optimus_control_plane::server::HttpOptions;
-use optimus_control_plane::sources::Sources;
+use optimus_server::HttpOptions;
 
 use crate::commands::cluster::keys::RootKeyArgs;
 use crate::commands::data_dir;

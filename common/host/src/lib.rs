@@ -3,7 +3,6 @@
 
 pub mod bundle;
 pub mod clock;
-pub mod dedicated_runtime;
 pub mod dial;
 pub mod disk;
 pub mod entropy;

@@ -12,6 +12,7 @@
 pub mod files;
 mod pull;
 pub mod reconciler;
+pub mod sources;
 
 use std::fs::File;
 use std::sync::{Arc, OnceLock};
@@ -23,11 +24,12 @@ use optimus_common::api::v1::BuildPhase;
 use optimus_common::artifact::Digest;
 use optimus_common::{Bytes, WorkloadKey};
 use optimus_core::state::{ApplyResult, Artifact, ArtifactChange, ArtifactProvenance, Build, Command, CommandError, State};
+use optimus_raft::{PeerError, PeerRpc, RaftNode};
 use tokio::sync::Notify;
 
-use crate::consensus::CoreMachine;
-use crate::raft::{PeerError, PeerRpc, RaftNode};
+use crate::store::consensus::CoreMachine;
 use crate::store::{ProposeError, Store};
+
 pub use files::{ArtifactFiles, ReceiveError, Upload};
 pub use pull::serve_chunk;
 

@@ -10,10 +10,10 @@ use futures_util::{StreamExt as _, stream};
 use optimus_common::artifact::Digest;
 use optimus_core::state::{Artifact, State};
 use optimus_host::telemetry::ErrorChain;
+use optimus_raft::PeerError;
 
 use super::files::ReceiveError;
 use super::{ArtifactFiles, Artifacts};
-use crate::raft::PeerError;
 
 /// Chunk size in bytes.
 const CHUNK_SIZE: u32 = 1 << 20;

@@ -21,10 +21,12 @@ use tokio::sync::mpsc;
 
 use super::{Gateway, Shared, relay};
 use crate::agent_calls::{
-    AgentCallError, AgentCalls, AttachCall, AttachStream, BackupCall, BuildCall, ClusterUsageHistory, FetchCall, HistoryCall, LogCall,
-    NodeUsage, UsagesCall, WorkloadUsageHistory,
+    AgentCallError, AgentCalls, AttachCall, AttachStream, BackupCall, BuildCall, FetchCall, HistoryCall, LogCall, UsagesCall,
 };
 use crate::breakers::Downstream;
+use crate::telemetry::cluster_usage::ClusterUsageHistory;
+use crate::telemetry::usage::NodeUsage;
+use crate::telemetry::workload_usage::WorkloadUsageHistory;
 
 /// Timeout for the first frame of an agent's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);

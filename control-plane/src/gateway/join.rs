@@ -26,7 +26,7 @@ use super::admission::AdmissionPermit;
 use super::{Gateway, Shared};
 use crate::identity::VerifiedCsr;
 use crate::identity::ca::AGENT_LIFETIME;
-use crate::join_tokens::{JoinTokenError, JoinTokens};
+use crate::identity::join_tokens::{JoinTokenError, JoinTokens};
 
 /// Maximum lifetime and number of uses of a token.
 pub const TTL_MAX: Span = Span(30 * 24 * 3_600_000);

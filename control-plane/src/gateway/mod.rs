@@ -1,7 +1,7 @@
 //! The gateway: the endpoint to which agents and other servers connect.
 //!
 //! One QUIC endpoint serves several protocols, selected by ALPN: agents with a certificate, joining hosts with a token,
-//! and servers, which are passed on to [`crate::peers`]. Until a peer has authenticated, it holds one of a bounded
+//! and servers, which are passed on to [`crate::cluster::peers`]. Until a peer has authenticated, it holds one of a bounded
 //! number of admission permits and no other resources.
 //!
 //! ```text
@@ -21,7 +21,7 @@
 mod admission;
 mod artifacts;
 mod calls;
-pub mod cluster_usage;
+mod cluster_usage;
 mod desired;
 mod discovery;
 mod handshake;
@@ -37,7 +37,7 @@ pub mod sessions;
 mod trust;
 pub mod usage;
 mod workload_tokens;
-pub mod workload_usage;
+mod workload_usage;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -49,19 +49,20 @@ use optimus_host::spawn::restart_on_panic;
 use optimus_host::telemetry::ErrorChain;
 use optimus_host::tls::NoPins;
 use optimus_host::transport::{self, HANDSHAKE_TIMEOUT, close};
+use optimus_raft::PeerHandler;
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{Connection, Endpoint, Incoming, VarInt};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::artifacts::Artifacts;
-use crate::auth::AdminToken;
 use crate::breakers::Breakers;
+use crate::cluster::peers::PeerServe;
+use crate::identity::admin_token::AdminToken;
 use crate::identity::{Identity, IdentityError};
-use crate::peers::PeerServe;
-use crate::raft::PeerHandler;
 use crate::store::Store;
 use admission::{Admission, AdmissionPermit};
+use futures_util::future::BoxFuture;
 use known_keys::KnownKeys;
 use leases::Leases;
 use sessions::Sessions;
@@ -205,7 +206,7 @@ impl Gateway {
     }
 
     /// Returns the handler of other servers' lease reports, for
-    /// [`RaftNode::set_handler`](crate::raft::RaftNode::set_handler).
+    /// [`RaftNode::set_handler`](optimus_raft::RaftNode::set_handler).
     pub fn lease_handler(&self) -> Arc<dyn PeerHandler> {
         self.shared.leases.handler()
     }
@@ -227,7 +228,12 @@ impl Gateway {
     }
 
     /// Serves until `shutdown`; then closes all sessions and waits for their tasks.
-    pub async fn run(&self, shutdown: CancellationToken) {
+    pub fn run(&self, shutdown: CancellationToken) -> BoxFuture<'_, ()> {
+        // Boxed, so that the gateway is compiled in this crate and not in each caller.
+        Box::pin(self.serve(shutdown))
+    }
+
+    async fn serve(&self, shutdown: CancellationToken) {
         let shared = &self.shared;
         self.spawn_supervised("desired sets", desired::run);
         self.spawn_supervised("reports", reports::run);

@@ -25,10 +25,10 @@ use optimus_host::tls::{self, ExpectedServer, SERVER_NAME};
 use optimus_host::transport::{self, HANDSHAKE_TIMEOUT, RELAY_STREAMS, close};
 use quinn::{Connection, Endpoint, RecvStream, SendStream, VarInt};
 
-use super::cluster_usage::UsageTotal;
 use super::{Shared, usage, workload_usage};
-use crate::agent_calls::{AgentCallError, NodeUsage};
-use crate::peers::{self, PeerServe};
+use crate::agent_calls::AgentCallError;
+use crate::cluster::peers::{self, PeerServe};
+use crate::telemetry::usage::{NodeUsage, UsageTotal};
 
 /// Timeout for connecting to another server.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);

@@ -8,66 +8,17 @@ use std::time::Duration;
 use optimus_common::codec::{self, DecodeError};
 use optimus_common::protocol::{ALLOCS_PER_NODE_MAX, Message, VERSION_USAGE};
 use optimus_common::stats::StatChange;
-use optimus_common::usage::{AllocUsage, USAGE_INTERVAL, USAGE_INTERVAL_WATCHED, UsageReport};
+use optimus_common::usage::{USAGE_INTERVAL, USAGE_INTERVAL_WATCHED};
 use optimus_common::{AllocId, Millicores, NodeId, ResourceStats, Span, Timestamp};
 use optimus_host::transport::{FrameError, FrameReader};
 use quinn::Connection;
 use serde::{Deserialize, Serialize};
 
 use super::Shared;
-use super::cluster_usage::UsageTotal;
-use crate::federation::MAX_SAMPLE_AGE;
+use crate::telemetry::usage::{MAX_SAMPLE_AGE, NodeUsage, UsageSample, UsageTotal};
 
 /// Maximum frame size: all metrics for the maximum number of replicas on a node.
 const FRAME_MAX: usize = 2 << 20;
-
-/// The latest metrics of one node.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct NodeUsage {
-    /// Measurement time on the agent's clock.
-    pub at: Timestamp,
-    /// Arrival time on this server's monotonic clock.
-    pub received_at: Duration,
-    pub host: UsageSample,
-    pub allocs: BTreeMap<AllocId, UsageSample>,
-}
-
-/// The latest metrics of a host or an allocation.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct UsageSample {
-    pub stats: ResourceStats,
-    /// Average CPU usage since the previous sample.
-    pub cpu: Option<Millicores>,
-}
-
-impl UsageSample {
-    fn apply(&mut self, changes: &[StatChange], over: Span) {
-        let before = self.stats.cpu_usec;
-        self.stats.take(changes);
-        self.cpu = before.zip(self.stats.cpu_usec).and_then(|(before, now)| {
-            // Microseconds of CPU per millisecond equal millicores.
-            let used = now.checked_sub(before)?.checked_div(over.0)?;
-            u32::try_from(used).ok().map(Millicores)
-        });
-    }
-}
-
-impl NodeUsage {
-    /// Applies a usage report. Returns false if it exceeds the limit on replicas per node.
-    fn apply(&mut self, usage: UsageReport, came: Duration) -> bool {
-        let UsageReport { at, host, allocs, gone } = usage;
-        let over = at.since(self.at);
-        (self.at, self.received_at) = (at, came);
-        self.host.apply(&host, over);
-        for alloc in gone {
-            self.allocs.remove(&alloc);
-        }
-        for AllocUsage { alloc, changes } in allocs {
-            self.allocs.entry(alloc).or_default().apply(&changes, over);
-        }
-        self.allocs.len() <= 2 * ALLOCS_PER_NODE_MAX
-    }
-}
 
 /// Wire form of a node's usage between servers. It carries an age instead of a time, because their monotonic clocks
 /// have different origins.
@@ -199,6 +150,7 @@ pub(super) async fn read(shared: &Shared, connection: &Connection, node: NodeId,
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use optimus_common::usage::{AllocUsage, UsageReport};
     use uuid::Uuid;
 
     use super::*;

@@ -14,7 +14,7 @@ use optimus_core::reconciler::desired_allocs;
 use optimus_core::state::State;
 
 use super::Shared;
-use crate::auth::workload_identity::{self, WorkloadIdentityClaims, WorkloadTokenSigner};
+use crate::identity::workload_identity::{self, WorkloadIdentityClaims, WorkloadTokenSigner};
 
 /// Token renewal interval. A token still has three quarters of its lifetime left when it is replaced.
 pub const RENEWAL_INTERVAL: Span = Span::secs(15 * 60);

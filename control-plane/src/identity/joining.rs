@@ -17,7 +17,7 @@ use quinn::Connection;
 
 use super::record::{self, IdentityRecord, RecordError};
 use super::root_key::{RootKey, RootKeyError};
-use crate::auth::AdminToken;
+use crate::identity::admin_token::AdminToken;
 
 /// Timeout for the response. The cluster commits the new server before it responds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -91,7 +91,7 @@ pub async fn join(token: &str, facts: &ServerFacts, data_dir: &Path, env: &Env) 
     }
     let admin = AdminToken::parse(&answer.admin_token).ok_or_else(|| malformed("a malformed administrator's token"))?;
     let root = RootKey::adopt(data_dir, &answer.root_key)?;
-    let path = data_dir.join(crate::auth::TOKEN_FILE);
+    let path = data_dir.join(crate::identity::admin_token::TOKEN_FILE);
     files::write_private(&path, format!("{}\n", admin.expose()).as_bytes()).map_err(|source| JoinError::Write { path, source })?;
     let record = IdentityRecord::new(answer.server, cluster, &key, servers, &root, env);
     // Store the record last, because it makes this server a member.

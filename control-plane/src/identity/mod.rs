@@ -7,15 +7,20 @@
 //! when a new CA starts signing. [`Identity::run`] is the only place where the trusted and signing CAs follow the
 //! replicated state.
 
+pub mod admin_token;
 pub mod ca;
+pub mod join_tokens;
 pub mod joining;
+pub mod jwt;
 pub mod members;
 pub mod passphrase;
+mod peer_settings;
 pub mod record;
 pub mod root_key;
 pub mod rotation;
 mod secret_keys;
 mod signing;
+pub mod workload_identity;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -38,13 +43,13 @@ use tokio_util::sync::CancellationToken;
 
 pub use ca::{Ca, IssueError, IssuedCertificate, VerifiedCsr};
 pub use members::Members;
+pub use peer_settings::PeerSettings;
+pub use secret_keys::SecretBox;
+pub use signing::{KEY_CREATION_ATTEMPTS, KEY_ROTATION_INTERVAL, TokenBox};
+
+use crate::store::{ProposeError, Store};
 use record::{IdentityRecord, RecordError};
 use root_key::{RootKey, RootKeyError};
-pub use secret_keys::SecretBox;
-pub use signing::TokenBox;
-
-use crate::peers::PeerSettings;
-use crate::store::{ProposeError, Store};
 
 /// How long startup waits for a leader that can create the cluster.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,7 +8,6 @@
 use std::time::Duration;
 
 use optimus_common::Span;
-
 use optimus_core::state::Rewrap;
 
 use super::*;
@@ -193,7 +192,7 @@ mod tests {
     use optimus_host::env::HostEnv;
 
     use super::*;
-    use crate::memory_store::memory_store;
+    use crate::store::memory::memory_store;
 
     fn open(dir: &Path, env: &Env) -> Arc<Identity> {
         let record = IdentityRecord::load(dir).unwrap().unwrap();

@@ -118,7 +118,7 @@ mod tests {
 
     use super::*;
     use crate::identity::{CA_KEY, ServerNames};
-    use crate::memory_store::memory_store;
+    use crate::store::memory::memory_store;
 
     fn key(environment: &str, name: &str) -> SecretKey {
         let name_of = |text: &str| Name::new(text).unwrap();

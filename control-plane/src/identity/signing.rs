@@ -1,10 +1,16 @@
 //! Root key operations for authentication: sealing the keys that sign access tokens, deriving the next refresh token,
 //! and proving that a login started in this cluster.
 
+use optimus_common::Span;
 use optimus_core::state::access::SigningKey;
 use zeroize::Zeroizing;
 
 use super::Identity;
+
+/// Age at which a signing key is rotated.
+pub const KEY_ROTATION_INTERVAL: Span = Span::secs(30 * 24 * 3600);
+/// Number of attempts to create a key, since other servers may do so concurrently.
+pub const KEY_CREATION_ATTEMPTS: usize = 3;
 
 const SIGNING: &str = "signing key";
 

@@ -18,11 +18,11 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use optimus_common::codec;
 use optimus_common::{ClusterId, Timestamp};
+use optimus_raft::LogEntry;
 use serde::{Deserialize, Serialize};
 
 use super::crypt::{CryptError, DecryptionKey, EncryptionKey};
 use super::file_format::{self, ReadError, SEGMENT};
-use crate::raft::LogEntry;
 
 const SUFFIX: &str = ".age";
 /// Maximum number of files listed in one archive directory.

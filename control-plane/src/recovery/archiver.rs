@@ -12,6 +12,7 @@ use std::time::Duration;
 use optimus_common::disk::Disk;
 use optimus_common::{ClusterId, Span, Timestamp};
 use optimus_host::telemetry::ErrorChain;
+use optimus_raft::{LogEntry, RaftNode, StoreError};
 use tokio_util::sync::CancellationToken;
 
 use super::archive::{self, ArchiveFile, ArchiveSegmentHeader, write_order};
@@ -19,9 +20,8 @@ use super::crypt::EncryptionKey;
 use super::export::{self, ExportHeader};
 use super::file_format::{self, WriteFileError};
 use super::schedule::RecoveryMetrics;
-use crate::consensus::CoreMachine;
-use crate::raft::{LogEntry, RaftNode, StoreError};
 use crate::store::Store;
+use crate::store::consensus::CoreMachine;
 
 /// How long new entries wait for more. The rest of the second is left for the disk.
 const WRITE_AFTER: Duration = Duration::from_millis(700);
@@ -62,7 +62,7 @@ pub enum ArchiverError {
     Lost,
 }
 
-pub(crate) struct Archiver {
+pub struct Archiver {
     node: RaftNode<CoreMachine>,
     store: Store,
     disk: Arc<dyn Disk>,
@@ -124,7 +124,7 @@ struct ChainTip {
 }
 
 impl Archiver {
-    pub(crate) fn new(
+    pub fn new(
         node: RaftNode<CoreMachine>,
         store: Store,
         disk: Arc<dyn Disk>,
@@ -146,7 +146,7 @@ impl Archiver {
     }
 
     /// Runs until `shutdown`, then writes out the pending entries.
-    pub(crate) async fn run(mut self, shutdown: CancellationToken) {
+    pub async fn run(mut self, shutdown: CancellationToken) {
         let clock = self.store.env.clock.clone();
         let mut applied = self.store.applied();
         loop {

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::pin::Pin;
 use std::time::Duration;
 
-use crate::raft::Peer;
+use optimus_raft::Peer;
 
 /// Checks whether a server is reachable.
 pub trait ServerProbe: Send + Sync {

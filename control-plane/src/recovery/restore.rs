@@ -11,13 +11,13 @@ use optimus_common::env::Env;
 use optimus_core::state::{ClusterVersionTooNew, Proposal, RecoveryHold, State};
 use optimus_host::disk::HostDisk;
 use optimus_host::files::{self, DataDirLock, LockError};
+use optimus_raft::{LogEntry, Seed, StoreError};
 
 use super::archive::{Archive, ArchiveError};
 use super::export::{self, ExportHeader};
 use super::lineage::{self, IndexExhausted, TimelineStart};
 use super::{DecryptionKey, ReadError};
 use crate::identity::root_key::{RootKey, RootKeyError};
-use crate::raft::{self, LogEntry, Seed, StoreError};
 
 /// The Raft store's directory within a server's data directory.
 pub const RAFT_DIR: &str = "raft";
@@ -207,7 +207,7 @@ pub fn write(restored: RestoredState, root_key: &RootKey, data_dir: &Path, addr:
     let _lock = DataDirLock::acquire(data_dir)?;
     let disk = HostDisk::open(data_dir.join(RAFT_DIR)).map_err(io)?;
     let TimelineStart { server: node_id, index, term } = beginning;
-    raft::seed(Arc::new(disk), &Seed { node_id, addr: addr.to_owned(), term, index, content: state.to_bytes() })?;
+    optimus_raft::seed(Arc::new(disk), &Seed { node_id, addr: addr.to_owned(), term, index, content: state.to_bytes() })?;
     root_key.store(data_dir)?;
     Ok(beginning)
 }

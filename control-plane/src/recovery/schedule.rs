@@ -2,13 +2,10 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use optimus_common::disk::Disk;
 use optimus_common::{Span, Timestamp};
-use optimus_host::telemetry::ErrorChain;
 use prometheus::{IntCounterVec, IntGaugeVec, Opts, Registry};
-use tokio_util::sync::CancellationToken;
 
 use super::crypt::EncryptionKey;
 use super::export::{self, ExportHeader};
@@ -17,8 +14,6 @@ use crate::store::Store;
 
 /// Minimum interval between exports.
 pub const EVERY_MIN: Span = Span::secs(10);
-/// Interval between checks for a due export, and the pause after a failure.
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Settings for scheduled exports.
 #[derive(Debug, Clone)]
@@ -98,8 +93,9 @@ pub(crate) enum ScheduleError {
     Lost,
 }
 
+/// One server's scheduled exports.
 #[derive(Clone)]
-pub(crate) struct Schedule {
+pub struct Schedule {
     pub store: Store,
     pub disk: Arc<dyn Disk>,
     pub lock: EncryptionKey,
@@ -109,21 +105,6 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// Runs until `shutdown`.
-    pub(crate) async fn run(self, shutdown: CancellationToken) {
-        loop {
-            if self.store.status().is_leader
-                && let Err(error) = self.step().await
-            {
-                self.metrics.record_failure();
-                tracing::error!(error = %ErrorChain(&error), "the scheduled export failed; trying again");
-            }
-            if shutdown.run_until_cancelled(self.store.env.clock.sleep(POLL_INTERVAL)).await.is_none() {
-                return;
-            }
-        }
-    }
-
     /// Writes an export if one is due. Returns whether it did.
     pub(crate) async fn step(&self) -> Result<bool, ScheduleError> {
         let now = self.store.env.clock.now();

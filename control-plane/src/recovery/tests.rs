@@ -14,6 +14,7 @@ use optimus_core::state::{ApplyResult, Command, State};
 use optimus_host::clock::HostClock;
 use optimus_host::disk::HostDisk;
 use optimus_host::env::HostEnv;
+use optimus_raft::{LogEntry, MemoryNetwork, RaftConfig, RaftNode, Tuning};
 
 use super::archive::{Archive, ArchiveError, ArchiveFile, server_dir};
 use super::archiver::{Archiver, ArchiverError};
@@ -21,11 +22,10 @@ use super::crypt::tests::key_pair;
 use super::restore::{self, RestoreError, RestoreSource, RestoreUntil};
 use super::schedule::{RecoveryMetrics, Schedule, is_due};
 use super::*;
-use crate::consensus::{CoreMachine, RaftConsensus};
 use crate::identity::root_key::RootKey;
 use crate::identity::{Identity, ServerNames};
-use crate::raft::{LogEntry, MemoryNetwork, RaftConfig, RaftNode, Tuning};
 use crate::store::Store;
+use crate::store::consensus::{CoreMachine, RaftConsensus};
 
 struct Server {
     raft: RaftNode<CoreMachine>,

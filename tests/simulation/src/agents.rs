@@ -22,9 +22,9 @@ use optimus_common::spec::{Resources, WorkloadSpec};
 use optimus_common::{AllocId, Bytes, Millicores, NodeId, Reason, Span};
 use optimus_control_plane::gateway::sessions::{AgentConnection, Session};
 use optimus_control_plane::gateway::{HEARTBEAT, LEASE};
-use optimus_control_plane::raft::runtime::spawn_in;
 use optimus_core::reconciler::{desired_allocs, encode_desired};
 use optimus_core::state::{ApplyResult, Command, SecretKey, SecretVersion};
+use optimus_raft::runtime::spawn_in;
 use tokio::time::{sleep, timeout};
 
 use crate::clock::SimClock;

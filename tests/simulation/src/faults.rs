@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use optimus_common::disk::Disk;
 use optimus_common::disk::sim::Crash;
-use optimus_control_plane::membership::VOTERS_MAX;
-use optimus_control_plane::raft::Role;
+use optimus_control_plane::cluster::membership::VOTERS_MAX;
 use optimus_core::state::Command;
+use optimus_raft::Role;
 use tokio::time::{Instant, sleep};
 
 use crate::agents::call_server;

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use optimus_control_plane::membership::VOTERS_MAX;
-use optimus_control_plane::raft::runtime::{EntrySummary, StoreEvent};
+use optimus_control_plane::cluster::membership::VOTERS_MAX;
 use optimus_core::state::{Proposal, State};
+use optimus_raft::runtime::{EntrySummary, StoreEvent};
 
 /// Term and server of a leader.
 pub type Leader = (u64, u64);

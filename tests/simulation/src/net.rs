@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use optimus_control_plane::consensus::CoreMachine;
-use optimus_control_plane::raft::runtime::spawn_in;
-use optimus_control_plane::raft::{Peer, PeerError, PeerRpc, PeerTransport, RaftNode};
+use optimus_control_plane::store::consensus::CoreMachine;
+use optimus_raft::runtime::spawn_in;
+use optimus_raft::{Peer, PeerError, PeerRpc, PeerTransport, RaftNode};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 

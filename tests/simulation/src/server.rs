@@ -10,14 +10,16 @@ use std::time::Duration;
 use optimus_common::disk::Disk;
 use optimus_common::disk::sim::{Crash, MemDisk};
 use optimus_common::env::{Clock, Env, Spawn};
-use optimus_control_plane::consensus::{CoreMachine, Observer, RaftConsensus};
+use optimus_control_plane::cluster::self_registration::{self, ServerRegistration};
 use optimus_control_plane::gateway::leases::{self, Leases};
-use optimus_control_plane::raft::runtime::{Hooks, StoreEvent, spawn_in};
-use optimus_control_plane::raft::{IoMode, RaftConfig, RaftNode, Tuning};
-use optimus_control_plane::self_registration::{self, ServerRegistration};
+use optimus_control_plane::leader::driver;
+use optimus_control_plane::leader::membership::MembershipTask;
+use optimus_control_plane::leader::reconcile::ReconcileTask;
 use optimus_control_plane::store::Store;
-use optimus_control_plane::{leader, membership};
+use optimus_control_plane::store::consensus::{CoreMachine, Observer, RaftConsensus};
 use optimus_core::state::{ApplyResult, Command, LEVEL, Proposal, ServerFacts, State};
+use optimus_raft::runtime::{Hooks, StoreEvent, spawn_in};
+use optimus_raft::{IoMode, RaftConfig, RaftNode, Tuning};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
@@ -197,8 +199,8 @@ impl Server {
         self.lock().process = Some(Process { node: node.clone(), store: store.clone(), leases: leases.clone(), hooks: hooks.clone() });
         world.log(format!("s{} is up", self.id));
         // These tokens are never cancelled: a simulated server stops only by dying.
-        spawn_in(hooks.clone(), leader::run(store.clone(), None, CancellationToken::new()));
-        spawn_in(hooks.clone(), membership::run(store.clone(), node.clone(), CancellationToken::new()));
+        spawn_in(hooks.clone(), driver::run(store.clone(), ReconcileTask::new(store.clone(), None), CancellationToken::new()));
+        spawn_in(hooks.clone(), driver::run(store.clone(), MembershipTask::new(node.clone()), CancellationToken::new()));
         let (server, seen) = (self.clone(), world.clone());
         spawn_in(hooks.clone(), async move {
             if self_registration::run(store, own, CancellationToken::new()).await.is_some() {

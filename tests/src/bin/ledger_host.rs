@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use optimus_common::disk::{Disk, DiskFile};
-use optimus_control_plane::raft::{NoPeers, RaftConfig, RaftNode, Tuning};
 use optimus_host::disk::HostDisk;
+use optimus_raft::{NoPeers, RaftConfig, RaftNode, Tuning};
 use optimus_tests::ledger::{AppliedWrite, LARGE_FROM, LedgerMachine, Write};
 use tokio::task::JoinSet;
 

@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use optimus_agent::link::{AgentIdentity, JoinError, join, join_or_open};
 use optimus_common::join_token::{JoinToken, JoinTokenError, Role};
 use optimus_common::{Span, TokenId};
+use optimus_control_plane::identity::join_tokens::JoinTokens;
 use optimus_control_plane::identity::{Identity, IdentityError, ServerNames};
-use optimus_control_plane::join_tokens::JoinTokens;
 use optimus_control_plane::store::Store;
 
 use crate::support::*;

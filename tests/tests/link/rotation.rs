@@ -6,7 +6,8 @@ use std::sync::Arc;
 use optimus_agent::link::{AgentIdentity, JoinError, LinkStatus, join, join_or_open};
 use optimus_common::join_token::Role;
 use optimus_common::{Span, Timestamp, TokenId};
-use optimus_control_plane::ca_rotation;
+use optimus_control_plane::leader::ca_rotation::CaRotationTask;
+use optimus_control_plane::leader::driver;
 use optimus_control_plane::store::Store;
 use optimus_core::state::{ApplyResult, Command, EventKind, LEVEL, RotationPhase, ServerFacts};
 use tokio::task::JoinHandle;
@@ -32,7 +33,7 @@ impl RotatingServer {
                 let (identity, store, stop) = (server.identity.clone(), store.clone(), stop.clone());
                 async move { identity.run(store, stop).await }
             }),
-            tokio::spawn(ca_rotation::run(store.clone(), stop.clone())),
+            tokio::spawn(driver::run(store.clone(), CaRotationTask::default(), stop.clone())),
         ];
         RotatingServer { server, store, stop, tasks }
     }

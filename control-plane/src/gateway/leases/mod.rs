@@ -22,17 +22,18 @@ use futures_util::future::{BoxFuture, join_all};
 use imbl::ordmap::DiffItem;
 use optimus_common::NodeId;
 use optimus_core::state::{ApplyResult, Command, State};
+use optimus_raft::{Machine, PeerError, PeerHandler, PeerRpc, RaftNode};
 use quinn::Connection;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 pub use self::reporter::NodeContact;
+
 use self::reporter::Reporter;
 use self::table::LeaseTable;
 use self::wire::{LeaseReport, LeaseResponse, ReportContent};
 use super::LEASE;
 use super::sessions::{AgentConnection, Sessions};
-use crate::raft::{Machine, PeerError, PeerHandler, PeerRpc, RaftNode};
 use crate::store::{ConsensusStatus, Store};
 
 /// Interval between lease expiry checks. It adds to the time between losing a node and replacing its replicas.

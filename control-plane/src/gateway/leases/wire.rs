@@ -1,4 +1,4 @@
-//! Lease messages between servers and the leader: the bodies of [`PeerRpc::Leases`](crate::raft::PeerRpc::Leases).
+//! Lease messages between servers and the leader: the bodies of [`PeerRpc::Leases`](optimus_raft::PeerRpc::Leases).
 //!
 //! They use the standard frame format (kind, version, bincode), so that an incompatible message is refused instead of
 //! misread. All times are ages in milliseconds on the sender's monotonic clock, so the clocks of two servers are never

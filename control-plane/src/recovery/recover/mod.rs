@@ -19,13 +19,13 @@ use optimus_common::env::Env;
 use optimus_core::state::{ApplyResult, Proposal, State};
 use optimus_host::disk::HostDisk;
 use optimus_host::files::{DataDirLock, LockError};
+use optimus_raft::{Capture, Machine, Peer, SalvageError, Salvaged, Seed, StoreError};
 
 use super::atomic_swap;
 use super::lineage::{self, IndexExhausted, TimelineStart};
 use super::probe::ServerProbe;
 use super::restore::RAFT_DIR;
 use crate::identity::root_key::{RootKey, RootKeyError};
-use crate::raft::{self, Capture, Machine, Peer, SalvageError, Salvaged, Seed, StoreError};
 
 /// Directory in which the new store is created.
 const STAGING_DIR: &str = "raft.recovering";
@@ -155,7 +155,7 @@ pub fn inspect(data_dir: &Path) -> Result<Survivor, RecoverError> {
     }
     let lock = DataDirLock::acquire(data_dir)?;
     let disk: Arc<dyn Disk> = Arc::new(HostDisk::open(&path).map_err(|source| RecoverError::Open { path, source })?);
-    let mut found = raft::salvage(disk.clone(), OfflineState::default())?;
+    let mut found = optimus_raft::salvage(disk.clone(), OfflineState::default())?;
     if found.machine.0.cluster.is_none() {
         return Err(RecoverError::NoCluster);
     }
@@ -247,7 +247,7 @@ impl Survivor {
         }
         let disk = HostDisk::open(&staging).map_err(|source| RecoverError::Open { path: staging.clone(), source })?;
         let TimelineStart { server: node_id, index, term } = beginning;
-        raft::seed(Arc::new(disk), &Seed { node_id, addr: addr.to_owned(), term, index, content: state.to_bytes() })?;
+        optimus_raft::seed(Arc::new(disk), &Seed { node_id, addr: addr.to_owned(), term, index, content: state.to_bytes() })?;
         root_key.store(&self.data_dir)?;
         atomic_swap::exchange(&live, &staging).map_err(RecoverError::Exchange)?;
         let aside = moved(&staging, format!("raft.before-recover-{stamp}"));

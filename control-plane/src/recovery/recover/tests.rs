@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use optimus_common::{Span, TokenId};
 use optimus_core::state::{Command, LEVEL, ServerFacts};
 use optimus_host::env::HostEnv;
+use optimus_raft::{MemoryNetwork, RaftConfig, RaftNode, Role, Tuning};
 
 use super::*;
-use crate::consensus::{CoreMachine, RaftConsensus};
 use crate::identity::{Identity, ServerNames};
-use crate::raft::{MemoryNetwork, RaftConfig, RaftNode, Role, Tuning};
 use crate::store::Store;
+use crate::store::consensus::{CoreMachine, RaftConsensus};
 
 /// A fake probe for which only the listed servers are reachable.
 struct FakeProbe(Vec<u64>);

@@ -1,6 +1,6 @@
 //! Monotonic commit index: a running server's commit index never decreases.
 
-use optimus_control_plane::raft::runtime::StoreEvent;
+use optimus_raft::runtime::StoreEvent;
 
 use super::{Event, Invariant};
 use crate::model::Model;

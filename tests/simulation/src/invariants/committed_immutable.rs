@@ -1,6 +1,6 @@
 //! Committed immutable: a committed entry is never replaced or removed, on any server.
 
-use optimus_control_plane::raft::runtime::StoreEvent;
+use optimus_raft::runtime::StoreEvent;
 
 use super::{Event, Invariant};
 use crate::model::Model;

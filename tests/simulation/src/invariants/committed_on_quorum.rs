@@ -1,6 +1,6 @@
 //! Committed on quorum: when a leader commits an entry, a quorum of its voters has stored it durably.
 
-use optimus_control_plane::raft::runtime::StoreEvent;
+use optimus_raft::runtime::StoreEvent;
 
 use super::{Event, Invariant};
 use crate::model::Model;

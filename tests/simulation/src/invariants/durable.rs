@@ -1,6 +1,6 @@
 //! Entries, votes and snapshots that a store reported as durable survive a crash.
 
-use optimus_control_plane::raft::runtime::StoreEvent;
+use optimus_raft::runtime::StoreEvent;
 
 use super::{Event, Invariant};
 use crate::model::Model;

@@ -1,7 +1,7 @@
 //! Leader append-only, and no gaps: a leader never removes entries from its log, and every log grows contiguously at
 //! its end.
 
-use optimus_control_plane::raft::runtime::StoreEvent;
+use optimus_raft::runtime::StoreEvent;
 
 use super::{Event, Invariant};
 use crate::model::Model;

@@ -1,7 +1,7 @@
 //! Log matching: two logs that contain the same entry also agree on the entry before it. This is checked for each
 //! adjacent pair, so by induction it holds for whole logs.
 
-use optimus_control_plane::raft::runtime::StoreEvent;
+use optimus_raft::runtime::StoreEvent;
 
 use super::{Event, Invariant};
 use crate::model::Model;

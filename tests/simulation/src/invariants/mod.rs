@@ -44,8 +44,8 @@ use std::collections::BTreeMap;
 
 use optimus_common::ids::RequestId;
 use optimus_common::{AllocId, NodeId};
-use optimus_control_plane::raft::runtime::StoreEvent;
 use optimus_core::state::{ApplyResult, Proposal, State};
+use optimus_raft::runtime::StoreEvent;
 
 use crate::history::Op;
 use crate::model::{CanonicalEntry, Model};

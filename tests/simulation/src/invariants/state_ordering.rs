@@ -1,6 +1,6 @@
 //! State ordering: purged <= durable snapshot, and applied <= committed <= last entry held, on each server.
 
-use optimus_control_plane::raft::runtime::StoreEvent;
+use optimus_raft::runtime::StoreEvent;
 
 use super::{Event, Invariant};
 use crate::model::Model;
@@ -29,7 +29,7 @@ impl Invariant for StateOrdering {
                 at_most(server, "applied", index, "committed", known.committed.max(known.snapshot.unwrap_or(0)))
             }
             Event::Stored { server, what: StoreEvent::Opened { purged, snapshot, .. } } if !model.server(server).damaged => {
-                let index = |mark: &Option<_>| mark.as_ref().map_or(0, |m: &optimus_control_plane::raft::runtime::EntrySummary| m.index);
+                let index = |mark: &Option<_>| mark.as_ref().map_or(0, |m: &optimus_raft::runtime::EntrySummary| m.index);
                 at_most(server, "purged on disk", index(purged), "the snapshot on disk", index(snapshot))
             }
             _ => Ok(()),

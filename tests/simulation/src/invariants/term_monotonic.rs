@@ -1,6 +1,6 @@
 //! Monotonic term: a server's term never decreases, even across a restart.
 
-use optimus_control_plane::raft::runtime::StoreEvent;
+use optimus_raft::runtime::StoreEvent;
 
 use super::{Event, Invariant};
 use crate::model::Model;

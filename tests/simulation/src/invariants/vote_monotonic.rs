@@ -1,7 +1,7 @@
 //! Monotonic vote: a server's vote never regresses to a lower term, to a candidate that does not supersede it, or from
 //! granted to not granted (except through our own guard at startup).
 
-use optimus_control_plane::raft::runtime::StoreEvent;
+use optimus_raft::runtime::StoreEvent;
 
 use super::{Event, Invariant};
 use crate::model::Model;

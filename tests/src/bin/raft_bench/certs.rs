@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use optimus_common::ClusterId;
-use optimus_control_plane::identity::Ca;
-use optimus_control_plane::peers::PeerSettings;
+use optimus_control_plane::identity::{Ca, PeerSettings};
 use optimus_host::env::HostEnv;
 use optimus_host::tls::{self, Key, PinTable, TrustRoots};
 use rustls::client::ResolvesClientCert;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use h2::server::SendResponse;
 use http::{HeaderMap, HeaderValue, Request, Response};
-use optimus_control_plane::consensus::RaftConsensus;
 use optimus_control_plane::store::Consensus as _;
+use optimus_control_plane::store::consensus::RaftConsensus;
 use optimus_core::state::{ApplyResult, Command, Proposal};
 use tokio::net::TcpListener;
 

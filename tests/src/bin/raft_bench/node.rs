@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use optimus_common::protocol::ALPN_RAFT;
-use optimus_control_plane::consensus::{CoreMachine, RaftConsensus};
-use optimus_control_plane::peers::{PeerServe as _, PeerServer, QuicPeers};
-use optimus_control_plane::raft::{NoPeers, PeerTransport, RaftConfig, RaftNode, Tuning};
+use optimus_control_plane::cluster::peers::{PeerServe as _, PeerServer, QuicPeers};
+use optimus_control_plane::store::consensus::{CoreMachine, RaftConsensus};
 use optimus_core::state::{ApplyResult, Command, Proposal, ServerFacts};
-use optimus_host::dedicated_runtime::DedicatedRuntime;
 use optimus_host::disk::HostDisk;
 use optimus_host::{tls, transport};
+use optimus_raft::dedicated_runtime::DedicatedRuntime;
+use optimus_raft::{NoPeers, PeerTransport, RaftConfig, RaftNode, Tuning};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{certs, grpc_server};

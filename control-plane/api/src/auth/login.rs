@@ -1,0 +1,250 @@
+//! User logins. The initial login uses a password, an identity provider or an approved device login. After that, a
+//! refresh token is exchanged every ten minutes.
+//!
+//! ```text
+//! name, password ──▶ session ──▶ access token, 10 minutes
+//!                       ▲        refresh token, single use ─┐
+//!                       └───────────────────────────────────┘   reusing one ends the session
+//! ```
+
+use optimus_common::{SessionId, Span, Timestamp, UserName};
+use optimus_control_plane::identity::workload_identity;
+use optimus_control_plane::store::{ProposeError, Store};
+use optimus_core::state::access::{PasswordHash, Session};
+use optimus_core::state::{AccessChange, ApplyResult, Command, CommandError, State};
+use sha2::{Digest, Sha256};
+use zeroize::Zeroizing;
+
+use super::credential::{Credential, CredentialKind};
+use super::oidc::{ProviderError, VerifiedIdentity};
+use super::password::{BadPassword, HasherBusy, PlainPassword, validate_new_password};
+use super::{Auth, AuthError, AuthRequest, lock, signing, throttle_key};
+
+/// Lifetime of a browser session, regardless of activity.
+pub const BROWSER_TTL: Span = Span::secs(12 * 3600);
+/// Idle timeout of a program's session.
+pub const SESSION_TTL: Span = Span::secs(30 * 24 * 3600);
+/// Lifetime of a session for a program authenticated by an identity provider. The program uses a new identity token for
+/// its next session.
+pub const PROGRAM_TTL: Span = Span::secs(3600);
+/// Maximum length of an account name in the failed-password throttle.
+const ACCOUNT_MAX: usize = 128;
+
+/// The reason a login failed.
+#[derive(Debug, thiserror::Error)]
+pub enum LoginError {
+    #[error("the name or the password is wrong")]
+    WrongCredentials,
+    #[error("the refresh token is not valid, or no longer; log in again")]
+    InvalidRefreshToken,
+    #[error("nobody has let this program in yet")]
+    NotAdmitted,
+    #[error("too many log-ins at once")]
+    Busy,
+    #[error(transparent)]
+    Provider(#[from] ProviderError),
+    #[error(transparent)]
+    Auth(#[from] AuthError),
+    #[error(transparent)]
+    Password(#[from] BadPassword),
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    #[error(transparent)]
+    Refused(#[from] CommandError),
+    #[error("no key to sign with could be made")]
+    NoSigner,
+}
+
+impl From<HasherBusy> for LoginError {
+    fn from(_: HasherBusy) -> Self {
+        LoginError::Busy
+    }
+}
+
+/// A newly opened session. The credential is sent only to the client that logged in.
+pub struct NewSession {
+    pub session: SessionId,
+    pub credential: Zeroizing<String>,
+    pub expires_at: Timestamp,
+}
+
+/// Length of a device secret's hash. Users copy the hash by hand, so it is kept short.
+const DEVICE_CODE_BYTES: usize = 16;
+
+/// Returns the hash of a device secret. A user approves this hash to log the program in.
+pub fn device_code_hash(secret: &str) -> Vec<u8> {
+    Sha256::digest(secret.as_bytes())[..DEVICE_CODE_BYTES].to_vec()
+}
+
+/// Parses the hex form of a device secret's hash, as users pass it on.
+pub fn parse_device_code(code: &str) -> Option<Vec<u8>> {
+    let digits = code.len() == 2 * DEVICE_CODE_BYTES && code.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
+    digits.then(|| (0..code.len()).step_by(2).filter_map(|at| u8::from_str_radix(&code[at..at + 2], 16).ok()).collect())
+}
+
+/// A program's access token and refresh token.
+pub struct TokenPair {
+    pub access: String,
+    pub access_expires_at: Timestamp,
+    pub refresh: Zeroizing<String>,
+    pub refresh_expires_at: Timestamp,
+}
+
+impl Auth {
+    /// Verifies a password and returns its user.
+    ///
+    /// Failures are throttled per account and address together, so guessing from one address does not lock out other
+    /// addresses. The check takes equally long for a user that does not exist.
+    pub async fn check_password(
+        &self,
+        store: &Store,
+        user: &str,
+        typed: PlainPassword,
+        attempt: AuthRequest<'_>,
+    ) -> Result<UserName, LoginError> {
+        let client_network = throttle_key(attempt.address);
+        let account = (user.chars().take(ACCOUNT_MAX).collect::<String>(), client_network);
+        let throttled_error = |retry_after| AuthError::Throttled { retry_after };
+        lock(&self.failures).take(client_network, attempt.now).map_err(throttled_error)?;
+        lock(&self.guesses).take(account.clone(), attempt.now).map_err(throttled_error)?;
+        let name = UserName::new(user).ok();
+        let state = store.read().await?;
+        let row = name.as_ref().and_then(|name| state.access.users.get(name)).filter(|row| !row.disabled);
+        let password = row.and_then(|row| row.password.clone());
+        if !self.passwords.matches(typed, password).await? {
+            return Err(LoginError::WrongCredentials);
+        }
+        lock(&self.guesses).reset(&account);
+        lock(&self.failures).refund(&client_network);
+        name.ok_or(LoginError::WrongCredentials)
+    }
+
+    /// Validates a new password and returns the hash to store.
+    pub async fn hash_new_password(&self, store: &Store, typed: PlainPassword) -> Result<PasswordHash, LoginError> {
+        validate_new_password(&typed)?;
+        Ok(self.passwords.hash(typed, &*store.env.entropy).await?)
+    }
+
+    /// Runs a login that counts as a failure for its address until it succeeds. Used where every attempt calls an
+    /// external service.
+    pub async fn with_throttle<T, E: From<AuthError>>(
+        &self,
+        attempt: AuthRequest<'_>,
+        log_in: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let client_network = throttle_key(attempt.address);
+        lock(&self.failures).take(client_network, attempt.now).map_err(|retry_after| AuthError::Throttled { retry_after })?;
+        let outcome = log_in.await;
+        if outcome.is_ok() {
+            lock(&self.failures).refund(&client_network);
+        }
+        outcome
+    }
+
+    /// Creates or updates the user for a verified identity, including its groups. The user keeps its name even if it
+    /// later changes at the provider.
+    pub async fn provision_user(&self, store: &Store, verified: VerifiedIdentity) -> Result<UserName, LoginError> {
+        let VerifiedIdentity { issuer, subject, name, groups } = verified;
+        let state = store.read().await?;
+        let identity = Some((issuer.clone(), subject.clone()));
+        let known = state.access.users.iter().find(|(_, row)| row.identity == identity).map(|(known, _)| known.clone());
+        let name = known.unwrap_or(name);
+        check_applied(store.propose(Command::Access(AccessChange::Vouched { name: name.clone(), issuer, subject, groups })).await?)?;
+        Ok(name)
+    }
+
+    /// Returns the user who approved the device login for `secret`.
+    ///
+    /// Reads only local state, because programs poll every second and unauthenticated clients could too. This puts no
+    /// load on the leader. The authoritative check happens when the session is opened.
+    pub fn device_approver(&self, store: &Store, secret: &str) -> Result<UserName, LoginError> {
+        let state = store.state();
+        let admission = state.access.admissions.get(&device_code_hash(secret));
+        admission.map(|admission| admission.user.clone()).ok_or(LoginError::NotAdmitted)
+    }
+
+    /// Opens a browser session with a cookie, or a program session with a refresh token. A device login consumes its
+    /// secret. With `ttl`, the session ends at that time regardless of activity.
+    pub async fn open_session(
+        &self,
+        store: &Store,
+        user: UserName,
+        browser: bool,
+        (address, client): (String, String),
+        device_secret: Option<&str>,
+        ttl: Option<Span>,
+    ) -> Result<NewSession, LoginError> {
+        let env = &store.env;
+        let (id, now) = (env.new_id(), env.clock.now());
+        let credential = Credential::generate(id, &*env.entropy);
+        let expires_at = now + if browser { BROWSER_TTL } else { SESSION_TTL };
+        let session = Session {
+            user,
+            browser,
+            family_hash: credential.family_hash(),
+            secret_hash: credential.hash(),
+            before: None,
+            created_at: now,
+            used_at: now,
+            expires_at,
+            ends: ttl.map(|ttl| now + ttl),
+            address,
+            client,
+        };
+        let change = match device_secret {
+            Some(secret) => AccessChange::OpenAdmitted { hash: device_code_hash(secret), id: SessionId(id), session },
+            None => AccessChange::OpenSession { id: SessionId(id), session },
+        };
+        check_applied(store.propose(Command::Access(change)).await?)?;
+        // Use the stored expiry time, which is shorter for users from an identity provider.
+        let expires_at = store.read().await?.access.sessions.get(&SessionId(id)).map_or(expires_at, |session| session.expires_at);
+        let kind = if browser { CredentialKind::Session } else { CredentialKind::Refresh };
+        Ok(NewSession { session: SessionId(id), credential: credential.expose(kind), expires_at })
+    }
+
+    /// Issues the tokens for a newly opened session.
+    pub async fn issue_tokens(&self, store: &Store, user: &UserName, opened: NewSession) -> Result<TokenPair, LoginError> {
+        let (signer, cluster) = signing::ensure_signer(&*self.tokens, store).await?;
+        let (access, access_expires_at) = signer.sign(cluster, user, opened.session, store.env.clock.now());
+        Ok(TokenPair { access, access_expires_at, refresh: opened.credential, refresh_expires_at: opened.expires_at })
+    }
+
+    /// Exchanges a refresh token for new tokens. The old refresh token is consumed.
+    pub async fn refresh(&self, store: &Store, text: &str, attempt: AuthRequest<'_>) -> Result<(UserName, TokenPair), LoginError> {
+        let wrong = || match self.record_failure(attempt) {
+            AuthError::Invalid => LoginError::InvalidRefreshToken,
+            throttled => throttled.into(),
+        };
+        let given = Credential::parse(CredentialKind::Refresh, text).ok_or_else(wrong)?;
+        let id = SessionId(given.id);
+        // Anyone can forge a well-formed token, so check it before writing to the Raft log.
+        let known = |state: &State| state.access.sessions.get(&id).is_some_and(|row| row.family_hash == given.family_hash());
+        if !known(&store.state()) && !known(&*store.read().await?) {
+            return Err(wrong());
+        }
+        let next = given.next(self.tokens.next_secret(given.secret()));
+        let expires_at = attempt.at + SESSION_TTL;
+        let change = AccessChange::Refresh { id, family: given.family_hash(), presented: given.hash(), next: next.hash(), expires_at };
+        check_applied(store.propose(Command::Access(change)).await?)?;
+        // The stored session shows whether the refresh was accepted.
+        let state = store.read().await?;
+        let session = state.access.sessions.get(&id).filter(|session| session.secret_hash == next.hash());
+        let session = session.filter(|s| state.access.users.get(&s.user).is_some_and(|row| !row.disabled)).ok_or_else(wrong)?;
+        let opened = NewSession { session: id, credential: next.expose(CredentialKind::Refresh), expires_at: session.expires_at };
+        Ok((session.user.clone(), self.issue_tokens(store, &session.user, opened).await?))
+    }
+
+    /// Returns a change that replaces all signing keys with new ones.
+    pub fn replace_signing_keys(&self, store: &Store) -> Result<AccessChange, LoginError> {
+        let key = signing::new_key(&*self.tokens, &store.env).ok_or(LoginError::NoSigner)?;
+        let vouching = workload_identity::new_key(&*self.tokens, &store.env).ok_or(LoginError::NoSigner)?;
+        Ok(AccessChange::ReplaceSigningKeys { key, vouching })
+    }
+}
+
+pub(super) fn check_applied(applied: ApplyResult) -> Result<(), LoginError> {
+    match applied {
+        ApplyResult::Refused(refusal) => Err(refusal.into()),
+        _ => Ok(()),
+    }
+}

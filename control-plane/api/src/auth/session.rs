@@ -1,0 +1,203 @@
+//! Browser sessions for the admin token. A single-use code is exchanged for a cookie that every server in the cluster
+//! can verify.
+//!
+//! ```text
+//! optimus console --(admin token)--> code, in the memory of one server, 5 minutes, one use
+//! page            --(code)---------> cookie = expiry | nonce | MAC      key: from the admin token, which all servers have
+//! ```
+//! Only codes, and cookies that logged out before they expired, are stored. Changing the admin token ends all sessions.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use http::HeaderMap;
+use http::header::COOKIE;
+use optimus_common::Timestamp;
+use optimus_common::env::Entropy;
+use optimus_control_plane::identity::admin_token::AdminToken;
+
+/// Lifetime of a login code.
+pub const CODE_TTL: Duration = Duration::from_secs(5 * 60);
+/// Lifetime of a session.
+pub const SESSION_TTL: Duration = Duration::from_secs(12 * 3600);
+/// The `__Host-` prefix restricts the cookie to this host and to HTTPS, for the whole site (RFC 6265bis).
+pub const COOKIE_NAME: &str = "__Host-optimus";
+/// Maximum number of outstanding codes. At the limit, the oldest is dropped.
+const CODES_MAX: usize = 16;
+/// Maximum number of logged-out cookies remembered. At the limit, the one that expires first is dropped.
+const ENDED_MAX: usize = 4096;
+
+const NONCE: usize = 16;
+const MAC: usize = 32;
+const COOKIE_BYTES: usize = 8 + NONCE + MAC;
+
+type Nonce = [u8; NONCE];
+
+#[derive(Default)]
+struct Inner {
+    /// Hash and expiry time of each code, oldest first.
+    codes: Vec<([u8; 32], Timestamp)>,
+    ended: BTreeMap<Nonce, Timestamp>,
+}
+
+pub(super) struct AdminSessions {
+    key: [u8; 32],
+    inner: Mutex<Inner>,
+}
+
+impl AdminSessions {
+    pub fn new(admin: &AdminToken) -> Self {
+        let key = blake3::derive_key("optimus 2026-11-24 sessions of browsers", admin.expose().as_bytes());
+        AdminSessions { key, inner: Mutex::default() }
+    }
+
+    fn inner(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Creates a code for one session, and returns it with its expiry time.
+    pub fn issue_code(&self, now: Timestamp, entropy: &dyn Entropy) -> (String, Timestamp) {
+        let mut bytes = [0u8; NONCE];
+        entropy.fill(&mut bytes);
+        let (code, expires_at) = (URL_SAFE_NO_PAD.encode(bytes), now + CODE_TTL.into());
+        let mut inner = self.inner();
+        if inner.codes.len() >= CODES_MAX {
+            inner.codes.remove(0);
+        }
+        inner.codes.push((*blake3::hash(code.as_bytes()).as_bytes(), expires_at));
+        (code, expires_at)
+    }
+
+    /// Consumes a code and returns the session's cookie value and expiry time.
+    pub fn redeem_code(&self, code: &str, now: Timestamp, entropy: &dyn Entropy) -> Option<(String, Timestamp)> {
+        let hash = blake3::hash(code.as_bytes());
+        let mut inner = self.inner();
+        inner.codes.retain(|(_, until)| *until > now);
+        // The comparison is constant-time, although the hash of a guess would reveal little.
+        let at = inner.codes.iter().position(|(held, _)| hash == *held)?;
+        inner.codes.remove(at);
+        drop(inner);
+        let expires_at = now + SESSION_TTL.into();
+        let mut bytes = [0u8; COOKIE_BYTES];
+        bytes[..8].copy_from_slice(&expires_at.0.to_be_bytes());
+        entropy.fill(&mut bytes[8..8 + NONCE]);
+        let mac = blake3::keyed_hash(&self.key, &bytes[..8 + NONCE]);
+        bytes[8 + NONCE..].copy_from_slice(mac.as_bytes());
+        Some((URL_SAFE_NO_PAD.encode(bytes), expires_at))
+    }
+
+    /// Returns whether the cookie belongs to a valid session.
+    pub fn is_valid(&self, cookie: &str, now: Timestamp) -> bool {
+        self.verify_cookie(cookie).is_some_and(|(nonce, until)| until > now && !self.inner().ended.contains_key(&nonce))
+    }
+
+    /// Ends a session on this server. Other servers would still accept the cookie, but the browser has discarded it.
+    pub fn end(&self, cookie: &str, now: Timestamp) {
+        let Some((nonce, until)) = self.verify_cookie(cookie) else { return };
+        let mut inner = self.inner();
+        inner.ended.retain(|_, until| *until > now);
+        if inner.ended.len() >= ENDED_MAX
+            && let Some(soonest) = inner.ended.iter().min_by_key(|(_, until)| **until).map(|(nonce, _)| *nonce)
+        {
+            inner.ended.remove(&soonest);
+        }
+        inner.ended.insert(nonce, until);
+    }
+
+    fn verify_cookie(&self, cookie: &str) -> Option<(Nonce, Timestamp)> {
+        let bytes: [u8; COOKIE_BYTES] = URL_SAFE_NO_PAD.decode(cookie).ok()?.try_into().ok()?;
+        let (payload, mac) = bytes.split_at(8 + NONCE);
+        let mac: [u8; MAC] = mac.try_into().ok()?;
+        if blake3::keyed_hash(&self.key, payload) != mac {
+            return None;
+        }
+        let (until, nonce) = payload.split_at(8);
+        Some((nonce.try_into().ok()?, Timestamp(u64::from_be_bytes(until.try_into().ok()?))))
+    }
+}
+
+/// Returns the session cookie, if the request has exactly one.
+pub fn cookie(headers: &HeaderMap) -> Option<&str> {
+    cookie_named(COOKIE_NAME, headers)
+}
+
+/// Returns the named cookie, if the request has exactly one.
+pub fn cookie_named<'a>(wanted: &str, headers: &'a HeaderMap) -> Option<&'a str> {
+    let pairs = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(';'));
+    let mut ours = pairs.filter_map(|pair| pair.trim().split_once('=')).filter(|(name, _)| *name == wanted).map(|(_, value)| value);
+    match (ours.next(), ours.next()) {
+        (Some(value), None) => Some(value),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::sync::atomic::{AtomicU8, Ordering};
+
+    use super::*;
+
+    #[derive(Default)]
+    struct CountingEntropy(AtomicU8);
+    impl Entropy for CountingEntropy {
+        fn fill(&self, bytes: &mut [u8]) {
+            bytes.fill(self.0.fetch_add(1, Ordering::Relaxed));
+        }
+    }
+
+    const NOW: Timestamp = Timestamp(1_000_000_000_000);
+
+    #[test]
+    fn login_code_is_single_use_and_expires() {
+        let entropy = CountingEntropy::default();
+        let sessions = AdminSessions::new(&AdminToken::generate(&entropy));
+        let (code, until) = sessions.issue_code(NOW, &entropy);
+        assert!(sessions.redeem_code("AAAA", NOW, &entropy).is_none());
+        assert!(sessions.redeem_code(&code, NOW, &entropy).is_some());
+        assert!(sessions.redeem_code(&code, NOW, &entropy).is_none(), "used twice");
+        let (late, _) = sessions.issue_code(NOW, &entropy);
+        assert!(sessions.redeem_code(&late, until, &entropy).is_none(), "used too late");
+        let codes: Vec<_> = (0..=CODES_MAX).map(|_| sessions.issue_code(NOW, &entropy).0).collect();
+        assert!(sessions.redeem_code(&codes[0], NOW, &entropy).is_none() && sessions.redeem_code(&codes[1], NOW, &entropy).is_some());
+    }
+
+    #[test]
+    fn cookie_is_valid_on_every_server_until_it_expires() {
+        let entropy = CountingEntropy::default();
+        let token = AdminToken::generate(&entropy);
+        let (here, there) = (AdminSessions::new(&token), AdminSessions::new(&token));
+        let (cookie, until) = here.redeem_code(&here.issue_code(NOW, &entropy).0, NOW, &entropy).unwrap();
+        assert!(here.is_valid(&cookie, NOW) && there.is_valid(&cookie, NOW) && !there.is_valid(&cookie, until));
+        assert!(!AdminSessions::new(&AdminToken::generate(&entropy)).is_valid(&cookie, NOW), "another token, other sessions");
+        let mut forged = URL_SAFE_NO_PAD.decode(&cookie).unwrap();
+        for at in 0..forged.len() {
+            forged[at] ^= 1;
+            assert!(!here.is_valid(&URL_SAFE_NO_PAD.encode(&forged), NOW), "byte {at} changed");
+            forged[at] ^= 1;
+        }
+        for bad in ["", "x", "====", &cookie[1..]] {
+            assert!(!here.is_valid(bad, NOW), "{bad}");
+        }
+        here.end(&cookie, NOW);
+        assert!(!here.is_valid(&cookie, NOW));
+    }
+
+    #[test]
+    fn cookie_is_found_among_others_and_duplicates_are_rejected() {
+        let of = |values: &[&str]| {
+            let mut headers = HeaderMap::new();
+            for value in values {
+                headers.append(COOKIE, value.parse().unwrap());
+            }
+            cookie(&headers).map(str::to_owned)
+        };
+        assert_eq!(of(&["a=b; __Host-optimus=c"]).as_deref(), Some("c"));
+        assert_eq!(of(&["a=b", "__Host-optimus=c"]).as_deref(), Some("c"));
+        assert_eq!(of(&["__Host-optimus=c; __Host-optimus=d"]), None);
+        assert_eq!(of(&["optimus=c"]), None);
+    }
+}

@@ -1,0 +1,44 @@
+//! The REST API (`/v1`), served over TLS.
+//!
+//! The `server` passes each request through the `middleware` (request id, limits, host check, panic recovery, logging).
+//! It then picks a route from the table in [`routes`], authenticates the caller ([`auth`]) and checks the route's
+//! permission. The handler ([`v1`]) either responds from a state snapshot or proposes a command. The API makes no
+//! decisions: `apply` does, and the core crate renders the views.
+//!
+//! A module imports only modules in the rows below it:
+//!
+//! ```text
+//! server                  connections, the request pipeline and dispatch
+//! openapi                 the document, generated from the route table
+//! routes                  the route table
+//! v1                      the handlers, one file per resource
+//! request                 the context of a request, authorization and the write path
+//! limits, listing         server limits; filtering, sorting and pages
+//! middleware, stream      per-request checks; the hub of live updates
+//! json, usage, console    request bodies; usage rows; the embedded web console
+//! problem                 errors
+//! auth                    authentication
+//! ```
+
+pub mod auth;
+mod console;
+mod json;
+pub mod limits;
+mod listing;
+mod middleware;
+pub mod openapi;
+pub mod problem;
+mod request;
+pub mod routes;
+mod server;
+pub mod stream;
+mod usage;
+pub mod v1;
+
+pub use console::is_built as console_is_built;
+pub use json::{BODY_MAX, DEPTH_MAX};
+pub use limits::Limits;
+pub use request::route::{Route, ScopeSource, TimeoutClass};
+pub use request::state::ApiDeps;
+pub use request::watch::WAIT_MAX;
+pub use server::{ApiConfig, RootSocket, SOCKET_FILE, serve};

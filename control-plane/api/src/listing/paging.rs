@@ -1,0 +1,246 @@
+//! Keyset pagination. A page token names the last item returned, so adding or removing items does not shift later
+//! pages.
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use optimus_common::api::v1::{PAGE_DEFAULT, PAGE_MAX, Page};
+use optimus_control_plane::filter::Filter;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::runtime::RuntimeFlavor;
+
+use super::options::{ListOptions, ListPage};
+use super::projection::project_fields;
+use super::sort_key::{SortKey, extract_sort_key};
+use crate::problem::ApiError;
+
+/// Maximum length of a page token. The token contains the filter and the last item's sort values.
+const TOKEN_MAX: usize = 8 * 1024;
+
+/// Runs work that may scan every row, without blocking other requests on the same runtime thread.
+pub(crate) fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
+    match tokio::runtime::Handle::try_current() {
+        Ok(runtime) if runtime.runtime_flavor() == RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
+        _ => work(),
+    }
+}
+
+/// An iterator of known length. `count` returns the number of remaining rows without visiting them.
+pub(crate) struct CountedRows<I> {
+    pub rows: I,
+    pub left: usize,
+}
+
+impl<I: Iterator> Iterator for CountedRows<I> {
+    type Item = I::Item;
+
+    fn next(&mut self) -> Option<I::Item> {
+        let row = self.rows.next()?;
+        self.left = self.left.saturating_sub(1);
+        Some(row)
+    }
+
+    fn count(self) -> usize {
+        self.left
+    }
+}
+
+/// A page token: the list and filter that it belongs to, and the key of the last item.
+#[derive(Debug, Serialize, Deserialize)]
+struct PageToken {
+    scope: String,
+    after: String,
+    /// The total reported on the first page. Later pages do not count again.
+    #[serde(default)]
+    total: u64,
+}
+
+/// The requested page of a list.
+#[derive(Debug)]
+pub(crate) struct PageRequest {
+    pub size: usize,
+    /// Key of the previous page's last item, if the list is in its default order.
+    pub after: Option<String>,
+    /// Cursor of the previous page's last item, if `order_by` was given.
+    ordered_after: Option<String>,
+    total: Option<u64>,
+    scope: String,
+    options: ListOptions,
+}
+
+impl PageRequest {
+    /// `scope` identifies the list and its filters; a token from another scope is rejected. The size is capped at
+    /// [`PAGE_MAX`].
+    pub fn new(size: Option<u32>, token: Option<&str>, mut scope: String, shape: ListOptions) -> Result<Self, ApiError> {
+        scope.push_str(shape.scope());
+        let size = match size {
+            Some(0) => return Err(ApiError::bad_request("query: page_size must be at least 1")),
+            Some(size) => (size as usize).min(PAGE_MAX),
+            None => PAGE_DEFAULT,
+        };
+        let (after, total) = match token.filter(|token| !token.is_empty()) {
+            None => (None, None),
+            Some(token) => {
+                let bytes = Some(token).filter(|token| token.len() <= TOKEN_MAX).and_then(|token| URL_SAFE_NO_PAD.decode(token).ok());
+                let token: Option<PageToken> = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+                let token = token.ok_or_else(|| ApiError::bad_request("query: page_token is not one of ours"))?;
+                if token.scope != scope {
+                    return Err(ApiError::bad_request("query: page_token belongs to another list or filter"));
+                }
+                (Some(token.after), Some(token.total))
+            }
+        };
+        let (after, ordered_after) = if shape.is_ordered() { (None, after) } else { (after, None) };
+        Ok(PageRequest { size, after, ordered_after, total, scope, options: shape })
+    }
+
+    /// Builds one page from the rows after the cursor and applies the list options. Rows for which `render` returns
+    /// `None` are omitted.
+    pub fn list<R, T: Serialize>(
+        &self,
+        index: u64,
+        mut rows: impl Iterator<Item = R>,
+        key: impl Fn(&R) -> String,
+        render: impl Fn(R) -> Option<T>,
+    ) -> Result<ListPage<T>, ApiError> {
+        if self.options.is_plain() {
+            let page: Vec<R> = rows.by_ref().take(self.size).collect();
+            let rest = match self.total {
+                None => rows.count(),
+                Some(_) => usize::from(rows.next().is_some()),
+            };
+            let total_size_estimate = self.total.unwrap_or((page.len() + rest) as u64);
+            let next_page_token = page.last().filter(|_| rest > 0).map(|last| self.token(&key(last), total_size_estimate));
+            let items = page.into_iter().filter_map(render).collect();
+            return Ok(ListPage::Whole(Page { items, next_page_token, index, total_size_estimate }));
+        }
+        let keyed = |row: R| {
+            let key = key(&row);
+            Some((key, render(row)?))
+        };
+        self.filter_and_sort(index, rows, keyed, project_fields, extract_sort_key, |item| item)
+    }
+
+    /// Like [`PageRequest::list`], for a list that must be scanned in full. `summary` provides every field used for
+    /// filtering and sorting, so only the rows on the page are rendered.
+    pub fn list_by_summary<R, G: Serialize, T: Serialize>(
+        &self,
+        index: u64,
+        rows: impl Iterator<Item = R>,
+        key: impl Fn(&R) -> String,
+        summary: impl Fn(&R) -> G,
+        render: impl Fn(R) -> T,
+    ) -> Result<ListPage<T>, ApiError> {
+        let keyed = |row: R| Some((key(&row), row));
+        self.filter_and_sort(
+            index,
+            rows,
+            keyed,
+            |row, fields| project_fields(&summary(row), fields),
+            |row, path| extract_sort_key(&summary(row), path),
+            render,
+        )
+    }
+
+    fn filter_and_sort<R, S, T: Serialize>(
+        &self,
+        index: u64,
+        mut rows: impl Iterator<Item = R>,
+        keyed: impl Fn(R) -> Option<(String, S)>,
+        seen: impl Fn(&S, &[&str]) -> Result<Value, serde_json::Error>,
+        at: impl Fn(&S, &[String]) -> Result<SortKey, serde_json::Error>,
+        render_item: impl Fn(S) -> T,
+    ) -> Result<ListPage<T>, ApiError> {
+        let mut scanned = 0u64;
+        let found = {
+            let keyed = rows.by_ref().inspect(|_| scanned += 1).filter_map(keyed);
+            run_blocking(|| self.options.select_page(self.size, self.ordered_after.as_deref(), keyed, seen, at, render_item))?
+        };
+        // Assume that the unscanned rows match the filter at the same rate as the scanned ones.
+        let estimate = || found.matched * (scanned + rows.count() as u64) / scanned.max(1);
+        let total_size_estimate = self.total.unwrap_or_else(estimate);
+        let next_page_token = found.next.map(|cursor| self.token(&cursor, total_size_estimate));
+        Ok(ListPage::Shaped(Page { items: found.items, next_page_token, index, total_size_estimate }))
+    }
+
+    /// Returns the optional filter, or `None` if `order_by` or `fields` was given as well.
+    pub fn only_filter(&self) -> Option<Option<&Filter>> {
+        self.options.only_filter()
+    }
+
+    /// Returns whether `fields` includes `field`. Some values are only looked up when requested this way.
+    pub fn requests_field(&self, field: &str) -> bool {
+        self.options.requests_field(field)
+    }
+
+    /// Returns whether a filter or an order was given, which requires scanning the whole list.
+    pub fn is_filtered_or_sorted(&self) -> bool {
+        !self.options.scope().is_empty()
+    }
+
+    /// Returns whether the list is filtered or sorted using only the given fields, such as `deployment.phase`.
+    pub fn is_filtered_or_sorted_by(&self, fields: &[&str]) -> bool {
+        self.is_filtered_or_sorted() && self.options.filter_and_sort_fields().all(|path| fields.contains(&&*path.join(".")))
+    }
+
+    fn token(&self, after: &str, total: u64) -> String {
+        let token = PageToken { scope: self.scope.clone(), after: after.to_owned(), total };
+        URL_SAFE_NO_PAD.encode(serde_json::to_vec(&token).expect("two strings are JSON"))
+    }
+
+    /// Parses the key of the previous page's last item.
+    pub fn after<K: std::str::FromStr>(&self) -> Result<Option<K>, ApiError> {
+        let parse = |text: &String| text.parse().map_err(|_| ApiError::bad_request("query: page_token is not one of ours"));
+        self.after.as_ref().map(parse).transpose()
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_follow_each_other_without_gap_or_overlap() {
+        let items: Vec<u32> = (0..25).collect();
+        let (mut seen, mut token) = (Vec::new(), None::<String>);
+        loop {
+            let request = PageRequest::new(Some(10), token.as_deref(), "list".into(), ListOptions::default()).unwrap();
+            let after: Option<u32> = request.after().unwrap();
+            let rest = items.iter().copied().filter(|n| after.is_none_or(|after| *n > after));
+            let ListPage::Whole(page) = request.list(7, rest, u32::to_string, Some).unwrap() else { panic!("it is not shaped") };
+            assert_eq!(page.total_size_estimate, 25);
+            seen.extend(page.items);
+            match page.next_page_token {
+                Some(next) => token = Some(next),
+                None => break,
+            }
+        }
+        assert_eq!(seen, items);
+    }
+
+    #[test]
+    fn page_cost_is_independent_of_list_length() {
+        let scanned = std::cell::Cell::new(0);
+        let rows = |after: u32| CountedRows {
+            rows: (after..10_000u32).inspect(|_| scanned.set(scanned.get() + 1)),
+            left: 10_000 - after as usize,
+        };
+        let first = PageRequest::new(Some(100), None, "list".into(), ListOptions::default()).unwrap();
+        let ListPage::Whole(page) = first.list(7, rows(0), u32::to_string, Some).unwrap() else { panic!("it is not shaped") };
+        assert_eq!((page.items.len(), page.total_size_estimate, scanned.take()), (100, 10_000, 100));
+        let second = PageRequest::new(Some(100), page.next_page_token.as_deref(), "list".into(), ListOptions::default()).unwrap();
+        let ListPage::Whole(page) = second.list(7, rows(100), u32::to_string, Some).unwrap() else { panic!("it is not shaped") };
+        assert_eq!((page.items[0], page.total_size_estimate, scanned.take()), (100, 10_000, 101), "and whether there is a third");
+    }
+
+    #[test]
+    fn page_token_and_size_are_validated() {
+        let request = PageRequest::new(Some(1), None, "a".into(), ListOptions::default()).unwrap();
+        let token = request.token("1", 2);
+        assert!(PageRequest::new(None, Some(&token), "b".into(), ListOptions::default()).is_err());
+        assert!(PageRequest::new(None, Some("!!"), "a".into(), ListOptions::default()).is_err());
+        assert!(PageRequest::new(Some(0), None, "a".into(), ListOptions::default()).is_err());
+        assert_eq!(PageRequest::new(Some(1_000_000), None, "a".into(), ListOptions::default()).unwrap().size, PAGE_MAX);
+    }
+}

@@ -1,0 +1,116 @@
+//! Global and per-user concurrency limits for connections, requests, long polls and streams.
+//!
+//! All users share one pool of permits, and no single user can hold all of them. For connections, the client address
+//! counts as the user.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use http::StatusCode;
+use optimus_common::reason::code;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::problem::{ApiError, RETRY_DEFAULT};
+
+type UserCounts = Arc<Mutex<BTreeMap<Arc<str>, usize>>>;
+
+/// A pool of permits with a limit per user.
+pub(crate) struct ConcurrencyLimiter {
+    /// Name of the limited resource, for error messages.
+    resource: &'static str,
+    semaphore: Arc<Semaphore>,
+    per_user: usize,
+    /// Number of permits per user, for users who hold any.
+    held: UserCounts,
+}
+
+/// One unit of a concurrency limit, released on drop.
+#[derive(Debug)]
+pub(crate) struct Permit {
+    _global: OwnedSemaphorePermit,
+    user: Option<(Arc<str>, UserCounts)>,
+}
+
+impl ConcurrencyLimiter {
+    pub fn new(what: &'static str, all: usize, per_user: usize) -> Self {
+        ConcurrencyLimiter { resource: what, semaphore: Arc::new(Semaphore::new(all)), per_user, held: UserCounts::default() }
+    }
+
+    /// Creates a limiter in which one user may hold half of the permits.
+    pub fn with_half_per_user(resource: &'static str, all: usize) -> Self {
+        ConcurrencyLimiter::new(resource, all, all.div_ceil(2))
+    }
+
+    /// Acquires a permit for a caller who is not yet identified.
+    ///
+    /// # Errors
+    /// 503 if no permit is available.
+    pub fn try_acquire(&self) -> Result<Permit, ApiError> {
+        let all = self.semaphore.clone().try_acquire_owned();
+        let all = all.map_err(|_| ApiError::overloaded(format!("the server has its fill of {}", self.resource)))?;
+        Ok(Permit { _global: all, user: None })
+    }
+
+    /// Waits for a permit for a caller who is not yet identified.
+    pub async fn acquire(&self) -> Permit {
+        let all = self.semaphore.clone().acquire_owned().await.expect("nobody closes it");
+        Permit { _global: all, user: None }
+    }
+
+    /// Acquires a permit for `user`.
+    ///
+    /// # Errors
+    /// 503 if no permit is available, 429 if the user is at the per-user limit.
+    pub fn try_acquire_for(&self, user: &Arc<str>) -> Result<Permit, ApiError> {
+        let mut permit = self.try_acquire()?;
+        self.assign(&mut permit, user)?;
+        Ok(permit)
+    }
+
+    /// Assigns an acquired permit to `user`.
+    ///
+    /// # Errors
+    /// 429 if the user is at the per-user limit.
+    pub fn assign(&self, permit: &mut Permit, user: &Arc<str>) -> Result<(), ApiError> {
+        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = held.get(user).copied().unwrap_or_default();
+        if count >= self.per_user {
+            let detail = format!("{count} {} are open with this credential already, as many as may", self.resource);
+            return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::OVERLOADED, detail).retry(RETRY_DEFAULT));
+        }
+        held.insert(user.clone(), count + 1);
+        permit.user = Some((user.clone(), self.held.clone()));
+        Ok(())
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let Some((user, held)) = self.user.take() else { return };
+        let mut held = held.lock().unwrap_or_else(PoisonError::into_inner);
+        match held.get_mut(&user) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(held.remove(&user)),
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn per_user_limit_applies_and_permits_are_released() {
+        let limiter = ConcurrencyLimiter::with_half_per_user("requests", 4);
+        let (ana, ben): (Arc<str>, Arc<str>) = ("ana".into(), "ben".into());
+        let status = |taken: Result<Permit, ApiError>| taken.map_or_else(|error| error.status.as_u16(), |_| 200);
+        let hers = [limiter.try_acquire_for(&ana).unwrap(), limiter.try_acquire_for(&ana).unwrap()];
+        assert_eq!((status(limiter.try_acquire_for(&ana)), status(limiter.try_acquire_for(&ben))), (429, 200));
+        let unknown = [limiter.try_acquire().unwrap(), limiter.try_acquire().unwrap()];
+        assert_eq!(status(limiter.try_acquire_for(&ben)), 503);
+        drop((hers, unknown));
+        assert_eq!(status(limiter.try_acquire_for(&ana)), 200);
+        assert!(limiter.held.lock().unwrap().is_empty());
+    }
+}

@@ -1,0 +1,331 @@
+//! Generates the OpenAPI 3.1 document from the route table.
+
+#[cfg(test)]
+mod contract;
+
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+use optimus_common::api::v1::{FieldError, Problem};
+use serde_json::Value;
+use utoipa::openapi::extensions::ExtensionsBuilder;
+use utoipa::openapi::header::HeaderBuilder;
+use utoipa::openapi::path::{HttpMethod, Operation, ParameterBuilder, ParameterIn};
+use utoipa::openapi::request_body::RequestBodyBuilder;
+use utoipa::openapi::schema::{ObjectBuilder, Type};
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
+use utoipa::openapi::{
+    Components, ContentBuilder, InfoBuilder, OpenApi, OpenApiBuilder, PathsBuilder, Ref, RefOr, Required, Response, ResponseBuilder, Tag,
+};
+use utoipa::{PartialSchema, ToSchema};
+
+use crate::auth::Permission;
+use crate::json::MERGE_PATCH;
+use crate::problem::PROBLEM_JSON;
+use crate::request::context::Consistency;
+use crate::request::route::{LATEST_VERSION, Route, TimeoutClass, split_verb};
+use crate::routes::{find, table};
+
+/// Name of the security scheme.
+const BEARER: &str = "bearer";
+
+/// Builds the OpenAPI document for an API version.
+pub fn document(version: u8) -> OpenApi {
+    let mut components = Components::new();
+    components.add_security_scheme(BEARER, SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer)));
+    let mut paths = PathsBuilder::new().build();
+    let mut schemas = Vec::new();
+    for route in table() {
+        (route.schemas)(&mut schemas);
+        components.schemas.extend(schemas.drain(..));
+        let Some(path) = route.path_in(version) else { continue };
+        paths.add_path_operation(path, vec![http_method(route)], complete_operation(route, version));
+    }
+    components.schemas.insert(Problem::name().into_owned(), Problem::schema());
+    components.schemas.insert(FieldError::name().into_owned(), FieldError::schema());
+    // utoipa does not collect the schemas that parameters refer to.
+    components.schemas.insert(Consistency::name().into_owned(), Consistency::schema());
+    let info = InfoBuilder::new()
+        .title("Optimus")
+        .version(format!("v{version}"))
+        .description(Some(
+            "Runs a team's software on the team's own hosts. Additive within a version: clients ignore fields and values they do not know. \
+             Times are RFC 3339, spans such as `30s`, sizes integer bytes, cpu in cores. Every error is `application/problem+json` with a stable code.",
+        ))
+        .license(None)
+        .build();
+    let tags =
+        ["server", "workloads", "allocations", "deployments", "nodes", "placement", "environments", "cluster", "events"].map(Tag::new);
+    OpenApiBuilder::new().info(info).paths(paths).components(Some(components)).tags(Some(tags)).build()
+}
+
+/// Serializes the document in the form that is served and checked in.
+pub fn document_json(version: u8) -> Bytes {
+    let mut document = serde_json::to_value(document(version)).expect("the document holds strings and numbers only");
+    add_unsigned_bounds(&mut document);
+    let mut text = serde_json::to_string_pretty(&document).expect("the document holds strings and numbers only");
+    text.push('\n');
+    text.into()
+}
+
+/// Returns the serialized document for a version, building it on first use.
+pub fn cached_document(version: u8) -> Bytes {
+    static MADE: [OnceLock<Bytes>; LATEST_VERSION as usize] = [const { OnceLock::new() }; LATEST_VERSION as usize];
+    MADE[usize::from(version) - 1].get_or_init(|| document_json(version)).clone()
+}
+
+/// Adds a `maximum` to unsigned integers, because OpenAPI has no unsigned formats.
+fn add_unsigned_bounds(schema: &mut Value) {
+    match schema {
+        Value::Object(map) => {
+            let most = match map.get("format").and_then(Value::as_str) {
+                _ if map.get("minimum").and_then(Value::as_f64).is_none_or(|least| least < 0.0) => None,
+                Some("int32") => Some(u64::from(u32::MAX)),
+                Some("int64") => Some(u64::MAX),
+                _ => None,
+            };
+            if let Some(most) = most {
+                map.remove("format");
+                map.entry("maximum").or_insert_with(|| most.into());
+            }
+            map.values_mut().for_each(add_unsigned_bounds);
+        }
+        Value::Array(items) => items.iter_mut().for_each(add_unsigned_bounds),
+        _ => {}
+    }
+}
+
+fn http_method(route: &Route) -> HttpMethod {
+    match route.method.as_str() {
+        "POST" => HttpMethod::Post,
+        "DELETE" => HttpMethod::Delete,
+        "PUT" => HttpMethod::Put,
+        "PATCH" => HttpMethod::Patch,
+        _ => HttpMethod::Get,
+    }
+}
+
+/// Adds the parameters, responses and headers common to all operations, so that no handler can omit them.
+fn complete_operation(route: &Route, version: u8) -> Operation {
+    let mut operation = route.operation.clone();
+    operation.extensions = Some(ExtensionsBuilder::new().add("x-permission", route.permission.as_str()).build());
+    operation.security = Some(match route.permission {
+        Permission::Public => vec![],
+        _ => vec![SecurityRequirement::new(BEARER, Vec::<String>::new())],
+    });
+    let parameters = operation.parameters.get_or_insert_with(Vec::new);
+    for name in path_parameters(route.path) {
+        if !parameters.iter().any(|parameter| matches!(parameter, RefOr::T(parameter) if parameter.name == name)) {
+            let parameter = ParameterBuilder::new()
+                .name(name)
+                .parameter_in(ParameterIn::Path)
+                .required(Required::True)
+                .schema(Some(ObjectBuilder::new().schema_type(Type::String)))
+                .build();
+            parameters.push(RefOr::T(parameter));
+        }
+    }
+    if is_list(route) {
+        let waiting = LONG_POLL_PARAMETERS.into_iter().filter(|_| route.timeout == TimeoutClass::Normal);
+        for (name, about) in LIST_PARAMETERS.into_iter().chain(waiting) {
+            let text = ObjectBuilder::new().schema_type(if name == "index" { Type::Integer } else { Type::String });
+            let parameter = ParameterBuilder::new().name(name).parameter_in(ParameterIn::Query).required(Required::False);
+            parameters.push(RefOr::T(parameter.description(Some(about)).schema(Some(text)).build()));
+        }
+    }
+    if route.method == http::Method::PATCH {
+        let about = "What shall be otherwise (RFC 7396): null takes a field away, what is left out stays.";
+        let object = ObjectBuilder::new().schema_type(Type::Object).description(Some(about));
+        let content = ContentBuilder::new().schema(Some(object)).build();
+        let body = RequestBodyBuilder::new().content(MERGE_PATCH, content).required(Some(Required::True)).build();
+        operation.request_body = Some(RefOr::T(body));
+    }
+    if modifies_existing(route) && (route.path.ends_with('}') || find(&http::Method::GET, route.path).is_some_and(|read| !is_list(read))) {
+        let about = "The ETag of the object as you saw it, or `*`: the change is refused (412) if it is another one now.";
+        let text = ObjectBuilder::new().schema_type(Type::String);
+        let parameter = ParameterBuilder::new().name("If-Match").parameter_in(ParameterIn::Header).required(Required::False);
+        parameters.push(RefOr::T(parameter.description(Some(about)).schema(Some(text)).build()));
+    }
+    if route.method != http::Method::GET && !NON_IDEMPOTENT_PATHS.contains(&route.path) {
+        let key = ParameterBuilder::new()
+            .name("Idempotency-Key")
+            .parameter_in(ParameterIn::Header)
+            .required(Required::False)
+            .description(Some("A retry with the same key and body has one effect and gets the same answer."))
+            .schema(Some(ObjectBuilder::new().schema_type(Type::String).max_length(Some(255))))
+            .build();
+        parameters.push(RefOr::T(key));
+    }
+    if route.successor().is_some() {
+        operation.deprecated = Some(utoipa::openapi::Deprecated::True);
+    }
+    for (status, response) in error_responses(route, version) {
+        operation.responses.responses.entry(status.to_owned()).or_insert(RefOr::T(response));
+    }
+    for response in operation.responses.responses.values_mut() {
+        if let RefOr::T(response) = response {
+            let id = HeaderBuilder::new()
+                .schema(Some(ObjectBuilder::new().schema_type(Type::String)))
+                .description(Some("Found in the server's log."));
+            response.headers.insert("X-Request-Id".into(), RefOr::T(id.build()));
+        }
+    }
+    operation
+}
+
+/// Parameters that every list accepts.
+const LIST_PARAMETERS: [(&str, &str); 3] = [
+    ("filter", "Only items of which this is so (AIP-160): `phase = \"degraded\" AND spec.labels.team = \"web\"`."),
+    ("order_by", "`field` or `field desc`, with commas between. Default: the order told above."),
+    ("fields", "Only these fields of each item, with commas between: `workload,phase,deployment.phase`."),
+];
+
+/// Long-poll parameters for lists that do not declare their own.
+const LONG_POLL_PARAMETERS: [(&str, &str); 2] = [
+    ("index", "Answer when the page is another than it was at this state index; or send `If-None-Match`."),
+    ("wait", "How long to wait for it: default 30 s, at most 60 s."),
+];
+
+/// Routes that produce a new result on every call, so an idempotency key has no effect.
+const NON_IDEMPOTENT_PATHS: [&str; 9] = [
+    "/v1/join-tokens",
+    "/v1/login-codes",
+    "/v1/sessions",
+    "/v1/tokens",
+    "/v1/identity-providers/{provider}:begin",
+    "/v1/stream-tickets",
+    "/v1/webhooks/{webhook}:test",
+    "/v1/cluster/snapshot",
+    "/v1/plan",
+];
+
+/// Returns whether the route modifies or removes an existing object.
+fn modifies_existing(route: &Route) -> bool {
+    matches!(route.method, http::Method::PUT | http::Method::PATCH | http::Method::DELETE)
+}
+
+/// Returns whether the route is a paginated list.
+fn is_list(route: &Route) -> bool {
+    route.page_schema_name().is_some()
+}
+
+fn path_parameters(path: &str) -> Vec<&str> {
+    split_verb(path).0.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}')).collect()
+}
+
+fn error_responses(route: &Route, version: u8) -> Vec<(&'static str, Response)> {
+    let mut errors = vec![
+        ("400", "The request is malformed."),
+        ("403", "The host, the origin or the credential does not allow it."),
+        ("405", "The method is not possible here; `Allow` lists those that are."),
+        ("500", "A fault of the server."),
+        ("503", "No leader, or too busy; `Retry-After` says when to try again."),
+        ("504", "No answer in time. A write may have taken effect."),
+    ];
+    errors.push(("429", "Too many requests, or too many wrong credentials; `Retry-After` says when to try again."));
+    if route.permission != Permission::Public
+        || ["/v1/sessions", "/v1/tokens", "/v1/identity-providers/{provider}:begin", "/.well-known/openid-configuration"]
+            .contains(&route.path)
+    {
+        errors.push(("401", "No valid credential."));
+        errors.push(("404", "There is no such object."));
+    }
+    if route.method == http::Method::GET && route.permission != Permission::Public {
+        errors.push(("304", ""));
+    }
+    if route.path == "/v1/events" {
+        errors.push(("410", "Events after `since` are no longer kept."));
+    }
+    if route.method != http::Method::GET {
+        errors.push(("409", "The state does not allow it."));
+        errors.push(("412", "The object is not as `If-Match` says."));
+        if version >= 2 && modifies_existing(route) {
+            errors.push(("428", "The request says neither `If-Match` nor `If-None-Match`."));
+        }
+        errors.push(("413", "The body is too large."));
+        errors.push(("415", "The body is not JSON."));
+        errors.push(("422", "The body breaks a rule, or the Idempotency-Key was used for another request."));
+    }
+    errors
+        .into_iter()
+        .map(|(status, what)| (status, if what.is_empty() { not_modified_response() } else { problem_response(what) }))
+        .collect()
+}
+
+fn not_modified_response() -> Response {
+    ResponseBuilder::new().description("As `If-None-Match` says you have it.").build()
+}
+
+fn problem_response(what: &str) -> Response {
+    let content = ContentBuilder::new().schema(Some(Ref::from_schema_name(Problem::name()))).build();
+    ResponseBuilder::new().description(what).content(PROBLEM_JSON, content).build()
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checked_in_document_is_up_to_date() {
+        for version in 1..=LATEST_VERSION {
+            let name = format!("docs/reference/openapi-v{version}.json");
+            let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(&name);
+            let document = document_json(version);
+            if std::env::var_os("UPDATE_EXPECT").is_some() {
+                std::fs::write(&path, &document).unwrap();
+            }
+            let kept = std::fs::read(&path).unwrap_or_default();
+            assert!(kept == document, "{name} differs from the routes; rewrite it with UPDATE_EXPECT=1");
+        }
+    }
+
+    #[test]
+    fn every_route_is_documented_with_its_permission() {
+        let document: serde_json::Value = serde_json::from_slice(&document_json(1)).unwrap();
+        assert!(document["openapi"].as_str().unwrap().starts_with("3.1"));
+        let mut operations = 0;
+        let mut ids = std::collections::BTreeSet::new();
+        for route in table() {
+            let operation = &document["paths"][route.path][route.method.as_str().to_ascii_lowercase()];
+            assert_eq!(operation["x-permission"], route.permission.as_str(), "{} {}", route.method, route.path);
+            assert_eq!(operation["security"].as_array().unwrap().is_empty(), route.permission == Permission::Public);
+            assert!(ids.insert(operation["operationId"].as_str().unwrap().to_owned()), "{operation}");
+        }
+        for (_, item) in document["paths"].as_object().unwrap() {
+            operations += item.as_object().unwrap().len();
+        }
+        assert_eq!(operations, table().len(), "the document has operations that are not in the table");
+    }
+
+    /// With duplicate names, the last schema would replace the other. Use `#[schema(as = Other)]` to rename one.
+    #[test]
+    fn schema_names_are_unique() {
+        let described = serde_json::to_value(document(1)).unwrap()["components"]["schemas"].take();
+        let mut schemas = Vec::new();
+        for route in table() {
+            (route.schemas)(&mut schemas);
+            for (name, schema) in schemas.drain(..) {
+                assert_eq!(described[&name], serde_json::to_value(schema).unwrap(), "two types are called {name}");
+            }
+        }
+    }
+
+    #[test]
+    fn every_schema_reference_resolves() {
+        fn walk(value: &serde_json::Value, root: &serde_json::Value) {
+            match value {
+                serde_json::Value::Object(map) => {
+                    if let Some(reference) = map.get("$ref").and_then(|r| r.as_str()) {
+                        assert!(root.pointer(reference.strip_prefix('#').unwrap()).is_some(), "{reference} leads nowhere");
+                    }
+                    map.values().for_each(|value| walk(value, root));
+                }
+                serde_json::Value::Array(items) => items.iter().for_each(|value| walk(value, root)),
+                _ => {}
+            }
+        }
+        let document: serde_json::Value = serde_json::from_slice(&document_json(1)).unwrap();
+        walk(&document, &document);
+    }
+}

@@ -1,0 +1,396 @@
+//! Maps errors to HTTP responses. Every error is sent as `application/problem+json` (RFC 9457).
+
+use std::ops::{Deref, DerefMut};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::Response;
+use http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER, UPGRADE, WWW_AUTHENTICATE};
+use http::{HeaderValue, StatusCode};
+use optimus_common::Span;
+use optimus_common::api::v1::{FieldError, Problem};
+use optimus_common::reason::{Code, code};
+use optimus_control_plane::agent_calls::AgentCallError;
+use optimus_control_plane::store::ProposeError;
+use optimus_core::state::command::CommandError;
+
+use crate::auth::oidc::ProviderError;
+use crate::auth::{AuthError, LoginError, Permission};
+
+pub const PROBLEM_JSON: &str = "application/problem+json";
+/// Base URL of the error code documentation.
+const ERRORS_URI: &str = "https://optimus.dev/errors/";
+/// Problem type for an exceeded quota, from the IETF rate limit draft.
+const QUOTA_EXCEEDED: &str = "https://iana.org/assignments/http-problem-types#quota-exceeded";
+/// Maximum number of field errors listed. Further ones are only counted in the detail.
+pub const FIELD_ERRORS_MAX: usize = 50;
+/// Retry delay suggested when the server has no better estimate.
+pub const RETRY_DEFAULT: Duration = Duration::from_secs(1);
+
+/// An error that will be sent as a [`Problem`]. The request id is added when the response is built.
+#[derive(Debug, Clone)]
+pub struct ApiError(Box<ApiErrorInner>);
+
+/// The contents of an [`ApiError`]. Boxed to keep results small on the success path.
+#[derive(Debug, Clone)]
+pub struct ApiErrorInner {
+    pub status: StatusCode,
+    pub code: Code,
+    pub detail: String,
+    /// Overrides the error code's default hint.
+    pub hint: Option<String>,
+    pub errors: Vec<FieldError>,
+    pub retry_after: Option<Duration>,
+    /// The `Allow` header of a 405 response.
+    pub allow: Option<String>,
+    /// The `Upgrade` header of a 426 response.
+    pub upgrade: Option<&'static str>,
+    /// Name of the rate limit policy that was exceeded.
+    pub violated_policy: Option<&'static str>,
+}
+
+impl ApiError {
+    pub fn new(status: StatusCode, code: Code, detail: impl Into<String>) -> Self {
+        let detail = detail.into();
+        let (hint, errors, retry_after, allow, upgrade, violated) = (None, Vec::new(), None, None, None, None);
+        ApiError(Box::new(ApiErrorInner { status, code, detail, hint, errors, retry_after, allow, upgrade, violated_policy: violated }))
+    }
+
+    pub fn bad_request(detail: impl Into<String>) -> Self {
+        ApiError::new(StatusCode::BAD_REQUEST, code::BAD_REQUEST, detail)
+    }
+    /// 401: the caller is not authenticated. `hint` gives advice for this specific case.
+    pub fn unauthenticated(detail: impl Into<String>, hint: impl Into<String>) -> Self {
+        ApiError::new(StatusCode::UNAUTHORIZED, code::UNAUTHENTICATED, detail).hint(hint)
+    }
+    /// 403: the caller lacks permission. `hint` gives advice for this specific case.
+    pub fn forbidden(detail: impl Into<String>, hint: impl Into<String>) -> Self {
+        ApiError::new(StatusCode::FORBIDDEN, code::FORBIDDEN, detail).hint(hint)
+    }
+    pub fn not_found(detail: impl Into<String>) -> Self {
+        ApiError::new(StatusCode::NOT_FOUND, code::NOT_FOUND, detail)
+    }
+    pub fn method_not_allowed(method: &http::Method, allow: String) -> Self {
+        let mut error =
+            ApiError::new(StatusCode::METHOD_NOT_ALLOWED, code::METHOD_NOT_ALLOWED, format!("{method} is not possible here; {allow} is"));
+        error.allow = Some(allow);
+        error
+    }
+    pub fn unsupported_media(found: Option<&str>) -> Self {
+        let detail = match found {
+            Some(found) => format!("the body is `{found}`; only application/json is read"),
+            None => "the body has no Content-Type; only application/json is read".into(),
+        };
+        ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, code::UNSUPPORTED_MEDIA, detail)
+    }
+    pub fn too_large(limit: usize) -> Self {
+        ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, code::TOO_LARGE, format!("the body is larger than {limit} bytes"))
+    }
+    pub fn timed_out(limit: Duration) -> Self {
+        ApiError::new(StatusCode::GATEWAY_TIMEOUT, code::TIMED_OUT, format!("no answer within {}", Span::from(limit)))
+    }
+    pub fn conflict(detail: impl Into<String>) -> Self {
+        ApiError::new(StatusCode::CONFLICT, code::CONFLICT, detail)
+    }
+    pub fn gone(detail: impl Into<String>) -> Self {
+        ApiError::new(StatusCode::GONE, code::GONE, detail)
+    }
+    /// 422: the body was parsed but failed validation. `errors` identifies the fields by JSON pointer.
+    pub fn invalid(code: Code, detail: impl Into<String>, mut errors: Vec<FieldError>) -> Self {
+        let mut error = ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code, detail);
+        if errors.len() > FIELD_ERRORS_MAX {
+            let counted = format!("{} ({} faults, the first {FIELD_ERRORS_MAX} are listed)", error.detail, errors.len());
+            error.detail = counted;
+            errors.truncate(FIELD_ERRORS_MAX);
+        }
+        error.errors = errors;
+        error
+    }
+    pub fn overloaded(detail: impl Into<String>) -> Self {
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::OVERLOADED, detail).retry(RETRY_DEFAULT)
+    }
+    pub fn behind(detail: impl Into<String>) -> Self {
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::BEHIND, detail).retry(RETRY_DEFAULT)
+    }
+    pub fn host_not_allowed(detail: impl Into<String>) -> Self {
+        ApiError::new(StatusCode::FORBIDDEN, code::HOST_NOT_ALLOWED, detail)
+    }
+    /// 500: an internal error. The cause is logged and not sent to the client.
+    pub fn internal(cause: impl std::fmt::Display) -> Self {
+        tracing::error!(error = %cause, "request failed");
+        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, code::INTERNAL, "the server failed to answer")
+    }
+    pub fn retry(mut self, after: Duration) -> Self {
+        self.retry_after = Some(after);
+        self
+    }
+    pub fn hint(mut self, hint: impl Into<String>) -> Self {
+        self.hint = Some(hint.into());
+        self
+    }
+
+    /// Converts the error to the form that clients see.
+    pub fn problem(&self, request_id: &str) -> Problem {
+        let retryable = matches!(self.status.as_u16(), 429 | 502 | 503 | 504);
+        let docs_url = format!("{ERRORS_URI}{}", self.code.code);
+        Problem {
+            kind: self.violated_policy.map_or_else(|| docs_url.clone(), |_| QUOTA_EXCEEDED.into()),
+            title: self.code.title.into(),
+            status: self.status.as_u16(),
+            detail: self.detail.clone(),
+            code: self.code.code.into(),
+            request_id: request_id.into(),
+            instance: None,
+            trace_id: None,
+            hint: Some(self.hint.clone().unwrap_or_else(|| self.code.about.into())),
+            docs_url,
+            violated_policies: self.violated_policy.into_iter().map(str::to_owned).collect(),
+            errors: self.errors.clone(),
+            retryable,
+        }
+    }
+
+    pub(crate) fn into_response(self, request_id: &str, path: &str, trace_id: Option<&str>) -> Response {
+        let (instance, trace_id) = (Some(path.to_owned()), trace_id.map(str::to_owned));
+        let problem = Problem { instance, trace_id, ..self.problem(request_id) };
+        let body = serde_json::to_vec(&problem).expect("a problem holds only strings and numbers");
+        let mut response = Response::new(Body::from(body));
+        *response.status_mut() = self.status;
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));
+        if let Some(after) = self.retry_after {
+            // Round up to whole seconds: retrying too early is worse than retrying late.
+            headers.insert(RETRY_AFTER, HeaderValue::from(after.as_millis().div_ceil(1000).clamp(1, 3600) as u64));
+        }
+        if let Some(allow) = self.allow.as_deref().and_then(|allow| HeaderValue::try_from(allow).ok()) {
+            headers.insert(ALLOW, allow);
+        }
+        if let Some(upgrade) = self.upgrade {
+            headers.insert(UPGRADE, HeaderValue::from_static(upgrade));
+        }
+        if self.status == StatusCode::UNAUTHORIZED {
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"optimus\""));
+        }
+        response
+    }
+}
+
+impl Deref for ApiError {
+    type Target = ApiErrorInner;
+    fn deref(&self) -> &ApiErrorInner {
+        &self.0
+    }
+}
+impl DerefMut for ApiError {
+    fn deref_mut(&mut self) -> &mut ApiErrorInner {
+        &mut self.0
+    }
+}
+
+impl From<ProposeError> for ApiError {
+    fn from(error: ProposeError) -> Self {
+        let detail = error.to_string();
+        match error {
+            ProposeError::NoLeader { retry_after } => {
+                ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NO_LEADER, detail).retry(retry_after.as_duration())
+            }
+            ProposeError::Overloaded { retry_after } => ApiError::overloaded(detail).retry(retry_after.as_duration()),
+            ProposeError::Unknown { retry_after } => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NO_LEADER, detail)
+                .retry(retry_after.as_duration())
+                .hint("repeat the request with the same Idempotency-Key, or read before you repeat it without one"),
+            ProposeError::TimedOut(_) => ApiError::new(StatusCode::GATEWAY_TIMEOUT, code::TIMED_OUT, detail),
+            ProposeError::TooLarge { .. } => ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, code::TOO_LARGE, detail)
+                .hint("deploy fewer workloads at once; each release keeps the text of the whole project file"),
+            ProposeError::Stopping => ApiError::overloaded(detail).hint("ask another server, or this one once it is up again"),
+        }
+    }
+}
+
+/// Returns a hint on how to obtain `permission`.
+fn permission_hint(permission: Permission) -> String {
+    match permission.rank() {
+        Some(rank) => format!(
+            "it takes a role with `{permission}` that covers this, such as {}: whoever manages access can give it; an API key may also be limited to less than its user may",
+            rank.as_str()
+        ),
+        None => "an API key that is limited cannot do it: log in as its user".to_owned(),
+    }
+}
+
+impl From<AuthError> for ApiError {
+    fn from(error: AuthError) -> Self {
+        let detail = error.to_string();
+        match error {
+            AuthError::Missing => ApiError::unauthenticated(
+                detail,
+                "send `Authorization: Bearer` with an API key or an access token; the command line does after `optimus login`",
+            ),
+            AuthError::Invalid => {
+                ApiError::unauthenticated(detail, "log in again, or take another API key: this one is mistyped, expired or revoked")
+            }
+            AuthError::AddressNotAllowed(_) => ApiError::forbidden(
+                detail,
+                "`optimus access keys` shows where it is taken from; behind a proxy, servers must know it: --trust-proxy",
+            ),
+            AuthError::Forbidden(permission) | AuthError::ForbiddenIn(permission, _) => {
+                ApiError::forbidden(detail, permission_hint(permission))
+            }
+            AuthError::MissingOrigin => ApiError::forbidden(
+                detail,
+                "browsers say by themselves from which page a request comes (Origin); a program sends an API key and no cookie",
+            ),
+            AuthError::Hidden(_) => ApiError::not_found(detail).hint("`optimus whoami` tells what you may do and where"),
+            AuthError::Throttled { retry_after } => {
+                let hint =
+                    "a session, token or API key that is good is taken all the same; logging in has to wait as long as `Retry-After` says";
+                ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::UNAUTHENTICATED, detail).retry(retry_after).hint(hint)
+            }
+            AuthError::StaleState { retry_after } => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NO_LEADER, detail)
+                .retry(retry_after)
+                .hint("ask another server; on a server's own host `optimus` still works for root"),
+        }
+    }
+}
+
+impl From<LoginError> for ApiError {
+    fn from(error: LoginError) -> Self {
+        let detail = error.to_string();
+        match error {
+            LoginError::WrongCredentials => ApiError::unauthenticated(
+                detail,
+                "whoever manages access sees with `optimus access users` whether there is such a user, and sets another password",
+            ),
+            LoginError::InvalidRefreshToken => ApiError::unauthenticated(detail, "`optimus login`"),
+            LoginError::Busy => ApiError::overloaded(detail),
+            LoginError::NotAdmitted => ApiError::not_found(detail),
+            LoginError::Provider(error) => error.into(),
+            LoginError::Auth(error) => error.into(),
+            LoginError::Password(_) => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::BAD_REQUEST, detail),
+            LoginError::Propose(error) => error.into(),
+            LoginError::Refused(refusal) => refusal.into(),
+            LoginError::NoSigner => ApiError::internal(detail),
+        }
+    }
+}
+
+impl From<ProviderError> for ApiError {
+    fn from(error: ProviderError) -> Self {
+        let detail = error.to_string();
+        match error {
+            ProviderError::Unknown(_) => ApiError::not_found(detail).hint("`optimus access providers` lists them"),
+            ProviderError::NotStarted => ApiError::unauthenticated(detail, "log in again"),
+            ProviderError::Refused(_) | ProviderError::InvalidToken(_) => ApiError::unauthenticated(
+                detail,
+                "log in again; if that does not help, `optimus access providers` shows how the provider is set up",
+            ),
+            ProviderError::ClaimsRejected(_) => {
+                ApiError::forbidden(detail, "whoever manages access sets with `optimus access providers` what is asked for")
+            }
+            ProviderError::Unavailable(_) => {
+                ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::PROVIDER_AWAY, detail).retry(RETRY_DEFAULT)
+            }
+            ProviderError::Busy => ApiError::overloaded(detail),
+        }
+    }
+}
+
+impl From<AgentCallError> for ApiError {
+    fn from(error: AgentCallError) -> Self {
+        let detail = error.to_string();
+        match error {
+            AgentCallError::NotConnected => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NODE_DOWN, detail).retry(RETRY_DEFAULT),
+            AgentCallError::CircuitOpen(pause) => {
+                ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NODE_DOWN, detail).retry(pause.as_duration())
+            }
+            AgentCallError::TimedOut => ApiError::new(StatusCode::GATEWAY_TIMEOUT, code::TIMED_OUT, detail),
+            AgentCallError::Refused(_) => ApiError::conflict(detail),
+        }
+    }
+}
+
+impl From<CommandError> for ApiError {
+    fn from(refusal: CommandError) -> Self {
+        let detail = refusal.to_string();
+        match refusal {
+            CommandError::NoSuchWorkload(_)
+            | CommandError::NoSuchNode(_)
+            | CommandError::NoSuchRelease { .. }
+            | CommandError::NoSuchQuota(_)
+            | CommandError::NoSuchEnvironment(_)
+            | CommandError::NoSuchPool(_)
+            | CommandError::NoSuchVolume(_)
+            | CommandError::NoSuchSecret(_)
+            | CommandError::NoSuchWebhook(_)
+            | CommandError::NoBackups(_) => ApiError::not_found(detail),
+            CommandError::NotAsSeen(_) => ApiError::new(StatusCode::PRECONDITION_FAILED, code::PRECONDITION_FAILED, detail),
+            CommandError::Access(refusal) if refusal.is_not_found() => ApiError::not_found(detail),
+            CommandError::Access(_) => ApiError::conflict(detail),
+            CommandError::RequestReused => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::CONFLICT, detail)
+                .hint("an Idempotency-Key belongs to one request; take a new key for another"),
+            CommandError::KeysUsedUp => ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::RATE_LIMITED, detail)
+                .retry(Duration::from_secs(600))
+                .hint("the answer to each is kept for 24 hours; leave the key out where a change does no harm if it is made twice"),
+            CommandError::TokenUnknown | CommandError::TokenExpired | CommandError::TokenUsedUp => {
+                ApiError::new(StatusCode::FORBIDDEN, code::TOKEN_REFUSED, detail)
+            }
+            CommandError::TokenRole { .. } => ApiError::new(StatusCode::FORBIDDEN, code::TOKEN_REFUSED, detail),
+            CommandError::NoSuchServer(_) | CommandError::NoSuchRun(..) => ApiError::not_found(detail),
+            CommandError::RunsFull { .. } => ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::OVERLOADED, detail).retry(RETRY_DEFAULT),
+            CommandError::RunInput(_) => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::BAD_REQUEST, detail),
+            CommandError::BeingRemoved(_)
+            | CommandError::CannotSteer { .. }
+            | CommandError::ChangedSince { .. }
+            | CommandError::TooMany { .. }
+            | CommandError::ClusterExists
+            | CommandError::TooOld { .. }
+            | CommandError::LastServer(_)
+            | CommandError::NoCluster
+            | CommandError::RotationUnderWay
+            | CommandError::NoRotation
+            | CommandError::RootKeyNotHeld(_)
+            | CommandError::RotationPastAbort
+            | CommandError::NotYet { .. }
+            | CommandError::SecretInUse { .. }
+            | CommandError::BackupUnderWay { .. }
+            | CommandError::EnvironmentInUse { .. }
+            | CommandError::EnvironmentChanged { .. }
+            | CommandError::AboveMaximum { .. }
+            | CommandError::OtherVault(_)
+            | CommandError::NotAJob(_)
+            | CommandError::Stopped(_)
+            | CommandError::RunOver(..)
+            | CommandError::NoCopies(_)
+            | CommandError::AfterCircle { .. }
+            | CommandError::ArtifactNotStored(_)
+            | CommandError::VolumeInUse { .. }
+            | CommandError::KindChanged { .. } => ApiError::conflict(detail),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+
+    use super::*;
+
+    #[test]
+    fn each_auth_error_has_its_own_hint() {
+        let retry_after = RETRY_DEFAULT;
+        let by_credential = [
+            AuthError::Missing,
+            AuthError::Invalid,
+            AuthError::Throttled { retry_after },
+            AuthError::MissingOrigin,
+            AuthError::AddressNotAllowed(IpAddr::from([192, 0, 2, 1])),
+            AuthError::Forbidden(Permission::NodesAdmin),
+            AuthError::Forbidden(Permission::Own),
+        ];
+        let by_login = [LoginError::WrongCredentials, LoginError::InvalidRefreshToken, LoginError::Provider(ProviderError::NotStarted)];
+        let errors: Vec<ApiError> = by_credential.into_iter().map(Into::into).chain(by_login.into_iter().map(Into::into)).collect();
+        let hints: std::collections::BTreeSet<&str> = errors.iter().filter_map(|error| error.hint.as_deref()).collect();
+        assert_eq!(hints.len(), errors.len(), "two cases with one hint, or none: {hints:?}");
+        let operator = errors[5].hint.as_deref().unwrap_or_default();
+        assert!(operator.contains("`nodes:admin`") && operator.contains("operator"), "{operator}");
+    }
+}

@@ -1,0 +1,174 @@
+//! The write path: commits a user's command once, or dry-runs it, and builds the response.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::response::Response;
+use http::HeaderValue;
+use http::header::LOCATION;
+use optimus_common::Timestamp;
+use optimus_common::api::v1::RemoveResponse;
+use optimus_core::state::command::CommandError;
+use optimus_core::state::{ApplyResult, Command, Proposal, State};
+use optimus_core::view::OperationRow;
+use serde::{Deserialize, Serialize};
+use utoipa::IntoParams;
+
+use super::context::Ctx;
+use super::idempotency::{IDEMPOTENCY_REPLAYED, RequestFingerprint};
+use super::preconditions;
+use crate::problem::ApiError;
+
+/// Maximum time to wait for this server to catch up with the leader that committed the command.
+const CATCH_UP_MAX: Duration = Duration::from_secs(5);
+
+/// Query parameters common to all operations that make changes.
+#[derive(Debug, Default, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct ChangeQuery {
+    /// Validate the request and show the result without changing anything.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// The outcome of a command.
+pub(crate) struct Committed {
+    pub applied: ApplyResult,
+    /// The resulting state. For a dry run, the state that would result.
+    pub state: Arc<State>,
+    pub replayed: bool,
+    /// Whether this was a dry run, which changed nothing.
+    is_dry_run: bool,
+}
+
+impl Committed {
+    /// Returns the Raft log index of the change.
+    pub fn index(&self) -> u64 {
+        index_of(&self.applied).unwrap_or(self.state.index)
+    }
+
+    /// Returns whether the command changed anything, or would have in a dry run.
+    pub fn has_changed(&self) -> bool {
+        matches!(self.applied, ApplyResult::Done { .. } | ApplyResult::Deployed { .. })
+    }
+
+    /// Responds with `value` as the result of the command.
+    pub fn respond<T: Serialize>(&self, ctx: &Ctx, value: &T) -> Result<Response, ApiError> {
+        Ok(self.with_replay_header(ctx.json(self.index(), value)?))
+    }
+
+    /// Responds with the object as a GET would, including the ETag to use for the next change.
+    pub fn respond_with_object<T: Serialize>(&self, ctx: &Ctx, object: &T) -> Result<Response, ApiError> {
+        // A retrying client has not seen later changes by others. The current ETag would let it overwrite them.
+        if self.is_dry_run || self.replayed {
+            return self.respond(ctx, object);
+        }
+        Ok(self.with_replay_header(ctx.changed_object(self.index(), &self.state, object)?))
+    }
+
+    /// Adds a `Location` header that points to the operation started by the command.
+    pub fn with_operation_location(&self, ctx: &Ctx, mut response: Response, work: Option<OperationRow<'_>>) -> Response {
+        if let Some(work) = work.filter(|_| !self.is_dry_run) {
+            let location = format!("/v{}/operations/{}", ctx.version, work.id());
+            response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).expect("letters and digits fit a header"));
+        }
+        response
+    }
+
+    /// Builds the response to a removal.
+    pub fn respond_removed(&self, ctx: &Ctx) -> Result<Response, ApiError> {
+        self.respond(ctx, &RemoveResponse { index: self.index(), changed: self.has_changed() && !self.is_dry_run })
+    }
+
+    /// Adds the `Idempotency-Replayed` header if the result is that of an earlier request.
+    fn with_replay_header(&self, mut response: Response) -> Response {
+        if self.replayed {
+            response.headers_mut().insert(IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
+        }
+        response
+    }
+}
+
+/// Commits a command, or returns the result of an earlier request with the same key. If `command` returns `None`, there
+/// is nothing to change.
+pub(crate) async fn commit<C: Into<Option<Command>>>(
+    ctx: &Ctx,
+    fingerprint: RequestFingerprint,
+    query: &ChangeQuery,
+    command: impl FnOnce(&State) -> Result<C, ApiError>,
+) -> Result<Committed, ApiError> {
+    let before = ctx.store().read().await?;
+    let earlier = before.requests.get(&fingerprint.id).filter(|_| fingerprint.keyed).cloned();
+    if let Some(earlier) = earlier {
+        if earlier.digest != fingerprint.digest {
+            return Err(CommandError::RequestReused.into());
+        }
+        return into_result(Committed { applied: earlier.answer.clone(), state: before, replayed: true, is_dry_run: false });
+    }
+    let command: Option<Command> = command(&before)?.into();
+    let condition = preconditions::check(ctx, &before)?;
+    let seen = before.index;
+    let Some(command) = command else {
+        return Ok(Committed {
+            applied: ApplyResult::Unchanged { index: seen },
+            state: before,
+            replayed: false,
+            is_dry_run: query.dry_run,
+        });
+    };
+    let command = match condition {
+        Some((row, stamp)) => Command::If { row, stamp, then: Box::new(command) },
+        None => command,
+    };
+    if query.dry_run {
+        let mut state = State::clone(&before);
+        let applied = dry_run(&mut state, ctx.store().env.clock.now(), command);
+        return into_result(Committed { applied, state: Arc::new(state), replayed: false, is_dry_run: true });
+    }
+    drop(before);
+    let applied = ctx.store().propose_idempotent(fingerprint.id, fingerprint.digest, command).await?;
+    // Another request with the same key was committed first.
+    let replayed = fingerprint.keyed && index_of(&applied).is_some_and(|index| index <= seen);
+    let state = state_at_index(ctx, index_of(&applied).unwrap_or(seen)).await;
+    into_result(Committed { applied, state, replayed, is_dry_run: false })
+}
+
+/// Runs the same `apply` as a commit does, on a clone of the state.
+fn dry_run(state: &mut State, at: Timestamp, command: Command) -> ApplyResult {
+    let index = state.index + 1;
+    state.apply(index, Proposal { at, request: None, command })
+}
+
+fn into_result(committed: Committed) -> Result<Committed, ApiError> {
+    match committed.applied {
+        ApplyResult::Refused(refusal) => Err(refusal.into()),
+        _ => Ok(committed),
+    }
+}
+
+fn index_of(applied: &ApplyResult) -> Option<u64> {
+    match applied {
+        ApplyResult::Done { index } | ApplyResult::Unchanged { index } | ApplyResult::Deployed { index, .. } => Some(*index),
+        ApplyResult::Refused(_) => None,
+    }
+}
+
+/// Waits for `index` to be applied. Returns the state at that index if this server still has it, and otherwise the
+/// latest state.
+async fn state_at_index(ctx: &Ctx, index: u64) -> Arc<State> {
+    let mut applied = ctx.store().applied();
+    let caught_up = async {
+        while ctx.store().state().index < index {
+            if applied.changed().await.is_err() {
+                break;
+            }
+        }
+    };
+    if tokio::time::timeout(CATCH_UP_MAX, caught_up).await.is_err() {
+        tracing::warn!(index, "answering a write before this server has applied it");
+    }
+    // Leave out later changes by others: an ETag that covers them would let the client overwrite them unseen.
+    let left = ctx.store().states_after(index.saturating_sub(1)).into_iter().next();
+    left.filter(|state| state.index == index).unwrap_or_else(|| ctx.store().state())
+}

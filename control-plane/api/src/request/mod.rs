@@ -1,0 +1,13 @@
+//! The building blocks of a handler: the request context, authorization, the write path and long-running responses.
+
+pub mod access;
+pub mod commit;
+pub mod context;
+pub mod idempotency;
+pub mod lookup;
+pub mod ndjson;
+pub mod preconditions;
+pub mod route;
+pub mod state;
+pub mod trace;
+pub mod watch;

@@ -1,0 +1,99 @@
+//! The data that is collected about a request while it is handled.
+
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use axum::response::Response;
+
+use crate::auth::Principal;
+use crate::middleware::concurrency_limit::Permit;
+use crate::middleware::rate_limit::{RateLimitKey, RateLimitStatus};
+use crate::problem::ApiError;
+use crate::request::state::ApiState;
+
+/// Maximum number of path characters in logs and errors. Paths are untrusted and may be long.
+const PATH_DISPLAY_MAX: usize = 200;
+
+/// Truncates a path or path segment for display.
+pub(crate) fn truncate_path(path: &str) -> &str {
+    let end = path.char_indices().nth(PATH_DISPLAY_MAX).map_or(path.len(), |(at, _)| at);
+    &path[..end]
+}
+
+/// Per-request data: created by the middleware, filled in during routing and read for the request log.
+#[derive(Debug)]
+pub(crate) struct RequestTrace {
+    pub request_id: String,
+    /// Truncated to [`PATH_DISPLAY_MAX`] characters.
+    pub path: String,
+    /// Client IP, taking trusted proxies into account.
+    pub client: IpAddr,
+    /// Set for the host's root user, who needs no credential and bypasses every limit that other clients can exhaust.
+    pub root: Option<Principal>,
+    /// W3C trace id, if the client sent one.
+    pub trace_id: Option<String>,
+    pub route: OnceLock<&'static str>,
+    pub principal: OnceLock<Arc<str>>,
+    /// The client's remaining rate limit, for the response headers.
+    pub rate_status: Mutex<Option<RateLimitStatus>>,
+    /// Set if the client asked the handler to wait (long poll or stream).
+    pub waited: OnceLock<()>,
+    /// The in-flight permit. A handler that waits for long releases it.
+    pub in_flight: Mutex<Option<Permit>>,
+}
+
+impl RequestTrace {
+    /// Creates the trace for sub-request `n` of a batch.
+    pub fn for_subrequest(whole: &RequestTrace, n: usize, path: &str) -> Self {
+        RequestTrace {
+            request_id: format!("{}.{n}", whole.request_id),
+            path: truncate_path(path).to_owned(),
+            client: whole.client,
+            root: whole.root.clone(),
+            trace_id: whole.trace_id.clone(),
+            route: OnceLock::new(),
+            principal: OnceLock::new(),
+            rate_status: Mutex::new(None),
+            waited: OnceLock::new(),
+            in_flight: Mutex::new(None),
+        }
+    }
+
+    /// Assigns the in-flight permit to `user`, so that one user cannot hold all permits.
+    pub fn assign_user(&self, shared: &ApiState, user: &Arc<str>) -> Result<(), ApiError> {
+        // A sub-request of a batch has no permit of its own.
+        lock(&self.in_flight).as_mut().map_or(Ok(()), |permit| shared.in_flight.assign(permit, user))
+    }
+
+    /// Builds the response that reports `error` for this request.
+    pub fn error_response(&self, error: ApiError) -> Response {
+        error.into_response(&self.request_id, &self.path, self.trace_id.as_deref())
+    }
+
+    /// Releases the in-flight permit.
+    pub fn release_permit(&self) {
+        drop(lock(&self.in_flight).take());
+    }
+
+    pub fn check_address_rate(&self, shared: &ApiState) -> Result<(), ApiError> {
+        if self.root.is_some() { Ok(()) } else { self.check_rate(shared, RateLimitKey::address(self.client)) }
+    }
+
+    /// Counts the request against the rate limit of `key`.
+    pub fn check_rate(&self, shared: &ApiState, key: RateLimitKey) -> Result<(), ApiError> {
+        let counted = shared.rates.try_acquire(key, shared.deps.store.env.clock.monotonic());
+        let (status, error) = match counted {
+            Ok(status) => (status, None),
+            Err((error, status)) => (Some(status), Some(error)),
+        };
+        if let Some(new) = status {
+            let mut status = lock(&self.rate_status);
+            *status = Some(status.map_or(new, |old| old.tighter(new)));
+        }
+        error.map_or(Ok(()), Err)
+    }
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,135 @@
+//! Actions on an existing workload: scale, restart, stop and remove.
+
+use axum::response::Response;
+use optimus_common::api::v1::{ActionResponse, FieldError, ScaleRequest};
+use optimus_common::reason::code;
+use optimus_common::spec::{self, ProjectSpec, WorkloadSpec};
+use optimus_common::{DeploymentId, WorkloadKey};
+use optimus_core::state::{Command, NewLimits, REPLICAS_MAX, State};
+use optimus_core::view::{self, OperationRow};
+
+use crate::json;
+use crate::problem::ApiError;
+use crate::request::commit::{ChangeQuery, commit};
+use crate::request::context::Ctx;
+use crate::request::idempotency::RequestFingerprint;
+
+/// Set a workload's replica count or resource limits. New limits apply to running replicas without a restart.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:scale", tag = "workloads",
+    operation_id = "scale_workload", params(ChangeQuery), request_body = ScaleRequest, responses((status = 200, body = ActionResponse)))]
+pub(crate) async fn scale_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let key = ctx.workload_key()?;
+    let body = ctx.take_body();
+    let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
+    let ScaleRequest { copies, cpu, memory_request, memory_limit } = json::parse(&bytes)?;
+    if let Some(copies) = copies.filter(|copies| *copies > REPLICAS_MAX) {
+        let error = FieldError { pointer: "/copies".into(), message: format!("at most {REPLICAS_MAX}") };
+        return Err(ApiError::invalid(code::INVALID_SPEC, format!("{copies} copies are more than {REPLICAS_MAX}"), vec![error]));
+    }
+    let deployment = DeploymentId(ctx.store().env.new_id());
+    let limits = NewLimits { cpu, memory_request, memory_limit };
+    if limits != NewLimits::default() {
+        let (follows, command) = (Some((key.clone(), None)), Command::Resize { key, limits, copies, deployment });
+        return commit_workload_change(ctx, &bytes, follows, |state| validate_resize(state, command)).await;
+    }
+    let Some(copies) = copies else {
+        let error = FieldError { pointer: "/copies".into(), message: "say copies, cpu or memory".into() };
+        return Err(ApiError::invalid(code::INVALID_SPEC, "nothing to change was given", vec![error]));
+    };
+    commit_action(ctx, &bytes, Command::Scale { key, copies, deployment }).await
+}
+
+/// Returns the command if the resized spec is valid.
+fn validate_resize(state: &State, command: Command) -> Result<Command, ApiError> {
+    let Command::Resize { key, limits, .. } = &command else { return Ok(command) };
+    let Some(release) = state.workload(key).and_then(|w| state.release(key, w.release)) else { return Ok(command) };
+    let spec = WorkloadSpec { resources: limits.applied_to(release.spec.resources), ..(*release.spec).clone() };
+    let (project, environment) = (key.project.clone(), key.environment.clone());
+    let errors = spec::check(&ProjectSpec { project, environment, workloads: [(key.workload.clone(), spec)].into() });
+    match errors.first() {
+        None => Ok(command),
+        Some(first) => Err(ApiError::invalid(code::INVALID_SPEC, first.message.clone(), errors)),
+    }
+}
+
+/// Restart all replicas of a workload, a few at a time.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:restart", tag = "workloads",
+    operation_id = "restart_workload", params(ChangeQuery), responses((status = 200, body = ActionResponse)))]
+pub(crate) async fn restart_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let key = ctx.workload_key()?;
+    let bytes = read_empty_body(&mut ctx).await?;
+    let deployment = DeploymentId(ctx.store().env.new_id());
+    commit_action(ctx, &bytes, Command::Restart { key, deployment }).await
+}
+
+/// Stop all replicas of a workload. A deploy or restart starts them again.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:stop", tag = "workloads",
+    operation_id = "stop_workload", params(ChangeQuery), responses((status = 200, body = ActionResponse)))]
+pub(crate) async fn stop_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let key = ctx.workload_key()?;
+    let bytes = read_empty_body(&mut ctx).await?;
+    commit_action(ctx, &bytes, Command::StopWorkload { key }).await
+}
+
+/// Stop a workload and remove it once its last replica has ended.
+#[utoipa::path(delete, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}", tag = "workloads",
+    operation_id = "remove_workload", params(ChangeQuery), responses((status = 200, body = ActionResponse)))]
+pub(crate) async fn remove_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let key = ctx.workload_key()?;
+    let bytes = read_empty_body(&mut ctx).await?;
+    commit_action(ctx, &bytes, Command::RemoveWorkload { key }).await
+}
+
+/// Reads the body of an action that takes no parameters. Accepts only `{}` or an empty body.
+pub(crate) async fn read_empty_body(ctx: &mut Ctx) -> Result<Vec<u8>, ApiError> {
+    let body = ctx.take_body();
+    let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
+    if !bytes.is_empty() {
+        let given: serde_json::Map<String, serde_json::Value> = json::parse(&bytes)?;
+        if let Some(field) = given.keys().next() {
+            return Err(ApiError::bad_request(format!("this takes no parameters, found `{field}`")));
+        }
+    }
+    Ok(bytes)
+}
+
+/// Commits a workload command and responds with the deployment that it started or changed, if any.
+pub(crate) async fn commit_action(ctx: Ctx, body: &[u8], command: Command) -> Result<Response, ApiError> {
+    let follows = match &command {
+        Command::Restart { key, .. } | Command::Steer { key, .. } => Some((key.clone(), None)),
+        // Scaling starts no deployment if a failed release was left in place.
+        Command::Scale { key, deployment, .. } => Some((key.clone(), Some(*deployment))),
+        _ => None,
+    };
+    commit_workload_change(ctx, body, follows, |_| Ok(command)).await
+}
+
+/// Like [`commit_action`], for a command that depends on the state.
+pub(crate) async fn commit_action_with(
+    ctx: Ctx,
+    body: &[u8],
+    command: impl FnOnce(&State) -> Result<Command, ApiError>,
+) -> Result<Response, ApiError> {
+    commit_workload_change(ctx, body, None, command).await
+}
+
+/// `follows` names a workload whose deployment the command starts or gives a new replica count. If it includes a
+/// deployment id, a finished deployment is returned only if it has that id.
+async fn commit_workload_change(
+    ctx: Ctx,
+    body: &[u8],
+    follows: Option<(WorkloadKey, Option<DeploymentId>)>,
+    command: impl FnOnce(&State) -> Result<Command, ApiError>,
+) -> Result<Response, ApiError> {
+    let query: ChangeQuery = ctx.query()?;
+    let fingerprint = RequestFingerprint::from_request(&ctx, body)?;
+    let committed = commit(&ctx, fingerprint, &query, command).await?;
+    let state = &committed.state;
+    let (index, changed) = (committed.index(), committed.has_changed());
+    let row = follows.filter(|_| changed).and_then(|(key, started)| {
+        let row = state.deployments.get(&state.workload(&key)?.deployment?)?;
+        (!row.phase.is_final() || started.is_none_or(|id| id == row.id)).then_some(row)
+    });
+    let answer = committed.respond(&ctx, &ActionResponse { index, deployment: row.map(|row| view::deployment(state, row)), changed })?;
+    Ok(committed.with_operation_location(&ctx, answer, row.map(|row| OperationRow::Deployment(row))))
+}

@@ -1,0 +1,528 @@
+//! Handlers for creating, listing, browsing and restoring backups.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use http::HeaderValue;
+use http::header::CONTENT_TYPE;
+use optimus_common::api::v1::{
+    BackupFiles, BackupProgress, BackupRepository, BackupRun, BackupRunResponse, BackupUsage, CheckBackupsRequest, CreateBackupRequest,
+    DownloadBackupRequest, DrillBackupRequest, Page, RecoveryPoint, RemoveBackupsRequest, RemoveBackupsResponse, RestorePreview,
+    RestoreRequest, WorkloadBackups,
+};
+use optimus_common::backup::destination::BackupDestination as BackupPlace;
+use optimus_common::backup::directory::{self, DIRECTORIES_MAX};
+use optimus_common::backup::{BackupEvent, BackupOperation, BackupTaskOutput, FailureKind, Progress};
+use optimus_common::{RunId, WorkloadKey};
+use optimus_control_plane::leader::backups::{self, BackupKeys, RepositoryLocation};
+use optimus_core::state::{self, BackupRow, BackupStep, BackupTask, Command, CommandError, POINTS_MAX, State, Trigger};
+use optimus_core::view::{self, OperationRow};
+use serde::Deserialize;
+use tokio::sync::mpsc;
+use utoipa::IntoParams;
+
+use super::workloads::parse_key;
+use super::{ReadQuery, ScopedQuery, WatchQuery, reads};
+use crate::auth::{Permission, Scope};
+use crate::json::{self, to_json};
+use crate::middleware::concurrency_limit::Permit as Waiting;
+use crate::problem::ApiError;
+use crate::request::commit::{ChangeQuery, commit};
+use crate::request::context::{Ctx, Freshness};
+use crate::request::idempotency::RequestFingerprint;
+use crate::request::lookup::find_node;
+use crate::request::{access, watch};
+
+/// Maximum time that a download waits for its first chunk. After that, the response starts without it.
+const FIRST_CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
+
+fn backup_row<'a>(state: &'a State, key: &WorkloadKey) -> Result<&'a Arc<BackupRow>, ApiError> {
+    state.backups.get(key).ok_or_else(|| CommandError::NoBackups(key.clone()).into())
+}
+
+/// Finds a recovery point by a prefix of its id.
+fn find_point<'a>(row: &'a BackupRow, key: &WorkloadKey, id: &str) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
+    let shown: String = id.chars().take(64).collect();
+    row.point_by_prefix(id).ok_or_else(|| {
+        ApiError::not_found(format!("{key} has no backup {shown}, or more than one that begins so"))
+            .hint(format!("`optimus backup ls {key}` lists them; six characters of an id are enough where they are unique"))
+    })
+}
+
+/// List workloads that have backups or are configured for them, by project, environment and name.
+#[utoipa::path(get, path = "/v1/backups", tag = "backups", operation_id = "list_backups", params(ScopedQuery),
+    responses((status = 200, body = Page<WorkloadBackups>)))]
+pub(crate) async fn list_backups(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: ScopedQuery = ctx.query()?;
+    let request = query.page(&ctx, "backups")?;
+    let after = request.after.as_deref().map(parse_key).transpose()?;
+    let state = ctx.read(query.fresh()).await?;
+    let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+    let wanted = |key: &WorkloadKey| query.matches_environment(&key.project, &key.environment) && ctx.can_see(key);
+    // Hide removed workloads whose only remaining data is waiting for deletion.
+    let is_over = |key: &WorkloadKey, row: &BackupRow| row.points.is_empty() && !row.let_go.is_empty() && state.workload(key).is_none();
+    let rows = state.backups.range((from, Bound::Unbounded)).filter(|(key, row)| wanted(key) && !is_over(key, row));
+    let page = request.list(state.index, rows, |(key, _)| key.to_string(), |(key, row)| Some(view::backups(&state, key, row)))?;
+    ctx.page(&page)
+}
+
+reads! {
+    PointsQuery pages {
+        /// Also list copies of the listed backups at other destinations.
+        #[serde(default)]
+        pub copies: bool,
+    }
+}
+
+/// List a workload's recovery points, newest first.
+#[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/backups", tag = "backups",
+    operation_id = "list_recovery_points", params(PointsQuery), responses((status = 200, body = Page<RecoveryPoint>)))]
+pub(crate) async fn list_recovery_points(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: PointsQuery = ctx.query()?;
+    let (key, copies) = (ctx.workload_key()?, query.copies);
+    let request = query.page_of(&ctx, format!("backups of {key} {copies}"))?;
+    let after: Option<String> = request.after()?;
+    let state = ctx.read(query.fresh()).await?;
+    let points = &backup_row(&state, &key)?.points;
+    let end = after.and_then(|id| points.iter().position(|point| point.snapshot == id)).unwrap_or(points.len());
+    let originals: BTreeSet<&String> = points.iter().filter(|point| point.copy_of.is_none()).map(|point| &point.snapshot).collect();
+    let shown = |point: &&Arc<state::RecoveryPoint>| copies || point.copy_of.as_ref().is_none_or(|of| !originals.contains(of));
+    let page = request.list(
+        state.index,
+        points[..end].iter().rev().filter(shown),
+        |point| point.snapshot.clone(),
+        |point| Some(view::recovery_point(&state, point)),
+    )?;
+    ctx.page(&page)
+}
+
+fn find_run(state: &State, key: &WorkloadKey, number: u64) -> Result<BackupRun, ApiError> {
+    let run = backup_row(state, key)?.run(number).map(|run| view::backup_run(state, key, run));
+    run.ok_or_else(|| ApiError::not_found(format!("{key} has no run {number} of its backups; ended ones are kept for a while only")))
+}
+
+/// Get a running or finished backup operation of a workload. To wait for a change, pass `wait` with `index` or
+/// `If-None-Match`.
+#[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/backup-runs/{number}", tag = "backups",
+    operation_id = "get_backup_run", params(WatchQuery), responses((status = 200, body = BackupRun)))]
+pub(crate) async fn get_backup_run(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: WatchQuery = ctx.query()?;
+    let key = ctx.workload_key()?;
+    let number = ctx.param("number")?.parse().map_err(|_| ApiError::bad_request("a run is named by its number, such as 12"))?;
+    let mut state = ctx.read(query.fresh()).await?;
+    if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
+        let render = |state: &State| to_json(&find_run(state, &key, number)?);
+        state = watch::wait_for_change(&ctx, state, wait, |subject| watch::is_about(subject, &key), render).await?;
+    }
+    ctx.object(&state, &find_run(&state, &key, number)?)
+}
+
+/// Get the progress of a backup operation, as reported by its agent.
+#[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/backup-runs/{number}/progress", tag = "backups",
+    operation_id = "get_backup_progress", params(ReadQuery), responses((status = 200, body = BackupProgress)))]
+pub(crate) async fn get_backup_progress(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: ReadQuery = ctx.query()?;
+    let key = ctx.workload_key()?;
+    let number = ctx.param("number")?.parse().map_err(|_| ApiError::bad_request("a run is named by its number, such as 12"))?;
+    let state = ctx.read(query.fresh()).await?;
+    let row = backup_row(&state, &key)?;
+    let run = row.run(number).ok_or_else(|| ApiError::not_found(format!("{key} has no run {number} of its backups")))?;
+    let Some(node) = run.node.filter(|_| run.phase == state::BackupPhase::Working) else {
+        return ctx.json(state.index, &BackupProgress::default());
+    };
+    // Send the same request as the leader did. An agent that is already working on it replies with its progress.
+    let order =
+        backups::request_for_run(&state, &BackupKeys(ctx.shared.deps.secrets.clone()), &key, run, node).map_err(ApiError::conflict)?;
+    let event = ctx.shared.deps.agents.backup(node, order).await?.recv().await;
+    let progress = match event {
+        Some(BackupEvent::Progress(Progress { files, bytes, total_bytes })) => {
+            let before = row.points.last().filter(|_| run.task == BackupTask::Backup).map(|point| point.bytes);
+            BackupProgress { files, bytes, total_bytes: total_bytes.or(before.filter(|before| *before > bytes)) }
+        }
+        _ => BackupProgress::default(),
+    };
+    ctx.json(state.index, &progress)
+}
+
+/// Commits a request for a backup run and responds with that run.
+async fn request_run(
+    ctx: &Ctx,
+    bytes: &[u8],
+    key: &WorkloadKey,
+    task: impl FnOnce(&State) -> Result<BackupTask, ApiError>,
+) -> Result<Response, ApiError> {
+    let query: ChangeQuery = ctx.query()?;
+    let fingerprint = RequestFingerprint::from_request(ctx, bytes)?;
+    let id = RunId(fingerprint.id().0); // a retry requests the same run
+    let committed = commit(ctx, fingerprint, &query, |state| {
+        let task = task(state)?;
+        Ok(Command::Backup { key: key.clone(), step: BackupStep::Ask { id, task, trigger: Trigger::Request } })
+    })
+    .await?;
+    let state = &committed.state;
+    let row = backup_row(state, key)?;
+    let run = row.runs.iter().find(|run| run.id == id);
+    let run = run.ok_or_else(|| ApiError::not_found(format!("the run this request asked for of {key} is no longer kept")))?;
+    let backup = match &run.task {
+        BackupTask::Restore { snapshot, .. } => row.points.iter().find(|point| point.snapshot == *snapshot),
+        _ => None,
+    };
+    let backup = backup.map(|point| view::recovery_point(state, point));
+    let answer = committed.respond(ctx, &BackupRunResponse { index: committed.index(), run: view::backup_run(state, key, run), backup })?;
+    Ok(committed.with_operation_location(ctx, answer, Some(OperationRow::Backup(key, run))))
+}
+
+/// Back up a workload's volumes now, or node directories that belong to no workload. Backup operations on one workload
+/// run one at a time.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:backup", tag = "backups", operation_id = "back_up",
+    params(ChangeQuery), request_body = Option<CreateBackupRequest>, responses((status = 200, body = BackupRunResponse)))]
+pub(crate) async fn back_up(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let key = ctx.workload_key()?;
+    let body = ctx.take_body();
+    let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
+    let CreateBackupRequest { directories, on } = if bytes.is_empty() { CreateBackupRequest::default() } else { json::parse(&bytes)? };
+    if on.is_some() == directories.is_empty() {
+        return Err(ApiError::bad_request("`directories` and `on`, the node that has them, belong together"));
+    }
+    if directories.len() > DIRECTORIES_MAX {
+        return Err(ApiError::bad_request(format!("`directories` names at most {DIRECTORIES_MAX}")));
+    }
+    directories.iter().try_for_each(|path| directory::check(path)).map_err(|why| ApiError::bad_request(format!("`directories`: {why}")))?;
+    request_run(&ctx, &bytes, &key, |state| match &on {
+        Some(_) if state.workload(&key).is_some() => {
+            Err(ApiError::conflict(format!("{key} is a workload; its project file says what is backed up"))
+                .hint("backup = { directories = [\"/srv/uploads\"] }, or another name for this"))
+        }
+        Some(node) => Ok(BackupTask::Save { node: find_node(state, node)?.id, directories: directories.clone() }),
+        None if state.workload(&key).is_none() => Err(CommandError::NoSuchWorkload(key.clone()).into()),
+        None => {
+            let (volumes, directories) = optimus_core::backups::backup_sources(state, &key, &BackupTask::Backup);
+            if volumes.is_empty() && directories.is_empty() && !optimus_core::backups::uses_dump_command(state, &key) {
+                return Err(ApiError::conflict(format!("{key} has no volumes to back up")).hint("volumes = [\"data\"] in its project file"));
+            }
+            Ok(BackupTask::Backup)
+        }
+    })
+    .await
+}
+
+/// Selects the recovery point for a restore request. Unless the request names one, a copy at another destination
+/// substitutes for an unavailable original.
+fn select_point<'a>(state: &'a State, key: &WorkloadKey, request: &RestoreRequest) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
+    let row = backup_row(state, key)?;
+    let is_available = |point: &&Arc<state::RecoveryPoint>| {
+        let node = optimus_core::backups::node_for_repository(state, point).ok().and_then(|node| state.nodes.get(&node));
+        node.is_some_and(|node| node.up)
+    };
+    let or_copy = |point: &'a Arc<state::RecoveryPoint>| {
+        let copy = || row.points.iter().filter(|copy| copy.copy_of.as_ref() == Some(&point.snapshot)).find(is_available);
+        if is_available(&point) { point } else { copy().unwrap_or(point) }
+    };
+    match (&request.backup, request.at) {
+        (Some(_), Some(_)) => Err(ApiError::bad_request("`backup` names one, and so does `at`: give one of them")),
+        (Some(id), None) => find_point(row, key, id),
+        (None, Some(at)) => row.point_before(at).map(or_copy).ok_or_else(|| {
+            let oldest = row.points.first().map_or_else(|| "there is none".to_owned(), |point| format!("the oldest is of {}", point.at));
+            ApiError::not_found(format!("{key} has no backup of before {at}; {oldest}"))
+        }),
+        (None, None) => row.points.last().map(or_copy).ok_or_else(|| CommandError::NoBackups(key.clone()).into()),
+    }
+}
+
+async fn read_restore_request(ctx: &mut Ctx) -> Result<(Vec<u8>, RestoreRequest), ApiError> {
+    let body = ctx.take_body();
+    let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?.to_vec();
+    let request = if bytes.is_empty() { RestoreRequest::default() } else { json::parse(&bytes)? };
+    Ok((bytes, request))
+}
+
+/// Restore a backup, either in place or next to the current data. An in-place restore keeps the replaced data
+/// alongside.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:restore", tag = "backups", operation_id = "restore",
+    params(ChangeQuery), request_body = Option<RestoreRequest>, responses((status = 200, body = BackupRunResponse)))]
+pub(crate) async fn restore(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let key = ctx.workload_key()?;
+    let (bytes, request) = read_restore_request(&mut ctx).await?;
+    if !request.beside && !request.paths.is_empty() {
+        return Err(ApiError::bad_request("single paths are restored beside what is there: add `beside`"));
+    }
+    if !request.beside && (request.into.is_some() || request.on.is_some()) {
+        return Err(ApiError::bad_request("in place means: where the workload is; elsewhere is beside it: add `beside`"));
+    }
+    if let Some(environment) = &request.into {
+        ctx.require(Permission::Backup, &Scope::Environment(key.project.clone(), environment.clone()))?;
+    }
+    request_run(&ctx, &bytes, &key, |state| {
+        let snapshot = select_point(state, &key, &request)?.snapshot.clone();
+        let on = request.on.as_ref().map(|node| find_node(state, node)).transpose()?.map(|node| node.id);
+        let RestoreRequest { backup: _, at: until, paths, beside, into, on: _ } = request.clone();
+        Ok(BackupTask::Restore { snapshot, paths, in_place: !beside, until, into, on })
+    })
+    .await
+}
+
+/// Check that the repository contains all data that the backups need.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:check-backups", tag = "backups",
+    operation_id = "check_backups", params(ChangeQuery), request_body = Option<CheckBackupsRequest>,
+    responses((status = 200, body = BackupRunResponse)))]
+pub(crate) async fn check_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let key = ctx.workload_key()?;
+    let body = ctx.take_body();
+    let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
+    let CheckBackupsRequest { read_data, copies_in } = if bytes.is_empty() { CheckBackupsRequest::default() } else { json::parse(&bytes)? };
+    request_run(&ctx, &bytes, &key, |state| {
+        let newest = newest_in(state, &key, copies_in.as_deref())?;
+        Ok(BackupTask::Check { part: read_data.then_some((0, 1)), copies_in: newest.copy_destination().map(str::to_owned) })
+    })
+    .await
+}
+
+/// Run a restore drill: restore the newest backup to a scratch location, run the workload's check on it, and remove it.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:drill-backup", tag = "backups",
+    operation_id = "drill_backup", params(ChangeQuery), request_body = Option<DrillBackupRequest>,
+    responses((status = 200, body = BackupRunResponse)))]
+pub(crate) async fn drill_backup(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let key = ctx.workload_key()?;
+    let body = ctx.take_body();
+    let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
+    let DrillBackupRequest { copies_in } = if bytes.is_empty() { DrillBackupRequest::default() } else { json::parse(&bytes)? };
+    request_run(&ctx, &bytes, &key, |state| {
+        Ok(BackupTask::Drill { snapshot: newest_in(state, &key, copies_in.as_deref())?.snapshot.clone() })
+    })
+    .await
+}
+
+/// Remove backups together with their copies at other destinations. Their data is deleted a week later. Also requires
+/// the `remove` permission.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:remove-backups", tag = "backups",
+    operation_id = "remove_backups", params(ChangeQuery), request_body = RemoveBackupsRequest,
+    responses((status = 200, body = RemoveBackupsResponse)))]
+pub(crate) async fn remove_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let key = ctx.workload_key()?;
+    // Permission to create backups does not include deleting them.
+    ctx.require(Permission::Remove, &Scope::Environment(key.project.clone(), key.environment.clone()))?;
+    let body = ctx.take_body();
+    let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
+    let RemoveBackupsRequest { backups, all, anyway } = json::parse(&bytes)?;
+    if all != backups.is_empty() || backups.len() > POINTS_MAX {
+        return Err(ApiError::bad_request(format!("`backups` names at most {POINTS_MAX}, or `all` says that all are meant")));
+    }
+    let query: ChangeQuery = ctx.query()?;
+    let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
+    let (mut named, mut loses) = (BTreeSet::new(), vec![]);
+    let committed = commit(&ctx, fingerprint, &query, |state| {
+        let row = backup_row(state, &key)?;
+        named = if all { row.points.iter().map(|point| point.original().to_owned()).collect() } else { original_ids(row, &key, &backups)? };
+        loses = optimus_core::backups::deletion_warnings(state, &key, row, &named);
+        if !loses.is_empty() && !anyway && !query.dry_run {
+            return Err(ApiError::conflict(loses.join("; ")).hint("say `anyway` if they shall go all the same"));
+        }
+        let snapshots = named.iter().cloned().collect();
+        Ok(Command::Backup { key: key.clone(), step: BackupStep::LetGo { snapshots } })
+    })
+    .await?;
+    let (index, changed) = (committed.index(), committed.has_changed() && !query.dry_run);
+    let (backups, loses) = if query.dry_run { (named.into_iter().collect(), loses) } else { (vec![], vec![]) };
+    committed.respond(&ctx, &RemoveBackupsResponse { index, changed, backups, loses })
+}
+
+/// Resolves ids of backups or of their copies to the originals' ids. An original may survive only in its copies.
+fn original_ids(row: &BackupRow, key: &WorkloadKey, named: &[String]) -> Result<BTreeSet<String>, ApiError> {
+    let mut whole: BTreeMap<&str, &str> = BTreeMap::new();
+    for point in &row.points {
+        whole.extend([point.snapshot.as_str(), point.original()].map(|id| (id, point.original())));
+    }
+    let original = |id: &String| match whole.get(id.as_str()) {
+        Some(original) => Ok((*original).to_owned()),
+        None => find_point(row, key, id).map(|point| point.original().to_owned()),
+    };
+    named.iter().map(original).collect()
+}
+
+/// Returns the newest backup, or the newest copy at the destination `copies_in`.
+fn newest_in<'a>(state: &'a State, key: &WorkloadKey, copies_in: Option<&str>) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
+    let row = backup_row(state, key)?;
+    let Some(place) = copies_in else {
+        let newest = row.newest_in(None).or_else(|| row.points.last());
+        return newest.ok_or_else(|| CommandError::NoBackups(key.clone()).into());
+    };
+    let short = |to: &str| BackupPlace::parse(to).is_ok_and(|to| to.to_string() == place);
+    let is_there = |point: &&Arc<state::RecoveryPoint>| point.copy_destination().is_some_and(|to| to == place || short(to));
+    row.points.iter().rev().find(is_there).ok_or_else(|| {
+        ApiError::not_found(format!("there is no copy of a backup of {key} in that place")).hint("`optimus backup` shows where copies are")
+    })
+}
+
+/// Sends a backup operation to the agent that has the recovery point's repository, and waits for the result.
+async fn call_agent(
+    ctx: &Ctx,
+    state: &State,
+    key: &WorkloadKey,
+    point: &state::RecoveryPoint,
+    operation: BackupOperation,
+) -> Result<BackupTaskOutput, ApiError> {
+    let keys = BackupKeys(ctx.shared.deps.secrets.clone());
+    let id = RunId(ctx.store().env.new_id());
+    let node = optimus_core::backups::node_for_repository(state, point).map_err(ApiError::conflict)?;
+    let place = RepositoryLocation { node, to: point.to.as_ref() };
+    let order = keys.build_request(state, key, id, 0, place, operation).map_err(ApiError::conflict)?;
+    match backups::wait_for_result(&*ctx.shared.deps.agents, node, order).await? {
+        BackupEvent::Done(answer) => Ok(answer),
+        BackupEvent::Failed(failure) if failure.kind == FailureKind::Refused => Err(ApiError::bad_request(failure.message)),
+        BackupEvent::Failed(failure) => Err(ApiError::conflict(failure.message)),
+        BackupEvent::Progress(_) | BackupEvent::Piece(_) => Err(ApiError::internal("an agent's last word was no answer")),
+    }
+}
+
+/// Preview what a restore would write.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:preview-restore", tag = "backups",
+    operation_id = "preview_restore", request_body = Option<RestoreRequest>, responses((status = 200, body = RestorePreview)))]
+pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let key = ctx.workload_key()?;
+    let (_, request) = read_restore_request(&mut ctx).await?;
+    let state = ctx.read(Freshness::default()).await?;
+    let point = select_point(&state, &key, &request)?.clone();
+    let until = request.at.filter(|_| point.continuous && request.paths.is_empty());
+    let operation = BackupOperation::Restore {
+        snapshot: point.snapshot.clone(),
+        paths: request.paths,
+        volumes: point.volumes.clone(),
+        directories: point.directories.clone(),
+        in_place: false,
+        dry_run: true,
+        until,
+        load: None,
+        into: None,
+    };
+    match call_agent(&ctx, &state, &key, &point, operation).await? {
+        BackupTaskOutput::Restored(would) => {
+            let backup = view::recovery_point(&state, &point);
+            ctx.json(state.index, &RestorePreview { backup, files: would.files, bytes: would.bytes, reached: would.reached })
+        }
+        _ => Err(ApiError::internal("an agent answered something else")),
+    }
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct FilesQuery {
+    /// A directory in the backup, such as `/data/reports`. The top level contains the volumes.
+    pub path: Option<String>,
+}
+
+/// List a directory in a backup.
+#[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/backups/{backup}/files", tag = "backups",
+    operation_id = "list_backup_files", params(FilesQuery), responses((status = 200, body = BackupFiles)))]
+pub(crate) async fn list_backup_files(ctx: Ctx) -> Result<Response, ApiError> {
+    let FilesQuery { path } = ctx.query()?;
+    let (key, id) = (ctx.workload_key()?, ctx.param("backup")?.to_owned());
+    let state = ctx.read(Freshness::default()).await?;
+    let point = find_point(backup_row(&state, &key)?, &key, &id)?.clone();
+    let operation = BackupOperation::List { snapshot: point.snapshot.clone(), path: path.unwrap_or_else(|| "/".into()) };
+    match call_agent(&ctx, &state, &key, &point, operation).await? {
+        BackupTaskOutput::Entries { entries, more } => ctx.json(state.index, &BackupFiles { entries, more }),
+        _ => Err(ApiError::internal("an agent answered something else")),
+    }
+}
+
+/// Download a file or directory from a backup as a tar archive. If the response is aborted, the archive is incomplete.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:download-backup", tag = "backups",
+    operation_id = "download_backup", request_body = DownloadBackupRequest,
+    responses((status = 200, content_type = "application/x-tar", body = Vec<u8>)))]
+pub(crate) async fn download_backup(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let key = ctx.workload_key()?;
+    let body = ctx.take_body();
+    let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
+    let DownloadBackupRequest { backup, path } = json::parse(&bytes)?;
+    let state = ctx.read(Freshness::default()).await?;
+    let point = find_point(backup_row(&state, &key)?, &key, &backup)?;
+    let node = optimus_core::backups::node_for_repository(&state, point).map_err(ApiError::conflict)?;
+    let (id, place) = (RunId(ctx.store().env.new_id()), RepositoryLocation { node, to: point.to.as_ref() });
+    let operation = BackupOperation::Fetch { snapshot: point.snapshot.clone(), path };
+    let order =
+        BackupKeys(ctx.shared.deps.secrets.clone()).build_request(&state, &key, id, 0, place, operation).map_err(ApiError::conflict)?;
+    // A download may take long, so it counts as a stream instead of an in-flight request.
+    let waiting = ctx.begin_wait()?;
+    let mut lines = ctx.shared.deps.agents.backup(node, order).await?;
+    // Wait for the first chunk, because an error can be sent as an error response only before the response starts.
+    let deadline = tokio::time::sleep(FIRST_CHUNK_TIMEOUT);
+    tokio::pin!(deadline);
+    let first = loop {
+        tokio::select! {
+            line = lines.recv() => match line {
+                Some(BackupEvent::Progress(_)) => {}
+                Some(BackupEvent::Failed(failure)) => return Err(ApiError::conflict(failure.message)),
+                Some(line) => break Some(line),
+                None => return Err(ApiError::conflict("the agent broke off")),
+            },
+            () = &mut deadline => break None,
+        }
+    };
+    let body = futures_util::stream::unfold(Some((first, lines, waiting)), next_chunk);
+    let revoked = access::wait_until_revoked(ctx.shared.clone(), ctx.authorized.clone());
+    let mut response = Response::new(Body::from_stream(access::while_allowed(body, revoked)));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/x-tar"));
+    ctx.add_state_headers(&mut response, state.index);
+    Ok(response)
+}
+
+type DownloadState = Option<(Option<BackupEvent>, mpsc::Receiver<BackupEvent>, Waiting)>;
+
+async fn next_chunk(pieces: DownloadState) -> Option<(io::Result<Bytes>, DownloadState)> {
+    let (mut first, mut lines, waiting) = pieces?;
+    loop {
+        let line = match first.take() {
+            Some(line) => Some(line),
+            None => tokio::time::timeout(backups::IDLE_TIMEOUT, lines.recv()).await.unwrap_or_default(),
+        };
+        match line {
+            Some(BackupEvent::Piece(bytes)) => return Some((Ok(bytes.into()), Some((None, lines, waiting)))),
+            Some(BackupEvent::Progress(_)) => {}
+            Some(BackupEvent::Done(_)) => return None,
+            Some(BackupEvent::Failed(failure)) => return Some((Err(io::Error::other(failure.message)), None)),
+            None => return Some((Err(io::Error::other("the agent broke off")), None)),
+        }
+    }
+}
+
+/// Get the storage used by the repository that holds a workload's newest backup.
+#[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/backup-usage", tag = "backups",
+    operation_id = "get_backup_usage", params(ReadQuery), responses((status = 200, body = BackupUsage)))]
+pub(crate) async fn get_backup_usage(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: ReadQuery = ctx.query()?;
+    let key = ctx.workload_key()?;
+    let state = ctx.read(query.fresh()).await?;
+    let point = backup_row(&state, &key)?.points.last().cloned().ok_or_else(|| ApiError::from(CommandError::NoBackups(key.clone())))?;
+    match call_agent(&ctx, &state, &key, &point, BackupOperation::Usage).await? {
+        BackupTaskOutput::Usage(usage) => {
+            let optimus_common::backup::RepositoryUsage { stored_bytes, snapshots, restored_bytes, unique_bytes } = usage;
+            ctx.json(state.index, &BackupUsage { stored_bytes, backups: snapshots, restored_bytes, unique_bytes })
+        }
+        _ => Err(ApiError::internal("an agent answered something else")),
+    }
+}
+
+/// List backup repositories and their storage use, by project, environment and destination.
+#[utoipa::path(get, path = "/v1/backups/repositories", tag = "backups", operation_id = "list_backup_repositories", params(ScopedQuery),
+    responses((status = 200, body = Page<BackupRepository>)))]
+pub(crate) async fn list_backup_repositories(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: ScopedQuery = ctx.query()?;
+    let request = query.page(&ctx, "repositories")?;
+    let after = request.after.clone();
+    let state = ctx.read(query.fresh()).await?;
+    let known = view::repositories(&state);
+    let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+    let rows = known.range((from, Bound::Unbounded));
+    let rows = rows.filter(|(_, row)| {
+        query.matches_environment(&row.project, &row.environment) && ctx.principal().can_see(&row.project, &row.environment)
+    });
+    let page = request.list(state.index, rows, |(id, _)| (*id).clone(), |(_, row)| Some(row.clone()))?;
+    ctx.page(&page)
+}

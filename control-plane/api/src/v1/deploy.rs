@@ -1,0 +1,210 @@
+//! Handlers for deploying a project file and patching a workload's spec.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use axum::response::Response;
+use http::StatusCode;
+use optimus_common::api::v1::{DeployRequest, DeployResponse, FieldError, Workload};
+use optimus_common::environment::InheritedFields;
+use optimus_common::reason::{Code, code};
+use optimus_common::spec::{self, ProjectSpec, WorkloadSpec};
+use optimus_common::{DeploymentId, Name, WorkloadKey};
+use optimus_core::state::command::DeployItem;
+use optimus_core::state::{ApplyResult, Command, Deployment, EnvironmentKey, SecretKey, SecretScope, State, VolumeKey};
+use optimus_core::view::{self, OperationRow};
+use serde::{Deserialize, Serialize};
+
+use super::patch;
+use super::plan::{build_plan, check_planned, differences};
+use super::workloads::find_workload;
+use crate::auth::{Permission, Scope};
+use crate::json;
+use crate::problem::ApiError;
+use crate::request::commit::{ChangeQuery, commit};
+use crate::request::context::Ctx;
+use crate::request::idempotency::RequestFingerprint;
+
+/// Maximum size of the project file text stored with a release.
+pub const SOURCE_MAX: usize = 256 * 1024;
+/// Maximum number of workloads in one deploy.
+pub const WORKLOADS_PER_DEPLOY_MAX: usize = 500;
+
+/// Deploy the workloads of a project file. A deployment starts for each workload that changed.
+///
+/// The change is atomic. A retry with the same Idempotency-Key and body takes effect once and returns the same
+/// deployments.
+#[utoipa::path(post, path = "/v1/deploy", tag = "workloads", operation_id = "deploy", params(ChangeQuery),
+    request_body = DeployRequest, responses((status = 200, body = DeployResponse)))]
+pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let query: ChangeQuery = ctx.query()?;
+    let body = ctx.take_body();
+    let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
+    let request: DeployRequest = json::parse(&bytes)?;
+    validate_request(&request)?;
+    ctx.require(Permission::Deploy, &Scope::Environment(request.spec.project.clone(), request.spec.environment.clone()))?;
+    let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
+    let DeployRequest { spec, source, if_revision, if_plan, unsaid } = request;
+    let source: Option<Arc<str>> = source.map(Into::into);
+    let env = ctx.store().env.clone();
+    let now = env.clock.now();
+    let committed = commit(&ctx, fingerprint, &query, |state| {
+        let spec = apply_environment_defaults(state, spec, &unsaid)?;
+        check_dependencies(state, &spec)?;
+        // With `if_plan`, the plan must still be the same, and nothing may change between this check and the commit.
+        let mut revision = if_revision;
+        if let Some(digest) = &if_plan {
+            check_planned(&build_plan(state, &spec, source.as_deref(), now)?, digest)?;
+            revision = Some(revision.map_or(state.index, |asked| asked.min(state.index)));
+        }
+        let ProjectSpec { project, environment, workloads } = spec;
+        let items = workloads.into_iter().map(|(workload, spec)| DeployItem {
+            key: WorkloadKey { project: project.clone(), environment: environment.clone(), workload },
+            spec: Arc::new(spec),
+            source: source.clone(),
+            deployment: DeploymentId(env.new_id()),
+        });
+        let items = items.collect();
+        Ok(match revision {
+            Some(revision) => Command::DeployIf { items, revision },
+            None => Command::Deploy { items },
+        })
+    })
+    .await?;
+    let ApplyResult::Deployed { index, deployments, unchanged } = committed.applied.clone() else {
+        return Err(ApiError::internal("a deploy was answered with something else"));
+    };
+    // For a retry, the deployments may have progressed or been removed. Return each in its current state.
+    let state = &committed.state;
+    let rows: Vec<&Arc<Deployment>> = deployments.iter().filter_map(|id| state.deployments.get(id)).collect();
+    let changes = rows.iter().filter_map(|row| {
+        let spec = |release| state.release(&row.key, release).map(|release| &*release.spec);
+        Some((row.key.workload.clone(), differences(spec(row.release.checked_sub(1)?)?, spec(row.release)?)))
+    });
+    let deployments = rows.iter().map(|row| view::deployment(state, row)).collect();
+    let answer = committed.respond(&ctx, &DeployResponse { deployments, unchanged, changes: changes.collect(), index })?;
+    // With several deployments there is no single operation to link to.
+    let only = match rows.as_slice() {
+        [row] => Some(OperationRow::Deployment(row)),
+        _ => None,
+    };
+    Ok(committed.with_operation_location(&ctx, answer, only))
+}
+
+/// The settable fields of a workload.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct WorkloadSettings {
+    pub spec: WorkloadSpec,
+}
+
+/// Update part of a workload's `spec`. This starts a deployment, as the same change in a project file would.
+///
+/// The resulting release has no project file. The next deploy of a project file replaces the whole spec.
+#[utoipa::path(patch, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}", tag = "workloads", operation_id = "patch_workload",
+    params(ChangeQuery), responses((status = 200, body = Workload)))]
+pub(crate) async fn patch_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let query: ChangeQuery = ctx.query()?;
+    let key = ctx.workload_key()?;
+    patch::expand_merge_patch(&mut ctx).await?;
+    let body = ctx.take_body();
+    let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
+    let WorkloadSettings { spec } = json::parse(&bytes)?;
+    let (project, environment) = (key.project.clone(), key.environment.clone());
+    let changed = ProjectSpec { project, environment, workloads: [(key.workload.clone(), spec.clone())].into() };
+    check_spec(&changed)?;
+    let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
+    let deployment = DeploymentId(ctx.store().env.new_id());
+    let item = DeployItem { key: key.clone(), spec: Arc::new(spec), source: None, deployment };
+    let committed = commit(&ctx, fingerprint, &query, |state| {
+        check_dependencies(state, &changed)?;
+        Ok(Command::Deploy { items: vec![item] })
+    })
+    .await?;
+    let state = &committed.state;
+    committed.respond_with_object(&ctx, &view::workload(state, find_workload(state, &key)?, ctx.store().env.clock.now()))
+}
+
+/// Validates a deploy request before anything is proposed.
+pub(crate) fn validate_request(request: &DeployRequest) -> Result<(), ApiError> {
+    if request.source.as_ref().is_some_and(|source| source.len() > SOURCE_MAX) {
+        let error = FieldError { pointer: "/source".into(), message: format!("longer than {SOURCE_MAX} bytes") };
+        return Err(ApiError::invalid(code::INVALID_SPEC, "the project file is too long", vec![error]));
+    }
+    let workloads = request.spec.workloads.len();
+    if workloads == 0 || workloads > WORKLOADS_PER_DEPLOY_MAX {
+        let message = format!("{workloads} workloads; at least 1 and at most {WORKLOADS_PER_DEPLOY_MAX} can be deployed at once");
+        let error = FieldError { pointer: "/workloads".into(), message };
+        return Err(ApiError::invalid(code::INVALID_SPEC, "the number of workloads is out of range", vec![error]));
+    }
+    check_spec(&request.spec)
+}
+
+/// Validates a spec, regardless of where it came from.
+pub(crate) fn check_spec(spec: &ProjectSpec) -> Result<(), ApiError> {
+    reject_field_errors(code::INVALID_SPEC, "breaks a rule", spec::check(spec))?;
+    reject_field_errors(code::NOT_AVAILABLE_YET, "not available yet", spec::unimplemented_fields(spec))
+}
+
+/// Rejects a deploy that refers to a missing secret or volume. Otherwise the failure would only show after a build and
+/// a missed deadline. A plan reports this next to its other results instead.
+pub(crate) fn check_dependencies(state: &State, spec: &ProjectSpec) -> Result<(), ApiError> {
+    let ProjectSpec { project, environment, workloads } = spec;
+    let vault = SecretScope { project: project.clone(), environment: environment.clone() };
+    let is_secret = |name: &str| state.secrets.contains_key(&SecretKey { vault: vault.clone(), name: name.to_owned() });
+    let secrets = workloads.values().flat_map(WorkloadSpec::all_secrets).map(String::as_str).filter(|name| !is_secret(name));
+    reject_missing("secret", &secrets.collect(), &vault, |name| {
+        format!("set it first: `optimus secret set {name} --project {project} --env {environment}`")
+    })?;
+    let volume = |name: &Name| VolumeKey { project: project.clone(), environment: environment.clone(), name: name.clone() };
+    let volumes =
+        workloads.values().flat_map(|workload| &workload.placement.volumes).filter(|name| !state.volumes.contains_key(&volume(name)));
+    reject_missing("volume", &volumes.map(Name::as_str).collect(), &vault, |name| {
+        format!("say first where it is to be: `optimus volume create {project}/{environment}/{name} --node HOST`")
+    })
+}
+
+fn reject_missing(what: &str, missing: &BTreeSet<&str>, at: &SecretScope, hint: impl Fn(&str) -> String) -> Result<(), ApiError> {
+    let Some(first) = missing.first() else { return Ok(()) };
+    let names: Vec<&str> = missing.iter().copied().collect();
+    let detail = match names.as_slice() {
+        [one] => format!("there is no {what} {one} in {at}"),
+        several => format!("there are no {what}s {} in {at}", several.join(", ")),
+    };
+    Err(ApiError::new(StatusCode::CONFLICT, code::MISSING, detail).hint(hint(first)))
+}
+
+/// Fills in the fields that each workload inherits from its environment.
+pub(crate) fn apply_environment_defaults(
+    state: &State,
+    mut spec: ProjectSpec,
+    unsaid: &BTreeMap<Name, InheritedFields>,
+) -> Result<ProjectSpec, ApiError> {
+    let key = EnvironmentKey { project: spec.project.clone(), environment: spec.environment.clone() };
+    for (name, workload) in &mut spec.workloads {
+        apply_defaults_to_workload(state, &key, workload, unsaid.get(name).copied().unwrap_or_default());
+    }
+    // Inherited secrets may exceed the limit per workload.
+    if unsaid.values().any(|left| left.secrets) {
+        check_spec(&spec)?;
+    }
+    Ok(spec)
+}
+
+pub(crate) fn apply_defaults_to_workload(state: &State, at: &EnvironmentKey, spec: &mut WorkloadSpec, unsaid: InheritedFields) {
+    if let Some(row) = state.environments.get(at) {
+        row.rules.apply_defaults(spec, unsaid);
+    }
+    if unsaid.secrets {
+        let vault = SecretScope { project: at.project.clone(), environment: at.environment.clone() };
+        spec.secrets = state.all_secrets_for(&vault, spec);
+    }
+}
+
+fn reject_field_errors(code: Code, what: &str, errors: Vec<FieldError>) -> Result<(), ApiError> {
+    let detail = match errors.as_slice() {
+        [] => return Ok(()),
+        [one] => format!("`{}`: {}", one.pointer, one.message),
+        more => format!("{} fields: {what}", more.len()),
+    };
+    Err(ApiError::invalid(code, detail, errors))
+}

@@ -1,0 +1,87 @@
+//! Actions on a workload's deployment: promote, pause, resume, abort, retry, approve and roll back.
+
+use axum::response::Response;
+use optimus_common::DeploymentId;
+use optimus_common::api::v1::{ActionResponse, DeploymentActionRequest, FieldError};
+use optimus_common::reason::code;
+use optimus_core::state::{Command, DeploymentAction};
+
+use super::actions::commit_action;
+use crate::json;
+use crate::problem::ApiError;
+use crate::request::commit::ChangeQuery;
+use crate::request::context::Ctx;
+
+/// Maximum length of a user-supplied reason.
+pub const REASON_MAX: usize = 500;
+
+/// Promote a deployment: the canaries or the second (blue-green) set replace the old release.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:promote", tag = "deployments",
+    operation_id = "promote", params(ChangeQuery), request_body = Option<DeploymentActionRequest>, responses((status = 200, body = ActionResponse)))]
+pub(crate) async fn promote(ctx: Ctx) -> Result<Response, ApiError> {
+    commit_deployment_action(ctx, |_| DeploymentAction::Promote).await
+}
+
+/// Pause a deployment. Failed replicas are still replaced, and deadlines are suspended.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:pause", tag = "deployments",
+    operation_id = "pause", params(ChangeQuery), request_body = Option<DeploymentActionRequest>, responses((status = 200, body = ActionResponse)))]
+pub(crate) async fn pause(ctx: Ctx) -> Result<Response, ApiError> {
+    commit_deployment_action(ctx, |_| DeploymentAction::Pause).await
+}
+
+/// Resume a paused deployment.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:resume", tag = "deployments",
+    operation_id = "resume", params(ChangeQuery), request_body = Option<DeploymentActionRequest>, responses((status = 200, body = ActionResponse)))]
+pub(crate) async fn resume(ctx: Ctx) -> Result<Response, ApiError> {
+    commit_deployment_action(ctx, |_| DeploymentAction::Resume).await
+}
+
+/// Abort a deployment. The previous release is kept or restored.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:abort", tag = "deployments",
+    operation_id = "abort", params(ChangeQuery), request_body = Option<DeploymentActionRequest>, responses((status = 200, body = ActionResponse)))]
+pub(crate) async fn abort(ctx: Ctx) -> Result<Response, ApiError> {
+    commit_deployment_action(ctx, |_| DeploymentAction::Abort).await
+}
+
+/// Retry the release whose deployment failed.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:retry", tag = "deployments",
+    operation_id = "retry", params(ChangeQuery), request_body = Option<DeploymentActionRequest>, responses((status = 200, body = ActionResponse)))]
+pub(crate) async fn retry(ctx: Ctx) -> Result<Response, ApiError> {
+    commit_deployment_action(ctx, |_| DeploymentAction::Retry).await
+}
+
+/// Approve a deployment that is waiting for approval or for the end of a deploy freeze.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:approve", tag = "deployments",
+    operation_id = "approve", params(ChangeQuery), request_body = Option<DeploymentActionRequest>, responses((status = 200, body = ActionResponse)))]
+pub(crate) async fn approve(ctx: Ctx) -> Result<Response, ApiError> {
+    let by = ctx.principal().name().to_string();
+    commit_deployment_action(ctx, |_| DeploymentAction::Approve { by }).await
+}
+
+/// Roll back to the previous release, or to another retained release.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:rollback", tag = "deployments",
+    operation_id = "rollback", params(ChangeQuery), request_body = Option<DeploymentActionRequest>, responses((status = 200, body = ActionResponse)))]
+pub(crate) async fn rollback(ctx: Ctx) -> Result<Response, ApiError> {
+    commit_deployment_action(ctx, |to| DeploymentAction::RollBack { to: to.take() }).await
+}
+
+async fn commit_deployment_action(mut ctx: Ctx, how: impl FnOnce(&mut Option<u64>) -> DeploymentAction) -> Result<Response, ApiError> {
+    let key = ctx.workload_key()?;
+    let body = ctx.take_body();
+    let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
+    let DeploymentActionRequest { reason: why, mut to } =
+        if bytes.is_empty() { DeploymentActionRequest::default() } else { json::parse(&bytes)? };
+    let refuse = |pointer: &str, message: String| {
+        let error = FieldError { pointer: pointer.into(), message: message.clone() };
+        ApiError::invalid(code::INVALID_SPEC, message, vec![error])
+    };
+    if why.as_ref().is_some_and(|why| why.len() > REASON_MAX || why.contains(char::is_control)) {
+        return Err(refuse("/reason", format!("a reason is one line of at most {REASON_MAX} bytes")));
+    }
+    let steering = how(&mut to);
+    if to.is_some() {
+        return Err(refuse("/to", "only a rollback goes to a release".into()));
+    }
+    let deployment = DeploymentId(ctx.store().env.new_id());
+    commit_action(ctx, &bytes, Command::Steer { key, act: steering, why, deployment }).await
+}

@@ -1,0 +1,304 @@
+//! Handlers for environments: their rules, diffs between two of them, and promotion of releases.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use axum::response::Response;
+use optimus_common::api::environments::{
+    Environment, EnvironmentDiff, EnvironmentRequest, PromoteRequest, PromoteResponse, ReleaseSide, SecretDiff, WorkloadDiff,
+};
+use optimus_common::api::v1::{FieldError, Page, QuotaLimits, ReleaseOrigin, RemoveResponse, SpecChange};
+use optimus_common::reason::code;
+use optimus_common::spec::{self, ProjectSpec, WorkloadSpec};
+use optimus_common::{DeploymentId, Name, WorkloadKey};
+use optimus_core::state::{
+    ApplyResult, Command, CommandError, DeployItem, EnvironmentKey, Quota, QuotaKey, Release, ReleaseOriginRecord, State, Workload,
+};
+use optimus_core::view;
+
+use super::plan::{self, differences};
+use super::{ReadQuery, ScopedQuery, actions, deploy, reads};
+use crate::auth::{Permission, Scope};
+use crate::json;
+use crate::problem::ApiError;
+use crate::request::commit::{ChangeQuery, commit};
+use crate::request::context::{Ctx, Freshness};
+use crate::request::idempotency::RequestFingerprint;
+
+fn environment_key(ctx: &Ctx) -> Result<EnvironmentKey, ApiError> {
+    Ok(EnvironmentKey { project: ctx.name("project")?, environment: ctx.name("env")? })
+}
+
+fn environment_scope(key: &EnvironmentKey) -> Scope {
+    Scope::Environment(key.project.clone(), key.environment.clone())
+}
+
+fn not_found_error(key: &EnvironmentKey) -> ApiError {
+    ApiError::from(CommandError::NoSuchEnvironment(key.clone())).hint("`optimus env ls` lists them; one is made by its first deployment")
+}
+
+fn to_api(ctx: &Ctx, state: &State, key: &EnvironmentKey) -> Result<Environment, ApiError> {
+    let row = state.environments.get(key).ok_or_else(|| not_found_error(key))?;
+    Ok(view::environment(state, key, row, ctx.store().env.clock.now()))
+}
+
+/// List environments and their workloads, by project and name.
+#[utoipa::path(get, path = "/v1/envs", tag = "environments", operation_id = "list_environments", params(ScopedQuery),
+    responses((status = 200, body = Page<Environment>)))]
+pub(crate) async fn list_environments(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: ScopedQuery = ctx.query()?;
+    let request = query.page(&ctx, "environments")?;
+    let parse = |text: &str| {
+        let name = |text: &str| Name::new(text).ok();
+        let key = text.split_once('/').and_then(|(p, e)| Some(EnvironmentKey { project: name(p)?, environment: name(e)? }));
+        key.ok_or_else(|| ApiError::bad_request("query: page_token is not one of ours"))
+    };
+    let after = request.after.as_deref().map(parse).transpose()?;
+    let state = ctx.read(query.fresh()).await?;
+    let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+    let wanted = |key: &EnvironmentKey| {
+        query.matches_environment(&key.project, &key.environment) && ctx.principal().can_see(&key.project, &key.environment)
+    };
+    let rows = state.environments.range((from, Bound::Unbounded)).filter(|(key, _)| wanted(key));
+    let now = ctx.store().env.clock.now();
+    let page = request.list(state.index, rows, |(key, _)| key.to_string(), |(key, row)| Some(view::environment(&state, key, row, now)))?;
+    ctx.page(&page)
+}
+
+/// Get an environment's rules and workloads.
+#[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}", tag = "environments", operation_id = "get_environment", params(ReadQuery),
+    responses((status = 200, body = Environment)))]
+pub(crate) async fn get_environment(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: ReadQuery = ctx.query()?;
+    let key = environment_key(&ctx)?;
+    let state = ctx.read(query.fresh()).await?;
+    ctx.object(&state, &to_api(&ctx, &state, &key)?)
+}
+
+/// Replace all rules of an environment, creating the environment if needed. Deployments in progress keep the old rules.
+#[utoipa::path(put, path = "/v1/projects/{project}/envs/{env}", tag = "environments", operation_id = "set_environment",
+    params(ChangeQuery), request_body = EnvironmentRequest, responses((status = 200, body = Environment)))]
+pub(crate) async fn set_environment(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let key = environment_key(&ctx)?;
+    let body = ctx.take_body();
+    let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
+    let EnvironmentRequest { rules, if_revision } = json::parse(&bytes)?;
+    let errors: Vec<FieldError> =
+        rules.validation_errors().into_iter().map(|(field, message)| FieldError { pointer: format!("/{field}"), message }).collect();
+    if let Some(first) = errors.first() {
+        let detail = format!("`{}`: {}", first.pointer, first.message);
+        return Err(ApiError::invalid(code::INVALID_SPEC, detail, errors));
+    }
+    let query: ChangeQuery = ctx.query()?;
+    let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
+    let command = Command::SetEnvironment { key: key.clone(), rules, if_revision };
+    let committed = commit(&ctx, fingerprint, &query, |_| Ok(command)).await?;
+    committed.respond_with_object(&ctx, &to_api(&ctx, &committed.state, &key)?)
+}
+
+/// Remove an environment and its rules. It must have no workloads or secrets.
+#[utoipa::path(delete, path = "/v1/projects/{project}/envs/{env}", tag = "environments", operation_id = "remove_environment",
+    params(ChangeQuery), responses((status = 200, body = RemoveResponse)))]
+pub(crate) async fn remove_environment(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let key = environment_key(&ctx)?;
+    let bytes = actions::read_empty_body(&mut ctx).await?;
+    let query: ChangeQuery = ctx.query()?;
+    let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
+    commit(&ctx, fingerprint, &query, |_| Ok(Command::RemoveEnvironment { key })).await?.respond_removed(&ctx)
+}
+
+// ---- diff ----
+
+reads! {
+    DiffQuery {
+        /// The environment of the same project to compare with.
+        pub to: Name,
+    }
+}
+
+/// Compare two environments of a project: releases, specs, secret versions and rules.
+#[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/diff", tag = "environments", operation_id = "diff_environments",
+    params(DiffQuery), responses((status = 200, body = EnvironmentDiff)))]
+pub(crate) async fn diff_environments(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: DiffQuery = ctx.query()?;
+    let from = environment_key(&ctx)?;
+    let to = EnvironmentKey { project: from.project.clone(), environment: query.to.clone() };
+    // The route's permission check covers only the environment in the path.
+    ctx.require(Permission::View, &environment_scope(&to))?;
+    let state = ctx.read(query.fresh()).await?;
+    for key in [&from, &to] {
+        state.environments.get(key).ok_or_else(|| not_found_error(key))?;
+    }
+    let names = |key: &EnvironmentKey| -> Vec<Name> {
+        state.workloads_in(&key.project, &key.environment).map(|row| row.key.workload.clone()).collect()
+    };
+    let all: BTreeSet<Name> = names(&from).into_iter().chain(names(&to)).collect();
+    let versions =
+        |key: &EnvironmentKey| -> BTreeMap<String, u64> { state.secrets_in(key).map(|(name, row)| (name.clone(), row.newest)).collect() };
+    let (old, new) = (versions(&from), versions(&to));
+    let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
+    let secrets = names.into_iter().map(|name| SecretDiff { name: name.clone(), from: old.get(name).copied(), to: new.get(name).copied() });
+    let diff = EnvironmentDiff {
+        from: from.environment.clone(),
+        to: to.environment.clone(),
+        workloads: all.iter().map(|name| workload_diff(&state, &from, &to, name)).collect(),
+        secrets: secrets.filter(|diff| diff.from != diff.to).collect(),
+        rules: rules_diff(&state, &from, &to),
+        index: state.index,
+    };
+    ctx.json(state.index, &diff)
+}
+
+fn current_release<'s>(state: &'s State, at: &EnvironmentKey, name: &Name) -> Option<(&'s Arc<Workload>, &'s Arc<Release>)> {
+    let key = WorkloadKey { project: at.project.clone(), environment: at.environment.clone(), workload: name.clone() };
+    let row = state.workload(&key)?;
+    Some((row, state.release(&key, row.release)?))
+}
+
+fn workload_diff(state: &State, from: &EnvironmentKey, to: &EnvironmentKey, name: &Name) -> WorkloadDiff {
+    let shown = |(_, release): (&Arc<Workload>, &Arc<Release>)| ReleaseSide {
+        release: release.number,
+        created_at: release.created_at,
+        promoted_from: release.origin.as_ref().map(view::origin),
+        secrets: release.secrets.clone(),
+    };
+    // The replica count may have been scaled since the release.
+    let spec = |(row, release): (&Arc<Workload>, &Arc<Release>)| WorkloadSpec { copies: Some(row.copies), ..(*release.spec).clone() };
+    let (from, to) = (current_release(state, from, name), current_release(state, to, name));
+    let (changes, same_source) = match (from, to) {
+        (Some(a), Some(b)) => (differences(&spec(a), &spec(b)), a.1.source.is_some() && a.1.source == b.1.source),
+        _ => (vec![], false),
+    };
+    WorkloadDiff { name: name.clone(), from: from.map(shown), to: to.map(shown), same_source, changes }
+}
+
+fn rules_diff(state: &State, from: &EnvironmentKey, to: &EnvironmentKey) -> Vec<SpecChange> {
+    let rules = |key: &EnvironmentKey| state.environments.get(key).map(|row| row.rules.clone());
+    let quota = |key: &EnvironmentKey| {
+        let key = QuotaKey { project: key.project.clone(), environment: Some(key.environment.clone()) };
+        let Quota { cpu, memory, disk, copies, devices } = state.quotas.get(&key).map(|row| **row).unwrap_or_default();
+        QuotaLimits { cpu, memory, disk, copies, devices }
+    };
+    let quotas = differences(&quota(from), &quota(to)).into_iter().map(|c| SpecChange { field: format!("quota.{}", c.field), ..c });
+    differences(&rules(from), &rules(to)).into_iter().chain(quotas).collect()
+}
+
+// ---- promotion ----
+
+/// The specs to deploy in a promotion, and the origin of each release.
+struct Promotion {
+    spec: ProjectSpec,
+    sources: BTreeMap<Name, Option<Arc<str>>>,
+    origins: BTreeMap<Name, ReleaseOriginRecord>,
+    warnings: Vec<String>,
+}
+
+/// Promote releases from another environment of the project to this one. The same releases are deployed, with this
+/// environment's overlay and secrets. The change is atomic.
+#[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}:promote", tag = "environments", operation_id = "promote_releases",
+    params(ChangeQuery), request_body = PromoteRequest, responses((status = 200, body = PromoteResponse)))]
+pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let to = environment_key(&ctx)?;
+    let body = ctx.take_body();
+    let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
+    let request: PromoteRequest = json::parse(&bytes)?;
+    // Promotion reveals what runs in the source environment.
+    ctx.require(Permission::View, &environment_scope(&EnvironmentKey { environment: request.from.clone(), ..to.clone() }))?;
+    let query: ChangeQuery = ctx.query()?;
+    let env = ctx.store().env.clone();
+    let now = env.clock.now();
+    if query.dry_run {
+        let state = ctx.read(Freshness::default()).await?;
+        let promotion = prepare_promotion(&state, &to, &request)?;
+        let plan = plan::build_plan(&state, &promotion.spec, None, now)?;
+        let answer = PromoteResponse {
+            releases: origins_to_api(&promotion.origins),
+            deployments: vec![],
+            unchanged: plan.workloads.iter().filter(|planned| planned.action == "unchanged").map(|planned| planned.key.clone()).collect(),
+            warnings: promotion.warnings,
+            index: state.index,
+            plan: Some(plan),
+        };
+        return ctx.json(state.index, &answer);
+    }
+    let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
+    let (mut promoted, mut warnings) = (BTreeMap::new(), vec![]);
+    let committed = commit(&ctx, fingerprint, &query, |state| {
+        let promotion = prepare_promotion(state, &to, &request)?;
+        deploy::check_dependencies(state, &promotion.spec)?;
+        if let Some(digest) = &request.if_plan {
+            plan::check_planned(&plan::build_plan(state, &promotion.spec, None, now)?, digest)?;
+        }
+        let Promotion { spec, mut sources, origins, warnings: odd } = promotion;
+        (promoted, warnings) = (origins_to_api(&origins), odd);
+        let items = spec.workloads.into_iter().map(|(workload, spec)| DeployItem {
+            source: sources.remove(&workload).flatten(),
+            key: WorkloadKey { project: to.project.clone(), environment: to.environment.clone(), workload },
+            spec: Arc::new(spec),
+            deployment: DeploymentId(env.new_id()),
+        });
+        // The state read here must be unchanged when the command is applied.
+        Ok(Command::Promote { items: items.collect(), origins, revision: state.index })
+    })
+    .await?;
+    let ApplyResult::Deployed { index, deployments, unchanged } = committed.applied.clone() else {
+        return Err(ApiError::internal("a promotion was answered with something else"));
+    };
+    let state = &committed.state;
+    let deployments = deployments.iter().filter_map(|id| state.deployments.get(id)).map(|row| view::deployment(state, row)).collect();
+    committed.respond(&ctx, &PromoteResponse { releases: promoted, deployments, unchanged, warnings, plan: None, index })
+}
+
+fn origins_to_api(origins: &BTreeMap<Name, ReleaseOriginRecord>) -> BTreeMap<Name, ReleaseOrigin> {
+    origins.iter().map(|(name, row)| (name.clone(), view::origin(row))).collect()
+}
+
+/// Collects the requested releases from the source environment and adapts them to the target.
+fn prepare_promotion(state: &State, to: &EnvironmentKey, request: &PromoteRequest) -> Result<Promotion, ApiError> {
+    let PromoteRequest { from, workloads, release: wanted, if_plan: _ } = request;
+    if *from == to.environment {
+        return Err(ApiError::bad_request(format!("{from} is where it would go to")));
+    }
+    let names: BTreeSet<Name> = match workloads.as_slice() {
+        [] => {
+            state.workloads_in(&to.project, from).filter(|row| !row.stopped && !row.removing).map(|row| row.key.workload.clone()).collect()
+        }
+        named => named.iter().cloned().collect(),
+    };
+    if names.is_empty() {
+        return Err(ApiError::not_found(format!("nothing runs in {}/{from}", to.project)));
+    }
+    if names.len() > deploy::WORKLOADS_PER_DEPLOY_MAX {
+        let detail = format!("{} workloads; at most {} can be promoted at once", names.len(), deploy::WORKLOADS_PER_DEPLOY_MAX);
+        return Err(ApiError::bad_request(detail));
+    }
+    if wanted.is_some() && names.len() != 1 {
+        return Err(ApiError::bad_request("a release is one of one workload; name it"));
+    }
+    let spec = ProjectSpec { project: to.project.clone(), environment: to.environment.clone(), workloads: BTreeMap::new() };
+    let mut promotion = Promotion { spec, sources: BTreeMap::new(), origins: BTreeMap::new(), warnings: vec![] };
+    for name in names {
+        let key = WorkloadKey { project: to.project.clone(), environment: from.clone(), workload: name.clone() };
+        let row = state.workload(&key).ok_or_else(|| ApiError::from(CommandError::NoSuchWorkload(key.clone())))?;
+        // Default to the stable release, so that an unproven one is never promoted by accident.
+        let Some(number) = wanted.or(row.stable) else {
+            let detail = format!("no release of {key} was deployed with success yet");
+            return Err(ApiError::conflict(detail).hint("wait for its deployment, or name the release: `--release N`"));
+        };
+        let release =
+            state.release(&key, number).ok_or_else(|| ApiError::from(CommandError::NoSuchRelease { key: key.clone(), release: number }))?;
+        let carried = spec::promote_spec(&release.spec, &key, release.source.as_deref(), &to.environment).map_err(|errors| {
+            ApiError::conflict(format!("the project file of {key} cannot be read for {}: {errors}", to.environment))
+                .hint("deploy it from its directory")
+        })?;
+        let mut spec = carried.spec;
+        deploy::apply_defaults_to_workload(state, to, &mut spec, carried.inherited);
+        promotion.warnings.extend(carried.warnings.into_iter().map(|warning| format!("{name}: {warning}")));
+        promotion.sources.insert(name.clone(), release.source.clone());
+        promotion.origins.insert(name.clone(), ReleaseOriginRecord { environment: from.clone(), release: number });
+        promotion.spec.workloads.insert(name, spec);
+    }
+    deploy::check_spec(&promotion.spec)?;
+    Ok(promotion)
+}

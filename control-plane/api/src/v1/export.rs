@@ -1,0 +1,92 @@
+//! Exports the whole cluster state as an encrypted file.
+
+use std::io::{self, Write};
+
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::stream;
+use http::HeaderValue;
+use http::header::CONTENT_TYPE;
+use optimus_common::api::v1::SnapshotRequest;
+use optimus_control_plane::recovery::{EncryptionKey, ExportHeader, export};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::task::JoinHandle;
+
+use crate::json;
+use crate::problem::ApiError;
+use crate::request::access;
+use crate::request::context::{Ctx, Freshness};
+
+/// Number of export chunks (64 KiB each) buffered for a slow reader before the writer blocks.
+const QUEUE: usize = 16;
+
+/// Export the whole state as one file, encrypted with age to recipients or a passphrase.
+///
+/// The server does the encryption, so the state never leaves it in plaintext. If the response is aborted, the file is
+/// not a valid export.
+#[utoipa::path(post, path = "/v1/cluster/snapshot", tag = "cluster", operation_id = "snapshot", request_body = SnapshotRequest,
+    responses((status = 200, content_type = "application/octet-stream", body = Vec<u8>)))]
+pub(crate) async fn snapshot(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let body = ctx.take_body();
+    let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
+    let SnapshotRequest { recipients, passphrase } = json::parse(&bytes)?;
+    let lock = EncryptionKey::new(&recipients, passphrase).map_err(|e| ApiError::bad_request(e.to_string()))?;
+    let permit = ctx.shared.exports.clone().try_acquire_owned();
+    let permit = permit.map_err(|_| ApiError::overloaded("another export is under way"))?;
+    ctx.read(Freshness::default()).await?;
+    let (head, state) = ExportHeader::capture(ctx.store()).ok_or_else(|| ApiError::conflict("there is no cluster yet"))?;
+    tracing::info!(index = head.index, recipients = recipients.len(), "exporting the state");
+
+    let index = head.index;
+    let (queue, pieces) = mpsc::channel(QUEUE);
+    let work = tokio::task::spawn_blocking(move || {
+        let out = ChunkWriter(queue);
+        export::write(out, &lock, &head, &state).map(drop).map_err(io::Error::other)
+    });
+    let body = stream::unfold(Some(RunningExport { pieces, work, _permit: permit }), next_chunk);
+    let revoked = access::wait_until_revoked(ctx.shared.clone(), ctx.authorized.clone());
+    let mut response = Response::new(Body::from_stream(access::while_allowed(body, revoked)));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+    ctx.add_state_headers(&mut response, index);
+    Ok(response)
+}
+
+/// A running export. Dropping it closes the queue, which stops the worker at its next chunk.
+struct RunningExport {
+    pieces: mpsc::Receiver<Bytes>,
+    work: JoinHandle<io::Result<()>>,
+    _permit: OwnedSemaphorePermit,
+}
+
+async fn next_chunk(running: Option<RunningExport>) -> Option<(io::Result<Bytes>, Option<RunningExport>)> {
+    let mut running = running?;
+    if let Some(piece) = running.pieces.recv().await {
+        return Some((Ok(piece), Some(running)));
+    }
+    // A closed queue means a complete file only if the worker succeeded. Otherwise abort the response.
+    match running.work.await {
+        Ok(Ok(())) => None,
+        Ok(Err(error)) => {
+            tracing::error!(%error, "an export failed");
+            Some((Err(error), None))
+        }
+        Err(error) => {
+            tracing::error!(%error, "an export failed");
+            Some((Err(io::Error::other("the export failed")), None))
+        }
+    }
+}
+
+struct ChunkWriter(mpsc::Sender<Bytes>);
+
+impl Write for ChunkWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let sent = self.0.blocking_send(Bytes::copy_from_slice(bytes));
+        sent.map(|()| bytes.len()).map_err(|_| io::Error::new(io::ErrorKind::BrokenPipe, "the reader has gone"))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,120 @@
+//! Long-running operations of all kinds in one list, so that a client can wait for or cancel one without knowing its
+//! kind.
+
+use axum::response::Response;
+use optimus_common::api::v1::{Operation, OperationState, Page};
+use optimus_common::{DeploymentId, Reason, Timestamp};
+use optimus_core::state::{BackupStep, BuildStep, Command, DeploymentAction, ObjectRef, State};
+use optimus_core::view::{self, OperationRow};
+
+use super::{ScopedQuery, WatchQuery, actions};
+use crate::auth::{Permission, Scope};
+use crate::json::to_json;
+use crate::problem::ApiError;
+use crate::request::commit::{ChangeQuery, commit};
+use crate::request::context::Ctx;
+use crate::request::idempotency::RequestFingerprint;
+use crate::request::watch;
+
+/// An operation's position in the list, as stored in a page token.
+type Cursor = (Timestamp, String);
+
+fn cursor_of(work: &OperationRow<'_>) -> Cursor {
+    (work.created_at(), work.id())
+}
+
+fn parse_cursor(token: &str) -> Option<Cursor> {
+    let (at, id) = token.split_once('.')?;
+    Some((Timestamp(at.parse().ok()?), id.to_owned()))
+}
+
+/// List deployments, builds, job runs and backup operations, newest first. Finished ones are retained for a limited
+/// time.
+#[utoipa::path(get, path = "/v1/operations", tag = "operations", operation_id = "list_operations", params(ScopedQuery),
+    responses((status = 200, body = Page<Operation>)))]
+pub(crate) async fn list_operations(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: ScopedQuery = ctx.query()?;
+    let request = query.page(&ctx, "operations")?;
+    let last = request.after::<String>()?;
+    let last =
+        last.map(|text| parse_cursor(&text).ok_or_else(|| ApiError::bad_request("query: page_token is not one of ours"))).transpose()?;
+    let state = ctx.read(query.fresh()).await?;
+    let wanted =
+        |work: &OperationRow<'_>| query.matches_environment(&work.key().project, &work.key().environment) && ctx.can_see(work.key());
+    let mut rows: Vec<(Cursor, OperationRow<'_>)> = OperationRow::all(&state).filter(wanted).map(|work| (cursor_of(&work), work)).collect();
+    rows.retain(|(place, _)| last.as_ref().is_none_or(|last| place < last));
+    rows.sort_unstable_by(|(one, _), (other, _)| other.cmp(one));
+    let token = |((at, id), _): &(Cursor, OperationRow<'_>)| format!("{}.{id}", at.0);
+    let page = request.list(state.index, rows.into_iter(), token, |(_, work)| Some(view::operation(&state, work)))?;
+    ctx.page(&page)
+}
+
+fn find_operation<'a>(ctx: &Ctx, state: &'a State, id: &str) -> Result<OperationRow<'a>, ApiError> {
+    let work = OperationRow::find(state, id).filter(|work| ctx.can_see(work.key()));
+    work.ok_or_else(|| ApiError::not_found("there is no such operation; ended ones are kept for a while only"))
+}
+
+/// Get an operation. To wait for a change, pass `wait` with `index` or `If-None-Match`.
+#[utoipa::path(get, path = "/v1/operations/{id}", tag = "operations", operation_id = "get_operation", params(WatchQuery),
+    responses((status = 200, body = Operation)))]
+pub(crate) async fn get_operation(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: WatchQuery = ctx.query()?;
+    let id = ctx.param("id")?.to_owned();
+    let mut state = ctx.read(query.fresh()).await?;
+    if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
+        let key = find_operation(&ctx, &state, &id)?.key().clone();
+        let render = |state: &State| to_json(&view::operation(state, find_operation(&ctx, state, &id)?));
+        state = watch::wait_for_change(&ctx, state, wait, |subject| watch::is_about(subject, &key), render).await?;
+    }
+    ctx.object(&state, &view::operation(&state, find_operation(&ctx, &state, &id)?))
+}
+
+/// Cancel a deployment, build, job run or backup operation. The previous release and the previous data are kept or
+/// restored.
+#[utoipa::path(post, path = "/v1/operations/{id}:cancel", tag = "operations", operation_id = "cancel_operation", params(ChangeQuery),
+    responses((status = 200, body = Operation)))]
+pub(crate) async fn cancel_operation(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let query: ChangeQuery = ctx.query()?;
+    let id = ctx.param("id")?.to_owned();
+    let bytes = actions::read_empty_body(&mut ctx).await?;
+    let known = ctx.store().state();
+    let work = find_operation(&ctx, &known, &id)?;
+    let permission = match work {
+        OperationRow::Run(_) => Permission::Run,
+        OperationRow::Backup(..) => Permission::Backup,
+        OperationRow::Deployment(_) | OperationRow::Build(_) => Permission::Deploy,
+    };
+    ctx.require(permission, &Scope::for_workload(work.key()))?;
+    let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
+    let next = DeploymentId(ctx.store().env.new_id());
+    let command = |state: &State| {
+        let work = find_operation(&ctx, state, &id)?;
+        if view::operation(state, work).state > OperationState::Working {
+            return Err(ApiError::conflict("it is over already"));
+        }
+        match work {
+            // An abort applies to the workload's waiting deployment first, if there is one.
+            OperationRow::Deployment(row) if state.workload(&row.key).and_then(|w| w.held).is_some_and(|held| held != row.id) => {
+                Err(ApiError::conflict("a newer deployment of the workload waits; cancel that one first"))
+            }
+            OperationRow::Deployment(row) => {
+                let row_of = ObjectRef::Workload(row.key.clone());
+                let abort = Command::Steer { key: row.key.clone(), act: DeploymentAction::Abort, why: None, deployment: next };
+                // Guard against a concurrent deploy, whose deployment would be aborted instead.
+                Ok(Command::If { stamp: state.etag(&row_of), row: row_of, then: Box::new(abort) })
+            }
+            OperationRow::Build(row) => {
+                Ok(Command::Build { id: row.id, step: BuildStep::Cancel { reason: Reason::CalledOff { why: None } } })
+            }
+            OperationRow::Run(row) => Ok(Command::CancelRun { key: row.job.clone(), number: row.number }),
+            OperationRow::Backup(_, run) if !run.is_cancellable() => {
+                Err(ApiError::conflict("what was restored has its place already").hint("restore the backup of before that"))
+            }
+            OperationRow::Backup(key, run) => {
+                Ok(Command::Backup { key: key.clone(), step: BackupStep::Cancel { number: run.number, start: next } })
+            }
+        }
+    };
+    let committed = commit(&ctx, fingerprint, &query, command).await?;
+    committed.respond(&ctx, &view::operation(&committed.state, find_operation(&ctx, &committed.state, &id)?))
+}

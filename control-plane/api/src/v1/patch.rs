@@ -1,0 +1,186 @@
+//! `PATCH` support: applies a JSON merge patch (RFC 7396) to an object's settable fields.
+//!
+//! Every object with a `GET` and a `PUT` also has a `PATCH`. The patch is merged into the current settings, and the
+//! request continues as a `PUT` with the same permission, validation and response. `apply` rejects it if the settings
+//! have changed in the meantime.
+
+use axum::response::Response;
+use http::header::{CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH};
+use http::{HeaderValue, Method};
+use optimus_common::api::access::{RoleRequest, UserRequest};
+use optimus_common::api::providers::{IdentityIssuerRequest, IdentityProviderRequest};
+use optimus_common::api::v1::{PoolSettings, QuotaLimits, VolumeRequest};
+use optimus_core::state::access::IdentityProviderRow;
+use optimus_core::state::{ObjectRef, Quota, State};
+use optimus_core::view;
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+use zeroize::Zeroizing;
+
+use super::access;
+use super::deploy::WorkloadSettings;
+use super::node_maintenance::NodeSettings;
+use crate::json as body;
+use crate::json::{MERGE_PATCH, to_json};
+use crate::problem::ApiError;
+use crate::request::context::{Ctx, Freshness};
+use crate::request::idempotency::RequestFingerprint;
+use crate::request::preconditions;
+
+/// Handles a `PATCH` by delegating to the `PUT` handler of the same path.
+pub(crate) async fn patch(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let whole = ctx.shared.routes.iter().find(|route| route.method == Method::PUT && route.path == ctx.route.path);
+    let whole = whole.ok_or_else(|| ApiError::internal("what is patched cannot be replaced"))?;
+    expand_merge_patch(&mut ctx).await?;
+    (whole.handler)(ctx).await
+}
+
+/// Rewrites the request as a full replacement: the body becomes the current settings with the patch applied.
+pub(crate) async fn expand_merge_patch(ctx: &mut Ctx) -> Result<(), ApiError> {
+    let sent = ctx.take_body();
+    let headers = &mut ctx.parts.headers;
+    let kind = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).and_then(|kind| kind.split(';').next());
+    if kind.is_some_and(|kind| kind.trim().eq_ignore_ascii_case(MERGE_PATCH)) {
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    }
+    let bytes = Zeroizing::new(body::body_bytes(headers, sent, false).await?);
+    let patch: Map<String, Value> = body::parse(&bytes)?;
+    // Identify retries by the patch as sent, because the underlying settings may differ by then.
+    let original = ctx.shared.deps.secrets.keyed_digest(&bytes);
+    let state = ctx.read(Freshness::default()).await?;
+    let row = preconditions::target_row(ctx, &state)?.ok_or_else(|| ApiError::internal("what is patched has no revision"))?;
+    if !RequestFingerprint::from_request(ctx, &original)?.has_stored_result(&state) {
+        preconditions::check(ctx, &state)?;
+    }
+    let mut settings = current_settings(ctx, &state, &row)?;
+    merge(&mut settings, Value::Object(patch));
+    let headers = &mut ctx.parts.headers;
+    headers.remove(IF_MATCH);
+    headers.remove(IF_NONE_MATCH);
+    match state.etag(&row) {
+        Some(stamp) => {
+            headers.insert(IF_MATCH, HeaderValue::try_from(preconditions::etag_for_stamp(stamp)).expect("hex digits fit a header"))
+        }
+        None => headers.insert(IF_NONE_MATCH, HeaderValue::from_static("*")),
+    };
+    ctx.replace_body(to_json(&settings)?, original);
+    Ok(())
+}
+
+/// Applies a merge patch: null removes a field, objects merge recursively, and any other value replaces the old one.
+fn merge(target: &mut Value, patch: Value) {
+    let Value::Object(patch) = patch else {
+        *target = patch;
+        return;
+    };
+    if !target.is_object() {
+        *target = json!({});
+    }
+    let Value::Object(target) = target else { return };
+    for (name, value) in patch {
+        match value {
+            Value::Null => drop(target.remove(&name)),
+            value => merge(target.entry(name).or_insert(Value::Null), value),
+        }
+    }
+}
+
+/// Returns the `PUT` body that would leave the object unchanged. Optional secrets are omitted.
+fn current_settings(ctx: &Ctx, state: &State, row: &ObjectRef) -> Result<Value, ApiError> {
+    let found = match row {
+        ObjectRef::Workload(key) => state.workload(key).and_then(|workload| {
+            let mut spec = (*state.release(key, workload.release)?.spec).clone();
+            // The replica count may have been scaled since the release.
+            spec.copies = spec.copies.map(|_| workload.copies);
+            Some(to_json_value(&WorkloadSettings { spec }))
+        }),
+        ObjectRef::Quota(key) => state.quotas.get(key).map(|quota| {
+            let Quota { cpu, memory, disk, copies, devices } = **quota;
+            to_json_value(&QuotaLimits { cpu, memory, disk, copies, devices })
+        }),
+        ObjectRef::Pool(name) => view::pool(state, name.as_str()).map(|pool| to_json_value(&PoolSettings { layout: pool.layout })),
+        ObjectRef::Volume(key) => state.volumes.get(key).map(|volume| to_json_value(&VolumeRequest { node: volume.node.to_string() })),
+        ObjectRef::Environment(key) => state.environments.get(key).map(|row| to_json_value(&row.rules)),
+        ObjectRef::User(name) => {
+            state.access.users.get(name).map(|user| to_json_value(&UserRequest { password: None, disabled: Some(user.disabled) }))
+        }
+        ObjectRef::Role(name) => Some(to_json_value(&RoleRequest { permissions: access::find_role(state, name)?.permissions })),
+        ObjectRef::IdentityProvider(name) => state.access.providers.get(name).map(|row| to_json_value(&provider_request(row))),
+        ObjectRef::Webhook(name) => match state.webhooks.get(name) {
+            Some(hook) => Some(to_json_value(&ctx.shared.deps.webhooks.to_request(state, name, hook).map_err(ApiError::conflict)?)),
+            None => None,
+        },
+        ObjectRef::Rebalancing => Some(to_json_value(&view::rebalance_settings(state))),
+        ObjectRef::IdentityIssuer => Some(to_json_value(&IdentityIssuerRequest { issuer: state.access.issuer.clone() })),
+        // These consist of a single value that is never disclosed.
+        ObjectRef::Secret(_) | ObjectRef::RecoveryKey => state.etag(row).map(|_| Ok(json!({}))),
+        ObjectRef::Node(id) => state.nodes.get(id).map(|node| {
+            let labels = node.labels.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
+            to_json_value(&NodeSettings { labels, pool: node.pool.clone(), cordoned: node.cordoned })
+        }),
+    };
+    found.ok_or_else(|| ApiError::not_found(format!("there is no {row}")))?
+}
+
+fn to_json_value(settings: &impl Serialize) -> Result<Value, ApiError> {
+    serde_json::to_value(settings).map_err(ApiError::internal)
+}
+
+fn provider_request(row: &IdentityProviderRow) -> IdentityProviderRequest {
+    let IdentityProviderRow {
+        label,
+        issuer,
+        client_id,
+        secret: _,
+        scopes,
+        name_claim,
+        groups_claim,
+        require,
+        ca_pem,
+        acts_as,
+        changed_at: _,
+    } = row.clone();
+    IdentityProviderRequest {
+        label: Some(label),
+        issuer,
+        client_id,
+        client_secret: None,
+        scopes: Some(scopes.into_iter().collect()),
+        name_claim: Some(name_claim),
+        groups_claim: Some(groups_claim),
+        require,
+        ca_pem,
+        acts_as,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The examples of RFC 7396, appendix A.
+    #[test]
+    fn merge_follows_rfc_7396() {
+        for (target, patch, expected) in [
+            (json!({"a": "b"}), json!({"a": "c"}), json!({"a": "c"})),
+            (json!({"a": "b"}), json!({"b": "c"}), json!({"a": "b", "b": "c"})),
+            (json!({"a": "b"}), json!({"a": null}), json!({})),
+            (json!({"a": "b", "b": "c"}), json!({"a": null}), json!({"b": "c"})),
+            (json!({"a": ["b"]}), json!({"a": "c"}), json!({"a": "c"})),
+            (json!({"a": "c"}), json!({"a": ["b"]}), json!({"a": ["b"]})),
+            (json!({"a": {"b": "c"}}), json!({"a": {"b": "d", "c": null}}), json!({"a": {"b": "d"}})),
+            (json!({"a": [{"b": "c"}]}), json!({"a": [1]}), json!({"a": [1]})),
+            (json!(["a", "b"]), json!(["c", "d"]), json!(["c", "d"])),
+            (json!({"a": "b"}), json!(["c"]), json!(["c"])),
+            (json!({"a": "foo"}), json!(null), json!(null)),
+            (json!({"a": "foo"}), json!("bar"), json!("bar")),
+            (json!({"e": null}), json!({"a": 1}), json!({"e": null, "a": 1})),
+            (json!([1, 2]), json!({"a": "b", "c": null}), json!({"a": "b"})),
+            (json!({}), json!({"a": {"bb": {"ccc": null}}}), json!({"a": {"bb": {}}})),
+        ] {
+            let mut merged = target.clone();
+            merge(&mut merged, patch.clone());
+            assert_eq!(merged, expected, "{patch} over {target}");
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Deploy plans: previews of a deploy, and the check that a deploy still matches its plan.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::response::Response;
+use optimus_common::api::v1::{DeployRequest, PlanResponse, PlannedMove, PlannedWorkload, ReasonView, SpecChange};
+use optimus_common::spec::{ProjectSpec, WorkloadSpec};
+use optimus_common::{DeploymentId, Name, Reason, Timestamp, WorkloadKey};
+use optimus_core::deployments::{PlannedAction, PlannedChangeKind, WorkloadDryRun, plan_deploy};
+use optimus_core::state::State;
+use optimus_core::state::command::DeployItem;
+use serde::Serialize;
+use serde_json::Value;
+
+use super::deploy::{apply_environment_defaults, validate_request};
+use crate::auth::{Permission, Scope};
+use crate::json::{self, to_json};
+use crate::listing::paging::run_blocking;
+use crate::problem::ApiError;
+use crate::request::context::{Ctx, Freshness};
+
+/// Maximum number of moves listed per workload. The counts include all moves.
+const MOVES_SHOWN: usize = 1000;
+/// Maximum number of changed fields listed per workload.
+const CHANGES_SHOWN: usize = 200;
+
+/// Preview a deploy of a project file: which replicas would start and stop, where and why. Changes nothing.
+///
+/// Pass the response's `digest` as `if_plan` in a deploy to have it either follow this plan exactly or fail.
+#[utoipa::path(post, path = "/v1/plan", tag = "workloads", operation_id = "plan", request_body = DeployRequest,
+    responses((status = 200, body = PlanResponse)))]
+pub(crate) async fn plan(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let body = ctx.take_body();
+    let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
+    let request: DeployRequest = json::parse(&bytes)?;
+    validate_request(&request)?;
+    ctx.require(Permission::Deploy, &Scope::Environment(request.spec.project.clone(), request.spec.environment.clone()))?;
+    let state = ctx.read(Freshness::default()).await?;
+    let now = ctx.store().env.clock.now();
+    let spec = apply_environment_defaults(&state, request.spec, &request.unsaid)?;
+    let answer = build_plan(&state, &spec, request.source.as_deref(), now)?;
+    ctx.json(state.index, &answer)
+}
+
+/// Checks that a deploy still matches the plan with this digest, and that the plan was complete.
+pub(crate) fn check_planned(planned: &PlanResponse, digest: &str) -> Result<(), ApiError> {
+    if planned.digest != digest {
+        return Err(ApiError::conflict("it would no longer do what was planned").hint("plan again"));
+    }
+    if planned.cut_short {
+        return Err(
+            ApiError::conflict("the plan was too long to be played to its end, so nobody can hold to it").hint("deploy without a plan")
+        );
+    }
+    Ok(())
+}
+
+/// Simulates a deploy on `state`.
+pub(crate) fn build_plan(state: &State, spec: &ProjectSpec, source: Option<&str>, now: Timestamp) -> Result<PlanResponse, ApiError> {
+    let source: Option<Arc<str>> = source.map(Into::into);
+    let key =
+        |workload: &Name| WorkloadKey { project: spec.project.clone(), environment: spec.environment.clone(), workload: workload.clone() };
+    let items = spec.workloads.iter().enumerate().map(|(n, (workload, spec))| DeployItem {
+        key: key(workload),
+        spec: Arc::new(spec.clone()),
+        source: source.clone(),
+        // Placeholder id, used only within the simulation.
+        deployment: DeploymentId(uuid::Uuid::from_u128(n as u128)),
+    });
+    // The simulation may place thousands of replicas, one at a time.
+    let plan = run_blocking(|| plan_deploy(state, items.collect(), now))?;
+    let mut workloads: Vec<PlannedWorkload> = plan.workloads.iter().map(|planned| to_api(state, planned, &spec.workloads)).collect();
+    let digest = blake3::hash(&to_json(&(without_deadlines(&workloads), plan.truncated, spec))?).to_hex().to_string();
+    workloads.iter_mut().for_each(|planned| planned.moves.truncate(MOVES_SHOWN)); // the digest covers all moves
+    Ok(PlanResponse { index: plan.index, digest, cut_short: plan.truncated, workloads, spec: spec.clone() })
+}
+
+/// Clears approval deadlines, which count from the start of the deployment, so that the digest does not depend on the
+/// time of planning.
+fn without_deadlines(workloads: &[PlannedWorkload]) -> Vec<PlannedWorkload> {
+    let mut workloads = workloads.to_vec();
+    for waits in workloads.iter_mut().filter_map(|planned| planned.waits.as_mut()) {
+        if matches!(waits.detail, Reason::AwaitingApproval { .. }) {
+            *waits = ReasonView::from(&Reason::AwaitingApproval { until: Timestamp(0) });
+        }
+    }
+    workloads
+}
+
+fn to_api(state: &State, planned: &WorkloadDryRun, specs: &BTreeMap<Name, WorkloadSpec>) -> PlannedWorkload {
+    let WorkloadDryRun { key, action, release, moves, waits, unplaced } = planned;
+    let held = state.workload(key);
+    let strategy = specs.get(&key.workload).map(|spec| spec.update.strategy.as_str()).unwrap_or_default();
+    let mut changes = Vec::new();
+    if let (Some(workload), Some(wanted)) = (held, specs.get(&key.workload))
+        && let Some(release) = state.release(key, workload.release)
+    {
+        // The replica count may have been scaled since the release. A file without `copies` keeps it.
+        let old = WorkloadSpec { copies: Some(workload.copies), ..(*release.spec).clone() };
+        let new = WorkloadSpec { copies: wanted.copies.or(old.copies), ..wanted.clone() };
+        changes = differences(&old, &new);
+    }
+    let before = held.map_or(0, |w| w.copies);
+    let listed = moves.iter().map(|m| PlannedMove {
+        copy: match m.kind {
+            PlannedChangeKind::ReleaseCommand => format!("{}-release", key.workload),
+            _ => format!("{}-{}", key.workload, m.slot),
+        },
+        action: match m.kind {
+            PlannedChangeKind::Place => "place",
+            PlannedChangeKind::Stop(_) => "stop",
+            PlannedChangeKind::Adopt => "in_place",
+            PlannedChangeKind::ReleaseCommand => "release_command",
+        }
+        .into(),
+        release: m.release,
+        node: m.node,
+        node_name: state.nodes.get(&m.node).map(|n| n.facts.name.clone()),
+        reason: match &m.kind {
+            PlannedChangeKind::Stop(reason) => Some(reason.to_string()),
+            PlannedChangeKind::Place if held.is_none() => Some("it is new".into()),
+            PlannedChangeKind::Place if m.slot >= before => Some("more copies are wanted".into()),
+            PlannedChangeKind::Place => held.filter(|w| w.release != m.release).map(|w| format!("in the place of release {}", w.release)),
+            PlannedChangeKind::Adopt => Some("its changes need no restart".into()),
+            PlannedChangeKind::ReleaseCommand => Some("before the first copy starts".into()),
+        },
+    });
+    let count = |wanted: fn(&PlannedChangeKind) -> bool| moves.iter().filter(|m| wanted(&m.kind)).count() as u32;
+    PlannedWorkload {
+        key: key.clone(),
+        action: match action {
+            PlannedAction::Create => "create",
+            PlannedAction::Update => "update",
+            PlannedAction::InPlace => "in_place",
+            PlannedAction::Unchanged => "unchanged",
+        }
+        .into(),
+        release: *release,
+        revision: held.map(|w| w.revision),
+        strategy: strategy.into(),
+        changes,
+        placed: count(|what| matches!(what, PlannedChangeKind::Place)),
+        stopped: count(|what| matches!(what, PlannedChangeKind::Stop(_))),
+        in_place: count(|what| matches!(what, PlannedChangeKind::Adopt)),
+        moves: listed.collect(),
+        waits: waits.as_ref().map(ReasonView::from),
+        unplaced: unplaced.iter().map(|(slot, reason)| format!("{}-{slot}: {reason}", key.workload)).collect(),
+    }
+}
+
+/// Returns the leaf fields in which two values differ, as dotted paths; at most 200.
+pub(crate) fn differences(from: &impl Serialize, to: &impl Serialize) -> Vec<SpecChange> {
+    let mut found = Vec::new();
+    let json = |value: Result<Value, _>| value.unwrap_or(Value::Null);
+    collect_differences("", &json(serde_json::to_value(from)), &json(serde_json::to_value(to)), &mut found);
+    found.truncate(CHANGES_SHOWN);
+    found
+}
+
+fn collect_differences(field: &str, from: &Value, to: &Value, found: &mut Vec<SpecChange>) {
+    if let (Value::Object(from), Value::Object(to)) = (from, to) {
+        let mut names: Vec<&String> = from.keys().chain(to.keys().filter(|name| !from.contains_key(*name))).collect();
+        names.sort();
+        for name in names {
+            let path = if field.is_empty() { name.clone() } else { format!("{field}.{name}") };
+            collect_differences(&path, from.get(name).unwrap_or(&Value::Null), to.get(name).unwrap_or(&Value::Null), found);
+        }
+    } else if from != to {
+        let text = |value: &Value| (!value.is_null()).then(|| value.to_string());
+        found.push(SpecChange { field: field.to_owned(), from: text(from), to: text(to) });
+    }
+}

@@ -1,0 +1,64 @@
+//! Handlers for listing and inspecting a workload's retained releases.
+
+use axum::response::Response;
+use optimus_common::api::releases::Release;
+use optimus_common::api::v1::{Page, SpecChange};
+use optimus_common::spec::{self, PromotedSpec, WorkloadSpec};
+use optimus_core::state::EnvironmentKey;
+use optimus_core::{state, view};
+
+use super::plan::differences;
+use super::{ListQuery, ReadQuery, deploy, workloads};
+use crate::problem::ApiError;
+use crate::request::context::Ctx;
+
+/// List a workload's retained releases, newest first, without their project files.
+#[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/releases", tag = "workloads",
+    operation_id = "list_releases", params(ListQuery), responses((status = 200, body = Page<Release>)))]
+pub(crate) async fn list_releases(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: ListQuery = ctx.query()?;
+    let key = ctx.workload_key()?;
+    let request = query.page(&ctx, format!("releases {key}"))?;
+    let before: Option<u64> = request.after()?;
+    let state = ctx.read(query.fresh()).await?;
+    workloads::find_workload(&state, &key)?;
+    let mut rows: Vec<_> = state.releases_of(&key).filter(|row| before.is_none_or(|before| row.number < before)).collect();
+    rows.reverse();
+    let number = |row: &&std::sync::Arc<state::Release>| row.number.to_string();
+    let page = request.list(state.index, rows.into_iter(), number, |row| Some(view::release(&state, row, false)))?;
+    ctx.page(&page)
+}
+
+/// Get a release, with the project file that it was deployed from and the workload's drift from that file.
+#[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/releases/{number}", tag = "workloads",
+    operation_id = "get_release", params(ReadQuery), responses((status = 200, body = Release)))]
+pub(crate) async fn get_release(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: ReadQuery = ctx.query()?;
+    let key = ctx.workload_key()?;
+    let number: u64 = ctx.param("number")?.parse().map_err(|_| ApiError::bad_request("a release has a number, such as 3"))?;
+    let state = ctx.read(query.fresh()).await?;
+    workloads::find_workload(&state, &key)?;
+    let row = state
+        .release(&key, number)
+        .ok_or_else(|| ApiError::not_found(format!("{key} has no release {number}; the newest {} are kept", state::RELEASES_KEPT)))?;
+    ctx.object(&state, &Release { drift: drift(&state, row), ..view::release(&state, row, true) })
+}
+
+/// Returns the fields that redeploying the workload's project file would change.
+fn drift(state: &state::State, current: &state::Release) -> Option<Vec<SpecChange>> {
+    let key = &current.key;
+    let workload = state.workload(key).filter(|workload| workload.release == current.number)?;
+    // A release created by patching the spec has no file, so use the latest earlier release that has one.
+    let written = state.releases_of(key).filter(|release| release.number <= current.number && release.source.is_some()).last()?;
+    let read = spec::promote_spec(&written.spec, key, written.source.as_deref(), &key.environment);
+    let PromotedSpec { spec: mut file, inherited: unsaid, .. } = read.ok()?;
+    deploy::apply_defaults_to_workload(
+        state,
+        &EnvironmentKey { project: key.project.clone(), environment: key.environment.clone() },
+        &mut file,
+        unsaid,
+    );
+    // A file without `copies` keeps the current replica count.
+    file.copies = file.copies.or(Some(workload.copies));
+    Some(differences(&file, &WorkloadSpec { copies: Some(workload.copies), ..(*current.spec).clone() }))
+}

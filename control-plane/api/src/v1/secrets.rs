@@ -1,0 +1,143 @@
+//! Handlers for setting, listing and removing secrets. Values are never returned.
+
+use axum::response::Response;
+use optimus_common::api::v1::{self, Page, RemoveResponse, SecretRequest, SecretResponse};
+use optimus_common::secret::SecretValue;
+use optimus_common::{DeploymentId, Name};
+use optimus_core::state::{ApplyResult, Command, CommandError, SecretKey, SecretScope, State};
+use optimus_core::view;
+use zeroize::Zeroizing;
+
+use super::{ReadQuery, ScopedQuery, actions};
+use crate::auth::{Permission, Scope};
+use crate::json;
+use crate::problem::ApiError;
+use crate::request::commit::{ChangeQuery, commit};
+use crate::request::context::Ctx;
+use crate::request::idempotency::RequestFingerprint;
+
+fn secret_key(ctx: &Ctx) -> Result<SecretKey, ApiError> {
+    let vault = SecretScope { project: ctx.name("project")?, environment: ctx.name("env")? };
+    let name = ctx.param("secret")?.to_owned();
+    match optimus_common::spec::secret_name_error(&name) {
+        None => Ok(SecretKey { vault, name }),
+        Some(why) => Err(ApiError::bad_request(why)),
+    }
+}
+
+fn to_api(state: &State, key: &SecretKey) -> Result<v1::Secret, ApiError> {
+    let row = state.secrets.get(key).ok_or_else(|| ApiError::from(CommandError::NoSuchSecret(key.clone())))?;
+    Ok(view::secret(state, key, row))
+}
+
+/// List secrets by project, environment and name, with their versions and the workloads that use them. Values are never
+/// returned.
+#[utoipa::path(get, path = "/v1/secrets", tag = "secrets", operation_id = "list_secrets", params(ScopedQuery),
+    responses((status = 200, body = Page<v1::Secret>)))]
+pub(crate) async fn list_secrets(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: ScopedQuery = ctx.query()?;
+    let request = query.page(&ctx, "secrets")?;
+    let bad = || ApiError::bad_request("query: page_token is not one of ours");
+    let parse = |text: &str| {
+        let mut parts = text.splitn(3, '/');
+        let mut name = || parts.next().and_then(|part| Name::new(part).ok()).ok_or_else(bad);
+        let vault = SecretScope { project: name()?, environment: name()? };
+        Ok::<_, ApiError>(SecretKey { vault, name: parts.next().ok_or_else(bad)?.to_owned() })
+    };
+    let after = request.after.as_deref().map(parse).transpose()?;
+    let state = ctx.read(query.fresh()).await?;
+    let from = after.map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
+    let wanted = |SecretKey { vault: SecretScope { project, environment }, .. }: &SecretKey| {
+        query.matches_environment(project, environment) && ctx.principal().can_see(project, environment)
+    };
+    let rows = state.secrets.range((from, std::ops::Bound::Unbounded)).filter(|(key, _)| wanted(key));
+    let page = request.list(
+        state.index,
+        rows,
+        |(key, _)| format!("{}/{}", key.vault, key.name),
+        |(key, row)| Some(view::secret(&state, key, row)),
+    )?;
+    ctx.page(&page)
+}
+
+/// Get a secret, without its value.
+#[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/secrets/{secret}", tag = "secrets", operation_id = "get_secret",
+    params(ReadQuery), responses((status = 200, body = v1::Secret)))]
+pub(crate) async fn get_secret(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: ReadQuery = ctx.query()?;
+    let key = secret_key(&ctx)?;
+    let state = ctx.read(query.fresh()).await?;
+    ctx.object(&state, &to_api(&state, &key)?)
+}
+
+/// Parses the body. Error messages never quote its contents.
+fn parse_request(bytes: &[u8]) -> Result<SecretRequest, ApiError> {
+    serde_json::from_slice(bytes).map_err(|_| {
+        let value = serde_json::from_slice::<serde_json::Value>(bytes).ok().and_then(|body| body.get("value")?.as_str().map(str::to_owned));
+        match value.map(SecretValue::new) {
+            Some(Err(bad)) => ApiError::bad_request(bad.to_string()),
+            _ => ApiError::bad_request("the body is {\"value\": TEXT} and, if wanted, \"restart\": true"),
+        }
+    })
+}
+
+/// Set a secret. Setting the same value again creates no new version. A running workload keeps its version until it is
+/// deployed or restarted.
+#[utoipa::path(put, path = "/v1/projects/{project}/envs/{env}/secrets/{secret}", tag = "secrets", operation_id = "set_secret",
+    params(ChangeQuery), request_body = SecretRequest, responses((status = 200, body = SecretResponse)))]
+pub(crate) async fn set_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let key = secret_key(&ctx)?;
+    let body = ctx.take_body();
+    let bytes = Zeroizing::new(json::body_bytes(&ctx.parts.headers, body, false).await?);
+    let SecretRequest { value, restart } = parse_request(&bytes)?;
+    if restart {
+        ctx.require(Permission::Restart, &Scope::Environment(key.vault.project.clone(), key.vault.environment.clone()))?;
+    }
+    let query: ChangeQuery = ctx.query()?;
+    let secrets = ctx.shared.deps.secrets.clone();
+    // The stored request fingerprint must reveal nothing about the value.
+    let fingerprint = RequestFingerprint::from_request(&ctx, &secrets.keyed_digest(&bytes))?;
+    let committed = commit(&ctx, fingerprint, &query, |state| {
+        let newest = state.secrets.get(&key).and_then(|row| row.versions.last());
+        if newest.is_some_and(|version| secrets.open(state, &key, version).is_ok_and(|held| held == value)) {
+            return Ok(None);
+        }
+        let (sealed, vault) = secrets.seal(state, &key, &value).map_err(|e| ApiError::conflict(e.to_string()))?;
+        Ok(Some(Command::SetSecret { key: key.clone(), sealed, vault }))
+    })
+    .await?;
+    let secret = to_api(&committed.state, &key)?;
+    let (mut restarted, mut refreshed) = (Vec::new(), Vec::new());
+    let behind = secret.readers.iter().filter(|reader| restart && !query.dry_run && reader.version.is_some_and(|v| v < secret.version));
+    for reader in behind {
+        let (project, environment) = (key.vault.project.clone(), key.vault.environment.clone());
+        let workload = optimus_common::WorkloadKey { project, environment, workload: reader.workload.clone() };
+        let deployment = DeploymentId(ctx.store().env.new_id());
+        // A workload that reads the secret from an updatable file needs no restart.
+        let state = &committed.state;
+        let release = state.workload(&workload).and_then(|row| state.release(&workload, row.release));
+        let (command, updated) = match release.is_some_and(|release| release.spec.restarts_for_secret(&key.name)) {
+            true => (Command::Restart { key: workload, deployment }, &mut restarted),
+            false => (Command::TakeSecrets { key: workload, deployment }, &mut refreshed),
+        };
+        match ctx.store().propose(command).await? {
+            // The workload was stopped or removed in the meantime, or it is a job, whose next run gets the new version
+            // anyway.
+            ApplyResult::Refused(_) => {}
+            _ => updated.push(reader.workload.clone()),
+        }
+    }
+    let (index, changed) = (committed.index(), committed.has_changed());
+    committed.respond(&ctx, &SecretResponse { index, changed, secret, restarted, refreshed })
+}
+
+/// Remove an unused secret and all its versions.
+#[utoipa::path(delete, path = "/v1/projects/{project}/envs/{env}/secrets/{secret}", tag = "secrets", operation_id = "remove_secret",
+    params(ChangeQuery), responses((status = 200, body = RemoveResponse)))]
+pub(crate) async fn remove_secret(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let key = secret_key(&ctx)?;
+    let bytes = actions::read_empty_body(&mut ctx).await?;
+    let query: ChangeQuery = ctx.query()?;
+    let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
+    commit(&ctx, fingerprint, &query, |_| Ok(Command::RemoveSecret { key })).await?.respond_removed(&ctx)
+}

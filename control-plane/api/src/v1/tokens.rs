@@ -1,0 +1,96 @@
+//! Handlers for creating, listing and revoking join tokens.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use axum::response::Response;
+use http::StatusCode;
+use optimus_common::api::v1::{ActiveJoinToken, FieldError, JoinTokenRequest, JoinTokenResponse, Page, RemoveResponse};
+use optimus_common::join_token::Role;
+use optimus_common::reason::code;
+use optimus_common::{Span, TokenId};
+use optimus_control_plane::identity::join_tokens::JoinTokenError;
+use optimus_core::state::{Command, JoinToken, State};
+
+use super::{ListQuery, actions};
+use crate::auth::{Permission, Scope};
+use crate::json;
+use crate::problem::ApiError;
+use crate::request::commit::{ChangeQuery, commit};
+use crate::request::context::Ctx;
+use crate::request::idempotency::RequestFingerprint;
+
+pub const TTL_DEFAULT: Span = Span::secs(3600);
+pub const TTL_MIN: Span = Span::secs(1);
+pub const TTL_MAX: Span = Span::secs(30 * 24 * 3600);
+pub const USES_MAX: u32 = 10_000;
+
+/// Create a join token. The token appears only in this response.
+///
+/// A repeated request creates another token, because the token is not stored and cannot be returned again.
+#[utoipa::path(post, path = "/v1/join-tokens", tag = "nodes", operation_id = "create_join_token", request_body = Option<JoinTokenRequest>,
+    responses((status = 201, body = JoinTokenResponse)))]
+pub(crate) async fn create_join_token(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let body = ctx.take_body();
+    let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
+    let request = match bytes.as_slice() {
+        [] => JoinTokenRequest { ttl: None, uses: None, role: Role::Agent },
+        bytes => json::parse(bytes)?,
+    };
+    if request.role == Role::Server {
+        // A joining server receives the root key, which decrypts everything.
+        ctx.require(Permission::Admin, &Scope::Everything)?;
+    }
+    let ttl = request.ttl.unwrap_or(TTL_DEFAULT);
+    let uses = request.uses.unwrap_or(1);
+    let mut errors = Vec::new();
+    if ttl < TTL_MIN || ttl > TTL_MAX {
+        errors.push(FieldError { pointer: "/ttl".into(), message: format!("`{ttl}` is not between {TTL_MIN} and {TTL_MAX}") });
+    }
+    if uses == 0 || uses > USES_MAX {
+        errors.push(FieldError { pointer: "/uses".into(), message: format!("{uses} is not between 1 and {USES_MAX}") });
+    }
+    if let Some(first) = errors.first() {
+        let detail = format!("`{}`: {}", first.pointer, first.message);
+        return Err(ApiError::invalid(code::BAD_REQUEST, detail, errors));
+    }
+    let answer = ctx.shared.deps.joins.create(request.role, ttl, uses).await.map_err(|error| match error {
+        JoinTokenError::Refused(why) => ApiError::conflict(why),
+        JoinTokenError::Propose(error) => error.into(),
+    })?;
+    let mut response = ctx.json(ctx.store().state().index, &answer)?;
+    *response.status_mut() = StatusCode::CREATED;
+    Ok(response)
+}
+
+/// List the join tokens that are still valid, oldest first.
+#[utoipa::path(get, path = "/v1/join-tokens", tag = "nodes", operation_id = "list_join_tokens", params(ListQuery),
+    responses((status = 200, body = Page<ActiveJoinToken>)))]
+pub(crate) async fn list_join_tokens(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: ListQuery = ctx.query()?;
+    let request = query.page(&ctx, "join tokens")?;
+    let after: Option<TokenId> = request.after()?;
+    let state = ctx.read(query.fresh()).await?;
+    let now = ctx.store().env.clock.now();
+    let rows = state.tokens.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).map(|(_, row)| row);
+    let rows = rows.filter(|row| row.expires_at > now && row.uses_left > 0);
+    let shown = |row: &Arc<JoinToken>| {
+        let JoinToken { id, secret_hash: _, created_at, expires_at, uses_left, role } = &**row;
+        Some(ActiveJoinToken { id: *id, role: *role, uses_left: *uses_left, created_at: *created_at, expires_at: *expires_at })
+    };
+    ctx.page(&request.list(state.index, rows, |row| row.id.to_string(), shown)?)
+}
+
+/// Revoke a join token. Hosts that have already joined with it are not affected.
+#[utoipa::path(delete, path = "/v1/join-tokens/{token}", tag = "nodes", operation_id = "revoke_join_token", params(ChangeQuery),
+    responses((status = 200, body = RemoveResponse)))]
+pub(crate) async fn revoke_join_token(mut ctx: Ctx) -> Result<Response, ApiError> {
+    let id: TokenId = ctx.param("token")?.parse().map_err(|_| ApiError::bad_request("a join token is named by its id, a UUID"))?;
+    let bytes = actions::read_empty_body(&mut ctx).await?;
+    let (query, fingerprint): (ChangeQuery, _) = (ctx.query()?, RequestFingerprint::from_request(&ctx, &bytes)?);
+    let revoke = |state: &State| match state.tokens.contains_key(&id) {
+        true => Ok(Command::RevokeToken { id }),
+        false => Err(ApiError::not_found(format!("there is no join token {id}")).hint("`optimus nodes join-token ls` lists them")),
+    };
+    commit(&ctx, fingerprint, &query, revoke).await?.respond_removed(&ctx)
+}

@@ -1,0 +1,298 @@
+//! Resource usage of nodes and replicas: current values, history and Prometheus federation.
+
+use std::collections::BTreeMap;
+
+use axum::body::Body;
+use axum::response::Response;
+use http::HeaderValue;
+use http::header::CONTENT_TYPE;
+use optimus_common::api::usage::{MetricHistory, MetricSeries, UsageList, UsageRow};
+use optimus_common::api::v1::{PAGE_DEFAULT, PAGE_MAX};
+use optimus_common::usage::{HistoryRequest, POINTS_MAX};
+use optimus_common::{AllocId, Bytes, Metric, Millicores, Name, NodeId, Span, Timestamp, WorkloadKey};
+use optimus_control_plane::telemetry::federation::{self, Selector};
+use optimus_control_plane::telemetry::usage::NodeUsage;
+use serde::Deserialize;
+use utoipa::{IntoParams, ToSchema};
+
+use super::allocations;
+use crate::auth::{Permission, Scope};
+use crate::problem::ApiError;
+use crate::request::context::{Consistency, Ctx, Freshness};
+use crate::request::lookup::find_node;
+use crate::usage::{UsageSubject, usage_rows};
+
+/// Number of points per series if no step is given.
+const POINTS_DEFAULT: u64 = 180;
+/// Length of the time range if no start is given.
+const RANGE_DEFAULT: Span = Span::secs(15 * 60);
+/// Agents sample once a second.
+const STEP_MIN: Span = Span::secs(1);
+/// Maximum number of selectors per request.
+const SELECTORS_MAX: usize = 100;
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct HistoryQuery {
+    /// Comma-separated metric names. Default: `cpu,memory_working`.
+    pub metrics: Option<String>,
+    /// Start of the range: an RFC 3339 timestamp or a relative duration. Default: `15m`.
+    pub from: Option<String>,
+    /// End of the range: an RFC 3339 timestamp or a relative duration. Default: now.
+    pub to: Option<String>,
+    /// Interval between points, at least 1s. By default, chosen to give 180 points.
+    pub step: Option<Span>,
+}
+
+impl HistoryQuery {
+    fn request(self, alloc: Option<AllocId>, now: Timestamp) -> Result<(HistoryRequest, Vec<Metric>), ApiError> {
+        let bad = |what: &str, why: String| ApiError::bad_request(format!("query: {what}: {why}"));
+        let names = self.metrics.as_deref().unwrap_or("cpu,memory_working");
+        let mut metrics = Vec::new();
+        for name in names.split(',') {
+            let metric: Metric = name.trim().parse().map_err(|error| {
+                let known: Vec<_> = Metric::ALL.iter().map(|m| m.as_str()).collect();
+                bad("metrics", format!("{error}")).hint(format!("known are {}", known.join(", ")))
+            })?;
+            if metrics.contains(&metric) {
+                return Err(bad("metrics", format!("`{metric}` is named twice")));
+            }
+            metrics.push(metric);
+        }
+        let time = |what: &str, text: Option<String>, default: Timestamp| match text {
+            None => Ok(default),
+            Some(text) => match text.parse::<Span>() {
+                Ok(ago) => Ok(now - ago),
+                Err(_) => {
+                    serde_json::from_value(serde_json::Value::String(text)).map_err(|_| bad(what, "neither a time nor a duration".into()))
+                }
+            },
+        };
+        let (from, to) = (time("from", self.from, now - RANGE_DEFAULT)?, time("to", self.to, now)?);
+        if from >= to {
+            return Err(bad("from", "it is not before `to`".into()));
+        }
+        let length = to.since(from).0;
+        let step = self.step.unwrap_or(Span(length.div_ceil(POINTS_DEFAULT).max(STEP_MIN.0)));
+        if step < STEP_MIN {
+            return Err(bad("step", format!("{step} is less than {STEP_MIN}")));
+        }
+        if length.div_ceil(step.0) > POINTS_MAX {
+            return Err(bad("step", format!("{} points; at most {POINTS_MAX}", length.div_ceil(step.0))));
+        }
+        Ok((HistoryRequest { alloc, metrics: metrics.iter().map(|m| *m as u8).collect(), from, to, step }, metrics))
+    }
+}
+
+/// Get a node's usage history. Its agent retains a few hours.
+#[utoipa::path(get, path = "/v1/nodes/{node}/metrics", tag = "nodes", operation_id = "node_metrics", params(HistoryQuery),
+    responses((status = 200, body = MetricHistory)))]
+pub(crate) async fn node_metrics(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: HistoryQuery = ctx.query()?;
+    let state = ctx.read(Freshness::default()).await?;
+    let node = find_node(&state, ctx.param("node")?)?.id;
+    history_response(ctx, state.index, node, None, query).await
+}
+
+/// Get a replica's usage history. Its node's agent retains a few hours, even after the replica has ended.
+#[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations/{allocation}/metrics", tag = "allocations",
+    operation_id = "allocation_metrics", params(HistoryQuery), responses((status = 200, body = MetricHistory)))]
+pub(crate) async fn allocation_metrics(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: HistoryQuery = ctx.query()?;
+    let key = ctx.workload_key()?;
+    let state = ctx.read(Freshness::default()).await?;
+    let alloc = allocations::find(&state, &key, ctx.param("allocation")?)?;
+    history_response(ctx, state.index, alloc.node, Some(alloc.id), query).await
+}
+
+async fn history_response(ctx: Ctx, index: u64, node: NodeId, alloc: Option<AllocId>, query: HistoryQuery) -> Result<Response, ApiError> {
+    let (request, metrics) = query.request(alloc, ctx.store().env.clock.now())?;
+    let HistoryRequest { from, to, step, .. } = request;
+    let answer = ctx.shared.deps.agents.history(node, request).await?;
+    let series = metrics.into_iter().zip(answer.series).map(|(metric, points)| MetricSeries {
+        metric,
+        unit: metric.unit(),
+        mean: points.iter().map(|point| point.map(|p| p.mean)).collect(),
+        max: points.iter().map(|point| point.map(|p| p.max)).collect(),
+    });
+    ctx.json(index, &MetricHistory { from, to, step, series: series.collect() })
+}
+
+/// The value to sort by, highest first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[schema(as = By)]
+pub(crate) enum UsageOrder {
+    #[default]
+    Cpu,
+    Memory,
+    /// Usage as a share of the nearest limit.
+    Tight,
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct UsageQuery {
+    #[serde(default)]
+    #[param(inline)]
+    pub of: UsageSubject,
+    #[serde(default)]
+    #[param(inline)]
+    pub by: UsageOrder,
+    /// Only replicas of this project.
+    pub project: Option<Name>,
+    /// Only replicas in environments with this name.
+    pub environment: Option<Name>,
+    /// Only replicas of workloads with this name.
+    pub workload: Option<Name>,
+    /// Only this node (id or name), or the replicas on it.
+    pub node: Option<String>,
+    /// Number of rows: 50 by default, at most 1000.
+    #[param(minimum = 1, maximum = 1000)]
+    pub limit: Option<usize>,
+}
+
+/// Maximum number of nodes listed as missing.
+const MISSING_MAX: usize = 100;
+
+/// List the current usage of replicas or nodes, highest first. Nodes for which no server has metrics are listed as
+/// missing.
+#[utoipa::path(get, path = "/v1/usage", tag = "nodes", operation_id = "get_usage", params(UsageQuery),
+    responses((status = 200, body = UsageList)))]
+pub(crate) async fn get_usage(ctx: Ctx) -> Result<Response, ApiError> {
+    let query: UsageQuery = ctx.query()?;
+    let limit = query.limit.unwrap_or(PAGE_DEFAULT);
+    if !(1..=PAGE_MAX).contains(&limit) {
+        return Err(ApiError::bad_request(format!("query: limit is 1 to {PAGE_MAX}")));
+    }
+    if query.of == UsageSubject::Nodes {
+        ctx.require(Permission::Nodes, &Scope::Everything)?;
+    }
+    let state = ctx.read(Freshness { consistency: Some(Consistency::Stale), ..Freshness::default() }).await?;
+    let only = query.node.as_deref().map(|node| find_node(&state, node)).transpose()?.map(|node| node.id);
+    let now = ctx.store().env.clock.monotonic();
+    // Closeness to a limit changes slowly. Polling for it, as an open overview page does, should not make agents report
+    // more often.
+    let watch = query.by != UsageOrder::Tight;
+    let usages: BTreeMap<NodeId, NodeUsage> = ctx.shared.deps.agents.usages(watch).await.into_iter().collect();
+    let (mut items, mut missing) = (Vec::new(), Vec::new());
+    // A principal without the nodes permission only learns of nodes that run its replicas.
+    let all_hosts = ctx.principal().may(Permission::Nodes, &Scope::Everything);
+    for node in state.nodes.values().filter(|node| only.is_none_or(|only| only == node.id)) {
+        let fresh = usages.get(&node.id).filter(|usage| now.saturating_sub(usage.received_at) <= federation::MAX_SAMPLE_AGE);
+        let Some(usage) = fresh else {
+            if all_hosts || state.allocs_on(node.id).any(|alloc| ctx.can_see(&alloc.key)) {
+                missing.push(node.facts.name.clone());
+            }
+            continue;
+        };
+        items.extend(usage_rows(&state, node.id, usage, now, query.of, &|key| query.matches(key) && ctx.can_see(key)));
+    }
+    items.sort_by_key(|row: &UsageRow| {
+        std::cmp::Reverse(match query.by {
+            UsageOrder::Cpu => (row.cpu.map_or(0, |cpu| u64::from(cpu.0)), row.memory),
+            UsageOrder::Memory => (row.memory.map_or(0, |memory| memory.0), None),
+            UsageOrder::Tight => (limit_utilization(row), None),
+        })
+    });
+    let total = items.len() as u64;
+    let cpu = items.iter().filter_map(|row| row.cpu).fold(0, |sum: u32, cpu| sum.saturating_add(cpu.0));
+    let memory = items.iter().filter_map(|row| row.memory).fold(0, |sum: u64, memory| sum.saturating_add(memory.0));
+    items.truncate(limit);
+    missing.truncate(MISSING_MAX);
+    ctx.json(state.index, &UsageList { items, total, cpu: Millicores(cpu), memory: Bytes(memory), missing, index: state.index })
+}
+
+/// Returns the usage of the nearest limit, in thousandths.
+fn limit_utilization(row: &UsageRow) -> u64 {
+    let of = |used: u64, limit: u64| used.saturating_mul(1000) / limit.max(1);
+    let cpu = row.cpu.map_or(0, |cpu| of(cpu.0.into(), row.cpu_limit.0.into()));
+    cpu.max(row.memory.map_or(0, |memory| of(memory.0, row.memory_limit.0)))
+}
+
+impl UsageQuery {
+    fn matches(&self, key: &WorkloadKey) -> bool {
+        self.project.as_ref().is_none_or(|name| *name == key.project)
+            && self.environment.as_ref().is_none_or(|name| *name == key.environment)
+            && self.workload.as_ref().is_none_or(|name| *name == key.workload)
+    }
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[allow(dead_code, reason = "documents the parameter; repeated ones are read from the query itself")]
+pub(crate) struct FederateQuery {
+    /// A Prometheus series selector. If repeated, series that match any selector are returned.
+    #[serde(rename = "match[]")]
+    #[param(rename = "match[]")]
+    pub selector: Vec<String>,
+}
+
+/// Get the latest metrics of all nodes and their replicas, in the Prometheus text format. Every server can return all
+/// of them.
+///
+/// `optimus_node_measured` is 0 for nodes whose metrics no reachable server has.
+#[utoipa::path(get, path = "/federate", tag = "server", operation_id = "federate", params(FederateQuery),
+    responses((status = 200, description = "Prometheus text format.", body = String, content_type = "text/plain")))]
+pub(crate) async fn federate(ctx: Ctx) -> Result<Response, ApiError> {
+    let query = ctx.parts.uri.query().unwrap_or_default();
+    let mut selectors = Vec::new();
+    for (name, value) in form_urlencoded::parse(query.as_bytes()) {
+        if name != "match[]" {
+            return Err(ApiError::bad_request(format!("query: unknown parameter `{}`", name.chars().take(40).collect::<String>())));
+        }
+        if selectors.len() >= SELECTORS_MAX {
+            return Err(ApiError::bad_request(format!("query: at most {SELECTORS_MAX} selectors")));
+        }
+        selectors.push(Selector::parse(&value).map_err(|error| ApiError::bad_request(format!("query: match[]: {error}")))?);
+    }
+    if selectors.is_empty() {
+        return Err(ApiError::bad_request("query: match[] is required").hint(r#"all of it: match[]={__name__=~"optimus_.*"}"#));
+    }
+    // Read local state, because a scrape must not depend on a leader.
+    let state = ctx.read(Freshness { consistency: Some(Consistency::Stale), ..Freshness::default() }).await?;
+    let usages = ctx.shared.deps.agents.usages(false).await;
+    let now = ctx.store().env.clock.monotonic();
+    let body = federation::render(&state, &usages, now, &selectors).map_err(|error| ApiError::bad_request(error.to_string()))?;
+    let mut response = Response::new(Body::from(body));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(prometheus::TEXT_FORMAT));
+    Ok(response)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    const NOW: Timestamp = Timestamp(1_800_000_000_000);
+
+    fn query(metrics: Option<&str>, from: Option<&str>, step: Option<u64>) -> HistoryQuery {
+        HistoryQuery { metrics: metrics.map(str::to_owned), from: from.map(str::to_owned), to: None, step: step.map(Span) }
+    }
+
+    #[test]
+    fn omitted_parameters_use_defaults() {
+        let (request, metrics) = query(None, None, None).request(None, NOW).unwrap();
+        assert_eq!(metrics, [Metric::Cpu, Metric::MemoryWorking]);
+        assert_eq!((request.from, request.to, request.step), (NOW - RANGE_DEFAULT, NOW, Span::secs(5)));
+        let (request, _) = query(Some("fds"), Some("10s"), None).request(None, NOW).unwrap();
+        assert_eq!(request.step, Span::secs(1), "never finer than is measured");
+    }
+
+    #[test]
+    fn invalid_query_names_the_problem() {
+        for (query, why) in [
+            (query(Some("cpu,cpux"), None, None), "there is no metric `cpux`"),
+            (query(Some("cpu,cpu"), None, None), "named twice"),
+            (query(None, Some("yesterday"), None), "neither a time nor a duration"),
+            (query(None, Some("2100-01-01T00:00:00Z"), None), "not before"),
+            (query(None, Some("6h"), Some(1000)), "21600 points; at most 2000"),
+            (query(None, None, Some(10)), "less than 1s"),
+        ] {
+            let error = query.request(None, NOW).unwrap_err();
+            assert!(error.problem("r").detail.contains(why), "{why}: {}", error.problem("r").detail);
+        }
+    }
+}

@@ -1,0 +1,24 @@
+//! Black-box tests of the REST API, over TLS and with a generic HTTP client.
+#![allow(clippy::unwrap_used)]
+
+mod access;
+mod artifacts;
+mod attacks;
+mod changes;
+mod cluster;
+mod deployment_actions;
+mod environments;
+mod errors;
+mod fake_provider;
+mod gateway;
+mod jobs_and_nodes;
+mod limits;
+mod oidc;
+mod placement;
+mod reads;
+mod secrets;
+mod streams;
+mod support;
+mod users;
+mod webhooks;
+mod websockets;

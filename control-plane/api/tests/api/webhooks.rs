@@ -1,0 +1,131 @@
+//! Webhooks: events are delivered in order and retried after failures.
+
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use http_body_util::{BodyExt, Empty};
+use hyper::body::{Bytes, Incoming};
+use hyper_util::rt::TokioIo;
+use optimus_control_plane::leader::driver;
+use optimus_control_plane::leader::webhooks::{WebhookSender, WebhookTask};
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+
+use crate::support::{DEADLINE, ReversingCipher, TestResponse, TestServer, WEB};
+use crate::users::start_upgraded;
+
+/// A webhook receiver that records its requests.
+struct WebhookReceiver {
+    url: String,
+    /// The path, headers and body of each accepted request.
+    received: Arc<Mutex<Vec<(String, http::HeaderMap, Value)>>>,
+    response_status: Arc<Mutex<u16>>,
+}
+
+impl WebhookReceiver {
+    async fn start() -> Self {
+        // Install the crypto provider, as `optimus` does at startup.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://127.0.0.1:{}/services/T0/hush", listener.local_addr().unwrap().port());
+        let (heard, answers) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Mutex::new(200)));
+        let shared = (heard.clone(), answers.clone());
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let shared = shared.clone();
+                let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
+                    let (heard, answers) = shared.clone();
+                    async move {
+                        let (parts, body) = request.into_parts();
+                        let body = serde_json::from_slice(&body.collect().await?.to_bytes()).unwrap();
+                        let status = *answers.lock().unwrap();
+                        if status == 200 {
+                            heard.lock().unwrap().push((parts.uri.path().to_owned(), parts.headers, body));
+                        }
+                        Ok::<_, hyper::Error>(hyper::Response::builder().status(status).body(Empty::<Bytes>::new()).unwrap())
+                    }
+                });
+                tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+            }
+        });
+        WebhookReceiver { url, received: heard, response_status: answers }
+    }
+
+    fn events(&self) -> Vec<Value> {
+        let received = self.received.lock().unwrap();
+        received.iter().flat_map(|(_, _, body)| body["events"].as_array().cloned().unwrap_or_default()).collect()
+    }
+}
+
+async fn wait_until(server: &TestServer, what: &str, holds: impl AsyncFn() -> bool) {
+    let began = Instant::now();
+    while !holds().await {
+        assert!(began.elapsed() < DEADLINE, "{what}: {}", server.get("/v1/webhooks").await.json());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[tokio::test]
+async fn webhook_receives_matching_events_and_missed_ones_are_retried() {
+    let (server, listener) = (start_upgraded().await, WebhookReceiver::start().await);
+    let sender = WebhookSender::new(Arc::new(ReversingCipher), true);
+    tokio::spawn(driver::run(server.store.clone(), WebhookTask::new(sender, server.breakers.clone()), server.shutdown.clone()));
+    assert_eq!(server.deploy(&["before"]).await.status, 200);
+    let body = json!({"url": listener.url, "filter": "subject = \"shop/prod/*\" AND kind != copy_placed", "secret": "s"});
+    let set = server.put("/v1/webhooks/bot", &body).await;
+    assert_eq!(set.status, 200, "{}", set.json());
+    assert!(set.json()["host"].as_str().unwrap().starts_with("127.0.0.1:"));
+    assert!(!set.json_or_text().contains("hush"), "whoever knows the address can write there");
+
+    assert_eq!(server.deploy(&["web"]).await.status, 200);
+    wait_until(&server, "nothing was told", async || !listener.events().is_empty()).await;
+    assert!(listener.events().iter().all(|event| event["subject"] == "shop/prod/web"), "{:?}", listener.events());
+    let (path, headers, body) = listener.received.lock().unwrap()[0].clone();
+    assert_eq!((path.as_str(), &body["webhook"], &body["missed"]), ("/services/T0/hush", &json!("bot"), &json!(false)));
+    assert!(headers["webhook-signature"].to_str().unwrap().starts_with("v1,"));
+
+    // The receiver fails for a while.
+    *listener.response_status.lock().unwrap() = 500;
+    let scale = async |copies: u32| server.post(&format!("{WEB}:scale"), &json!({"copies": copies})).await;
+    assert_eq!(scale(4).await.status, 200);
+    let delivery_status = async || server.get("/v1/webhooks").await.json()["items"][0].clone();
+    wait_until(&server, "nobody says that it fails", async || {
+        delivery_status().await["failing_why"].as_str().is_some_and(|why| why.contains("500"))
+    })
+    .await;
+    assert_eq!(scale(5).await.status, 200);
+    let breaker_is_open = async || server.get("/v1/analytics").await.json()["breakers"][0]["of"] == "webhook/bot";
+    wait_until(&server, "it is asked again and again", breaker_is_open).await;
+    *listener.response_status.lock().unwrap() = 200;
+    let scaled = || listener.events().iter().filter(|event| event["kind"] == "workload_scaled").count();
+    wait_until(&server, "what was missed is not told", async || scaled() >= 2).await;
+    wait_until(&server, "it still fails", async || delivery_status().await.get("failing_since").is_none()).await;
+    let positions: Vec<(u64, u64)> =
+        listener.events().iter().map(|event| (event["index"].as_u64().unwrap(), event["n"].as_u64().unwrap())).collect();
+    assert!(positions.is_sorted_by(|a, b| a < b), "each once, in order: {positions:?}");
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn webhook_test_is_delivered_and_invalid_webhooks_are_rejected() {
+    let (server, listener) = (start_upgraded().await, WebhookReceiver::start().await);
+    assert_eq!(server.put("/v1/webhooks/chat", &json!({"url": listener.url, "form": "text"})).await.status, 200);
+    let test = async || TestResponse::read(server.request("POST", "/v1/webhooks/chat:test").send().await.unwrap()).await;
+    assert_eq!(test().await.json(), json!({"taken": true}));
+    let text = listener.received.lock().unwrap()[0].2["text"].as_str().unwrap().to_owned();
+    assert_eq!(text, "webhook/chat: this is a test: nothing has happened");
+    *listener.response_status.lock().unwrap() = 404;
+    assert_eq!(test().await.json(), json!({"taken": false, "why": "it answered 404 Not Found"}));
+    for (body, why) in [
+        (json!({"url": "http://169.254.169.254/latest/meta-data"}), "no address that is asked"),
+        (json!({"url": "ftp://example.com"}), "neither https:// nor http://"),
+        (json!({"url": listener.url, "filter": "colour = red"}), "no `colour`"),
+        (json!({"url": listener.url, "filter": "kind ="}), "`filter`"),
+    ] {
+        let problem = server.put("/v1/webhooks/chat", &body).await.assert_problem(400, "OPT-1101");
+        assert!(problem["detail"].as_str().unwrap().contains(why), "{problem}");
+    }
+    assert_eq!(TestResponse::read(server.request("DELETE", "/v1/webhooks/chat").send().await.unwrap()).await.status, 200);
+    test().await.assert_problem(404, "OPT-1104");
+    server.stop().await;
+}

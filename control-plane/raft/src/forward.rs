@@ -1,0 +1,307 @@
+//! Lets any server accept writes: a follower forwards proposals to the leader.
+//!
+//! ```text
+//! propose --> leader? --> batcher
+//!               | no
+//!               +--> queue --> a few requests in flight, the rest accumulate --> the leader's batcher (never forwarded again)
+//! ```
+//! A proposal is retried only if it was certainly not accepted, or if it is idempotent ([`Machine::retry_safe`]).
+//! Otherwise the proposer is told that the outcome is unknown.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use openraft::AsyncRuntime;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::batcher::{self, MAX_BATCH_BYTES, MAX_BATCH_COMMANDS, Outcome, Proposal};
+use crate::error::ProposeError;
+use crate::fatal::FatalSignal;
+use crate::machine::Machine;
+use crate::network::forwarded::{self, ForwardOutcome};
+use crate::network::{PeerError, PeerRpc};
+use crate::route::{Counters, Jitter, LeaderLocator, RetryBudget};
+use crate::runtime::Runtime;
+use crate::stored::to_msgpack_named;
+use crate::tuning::Tuning;
+use crate::types::Blob;
+
+/// A proposer's timeout as a multiple of the timeout for one entry. If a leader is lost with the proposal, there is
+/// time to try the next one.
+const TRIES: u32 = 2;
+
+/// Maximum number of concurrent requests to the leader: one being written, and the next so that the leader never waits.
+/// More would only make the batches smaller.
+const IN_FLIGHT: usize = 2;
+
+/// A committed proposal: its index, its responses, and whether another server committed it.
+pub(crate) type Committed<A> = (u64, Vec<A>, bool);
+
+/// Proposes locally or through the leader. Implements [`RaftNode::propose`](crate::RaftNode::propose).
+pub(crate) struct Proposer<M: Machine> {
+    pub locator: LeaderLocator,
+    /// The batcher's queue.
+    pub local_queue: mpsc::Sender<Proposal<M::Response>>,
+    /// The forwarder's queue.
+    pub forward_queue: mpsc::Sender<Proposal<M::Response>>,
+    pub tuning: Arc<Tuning>,
+    pub fatal: FatalSignal,
+    pub jitter: Arc<Jitter>,
+    pub counters: Arc<Counters>,
+}
+
+impl<M: Machine> Proposer<M> {
+    fn stopped(&self) -> ProposeError {
+        self.fatal.get().map_or(ProposeError::Stopped, ProposeError::Fatal)
+    }
+
+    /// Proposes on this server only, without retries.
+    pub(crate) async fn propose_local(&self, commands: Vec<Blob>) -> Outcome<M::Response> {
+        self.send(&self.local_queue, commands).await
+    }
+
+    async fn send(&self, queue: &mpsc::Sender<Proposal<M::Response>>, commands: Vec<Blob>) -> Outcome<M::Response> {
+        let (reply, answer) = oneshot::channel();
+        queue.try_send(Proposal { commands, reply }).map_err(|e| match e {
+            mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
+            mpsc::error::TrySendError::Closed(_) => self.stopped(),
+        })?;
+        answer.await.unwrap_or_else(|_| Err(self.stopped()))
+    }
+
+    /// Proposes through the current leader, retrying until the timeout as long as that is safe.
+    pub(crate) async fn propose(&self, commands: Vec<Blob>, retry_safe: bool) -> Result<Committed<M::Response>, ProposeError> {
+        let mut budget = RetryBudget::new(&self.tuning, self.tuning.request_timeout * TRIES);
+        let mut unknown = None;
+        loop {
+            if self.local_queue.is_closed() || self.fatal.get().is_some() {
+                return Err(unknown.unwrap_or_else(|| self.stopped()));
+            }
+            let leader = self.locator.leader();
+            let queue = match leader {
+                None => None,
+                Some(id) if id == self.locator.id => Some(&self.local_queue),
+                Some(_) => Some(&self.forward_queue),
+            };
+            let outcome = match queue {
+                None => Err(ProposeError::NoLeader { leader: None }),
+                Some(queue) => {
+                    let sent = self.send(queue, commands.clone());
+                    Runtime::timeout(budget.remaining(), sent).await.unwrap_or(Err(ProposeError::Timeout))
+                }
+            };
+            let error = match outcome {
+                Ok((index, answers)) => return Ok((index, answers, leader != Some(self.locator.id))),
+                Err(error) => error,
+            };
+            match error {
+                ProposeError::NoLeader { .. } => {}
+                ProposeError::Timeout | ProposeError::Unknown if retry_safe => unknown = Some(error.clone()),
+                _ => return Err(error),
+            }
+            if !budget.backoff(&self.locator, &self.jitter, leader).await {
+                // An earlier attempt may have been accepted, whatever the last one returned.
+                return Err(unknown.unwrap_or(error));
+            }
+            Counters::add(&self.counters.retries, 1);
+        }
+    }
+
+    /// Handles proposals forwarded by another server. They are never forwarded again.
+    pub(crate) async fn serve(&self, from: u64, body: &[u8]) -> Result<Bytes, PeerError> {
+        let groups = forwarded::decode_propose(self.locator.id, from, body)?;
+        check_bounds(&groups).map_err(PeerError::Refused)?;
+        if !self.locator.is_leader() {
+            let leader = self.locator.leader();
+            return Ok(forwarded::encode_outcomes(groups.iter().map(|_| ForwardOutcome::NotLeader { leader }).collect()));
+        }
+        Counters::add(&self.counters.taken, groups.len());
+        // Queue all groups before awaiting any, so that they share an entry.
+        let waiting: Vec<_> = groups.into_iter().map(|commands| self.enqueue(commands)).collect();
+        let mut taken = Vec::with_capacity(waiting.len());
+        for group in waiting {
+            taken.push(match group {
+                Err(refused) => refused,
+                Ok(answer) => self.encode_outcome(answer.await.unwrap_or_else(|_| Err(self.stopped()))),
+            });
+        }
+        Ok(forwarded::encode_outcomes(taken))
+    }
+
+    /// Queues one group of commands, or returns the reason for rejecting it.
+    fn enqueue(&self, commands: Vec<Blob>) -> Result<oneshot::Receiver<Outcome<M::Response>>, ForwardOutcome> {
+        // A command in the log that this binary cannot decode would stop every server.
+        for command in &commands {
+            if let Err(e) = M::decode_command(&command.0) {
+                return Err(ForwardOutcome::Refused(format!("the command does not decode here: {e}")));
+            }
+        }
+        let (reply, answer) = oneshot::channel();
+        match self.local_queue.try_send(Proposal { commands, reply }) {
+            Ok(()) => Ok(answer),
+            Err(mpsc::error::TrySendError::Full(_)) => Err(ForwardOutcome::Overloaded),
+            Err(mpsc::error::TrySendError::Closed(_)) => Err(ForwardOutcome::NotLeader { leader: None }),
+        }
+    }
+
+    fn encode_outcome(&self, outcome: Outcome<M::Response>) -> ForwardOutcome {
+        match outcome {
+            Ok((index, answers)) => {
+                let answers: Result<Vec<Blob>, _> =
+                    answers.iter().map(|a| to_msgpack_named(a).map(|b| Blob(Bytes::copy_from_slice(&b)))).collect();
+                match answers {
+                    Ok(answers) => ForwardOutcome::Done { index, answers },
+                    Err(e) => {
+                        tracing::error!(index, error = %e, "the answer to a forwarded proposal does not encode");
+                        ForwardOutcome::Unknown
+                    }
+                }
+            }
+            Err(ProposeError::NoLeader { leader }) => ForwardOutcome::NotLeader { leader },
+            Err(ProposeError::Overloaded) => ForwardOutcome::Overloaded,
+            Err(_) => ForwardOutcome::Unknown,
+        }
+    }
+}
+
+fn check_bounds(groups: &[Vec<Blob>]) -> Result<(), String> {
+    let commands: usize = groups.iter().map(Vec::len).sum();
+    let bytes: usize = groups.iter().flatten().map(|c| c.0.len()).sum();
+    if commands > MAX_BATCH_COMMANDS || bytes > MAX_BATCH_BYTES {
+        return Err(format!(
+            "{commands} commands and {bytes} bytes are more than the {MAX_BATCH_COMMANDS} and {MAX_BATCH_BYTES} of one request"
+        ));
+    }
+    match groups.iter().any(Vec::is_empty) {
+        true => Err("a proposal without commands".to_owned()),
+        false => Ok(()),
+    }
+}
+
+/// The task that forwards queued proposals to the leader.
+pub(crate) struct Forwarder<M: Machine> {
+    pub client: ForwardClient,
+    pub queue: mpsc::Receiver<Proposal<M::Response>>,
+    pub stop: watch::Receiver<bool>,
+}
+
+impl<M: Machine> Forwarder<M> {
+    pub(crate) async fn run(mut self) {
+        let mut stop = self.stop.clone();
+        // Proposals still queued at shutdown are dropped, and their proposers get a stopped error.
+        tokio::select! {
+            biased;
+            _ = stop.wait_for(|s| *s) => {}
+            () = self.forward_loop() => {}
+        }
+    }
+
+    async fn forward_loop(&mut self) {
+        let mut waiting: VecDeque<Proposal<M::Response>> = VecDeque::new();
+        let mut taken = Vec::with_capacity(MAX_BATCH_COMMANDS);
+        let mut in_flight = FuturesUnordered::new();
+        loop {
+            // Skip proposals whose proposer has given up.
+            waiting.retain(|p| !p.reply.is_closed());
+            if !waiting.is_empty() && in_flight.len() < IN_FLIGHT {
+                in_flight.push(self.client.forward_batch::<M>(batcher::next_batch(&mut waiting)));
+                continue;
+            }
+            tokio::select! {
+                biased;
+                Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
+                n = self.queue.recv_many(&mut taken, MAX_BATCH_COMMANDS), if waiting.is_empty() => {
+                    if n == 0 {
+                        return;
+                    }
+                    waiting.extend(taken.drain(..));
+                }
+            }
+        }
+    }
+}
+
+/// Sends batches of proposals to the leader.
+pub(crate) struct ForwardClient {
+    locator: LeaderLocator,
+    tuning: Arc<Tuning>,
+    counters: Arc<Counters>,
+    /// The leader named by the last contacted server, used for the next request only. 0 means none.
+    hint: AtomicU64,
+}
+
+impl ForwardClient {
+    pub(crate) fn new(compass: LeaderLocator, tuning: Arc<Tuning>, counters: Arc<Counters>) -> Self {
+        Self { locator: compass, tuning, counters, hint: AtomicU64::new(0) }
+    }
+
+    /// Sends one batch to the leader and gives each proposer its outcome.
+    async fn forward_batch<M: Machine>(&self, batch: Vec<Proposal<M::Response>>) {
+        let known = self.locator.leader();
+        let hint = Some(self.hint.swap(0, Ordering::Relaxed)).filter(|id| *id != 0);
+        let Some(peer) = hint.or(known).and_then(|id| self.locator.peer(id)) else {
+            return batcher::fail_all(batch, &ProposeError::NoLeader { leader: known });
+        };
+        Counters::add(&self.counters.forwards, 1);
+        Counters::add(&self.counters.forwarded, batch.len());
+        let body = forwarded::encode_propose(peer.id, batch.iter().map(|p| p.commands.clone()).collect());
+        let (asked, grace) = (peer.id, grace(&self.tuning));
+        let answer = self.locator.call(peer, PeerRpc::Propose, body, self.tuning.request_timeout, grace).await;
+        let error = match answer {
+            Ok(body) => match forwarded::decode_outcomes(&body).filter(|groups| groups.len() == batch.len()) {
+                Some(groups) => {
+                    for (proposal, taken) in batch.into_iter().zip(groups) {
+                        // Heartbeats still point to the wrong server, so try the one that it names, once.
+                        if let ForwardOutcome::NotLeader { leader: Some(leader) } = &taken
+                            && ![asked, self.locator.id].contains(leader)
+                            && known == Some(asked)
+                        {
+                            self.hint.store(*leader, Ordering::Relaxed);
+                        }
+                        let outcome = decode_outcome::<M>(taken, proposal.commands.len());
+                        let _ = proposal.reply.send(outcome); // the proposer may have gone away
+                    }
+                    return;
+                }
+                None => {
+                    tracing::warn!(peer = asked, "the answer to forwarded proposals is not one");
+                    ProposeError::Unknown
+                }
+            },
+            Err(PeerError::NotSent(_)) => ProposeError::NoLeader { leader: known },
+            Err(PeerError::Timeout) => ProposeError::Timeout,
+            // A refusal is ambiguous too, because it may only mean that the response could not be sent.
+            Err(PeerError::Unreachable(_) | PeerError::Stopped(_) | PeerError::Refused(_)) => ProposeError::Unknown,
+        };
+        tracing::debug!(peer = asked, %error, "proposals were not forwarded");
+        batcher::fail_all(batch, &error);
+    }
+}
+
+/// How long to keep waiting after a leader change, because responses for entries that the old leader committed may be
+/// in flight.
+pub(crate) fn grace(tuning: &Tuning) -> Duration {
+    tuning.heartbeat / 2
+}
+
+fn decode_outcome<M: Machine>(taken: ForwardOutcome, expected: usize) -> Outcome<M::Response> {
+    match taken {
+        ForwardOutcome::Done { index, answers } => {
+            let wrong = |reason: String| ProposeError::Answer { index, reason };
+            if answers.len() != expected {
+                return Err(wrong(format!("{} answers to {expected} commands", answers.len())));
+            }
+            let answers = answers.iter().map(|a| M::decode_response(&a.0)).collect::<Result<_, _>>();
+            answers.map(|answers| (index, answers)).map_err(|e| wrong(e.to_string()))
+        }
+        ForwardOutcome::NotLeader { leader } => Err(ProposeError::NoLeader { leader }),
+        ForwardOutcome::Overloaded => Err(ProposeError::Overloaded),
+        ForwardOutcome::Refused(reason) => Err(ProposeError::Refused(reason)),
+        ForwardOutcome::Unknown => Err(ProposeError::Unknown),
+    }
+}

@@ -1,0 +1,189 @@
+//! Incremental compaction of the log file. redb reuses the pages of purged entries, but never shrinks its file.
+//!
+//! ```text
+//! raft.redb --entries, a few at a time, between groups of writes--> raft.redb.compact
+//!     last step: remaining entries, vote and marks, flush --> rename over raft.redb --> the old file is gone
+//! ```
+//! Until the rename, writes go only to the old file and are acknowledged from it. A crash at any point therefore leaves
+//! a complete log: the old file, or after the rename its identical replacement. redb's own `compact` moves everything
+//! at once and would block all writes.
+
+use optimus_common::disk::Disk;
+use optimus_host::failpoint;
+use redb::{Database, ReadableDatabase, ReadableTable};
+
+use super::tables::{self, COMPACTING, FILE, LOG, META};
+use crate::error::StoreError;
+use crate::record::{self, Damage, Kind};
+
+/// Smaller files are not compacted.
+pub(crate) const MIN_FILE_SIZE: u64 = 32 << 20;
+/// A file is compacted when it is this many times larger than its entries. redb rounds large values up to twice their
+/// size, so a ratio near 2 could never be reached.
+const RATIO: u64 = 3;
+/// Bytes copied per step. A write waits for at most one step.
+const STEP_BYTES: usize = 512 << 10;
+
+/// Decides when to compact, and holds the compaction in progress.
+#[derive(Debug, Default)]
+pub(crate) struct Compactor {
+    running: Option<Compaction>,
+    /// Whether entries were deleted since the last check.
+    consider: bool,
+    /// Do not compact until the file reaches this size, because an earlier attempt ran out of space or freed little.
+    not_below: u64,
+    /// Extra bytes to copy on top of [`STEP_BYTES`], so that compaction outpaces a growing log.
+    grown: usize,
+    /// Set by tests to compact regardless of size, in steps of this many bytes.
+    forced: Option<usize>,
+}
+
+/// A compaction in progress and its new file.
+#[derive(Debug)]
+struct Compaction {
+    db: Database,
+    /// Entries in `first..next` have been copied.
+    first: u64,
+    next: u64,
+    /// Entries from this index on were truncated after they had been copied.
+    cut: Option<u64>,
+}
+
+/// The result of a compaction step.
+pub(crate) enum StepOutcome {
+    /// There is nothing to do.
+    Idle,
+    More,
+    /// The new file has replaced the old one and is to be used from now on.
+    Replaced(Database),
+}
+
+impl Compactor {
+    pub(crate) fn new(forced: Option<usize>) -> Self {
+        Self { consider: true, forced, ..Self::default() }
+    }
+
+    /// Records that purged entries were deleted.
+    pub(crate) fn deleted(&mut self) {
+        self.consider = true;
+    }
+
+    /// Records that `bytes` of entries were appended.
+    pub(crate) fn appended(&mut self, bytes: usize) {
+        self.grown = self.grown.saturating_add(bytes.saturating_mul(2));
+    }
+
+    /// Records that the entries from `from` on were truncated.
+    pub(crate) fn truncated(&mut self, from: u64) {
+        if let Some(running) = self.running.as_mut().filter(|r| from < r.next) {
+            running.next = from;
+            running.cut = Some(running.cut.map_or(from, |c| c.min(from)));
+        }
+    }
+
+    /// Starts or continues a compaction. `live` is the size of all entries in the file, and `purged` is the last purged
+    /// index.
+    ///
+    /// # Errors
+    /// Returns disk errors. A full disk is not an error: the compaction is abandoned and the old file remains valid.
+    pub(crate) fn step(&mut self, disk: &dyn Disk, old: &Database, live: u64, purged: Option<u64>) -> Result<StepOutcome, StoreError> {
+        if self.running.is_none() && !std::mem::take(&mut self.consider) {
+            return Ok(StepOutcome::Idle);
+        }
+        let stepped = self.copy(disk, old, live, purged);
+        match stepped {
+            Err(StoreError::Full { .. }) => {
+                tracing::warn!(file = FILE, "no space left to compact the log, it stays as large as it is");
+                self.not_below = file_size(disk)?.saturating_mul(5) / 4;
+                self.running = None;
+                // The new file may be using space that is needed elsewhere.
+                tables::remove_if_exists(disk, COMPACTING)?;
+                Ok(StepOutcome::Idle)
+            }
+            stepped => stepped,
+        }
+    }
+
+    fn copy(&mut self, disk: &dyn Disk, old: &Database, live: u64, purged: Option<u64>) -> Result<StepOutcome, StoreError> {
+        let running = match &mut self.running {
+            Some(running) => running,
+            none => {
+                let size = file_size(disk)?;
+                if self.forced.is_none() && (size < MIN_FILE_SIZE.max(self.not_below) || size / RATIO < live) {
+                    return Ok(StepOutcome::Idle);
+                }
+                tracing::info!(file = FILE, size, live, "compacting the log");
+                tables::remove_if_exists(disk, COMPACTING)?;
+                self.grown = 0;
+                none.insert(Compaction { db: tables::open_database(disk, COMPACTING)?, first: 0, next: 0, cut: None })
+            }
+        };
+        let budget = self.forced.unwrap_or(STEP_BYTES).saturating_add(std::mem::take(&mut self.grown));
+        if !running.copy(old, purged, budget)? {
+            return Ok(StepOutcome::More);
+        }
+        failpoint::hit("compact.before_rename");
+        disk.rename(COMPACTING, FILE).map_err(|e| StoreError::io("rename", COMPACTING, e))?;
+        failpoint::hit("compact.after_rename");
+        disk.sync_dir().map_err(|e| StoreError::io("flush the directory of", FILE, e))?;
+        failpoint::hit("compact.durable");
+        let size = file_size(disk)?;
+        tracing::info!(file = FILE, size, live, "the log is compacted");
+        self.not_below = size.saturating_mul(2);
+        Ok(self.running.take().map_or(StepOutcome::Idle, |r| StepOutcome::Replaced(r.db)))
+    }
+}
+
+fn file_size(disk: &dyn Disk) -> Result<u64, StoreError> {
+    disk.open(FILE).and_then(|f| f.len()).map_err(|e| StoreError::io("measure", FILE, e))
+}
+
+impl Compaction {
+    /// Durably copies about `budget` bytes of entries. Returns whether the new file is now complete.
+    fn copy(&mut self, old: &Database, purged: Option<u64>, budget: usize) -> Result<bool, StoreError> {
+        let from = |e: redb::Error| StoreError::redb("read", FILE, e);
+        let to = |e: redb::Error| StoreError::redb("write", COMPACTING, e);
+        let read = old.begin_read().map_err(|e| from(e.into()))?;
+        let (log, meta) = (read.open_table(LOG).map_err(|e| from(e.into()))?, read.open_table(META).map_err(|e| from(e.into()))?);
+        let write = self.db.begin_write().map_err(|e| to(e.into()))?;
+        let mut next = self.next.max(purged.map_or(0, |p| p + 1));
+        let mut whole = true;
+        {
+            let mut copy = write.open_table(LOG).map_err(|e| to(e.into()))?;
+            if let Some(cut) = self.cut {
+                copy.retain_in(cut.., |_, _| false).map_err(|e| to(e.into()))?;
+            }
+            // Remove entries that were purged after they had been copied.
+            if let Some(purged) = purged.filter(|p| *p >= self.first) {
+                copy.retain_in(..=purged, |_, _| false).map_err(|e| to(e.into()))?;
+            }
+            let mut bytes = 0;
+            for item in log.range(next..).map_err(|e| from(e.into()))? {
+                if bytes >= budget {
+                    whole = false;
+                    break;
+                }
+                let (key, value) = item.map_err(|e| from(e.into()))?;
+                let (index, value) = (key.value(), value.value());
+                record::open(Kind::Entry, index, value).map_err(|d| StoreError::damaged(FILE, "log", index, d))?;
+                if next > 0 && index != next && copy.last().map_err(|e| to(e.into()))?.is_some() {
+                    let hole = Damage::Content(format!("the log has a hole, expected entry {next}"));
+                    return Err(StoreError::damaged(FILE, "log", index, hole));
+                }
+                copy.insert(index, value).map_err(|e| to(e.into()))?;
+                bytes += value.len();
+                next = index + 1;
+            }
+            let mut marks = write.open_table(META).map_err(|e| to(e.into()))?;
+            if whole {
+                for item in meta.iter().map_err(|e| from(e.into()))? {
+                    let (key, value) = item.map_err(|e| from(e.into()))?;
+                    marks.insert(key.value(), value.value()).map_err(|e| to(e.into()))?;
+                }
+            }
+        }
+        write.commit().map_err(|e| StoreError::redb("flush", COMPACTING, e))?;
+        (self.first, self.next, self.cut) = (self.first.max(purged.map_or(0, |p| p + 1)), next, None);
+        Ok(whole)
+    }
+}

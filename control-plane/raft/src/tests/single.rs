@@ -1,0 +1,475 @@
+//! Tests of a single server: bootstrap, proposals, restarts, shutdown and failures.
+
+use std::time::Instant;
+
+use optimus_common::disk::Disk;
+use optimus_common::disk::sim::{Crash, MemDisk};
+use optimus_host::disk::HostDisk;
+use tokio::task::JoinSet;
+
+use super::*;
+use crate::fatal::FatalSignal;
+use crate::snapshots::SnapshotStore;
+use crate::state_machine::StateMachine;
+use crate::{IoMode, MAX_BATCH_COMMANDS, NoPeers, ProposeError, Role, SalvageError, StartError, salvage};
+
+async fn start_single(disk: impl Disk) -> (Node, PublishedKv) {
+    start(1, disk, Tuning::default(), Arc::new(NoPeers)).await.unwrap()
+}
+
+#[tokio::test]
+async fn single_server_bootstraps_and_leads_immediately_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, seen) = start_single(HostDisk::open(dir.path()).unwrap()).await;
+    node.initialize_single("here:1").await.unwrap();
+    node.initialize_single("here:1").await.unwrap();
+    eventually("leads", || *node.is_leader().borrow()).await;
+    assert_eq!(node.propose(set("a", 1)).await.unwrap().1, Answer { before: None, after: 1 });
+    let (index, answers) = node.propose_many(vec![add("a", 2), add("a", 3)]).await.unwrap();
+    assert_eq!(answers, [Answer { before: Some(1), after: 3 }, Answer { before: Some(3), after: 6 }]);
+    assert_eq!(node.linearizable().await.unwrap(), index);
+    let before = seen.lock().unwrap().clone();
+    assert_eq!(before.0, index);
+    node.shutdown().await;
+    node.shutdown().await;
+    assert_eq!(node.propose(set("b", 1)).await, Err(ProposeError::Stopped));
+
+    // The timers are so long that leadership cannot come from an election timeout.
+    let slow = Tuning {
+        heartbeat: Duration::from_secs(60),
+        election_min: Duration::from_secs(120),
+        election_max: Duration::from_secs(240),
+        ..Tuning::default()
+    };
+    let started = Instant::now();
+    let (node, seen) = start(1, HostDisk::open(dir.path()).unwrap(), slow, Arc::new(NoPeers)).await.unwrap();
+    let opened = started.elapsed();
+    eventually("leads", || *node.is_leader().borrow()).await;
+    println!("start {opened:?}, leader after {:?}", started.elapsed());
+    node.linearizable().await.unwrap();
+    let after = seen.lock().unwrap().1.clone();
+    assert_eq!(after, before.1, "a replay gives the same state");
+    let status = node.status();
+    assert_eq!((status.role, status.leader, status.voters, status.fatal), (Role::Leader, Some(1), vec![1], None));
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_server_without_a_cluster_refuses_and_names_no_leader() {
+    let (node, _) = start_single(MemDisk::new()).await;
+    assert_eq!(node.propose(set("a", 1)).await, Err(ProposeError::NoLeader { leader: None }));
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn sole_voter_knows_its_state_is_up_to_date() {
+    let disk = MemDisk::new();
+    let (node, seen) = start_single(disk.clone()).await;
+    assert!(!node.is_up_to_date(), "it has no cluster");
+    node.initialize_single("here:1").await.unwrap();
+    eventually("knows it", || node.is_up_to_date()).await;
+    for _ in 0..20 {
+        let (index, _) = node.propose(add("n", 1)).await.unwrap();
+        assert!(node.is_up_to_date() && seen.lock().unwrap().0 >= index);
+    }
+    // After a power cut, the disk has no commit mark for the last write.
+    disk.crash(Crash::LoseAll);
+    node.shutdown().await;
+    assert!(!node.is_up_to_date(), "it has stopped");
+
+    let (node, seen) = start_single(disk).await;
+    eventually("knows it again", || node.is_up_to_date()).await;
+    assert_eq!(seen.lock().unwrap().1.values["n"], 20, "not before the whole log is applied once more");
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn many_proposers_share_entries_and_each_gets_its_own_answer() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, seen) = start_single(HostDisk::open(dir.path()).unwrap()).await;
+    node.initialize_single("here:1").await.unwrap();
+    eventually("leads", || *node.is_leader().borrow()).await;
+    let started = Instant::now();
+    let mut tasks = JoinSet::new();
+    for client in 0..64u64 {
+        let node = node.clone();
+        tasks.spawn(async move {
+            for n in 0..20u64 {
+                let (_, answer) = node.propose(add(&format!("c{client}"), n + 1)).await.unwrap();
+                let before = (n > 0).then(|| n * (n + 1) / 2);
+                assert_eq!(answer, Answer { before, after: (n + 1) * (n + 2) / 2 });
+            }
+        });
+    }
+    while let Some(done) = tasks.join_next().await {
+        done.unwrap();
+    }
+    let took = started.elapsed();
+    let state = seen.lock().unwrap().1.clone();
+    println!("1280 durable commands of 64 proposers in {took:?}, {} entries", node.status().last_log.unwrap());
+    assert_eq!(state.history.len(), 64 * 20);
+    assert!((0..64).all(|c| state.values[&format!("c{c}")] == 210));
+    let entries = node.status().last_log.unwrap();
+    assert!(entries < 64 * 20 / 2, "1280 commands took {entries} entries");
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_full_queue_and_a_too_large_proposal_are_refused() {
+    let tuning = Tuning { queue: 2, ..Tuning::default() };
+    let (node, _) = start(1, MemDisk::new(), tuning, Arc::new(NoPeers)).await.unwrap();
+    node.initialize_single("here:1").await.unwrap();
+    eventually("leads", || *node.is_leader().borrow()).await;
+    let refused = node.propose_many(vec![set("a", 1); MAX_BATCH_COMMANDS + 1]).await;
+    assert!(matches!(refused, Err(ProposeError::TooLarge { commands: 513, .. })), "{refused:?}");
+    let refused = node.propose(set(&"x".repeat(2 << 20), 1)).await;
+    assert!(matches!(refused, Err(ProposeError::TooLarge { commands: 1, .. })), "{refused:?}");
+    assert_eq!(node.propose_many(Vec::new()).await.unwrap().1, []);
+
+    // On a single thread, nothing drains the queue until all have proposed: two fit, and the rest are refused
+    // immediately.
+    let (a, b) = (set("a", 1), set("b", 1));
+    let all = futures_util::future::join_all((0..10).map(|n| node.propose(if n % 2 == 0 { a.clone() } else { b.clone() }))).await;
+    assert_eq!(all.iter().filter(|r| r.is_ok()).count(), 2);
+    assert_eq!(all.iter().filter(|r| **r == Err(ProposeError::Overloaded)).count(), 8);
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn snapshots_purge_the_log_and_a_restart_begins_with_them() {
+    let tuning = Tuning { snapshot_every: 50, keep_logs: 10, ..Tuning::default() };
+    for io in [IoMode::Threads, IoMode::Inline] {
+        let disk = MemDisk::new();
+        let tuning = Tuning { io, ..tuning.clone() };
+        let (node, seen) = start(1, disk.clone(), tuning.clone(), Arc::new(NoPeers)).await.unwrap();
+        node.initialize_single("here:1").await.unwrap();
+        eventually("leads", || *node.is_leader().borrow()).await;
+        for n in 0..200 {
+            node.propose(add("n", n)).await.unwrap();
+        }
+        eventually("purges", || node.status().purged.is_some_and(|p| p > 100)).await;
+        let before = seen.lock().unwrap().1.clone();
+        drop(node);
+        disk.crash(Crash::LoseAll);
+        let (node, seen) = start(1, disk, tuning, Arc::new(NoPeers)).await.unwrap();
+        assert!(seen.lock().unwrap().0 > 100, "restored from a snapshot before the log is read");
+        eventually("leads", || *node.is_leader().borrow()).await;
+        node.linearizable().await.unwrap();
+        assert_eq!(seen.lock().unwrap().1, before);
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test]
+async fn a_failed_flush_ends_the_node_with_its_reason() {
+    let disk = MemDisk::new();
+    let (node, _) = start_single(disk.clone()).await;
+    node.initialize_single("here:1").await.unwrap();
+    eventually("leads", || *node.is_leader().borrow()).await;
+    node.propose(set("a", 1)).await.unwrap();
+    disk.fail_sync(1);
+    let failed = node.propose(set("a", 2)).await;
+    assert!(matches!(&failed, Err(ProposeError::Fatal(reason)) if reason.contains("simulated sync failure")), "{failed:?}");
+    assert!(soon(node.fatal()).await.contains("simulated sync failure"));
+    assert!(node.status().fatal.is_some());
+    eventually("stops leading", || !*node.is_leader().borrow()).await;
+    assert!(matches!(node.propose(set("a", 3)).await, Err(ProposeError::Fatal(_))));
+    node.shutdown().await;
+
+    disk.crash(Crash::LoseAll);
+    let (node, seen) = start_single(disk).await;
+    eventually("leads", || *node.is_leader().borrow()).await;
+    node.linearizable().await.unwrap();
+    assert_eq!(seen.lock().unwrap().1.values["a"], 1);
+    node.shutdown().await;
+}
+
+/// The state machine of an older release, which does not know `Add`.
+#[derive(Default)]
+struct OlderMachine;
+
+impl Machine for OlderMachine {
+    type Command = OlderCommand;
+    type Response = ();
+    fn apply(&mut self, _: u64, _: OlderCommand) {}
+    fn snapshot(&self) -> Capture {
+        Box::new(Vec::new)
+    }
+    fn restore(&mut self, _: &[u8]) -> Result<(), String> {
+        Ok(())
+    }
+    fn published(&mut self, _: u64) {}
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum OlderCommand {
+    Set { key: String, value: u64 },
+}
+
+#[tokio::test]
+async fn a_committed_command_that_does_not_decode_stops_the_server() {
+    let disk = MemDisk::new();
+    let (node, _) = start_single(disk.clone()).await;
+    node.initialize_single("here:1").await.unwrap();
+    eventually("leads", || *node.is_leader().borrow()).await;
+    node.propose(set("a", 1)).await.unwrap();
+    let (index, _) = node.propose(add("a", 1)).await.unwrap();
+    node.shutdown().await;
+
+    let config =
+        RaftConfig { node_id: 1, disk: Arc::new(disk), machine: OlderMachine, tuning: Tuning::default(), network: Arc::new(NoPeers) };
+    let reason = match RaftNode::start(config).await {
+        Err(StartError::Raft(reason)) => reason,
+        Err(other) => panic!("{other}"),
+        Ok(node) => {
+            let reason = soon(node.fatal()).await;
+            node.shutdown().await;
+            reason
+        }
+    };
+    assert!(reason.contains(&format!("log entry {index} does not decode")) && reason.contains("Add"), "{reason}");
+}
+
+#[tokio::test]
+async fn state_that_needs_a_newer_binary_stops_the_server_unpublished() {
+    let disk = MemDisk::new();
+    let (node, seen) = start_single(disk.clone()).await;
+    node.initialize_single("here:1").await.unwrap();
+    eventually("leads", || *node.is_leader().borrow()).await;
+    node.propose(set("a", 1)).await.unwrap();
+    let failed = soon(node.propose(set("newer", 1))).await;
+    assert!(matches!(&failed, Err(ProposeError::Fatal(reason)) if reason.contains("a later version")), "{failed:?}");
+    assert!(soon(node.fatal()).await.contains("a later version"));
+    assert!(!seen.lock().unwrap().1.values.contains_key("newer"));
+    node.shutdown().await;
+    assert!(matches!(salvage(Arc::new(disk), Kv::default()), Err(SalvageError::Outgrown(_))));
+}
+
+/// A state machine that panics in the operation named by `at`.
+struct PanickingMachine {
+    at: &'static str,
+}
+
+impl Machine for PanickingMachine {
+    type Command = String;
+    type Response = ();
+    fn apply(&mut self, _: u64, command: String) {
+        assert!(command != self.at, "cannot apply {command}");
+    }
+    fn snapshot(&self) -> Capture {
+        let fails = self.at == "snapshot";
+        Box::new(move || if fails { panic!("cannot write a snapshot") } else { Vec::new() })
+    }
+    fn restore(&mut self, _: &[u8]) -> Result<(), String> {
+        assert!(self.at != "restore", "cannot restore");
+        Ok(())
+    }
+    fn published(&mut self, _: u64) {}
+}
+
+/// openraft 0.9.25 leaves proposals hanging when the task of the state machine dies (upstream fix dd29c2e9).
+#[tokio::test]
+async fn a_panic_of_the_machine_ends_the_server_and_answers_every_proposal() {
+    for io in [IoMode::Threads, IoMode::Inline] {
+        for at in ["apply", "snapshot"] {
+            let disk = MemDisk::new();
+            let tuning = Tuning { io, request_timeout: Duration::from_secs(600), ..Tuning::default() };
+            let config = |at| RaftConfig {
+                node_id: 1,
+                disk: Arc::new(disk.clone()),
+                machine: PanickingMachine { at },
+                tuning: tuning.clone(),
+                network: Arc::new(NoPeers),
+            };
+            let node = RaftNode::start(config(at)).await.unwrap();
+            node.initialize_single("here:1").await.unwrap();
+            eventually("leads", || *node.is_leader().borrow()).await;
+            node.propose("fine".to_owned()).await.unwrap();
+            if at == "apply" {
+                let all = futures_util::future::join_all((0..3).map(|_| node.propose(at.to_owned())));
+                for answer in soon(all).await {
+                    assert!(matches!(&answer, Err(ProposeError::Fatal(r)) if r.contains("cannot apply apply")), "{answer:?}");
+                }
+            } else {
+                node.trigger_snapshot().await.unwrap();
+            }
+            let reason = soon(node.fatal()).await;
+            assert!(reason.contains("panicked") && reason.contains("cannot"), "{reason}");
+            assert!(matches!(soon(node.propose("later".to_owned())).await, Err(ProposeError::Fatal(_))));
+            soon(node.shutdown()).await;
+
+            // A binary without the bug can open the store again.
+            disk.crash(Crash::LoseAll);
+            let node = RaftNode::start(config("never")).await.unwrap();
+            eventually("leads", || *node.is_leader().borrow()).await;
+            node.propose("fine".to_owned()).await.unwrap();
+            node.trigger_snapshot().await.unwrap();
+            eventually("the snapshot is taken", || node.status().snapshot == node.status().applied).await;
+            node.shutdown().await;
+            let e = RaftNode::start(config("restore")).await.err().unwrap();
+            assert!(matches!(&e, StartError::Restore { reason, .. } if reason.contains("cannot restore")), "{e}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+async fn a_core_that_dies_or_hangs_ends_the_server() {
+    for hangs in [false, true] {
+        let tuning = Tuning { request_timeout: Duration::from_secs(600), ..Tuning::default() };
+        let (node, _) = start(1, MemDisk::new(), tuning, Arc::new(NoPeers)).await.unwrap();
+        node.initialize_single("here:1").await.unwrap();
+        eventually("leads", || *node.is_leader().borrow()).await;
+        let (release, held) = std::sync::mpsc::channel::<()>();
+        let (raft, held) = (node.raft().clone(), std::sync::Mutex::new(held));
+        let inside = tokio::spawn(async move {
+            let hang = move |_: &_| match hangs {
+                true => drop(held.lock().unwrap().recv()),
+                false => panic!("a bug in the core"),
+            };
+            raft.with_raft_state(hang).await
+        });
+        let (asked, proposer) = (tokio::sync::oneshot::channel::<()>(), node.clone());
+        let waiting = tokio::spawn(async move {
+            let _ = asked.0.send(());
+            proposer.propose(set("a", 1)).await
+        });
+        soon(asked.1).await.unwrap();
+        let reason = soon(node.fatal()).await;
+        let answer = soon(waiting).await.unwrap();
+        assert!(matches!(answer, Err(ProposeError::Fatal(_) | ProposeError::NoLeader { .. })), "{answer:?}");
+        let expected = if hangs { "has not answered for 5 s" } else { "a bug in the core|panicked|has ended" };
+        assert!(expected.split('|').any(|e| reason.contains(e)), "{reason}");
+        assert!(matches!(soon(node.propose(set("a", 1))).await, Err(ProposeError::Fatal(_))));
+        // Shutdown must finish while the core hangs, because no replacement starts until this process exits.
+        soon(node.shutdown()).await;
+        drop(release);
+        let _ = soon(inside).await;
+    }
+}
+
+/// Whether flushes are blocked.
+type FlushGate = Arc<(std::sync::Mutex<bool>, std::sync::Condvar)>;
+
+/// A disk whose snapshot flushes block while the gate is held.
+#[derive(Debug)]
+struct SlowDisk {
+    disk: MemDisk,
+    held: FlushGate,
+}
+
+#[derive(Debug)]
+struct SlowFile(Box<dyn optimus_common::disk::DiskFile>, FlushGate);
+
+impl optimus_common::disk::DiskFile for SlowFile {
+    fn len(&self) -> std::io::Result<u64> {
+        self.0.len()
+    }
+    fn read_at(&self, offset: u64, into: &mut [u8]) -> std::io::Result<()> {
+        self.0.read_at(offset, into)
+    }
+    fn write_at(&self, offset: u64, data: &[u8]) -> std::io::Result<()> {
+        self.0.write_at(offset, data)
+    }
+    fn set_len(&self, len: u64) -> std::io::Result<()> {
+        self.0.set_len(len)
+    }
+    fn sync_data(&self) -> std::io::Result<()> {
+        drop(self.1.1.wait_while(self.1.0.lock().unwrap(), |held| *held).unwrap());
+        self.0.sync_data()
+    }
+}
+
+impl Disk for SlowDisk {
+    fn open(&self, name: &str) -> std::io::Result<Box<dyn optimus_common::disk::DiskFile>> {
+        let file = self.disk.open(name)?;
+        // Only snapshots are slow. The log flushes normally.
+        Ok(if name.starts_with("snapshot") { Box::new(SlowFile(file, self.held.clone())) } else { file })
+    }
+    fn exists(&self, name: &str) -> std::io::Result<bool> {
+        self.disk.exists(name)
+    }
+    fn remove(&self, name: &str) -> std::io::Result<()> {
+        self.disk.remove(name)
+    }
+    fn rename(&self, from: &str, to: &str) -> std::io::Result<()> {
+        self.disk.rename(from, to)
+    }
+    fn list(&self) -> std::io::Result<Vec<String>> {
+        self.disk.list()
+    }
+    fn sync_dir(&self) -> std::io::Result<()> {
+        self.disk.sync_dir()
+    }
+}
+
+#[tokio::test]
+async fn writes_go_on_while_a_snapshot_is_written() {
+    let held: FlushGate = Arc::new((std::sync::Mutex::new(true), std::sync::Condvar::new()));
+    let disk = SlowDisk { disk: MemDisk::new(), held: held.clone() };
+    let tuning = Tuning { snapshot_every: 50, keep_logs: 5, ..Tuning::default() };
+    let (node, _) = start(1, disk, tuning, Arc::new(NoPeers)).await.unwrap();
+    node.initialize_single("here:1").await.unwrap();
+    eventually("leads", || *node.is_leader().borrow()).await;
+    for n in 0..200 {
+        soon(node.propose(add("n", n))).await.unwrap();
+    }
+    let status = node.status();
+    assert_eq!((status.snapshot, status.purged), (None, None), "the snapshot is not durable, so nothing is purged");
+    *held.0.lock().unwrap() = false;
+    held.1.notify_all();
+    eventually("purges", || node.status().purged.is_some_and(|p| p > 40)).await;
+    // The slow snapshot did not stop the snapshot policy (upstream d0e245a2), so later ones follow.
+    let first = node.status().snapshot;
+    for n in 0..120 {
+        soon(node.propose(add("n", n))).await.unwrap();
+    }
+    eventually("a later snapshot", || node.status().snapshot > first).await;
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_log_purged_beyond_its_snapshots_is_refused() {
+    let disk = MemDisk::new();
+    let tuning = Tuning { snapshot_every: 20, keep_logs: 1, ..Tuning::default() };
+    let (node, _) = start(1, disk.clone(), tuning, Arc::new(NoPeers)).await.unwrap();
+    node.initialize_single("here:1").await.unwrap();
+    eventually("leads", || *node.is_leader().borrow()).await;
+    for n in 0..30 {
+        node.propose(set("n", n)).await.unwrap();
+    }
+    eventually("purges", || node.status().purged.is_some()).await;
+    node.shutdown().await;
+    for name in disk.list().unwrap().iter().filter(|n| n.ends_with(".snap")) {
+        disk.remove(name).unwrap();
+    }
+    let Err(e) = start(1, disk, Tuning::default(), Arc::new(NoPeers)).await else { panic!("it started") };
+    assert!(matches!(e, StartError::SnapshotMissing { snapshot: 0, .. }), "{e}");
+}
+
+/// This must hold even with no later entry, whose apply would publish the state as a side effect.
+#[tokio::test]
+async fn a_restored_state_is_shown_to_readers() {
+    let disk = MemDisk::new();
+    let (node, seen) = start_single(disk.clone()).await;
+    node.initialize_single("here:1").await.unwrap();
+    eventually("leads", || *node.is_leader().borrow()).await;
+    node.propose(set("a", 1)).await.unwrap();
+    node.trigger_snapshot().await.unwrap();
+    eventually("the snapshot is taken", || node.status().snapshot == node.status().applied).await;
+    node.shutdown().await;
+    let expected = seen.lock().unwrap().clone();
+
+    let (snapshots, newest) = SnapshotStore::open(Arc::new(disk)).unwrap();
+    let (machine, applied) = (Kv::default(), tokio::sync::watch::Sender::new(0));
+    let (seen, index) = (machine.seen.clone(), applied.subscribe());
+    StateMachine::new(machine, newest, Arc::new(snapshots), applied, FatalSignal::new(), IoMode::Inline).unwrap();
+    assert_eq!(*seen.lock().unwrap(), expected);
+    assert_eq!(*index.borrow(), expected.0);
+}
+
+#[tokio::test]
+async fn timers_that_contradict_each_other_are_refused() {
+    let tuning = Tuning { heartbeat: Duration::from_millis(600), ..Tuning::default() };
+    let Err(e) = start(1, MemDisk::new(), tuning, Arc::new(NoPeers)).await else { panic!("it started") };
+    assert!(e.to_string().contains("`heartbeat` 600ms must be at most half"), "{e}");
+}

@@ -1,0 +1,103 @@
+//! Starts Raft, and creates or joins the cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use optimus_common::disk::Disk;
+use optimus_common::env::Env;
+use optimus_control_plane::cluster::peer_link::PeerLink;
+use optimus_control_plane::identity::joining;
+use optimus_control_plane::identity::record::IdentityRecord;
+use optimus_control_plane::store::Store;
+use optimus_control_plane::store::consensus::{CoreMachine, RaftConsensus};
+use optimus_host::disk::HostDisk;
+use optimus_raft::dedicated_runtime::DedicatedRuntime;
+use optimus_raft::{RaftConfig, RaftNode, Tuning};
+
+use crate::config::{ServerConfig, server_facts};
+use crate::error::{StartError, step};
+
+/// Timeout for a sole voter to become the leader after startup. Taking longer means that its disk is broken.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Raft id of the server that creates the cluster. Others get their ids when they join, and a restored server from its
+/// store.
+const BOOTSTRAP_SERVER_ID: u64 = 1;
+
+/// A started Raft node and the store on top of it.
+pub(crate) struct RunningConsensus {
+    pub raft: RaftNode<CoreMachine>,
+    pub store: Store,
+    /// This server's identity record, or `None` if it is about to create the cluster.
+    pub record: Option<IdentityRecord>,
+    /// Raft's transport, which is connected once the server has an identity.
+    pub peers: Arc<PeerLink>,
+    /// The runtime for consensus and QUIC.
+    pub runtime: DedicatedRuntime,
+}
+
+impl RunningConsensus {
+    /// Opens the log store and starts the node. A new server with a join token joins the cluster first.
+    pub async fn start(config: &ServerConfig, env: &Env) -> Result<Self, StartError> {
+        let record = load_record_or_join(config, env).await?;
+        let disk: Arc<dyn Disk> = Arc::new(HostDisk::open(config.data_dir.join("raft")).map_err(step("open the log store"))?);
+        let owner = optimus_raft::owner(&*disk).map_err(step("open the log store"))?;
+        // A restored or recovered store starts a new timeline, so an existing record belongs to the old one.
+        let record = record.filter(|r| owner.is_none_or(|id| id == r.server));
+        let (machine, consensus) = RaftConsensus::machine();
+        let peers = Arc::new(PeerLink::default());
+        let runtime = DedicatedRuntime::new("consensus").map_err(step("start the thread of consensus"))?;
+        let starting = RaftNode::start(RaftConfig {
+            node_id: owner.or(record.as_ref().map(|r| r.server)).unwrap_or(BOOTSTRAP_SERVER_ID),
+            disk,
+            machine,
+            tuning: Tuning::default(),
+            network: peers.clone(),
+        });
+        let raft = Box::pin(runtime.run(starting)).await.map_err(step("start consensus"))?;
+        let store = Store::new(Arc::new(consensus(raft.clone())), env.clone());
+        Ok(RunningConsensus { raft, store, record, peers, runtime })
+    }
+
+    /// Creates the cluster if there is none, and returns whether this server is its only voter. A sole voter waits
+    /// until it is the leader. A server with peers starts serving without waiting for a leader.
+    pub async fn initialize(&self, config: &ServerConfig) -> Result<bool, StartError> {
+        if self.record.is_none() {
+            self.raft.initialize_single(&config.agent_listen.to_string()).await.map_err(step("create the cluster"))?;
+        }
+        let sole_voter = self.raft.is_sole_voter().await;
+        if sole_voter {
+            wait_for_leadership(&self.raft).await?;
+        }
+        Ok(sole_voter)
+    }
+}
+
+async fn load_record_or_join(config: &ServerConfig, env: &Env) -> Result<Option<IdentityRecord>, StartError> {
+    let dir = &config.data_dir;
+    match (IdentityRecord::load(dir).map_err(step("read who this server is"))?, &config.join) {
+        (None, Some(token)) => {
+            Ok(Some(joining::join(token, &server_facts(config, None), dir, env).await.map_err(step("join the cluster"))?))
+        }
+        (record, _) => Ok(record),
+    }
+}
+
+/// Waits until this server is the leader. A sole voter is, as soon as its vote is durable.
+async fn wait_for_leadership(raft: &RaftNode<CoreMachine>) -> Result<(), StartError> {
+    let mut leading = raft.is_leader();
+    let wait = async {
+        while !*leading.borrow_and_update() {
+            if leading.changed().await.is_err() {
+                return Err("consensus ended");
+            }
+        }
+        Ok(())
+    };
+    match tokio::time::timeout(ELECTION_TIMEOUT, wait).await {
+        Ok(result) => result.map_err(step("become leader"))?,
+        Err(_) => return Err(step("become leader")("no vote was stored in time")),
+    }
+    // Everything committed earlier must be applied before anything reads the state.
+    raft.linearizable().await.map_err(step("become leader"))?;
+    Ok(())
+}

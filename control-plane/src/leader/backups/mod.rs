@@ -1,0 +1,200 @@
+//! The leader's backup task: starts queued runs and sends them to agents.
+//!
+//! [`optimus_core::backups`] makes the decisions. The current leader repeats the request for a run in progress. The
+//! agent identifies the run by its id, starts it only once and reports its progress.
+
+mod keys;
+mod requests;
+pub mod wal;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use optimus_common::backup::{BackupEvent, BackupRequest, BackupTaskOutput};
+use optimus_common::{DeploymentId, NodeId, RunId, WorkloadKey};
+use optimus_core::backups::{self, START_TIMEOUT};
+use optimus_core::state::{ApplyResult, BackupOutcome, BackupRun, BackupStep, Command, SecretScope};
+use tokio::task::{JoinError, JoinSet};
+
+pub use self::keys::{BackupKeys, RepositoryLocation};
+pub use self::requests::request_for_run;
+
+use super::driver::{LeaderTask, NextPass, Wake};
+use crate::agent_calls::{AgentCallError, AgentCalls};
+use crate::store::Store;
+
+/// Maximum and minimum time between passes. Every state change triggers a pass.
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Pause before retrying an agent that did not respond.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// Longest silence allowed from a working agent, which reports every second.
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Commits the backup decisions and runs one job for each run in progress.
+pub struct BackupRunTask {
+    agents: Arc<dyn AgentCalls>,
+    keys: BackupKeys,
+    jobs: JoinSet<TrackedRun>,
+    /// The runs that a job is following.
+    requested: BTreeSet<TrackedRun>,
+}
+
+impl BackupRunTask {
+    pub fn new(agents: Arc<dyn AgentCalls>, keys: BackupKeys) -> Self {
+        BackupRunTask { agents, keys, jobs: JoinSet::new(), requested: BTreeSet::new() }
+    }
+}
+
+impl LeaderTask for BackupRunTask {
+    const NAME: &'static str = "backups";
+    const WAKE: Wake = Wake::StateChange { coalesce: MIN_POLL_INTERVAL };
+    const PERIOD: Duration = MAX_POLL_INTERVAL;
+    type Job = TrackedRun;
+
+    fn is_active(&self, store: &Store) -> bool {
+        store.status().is_leader && !store.state().is_in_recovery_hold()
+    }
+
+    async fn pass(&mut self, store: &Store) -> NextPass {
+        let decision = backups::decide(&store.state(), store.env.clock.now(), &mut || DeploymentId(store.env.new_id()));
+        if let Err(error) = commit_steps(store, &self.keys, decision.steps).await {
+            tracing::warn!(error, "a step of a backup was not committed");
+        }
+        for (key, run) in decision.work {
+            if self.requested.insert((run.id, run.called_off)) {
+                self.jobs.spawn(drive_run(store.clone(), self.agents.clone(), self.keys.clone(), key, run));
+            }
+        }
+        NextPass::by_deadline(decision.wake_at, store.env.clock.now(), MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
+    }
+
+    fn reset(&mut self) {
+        if !self.requested.is_empty() {
+            self.jobs.abort_all(); // the agents keep working
+            self.requested.clear();
+        }
+    }
+
+    fn jobs(&mut self) -> Option<&mut JoinSet<Self::Job>> {
+        Some(&mut self.jobs)
+    }
+
+    async fn on_job_end(&mut self, store: &Store, ended: Result<Self::Job, JoinError>) {
+        match ended {
+            Ok(ended) => drop(self.requested.remove(&ended)),
+            Err(error) if error.is_panic() => {
+                tracing::error!(%error, "following a backup broke down");
+                self.requested.clear(); // the failed job is unknown, so request all again; agents ignore duplicates
+                store.env.clock.sleep(RETRY_INTERVAL).await;
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+/// Commits the steps. Creates the environment's backup key first if a new run needs it.
+async fn commit_steps(store: &Store, keys: &BackupKeys, steps: Vec<(WorkloadKey, BackupStep)>) -> Result<(), String> {
+    for (key, step) in steps {
+        let state = store.state();
+        let environment = SecretScope::for_workload(&key);
+        if matches!(step, BackupStep::Enter { .. }) && !state.backup_keys.contains_key(&environment) {
+            let command = keys.create_password(&state, environment, &*store.env.entropy)?;
+            store.propose_as_leader(command).await.map_err(|error| error.to_string())?;
+        }
+        store.propose_as_leader(Command::Backup { key, step }).await.map_err(|error| error.to_string())?;
+    }
+    Ok(())
+}
+
+/// A run's id, and whether the request to its agent is a cancellation.
+type TrackedRun = (RunId, bool);
+
+/// Requests the run from its agent until it ends, then commits the outcome.
+async fn drive_run(store: Store, agents: Arc<dyn AgentCalls>, keys: BackupKeys, key: WorkloadKey, run: Arc<BackupRun>) -> TrackedRun {
+    let clock = store.env.clock.clone();
+    let mut last_heard = clock.monotonic();
+    let outcome = loop {
+        let requested = clock.monotonic();
+        match request_run(&store, &*agents, &keys, &key, &run).await {
+            Ok(outcome) => break outcome,
+            Err(AgentCallError::Refused(why)) => break Err(why),
+            Err(error) if clock.monotonic().saturating_sub(last_heard) >= START_TIMEOUT.as_duration() => break Err(error.to_string()),
+            Err(error) => {
+                tracing::info!(workload = %key, run = run.number, %error, "the agent of a backup is asked again");
+                if clock.monotonic().saturating_sub(requested) > 2 * IDLE_TIMEOUT {
+                    last_heard = clock.monotonic(); // the agent was reporting until recently
+                }
+                clock.sleep(RETRY_INTERVAL).await;
+            }
+        }
+    };
+    if let Err(why) = &outcome
+        && !run.called_off
+    {
+        tracing::warn!(workload = %key, run = run.number, why, "a run of backups failed");
+    }
+    let start = run.stopped.then(|| DeploymentId(store.env.new_id()));
+    let end = Command::Backup { key: key.clone(), step: BackupStep::End { number: run.number, outcome, start } };
+    loop {
+        match store.propose_as_leader(end.clone()).await {
+            Ok(ApplyResult::Refused(refusal)) => {
+                tracing::error!(workload = %key, %refusal, "the end of a backup was refused");
+                break;
+            }
+            Ok(_) => break,
+            Err(_) if !store.status().is_leader => break, // the next leader gets the result from the agent
+            Err(_) => store.env.clock.sleep(RETRY_INTERVAL).await,
+        }
+    }
+    (run.id, run.called_off)
+}
+
+type Outcome = Result<BackupOutcome, String>;
+
+async fn request_run(
+    store: &Store,
+    agents: &dyn AgentCalls,
+    keys: &BackupKeys,
+    key: &WorkloadKey,
+    run: &BackupRun,
+) -> Result<Outcome, AgentCallError> {
+    let state = store.state();
+    let Some(node) = run.node else { return Ok(Err("it has no node".into())) };
+    let request = match request_for_run(&state, keys, key, run, node) {
+        Ok(request) => request,
+        Err(why) => return Ok(Err(why)),
+    };
+    let to = request.to.clone();
+    let last = wait_for_result(agents, node, request).await?;
+    if let Some(why) = &run.undo {
+        let and = match last {
+            BackupEvent::Done(BackupTaskOutput::Restored(done)) => done.place,
+            BackupEvent::Failed(failure) => failure.message,
+            _ => return Err(AgentCallError::TimedOut),
+        };
+        return Ok(Err(format!("the workload did not start on what was restored ({why}); {and}")));
+    }
+    match last {
+        BackupEvent::Done(_) if backups::was_started_during_backup(&state, &store.state(), key, run) => {
+            Ok(Err("somebody has started the workload, which had to rest for the backup".into()))
+        }
+        BackupEvent::Done(answer) => Ok(Ok(requests::outcome(&state, key, run, answer, node, to))),
+        BackupEvent::Failed(failure) => Ok(Err(failure.message)),
+        BackupEvent::Progress(_) | BackupEvent::Piece(_) => Err(AgentCallError::TimedOut),
+    }
+}
+
+/// Sends a backup request and waits for its final event.
+pub async fn wait_for_result(agents: &dyn AgentCalls, node: NodeId, request: BackupRequest) -> Result<BackupEvent, AgentCallError> {
+    let mut events = agents.backup(node, request).await?;
+    loop {
+        match tokio::time::timeout(IDLE_TIMEOUT, events.recv()).await {
+            Ok(Some(BackupEvent::Progress(_) | BackupEvent::Piece(_))) => {}
+            Ok(Some(last)) => return Ok(last),
+            Ok(None) => return Err(AgentCallError::NotConnected),
+            Err(_) => return Err(AgentCallError::TimedOut),
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! The leader's build task: assigns builds to nodes and follows their progress.
+//!
+//! [`optimus_core::builds`] makes the decisions. The current leader repeats the request for a build in progress. The
+//! agent identifies the build by its id, starts it only once and reports its progress.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use optimus_common::api::v1::BuildPhase;
+use optimus_common::build::{BuildFailure, BuildJob, BuildProduct, BuildRequest, BuildUpdate};
+use optimus_common::{BuildId, NodeId, Reason};
+use optimus_core::builds;
+use optimus_core::state::{ApplyResult, Build, BuildStep, Command};
+use tokio::task::{JoinError, JoinSet};
+
+use super::driver::{LeaderTask, NextPass, Wake};
+use crate::agent_calls::{AgentCallError, AgentCalls};
+use crate::store::Store;
+
+/// Maximum and minimum time between passes. Every state change triggers a pass.
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Pause before retrying an agent that did not respond.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Commits the build decisions and runs one job for each build in progress.
+pub struct BuildTask {
+    agents: Arc<dyn AgentCalls>,
+    jobs: JoinSet<(BuildId, NodeId)>,
+    /// The builds that a job is following.
+    requested: BTreeSet<(BuildId, NodeId)>,
+}
+
+impl BuildTask {
+    pub fn new(agents: Arc<dyn AgentCalls>) -> Self {
+        BuildTask { agents, jobs: JoinSet::new(), requested: BTreeSet::new() }
+    }
+}
+
+impl LeaderTask for BuildTask {
+    const NAME: &'static str = "builds";
+    const WAKE: Wake = Wake::StateChange { coalesce: MIN_POLL_INTERVAL };
+    const PERIOD: Duration = MAX_POLL_INTERVAL;
+    type Job = (BuildId, NodeId);
+
+    async fn pass(&mut self, store: &Store) -> NextPass {
+        let decision = builds::decide(&store.state(), store.env.clock.now());
+        for (id, step) in decision.steps {
+            if let Err(error) = store.propose_as_leader(Command::Build { id, step }).await {
+                tracing::warn!(build = %id, %error, "a step of a build was not committed");
+            }
+        }
+        for (node, build) in decision.work {
+            if self.requested.insert((build.id, node)) {
+                self.jobs.spawn(drive_build(store.clone(), self.agents.clone(), node, build));
+            }
+        }
+        NextPass::by_deadline(decision.wake_at, store.env.clock.now(), MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
+    }
+
+    fn reset(&mut self) {
+        if !self.requested.is_empty() {
+            self.jobs.abort_all(); // the agents keep building for a while, until the next leader takes over
+            self.requested.clear();
+        }
+    }
+
+    fn jobs(&mut self) -> Option<&mut JoinSet<Self::Job>> {
+        Some(&mut self.jobs)
+    }
+
+    async fn on_job_end(&mut self, store: &Store, ended: Result<Self::Job, JoinError>) {
+        match ended {
+            Ok(ended) => drop(self.requested.remove(&ended)),
+            Err(error) if error.is_panic() => {
+                tracing::error!(%error, "following a build broke down");
+                self.requested.clear(); // the failed job is unknown, so request all again; agents ignore duplicates
+                store.env.clock.sleep(RETRY_INTERVAL).await;
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+/// Follows a build until it ends or is no longer assigned to `node`, and commits everything the agent reports.
+async fn drive_build(store: Store, agents: Arc<dyn AgentCalls>, node: NodeId, build: Arc<Build>) -> (BuildId, NodeId) {
+    let id = build.id;
+    let mut applied = store.applied();
+    let gone = async {
+        let is_there = |row: &Arc<Build>| row.node == Some(node) && row.phase == BuildPhase::Working;
+        while store.state().builds.get(&id).is_some_and(is_there) {
+            if applied.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    };
+    tokio::select! {
+        () = gone => {
+            // An agent that misses this message stops automatically once no server requests the build.
+            let _ = agents.build(node, BuildRequest::Stop(id)).await;
+        }
+        () = request_until_done(&store, &*agents, node, &build) => {}
+    }
+    (id, node)
+}
+
+async fn request_until_done(store: &Store, agents: &dyn AgentCalls, node: NodeId, build: &Build) {
+    loop {
+        let step = match stream_updates(store, agents, node, build).await {
+            Ok(BuildUpdate::Done(BuildProduct { artifact, image })) => BuildStep::Succeed { node, artifact, image },
+            Ok(BuildUpdate::Failed(BuildFailure { why, last_lines })) => {
+                BuildStep::Fail { reason: Reason::BuildFailed { why, last_lines } }
+            }
+            Ok(BuildUpdate::Broken(why)) | Err(AgentCallError::Refused(why)) => BuildStep::Lose { node, why },
+            Ok(BuildUpdate::Step(_)) | Err(_) => {
+                store.env.clock.sleep(RETRY_INTERVAL).await;
+                continue;
+            }
+        };
+        match store.propose_as_leader(Command::Build { id: build.id, step }).await {
+            Ok(ApplyResult::Refused(refusal)) => tracing::info!(build = %build.id, %refusal, "the end of a build is told again"),
+            Ok(_) => return,
+            Err(error) => tracing::info!(build = %build.id, %error, "the end of a build is told again"),
+        }
+        store.env.clock.sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Requests the build and commits its progress. Returns the last update received before the stream ended.
+async fn stream_updates(store: &Store, agents: &dyn AgentCalls, node: NodeId, build: &Build) -> Result<BuildUpdate, AgentCallError> {
+    let Build { id, key, source, dir, plan, .. } = build;
+    let servers = store.state().servers.values().flat_map(|server| [server.address.clone(), server.api.clone()]).collect();
+    let order = BuildJob { id: *id, key: key.clone(), source: *source, dir: dir.clone(), plan: (**plan).clone(), servers };
+    let mut updates = agents.build(node, BuildRequest::Make(Box::new(order))).await?;
+    let mut last = BuildUpdate::Step(0);
+    while let Some(update) = updates.recv().await {
+        if let BuildUpdate::Step(step) = update
+            && step > 0
+        {
+            // Nothing depends on progress updates, so a failed commit is not retried.
+            if let Err(error) = store.propose_as_leader(Command::Build { id: *id, step: BuildStep::Reach { node, step } }).await {
+                tracing::debug!(build = %id, %error, "a step of a build was not noted");
+            }
+        }
+        last = update;
+    }
+    Ok(last)
+}

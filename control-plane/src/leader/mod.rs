@@ -1,0 +1,74 @@
+//! The work that only the leader does.
+//!
+//! Each task implements [`LeaderTask`], and the [`driver`] runs it on every server. To add a task, write its file and
+//! list it in [`loops`].
+
+pub mod backups;
+pub mod builds;
+pub mod ca_rotation;
+pub mod driver;
+mod exports;
+pub mod membership;
+mod prefetch;
+pub mod reconcile;
+pub mod webhooks;
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use optimus_raft::RaftNode;
+use tokio_util::sync::CancellationToken;
+
+use self::driver::LeaderTask;
+use crate::agent_calls::AgentCalls;
+use crate::breakers::Breakers;
+use crate::recovery::schedule::Schedule;
+use crate::store::Store;
+use crate::store::consensus::CoreMachine;
+
+/// The services that leader tasks use.
+#[derive(Clone)]
+pub struct LeaderDeps {
+    pub store: Store,
+    pub raft: RaftNode<CoreMachine>,
+    pub agents: Arc<dyn AgentCalls>,
+    pub backup_keys: backups::BackupKeys,
+    pub webhooks: webhooks::WebhookSender,
+    pub breakers: Arc<Breakers>,
+    /// Scheduled exports, if this server is configured to write them.
+    pub exports: Option<Schedule>,
+}
+
+/// A registered task, ready to run under the driver.
+#[derive(Clone)]
+pub struct LeaderLoop {
+    pub name: &'static str,
+    start: Arc<dyn Fn(CancellationToken) -> BoxFuture<'static, ()> + Send + Sync>,
+}
+
+/// Returns the loop of every leader task.
+pub fn loops(deps: &LeaderDeps) -> Vec<LeaderLoop> {
+    let mut loops = vec![
+        LeaderLoop::new(deps, |d| reconcile::ReconcileTask::new(d.store.clone(), Some(d.agents.clone()))),
+        LeaderLoop::new(deps, |d| builds::BuildTask::new(d.agents.clone())),
+        LeaderLoop::new(deps, |d| backups::BackupRunTask::new(d.agents.clone(), d.backup_keys.clone())),
+        LeaderLoop::new(deps, |d| backups::wal::WalTask::new(d.agents.clone(), d.backup_keys.clone())),
+        LeaderLoop::new(deps, |d| webhooks::WebhookTask::new(d.webhooks.clone(), d.breakers.clone())),
+        LeaderLoop::new(deps, |_| ca_rotation::CaRotationTask::default()),
+        LeaderLoop::new(deps, |d| membership::MembershipTask::new(d.raft.clone())),
+    ];
+    loops.extend(deps.exports.clone().map(|schedule| LeaderLoop::new(deps, move |_| exports::ExportTask(schedule.clone()))));
+    loops
+}
+
+impl LeaderLoop {
+    fn new<T: LeaderTask>(deps: &LeaderDeps, create: impl Fn(&LeaderDeps) -> T + Send + Sync + 'static) -> Self {
+        let deps = deps.clone();
+        LeaderLoop { name: T::NAME, start: Arc::new(move |shutdown| Box::pin(driver::run(deps.store.clone(), create(&deps), shutdown))) }
+    }
+
+    /// Runs a new instance of the task until `shutdown`. Call it again to restart the task after a panic.
+    pub fn run(&self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+        (self.start)(shutdown)
+    }
+}

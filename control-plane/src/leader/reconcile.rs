@@ -1,0 +1,296 @@
+//! The leader's reconcile task: reads the whole state, makes decisions and proposes them as one batch.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use optimus_common::injected_bugs::is_injected;
+use optimus_common::lease::FENCED_AFTER;
+use optimus_common::{AllocId, NodeId, Timestamp};
+use optimus_core::deployments::LeaderObservations;
+use optimus_core::reconciler::{self, WorkloadTracker};
+use optimus_core::state::{ApplyResult, Command, Plan, State};
+use tokio::task::{JoinError, JoinSet};
+
+use super::driver::{LeaderTask, NextPass, Wake};
+use super::prefetch::{PrefetchOutput, Prefetcher};
+use crate::agent_calls::AgentCalls;
+use crate::store::{ConsensusStatus, ProposeError, Store};
+
+/// Minimum wait for a deadline.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// Maximum time between passes. A lost wake-up delays a pass by this much, but never affects correctness.
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause after a failed proposal, so that a stuck disk is not retried in a tight loop.
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
+
+/// A pass that takes longer than this is followed by an equally long pause, which limits the loop to half a core.
+const SLOW_PASS_THRESHOLD: Duration = Duration::from_millis(5);
+
+/// Number of consecutive ineffective plans before the loop pauses. Planning and applying use the same checks, so more
+/// than one or two indicate a bug, which must not fill the log.
+const MAX_INEFFECTIVE_PLANS: u32 = 3;
+
+/// Converges the allocations towards the desired state.
+pub struct ReconcileTask {
+    prefetcher: Prefetcher,
+    progress: LoopState,
+    /// The number of consecutive plans that had no effect.
+    ineffective_plans: u32,
+}
+
+impl ReconcileTask {
+    /// `agents` is used to prefetch the images and artifacts of new releases.
+    pub fn new(store: Store, agents: Option<Arc<dyn AgentCalls>>) -> Self {
+        ReconcileTask { prefetcher: Prefetcher::new(store, agents), progress: LoopState::default(), ineffective_plans: 0 }
+    }
+}
+
+impl LeaderTask for ReconcileTask {
+    const NAME: &'static str = "leader";
+    const WAKE: Wake = Wake::StateChange { coalesce: Duration::ZERO };
+    const PERIOD: Duration = MAX_POLL_INTERVAL;
+    type Job = PrefetchOutput;
+
+    async fn pass(&mut self, store: &Store) -> NextPass {
+        match reconcile_pass(store, &mut self.prefetcher, &mut self.progress).await {
+            Ok(PassOutcome::WakeAt(wake_at)) => {
+                self.ineffective_plans = 0;
+                NextPass::by_deadline(wake_at, store.env.clock.now(), MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
+            }
+            Ok(PassOutcome::Ineffective) => {
+                self.ineffective_plans += 1;
+                if self.ineffective_plans < MAX_INEFFECTIVE_PLANS {
+                    return NextPass::NOW; // the state changed meanwhile
+                }
+                tracing::error!(plans = self.ineffective_plans, "plans have no effect when they are applied; pausing");
+                NextPass::after(MAX_POLL_INTERVAL)
+            }
+            Err(error) => {
+                tracing::warn!(%error, "plan not committed");
+                (self.progress.barrier, self.progress.has_unresolved_proposal) = (None, true);
+                NextPass::within(PAUSE_AFTER_FAILURE)
+            }
+        }
+    }
+
+    fn reset(&mut self) {
+        (self.progress, self.ineffective_plans) = (LoopState::default(), 0);
+    }
+
+    fn jobs(&mut self) -> Option<&mut JoinSet<PrefetchOutput>> {
+        Some(self.prefetcher.jobs())
+    }
+
+    async fn on_job_end(&mut self, _: &Store, ended: Result<PrefetchOutput, JoinError>) {
+        if let Ok(output) = ended {
+            self.prefetcher.record(output);
+        }
+    }
+}
+
+/// The result of a pass whose proposals were all committed.
+enum PassOutcome {
+    /// The next pass is due on the next state change, or at this time.
+    WakeAt(Option<Timestamp>),
+    /// No part of the plan took effect.
+    Ineffective,
+}
+
+/// State that the leader keeps between passes.
+#[derive(Debug, Default)]
+struct LoopState {
+    down_nodes: DownNodes,
+    workloads: WorkloadTracker,
+    /// The term, and the last log index at the first pass of that term or the first pass after a failed proposal.
+    barrier: Option<(u64, u64)>,
+    /// A proposal failed with an unknown outcome, and may not even be in the log yet.
+    has_unresolved_proposal: bool,
+}
+
+impl LoopState {
+    /// Whether every plan that may be in flight has been applied: those of the previous leader, and an unacknowledged
+    /// one of this leader. A concurrent plan could stop the replica that those plans left running.
+    fn all_plans_applied(&mut self, status: &ConsensusStatus, applied: u64) -> bool {
+        let begun = self.barrier.filter(|(term, _)| *term == status.term);
+        let (_, end) = *self.barrier.insert(begun.unwrap_or((status.term, status.last_log)));
+        applied >= end
+    }
+}
+
+/// Tracks since when this leader has seen each node as down, on its own clock. A new leader starts from zero, because
+/// it cannot know its clock's offset from the previous leader's. Delaying an exclusive replica is better than running
+/// it twice.
+#[derive(Debug, Default)]
+struct DownNodes(BTreeMap<NodeId, (Timestamp, Duration)>);
+
+impl DownNodes {
+    /// Updates the tracking and returns the fenced nodes, on which no exclusive replica can still be running.
+    fn fenced_nodes(&mut self, state: &State, now: Duration) -> BTreeSet<NodeId> {
+        let mut down = BTreeMap::new();
+        for node in state.nodes.values().filter(|node| !node.up) {
+            // A node that was up in between has a different `changed_at`, which restarts its timer.
+            let since = self.0.get(&node.id).filter(|(changed_at, _)| *changed_at == node.changed_at).map_or(now, |(_, since)| *since);
+            down.insert(node.id, (node.changed_at, since));
+        }
+        self.0 = down;
+        self.0.iter().filter(|(_, (_, since))| now.saturating_sub(*since) >= FENCED_AFTER).map(|(id, _)| *id).collect()
+    }
+}
+
+async fn reconcile_pass(store: &Store, prefetcher: &mut Prefetcher, progress: &mut LoopState) -> Result<PassOutcome, ProposeError> {
+    let status = store.status();
+    if !progress.all_plans_applied(&status, *store.applied().borrow()) {
+        return Ok(PassOutcome::WakeAt(None)); // the next applied entry wakes the loop
+    }
+    if progress.has_unresolved_proposal {
+        // Propose an empty plan as a barrier: once it is applied, so is any earlier proposal that a slow disk delayed.
+        store.propose_as_leader(Command::Plan(Plan::default())).await?;
+        progress.has_unresolved_proposal = false;
+    }
+    let state = store.state();
+    if state.is_in_recovery_hold() {
+        return Ok(PassOutcome::WakeAt(None));
+    }
+    let env = &store.env;
+    let began = env.clock.monotonic();
+    let findings = LeaderObservations { fenced: progress.down_nodes.fenced_nodes(&state, began), ..prefetcher.findings().clone() };
+    let decide =
+        || reconciler::reconcile_incremental(&mut progress.workloads, &state, &findings, env.clock.now(), &mut || AllocId(env.new_id()));
+    let outcome = match catch_unwind(AssertUnwindSafe(decide)) {
+        Ok(outcome) => outcome,
+        // In debug builds, surface the bug immediately.
+        Err(panic) if cfg!(debug_assertions) => resume_unwind(panic),
+        Err(_) => {
+            let about = progress.workloads.quarantine_current().map_or_else(|| "the nodes".to_owned(), |key| key.to_string());
+            tracing::error!(about, "a decision panicked: this is a fault of ours; all others go on");
+            return Ok(PassOutcome::Ineffective);
+        }
+    };
+    prefetcher.request(&state, outcome.fetch);
+    let mut acted = false;
+    let took = env.clock.monotonic().saturating_sub(began);
+    for command in outcome.commands {
+        acted |= matches!(store.propose_as_leader(command).await?, ApplyResult::Done { .. });
+    }
+    if is_injected("plan-unchecked") {
+        // Injected bug: plan again as if the last plan were unknown. The slot check that would catch this is disabled
+        // too.
+        let twice = reconciler::reconcile_with(&state, &findings, env.clock.now(), &mut || AllocId(env.new_id()));
+        store.propose_as_leader(Command::Plan(twice.plan)).await?;
+    }
+    if !outcome.plan.is_empty() {
+        // Applying the plan advances the applied index, which triggers the next pass.
+        if let ApplyResult::Unchanged { .. } = store.propose_as_leader(Command::Plan(outcome.plan)).await?
+            && !acted
+        {
+            return Ok(PassOutcome::Ineffective);
+        }
+    } else if took > SLOW_PASS_THRESHOLD {
+        // Coalesce many changes into one pass. A small cluster never waits here.
+        env.clock.sleep(took).await;
+    }
+    Ok(PassOutcome::WakeAt(outcome.wake_at))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::pin::Pin;
+    use std::sync::Mutex;
+
+    use optimus_common::Span;
+    use optimus_core::state::Proposal;
+    use optimus_host::env::HostEnv;
+    use tokio::sync::watch;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::leader::driver;
+    use crate::store::Consensus;
+    use crate::store::memory::memory_store;
+
+    /// Wraps a consensus to reproduce states that are hard to hit by chance.
+    struct LaggingConsensus {
+        inner: Arc<dyn Consensus>,
+        /// The log is ahead of the state up to this index, as on a new leader.
+        last_log: u64,
+        /// Simulates a slow disk: the leader's first proposal times out, then takes effect just before its next one.
+        late: Option<Arc<Mutex<Vec<Proposal>>>>,
+    }
+
+    const LAST_LOG: u64 = 3;
+
+    impl Consensus for LaggingConsensus {
+        fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+            self.inner.propose(proposal)
+        }
+
+        fn propose_as_leader(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+            let Some(late) = &self.late else { return self.inner.propose_as_leader(proposal) };
+            let mut all = late.lock().unwrap();
+            all.push(proposal.clone());
+            let first = all.first().filter(|_| all.len() == 2).cloned();
+            let is_first = all.len() == 1;
+            Box::pin(async move {
+                if is_first {
+                    return Err(ProposeError::Unknown { retry_after: Span::secs(1) });
+                }
+                if let Some(first) = first {
+                    self.inner.propose(first).await?;
+                }
+                self.inner.propose(proposal).await
+            })
+        }
+
+        fn state(&self) -> Arc<State> {
+            self.inner.state()
+        }
+
+        fn applied(&self) -> watch::Receiver<u64> {
+            self.inner.applied()
+        }
+
+        fn linearizable(&self) -> Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send + '_>> {
+            self.inner.linearizable()
+        }
+
+        fn status(&self) -> ConsensusStatus {
+            let status = self.inner.status();
+            ConsensusStatus { last_log: self.last_log.max(status.last_log), ..status }
+        }
+    }
+
+    #[tokio::test]
+    async fn new_leader_waits_until_the_previous_leaders_entries_are_applied() {
+        let store = memory_store(HostEnv::new()).wrapped(|inner| Arc::new(LaggingConsensus { inner, last_log: LAST_LOG, late: None }));
+        let (mut prefetcher, mut progress) = (Prefetcher::new(store.clone(), None), LoopState::default());
+        // Creates immediate work: a rebalance is due as soon as this is set.
+        store.propose(Command::SetRebalance { automatic: true, moves: 1, every: Span::secs(1) }).await.unwrap();
+        for index in 1..LAST_LOG {
+            reconcile_pass(&store, &mut prefetcher, &mut progress).await.unwrap();
+            assert_eq!(store.state().index, index, "it proposed something");
+            store.propose(Command::AckEvents { subscriber: "root/test".to_owned(), seq: 0 }).await.unwrap();
+        }
+        reconcile_pass(&store, &mut prefetcher, &mut progress).await.unwrap();
+        assert_eq!(store.state().index, LAST_LOG + 1, "it proposes what is due");
+    }
+
+    #[tokio::test]
+    async fn timed_out_proposal_is_not_repeated_while_it_may_be_in_flight() {
+        let proposed: Arc<Mutex<Vec<Proposal>>> = Arc::default();
+        let late = Some(proposed.clone());
+        let store = memory_store(HostEnv::new()).wrapped(|inner| Arc::new(LaggingConsensus { inner, last_log: 0, late }));
+        store.propose(Command::SetRebalance { automatic: true, moves: 1, every: Span::secs(3600) }).await.unwrap();
+        let end = CancellationToken::new();
+        let mut applied = store.applied();
+        tokio::select! {
+            () = driver::run(store.clone(), ReconcileTask::new(store.clone(), None), end) => unreachable!("it runs until it is told to stop"),
+            // Wait for the delayed proposal and the one after it.
+            progress = applied.wait_for(|index| *index >= 3) => drop(progress.unwrap()),
+        }
+        let decided = proposed.lock().unwrap().iter().filter(|p| matches!(p.command, Command::Rebalance { .. })).count();
+        assert_eq!(decided, 1);
+    }
+}

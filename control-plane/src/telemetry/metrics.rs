@@ -1,0 +1,378 @@
+//! Prometheus metrics about this server and the cluster state.
+
+use std::time::Duration;
+
+use http::{Method, StatusCode};
+use optimus_common::protocol::Phase;
+use optimus_core::state::{BackupPhase, BackupRun, BackupTask, State};
+use optimus_core::{backups, view};
+use optimus_host::spawn;
+use prometheus::{
+    Encoder, GaugeVec, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
+};
+
+use crate::store::{Store, Traffic};
+
+/// One server's metrics. Other components register theirs with [`Metrics::registry`].
+pub struct Metrics {
+    registry: Registry,
+    requests: IntCounterVec,
+    latency: HistogramVec,
+    raft: IntGaugeVec,
+    traffic: IntCounterVec,
+    nodes: IntGaugeVec,
+    clocks_off: IntGauge,
+    server_clocks: IntGaugeVec,
+    workloads: IntGauge,
+    replicas: IntGaugeVec,
+    deployments_running: IntGauge,
+    backups: BackupMetrics,
+    process: GaugeVec,
+    panics: IntCounter,
+}
+
+/// Backup metrics for each workload that has backups.
+struct BackupMetrics {
+    newest: IntGaugeVec,
+    bytes: IntGaugeVec,
+    count: IntGaugeVec,
+    failed: IntGaugeVec,
+    uncopied: IntGaugeVec,
+    repositories: IntGaugeVec,
+    late: IntGaugeVec,
+    proved: IntGaugeVec,
+    restore: IntGaugeVec,
+    frozen: IntGaugeVec,
+    missed: IntGaugeVec,
+}
+
+impl BackupMetrics {
+    fn new(registry: &Registry) -> Self {
+        let gauge = |name, help| register(registry, gauges(name, help, "workload"));
+        BackupMetrics {
+            newest: gauge("optimus_backup_newest_timestamp_seconds", "When the data of the newest backup was so; 0: there is none."),
+            bytes: gauge("optimus_backup_newest_bytes", "Size of the newest backup, restored."),
+            count: gauge("optimus_backups", "Backups that can be restored."),
+            failed: gauge(
+                "optimus_backup_failed",
+                "1 while the last try to back up, to check backups or to restore one on trial has failed.",
+            ),
+            uncopied: register(
+                registry,
+                IntGaugeVec::new(
+                    Opts::new("optimus_backup_copies_missing", "Backups that are not yet in a further place of their policy."),
+                    &["workload", "to"],
+                ),
+            ),
+            repositories: register(
+                registry,
+                IntGaugeVec::new(
+                    Opts::new(
+                        "optimus_backup_repository_bytes",
+                        "Of a repository: `stored`, `unique` before it is compressed, and `restored`, all its backups together.",
+                    ),
+                    &["environment", "place", "what"],
+                ),
+            ),
+            late: gauge(
+                "optimus_backup_late",
+                "1 while more would be lost than the policy allows (`rpo`): the newest backup is too old, or the log of changes.",
+            ),
+            proved: gauge(
+                "optimus_backup_proved_timestamp_seconds",
+                "When the data of the newest backup that was restored on trial was so.",
+            ),
+            restore: gauge("optimus_backup_restore_milliseconds", "How long the last trial took to restore."),
+            frozen: gauge("optimus_backup_frozen_milliseconds", "How long the workload stood still for the newest backup."),
+            missed: gauge("optimus_backup_missed_files", "Files that the newest backup lacks, as its policy tolerates."),
+        }
+    }
+
+    fn update(&self, state: &State) {
+        let BackupMetrics { newest, bytes, count, failed, uncopied, repositories, late, proved, restore, frozen, missed } = self;
+        [newest, bytes, count, failed, uncopied, repositories, late, proved, restore, frozen, missed]
+            .iter()
+            .for_each(|gauge| gauge.reset());
+        for (id, row) in &view::repositories(state) {
+            let (environment, destination) = id.split_once(' ').unwrap_or((id, ""));
+            for (what, value) in [("stored", row.stored_bytes), ("unique", row.unique_bytes), ("restored", row.restored_bytes)] {
+                repositories.with_label_values(&[environment, destination, what]).set(signed(value));
+            }
+        }
+        for (key, row) in &state.backups {
+            let policy = backups::policy(state, key).map(|(_, policy)| policy);
+            let key = key.to_string();
+            let point = row.points.last();
+            let ended = |run: &BackupRun| matches!(run.phase, BackupPhase::Succeeded | BackupPhase::Failed);
+            let has_failed = |of: fn(&BackupTask) -> bool| {
+                let last = row.runs.iter().rev().find(|run| of(&run.task) && ended(run));
+                last.is_some_and(|run| run.phase == BackupPhase::Failed)
+            };
+            newest.with_label_values(&[&key]).set(signed(point.map_or(0, |point| point.at.0 / 1000)));
+            bytes.with_label_values(&[&key]).set(signed(point.map_or(0, |point| point.bytes)));
+            count.with_label_values(&[&key]).set(signed(row.originals().count() as u64));
+            frozen.with_label_values(&[&key]).set(signed(point.and_then(|point| point.frozen).map_or(0, |frozen| frozen.0)));
+            missed.with_label_values(&[&key]).set(signed(point.map_or(0, |point| point.missed)));
+            for to in policy.iter().flat_map(|policy| &policy.copies_to) {
+                uncopied.with_label_values(&[&key, to]).set(signed(backups::replication_status(row, to).missing as u64));
+            }
+            late.with_label_values(&[&key]).set(i64::from(row.late || row.unsaved.is_some()));
+            if let Some(proof) = &row.proof {
+                proved.with_label_values(&[&key]).set(signed(proof.of.0 / 1000));
+                restore.with_label_values(&[&key]).set(signed(proof.took.0));
+            }
+            let any = has_failed(|task| *task == BackupTask::Backup)
+                || has_failed(|task| matches!(task, BackupTask::Check { .. }))
+                || has_failed(|task| matches!(task, BackupTask::Drill { .. }));
+            failed.with_label_values(&[&key]).set(i64::from(any));
+        }
+    }
+}
+
+/// Bucket bounds in seconds, ranging from a cached read to a long poll.
+const LATENCY_BUCKETS: &[f64] = &[0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 30.0, 90.0];
+
+impl Metrics {
+    pub fn new() -> Self {
+        let registry = Registry::new();
+        let requests = IntCounterVec::new(
+            Opts::new("optimus_api_requests_total", "Requests answered, by route and status."),
+            &["method", "route", "status"],
+        );
+        let latency = HistogramVec::new(
+            HistogramOpts::new("optimus_api_request_seconds", "Time from a request's head to its answer's head.")
+                .buckets(LATENCY_BUCKETS.to_vec()),
+            &["method", "route"],
+        );
+        let metrics = Metrics {
+            requests: register(&registry, requests),
+            latency: register(&registry, latency),
+            raft: register(&registry, gauges("optimus_raft", "Where consensus stands on this server.", "what")),
+            traffic: register(
+                &registry,
+                IntCounterVec::new(
+                    Opts::new("optimus_raft_traffic_total", "What went between this server and the leader, by kind."),
+                    &["what"],
+                ),
+            ),
+            nodes: register(&registry, gauges("optimus_nodes", "Nodes, by whether they answer.", "phase")),
+            server_clocks: register(
+                &registry,
+                gauges(
+                    "optimus_server_clock_skew_milliseconds",
+                    "How far a server's clock is ahead of the leader's; 0 while it is off by less than 1 s.",
+                    "server",
+                ),
+            ),
+            clocks_off: register(&registry, IntGauge::new("optimus_clocks_off", "Servers and nodes whose clock is off by more than 1 s.")),
+            workloads: register(&registry, IntGauge::new("optimus_workloads", "Workloads.")),
+            replicas: register(&registry, gauges("optimus_copies", "Copies, by phase.", "phase")),
+            deployments_running: register(&registry, IntGauge::new("optimus_deployments_running", "Deployments under way.")),
+            backups: BackupMetrics::new(&registry),
+            process: register(
+                &registry,
+                GaugeVec::new(
+                    Opts::new("optimus_process", "The server's process: memory in bytes, CPU in seconds since its start."),
+                    &["what"],
+                ),
+            ),
+            panics: register(
+                &registry,
+                IntCounter::new("optimus_panics_total", "Panics of background tasks, each a fault of ours. Loops began again."),
+            ),
+            registry: registry.clone(),
+        };
+        let build = register(&registry, gauges("optimus_build_info", "Always 1; the version is in the label.", "version"));
+        build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
+        metrics
+    }
+
+    /// The registry, for other components' metrics.
+    pub fn registry(&self) -> &Registry {
+        &self.registry
+    }
+
+    /// Records a request. `route` must be the route template, because paths have unbounded cardinality.
+    pub fn observe_request(&self, method: &Method, route: &'static str, status: StatusCode, took: Duration) {
+        let method = method_label(method);
+        self.requests.with_label_values(&[method, route, status.as_str()]).inc();
+        self.latency.with_label_values(&[method, route]).observe(took.as_secs_f64());
+    }
+
+    /// Renders all metrics, updating those derived from this server's current state.
+    pub fn render(&self, store: &Store) -> Result<Vec<u8>, prometheus::Error> {
+        self.update(store);
+        let mut text = Vec::new();
+        TextEncoder::new().encode(&self.registry.gather(), &mut text)?;
+        Ok(text)
+    }
+
+    fn update(&self, store: &Store) {
+        let status = store.status();
+        for (what, value) in [
+            ("is_leader", u64::from(status.is_leader)),
+            ("has_leader", u64::from(status.leader.is_some())),
+            ("term", status.term),
+            ("last_log", status.last_log),
+            ("applied", status.applied),
+            ("voters", u64::from(status.voters)),
+        ] {
+            self.raft.with_label_values(&[what]).set(signed(value));
+        }
+        if let Some(age) = status.leader_age {
+            self.raft.with_label_values(&["leader_age_ms"]).set(signed(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)));
+        }
+        let Traffic { forwarded, forwards, taken, read_rounds, reads, retries } = status.traffic;
+        for (what, total) in [
+            ("forwarded", forwarded),
+            ("forward_requests", forwards),
+            ("taken", taken),
+            ("read_rounds", read_rounds),
+            ("reads", reads),
+            ("retries", retries),
+        ] {
+            let counter = self.traffic.with_label_values(&[what]);
+            counter.inc_by(total.saturating_sub(counter.get()));
+        }
+        let state = store.state();
+        let up = state.nodes.values().filter(|node| node.up).count();
+        self.nodes.with_label_values(&["up"]).set(signed(up as u64));
+        self.nodes.with_label_values(&["down"]).set(signed((state.nodes.len() - up) as u64));
+        self.server_clocks.reset(); // drop the series of servers that have left
+        for (id, server) in &state.servers {
+            self.server_clocks.with_label_values(&[&id.to_string()]).set(server.clock_skew_ms.unwrap_or(0));
+        }
+        let servers_off = state.servers.values().filter(|server| server.clock_skew_ms.is_some()).count();
+        let nodes_off = state.nodes.values().filter(|node| node.up && node.clock_skew_ms.is_some()).count();
+        self.clocks_off.set(signed((servers_off + nodes_off) as u64));
+        self.workloads.set(signed(state.workloads.len() as u64));
+        self.deployments_running.set(signed(state.deployments.values().filter(|deployment| !deployment.phase.is_final()).count() as u64));
+        self.backups.update(&state);
+        let mut counts = [0u64; Phase::ALL.len()];
+        let mut ready = 0;
+        for alloc in state.allocs.values() {
+            counts[alloc.phase() as usize] += 1;
+            ready += u64::from(alloc.status.as_ref().is_some_and(|status| status.ready));
+        }
+        for (phase, count) in Phase::ALL.into_iter().zip(counts) {
+            self.replicas.with_label_values(&[phase_name(phase)]).set(signed(count));
+        }
+        self.replicas.with_label_values(&["ready"]).set(signed(ready));
+        self.panics.inc_by(spawn::panic_count().saturating_sub(self.panics.get()));
+        if let Some((cpu, memory)) = process_usage() {
+            self.process.with_label_values(&["cpu_seconds"]).set(cpu);
+            self.process.with_label_values(&["resident_bytes"]).set(memory);
+        }
+    }
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        Metrics::new()
+    }
+}
+
+/// Returns the metric label for an HTTP method. Methods that no route uses share one label, to bound cardinality.
+pub fn method_label(method: &Method) -> &'static str {
+    const KNOWN: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "OPTIONS"];
+    KNOWN.into_iter().find(|known| method == *known).unwrap_or("other")
+}
+
+fn phase_name(phase: Phase) -> &'static str {
+    match phase {
+        Phase::Pending => "pending",
+        Phase::Starting => "starting",
+        Phase::Running => "running",
+        Phase::Backoff => "backoff",
+        Phase::Stopping => "stopping",
+        Phase::Stopped => "stopped",
+        Phase::Failed => "failed",
+    }
+}
+
+fn gauges(name: &str, help: &str, label: &str) -> prometheus::Result<IntGaugeVec> {
+    IntGaugeVec::new(Opts::new(name, help), &[label])
+}
+
+fn register<C: prometheus::core::Collector + Clone + 'static>(registry: &Registry, collector: prometheus::Result<C>) -> C {
+    let collector = collector.expect("names and labels are constants that a test has checked");
+    registry.register(Box::new(collector.clone())).expect("every name is registered once, which a test has checked");
+    collector
+}
+
+fn signed(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
+}
+
+/// Returns this process's CPU seconds and resident bytes.
+fn process_usage() -> Option<(f64, f64)> {
+    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    // The command name in parentheses may contain spaces and parentheses, so count fields from the last one.
+    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+    let ticks: f64 = fields.get(11)?.parse::<f64>().ok()? + fields.get(12)?.parse::<f64>().ok()?;
+    let pages: f64 = fields.get(21)?.parse().ok()?;
+    let per_second = rustix::param::clock_ticks_per_second() as f64;
+    Some((ticks / per_second, pages * rustix::param::page_size() as f64))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::sync::Arc;
+
+    use optimus_common::{Name, Timestamp, WorkloadKey};
+    use optimus_core::state::{BackupRow, Trigger};
+
+    use super::*;
+
+    #[test]
+    fn failed_backup_check_sets_the_gauge_until_one_succeeds() {
+        let (metrics, mut state) = (BackupMetrics::new(&Registry::new()), State::default());
+        let name = |text: &str| text.parse::<Name>().unwrap();
+        let key = WorkloadKey { project: name("shop"), environment: name("prod"), workload: name("db") };
+        let run = |number, task, phase| {
+            Arc::new(BackupRun {
+                id: format!("00000000-0000-7000-8000-00000000000{number}").parse().unwrap(),
+                number,
+                task,
+                trigger: Trigger::Schedule,
+                phase,
+                node: None,
+                stopped: false,
+                trial: None,
+                undo: None,
+                called_off: false,
+                created_at: Timestamp(0),
+                since: Timestamp(0),
+                ended_at: None,
+                said: String::new(),
+            })
+        };
+        for (phase, value) in [(BackupPhase::Failed, 1), (BackupPhase::Succeeded, 0)] {
+            let check = BackupTask::Check { part: None, copies_in: None };
+            let runs = vec![run(1, check, phase), run(2, BackupTask::Backup, BackupPhase::Succeeded)];
+            state.backups.insert(key.clone(), Arc::new(BackupRow { runs, ..BackupRow::default() }));
+            metrics.update(&state);
+            assert_eq!(metrics.failed.with_label_values(&["shop/prod/db"]).get(), value);
+        }
+    }
+
+    #[test]
+    fn requests_are_counted_by_route() {
+        let metrics = Metrics::new();
+        metrics.observe_request(&Method::GET, "/v1/status", StatusCode::OK, Duration::from_millis(3));
+        metrics.observe_request(&Method::from_bytes(b"BREW").unwrap(), "unmatched", StatusCode::NOT_FOUND, Duration::ZERO);
+        let mut text = Vec::new();
+        TextEncoder::new().encode(&metrics.registry().gather(), &mut text).unwrap();
+        let text = String::from_utf8(text).unwrap();
+        assert!(text.contains(r#"optimus_api_requests_total{method="GET",route="/v1/status",status="200"} 1"#), "{text}");
+        assert!(text.contains(r#"method="other""#), "{text}");
+        assert!(text.contains("optimus_build_info"), "{text}");
+    }
+
+    #[test]
+    fn a_process_has_memory() {
+        let (cpu, memory) = process_usage().unwrap();
+        assert!(cpu >= 0.0 && memory > 100_000.0);
+    }
+}

@@ -1,0 +1,7 @@
+//! Resource usage of nodes and replicas, and the Prometheus metrics of this server.
+
+pub mod cluster_usage;
+pub mod federation;
+pub mod metrics;
+pub mod usage;
+pub mod workload_usage;
