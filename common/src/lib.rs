@@ -2,12 +2,12 @@
 //!
 //! This crate does no I/O: it reads no clock, draws no random numbers, and opens no files or sockets. `optimus-host`
 //! implements the traits in [`env`] and [`disk`] for a real host, and a simulator can supply its own.
+#![forbid(unsafe_code)]
 
 pub mod api;
 pub mod artifact;
 pub mod attach;
 pub mod backup;
-pub mod build;
 pub mod cidr;
 pub mod clock_skew;
 pub mod codec;
@@ -23,9 +23,9 @@ pub mod metric;
 pub mod protocol;
 pub mod reason;
 pub mod secret;
+pub mod signal;
 pub mod spec;
 pub mod stats;
-pub mod template;
 pub mod time;
 pub mod units;
 pub mod usage;

@@ -6,7 +6,8 @@ mod contract;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use optimus_common::api::v1::{FieldError, Problem};
+use optimus_common::api::v1::Problem;
+use optimus_common::spec::FieldError;
 use serde_json::Value;
 use utoipa::openapi::extensions::ExtensionsBuilder;
 use utoipa::openapi::header::HeaderBuilder;

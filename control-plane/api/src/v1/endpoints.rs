@@ -4,8 +4,9 @@
 use std::sync::Arc;
 
 use axum::response::Response;
-use optimus_common::api::v1::{ActionResponse, EndpointAck, EndpointSet, FieldError, Page, ReplicaTraffic};
+use optimus_common::api::v1::{ActionResponse, EndpointAck, EndpointSet, Page, ReplicaTraffic};
 use optimus_common::reason::code;
+use optimus_common::spec::FieldError;
 use optimus_core::deployments::analysis::{LATENCY_BUCKETS, Sample};
 use optimus_core::endpoints;
 use optimus_core::state::{self, Command, State};
