@@ -20,7 +20,6 @@ use std::sync::Arc;
 
 use http::HeaderValue;
 use http::header::{AUTHORIZATION, COOKIE};
-use optimus_common::api::stream::StreamTicket;
 use optimus_core::state::State;
 use tokio_util::task::TaskTracker;
 
@@ -59,19 +58,6 @@ impl Streams {
         }
     }
 }
-
-/// Open a WebSocket that multiplexes channels: `fleet`, `services`, `service/…`, `deployment/…`, `nodes`, `events`,
-/// `metrics/…`, `logs/…`.
-///
-/// The subprotocol is `optimus.v1+json`. The messages are described in `docs/reference/stream.md`.
-#[utoipa::path(get, path = "/v1/stream", tag = "events", operation_id = "stream", params(StreamQuery),
-    responses((status = 101, description = "The connection is a WebSocket now."),
-        (status = 426, description = "The request does not ask for a WebSocket of our subprotocol.", body = optimus_common::api::v1::Problem,
-            content_type = "application/problem+json")))]
-
-/// Create a ticket that opens one stream on this server within 30 s, for clients that cannot send headers.
-#[utoipa::path(post, path = "/v1/stream-tickets", tag = "events", operation_id = "create_stream_ticket",
-    responses((status = 201, body = StreamTicket)))]
 
 /// If a stream request carries a ticket, replaces the request's credential with the one that the ticket stands for.
 ///

@@ -14,9 +14,9 @@ use super::workloads::parse_key;
 use super::{ListQuery, ReadQuery, ScopedQuery, WatchQuery, actions};
 use crate::json::{self, to_json};
 use crate::problem::ApiError;
-use crate::request::commit::{ChangeQuery, commit};
+use crate::request::commit::{ChangeQuery, Committed, commit};
 use crate::request::context::Ctx;
-use crate::request::idempotency::{self, RequestFingerprint};
+use crate::request::idempotency::RequestFingerprint;
 use crate::request::watch;
 
 /// List jobs with their schedule and latest run, by project, environment and name.
@@ -129,7 +129,7 @@ pub(crate) async fn cancel_run(mut ctx: Ctx) -> Result<Response, ApiError> {
     run_response(&ctx, &committed, find_run(&committed.state, &key, number)?)
 }
 
-fn run_response(ctx: &Ctx, committed: &idempotency::Committed, run: &state::JobRun) -> Result<Response, ApiError> {
+fn run_response(ctx: &Ctx, committed: &Committed, run: &state::JobRun) -> Result<Response, ApiError> {
     let run = view::job_run(&committed.state, run, ctx.store().env.clock.now());
     committed.respond(ctx, &RunResponse { index: committed.index(), run, changed: committed.has_changed() })
 }

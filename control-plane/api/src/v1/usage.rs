@@ -11,7 +11,7 @@ use optimus_common::api::v1::{PAGE_DEFAULT, PAGE_MAX};
 use optimus_common::usage::{HistoryRequest, POINTS_MAX};
 use optimus_common::{AllocId, Bytes, Metric, Millicores, Name, NodeId, Span, Timestamp, WorkloadKey};
 use optimus_control_plane::telemetry::federation::{self, Selector};
-use optimus_control_plane::telemetry::usage::NodeUsage;
+use optimus_control_plane::telemetry::usage::{MAX_SAMPLE_AGE, NodeUsage};
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
@@ -181,7 +181,7 @@ pub(crate) async fn get_usage(ctx: Ctx) -> Result<Response, ApiError> {
     // A principal without the nodes permission only learns of nodes that run its replicas.
     let all_hosts = ctx.principal().may(Permission::Nodes, &Scope::Everything);
     for node in state.nodes.values().filter(|node| only.is_none_or(|only| only == node.id)) {
-        let fresh = usages.get(&node.id).filter(|usage| now.saturating_sub(usage.received_at) <= federation::MAX_SAMPLE_AGE);
+        let fresh = usages.get(&node.id).filter(|usage| now.saturating_sub(usage.received_at) <= MAX_SAMPLE_AGE);
         let Some(usage) = fresh else {
             if all_hosts || state.allocs_on(node.id).any(|alloc| ctx.can_see(&alloc.key)) {
                 missing.push(node.facts.name.clone());

@@ -7,7 +7,7 @@ use axum::extract::ws::WebSocketUpgrade;
 use axum::response::Response;
 use http::header::{AUTHORIZATION, COOKIE, ORIGIN};
 use http::{HeaderMap, StatusCode};
-use optimus_common::api::stream::PROTOCOL;
+use optimus_common::api::stream::{PROTOCOL, StreamTicket};
 use optimus_common::reason::code;
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -28,6 +28,14 @@ pub(crate) struct StreamQuery {
     pub ticket: Option<String>,
 }
 
+/// Open a WebSocket that multiplexes channels: `fleet`, `services`, `service/…`, `deployment/…`, `nodes`, `events`,
+/// `metrics/…`, `logs/…`.
+///
+/// The subprotocol is `optimus.v1+json`. The messages are described in `docs/reference/stream.md`.
+#[utoipa::path(get, path = "/v1/stream", tag = "events", operation_id = "stream", params(StreamQuery),
+    responses((status = 101, description = "The connection is a WebSocket now."),
+        (status = 426, description = "The request does not ask for a WebSocket of our subprotocol.", body = optimus_common::api::v1::Problem,
+            content_type = "application/problem+json")))]
 pub(crate) async fn stream(mut ctx: Ctx) -> Result<Response, ApiError> {
     let _: StreamQuery = ctx.query()?;
     // A browser sends the cookie no matter which site opens the socket. Only the Origin, which was already validated,
@@ -70,6 +78,9 @@ fn credential_headers(headers: &HeaderMap) -> HeaderMap {
     kept
 }
 
+/// Create a ticket that opens one stream on this server within 30 s, for clients that cannot send headers.
+#[utoipa::path(post, path = "/v1/stream-tickets", tag = "events", operation_id = "create_stream_ticket",
+    responses((status = 201, body = StreamTicket)))]
 pub(crate) async fn create_stream_ticket(mut ctx: Ctx) -> Result<Response, ApiError> {
     crate::v1::actions::read_empty_body(&mut ctx).await?;
     let env = &ctx.store().env;
