@@ -62,8 +62,8 @@ impl Server {
     async fn assemble(config: ServerConfig, env: Env) -> Result<Server, StartError> {
         optimus_host::files::create_private_dir(&config.data_dir).map_err(step("create the data directory"))?;
         let lock = DataDirLock::acquire(&config.data_dir).map_err(step("lock the data directory"))?;
-        let mut consensus = RunningConsensus::start(&config, &env).await?;
-        let (services, http) = match Services::open(&config, &mut consensus).await {
+        let mut consensus = Box::pin(RunningConsensus::start(&config, &env)).await?;
+        let (services, http) = match Box::pin(Services::open(&config, &mut consensus)).await {
             Ok(opened) => opened,
             Err(error) => {
                 consensus.raft.shutdown().await;

@@ -43,8 +43,10 @@ pub struct LeaderDeps {
 #[derive(Clone)]
 pub struct LeaderLoop {
     pub name: &'static str,
-    start: Arc<dyn Fn(CancellationToken) -> BoxFuture<'static, ()> + Send + Sync>,
+    start: Arc<StartLoop>,
 }
+
+type StartLoop = dyn Fn(CancellationToken) -> BoxFuture<'static, ()> + Send + Sync;
 
 /// Returns the loop of every leader task.
 pub fn loops(deps: &LeaderDeps) -> Vec<LeaderLoop> {

@@ -182,7 +182,7 @@ async fn request_run(
 /// run one at a time.
 #[utoipa::path(post, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}:backup", tag = "backups", operation_id = "back_up",
     params(ChangeQuery), request_body = Option<CreateBackupRequest>, responses((status = 200, body = BackupRunResponse)))]
-pub(crate) async fn back_up(mut ctx: Ctx) -> Result<Response, ApiError> {
+pub(crate) async fn start_backup(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let body = ctx.take_body();
     let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;

@@ -40,7 +40,7 @@ pub(crate) async fn get_cluster(ctx: Ctx) -> Result<Response, ApiError> {
 /// Get the digest of this server's state, for comparing servers. This scans the whole state.
 #[utoipa::path(get, path = "/v1/cluster/digest", tag = "cluster", operation_id = "get_state_digest",
     responses((status = 200, body = StateDigest)))]
-pub(crate) async fn state_digest(ctx: Ctx) -> Result<Response, ApiError> {
+pub(crate) async fn get_state_digest(ctx: Ctx) -> Result<Response, ApiError> {
     let (server, state) = (ctx.store().status().server, ctx.store().state());
     let index = state.index;
     // Use a blocking thread, because hashing a large state is slow.

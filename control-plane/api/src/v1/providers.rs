@@ -243,7 +243,7 @@ pub(crate) async fn remove_identity_provider(mut ctx: Ctx) -> Result<Response, A
 /// Approve a device login, for a program that runs without a browser. The program gets its own session as your user.
 #[utoipa::path(post, path = "/v1/device-logins", tag = "access", operation_id = "admit_device", params(ChangeQuery),
     request_body = DeviceLogin, responses((status = 200, body = DeviceLoginApproval)))]
-pub(crate) async fn admit_device(mut ctx: Ctx) -> Result<Response, ApiError> {
+pub(crate) async fn approve_device_login(mut ctx: Ctx) -> Result<Response, ApiError> {
     let (bytes, DeviceLogin { code }) = read_body(&mut ctx).await?;
     // An API key that could approve device logins would escape its own limits and survive its revocation.
     let PrincipalKind::User(user, AuthMethod::Session(_)) = ctx.principal().kind().clone() else {
@@ -284,7 +284,7 @@ pub(crate) async fn set_identity_issuer(mut ctx: Ctx) -> Result<Response, ApiErr
 /// tokens.
 #[utoipa::path(post, path = "/v1/signing-keys:replace", tag = "access", operation_id = "replace_signing_keys", params(ChangeQuery),
     responses((status = 200, body = RemoveResponse)))]
-pub(crate) async fn replace_signing_keys(mut ctx: Ctx) -> Result<Response, ApiError> {
+pub(crate) async fn rotate_signing_keys(mut ctx: Ctx) -> Result<Response, ApiError> {
     let bytes = actions::read_empty_body(&mut ctx).await?;
     let key = ctx.shared.deps.auth.replace_signing_keys(ctx.store())?;
     commit_change(&ctx, &bytes, key).await?.respond_removed(&ctx)

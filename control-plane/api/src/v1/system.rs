@@ -69,7 +69,7 @@ pub(crate) async fn openapi(ctx: Ctx) -> Result<Response, ApiError> {
 /// Get a summary of the cluster's status.
 #[utoipa::path(get, path = "/v1/status", tag = "server", operation_id = "get_status", params(ReadQuery),
     responses((status = 200, body = ClusterStatus)))]
-pub(crate) async fn status(ctx: Ctx) -> Result<Response, ApiError> {
+pub(crate) async fn get_status(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let state = ctx.read(query.fresh()).await?;
     let consensus = ctx.store().status();
