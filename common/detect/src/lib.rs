@@ -1,0 +1,483 @@
+//! Detects a source directory's language and how to build and start it.
+//!
+//! Detection is a pure function of a [`Listing`]: a directory gives the same result everywhere, and nothing is
+//! executed. Only the root decides, because a manifest further down belongs to something else. Each language has one
+//! file here, which recognizes the directory and fills in a [`Draft`]. Every decision records the file it is based on
+//! and the line that overrides it, because users cannot correct a choice that they cannot trace.
+//!
+//! A Procfile decides what is started, whatever the language. Otherwise the precedence is: a Dockerfile (where
+//! containers run), Go, Rust, Java, .NET, Python, Node.js, a static site, `start.sh`. Beside another language's
+//! manifest, `package.json` only contributes build steps.
+//!
+//! [`jar`] runs later, as a step of a Java build, and picks the jar to start.
+
+mod docker;
+mod dotnet;
+mod explain;
+mod go;
+pub mod jar;
+mod java;
+mod node;
+mod ports;
+mod procfile;
+mod project_toml;
+mod python;
+mod rust;
+mod site;
+mod tree;
+mod versions;
+
+use std::collections::BTreeMap;
+
+use optimus_common::Span;
+use optimus_common::spec::build::{AtRun, BuildPlan, Cache, CacheLocation, PLACEHOLDER_IMAGE, Step, Tool};
+use optimus_common::spec::{BuildSource, CommandLine, Container, Driver, WorkloadSpec};
+use serde::Serialize;
+
+pub use explain::explain;
+pub use ports::Port;
+pub use project_toml::project_file;
+use tree::SourceTree;
+pub use tree::{Directory, Entry, Listing};
+
+/// Memory for frameworks that exceed the default 128M on their first request.
+const MORE_MEMORY: &str = "192M..512M";
+
+/// Inputs to detection besides the directory.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// One of [`LANGUAGES`], to override the detected language.
+    pub language: Option<String>,
+    /// Whether any node runs containers. If none does, a Dockerfile is ignored.
+    pub containers: bool,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Options { language: None, containers: true }
+    }
+}
+
+/// The result of detection.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct Detected {
+    /// A description, such as `Python with Flask`.
+    pub title: String,
+    /// The language that was explicitly chosen, if any.
+    #[serde(skip)]
+    pub asked: Option<String>,
+    pub build: BuildPlan,
+    /// The processes to start, the one that serves requests first. Never empty.
+    pub processes: Vec<Process>,
+    /// Environment variables for all processes.
+    pub env: BTreeMap<String, String>,
+    /// Runs once per deployment, before the first new replica.
+    pub release_command: Option<String>,
+    /// Memory per replica if the default is too little, such as `256M..512M`.
+    pub memory: Option<&'static str>,
+    /// Each decision and its evidence.
+    pub decisions: Vec<Decision>,
+    /// Things that the user should know and may want to change.
+    pub notes: Vec<String>,
+}
+
+/// A process to start.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct Process {
+    /// Name in the Procfile. `None` if it is the only process.
+    pub name: Option<String>,
+    /// The command line, as a user would write it. `None` uses the image's command.
+    pub run: Option<String>,
+    pub port: Port,
+    /// The port inside a container that ignores `$PORT`.
+    pub inner_port: Option<u16>,
+    pub health: Option<Health>,
+}
+
+/// A process's health check.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
+pub enum Health {
+    /// An HTTP request for this path must succeed.
+    Path(&'static str),
+    /// This command must succeed inside the replica.
+    Command { command: CommandLine, interval: Span, timeout: Span },
+}
+
+/// One choice that detection made.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Decision {
+    /// The subject, such as `start`, `python` or `install`.
+    pub what: String,
+    pub value: String,
+    /// The evidence, such as `app.py`.
+    pub because: String,
+    /// The line of `optimus.toml` that overrides the choice.
+    pub change: Option<String>,
+}
+
+/// The reason detection failed, and how to fix it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct DetectError {
+    pub message: String,
+    pub hint: String,
+    /// Whether the directory is empty or holds no project, as opposed to a broken one.
+    pub nothing: bool,
+}
+
+impl DetectError {
+    fn new(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        DetectError { message: message.into(), hint: hint.into(), nothing: false }
+    }
+}
+
+/// A supported language: its `build.language` value, a detector that returns the identifying file, and its planner.
+struct Language {
+    id: &'static str,
+    name: &'static str,
+    marker_file: fn(&SourceTree<'_>) -> Option<String>,
+    plan: fn(&SourceTree<'_>, &mut Draft) -> Result<(), DetectError>,
+}
+
+/// The languages in order of precedence.
+const DETECTORS: [Language; 9] = [
+    Language { id: "docker", name: "a Dockerfile", marker_file: docker::marker_file, plan: docker::plan },
+    Language { id: "go", name: "Go", marker_file: go::marker_file, plan: go::plan },
+    Language { id: "rust", name: "Rust", marker_file: rust::marker_file, plan: rust::plan },
+    Language { id: "java", name: "Java", marker_file: java::marker_file, plan: java::plan },
+    Language { id: "dotnet", name: ".NET", marker_file: dotnet::marker_file, plan: dotnet::plan },
+    Language { id: "python", name: "Python", marker_file: python::marker_file, plan: python::plan },
+    Language { id: "node", name: "Node.js", marker_file: node::marker_file, plan: node::plan },
+    Language { id: "static", name: "a static site", marker_file: site::marker_file, plan: site::plan },
+    Language { id: "shell", name: "start.sh", marker_file: site::shell_marker_file, plan: site::plan_shell },
+];
+
+/// The valid values of `build.language`.
+pub const LANGUAGES: [&str; 9] = {
+    let mut words = [""; 9];
+    let mut n = 0;
+    while n < words.len() {
+        words[n] = DETECTORS[n].id;
+        n += 1;
+    }
+    words
+};
+
+/// A language's plan for a directory, before the Procfile is applied.
+#[derive(Debug, Default)]
+struct Draft {
+    /// A description, such as `Python with Flask`.
+    title: String,
+    build: BuildPlan,
+    start: Option<Start>,
+    /// The error to report if neither `start` nor a Procfile gives a command.
+    no_start: Option<DetectError>,
+    env: BTreeMap<String, String>,
+    release: Option<(String, String)>,
+    memory: Option<&'static str>,
+    decisions: Vec<Decision>,
+    notes: Vec<String>,
+}
+
+/// The process to start, and the evidence for it.
+#[derive(Debug, Default)]
+struct Start {
+    process: Process,
+    because: String,
+    port_because: String,
+}
+
+impl Draft {
+    /// Adds a build step.
+    fn step(&mut self, name: &str, because: &str, argv: &[&str]) {
+        self.step_that_fills(None, name, because, argv);
+    }
+
+    fn step_that_fills(&mut self, cache: Option<&str>, name: &str, because: &str, argv: &[&str]) {
+        let run = CommandLine::Argv(argv.iter().map(|word| (*word).to_owned()).collect());
+        let value = explain::command_line(&run);
+        self.build.steps.push(Step { name: name.into(), run, fills: cache.map(str::to_owned) });
+        self.decisions.push(Decision { what: name.into(), value, because: because.into(), change: None });
+    }
+
+    fn tool(&mut self, name: &str, version: Option<String>, because: &str, at_run: AtRun) {
+        self.build.tools.push(Tool { name: name.into(), version, why: because.into(), at_run });
+    }
+
+    /// Adds a cache below the build's home or, for a path such as `./target`, below the source.
+    fn cache(&mut self, name: &str, at: &str) {
+        let at = at.strip_prefix("./").map_or_else(|| CacheLocation::Home(at.into()), |at| CacheLocation::Source(at.into()));
+        self.build.caches.push(Cache { name: name.into(), at, key: vec![] });
+    }
+
+    /// Adds a cache of installed dependencies that is valid only for the exact contents of the `key` files.
+    fn keyed_cache(&mut self, name: &str, at: &str, key: Vec<String>) {
+        self.build.caches.push(Cache { name: name.into(), at: CacheLocation::Source(at.into()), key });
+    }
+
+    fn build_env(&mut self, pairs: &[(&str, &str)]) {
+        self.build.env.extend(pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
+    }
+
+    fn run_env(&mut self, pairs: &[(&str, &str)]) {
+        self.env.extend(pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
+    }
+
+    /// Sets a start command that serves requests on `$PORT`.
+    fn serves(&mut self, run: impl Into<String>, because: impl Into<String>) {
+        self.starts(run, because, Port::Given, "it is told $PORT");
+    }
+
+    fn starts(&mut self, run: impl Into<String>, because: impl Into<String>, port: Port, port_because: impl Into<String>) {
+        let process = Process { run: Some(run.into()), port, ..Process::default() };
+        self.start = Some(Start { process, because: because.into(), port_because: port_because.into() });
+    }
+}
+
+/// Infers a program's port from `source`, with an explanation that names `file`.
+fn port_of(file: &str, source: &str) -> (Port, String) {
+    match ports::infer(source) {
+        Port::Given => (Port::Given, format!("{file} looks at $PORT")),
+        Port::Fixed(port) => (Port::Fixed(port), format!("{file} listens on {port}, whatever $PORT says: one copy fits on a node")),
+        Port::None => (Port::None, format!("{file} says nothing of one")),
+    }
+}
+
+/// Detects the project in a directory.
+///
+/// # Errors
+/// Fails if the directory holds no project or an incomplete one. The error says what is wrong and how to fix it.
+pub fn detect(listing: &dyn Listing, options: &Options) -> Result<Detected, DetectError> {
+    let tree = SourceTree::new(listing);
+    let found = detect_in(&tree, options);
+    match tree.fault() {
+        Some(fault) => Err(DetectError::new(fault, "make it readable, or write an optimus.toml with `run` and `build`")),
+        None => found,
+    }
+}
+
+fn detect_in(tree: &SourceTree<'_>, options: &Options) -> Result<Detected, DetectError> {
+    let procfile = procfile::read(tree)?;
+    let asked = match &options.language {
+        None => None,
+        Some(word) => Some(DETECTORS.iter().find(|kind| kind.id == word).ok_or_else(|| {
+            DetectError::new(format!("there is no language `{}`", word.escape_debug()), format!("known are {}", LANGUAGES.join(", ")))
+        })?),
+    };
+    let candidates: Vec<(&Language, String)> = DETECTORS.iter().filter_map(|kind| Some((kind, (kind.marker_file)(tree)?))).collect();
+    // With a Procfile, the Dockerfile is used only if no language can build the project.
+    let alone = candidates.iter().all(|(kind, _)| matches!(kind.id, "docker" | "static" | "shell"));
+    let counts = |kind: &Language| kind.id != "docker" || (options.containers && (procfile.is_none() || alone));
+    let chosen = match asked {
+        Some(kind) => Some((kind, candidates.iter().find(|(k, _)| k.id == kind.id).map_or("build.language".into(), |(_, f)| f.clone()))),
+        None => candidates.iter().find(|(kind, _)| counts(kind)).map(|(kind, file)| (*kind, file.clone())),
+    };
+    // Python may be just a few scripts. Every other language needs its marker file.
+    if let Some(kind) = asked.filter(|kind| kind.id != "python" && !candidates.iter().any(|(known, _)| known.id == kind.id)) {
+        let found = candidates.first().map_or("nothing that is known".to_owned(), |(known, file)| format!("{} ({file})", known.name));
+        return Err(DetectError::new(format!("nothing at the root says that this is {}", kind.name), format!("there is {found}")));
+    }
+    let mut draft = Draft::default();
+    match &chosen {
+        Some((kind, because)) => {
+            let others: Vec<&str> = candidates.iter().filter(|(k, _)| k.id != kind.id).map(|(k, _)| k.id).collect();
+            draft.title = kind.name.to_owned();
+            draft.build.language = Some(kind.id.to_owned());
+            draft.decisions.push(Decision {
+                what: "language".into(),
+                value: kind.id.into(),
+                because: because.clone(),
+                change: others.first().map(|other| format!("build = {{ language = \"{other}\" }}")),
+            });
+            if let Some((_, file)) = candidates.iter().find(|(k, _)| k.id == "docker" && kind.id != "docker") {
+                let why = if options.containers { "the Procfile says what is started" } else { "no node runs containers" };
+                draft.notes.push(format!("{file} is not used: {why}"));
+            }
+            if !matches!(kind.id, "docker" | "node" | "static" | "shell") {
+                node::plan_asset_build(tree, &mut draft)?;
+            }
+            (kind.plan)(tree, &mut draft)?;
+        }
+        None if procfile.is_some() => draft.title = "what its Procfile starts".into(),
+        None => return Err(no_project_error(tree)),
+    }
+    let found = finish(draft, procfile)?;
+    // An ignored Dockerfile would be chosen next time, unless the project file pins the language.
+    let aside = !options.containers && candidates.iter().any(|(kind, _)| kind.id == "docker");
+    let asked = options.language.clone().or_else(|| found.build.language.clone().filter(|_| aside));
+    Ok(Detected { asked, ..found })
+}
+
+/// Merges the language's draft with the Procfile.
+fn finish(mut draft: Draft, procfile: Option<procfile::Procfile>) -> Result<Detected, DetectError> {
+    let mut processes = Vec::new();
+    let by_language = draft.start.take();
+    if let Some(procfile) = procfile {
+        draft.notes.extend(procfile.notes);
+        if let Some(line) = procfile.release {
+            draft.release = Some((line, "Procfile".into()));
+        }
+        for (name, run) in procfile.processes {
+            // The `web` process is the one that serves requests.
+            let port = if name == "web" { Port::Given } else { ports::infer(&run) };
+            let port = if matches!(port, Port::Fixed(_)) { Port::None } else { port };
+            let because = if name == "web" { "it is the web process" } else { "only the web process has one" };
+            let change = Some(format!("run = {}", project_toml::quoted(&run)));
+            draft.decisions.push(Decision { what: name.clone(), value: run.clone(), because: "Procfile".into(), change });
+            if name == "web" {
+                draft.decisions.push(explain::port(port, because));
+            }
+            // A container that ignores $PORT listens on the port that its image exposes.
+            let inside =
+                by_language.as_ref().and_then(|start| start.process.inner_port).filter(|_| name == "web" && !run.contains("$PORT"));
+            processes.push(Process { name: Some(name), run: Some(run), port, inner_port: inside, health: None });
+        }
+        if let [one] = processes.as_mut_slice() {
+            one.name = None;
+        }
+    } else if let Some(start) = by_language {
+        let Start { process, because, port_because } = start;
+        let (value, change) = match &process.run {
+            Some(run) => (run.clone(), format!("run = {}", project_toml::quoted(run))),
+            None => ("as the image says".into(), "run = \"COMMAND\"".into()),
+        };
+        draft.decisions.push(Decision { what: "start".into(), value, because, change: Some(change) });
+        draft.decisions.push(explain::port(process.port, &port_because));
+        processes.push(process);
+    } else {
+        let missing = || DetectError::new(format!("this is {}, but nothing says what to start", draft.title), START_HINT);
+        return Err(draft.no_start.unwrap_or_else(missing));
+    }
+    if let Some(health) = &processes[0].health {
+        let (value, because) = match health {
+            Health::Path(path) => ((*path).to_owned(), "the framework answers there"),
+            Health::Command { command, .. } => (explain::command_line(command), "the HEALTHCHECK of the image"),
+        };
+        draft.decisions.push(Decision { what: "health".into(), value, because: because.into(), change: Some("health = \"tcp\"".into()) });
+    }
+    let Draft { title, build, start: _, no_start: _, env, release, memory, mut decisions, notes } = draft;
+    if let Some((line, because)) = &release {
+        let change = Some(format!("release_command = {}", project_toml::quoted(line)));
+        decisions.push(Decision { what: "release".into(), value: line.clone(), because: because.clone(), change });
+    }
+    if let Some(memory) = memory {
+        let change = Some(format!("memory = \"{memory}\""));
+        decisions.push(Decision {
+            what: "memory".into(),
+            value: memory.into(),
+            because: "less is too little for its runtime".into(),
+            change,
+        });
+    }
+    let release_command = release.map(|(line, _)| line);
+    let mut found = Detected { title, asked: None, build, processes, env, release_command, memory, decisions, notes };
+    found.decisions = explain::in_order(&found);
+    Ok(found)
+}
+
+const START_HINT: &str = "add a Procfile with a line `web: COMMAND`, or an optimus.toml with `run = \"COMMAND\"`";
+
+/// Builds the error for a root without a known project. Subdirectories may give a hint.
+fn no_project_error(tree: &SourceTree<'_>) -> DetectError {
+    let names = tree.list("");
+    if names.iter().all(|entry| entry.name.starts_with('.')) {
+        let mut error =
+            DetectError::new("the directory is empty", "put a project into it, or write an optimus.toml with `run = \"COMMAND\"`");
+        error.nothing = true;
+        return error;
+    }
+    if let Some(error) = python::misspelt(tree).or_else(|| node::misspelt(tree)).or_else(|| procfile::misspelt(tree)) {
+        return error;
+    }
+    const SIGNS: [(&str, &str); 9] = [
+        ("package.json", "Node.js"),
+        ("go.mod", "Go"),
+        ("Cargo.toml", "Rust"),
+        ("pom.xml", "Java"),
+        ("build.gradle", "Java"),
+        ("build.gradle.kts", "Java"),
+        ("requirements.txt", "Python"),
+        ("pyproject.toml", "Python"),
+        ("Dockerfile", "a Dockerfile"),
+    ];
+    let mut below = Vec::new();
+    for dir in tree.dirs("").into_iter().take(DIRS_MAX) {
+        if let Some((_, what)) = SIGNS.iter().find(|(file, _)| tree.has(&format!("{dir}/{file}"))) {
+            below.push((dir, *what));
+        }
+    }
+    match below.as_slice() {
+        [] => {
+            let mut error = DetectError::new(
+                "nothing here says what this is",
+                "add a manifest (package.json, requirements.txt, go.mod, ...), a Procfile, or an optimus.toml with `run = \"COMMAND\"`",
+            );
+            error.nothing = true;
+            error
+        }
+        [(dir, what)] => DetectError::new(
+            format!("there is no project at the root, but {dir}/ holds {what}"),
+            format!("deploy that directory: `optimus deploy {dir}`"),
+        ),
+        [(dir, _), ..] => {
+            let all: Vec<String> = below.iter().map(|(dir, what)| format!("{dir}/ ({what})")).collect();
+            DetectError::new(
+                format!("there are several projects and none at the root: {}", all.join(", ")),
+                format!(
+                    "deploy one of them: `optimus deploy {dir}`, or write an optimus.toml with a [service.NAME] and its `dir` for each"
+                ),
+            )
+        }
+    }
+}
+
+/// Maximum number of subdirectories examined if the root has no project.
+const DIRS_MAX: usize = 100;
+
+/// Fills in what a project file leaves to detection, keeping what the user wrote. If there are no steps, there is no
+/// build: the source runs as it is, on nodes with the required tools.
+pub fn complete(spec: &mut WorkloadSpec, source: &BuildSource, found: Detected) {
+    let Some(written) = &mut spec.build else { return };
+    let has = |field: &str| source.given.iter().any(|name| name == field);
+    let BuildPlan { language, tools, steps, dockerfile, path, env, caches, leave_out, network: _, timeout: _, cpu: _, memory: _, made: _ } =
+        found.build;
+    written.language = written.language.take().or(language);
+    // A requested version replaces the detected one. The tool's other details are kept.
+    let asked = std::mem::replace(&mut written.tools, tools);
+    for tool in asked {
+        match written.tools.iter_mut().find(|known| known.name == tool.name) {
+            Some(known) => (known.version, known.why) = (tool.version, tool.why),
+            None => written.tools.push(tool),
+        }
+    }
+    // A user's own step is never skipped because of a cache.
+    let own_steps = has("steps");
+    let anew = has("caches");
+    written.caches = caches.into_iter().filter(|cache| !anew && (!own_steps || cache.key.is_empty())).collect();
+    written.path = path;
+    for (key, value) in env {
+        written.env.entry(key).or_insert(value);
+    }
+    if !has("leave_out") {
+        written.leave_out = leave_out;
+    }
+    if own_steps {
+        return;
+    }
+    if steps.is_empty() && dockerfile.is_none() {
+        let needed = written.tools.iter().filter(|tool| tool.at_run != AtRun::No);
+        spec.placement.constraints.extend(needed.filter_map(Tool::constraint));
+        spec.build = None;
+        return;
+    }
+    written.steps = steps.into_iter().map(|step| Step { fills: step.fills.filter(|_| !anew), ..step }).collect();
+    written.dockerfile = dockerfile;
+    if written.dockerfile.is_some() && spec.driver == Driver::Process {
+        let mut container = Container::from_image(PLACEHOLDER_IMAGE);
+        if let (Some(port), Some(inner)) = (spec.ports.first(), found.processes[0].inner_port) {
+            container.ports.insert(port.name.to_string(), inner);
+        }
+        spec.driver = Driver::Container(Box::new(container));
+    }
+}
