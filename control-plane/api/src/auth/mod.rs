@@ -41,7 +41,8 @@ use optimus_control_plane::identity::jwt::{self, Claims};
 use optimus_core::state::access::{Access, ApiKey};
 use optimus_core::state::{AccessChange, State};
 
-pub use optimus_core::access::{Grants, Permission, Permissions, Scope};
+pub use optimus_core::access::{Permission, Permissions, Scope};
+pub use optimus_core::grants::Grants;
 
 pub use login::{LoginError, NewSession, PROGRAM_TTL, TokenPair, parse_device_code};
 pub use throttle::{FAILURES_BURST, FAILURES_PER_SECOND, THROTTLED_ADDRESSES_MAX};

@@ -5,7 +5,8 @@ use optimus_common::api::v1::{ActionResponse, ClusterView, RotateCaRequest, Stat
 use optimus_common::reason::code;
 use optimus_common::spec::FieldError;
 use optimus_control_plane::cluster::admin::{self, AdminError};
-use optimus_core::state::{Command, OVERLAP_BOUNDS, OVERLAP_DEFAULT, State, explain_rotation};
+use optimus_core::ca_rotation::explain_rotation;
+use optimus_core::state::{Command, OVERLAP_BOUNDS, OVERLAP_DEFAULT, State};
 
 use super::actions;
 use crate::json;

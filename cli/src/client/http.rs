@@ -1,0 +1,705 @@
+//! HTTP client for the API: TLS, timeouts, retries and the mapping of status codes to errors.
+//!
+//! Every request is bounded in time and size. Writes carry an `Idempotency-Key`, so a retry after a lost response or a
+//! 503 takes effect only once.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use optimus_common::api::access::{AccessTokenResponse, TokenRequest};
+use optimus_common::api::v1::{PAGE_MAX, Page, Problem};
+use optimus_common::reason::code;
+use optimus_host::tls;
+use reqwest::{Method, Response, StatusCode, Url, header};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::context::Context;
+use super::socket::{self, ReplicaReceiver, ReplicaSender};
+use super::token_refresh::TokenRefresher;
+use crate::ui::error::{Exit, Failure, escape_control, unreachable};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout of an ordinary request.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Wait time requested for a long poll, and the extra time the client allows for the response.
+pub const LONG_POLL: Duration = Duration::from_secs(5);
+const LONG_POLL_SLACK: Duration = Duration::from_secs(15);
+/// A stream that sends nothing, not even a heartbeat, for this long is considered dead.
+pub const STREAM_IDLE: Duration = Duration::from_secs(60);
+/// Maximum attempts per request, and the total time they may take.
+const ATTEMPTS_MAX: u32 = 6;
+const RETRY_BUDGET: Duration = Duration::from_secs(20);
+/// Time a read-only command waits for a consistent read before it falls back to a stale one.
+const CONSISTENT_READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// Upper bound on the `Retry-After` delay.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(5);
+/// Maximum sizes of a response body and of one line of a stream.
+const BODY_MAX: usize = 64 << 20;
+const LINE_MAX: usize = 1 << 20;
+/// Maximum number of objects that [`Client::list`] collects.
+const LIST_MAX: usize = 100_000;
+
+/// API client for one cluster.
+#[derive(Clone)]
+pub struct Client {
+    http: reqwest::Client,
+    base: Url,
+    ca_pem: String,
+    token: String,
+    /// Refreshes the access token. Set only for a logged-in user.
+    renewal: Option<Arc<TokenRefresher>>,
+    /// SHA-256 fingerprint of the first trusted CA certificate.
+    ca_sha256: Option<String>,
+    /// Allows stale reads, which a server answers from its own state even without a leader.
+    stale: bool,
+    /// Unix socket for root on the server's host. It needs neither TLS nor a credential.
+    local_socket: Option<PathBuf>,
+}
+
+/// A decoded response body with metadata from the headers.
+#[derive(Debug)]
+pub struct ApiResponse<T> {
+    pub value: T,
+    /// State index at which the response was produced (`Optimus-Index`).
+    pub index: Option<u64>,
+    /// Age of the data in a stale read (`Optimus-Staleness`).
+    pub staleness: Option<String>,
+    pub request_id: Option<String>,
+}
+
+/// Parameters of a request, kept so that it can be retried.
+struct ApiRequest<'a> {
+    method: Method,
+    path: &'a str,
+    query: &'a [(&'a str, String)],
+    body: Option<Vec<u8>>,
+    timeout: Duration,
+    ndjson: bool,
+    /// The body is raw bytes, not JSON.
+    bytes: bool,
+    what: &'a str,
+}
+
+impl Client {
+    /// Creates a client for the cluster of `context`.
+    ///
+    /// # Errors
+    /// Exit code 2 if the URL or the CA certificate is invalid.
+    pub fn new(context: &Context) -> Result<Self, Failure> {
+        let bad = invalid_context;
+        let base = Url::parse(&context.url).map_err(|error| bad(format!("`{}` is not a URL: {error}", context.url)))?;
+        if base.scheme() != "https" || base.cannot_be_a_base() {
+            return Err(bad(format!("`{}` is not an https:// URL", context.url)));
+        }
+        if !context.token.bytes().all(|b| b.is_ascii_graphic()) {
+            return Err(bad("the token holds characters that no token has".into()));
+        }
+        let (renewal, ca_sha256) = (TokenRefresher::from_context(context).map(Arc::new), ca_sha256(&context.ca_pem));
+        // Without a usable socket (the user is not root, or the server has stopped), use the server's address.
+        let local = context.local_socket().map(Path::to_path_buf);
+        let http = match &local {
+            Some(socket) => build_http_client(|builder| builder.https_only(false).tls_certs_only([]).unix_socket(socket.as_path()))?,
+            None => http_client(context)?,
+        };
+        Ok(Client {
+            http,
+            base,
+            ca_pem: context.ca_pem.clone(),
+            token: context.token.clone(),
+            renewal,
+            ca_sha256,
+            stale: false,
+            local_socket: local,
+        })
+    }
+
+    /// Returns whether requests go over the local socket, as root of the server's host.
+    pub fn is_root(&self) -> bool {
+        self.local_socket.is_some()
+    }
+
+    /// Returns the CA fingerprint, which a new user needs to verify the cluster on first connection.
+    pub fn ca_sha256(&self) -> Option<&str> {
+        self.ca_sha256.as_deref()
+    }
+
+    /// Returns whether this client was created from `context`.
+    pub fn matches_context(&self, context: &Context) -> bool {
+        let same = self.token == context.token || (self.renewal.is_some() && context.login.is_some());
+        same && Url::parse(&context.url).is_ok_and(|url| url == self.base)
+    }
+
+    /// The server's address, for messages.
+    pub fn url(&self) -> &str {
+        self.base.as_str().trim_end_matches('/')
+    }
+
+    /// Sends a `GET`. `what` is the headline of any error, such as `cannot list workloads`.
+    pub async fn get<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)], what: &str) -> Result<ApiResponse<T>, Failure> {
+        self.send_json(ApiRequest {
+            method: Method::GET,
+            path,
+            query,
+            body: None,
+            timeout: REQUEST_TIMEOUT,
+            ndjson: false,
+            bytes: false,
+            what,
+        })
+        .await
+    }
+
+    /// Like [`Client::get`], but falls back to a stale read if no leader is found within [`CONSISTENT_READ_TIMEOUT`].
+    /// The returned client then keeps using stale reads. Only for paths that accept `consistency`.
+    pub async fn get_or_stale<T: DeserializeOwned>(&self, path: &str, what: &str) -> Result<(Client, ApiResponse<T>), Failure> {
+        let refused = match tokio::time::timeout(CONSISTENT_READ_TIMEOUT, self.get(path, &[], what)).await {
+            Ok(Ok(answer)) => return Ok((self.clone(), answer)),
+            Ok(Err(failure)) if failure.code.as_deref() != Some(code::NO_LEADER.code) => return Err(failure),
+            Ok(Err(failure)) => Some(failure),
+            Err(_) => None,
+        };
+        let stale = Client { stale: true, ..self.clone() };
+        let answer = stale.get(path, &[], what).await.map_err(|failure| refused.unwrap_or(failure))?;
+        Ok((stale, answer))
+    }
+
+    /// Sends a long poll. The server responds on the first change after `index`, or after [`LONG_POLL`].
+    pub async fn long_poll<T: DeserializeOwned>(&self, path: &str, index: u64, what: &str) -> Result<ApiResponse<T>, Failure> {
+        let query = [("index", index.to_string()), ("wait", format!("{}s", LONG_POLL.as_secs()))];
+        let timeout = LONG_POLL + LONG_POLL_SLACK;
+        self.send_json(ApiRequest { method: Method::GET, path, query: &query, body: None, timeout, ndjson: false, bytes: false, what })
+            .await
+    }
+
+    pub async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize, what: &str) -> Result<ApiResponse<T>, Failure> {
+        self.post_query(path, &[], body, what).await
+    }
+
+    pub async fn post_query<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        query: &[(&str, String)],
+        body: &impl Serialize,
+        what: &str,
+    ) -> Result<ApiResponse<T>, Failure> {
+        let body = serde_json::to_vec(body).map_err(|error| Failure::new(Exit::Failed, what).because(error.to_string()))?;
+        self.send_json(ApiRequest {
+            method: Method::POST,
+            path,
+            query,
+            body: Some(body),
+            timeout: REQUEST_TIMEOUT,
+            ndjson: false,
+            bytes: false,
+            what,
+        })
+        .await
+    }
+
+    pub async fn put<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize, what: &str) -> Result<ApiResponse<T>, Failure> {
+        let body = serde_json::to_vec(body).map_err(|error| Failure::new(Exit::Failed, what).because(error.to_string()))?;
+        self.send_json(ApiRequest {
+            method: Method::PUT,
+            path,
+            query: &[],
+            body: Some(body),
+            timeout: REQUEST_TIMEOUT,
+            ndjson: false,
+            bytes: false,
+            what,
+        })
+        .await
+    }
+
+    /// Sends a `PUT` with a raw body.
+    pub async fn put_bytes<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        query: &[(&str, String)],
+        body: Vec<u8>,
+        what: &str,
+    ) -> Result<ApiResponse<T>, Failure> {
+        self.send_json(ApiRequest {
+            method: Method::PUT,
+            path,
+            query,
+            body: Some(body),
+            timeout: REQUEST_TIMEOUT,
+            ndjson: false,
+            bytes: true,
+            what,
+        })
+        .await
+    }
+
+    pub async fn delete<T: DeserializeOwned>(&self, path: &str, what: &str) -> Result<ApiResponse<T>, Failure> {
+        self.delete_query(path, &[], what).await
+    }
+
+    /// Sends a `DELETE` with query parameters.
+    pub async fn delete_query<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        query: &[(&str, String)],
+        what: &str,
+    ) -> Result<ApiResponse<T>, Failure> {
+        self.send_json(ApiRequest {
+            method: Method::DELETE,
+            path,
+            query,
+            body: None,
+            timeout: REQUEST_TIMEOUT,
+            ndjson: false,
+            bytes: false,
+            what,
+        })
+        .await
+    }
+
+    /// Sends a `DELETE` whose response has no body.
+    pub async fn delete_empty(&self, path: &str, what: &str) -> Result<(), Failure> {
+        let spec = ApiRequest {
+            method: Method::DELETE,
+            path,
+            query: &[],
+            body: None,
+            timeout: REQUEST_TIMEOUT,
+            ndjson: false,
+            bytes: false,
+            what,
+        };
+        self.send(&spec).await.map(drop)
+    }
+
+    /// Fetches all pages of a collection and merges them into one.
+    pub async fn list<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)], what: &str) -> Result<Page<T>, Failure> {
+        let mut query: Vec<(&str, String)> = query.to_vec();
+        query.push(("page_size", PAGE_MAX.to_string()));
+        let mut all: Page<T> = self.get(path, &query, what).await?.value;
+        while let Some(token) = all.next_page_token.take() {
+            if all.items.len() >= LIST_MAX {
+                return Err(Failure::new(Exit::Failed, what)
+                    .because(format!("there are more than {LIST_MAX}"))
+                    .hint("narrow it with --project and --env"));
+            }
+            query.retain(|(name, _)| *name != "page_token");
+            query.push(("page_token", token));
+            let next: Page<T> = self.get(path, &query, what).await?.value;
+            if next.items.is_empty() {
+                break;
+            }
+            all.items.extend(next.items);
+            all.next_page_token = next.next_page_token;
+        }
+        Ok(all)
+    }
+
+    /// Opens a stream of JSON lines.
+    pub async fn stream(&self, path: &str, query: &[(&str, String)], what: &str) -> Result<JsonLines, Failure> {
+        let spec = ApiRequest { method: Method::GET, path, query, body: None, timeout: REQUEST_TIMEOUT, ndjson: true, bytes: false, what };
+        let response = self.send(&spec).await?;
+        Ok(JsonLines { response, buffer: Vec::new(), scanned: 0, ended: false, what: what.to_owned() })
+    }
+
+    /// Sends a `POST` and passes the chunks of the response to `sink`. Returns the state index of the response. After
+    /// any error, including an interrupted response, the file is incomplete.
+    pub async fn download(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+        what: &str,
+        mut sink: impl FnMut(&[u8]) -> std::io::Result<()>,
+    ) -> Result<Option<u64>, Failure> {
+        let body = serde_json::to_vec(body).map_err(|error| Failure::new(Exit::Failed, what).because(error.to_string()))?;
+        let spec = ApiRequest {
+            method: Method::POST,
+            path,
+            query: &[],
+            body: Some(body),
+            timeout: REQUEST_TIMEOUT,
+            ndjson: false,
+            bytes: false,
+            what,
+        };
+        let mut response = self.send(&spec).await?;
+        let index = response.headers().get("optimus-index").and_then(|v| v.to_str().ok()).and_then(|v| v.parse().ok());
+        loop {
+            let broke = |reason: String| Failure::new(Exit::Unreachable, what).because(reason).with_code(&code::UNREACHABLE);
+            match tokio::time::timeout(STREAM_IDLE, response.chunk()).await {
+                Err(_) => return Err(broke(format!("the answer was silent for {} s", STREAM_IDLE.as_secs()))),
+                Ok(Err(error)) => return Err(broke(format!("the answer broke off: {}", root_cause(&error)))),
+                Ok(Ok(Some(chunk))) => {
+                    sink(&chunk).map_err(|error| Failure::new(Exit::Failed, what).because(error.to_string()))?;
+                }
+                Ok(Ok(None)) => return Ok(index),
+            }
+        }
+    }
+
+    /// Sends an arbitrary request without retries and passes the chunks of the response to `sink`.
+    pub async fn raw(
+        &self,
+        method: Method,
+        target: &str,
+        headers: &[(String, String)],
+        body: Option<Vec<u8>>,
+        what: &str,
+        mut sink: impl FnMut(&[u8]) -> std::io::Result<()>,
+    ) -> Result<(), Failure> {
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let mut url = self.url_for(path, &[]);
+        url.set_query((!query.is_empty()).then_some(query));
+        let mut request = self.http.request(method, url).bearer_auth(self.token().await?);
+        if let Some(body) = body {
+            request = request.header(header::CONTENT_TYPE, "application/json").body(body);
+        }
+        for (name, value) in headers {
+            request = request.header(name, value);
+        }
+        let sent = tokio::time::timeout(LONG_POLL + LONG_POLL_SLACK, request.send()).await;
+        let mut response = match sent {
+            Ok(Ok(response)) if response.status().is_success() => response,
+            Ok(Ok(response)) => return Err(error_from_response(response, what).await),
+            Ok(Err(error)) if error.is_connect() => return Err(self.connect_error(&error)),
+            Ok(Err(error)) => return Err(unreachable(self.url(), root_cause(&error)).context(what)),
+            Err(_) => return Err(unreachable(self.url(), "no answer in time".into()).context(what)),
+        };
+        let broke = |error: reqwest::Error| unreachable(self.url(), root_cause(&error)).context(what);
+        while let Some(chunk) = response.chunk().await.map_err(broke)? {
+            sink(&chunk)?;
+        }
+        Ok(())
+    }
+
+    async fn send_json<T: DeserializeOwned>(&self, spec: ApiRequest<'_>) -> Result<ApiResponse<T>, Failure> {
+        let response = self.send(&spec).await?;
+        let text = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
+        let index = text("optimus-index").and_then(|value| value.parse().ok());
+        let (staleness, request_id) = (text("optimus-staleness"), text("x-request-id"));
+        let body = tokio::time::timeout(spec.timeout, read_body(response))
+            .await
+            .map_err(|_| self.timeout_error(&spec))?
+            .map_err(|reason| Failure::new(Exit::Failed, spec.what).because(reason))?;
+        let value = serde_json::from_slice(&body).map_err(|error| {
+            Failure::new(Exit::Failed, spec.what)
+                .because(format!("the server's answer is not what this version expects: {error}"))
+                .hint("compare `optimus version` here and on the server")
+        })?;
+        Ok(ApiResponse { value, index, staleness, request_id })
+    }
+
+    /// Sends a request, retrying transient failures. An error response is converted to a [`Failure`].
+    async fn send(&self, spec: &ApiRequest<'_>) -> Result<Response, Failure> {
+        let started = Instant::now();
+        let key = uuid::Uuid::now_v7().to_string();
+        let mut tries = 0;
+        let mut renewed = false;
+        loop {
+            tries += 1;
+            let may_retry = tries < ATTEMPTS_MAX && started.elapsed() < RETRY_BUDGET;
+            // This timeout covers only the headers; bodies and streams have their own.
+            let token = self.token().await?;
+            let sent = tokio::time::timeout(spec.timeout, self.build_request(spec, &key, &token).send()).await;
+            let pause = match sent {
+                Err(_) => return Err(self.timeout_error(spec)),
+                Ok(Err(error)) if error.is_connect() => return Err(self.connect_error(&error)),
+                Ok(Err(error)) if may_retry && !error.is_builder() => {
+                    tracing::debug!(%error, "request failed on its way, trying again");
+                    Duration::from_millis(100) * tries
+                }
+                Ok(Err(error)) => return Err(unreachable(self.url(), root_cause(&error)).context(spec.what)),
+                Ok(Ok(response)) if response.status().is_success() => return Ok(response),
+                // The key that signed the token may have been replaced early, so refresh the token once.
+                Ok(Ok(response)) if response.status() == StatusCode::UNAUTHORIZED && self.renewal.is_some() && !renewed => {
+                    renewed = true;
+                    if let Some(renewal) = &self.renewal {
+                        renewal.refresh_rejected(&self.http, &self.base, &token).await?;
+                    }
+                    continue;
+                }
+                Ok(Ok(response)) => {
+                    let status = response.status();
+                    let retryable = matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
+                    match retry_after(&response).filter(|_| retryable && may_retry) {
+                        Some(pause) => pause,
+                        None => return Err(error_from_response(response, spec.what).await),
+                    }
+                }
+            };
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Returns the bearer token, refreshing it if it is about to expire.
+    async fn token(&self) -> Result<String, Failure> {
+        match &self.renewal {
+            Some(renewal) => renewal.token(&self.http, &self.base).await,
+            None => Ok(self.token.clone()),
+        }
+    }
+
+    fn url_for(&self, path: &str, query: &[(&str, String)]) -> Url {
+        let mut url = self.base.clone();
+        if self.local_socket.is_some() {
+            let changed = url.set_scheme("http");
+            debug_assert!(changed.is_ok(), "an https:// URL may become an http:// one");
+        }
+        url.set_path(&format!("{}{path}", self.base.path().trim_end_matches('/')));
+        if !query.is_empty() {
+            url.query_pairs_mut().extend_pairs(query);
+        }
+        url
+    }
+
+    /// Opens a WebSocket to a replica.
+    pub async fn open_websocket(
+        &self,
+        path: &str,
+        query: &[(&str, String)],
+        what: &str,
+    ) -> Result<(ReplicaSender, ReplicaReceiver), Failure> {
+        let url = self.url_for(path, query);
+        let token = self.token().await?;
+        let opened = socket::open(&url, &self.ca_pem, &token, self.local_socket.as_deref());
+        match tokio::time::timeout(REQUEST_TIMEOUT, opened).await {
+            Ok(Ok(socket)) => Ok(socket),
+            Ok(Err(socket::OpenError::Refused { status, request_id, body })) => Err(error_from_status(status, request_id, &body, what)),
+            Ok(Err(socket::OpenError::Broken(reason))) => Err(unreachable(self.url(), reason).context(what)),
+            Err(_) => Err(unreachable(self.url(), format!("no answer within {} s", REQUEST_TIMEOUT.as_secs())).context(what)),
+        }
+    }
+
+    fn build_request(&self, spec: &ApiRequest<'_>, key: &str, token: &str) -> reqwest::RequestBuilder {
+        let mut url = self.url_for(spec.path, spec.query);
+        if self.stale && spec.method == Method::GET {
+            url.query_pairs_mut().append_pair("consistency", "stale");
+        }
+        let accept = if spec.ndjson { "application/x-ndjson" } else { "application/json" };
+        let mut request = self.http.request(spec.method.clone(), url).bearer_auth(token).header(header::ACCEPT, accept);
+        if spec.method != Method::GET {
+            request = request.header("idempotency-key", key);
+        }
+        if let Some(body) = &spec.body {
+            let kind = if spec.bytes { "application/octet-stream" } else { "application/json" };
+            request = request.header(header::CONTENT_TYPE, kind).body(body.clone());
+        }
+        request
+    }
+
+    fn timeout_error(&self, spec: &ApiRequest<'_>) -> Failure {
+        unreachable(self.url(), format!("no answer within {} s", spec.timeout.as_secs())).context(spec.what)
+    }
+
+    fn connect_error(&self, error: &reqwest::Error) -> Failure {
+        let reason = root_cause(error);
+        let certificate = reason.to_lowercase().contains("certificate");
+        let failure = unreachable(self.url(), reason);
+        if certificate {
+            failure.hint("the server is not one of the cluster this context was made for; choose another with `--context NAME`")
+        } else {
+            failure
+        }
+    }
+}
+
+fn invalid_context(reason: String) -> Failure {
+    Failure::usage("cannot use the server's address").because(reason).hint("see `optimus help credentials`")
+}
+
+/// Builds an HTTP client that trusts only the context's CA.
+///
+/// # Errors
+/// Exit code 2 if the CA certificate is invalid.
+pub fn http_client(context: &Context) -> Result<reqwest::Client, Failure> {
+    let certificates = reqwest::Certificate::from_pem_bundle(context.ca_pem.as_bytes())
+        .map_err(|error| invalid_context(format!("the CA certificate cannot be read: {}", root_cause(&error))))?;
+    if certificates.is_empty() {
+        return Err(invalid_context("the CA file holds no certificate".into()));
+    }
+    build_http_client(|builder| builder.tls_certs_only(certificates))
+}
+
+/// Builds an HTTP client pinned to the CA with this SHA-256 fingerprint, for first contact with a cluster.
+///
+/// # Errors
+/// Exit code 2 if the fingerprint is not a SHA-256 hash.
+pub fn pinned_http_client(ca_sha256: &str) -> Result<reqwest::Client, Failure> {
+    let text: String = ca_sha256.chars().filter(|c| *c != ':').collect();
+    let bytes = (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect::<Option<Vec<u8>>>();
+    let hash: [u8; 32] = bytes
+        .and_then(|bytes| bytes.try_into().ok())
+        .ok_or_else(|| invalid_context(format!("`{}` is no SHA-256: 64 hex digits", escape_control(&text))))?;
+    let clock = optimus_host::env::HostEnv::new().clock;
+    let config = tls::pinned_client(hash, b"http/1.1", &clock).map_err(|error| invalid_context(root_cause(&error)))?;
+    build_http_client(|builder| builder.tls_backend_preconfigured(config))
+}
+
+fn build_http_client(trust: impl FnOnce(reqwest::ClientBuilder) -> reqwest::ClientBuilder) -> Result<reqwest::Client, Failure> {
+    let builder = reqwest::Client::builder()
+        .https_only(true)
+        // A web proxy is not a route to the cluster, and must not see the token.
+        .no_proxy()
+        .redirect(reqwest::redirect::Policy::none())
+        .connect_timeout(CONNECT_TIMEOUT)
+        .tcp_keepalive(Duration::from_secs(15))
+        .user_agent(concat!("optimus/", env!("CARGO_PKG_VERSION")));
+    trust(builder).build().map_err(|error| invalid_context(root_cause(&error)))
+}
+
+/// Returns the SHA-256 of the first certificate in `pem`, in hex.
+fn ca_sha256(pem: &str) -> Option<String> {
+    use base64::Engine as _;
+    let (_, rest) = pem.split_once("-----BEGIN CERTIFICATE-----")?;
+    let (body, _) = rest.split_once("-----END CERTIFICATE-----")?;
+    let text: String = body.split_whitespace().collect();
+    let der = base64::engine::general_purpose::STANDARD.decode(text).ok()?;
+    Some(tls::sha256(&der).iter().map(|byte| format!("{byte:02x}")).collect())
+}
+
+/// Exchanges a password or a refresh token for new tokens. Safe to retry.
+///
+/// # Errors
+/// Exit code 4 if the credentials are rejected.
+pub async fn log_in(http: &reqwest::Client, base: &Url, request: &TokenRequest, what: &str) -> Result<AccessTokenResponse, Failure> {
+    let mut url = base.clone();
+    url.set_path(&format!("{}/v1/tokens", base.path().trim_end_matches('/')));
+    let address = base.as_str().trim_end_matches('/');
+    let mut tries = 0;
+    let response = loop {
+        tries += 1;
+        let sent = http.post(url.clone()).json(request).timeout(REQUEST_TIMEOUT).send().await;
+        let pause = match sent {
+            Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE && tries < ATTEMPTS_MAX => retry_after(&response),
+            Ok(response) => break response,
+            Err(error) if error.is_connect() || tries == ATTEMPTS_MAX => return Err(unreachable(address, root_cause(&error)).context(what)),
+            Err(_) => None,
+        };
+        tokio::time::sleep(pause.unwrap_or(Duration::from_millis(100) * tries)).await;
+    };
+    if !response.status().is_success() {
+        return Err(error_from_response(response, what).await);
+    }
+    let body = read_body(response).await.map_err(|reason| Failure::new(Exit::Failed, what).because(reason))?;
+    serde_json::from_slice(&body)
+        .map_err(|error| Failure::new(Exit::Failed, what).because(format!("the server's answer is not what this version expects: {error}")))
+}
+
+/// Returns the message of the innermost error, which is more specific than its wrappers.
+pub fn root_cause(error: &dyn std::error::Error) -> String {
+    let mut error = error;
+    while let Some(source) = error.source() {
+        error = source;
+    }
+    error.to_string()
+}
+
+/// Returns the `Retry-After` delay of a 503 or 429, or `None` if the server does not ask for a retry.
+fn retry_after(response: &Response) -> Option<Duration> {
+    let text = response.headers().get(header::RETRY_AFTER)?.to_str().ok()?;
+    let seconds: u64 = text.trim().parse().ok()?;
+    Some(Duration::from_secs(seconds).clamp(Duration::from_millis(100), RETRY_AFTER_MAX))
+}
+
+async fn read_body(mut response: Response) -> Result<Vec<u8>, String> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(|error| format!("the answer broke off: {}", root_cause(&error)))? {
+        if body.len() + chunk.len() > BODY_MAX {
+            return Err(format!("the answer is larger than {} MiB", BODY_MAX >> 20));
+        }
+        body.extend_from_slice(&chunk);
+    }
+    Ok(body)
+}
+
+async fn error_from_response(response: Response, what: &str) -> Failure {
+    let status = response.status();
+    let request_id = response.headers().get("x-request-id").and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
+    let body = tokio::time::timeout(REQUEST_TIMEOUT, read_body(response)).await.unwrap_or_else(|_| Ok(Vec::new())).unwrap_or_default();
+    error_from_status(status, request_id, &body, what)
+}
+
+fn error_from_status(status: StatusCode, request_id: String, body: &[u8], what: &str) -> Failure {
+    if let Ok(problem) = serde_json::from_slice::<Problem>(body) {
+        return Failure::from_problem(problem, what);
+    }
+    // The body is not a problem document: the response is from a proxy or some other service.
+    let known = match status.as_u16() {
+        401 => Some(&code::UNAUTHENTICATED),
+        403 => Some(&code::FORBIDDEN),
+        404 => Some(&code::NOT_FOUND),
+        503 => Some(&code::NO_LEADER),
+        _ => None,
+    };
+    let problem = Problem {
+        title: format!("the server answered {status} without a reason"),
+        status: status.as_u16(),
+        code: known.map(|code| code.code.to_owned()).unwrap_or_default(),
+        request_id,
+        ..Problem::default()
+    };
+    Failure::from_problem(problem, what)
+}
+
+/// A streaming response of JSON lines. Blank lines are heartbeats and are skipped.
+pub struct JsonLines {
+    response: Response,
+    buffer: Vec<u8>,
+    /// Length of the prefix of `buffer` that is known to contain no newline.
+    scanned: usize,
+    ended: bool,
+    what: String,
+}
+
+impl JsonLines {
+    /// Returns the next object, or `None` at the end. An interrupted or idle stream fails with exit code 8.
+    pub async fn next<T: DeserializeOwned>(&mut self) -> Result<Option<T>, Failure> {
+        loop {
+            while let Some(line) = self.take_line()? {
+                if line.iter().all(u8::is_ascii_whitespace) {
+                    continue;
+                }
+                return match serde_json::from_slice(&line) {
+                    Ok(value) => Ok(Some(value)),
+                    // The server may end a stream with a problem document.
+                    Err(error) => Err(match serde_json::from_slice::<Problem>(&line) {
+                        Ok(problem) => Failure::from_problem(problem, self.what.clone()),
+                        Err(_) => Failure::new(Exit::Failed, self.what.clone())
+                            .because(format!("a line of the stream is not what this version expects: {error}")),
+                    }),
+                };
+            }
+            if self.ended {
+                return Ok(None);
+            }
+            let broke = |reason: String| Failure::new(Exit::Unreachable, self.what.clone()).because(reason).with_code(&code::UNREACHABLE);
+            match tokio::time::timeout(STREAM_IDLE, self.response.chunk()).await {
+                Err(_) => return Err(broke(format!("the stream was silent for {} s", STREAM_IDLE.as_secs()))),
+                Ok(Err(error)) => return Err(broke(format!("the stream broke off: {}", root_cause(&error)))),
+                Ok(Ok(Some(chunk))) => self.buffer.extend_from_slice(&chunk),
+                Ok(Ok(None)) => {
+                    self.ended = true;
+                    self.buffer.push(b'\n');
+                }
+            }
+        }
+    }
+
+    fn take_line(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+        match self.buffer[self.scanned..].iter().position(|&b| b == b'\n') {
+            Some(at) => {
+                let rest = self.buffer.split_off(self.scanned + at + 1);
+                self.scanned = 0;
+                Ok(Some(std::mem::replace(&mut self.buffer, rest)))
+            }
+            None if self.buffer.len() > LINE_MAX => {
+                Err(Failure::new(Exit::Failed, self.what.clone()).because(format!("a line of the stream is longer than {LINE_MAX} bytes")))
+            }
+            None => {
+                self.scanned = self.buffer.len();
+                Ok(None)
+            }
+        }
+    }
+}

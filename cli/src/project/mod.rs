@@ -1,0 +1,208 @@
+//! Finds, reads and validates project files (`optimus.toml`).
+
+pub mod import;
+pub mod remote_source;
+mod scope;
+pub mod uploaded;
+
+pub use scope::Scope;
+
+use std::fs;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use optimus_common::Name;
+use optimus_common::reason::code;
+use optimus_common::spec::{self, ParsedProject};
+use optimus_detect::{self as detect, Detected, Directory, Options};
+
+use crate::ui::error::{Exit, Failure};
+
+pub const FILE_NAME: &str = "optimus.toml";
+
+/// Maximum size of a project file; the server accepts nothing larger.
+const FILE_MAX: u64 = 256 * 1024;
+
+/// The text of a project file, not yet validated.
+#[derive(Debug, Clone)]
+pub struct ProjectFile {
+    /// Name of the file as the user would write it, for messages.
+    pub display_name: String,
+    pub text: String,
+    /// Absolute directory of the file, which is the base of its relative paths.
+    pub base_dir: PathBuf,
+    /// The detected project, if the directory has no project file and `text` was generated.
+    pub detected: Option<Detected>,
+    /// Whether the target cluster runs containers. If not, a Dockerfile is ignored.
+    containers: bool,
+}
+
+impl ProjectFile {
+    /// Creates a project file from text in memory.
+    pub fn new(shown: String, text: String, base_dir: PathBuf) -> Self {
+        ProjectFile { display_name: shown, text, base_dir, detected: None, containers: true }
+    }
+
+    /// Reads the file at `path`, or the `optimus.toml` in that directory. If the directory has none but holds a
+    /// recognised project, generates the file that `optimus init` would write.
+    ///
+    /// # Errors
+    /// Exit code 2 if the file cannot be read, or is missing and cannot be generated.
+    pub fn read(path: &Path) -> Result<Self, Failure> {
+        let file = if path.is_dir() { path.join(FILE_NAME) } else { path.to_owned() };
+        if path.is_dir()
+            && matches!(file.try_exists(), Ok(false))
+            && let Some(found) = ProjectFile::from_detection(path, true)?
+        {
+            return Ok(found);
+        }
+        let shown = file.strip_prefix("./").unwrap_or(&file).display().to_string();
+        let fail = |why: String| Failure::new(Exit::Usage, format!("cannot read {shown}")).because(why);
+        let opened = fs::File::open(&file).map_err(|error| {
+            let failure = fail(error.to_string());
+            match error.kind() {
+                std::io::ErrorKind::NotFound => failure.hint("write one with `optimus init`, or name the directory that holds it"),
+                _ => failure,
+            }
+        })?;
+        let mut bytes = Vec::new();
+        opened.take(FILE_MAX + 1).read_to_end(&mut bytes).map_err(|error| fail(error.to_string()))?;
+        if bytes.len() as u64 > FILE_MAX {
+            return Err(fail(format!("it is larger than {} KiB", FILE_MAX / 1024)));
+        }
+        let text = String::from_utf8(bytes).map_err(|_| fail("it is not UTF-8 text".into()))?;
+        let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let base_dir = folder.canonicalize().map_err(|error| fail(error.to_string()))?;
+        Ok(ProjectFile::new(shown, text, base_dir))
+    }
+
+    /// Generates a project file for a directory. Returns `None` if no project is recognised.
+    fn from_detection(dir: &Path, containers: bool) -> Result<Option<Self>, Failure> {
+        let failed = |why: String| Failure::usage(format!("cannot tell how {} is built and started", dir.display())).because(why);
+        match detect::detect(&Directory(dir.to_owned()), &Options { containers, ..Options::default() }) {
+            Ok(found) => {
+                let base_dir = dir.canonicalize().map_err(|error| failed(error.to_string()))?;
+                let name = project_name_from_dir(&base_dir).or_else(|| Name::new("app").ok());
+                let text = name.map(|name| detect::project_file(&name, &found)).unwrap_or_default();
+                Ok(Some(ProjectFile {
+                    display_name: format!("what was found in {}", dir.display()),
+                    text,
+                    base_dir,
+                    detected: Some(found),
+                    containers,
+                }))
+            }
+            Err(error) if error.nothing => Ok(None),
+            Err(error) => Err(failed(error.message).hint(error.hint)),
+        }
+    }
+
+    /// Returns whether an image would be built only because a Dockerfile was detected.
+    pub fn uses_detected_dockerfile(&self, parsed: &ParsedProject) -> bool {
+        let is_image = |name: &Name| parsed.spec.workloads[name].build.as_ref().is_some_and(|plan| plan.dockerfile.is_some());
+        self.detected.as_ref().is_some_and(|found| found.build.dockerfile.is_some())
+            || parsed.sources.iter().any(|(name, source)| source.detect && is_image(name))
+    }
+
+    /// Returns the variant for a cluster without containers, or `None` if the project cannot be built another way.
+    pub fn without_containers(&self) -> Option<Self> {
+        let other = match &self.detected {
+            Some(_) => ProjectFile::from_detection(&self.base_dir, false).ok()??,
+            None => self.clone(),
+        };
+        Some(ProjectFile { display_name: self.display_name.clone(), containers: false, ..other })
+    }
+
+    /// Validates the file for one environment and detects how to build its workloads.
+    ///
+    /// # Errors
+    /// Exit code 2, listing every error with its location.
+    pub fn parse(&self, environment: Option<&Name>, project: Option<&Name>) -> Result<ParsedProject, Failure> {
+        let mut parsed = self.parse_declared(environment, project)?;
+        self.read_templates(&mut parsed)?;
+        for (name, source) in &parsed.sources {
+            let Some(spec) = parsed.spec.workloads.get_mut(name).filter(|_| source.detect) else { continue };
+            let language = spec.build.as_ref().and_then(|plan| plan.language.clone());
+            match detect::detect(&Directory(source.dir.clone()), &Options { language, containers: self.containers }) {
+                Ok(found) => detect::complete(spec, source, found),
+                Err(_) if source.has_explicit_steps() => {}
+                Err(error) => {
+                    let what = format!("cannot tell how to build {name} of {}", source.dir.display());
+                    return Err(Failure::usage(what).because(error.message).hint(error.hint));
+                }
+            }
+        }
+        Ok(parsed)
+    }
+
+    /// Loads templates from their own files into the spec.
+    fn read_templates(&self, parsed: &mut ParsedProject) -> Result<(), Failure> {
+        for spec in parsed.spec.workloads.values_mut() {
+            for file in spec.inside.files.values_mut().filter(|file| file.is_unread()) {
+                let path = file.source.clone().unwrap_or_default();
+                let failed =
+                    |why: String| Failure::usage(format!("cannot use the template {path} that {} names", self.display_name)).because(why);
+                // Resolve symlinks first: one could point to any file that is readable on this machine.
+                let whole = self.base_dir.join(&path).canonicalize().map_err(|error| failed(error.to_string()))?;
+                if !whole.starts_with(&self.base_dir) {
+                    return Err(failed(format!("it is outside of {}", self.base_dir.display())));
+                }
+                let bytes = optimus_host::files::read_bounded(&whole, spec::TEMPLATE_MAX).map_err(|error| failed(error.to_string()))?;
+                let text = String::from_utf8(bytes).map_err(|_| failed("it is not UTF-8 text".into()))?;
+                if text.is_empty() {
+                    return Err(failed("it is empty".into()));
+                }
+                file.set_template(text).map_err(failed)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Parses only what the file states, without build detection.
+    pub fn parse_declared(&self, environment: Option<&Name>, project: Option<&Name>) -> Result<ParsedProject, Failure> {
+        let context = spec::ParseContext {
+            default_project: project_name_from_dir(&self.base_dir),
+            base_dir: self.base_dir.clone(),
+            environment: environment.cloned(),
+        };
+        let mut parsed = spec::parse_toml(&self.display_name, &self.text, &context).map_err(|errors| {
+            let mut failure = Failure::usage(format!("{} is not valid", self.display_name)).with_code(&code::INVALID_SPEC);
+            failure.detail = errors.to_string().trim_end().lines().map(str::to_owned).collect();
+            failure.hint("`optimus explain FIELD` documents each field")
+        })?;
+        if let Some(project) = project {
+            parsed.spec.project = project.clone();
+        }
+        Ok(parsed)
+    }
+}
+
+/// Derives the default project name from a directory name, if possible.
+pub fn project_name_from_dir(folder: &Path) -> Option<Name> {
+    let text = folder.file_name()?.to_str()?.to_lowercase();
+    let text: String = text.chars().map(|c| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '-' }).collect();
+    let text = text.trim_start_matches(|c: char| !c.is_ascii_lowercase());
+    Name::new(text.chars().take(optimus_common::ids::NAME_MAX).collect::<String>().trim_end_matches('-')).ok()
+}
+
+/// Returns the project and environment of the project file in the working directory, if it exists and is valid.
+pub fn current_dir_scope() -> Scope {
+    let here = Path::new(FILE_NAME);
+    let parsed =
+        here.is_file().then(|| ProjectFile::read(here)).and_then(Result::ok).and_then(|source| source.parse_declared(None, None).ok());
+    parsed.map_or_else(Scope::default, |parsed| Scope { project: Some(parsed.spec.project), environment: Some(parsed.spec.environment) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn project_name_is_derived_from_directory() {
+        for (folder, name) in
+            [("/a/shop", Some("shop")), ("/a/My Shop_2", Some("my-shop-2")), ("/a/2048", None), ("/", None), ("/a/9-x-", Some("x"))]
+        {
+            assert_eq!(project_name_from_dir(Path::new(folder)).as_ref().map(Name::as_str), name, "{folder}");
+        }
+    }
+}

@@ -1,0 +1,280 @@
+//! User-facing errors and exit codes. An error has four parts: what failed, why, how to fix it, and where to read more.
+//!
+//! Every command returns `Result<(), Failure>`, and `main` prints the failure once, on stderr.
+
+use std::fmt::Write as _;
+use std::io;
+
+use optimus_common::api::v1::Problem;
+use optimus_common::reason::{Code, code};
+
+use super::output::{Paint, Terminal};
+
+/// Exit codes of the process; `optimus help exit-codes` documents them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Exit {
+    Ok = 0,
+    /// Any failure without a more specific code.
+    Failed = 1,
+    /// The command line or the project file is not valid.
+    Usage = 2,
+    NotFound = 3,
+    /// The credential is missing, invalid or lacks the permission.
+    Denied = 4,
+    Conflict = 5,
+    /// The deployment failed or was rolled back.
+    DeploymentFailed = 6,
+    /// `--timeout` expired; the operation continues.
+    TimedOut = 7,
+    /// The server does not respond, or there is no leader.
+    Unreachable = 8,
+    /// Ctrl-C.
+    Interrupted = 130,
+}
+
+/// The error of a command, with its exit code and the text to print.
+#[derive(Debug, Clone)]
+pub struct Failure {
+    pub exit: Exit,
+    /// Error code such as `OPT-1104`. `None` for plain usage errors.
+    pub code: Option<String>,
+    /// The operation that failed, such as `cannot scale shop/prod/web`.
+    pub summary: String,
+    /// Causes, outermost first.
+    pub causes: Vec<String>,
+    /// A command or change that fixes the problem.
+    pub hint: Option<String>,
+    pub request_id: Option<String>,
+    /// Lines printed verbatim below the causes, such as a source excerpt with a caret or the tail of a log.
+    pub detail: Vec<String>,
+    /// Exit status of a remote command, which this process then exits with.
+    pub remote_status: Option<u8>,
+}
+
+impl Failure {
+    pub fn new(exit: Exit, what: impl Into<String>) -> Self {
+        Failure {
+            exit,
+            code: None,
+            summary: what.into(),
+            causes: Vec::new(),
+            hint: None,
+            request_id: None,
+            detail: Vec::new(),
+            remote_status: None,
+        }
+    }
+
+    /// Propagates the non-zero exit status of a remote command.
+    pub fn remote_exit(status: u8) -> Self {
+        Failure { remote_status: Some(status), ..Failure::quiet(Exit::Failed) }
+    }
+    /// Returns the exit status for this process.
+    pub fn status(&self) -> u8 {
+        self.remote_status.unwrap_or(self.exit as u8)
+    }
+
+    pub fn usage(what: impl Into<String>) -> Self {
+        Failure::new(Exit::Usage, what)
+    }
+
+    /// Exits with `exit` and prints nothing, because the outcome was already reported or the output is closed.
+    pub fn quiet(exit: Exit) -> Self {
+        Failure::new(exit, "")
+    }
+
+    pub fn is_quiet(&self) -> bool {
+        self.summary.is_empty()
+    }
+
+    #[must_use]
+    pub fn because(mut self, why: impl Into<String>) -> Self {
+        self.causes.push(why.into());
+        self
+    }
+
+    #[must_use]
+    pub fn hint(mut self, hint: impl Into<String>) -> Self {
+        self.hint = Some(hint.into());
+        self
+    }
+
+    #[must_use]
+    pub fn with_code(mut self, code: &Code) -> Self {
+        self.code = Some(code.code.to_owned());
+        self
+    }
+
+    /// Sets the operation that failed, which an API error does not know. The previous summary becomes the first cause.
+    #[must_use]
+    pub fn context(mut self, what: impl Into<String>) -> Self {
+        let inner = std::mem::replace(&mut self.summary, what.into());
+        self.causes.insert(0, inner);
+        self
+    }
+
+    /// Converts a problem document from the server.
+    pub fn from_problem(problem: Problem, what: impl Into<String>) -> Self {
+        let exit = match problem.status {
+            401 | 403 => Exit::Denied,
+            404 | 410 => Exit::NotFound,
+            409 | 412 => Exit::Conflict,
+            400 | 413 | 415 | 422 | 428 => Exit::Usage,
+            503 => Exit::Unreachable,
+            _ => Exit::Failed,
+        };
+        let mut failure = Failure::new(exit, what);
+        failure.causes.push(if problem.detail.is_empty() { problem.title } else { problem.detail });
+        for fault in problem.errors {
+            failure.causes.push(if fault.pointer.is_empty() { fault.message } else { format!("{}: {}", fault.pointer, fault.message) });
+        }
+        let about = optimus_common::reason::CODES.iter().find(|known| known.code == problem.code).map(|known| known.about.to_owned());
+        failure.hint = problem.hint.filter(|hint| !hint.is_empty()).or(about);
+        failure.code = Some(problem.code).filter(|code| !code.is_empty());
+        failure.request_id = Some(problem.request_id).filter(|id| !id.is_empty());
+        failure
+    }
+
+    /// Renders the error for stderr, with a trailing newline.
+    pub fn render(&self, paint: Paint) -> String {
+        let mut text = String::new();
+        let head = match &self.code {
+            Some(code) => format!("error[{code}]:"),
+            None => "error:".to_owned(),
+        };
+        // Writing to a String cannot fail.
+        let _ = writeln!(text, "{} {}", paint.error(&head), paint.bold(&escape_control(&self.summary)));
+        for why in &self.causes {
+            let _ = writeln!(text, "  {} {}", paint.dim("why:"), escape_control(why));
+        }
+        for line in &self.detail {
+            let _ = writeln!(text, "  {line}");
+        }
+        if let Some(hint) = &self.hint {
+            let _ = writeln!(text, "  {} {}", paint.good("hint:"), escape_control(hint));
+        }
+        match (&self.code, &self.request_id) {
+            (Some(code), Some(id)) => {
+                let _ = writeln!(text, "  {} optimus explain {code}  (request {})", paint.dim("more:"), escape_control(id));
+            }
+            (Some(code), None) => {
+                let _ = writeln!(text, "  {} optimus explain {code}", paint.dim("more:"));
+            }
+            (None, Some(id)) => {
+                let _ = writeln!(text, "  {} request {}", paint.dim("more:"), escape_control(id));
+            }
+            (None, None) => {}
+        }
+        text
+    }
+
+    pub fn print(&self, terminal: &Terminal) {
+        if !self.is_quiet() {
+            terminal.note_raw(&self.render(terminal.stderr_paint()));
+        }
+    }
+}
+
+/// Escapes control characters in untrusted text, so that it cannot control the terminal.
+pub fn escape_control(text: &str) -> String {
+    if !text.chars().any(|c| c.is_control() && c != '\t' && c != '\n') {
+        return text.to_owned();
+    }
+    text.chars().map(|c| if c.is_control() && c != '\t' && c != '\n' { c.escape_default().to_string() } else { c.to_string() }).collect()
+}
+
+/// Returns the candidate closest to a mistyped word, if one is close enough.
+pub fn closest_match<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    let word = word.to_lowercase();
+    let length = word.chars().count();
+    known
+        .into_iter()
+        .map(|candidate| (strsim::damerau_levenshtein(&word, &candidate.to_lowercase()), candidate))
+        // Up to a third of the letters may be wrong, but never all of them.
+        .filter(|(distance, _)| *distance <= length.div_ceil(3) && *distance < length)
+        .min_by_key(|(distance, _)| *distance)
+        .map(|(_, candidate)| candidate)
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::BrokenPipe {
+            // The reader closed the pipe (`optimus logs | head`), which is not an error.
+            return Failure::quiet(Exit::Ok);
+        }
+        Failure::new(Exit::Failed, "cannot write the output").because(error.to_string())
+    }
+}
+
+impl From<anyhow::Error> for Failure {
+    fn from(error: anyhow::Error) -> Self {
+        let mut chain = error.chain().map(ToString::to_string);
+        let mut failure = Failure::new(Exit::Failed, chain.next().unwrap_or_default());
+        failure.causes = chain.collect();
+        failure
+    }
+}
+
+/// Builds the error for a server at `url` that does not respond.
+pub fn unreachable(url: &str, why: String) -> Failure {
+    Failure::new(Exit::Unreachable, format!("cannot reach the server at {url}"))
+        .because(why)
+        .with_code(&code::UNREACHABLE)
+        .hint("start one with `optimus dev` (one machine) or `optimus server`, or choose another with `--context NAME`")
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn problem(status: u16) -> Problem {
+        Problem {
+            title: "not found".into(),
+            status,
+            detail: "no workload shop/prod/wbe".into(),
+            code: "OPT-1104".into(),
+            request_id: "r-1".into(),
+            ..Problem::default()
+        }
+    }
+
+    #[test]
+    fn an_error_has_four_parts() {
+        let text = Failure::from_problem(problem(404), "cannot scale shop/prod/wbe").hint("optimus status").render(Paint(false));
+        assert_eq!(
+            text,
+            "error[OPT-1104]: cannot scale shop/prod/wbe\n  why: no workload shop/prod/wbe\n  hint: optimus status\n  more: optimus explain OPT-1104  (request r-1)\n"
+        );
+    }
+
+    #[test]
+    fn each_status_has_its_exit_code() {
+        for (status, exit) in [
+            (400, Exit::Usage),
+            (401, Exit::Denied),
+            (403, Exit::Denied),
+            (404, Exit::NotFound),
+            (409, Exit::Conflict),
+            (412, Exit::Conflict),
+            (422, Exit::Usage),
+            (500, Exit::Failed),
+            (503, Exit::Unreachable),
+        ] {
+            assert_eq!(Failure::from_problem(problem(status), "x").exit, exit, "{status}");
+        }
+    }
+
+    #[test]
+    fn control_characters_do_not_reach_the_terminal() {
+        assert_eq!(escape_control("a\x1b[2Jb"), "a\\u{1b}[2Jb");
+    }
+
+    #[test]
+    fn typos_get_the_closest_match() {
+        assert_eq!(closest_match("wbe", ["web", "worker"]), Some("web"));
+        assert_eq!(closest_match("zzz", ["web", "worker"]), None);
+        assert_eq!(closest_match("c", ["a", "b"]), None);
+    }
+}
