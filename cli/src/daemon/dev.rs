@@ -10,10 +10,10 @@ use optimus_agent::link;
 use optimus_common::Span;
 use optimus_common::env::Env;
 use optimus_common::join_token::Role;
-use optimus_control_plane::join_tokens::JoinTokens;
-use optimus_control_plane::server::{self, Server};
-use optimus_control_plane::sources::Sources;
+use optimus_control_plane::artifacts::sources::Sources;
+use optimus_control_plane::identity::join_tokens::JoinTokens;
 use optimus_host::env::HostEnv;
+use optimus_server::Server;
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -44,7 +44,7 @@ pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
     let DevConfig { dirs, data_dir, api_listen, agent_listen, ports, keep, terminal } = config;
     let env = HostEnv::new();
     let ours = DevData::open(&data_dir)?;
-    let server_config = server::ServerConfig {
+    let server_config = optimus_server::ServerConfig {
         data_dir: data_dir.join("server"),
         api_listen,
         agent_listen,
@@ -53,9 +53,9 @@ pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
         join: None,
         recovery: Default::default(),
         // Allow webhooks to a program under development on the same machine.
-        http: server::HttpOptions { local_webhooks: true, sources: Some(Sources::new(UploadedSourceReader)), ..Default::default() },
+        http: optimus_server::HttpOptions { local_webhooks: true, sources: Some(Sources::new(UploadedSourceReader)), ..Default::default() },
     };
-    let server = Box::pin(Server::start(server_config, env.clone())).await?;
+    let server = Server::start(server_config, env.clone()).await?;
     let before = context::current();
     let context = admin_context(&server);
     context::write_context("dev", &context)?;
@@ -215,7 +215,7 @@ fn print_banner(terminal: &Terminal, server: &Server, data_dir: &Path, keep: boo
 /// Prints a login link for the console. Nothing depends on it, so a failure is only reported.
 async fn print_console_link(session: &Session) {
     let terminal = session.terminal;
-    if !optimus_control_plane::api::console_is_built() {
+    if !optimus_api::console_is_built() {
         return terminal.note("  console not in this binary: build it with `scripts/web build`, then build again\n");
     }
     match console::create_login_link(session).await {

@@ -15,13 +15,13 @@ use anyhow::{Context as _, bail};
 use optimus_agent::agent::Agent;
 use optimus_agent::driver::dynamic_user::WorkloadUser;
 use optimus_agent::link;
+use optimus_api::SOCKET_FILE;
 use optimus_common::Name;
 use optimus_common::protocol::NodeFingerprint;
-use optimus_control_plane::api::SOCKET_FILE;
-use optimus_control_plane::server::{self, Server};
 use optimus_host::env::HostEnv;
 use optimus_host::open_files;
 use optimus_host::telemetry::{self, Format};
+use optimus_server::Server;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -49,7 +49,7 @@ pub async fn server(config: ServerConfig) -> anyhow::Result<()> {
     open_files::raise_limit();
     let data_dir = config.data_dir.clone();
     let agent_listen = config.agent_listen;
-    let config = server::ServerConfig {
+    let config = optimus_server::ServerConfig {
         data_dir: config.data_dir,
         api_listen: config.api_listen,
         agent_listen: config.agent_listen,
@@ -59,7 +59,7 @@ pub async fn server(config: ServerConfig) -> anyhow::Result<()> {
         recovery: config.recovery,
         http: config.http,
     };
-    let server = Box::pin(Server::start(config, HostEnv::new())).await?;
+    let server = Server::start(config, HostEnv::new()).await?;
     let socket = std::path::absolute(data_dir.join(SOCKET_FILE)).context("failed to find the data directory")?;
     let credentials = context::write_context("server", &Context { socket: Some(socket), ..admin_context(&server) })?;
     println!("Optimus server {}", env!("CARGO_PKG_VERSION"));

@@ -2,9 +2,7 @@
 //! QUIC and logging helpers that the server and the agent share.
 
 pub mod bundle;
-pub mod busy_poll;
 pub mod clock;
-pub mod dedicated_runtime;
 pub mod dial;
 pub mod disk;
 pub mod entropy;

@@ -18,11 +18,11 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use optimus_common::codec;
 use optimus_common::{ClusterId, Timestamp};
+use optimus_raft::LogEntry;
 use serde::{Deserialize, Serialize};
 
 use super::crypt::{CryptError, DecryptionKey, EncryptionKey};
 use super::file_format::{self, ReadError, SEGMENT};
-use crate::raft::LogEntry;
 
 const SUFFIX: &str = ".age";
 /// Maximum number of files listed in one archive directory.
@@ -88,7 +88,7 @@ struct ProposalTime {
 
 /// Returns when a command was proposed, or `None` if the bytes are not a command.
 pub(crate) fn time_of(command: &[u8]) -> Option<Timestamp> {
-    rmp_serde::from_slice::<ProposalTime>(command).ok().map(|c| c.at)
+    codec::from_msgpack_lenient::<ProposalTime>(command).ok().map(|c| c.at)
 }
 
 /// Earliest and latest time of the commands of `entries`.

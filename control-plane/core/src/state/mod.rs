@@ -12,6 +12,7 @@ mod builds;
 pub mod ca_rotation;
 mod cluster;
 pub mod command;
+mod decode;
 mod deployments;
 mod drains;
 mod environments;
