@@ -141,12 +141,12 @@ fn cycle_check_follows_imports_and_ignores_comments_and_tests() {
 #[test]
 fn build_fails_if_the_console_is_required_but_missing() {
     let dir = tempfile::tempdir().unwrap();
-    let [script, own, out, site] = ["script", "control-plane", "out", "web/dist/site"].map(|name| dir.path().join(name));
-    let source = repo_root().join("control-plane/build.rs");
+    let [script, own, out, site] = ["script", "control-plane/api", "out", "web/dist/site"].map(|name| dir.path().join(name));
+    let source = repo_root().join("control-plane/api/build.rs");
     let compiled = Command::new("rustc").args(["--edition", "2024", "-o"]).arg(&script).arg(source).status().unwrap();
     assert!(compiled.success());
     for made in [&own, &out] {
-        fs::create_dir(made).unwrap();
+        fs::create_dir_all(made).unwrap();
     }
     let refuses = |required: &str| {
         let mut run = Command::new(&script);
