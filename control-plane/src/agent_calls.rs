@@ -54,56 +54,75 @@ pub type FetchCall<'a> = Pin<Box<dyn Future<Output = Result<(), AgentCallError>>
 /// Progress updates of a build. The last update is the result.
 pub type BuildCall<'a> = Pin<Box<dyn Future<Output = Result<mpsc::Receiver<BuildUpdate>, AgentCallError>> + Send + 'a>>;
 
-/// Sends requests to agents.
+/// Sends requests to agents. No method has a default, so a forgotten one does not compile.
 pub trait AgentCalls: Send + Sync + 'static {
     /// Returns the latest metrics of every node connected to this server. With `watch`, agents report more often for a
     /// few seconds.
+    fn local_usages(&self, watch: bool) -> Vec<(NodeId, NodeUsage)>;
+    /// Like [`Self::local_usages`], but includes the nodes of every other server that responds.
+    fn usages(&self, watch: bool) -> UsagesCall<'_>;
+    /// Returns the cluster's total resource usage over the last hour, or since this server started.
+    fn cluster_usage(&self) -> ClusterUsageHistory;
+    /// Returns each workload's resource usage over the last half hour, or since this server started.
+    fn workload_usage(&self) -> Arc<WorkloadUsageHistory>;
+    /// Returns the usage history of a node or one of its allocations.
+    fn history(&self, node: NodeId, request: HistoryRequest) -> HistoryCall<'_>;
+    /// Attaches to a replica; see [`optimus_common::attach`].
+    fn attach(&self, node: NodeId, request: Attach) -> AttachCall<'_>;
+    /// Starts a backup operation on an agent, or follows one in progress. Dropping the receiver does not cancel the
+    /// operation.
+    fn backup(&self, node: NodeId, request: BackupRequest) -> BackupCall<'_>;
+    /// Makes an agent download a workload's image or artifact, and returns when it is done. The agent enforces the
+    /// timeout.
+    fn prefetch(&self, node: NodeId, spec: Arc<WorkloadSpec>) -> FetchCall<'_>;
+    /// Makes an agent delete a volume and its contents, and returns when it is gone.
+    fn erase_volume(&self, node: NodeId, volume: VolumeDeleteRequest) -> FetchCall<'_>;
+    /// Starts a build on an agent, or follows one in progress. Dropping the receiver does not cancel the build.
+    fn build(&self, node: NodeId, request: BuildRequest) -> BuildCall<'_>;
+    /// Streams a build's logs, in the same form as a replica's logs.
+    fn build_log(&self, node: NodeId, request: BuildLogRequest) -> LogCall<'_>;
+    /// Streams an allocation's logs, oldest line first. Dropping the receiver ends the request.
+    fn logs(&self, node: NodeId, request: LogRequest) -> LogCall<'_>;
+}
+
+/// An [`AgentCalls`] to which no agent is connected, for tests.
+pub struct NoAgents;
+
+impl AgentCalls for NoAgents {
     fn local_usages(&self, _watch: bool) -> Vec<(NodeId, NodeUsage)> {
         vec![]
     }
-    /// Like [`Self::local_usages`], but includes the nodes of every other server that responds.
-    fn usages(&self, watch: bool) -> UsagesCall<'_> {
-        let here = self.local_usages(watch);
-        Box::pin(async move { here })
-    }
-    /// Returns the cluster's total resource usage over the last hour, or since this server started.
     fn cluster_usage(&self) -> ClusterUsageHistory {
         ClusterUsageHistory::default()
     }
-    /// Returns each workload's resource usage over the last half hour, or since this server started.
     fn workload_usage(&self) -> Arc<WorkloadUsageHistory> {
         Arc::default()
     }
-    /// Returns the usage history of a node or one of its allocations.
     fn history(&self, _node: NodeId, _request: HistoryRequest) -> HistoryCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
-    /// Attaches to a replica; see [`optimus_common::attach`].
     fn attach(&self, _node: NodeId, _request: Attach) -> AttachCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
-    /// Starts a backup operation on an agent, or follows one in progress. Dropping the receiver does not cancel the
-    /// operation.
     fn backup(&self, _node: NodeId, _request: BackupRequest) -> BackupCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
-    /// Makes an agent download a workload's image or artifact, and returns when it is done. The agent enforces the
-    /// timeout.
     fn prefetch(&self, _node: NodeId, _spec: Arc<WorkloadSpec>) -> FetchCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
-    /// Makes an agent delete a volume and its contents, and returns when it is gone.
     fn erase_volume(&self, _node: NodeId, _volume: VolumeDeleteRequest) -> FetchCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
-    /// Starts a build on an agent, or follows one in progress. Dropping the receiver does not cancel the build.
     fn build(&self, _node: NodeId, _request: BuildRequest) -> BuildCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
-    /// Streams a build's logs, in the same form as a replica's logs.
     fn build_log(&self, _node: NodeId, _request: BuildLogRequest) -> LogCall<'_> {
         Box::pin(async { Err(AgentCallError::NotConnected) })
     }
-    /// Streams an allocation's logs, oldest line first. Dropping the receiver ends the request.
-    fn logs(&self, node: NodeId, request: LogRequest) -> LogCall<'_>;
+    fn usages(&self, _watch: bool) -> UsagesCall<'_> {
+        Box::pin(async { vec![] })
+    }
+    fn logs(&self, _node: NodeId, _request: LogRequest) -> LogCall<'_> {
+        Box::pin(async { Err(AgentCallError::NotConnected) })
+    }
 }

@@ -356,22 +356,13 @@ impl Inner {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use optimus_common::protocol::LogRequest;
-    use optimus_common::{NodeId, Span};
+    use optimus_common::Span;
     use optimus_core::state::Command;
     use optimus_host::env::HostEnv;
 
     use super::*;
-    use optimus_control_plane::agent_calls::LogCall;
+    use optimus_control_plane::agent_calls::NoAgents;
     use optimus_control_plane::store::memory::memory_store;
-
-    struct NoAgents;
-
-    impl AgentCalls for NoAgents {
-        fn logs(&self, _: NodeId, _: LogRequest) -> LogCall<'_> {
-            unreachable!("nobody asks for output")
-        }
-    }
 
     /// A restarted server applies missed entries during startup. A client that resumes from another server waits for
     /// them to be published.

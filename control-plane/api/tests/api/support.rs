@@ -14,10 +14,16 @@ use optimus_common::api::v1::JoinTokenResponse;
 use optimus_common::backup::{BackupEvent, BackupRequest};
 use optimus_common::env::{Clock, Entropy, Env, Spawn};
 use optimus_common::join_token::Role;
-use optimus_common::protocol::{LogChunk, LogLine, LogRequest, NodeFingerprint};
+use optimus_common::protocol::{
+    Attach, BuildLogRequest, BuildRequest, LogChunk, LogLine, LogRequest, NodeFingerprint, VolumeDeleteRequest,
+};
 use optimus_common::secret::SecretValue;
+use optimus_common::spec::WorkloadSpec;
+use optimus_common::usage::HistoryRequest;
 use optimus_common::{AllocId, Bytes, ClusterId, Millicores, Name, NodeId, Span, Timestamp, TokenId, WorkloadKey};
-use optimus_control_plane::agent_calls::{AgentCallError, AgentCalls, BackupCall, LogCall};
+use optimus_control_plane::agent_calls::{
+    AgentCallError, AgentCalls, AttachCall, BackupCall, BuildCall, FetchCall, HistoryCall, LogCall, NoAgents, UsagesCall,
+};
 use optimus_control_plane::artifacts::{ArtifactFiles, Artifacts};
 use optimus_control_plane::breakers::Breakers;
 use optimus_control_plane::cluster::admin::{self, AdminError, ClusterAdmin, ClusterReport, MemberReport};
@@ -28,6 +34,7 @@ use optimus_control_plane::identity::{SecretBox, TokenBox};
 use optimus_control_plane::leader::webhooks::WebhookSender;
 use optimus_control_plane::store::{Consensus, ConsensusStatus, ProposeError, Store};
 use optimus_control_plane::telemetry::metrics::Metrics;
+use optimus_control_plane::telemetry::{cluster_usage::ClusterUsageHistory, usage::NodeUsage, workload_usage::WorkloadUsageHistory};
 use optimus_core::state::access::SigningKey;
 use optimus_core::state::command::{Placement, Plan};
 use optimus_core::state::{ApplyResult, Command, LEVEL, Proposal, Rewrap, SecretKey, SecretVersion, ServerFacts, State, WrappedDataKey};
@@ -204,6 +211,37 @@ impl AgentCalls for FakeAgents {
             }
             Ok(receiver)
         })
+    }
+
+    fn local_usages(&self, watch: bool) -> Vec<(NodeId, NodeUsage)> {
+        NoAgents.local_usages(watch)
+    }
+    fn cluster_usage(&self) -> ClusterUsageHistory {
+        NoAgents.cluster_usage()
+    }
+    fn workload_usage(&self) -> Arc<WorkloadUsageHistory> {
+        NoAgents.workload_usage()
+    }
+    fn history(&self, node: NodeId, request: HistoryRequest) -> HistoryCall<'_> {
+        NoAgents.history(node, request)
+    }
+    fn attach(&self, node: NodeId, request: Attach) -> AttachCall<'_> {
+        NoAgents.attach(node, request)
+    }
+    fn prefetch(&self, node: NodeId, spec: Arc<WorkloadSpec>) -> FetchCall<'_> {
+        NoAgents.prefetch(node, spec)
+    }
+    fn erase_volume(&self, node: NodeId, volume: VolumeDeleteRequest) -> FetchCall<'_> {
+        NoAgents.erase_volume(node, volume)
+    }
+    fn build(&self, node: NodeId, request: BuildRequest) -> BuildCall<'_> {
+        NoAgents.build(node, request)
+    }
+    fn build_log(&self, node: NodeId, request: BuildLogRequest) -> LogCall<'_> {
+        NoAgents.build_log(node, request)
+    }
+    fn usages(&self, watch: bool) -> UsagesCall<'_> {
+        NoAgents.usages(watch)
     }
 }
 
