@@ -1,7 +1,7 @@
-//! Artifacts: directories as one file each, named by what is in it.
+//! Artifacts: content-addressed archives of a directory.
 //!
-//! The file is a zstd-compressed tar of a source directory or of what a build made of one; `optimus-host` packs and
-//! unpacks it. Servers hold the files, agents fetch them; the replicated state knows only the names, sizes and holders.
+//! An artifact is a zstd-compressed tar of a source directory or of build output. `optimus-host` packs and unpacks it.
+//! Servers store the files and agents fetch them. The replicated state records only their digests, sizes and holders.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,16 +10,17 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::units::Bytes;
 
-/// Largest file of an artifact.
+/// Maximum compressed size of an artifact.
 pub const ARTIFACT_MAX: Bytes = Bytes::mib(2048);
-/// What a source directory may hold in all. Larger things belong into a volume or an image.
+/// Maximum total size of a source directory. Larger data belongs in a volume or an image.
 pub const SOURCE_MAX: Bytes = Bytes::mib(1024);
 pub const SOURCE_FILES_MAX: usize = 100_000;
-/// What a build may leave. Dependencies are many small files.
+/// Maximum total size of build output. The file limit is high because dependencies consist of many small files.
 pub const BUILT_MAX: Bytes = Bytes::mib(8192);
 pub const BUILT_FILES_MAX: usize = 1_000_000;
 
-/// Of an agent, on a stream of its own. The answer is an [`ArtifactHead`], then the file from `offset` on to the stream's end.
+/// An agent's request for an artifact, sent on a dedicated stream. The response is an [`ArtifactHead`], followed by the
+/// file from `offset` to its end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArtifactRequest {
     pub digest: Digest,
@@ -28,23 +29,23 @@ pub struct ArtifactRequest {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArtifactHead {
-    /// Of the whole file.
+    /// Size of the whole file.
     pub size: Bytes,
-    /// A build made it, on a node: links in it may lead to that node's programs.
+    /// Whether the artifact is build output, whose links may point to programs on the node.
     pub built: bool,
 }
 
-/// SHA-256 of an artifact's file. In text: 64 hex digits.
+/// The SHA-256 digest of an artifact, as 64 hex digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, utoipa::ToSchema)]
 #[schema(value_type = String, pattern = "^[0-9a-f]{64}$")]
 pub struct Digest(pub [u8; 32]);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is no digest: 64 hex digits in lower case")]
-pub struct BadDigest(String);
+pub struct ParseDigestError(String);
 
 impl Digest {
-    /// The first twelve digits, for people; never for look-ups.
+    /// Returns the first twelve digits, for display only. Never use them for lookups.
     pub fn short(&self) -> String {
         self.to_string()[..12].to_owned()
     }
@@ -62,9 +63,9 @@ impl fmt::Debug for Digest {
 }
 
 impl FromStr for Digest {
-    type Err = BadDigest;
-    fn from_str(text: &str) -> Result<Self, BadDigest> {
-        let bad = || BadDigest(text.chars().filter(|c| !c.is_control()).take(80).collect());
+    type Err = ParseDigestError;
+    fn from_str(text: &str) -> Result<Self, ParseDigestError> {
+        let bad = || ParseDigestError(text.chars().filter(|c| !c.is_control()).take(80).collect());
         let digits = text.as_bytes();
         if digits.len() != 64 || !digits.iter().all(|c| matches!(c, b'0'..=b'9' | b'a'..=b'f')) {
             return Err(bad());
@@ -95,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_digest_is_read_as_it_is_written_and_in_no_other_way() {
+    fn digest_parses_only_its_canonical_form() {
         let digest = Digest(std::array::from_fn(|n| (n * 7) as u8));
         let text = digest.to_string();
         assert_eq!(text.parse::<Digest>().unwrap(), digest);

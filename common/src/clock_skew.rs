@@ -1,23 +1,24 @@
-//! How far another host's clock is off ours, told from round trips, and when that is worth a word.
+//! Estimates another host's clock skew from round trips, and decides when to report it.
 //!
-//! Nothing is decided by such a figure: people are told, so that logs of several hosts can be read side by side.
+//! The estimate is informational only. It helps users compare logs from several hosts.
 
-/// Off by more than this is told.
-pub const TOLD_MS: i64 = 1_000;
-/// What was told is taken back below this, so that a clock at the threshold does not come and go.
-pub const SETTLED_MS: i64 = 500;
-/// Round trips of which the shortest counts: the others met a queue.
+/// Skew above this threshold is reported.
+pub const REPORT_THRESHOLD_MS: i64 = 1_000;
+/// A reported skew is cleared below this threshold. The hysteresis prevents flapping.
+pub const CLEAR_THRESHOLD_MS: i64 = 500;
+/// The number of samples to keep. Only the shortest round trip is used, since the others include queueing delay.
 const WINDOW: usize = 8;
 
-/// The newest round trips to one host.
+/// A skew estimator that holds the recent round trips to one host.
 #[derive(Debug, Clone, Default)]
 pub struct ClockSkew {
-    /// Round trip and skew, in milliseconds.
+    /// Round-trip time and skew, in milliseconds.
     samples: std::collections::VecDeque<(u64, i64)>,
 }
 
 impl ClockSkew {
-    /// Takes a round trip of `rtt_ms` that ended at `here_ms` by our wall clock and brought `there_ms` of the other.
+    /// Records a round trip of `rtt_ms` that ended at local wall time `here_ms` and returned the remote time
+    /// `there_ms`.
     pub fn sample(&mut self, rtt_ms: u64, here_ms: u64, there_ms: u64) {
         let half = i64::try_from(rtt_ms / 2).unwrap_or(i64::MAX);
         let skew = signed(there_ms).saturating_sub(signed(here_ms).saturating_sub(half));
@@ -27,7 +28,8 @@ impl ClockSkew {
         self.samples.push_back((rtt_ms, skew));
     }
 
-    /// Milliseconds the other clock is ahead, by the shortest of the newest round trips, the newest of those.
+    /// Returns how many milliseconds the remote clock is ahead, using the shortest recent round trip. Ties go to the
+    /// newest.
     pub fn estimate(&self) -> Option<i64> {
         self.best().map(|(_, skew)| skew)
     }
@@ -36,19 +38,19 @@ impl ClockSkew {
         self.samples.iter().rev().min_by_key(|(rtt, _)| *rtt).copied()
     }
 
-    /// What should be on record, given what is: `Some(new)` when that has to change.
+    /// Returns `Some(new)` if the currently reported skew should be replaced with `new`.
     ///
-    /// Crossings of the threshold and changes by more than half are news, everything else is noise. So is what half a
-    /// round trip may have added.
-    pub fn news(&self, told: Option<i64>) -> Option<Option<i64>> {
+    /// Only threshold crossings and changes of more than half are significant. Error of up to half a round trip is
+    /// discounted.
+    pub fn significant_change(&self, reported: Option<i64>) -> Option<Option<i64>> {
         let (rtt, now) = self.best()?;
-        let surely = now.saturating_abs().saturating_sub(i64::try_from(rtt / 2).unwrap_or(i64::MAX));
-        match told {
-            None => (surely > TOLD_MS).then_some(Some(now)),
-            Some(_) if now.saturating_abs() < SETTLED_MS => Some(None),
-            Some(told) => {
-                let moved = now.saturating_sub(told).saturating_abs();
-                (moved > TOLD_MS && moved > told.saturating_abs() / 2).then_some(Some(now))
+        let min_skew = now.saturating_abs().saturating_sub(i64::try_from(rtt / 2).unwrap_or(i64::MAX));
+        match reported {
+            None => (min_skew > REPORT_THRESHOLD_MS).then_some(Some(now)),
+            Some(_) if now.saturating_abs() < CLEAR_THRESHOLD_MS => Some(None),
+            Some(reported) => {
+                let moved = now.saturating_sub(reported).saturating_abs();
+                (moved > REPORT_THRESHOLD_MS && moved > reported.saturating_abs() / 2).then_some(Some(now))
             }
         }
     }
@@ -58,14 +60,14 @@ fn signed(ms: u64) -> i64 {
     i64::try_from(ms).unwrap_or(i64::MAX)
 }
 
-/// `14 s ahead`
-pub fn in_words(skew_ms: i64) -> String {
-    let way = if skew_ms < 0 { "behind" } else { "ahead" };
+/// Formats a skew for display, for example `14 s ahead`.
+pub fn format_skew(skew_ms: i64) -> String {
+    let direction = if skew_ms < 0 { "behind" } else { "ahead" };
     let seconds = skew_ms.unsigned_abs().saturating_add(500) / 1000;
     match seconds {
-        0..=119 => format!("{seconds} s {way}"),
-        120..=7199 => format!("{} min {way}", seconds / 60),
-        _ => format!("{} h {way}", seconds / 3600),
+        0..=119 => format!("{seconds} s {direction}"),
+        120..=7199 => format!("{} min {direction}", seconds / 60),
+        _ => format!("{} h {direction}", seconds / 3600),
     }
 }
 
@@ -75,51 +77,51 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_round_trip_is_taken_out_and_the_shortest_counts() {
+    fn estimate_compensates_for_shortest_round_trip() {
         let mut clock = ClockSkew::default();
-        assert_eq!((clock.estimate(), clock.news(None)), (None, None));
-        clock.sample(40, 100_000, 113_980); // the answer was on its way for 20 ms
+        assert_eq!((clock.estimate(), clock.significant_change(None)), (None, None));
+        clock.sample(40, 100_000, 113_980); // the response was in transit for 20 ms
         assert_eq!(clock.estimate(), Some(14_000));
-        clock.sample(4_000, 110_000, 125_500); // a queue on the way there
+        clock.sample(4_000, 110_000, 125_500); // queueing delay on the outbound path
         assert_eq!(clock.estimate(), Some(14_000));
         for _ in 0..WINDOW {
             clock.sample(100, 200_000, 199_950);
         }
         assert_eq!(clock.estimate(), Some(0), "old round trips are forgotten");
         clock.sample(u64::MAX, u64::MAX, 0);
-        clock.sample(0, 0, u64::MAX); // bytes from a network: no panic
+        clock.sample(0, 0, u64::MAX); // untrusted input must not cause a panic
     }
 
     #[test]
-    fn only_crossings_and_large_changes_are_news() {
+    fn only_threshold_crossings_and_large_changes_are_reported() {
         let at = |skew: i64| {
             let mut clock = ClockSkew::default();
             clock.sample(0, 1_000_000, u64::try_from(1_000_000 + skew).unwrap());
             clock
         };
-        assert_eq!(at(999).news(None), None);
-        assert_eq!(at(1_001).news(None), Some(Some(1_001)));
+        assert_eq!(at(999).significant_change(None), None);
+        assert_eq!(at(1_001).significant_change(None), Some(Some(1_001)));
         let mut slow = ClockSkew::default();
         slow.sample(1_000, 1_000_000, 1_000_900); // 1.4 s ahead, or 0.9 s
-        assert_eq!((slow.estimate(), slow.news(None)), (Some(1_400), None));
-        assert_eq!(at(-2_500).news(None), Some(Some(-2_500)));
-        assert_eq!(at(-700).news(Some(-800)), None, "not settled yet");
-        assert_eq!(at(-499).news(Some(-2_500)), Some(None));
-        assert_eq!(at(14_300).news(Some(14_000)), None);
-        assert_eq!(at(60_000).news(Some(14_000)), Some(Some(60_000)));
-        assert_eq!(at(-14_000).news(Some(14_000)), Some(Some(-14_000)));
-        let drift = (1_001..9_000).scan(None, |told, ms| {
-            let news = at(ms).news(*told);
-            *told = news.unwrap_or(*told);
+        assert_eq!((slow.estimate(), slow.significant_change(None)), (Some(1_400), None));
+        assert_eq!(at(-2_500).significant_change(None), Some(Some(-2_500)));
+        assert_eq!(at(-700).significant_change(Some(-800)), None, "not settled yet");
+        assert_eq!(at(-499).significant_change(Some(-2_500)), Some(None));
+        assert_eq!(at(14_300).significant_change(Some(14_000)), None);
+        assert_eq!(at(60_000).significant_change(Some(14_000)), Some(Some(60_000)));
+        assert_eq!(at(-14_000).significant_change(Some(14_000)), Some(Some(-14_000)));
+        let drift = (1_001..9_000).scan(None, |reported, ms| {
+            let news = at(ms).significant_change(*reported);
+            *reported = news.unwrap_or(*reported);
             Some(news)
         });
         assert!(drift.flatten().count() < 6, "a clock that drifts is told of now and then");
     }
 
     #[test]
-    fn a_skew_reads_as_a_person_would_say_it() {
+    fn skew_is_formatted_for_display() {
         assert_eq!(
-            [in_words(14_200), in_words(-2_400), in_words(-200_000), in_words(11_000_000)],
+            [format_skew(14_200), format_skew(-2_400), format_skew(-200_000), format_skew(11_000_000)],
             ["14 s ahead", "2 s behind", "3 min behind", "3 h ahead"]
         );
     }

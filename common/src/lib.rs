@@ -1,8 +1,7 @@
-//! What every part of Optimus shares: ids, units, the workload spec, the API types, the agent
-//! protocol and the codec.
+//! Types shared by all Optimus crates: IDs, units, the workload spec, the API types, the agent protocol and the codec.
 //!
-//! Pure: nothing here reads a clock, draws a random number, opens a file or a socket. The real side
-//! of the traits in [`env`] and [`disk`] is in `optimus-host`; a simulator may supply its own.
+//! This crate does no I/O: it reads no clock, draws no random numbers, and opens no files or sockets. `optimus-host`
+//! implements the traits in [`env`] and [`disk`] for a real host, and a simulator can supply its own.
 
 pub mod api;
 pub mod artifact;
@@ -10,36 +9,36 @@ pub mod attach;
 pub mod backup;
 pub mod breaker;
 pub mod build;
+pub mod cidr;
 pub mod clock_skew;
 pub mod codec;
 pub mod disk;
 pub mod env;
 pub mod environment;
-pub mod figures;
 pub mod ids;
+pub mod injected_bugs;
 pub mod join_token;
 pub mod lease;
 pub mod log_pattern;
 pub mod metric;
-pub mod network;
-pub mod people;
-pub mod planted;
 pub mod protocol;
+pub mod rate_limit;
 pub mod reason;
 pub mod secret;
 pub mod spec;
+pub mod stats;
 pub mod template;
 pub mod time;
 pub mod units;
 pub mod usage;
+pub mod user_name;
 pub mod wal;
-pub mod window;
 
-pub use figures::Figures;
+pub use cidr::Cidr;
 pub use ids::{AllocId, BuildId, ClusterId, DeploymentId, KeyId, Name, NodeId, RunId, SessionId, TokenId, WorkloadId, WorkloadKey};
 pub use metric::Metric;
-pub use network::Network;
-pub use people::UserName;
 pub use reason::Reason;
+pub use stats::ResourceStats;
 pub use time::{Span, Timestamp};
 pub use units::{Bytes, Millicores};
+pub use user_name::UserName;

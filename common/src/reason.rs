@@ -1,7 +1,8 @@
-//! Why something is as it is. One value feeds the log, the API, the CLI and the console.
+//! Structured reasons for the state of a replica, deployment or node. The log, the API, the CLI and the console all use
+//! the same values.
 //!
-//! Each reason has a stable code (`OPT-2101`), a sentence, and a hint for what to do. `optimus
-//! explain CODE` prints [`Code`]. Codes are never reused.
+//! Each reason has a stable code (`OPT-2101`), a message, and a hint about what to do. `optimus explain CODE` prints
+//! the [`Code`]. Codes are never reused.
 
 use std::fmt;
 
@@ -11,21 +12,21 @@ use utoipa::ToSchema;
 use crate::time::{Span, Timestamp};
 use crate::units::{Bytes, Millicores};
 
-/// How a process ended.
+/// The exit status of a process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Exit {
-    /// Exit status, if it left by itself.
+    /// The exit code, if the process exited normally.
     pub code: Option<i32>,
     /// Signal number, if it was killed.
     pub signal: Option<i32>,
-    /// Set when the kernel killed a process of the copy for want of memory in this run.
+    /// Set if the OOM killer killed one of the replica's processes during this run.
     pub oom: Option<Oom>,
     pub at: Timestamp,
-    /// How long it had been running.
+    /// How long the process ran.
     pub ran_for: Span,
 }
 
-/// Facts of an out-of-memory kill.
+/// The details of an out-of-memory kill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Oom {
     pub limit: Bytes,
@@ -34,10 +35,11 @@ pub struct Oom {
     pub kills: u64,
 }
 
-/// Why one node cannot take a copy.
+/// The reason why a replica cannot be placed on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum Refusal {
+#[schema(as = Refusal)]
+pub enum InfeasibleReason {
     NodeDown,
     Cordoned,
     Cpu {
@@ -55,7 +57,7 @@ pub enum Refusal {
     DriverMissing {
         driver: String,
     },
-    /// A rule of the spec and what the node has instead, if it has it at all.
+    /// The node does not meet a constraint. `found` is the node's value, if it has one.
     Constraint {
         rule: String,
         found: Option<String>,
@@ -72,7 +74,7 @@ pub enum Refusal {
         asked: Bytes,
         free: Bytes,
     },
-    /// Of the devices that match, so many are free.
+    /// Too few matching devices are free.
     Devices {
         kind: String,
         asked: u32,
@@ -85,14 +87,14 @@ pub enum Refusal {
         volume: String,
         node: String,
     },
-    /// Another copy has it for itself.
+    /// Another replica has exclusive use of the volume.
     VolumeInUse {
         volume: String,
         by: String,
     },
-    /// Another copy of the workload is there, and it asks for distinct hosts.
+    /// The workload requires distinct hosts, and the node already has one of its replicas.
     DistinctHosts,
-    /// What the project or environment may take together, on all nodes.
+    /// The replica would exceed the quota of its project or environment, which applies across all nodes.
     Quota {
         scope: String,
         what: String,
@@ -101,41 +103,44 @@ pub enum Refusal {
     },
 }
 
-/// How many nodes refused for one reason, for clusters too large to name each.
+/// The number of nodes that are infeasible for the same reason, for clusters too large to list each node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct RefusalCount {
+#[schema(as = RefusalCount)]
+pub struct InfeasibleNodeCount {
     pub nodes: u32,
-    /// The node nearest to taking it, and its refusal.
-    pub nearest: NodeRefusal,
+    /// The node that came closest to fitting, and its reason.
+    pub nearest: InfeasibleNode,
 }
 
-/// A node and why it cannot take the copy.
+/// A node, and the reason why the replica cannot be placed on it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct NodeRefusal {
+#[schema(as = NodeRefusal)]
+pub struct InfeasibleNode {
     pub node: String,
-    pub refusal: Refusal,
+    pub refusal: InfeasibleReason,
 }
 
-/// Why a copy, a deployment or a node is not (yet) as wished. Text from outside is bounded by whoever makes the value.
+/// The reason why a replica, deployment or node is not in its desired state. The producer of a reason limits the length
+/// of any external text in it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {
-    // placing
+    // Placement.
     NoNodes,
     NoNodeFits {
-        nodes: Vec<NodeRefusal>,
-        /// Instead of `nodes`, when there are many.
+        nodes: Vec<InfeasibleNode>,
+        /// A summary that replaces `nodes` when there are many.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        counts: Vec<RefusalCount>,
+        counts: Vec<InfeasibleNodeCount>,
     },
-    /// What the project or environment may take together is taken.
+    /// The quota of the project or environment is exhausted.
     OverQuota {
         scope: String,
         what: String,
         asked: u64,
         left: u64,
     },
-    /// Placed; the node has not reported yet.
+    /// The replica is placed, but its node has not reported yet.
     WaitingForNode {
         node: String,
     },
@@ -143,7 +148,7 @@ pub enum Reason {
         node: String,
         since: Timestamp,
     },
-    // starting
+    // Startup.
     CommandNotFound {
         command: String,
     },
@@ -173,12 +178,12 @@ pub enum Reason {
         dropped_lines: u64,
     },
     Starting,
-    /// What it runs from is on its way to the node.
+    /// The node is downloading the image or artifact.
     Fetching {
         done: Bytes,
         total: Bytes,
     },
-    // running
+    // Running.
     NotReady {
         probe: String,
         last: String,
@@ -189,7 +194,7 @@ pub enum Reason {
         probe: String,
         last: String,
     },
-    // ended
+    // Exited.
     Exited {
         exit: Exit,
     },
@@ -197,32 +202,32 @@ pub enum Reason {
         exit: Exit,
         oom: Oom,
     },
-    /// Ended several times in a row; the next start is at `next_start`.
+    /// The process exited several times in a row. It will be restarted at `next_start`.
     CrashLoop {
         restarts: u32,
         next_start: Timestamp,
         #[schema(no_recursion)]
         last: Box<Reason>,
     },
-    /// The copy vanished without an exit record: its supervisor was killed or the host rebooted.
+    /// The replica disappeared without an exit record, because its supervisor was killed or the host rebooted.
     ExitUnknown {
         what: String,
     },
-    // wished
+    // Intentional stops.
     StopRequested,
     Replaced {
         release: u64,
     },
-    /// It gave way to a workload of higher priority.
+    /// The replica was preempted by a workload with a higher priority.
     Preempted {
         by: String,
     },
-    /// It has ended, and its `after_stop` command is at work.
+    /// The replica has exited, and its `after_stop` command is running.
     AfterStopRuns {
         #[schema(no_recursion)]
         last: Box<Reason>,
     },
-    // deployments
+    // Deployments.
     DeadlinePassed {
         deadline: Span,
         copy: Option<String>,
@@ -233,7 +238,7 @@ pub enum Reason {
         by: u64,
     },
     Cancelled,
-    /// It comes after a workload that is not ready.
+    /// The deployment depends on a workload that is not ready.
     WaitsFor {
         workload: String,
     },
@@ -245,43 +250,43 @@ pub enum Reason {
     Baking {
         until: Timestamp,
     },
-    /// Its copies are worse than those of the release before.
+    /// The new replicas perform worse than those of the previous release.
     AnalysisFailed {
         what: String,
     },
-    /// It failed, and the release before is no other.
+    /// The release failed and cannot be rolled back, because the previous release has the same spec.
     NothingToGoBackTo {
         release: u64,
         #[schema(no_recursion)]
         last: Box<Reason>,
     },
-    /// Somebody called it off.
+    /// A user aborted the deployment.
     CalledOff {
         why: Option<String>,
     },
-    /// Its environment is protected; without an approval it is called off at `until`.
+    /// The environment is protected. The deployment is cancelled at `until` unless it is approved.
     AwaitingApproval {
         until: Timestamp,
     },
-    /// Its environment takes no deployment now.
+    /// The environment is frozen.
     Frozen {
         until: Timestamp,
         why: Option<String>,
     },
-    /// Nobody approved it in time.
+    /// The deployment was not approved in time.
     NotApproved {
         within: Span,
     },
-    /// The command that runs before the shift ended badly.
+    /// The release command failed.
     ReleaseCommand {
         why: String,
     },
-    /// What the workload needs is not there.
+    /// Something that the workload needs does not exist.
     Missing {
         what: String,
     },
-    // runs of jobs, and nodes
-    /// A try of a job's run took longer than its `timeout`.
+    // Job runs and node maintenance.
+    /// An attempt of a job run exceeded its `timeout`.
     TimedOut {
         after: Span,
     },
@@ -289,78 +294,78 @@ pub enum Reason {
     RunActive {
         run: u64,
     },
-    /// Its node is being emptied.
+    /// The replica's node is being drained.
     Drained {
         node: String,
     },
-    /// The daemon is not for this node, or no longer.
+    /// The node does not match the daemon's placement rules.
     NotForNode {
         node: String,
-        why: Refusal,
+        why: InfeasibleReason,
     },
-    /// The command that runs before the first copy starts is at work.
+    /// The release command, which runs before the first replica starts, is running.
     ReleaseCommandRuns {
         node: String,
         release: u64,
     },
-    /// What a copy printed last before it came to this.
+    /// Another reason, with the replica's last log line attached.
     LastLine {
         #[schema(no_recursion)]
         reason: Box<Reason>,
         line: String,
     },
-    // builds
-    /// What it runs from is being built. Without a node: it waits for one that has time.
+    // Builds.
+    /// The release is being built. If `node` is unset, the build is waiting for a free node.
     Building {
         node: Option<String>,
-        /// The first is 1; 0: it is being prepared.
+        /// The current step, starting at 1. Step 0 is preparation.
         step: u32,
         of: u32,
         /// The command of the step.
         what: String,
     },
-    /// It could not be built, and would not be if it was tried again.
+    /// The build failed, and retrying would not help.
     BuildFailed {
         why: String,
-        /// The end of what the step printed.
+        /// The last lines of the step's output.
         last_lines: Vec<String>,
     },
-    // nodes
-    /// The node's container engine does not answer; its copies are shown as last seen.
+    // Nodes.
+    /// The node's container engine is not responding. Its replicas show their last known state.
     EngineDown {
         error: String,
     },
-    /// It is exclusive, and its node had no word of a server for too long.
+    /// The exclusive replica was killed because its node could not renew its lease.
     LeaseEnded {
         exit: Exit,
     },
-    /// What it wrote to its private tmp is near, or beyond, what it asked for.
+    /// The replica's private tmp directory is near or above its disk limit.
     OverDisk {
         used: Bytes,
         limit: Bytes,
     },
-    /// A volume holds nearly what it may, or more.
+    /// A volume is near or above its size limit.
     VolumeFull {
         volume: String,
         used: Bytes,
         size: Bytes,
     },
-    /// It was started anew because these of its files would come out otherwise.
+    /// The replica was restarted because these config files changed.
     FilesChanged {
         files: String,
     },
-    /// The workload is well, its backups are not.
+    /// The workload is healthy, but its backups have a problem.
     Backups {
         what: String,
     },
 }
 
-/// The registered facts of one code.
+/// A registered error code with its documentation.
 #[derive(Debug, Clone, Copy)]
 pub struct Code {
     pub code: &'static str,
     pub title: &'static str,
-    /// What it means and what to do, for `optimus explain CODE` and `docs/errors/`.
+    /// The meaning and the suggested action, for `optimus explain CODE` and `docs/errors/`.
     pub about: &'static str,
 }
 
@@ -579,18 +584,18 @@ impl Reason {
         }
     }
 
-    /// The cause at the bottom: what a crash loop or a missed deadline stands on.
-    pub fn root(&self) -> &Reason {
+    /// Returns the root cause, such as the exit behind a crash loop or missed deadline.
+    pub fn root_cause(&self) -> &Reason {
         match self {
-            Reason::CrashLoop { last, .. } | Reason::DeadlinePassed { last: Some(last), .. } => last.root(),
-            Reason::NothingToGoBackTo { last, .. } | Reason::AfterStopRuns { last } => last.root(),
-            Reason::LastLine { reason, .. } => reason.root(),
+            Reason::CrashLoop { last, .. } | Reason::DeadlinePassed { last: Some(last), .. } => last.root_cause(),
+            Reason::NothingToGoBackTo { last, .. } | Reason::AfterStopRuns { last } => last.root_cause(),
+            Reason::LastLine { reason, .. } => reason.root_cause(),
             other => other,
         }
     }
 
-    /// Whether the state it explains is a wished or passing one, not a fault.
-    pub fn is_calm(&self) -> bool {
+    /// Returns whether the reason describes an intended or transient state, as opposed to a failure.
+    pub fn is_benign(&self) -> bool {
         matches!(
             self,
             Reason::Starting
@@ -618,27 +623,27 @@ impl Reason {
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for InfeasibleReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Refusal::NodeDown => write!(f, "node is down"),
-            Refusal::Cordoned => write!(f, "node is cordoned"),
-            Refusal::Cpu { asked, free } => write!(f, "cpu: asks for {asked} cores, {free} free"),
-            Refusal::Memory { asked, free } => write!(f, "memory: asks for {}, {} free", asked.human(), free.human()),
-            Refusal::PortReserved { port } => write!(f, "port {port} is reserved by another copy"),
-            Refusal::NoFreePort => write!(f, "no free port in the node's dynamic range"),
-            Refusal::DriverMissing { driver } => write!(f, "node has no {driver} driver"),
-            Refusal::Constraint { rule, found: Some(found) } => write!(f, "wants {rule}; it is {found}"),
-            Refusal::Constraint { rule, found: None } => write!(f, "wants {rule}; the node does not have it"),
-            Refusal::Architecture { wanted, found } => write!(f, "built for {wanted}; the node is {found}"),
-            Refusal::Pool { wanted, found } => write!(f, "wants pool {wanted}; the node is in {found}"),
-            Refusal::Disk { asked, free } => write!(f, "disk: asks for {}, {} free", asked.human(), free.human()),
-            Refusal::Devices { kind, asked, free } => write!(f, "devices: asks for {asked} {kind}, {free} free"),
-            Refusal::VolumeMissing { volume } => write!(f, "there is no volume {volume}"),
-            Refusal::VolumeElsewhere { volume, node } => write!(f, "volume {volume} is on {node}"),
-            Refusal::VolumeInUse { volume, by } => write!(f, "volume {volume} is used by {by}, and not shared"),
-            Refusal::DistinctHosts => write!(f, "a copy of the workload is there, and it asks for distinct hosts"),
-            Refusal::Quota { scope, what, asked, left } => {
+            InfeasibleReason::NodeDown => write!(f, "node is down"),
+            InfeasibleReason::Cordoned => write!(f, "node is cordoned"),
+            InfeasibleReason::Cpu { asked, free } => write!(f, "cpu: asks for {asked} cores, {free} free"),
+            InfeasibleReason::Memory { asked, free } => write!(f, "memory: asks for {}, {} free", asked.human(), free.human()),
+            InfeasibleReason::PortReserved { port } => write!(f, "port {port} is reserved by another copy"),
+            InfeasibleReason::NoFreePort => write!(f, "no free port in the node's dynamic range"),
+            InfeasibleReason::DriverMissing { driver } => write!(f, "node has no {driver} driver"),
+            InfeasibleReason::Constraint { rule, found: Some(found) } => write!(f, "wants {rule}; it is {found}"),
+            InfeasibleReason::Constraint { rule, found: None } => write!(f, "wants {rule}; the node does not have it"),
+            InfeasibleReason::Architecture { wanted, found } => write!(f, "built for {wanted}; the node is {found}"),
+            InfeasibleReason::Pool { wanted, found } => write!(f, "wants pool {wanted}; the node is in {found}"),
+            InfeasibleReason::Disk { asked, free } => write!(f, "disk: asks for {}, {} free", asked.human(), free.human()),
+            InfeasibleReason::Devices { kind, asked, free } => write!(f, "devices: asks for {asked} {kind}, {free} free"),
+            InfeasibleReason::VolumeMissing { volume } => write!(f, "there is no volume {volume}"),
+            InfeasibleReason::VolumeElsewhere { volume, node } => write!(f, "volume {volume} is on {node}"),
+            InfeasibleReason::VolumeInUse { volume, by } => write!(f, "volume {volume} is used by {by}, and not shared"),
+            InfeasibleReason::DistinctHosts => write!(f, "a copy of the workload is there, and it asks for distinct hosts"),
+            InfeasibleReason::Quota { scope, what, asked, left } => {
                 let shown = |n: &u64| match what.as_str() {
                     "cpu" => format!("{} cores", Millicores(u32::try_from(*n).unwrap_or(u32::MAX))),
                     "memory" | "disk" => Bytes(*n).human(),
@@ -661,12 +666,12 @@ impl fmt::Display for Exit {
     }
 }
 
-/// A span fit for reading: whole seconds from ten seconds on.
+/// Rounds a duration down to whole seconds for display, if it is at least ten seconds.
 fn rounded(span: Span) -> Span {
     if span.0 >= 10_000 { Span(span.0 / 1000 * 1000) } else { span }
 }
 
-/// `SIGKILL` for 9; the number for those without a common name.
+/// Returns a signal's name, such as `SIGKILL` for 9, or its number if it has no common name.
 pub fn signal_name(signal: i32) -> String {
     let name = match signal {
         1 => "SIGHUP",
@@ -699,20 +704,20 @@ impl fmt::Display for Reason {
             NoNodes => write!(f, "no node has joined the cluster"),
             NoNodeFits { nodes, counts } => {
                 write!(f, "no node can take it")?;
-                for (i, RefusalCount { nodes, nearest: NodeRefusal { node, refusal } }) in counts.iter().enumerate() {
+                for (i, InfeasibleNodeCount { nodes, nearest: InfeasibleNode { node, refusal } }) in counts.iter().enumerate() {
                     let lead = if i == 0 { ":" } else { ";" };
                     match nodes {
                         1 => write!(f, "{lead} {node}: {refusal}")?,
                         _ => write!(f, "{lead} {nodes} nodes: {refusal} (the nearest, {node})")?,
                     }
                 }
-                for (i, NodeRefusal { node, refusal }) in nodes.iter().enumerate() {
+                for (i, InfeasibleNode { node, refusal }) in nodes.iter().enumerate() {
                     write!(f, "{} {node}: {refusal}", if i == 0 { ":" } else { ";" })?;
                 }
                 Ok(())
             }
             OverQuota { scope, what, asked, left } => {
-                let refusal = Refusal::Quota { scope: scope.clone(), what: what.clone(), asked: *asked, left: *left };
+                let refusal = InfeasibleReason::Quota { scope: scope.clone(), what: what.clone(), asked: *asked, left: *left };
                 write!(f, "{refusal}")
             }
             WaitingForNode { node } => write!(f, "waiting for {node} to report"),

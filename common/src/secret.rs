@@ -1,4 +1,4 @@
-//! The value of a secret, which shows itself to nobody by accident.
+//! A secret value that cannot be logged or serialized by accident.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,70 +6,73 @@ use std::fmt;
 use serde::{Deserialize, Serialize, Serializer};
 use zeroize::Zeroizing;
 
-/// Longest value, in bytes.
+/// Maximum size of a secret, in bytes.
 pub const SECRET_MAX: usize = 64 << 10;
 
-/// Text without NUL, as it becomes an environment variable. Wiped when dropped; printed as `***`.
+/// A secret. It contains no NUL, so it can be an environment variable. It is zeroed on drop and printed as `***`.
 ///
-/// It cannot be serialised, nor can what holds one: but for fields that say [`sent`], because they are for whoever reads them.
+/// It does not implement `Serialize`. A field that is meant to reach its recipient must opt in with [`sent`].
 #[derive(Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct SecretValue(Zeroizing<String>);
 
-/// `#[serde(serialize_with = "crate::secret::sent")]`: writes what is secret into something that is sent to those it is for.
+/// Serializes a secret field of a message whose recipient is meant to read it. Use it with `#[serde(serialize_with =
+/// "crate::secret::sent")]`.
 ///
 /// # Errors
-/// Those of the serialiser.
-pub fn sent<T: Sent, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
-    value.send(to)
+/// Returns the serializer's errors.
+pub fn sent<T: SerializeSecret, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
+    value.serialize_secret(to)
 }
 
-/// What [`sent`] writes.
-pub trait Sent {
+/// A secret, or a container of secrets, that [`sent`] can serialize.
+pub trait SerializeSecret {
+    /// Serializes the secret in plain text.
+    ///
     /// # Errors
-    /// Those of the serialiser.
-    fn send<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error>;
+    /// Returns the serializer's errors.
+    fn serialize_secret<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error>;
 }
 
-/// Has the serialiser write it.
-struct Sending<'a, T>(&'a T);
+/// Adapts a [`SerializeSecret`] value to `Serialize`.
+struct Revealed<'a, T>(&'a T);
 
-impl<T: Sent> Serialize for Sending<'_, T> {
+impl<T: SerializeSecret> Serialize for Revealed<'_, T> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        self.0.send(to)
+        self.0.serialize_secret(to)
     }
 }
 
-impl Sent for SecretValue {
-    fn send<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+impl SerializeSecret for SecretValue {
+    fn serialize_secret<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(self.reveal())
     }
 }
 
-impl<T: Sent> Sent for Option<T> {
-    fn send<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+impl<T: SerializeSecret> SerializeSecret for Option<T> {
+    fn serialize_secret<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         match self {
-            Some(value) => to.serialize_some(&Sending(value)),
+            Some(value) => to.serialize_some(&Revealed(value)),
             None => to.serialize_none(),
         }
     }
 }
 
-impl<T: Sent> Sent for Vec<T> {
-    fn send<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_seq(self.iter().map(Sending))
+impl<T: SerializeSecret> SerializeSecret for Vec<T> {
+    fn serialize_secret<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_seq(self.iter().map(Revealed))
     }
 }
 
-impl<K: Serialize, T: Sent> Sent for BTreeMap<K, T> {
-    fn send<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_map(self.iter().map(|(name, value)| (name, Sending(value))))
+impl<K: Serialize, T: SerializeSecret> SerializeSecret for BTreeMap<K, T> {
+    fn serialize_secret<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_map(self.iter().map(|(name, value)| (name, Revealed(value))))
     }
 }
 
-/// Why a text cannot be a secret.
+/// An error from validating a secret value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum BadSecret {
+pub enum InvalidSecret {
     #[error("a secret cannot be empty")]
     Empty,
     #[error("a secret holds at most {SECRET_MAX} bytes")]
@@ -79,28 +82,30 @@ pub enum BadSecret {
 }
 
 impl SecretValue {
+    /// Validates `text` as a secret.
+    ///
     /// # Errors
-    /// [`BadSecret`]; nothing of the text is in it.
-    pub fn new(text: impl Into<Zeroizing<String>>) -> Result<Self, BadSecret> {
+    /// Returns [`InvalidSecret`], which contains no part of the text.
+    pub fn new(text: impl Into<Zeroizing<String>>) -> Result<Self, InvalidSecret> {
         let text = text.into();
         match text.len() {
-            0 => Err(BadSecret::Empty),
-            n if n > SECRET_MAX => Err(BadSecret::TooLong),
-            _ if text.contains('\0') => Err(BadSecret::NotText),
+            0 => Err(InvalidSecret::Empty),
+            n if n > SECRET_MAX => Err(InvalidSecret::TooLong),
+            _ if text.contains('\0') => Err(InvalidSecret::NotText),
             _ => Ok(Self(text)),
         }
     }
 
-    /// The value itself. Only for sealing it and for the workload it was meant for.
+    /// Returns the plain text. Use it only to encrypt the secret or to deliver it to its workload.
     pub fn reveal(&self) -> &str {
         &self.0
     }
 }
 
 impl TryFrom<String> for SecretValue {
-    type Error = BadSecret;
+    type Error = InvalidSecret;
 
-    fn try_from(text: String) -> Result<Self, BadSecret> {
+    fn try_from(text: String) -> Result<Self, InvalidSecret> {
         Self::new(text)
     }
 }
@@ -116,8 +121,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_text_of_some_length_and_does_not_show_itself() {
-        for (text, bad) in [("", BadSecret::Empty), ("a\0b", BadSecret::NotText), (&*"x".repeat(SECRET_MAX + 1), BadSecret::TooLong)] {
+    fn secret_is_validated_and_redacted() {
+        for (text, bad) in
+            [("", InvalidSecret::Empty), ("a\0b", InvalidSecret::NotText), (&*"x".repeat(SECRET_MAX + 1), InvalidSecret::TooLong)]
+        {
             assert_eq!(SecretValue::new(text.to_owned()), Err(bad));
         }
         let value = SecretValue::new("hunter2 é\n".to_owned()).expect("it is text");

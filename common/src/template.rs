@@ -1,7 +1,7 @@
-//! Templates of configuration files: what they may name, and what comes out. Pure.
+//! Config file templates: static analysis and rendering. This module does no I/O.
 //!
-//! The language is Jinja's, without includes, macros or anything that reaches outside. What it needs is known before it runs:
-//! [`names`] tells the secrets and workloads it speaks of, so that a node is told those and no others.
+//! The language is Jinja, without includes, macros or any external access. [`find_references`] lists the secrets and
+//! workloads that a template uses before it is rendered, so that a node receives only those.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,23 +15,23 @@ use zeroize::Zeroizing;
 use crate::ids::{Name, WorkloadKey};
 use crate::secret::SecretValue;
 
-/// Longest file that is made.
+/// Maximum size of a rendered file.
 pub const FILE_MAX: usize = 1 << 20;
-/// What one template may cost: about as many steps, or 64 bytes of memory each.
+/// The cost limit for one template. A unit of fuel is roughly one step or 64 bytes of memory.
 const FUEL: u64 = 500_000;
-/// Longest part of a template in a message.
+/// Maximum length of a template excerpt in an error message.
 const SHOWN_MAX: usize = 80;
-/// What stands for a secret where people look.
+/// The placeholder that replaces a secret in user-visible text.
 pub const MASK: &str = "***";
 
-/// What a template sees, by the names it uses.
+/// The variables that are available to a template.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub struct View {
+pub struct TemplateContext {
     pub project: String,
     pub environment: String,
     pub workload: String,
-    pub copy: Copy,
-    pub node: Node,
+    pub copy: TemplateReplica,
+    pub node: TemplateNode,
     /// The first of `ports`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
@@ -39,20 +39,20 @@ pub struct View {
     pub env: BTreeMap<String, String>,
     #[serde(serialize_with = "crate::secret::sent")]
     pub secret: BTreeMap<String, SecretValue>,
-    /// Workloads of the same environment, `-` in their names as `_`: the copies that serve.
-    pub services: BTreeMap<String, Vec<ServiceCopy>>,
+    /// The serving replicas of workloads in the same environment. A `-` in a workload name becomes `_`.
+    pub services: BTreeMap<String, Vec<ServiceReplica>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub struct Copy {
+pub struct TemplateReplica {
     pub id: String,
-    /// `web-0`
+    /// The replica name, for example `web-0`.
     pub name: String,
     pub index: u32,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub struct Node {
+pub struct TemplateNode {
     pub name: String,
     pub address: String,
     pub arch: String,
@@ -60,58 +60,59 @@ pub struct Node {
     pub labels: BTreeMap<String, String>,
 }
 
-impl View {
-    pub fn add_service(&mut self, name: &Name, copies: Vec<ServiceCopy>) {
-        let named = |copy: ServiceCopy| {
-            let ports = copy.ports.iter().map(|(name, port)| (as_named(name), *port)).collect();
-            ServiceCopy { ports, ..copy }
+impl TemplateContext {
+    pub fn add_service(&mut self, name: &Name, copies: Vec<ServiceReplica>) {
+        let named = |copy: ServiceReplica| {
+            let ports = copy.ports.iter().map(|(name, port)| (to_identifier(name), *port)).collect();
+            ServiceReplica { ports, ..copy }
         };
-        self.services.insert(as_named(name.as_str()), copies.into_iter().map(named).collect());
+        self.services.insert(to_identifier(name.as_str()), copies.into_iter().map(named).collect());
     }
 }
 
-/// Where one copy of another workload is reached.
+/// The address of one replica of another workload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ServiceCopy {
-    /// `db-0`
+pub struct ServiceReplica {
+    /// The replica name, for example `db-0`.
     pub name: String,
     pub address: String,
-    /// The first of its ports.
+    /// The first of `ports`.
     pub port: u16,
     #[serde(default)]
     pub ports: BTreeMap<String, u16>,
 }
 
-/// The copies of a workload that serve now, as agents are told.
+/// A workload's currently serving replicas, as sent to agents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     pub key: WorkloadKey,
-    pub copies: Vec<ServiceCopy>,
+    pub copies: Vec<ServiceReplica>,
 }
 
-/// A port or workload as a template names it: `-` cannot stand in a name there, and `_` not in one of ours.
-pub fn as_named(name: &str) -> String {
+/// Converts a port or workload name to a template identifier. Identifiers cannot contain `-`, and names never contain
+/// `_`.
+pub fn to_identifier(name: &str) -> String {
     name.replace('-', "_")
 }
 
-/// What a template speaks of beyond its own copy.
+/// The secrets and services that a template refers to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Named {
+pub struct TemplateReferences {
     pub secrets: BTreeSet<String>,
     pub services: BTreeSet<Name>,
 }
 
-const KNOWN: [&str; 10] = ["copy", "env", "environment", "node", "port", "ports", "project", "secret", "services", "workload"];
+const KNOWN_VARIABLES: [&str; 10] = ["copy", "env", "environment", "node", "port", "ports", "project", "secret", "services", "workload"];
 const FUNCTIONS: [&str; 3] = ["dict", "namespace", "range"];
 
-/// Reads a template and tells what it names.
+/// Parses a template and returns the secrets and services that it refers to.
 ///
 /// # Errors
-/// For people: what is wrong with it, and in which line.
-pub fn names(template: &str) -> Result<Named, String> {
+/// Returns a human-readable message with the line number.
+pub fn find_references(template: &str) -> Result<TemplateReferences, String> {
     let env = environment();
-    let compiled = env.template_from_str(template).map_err(|error| explain(template, &error))?;
-    let mut named = Named::default();
+    let compiled = env.template_from_str(template).map_err(|error| describe_error(template, &error))?;
+    let mut named = TemplateReferences::default();
     for path in compiled.undeclared_variables(true) {
         let mut parts = path.split('.');
         let (root, below) = (parts.next().unwrap_or_default(), parts.next());
@@ -124,22 +125,22 @@ pub fn names(template: &str) -> Result<Named, String> {
             ("secret" | "services", None) => {
                 return Err(format!("after `{root}` stands a dot and a name, so that it is known beforehand what it needs"));
             }
-            (root, _) if KNOWN.contains(&root) || FUNCTIONS.contains(&root) => {}
-            (other, _) => return Err(format!("there is no `{other}`; known are {}", KNOWN.join(", "))),
+            (root, _) if KNOWN_VARIABLES.contains(&root) || FUNCTIONS.contains(&root) => {}
+            (other, _) => return Err(format!("there is no `{other}`; known are {}", KNOWN_VARIABLES.join(", "))),
         }
     }
     Ok(named)
 }
 
-/// What comes out of a template. Every value it names must be there.
+/// Renders a template. Every value that it refers to must be defined.
 ///
 /// # Errors
-/// For people: what is wrong, and in which line. No secret is in it.
-pub fn render(template: &str, view: &View) -> Result<Zeroizing<Vec<u8>>, String> {
+/// Returns a human-readable message with the line number. Secrets are masked.
+pub fn render(template: &str, view: &TemplateContext) -> Result<Zeroizing<Vec<u8>>, String> {
     let env = environment();
-    let failed = |error: Error| masked(explain(template, &error), view);
+    let failed = |error: Error| mask_secrets(describe_error(template, &error), view);
     let compiled = env.template_from_str(template).map_err(failed)?;
-    let mut out = Bounded(Zeroizing::new(Vec::with_capacity(template.len())));
+    let mut out = BoundedBuffer(Zeroizing::new(Vec::with_capacity(template.len())));
     match compiled.render_captured_to(Value::from(Serde(view)), &mut out) {
         Ok(_) => Ok(out.0),
         Err(_) if out.0.len() >= FILE_MAX => Err(format!("the file would be longer than {FILE_MAX} bytes")),
@@ -157,18 +158,18 @@ fn environment() -> Environment<'static> {
     env
 }
 
-/// The variables that a file of lines `NAME=value` holds. Empty lines and those that begin with `#` say nothing; quotes around
-/// a whole value are not part of it.
+/// Parses a file of `NAME=value` lines into environment variables. Blank lines and lines that start with `#` are
+/// ignored, and quotes around a whole value are removed.
 ///
 /// # Errors
-/// The line that is none, without what stands in it.
-pub fn variables(bytes: &[u8]) -> Result<Vec<(String, Zeroizing<String>)>, String> {
+/// Reports the number of the invalid line, without its value.
+pub fn parse_env_file(bytes: &[u8]) -> Result<Vec<(String, Zeroizing<String>)>, String> {
     let text = std::str::from_utf8(bytes).map_err(|_| "it is not text".to_owned())?;
     let mut found = Vec::new();
     for (n, line) in text.lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
         let none = || format!("line {}: write NAME=value", n + 1);
         let (name, value) = line.strip_prefix("export ").unwrap_or(line).split_once('=').ok_or_else(none)?;
-        if let Some(why) = crate::spec::bad_variable_name(name) {
+        if let Some(why) = crate::spec::variable_name_error(name) {
             return Err(format!("line {}: {why}", n + 1));
         }
         let bare = ['"', '\''].iter().find_map(|quote| value.strip_prefix(*quote)?.strip_suffix(*quote));
@@ -181,10 +182,10 @@ pub fn variables(bytes: &[u8]) -> Result<Vec<(String, Zeroizing<String>)>, Strin
     Ok(found)
 }
 
-/// An error as people read it, with the part of the template it is about.
-fn explain(template: &str, error: &Error) -> String {
+/// Formats a template error for display, with the relevant excerpt.
+fn describe_error(template: &str, error: &Error) -> String {
     let part = error.range().and_then(|range| {
-        // Where a path ends is all that the engine says: it is shown from its beginning.
+        // The engine reports only the end of a variable path. Extend the range to its start.
         let path = |c: char| c.is_alphanumeric() || "_.[]".contains(c);
         let begin = template.get(..range.start)?.trim_end_matches(path).len();
         Some(template.get(begin..range.end)?.trim()).filter(|part| !part.is_empty())
@@ -199,22 +200,22 @@ fn explain(template: &str, error: &Error) -> String {
     }
 }
 
-/// Values may be in what the engine says of them.
-fn masked(mut text: String, view: &View) -> String {
+/// Masks secrets in an error message, since the engine may quote values.
+fn mask_secrets(mut text: String, view: &TemplateContext) -> String {
     for value in view.secret.values() {
-        text = text.replace(value.reveal(), MASK); // never empty
+        text = text.replace(value.reveal(), MASK); // a secret is never empty
     }
     text
 }
 
-/// A file that ends where it would become too long.
-struct Bounded(Zeroizing<Vec<u8>>);
+/// An output buffer that fails once it reaches [`FILE_MAX`].
+struct BoundedBuffer(Zeroizing<Vec<u8>>);
 
-impl io::Write for Bounded {
+impl io::Write for BoundedBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = FILE_MAX - self.0.len();
-        self.0.extend_from_slice(&bytes[..bytes.len().min(room)]);
-        if bytes.len() > room { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes.len()) }
+        let remaining = FILE_MAX - self.0.len();
+        self.0.extend_from_slice(&bytes[..bytes.len().min(remaining)]);
+        if bytes.len() > remaining { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes.len()) }
     }
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
@@ -226,15 +227,15 @@ impl io::Write for Bounded {
 mod tests {
     use super::*;
 
-    fn view() -> View {
-        let copy = |name: &str, port| ServiceCopy { name: name.into(), address: "10.0.0.7".into(), port, ports: BTreeMap::new() };
-        View {
+    fn view() -> TemplateContext {
+        let copy = |name: &str, port| ServiceReplica { name: name.into(), address: "10.0.0.7".into(), port, ports: BTreeMap::new() };
+        TemplateContext {
             environment: "prod".into(),
             port: Some(20_001),
             env: BTreeMap::from([("LEVEL".into(), "info".into())]),
             secret: BTreeMap::from([("KEY".into(), SecretValue::new("hunter2".to_owned()).unwrap())]),
             services: BTreeMap::from([("my_db".into(), vec![copy("my-db-0", 5432), copy("my-db-1", 5433)])]),
-            ..View::default()
+            ..TemplateContext::default()
         }
     }
 
@@ -243,19 +244,19 @@ mod tests {
     }
 
     #[test]
-    fn a_template_sees_its_copy_its_secrets_and_the_services_it_names() {
+    fn template_renders_replica_secrets_and_services() {
         let template = "listen {{ port }}\nkey \"{{ secret.KEY }}\"\n{% for c in services.my_db %}\nserver {{ c.address }}:{{ c.port }};\n{% endfor %}\n\
              level {{ env.LEVEL | upper }} <{{ environment }}>\n";
         let text = "listen 20001\nkey \"hunter2\"\nserver 10.0.0.7:5432;\nserver 10.0.0.7:5433;\nlevel INFO <prod>\n";
         assert_eq!(rendered(template).unwrap(), text);
-        let named = names(template).unwrap();
+        let named = find_references(template).unwrap();
         assert_eq!((named.secrets, named.services), (["KEY".to_owned()].into(), ["my-db".parse().unwrap()].into()));
         assert_eq!(rendered("{{ services.my_db[1].port }} {{ env.NONE | default('x') }}").unwrap(), "5433 x");
-        assert_eq!(names("{{ services.my_db[1].port }}{{ range(3) }}").unwrap().services.len(), 1);
+        assert_eq!(find_references("{{ services.my_db[1].port }}{{ range(3) }}").unwrap().services.len(), 1);
     }
 
     #[test]
-    fn what_has_no_value_is_an_error_with_its_place_and_without_secrets() {
+    fn undefined_value_error_has_location_and_no_secrets() {
         for (template, error) in [
             ("a\n{{ env.NONE }}", "line 2: `env.NONE` has no value"),
             ("{{ services.my_db[7].port }}", "line 1: `services.my_db[7].port` has no value"),
@@ -269,16 +270,16 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_a_file_are_variables() {
-        let found = variables(b"# x\n\nA=1\nexport B=\"x = 'y'\"\n C=\n").unwrap();
+    fn env_file_lines_are_parsed() {
+        let found = parse_env_file(b"# x\n\nA=1\nexport B=\"x = 'y'\"\n C=\n").unwrap();
         let found: Vec<(&str, &str)> = found.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         assert_eq!(found, [("A", "1"), ("B", "x = 'y'"), ("C", "")]);
-        assert_eq!(variables(b"A=1\nhunter2").unwrap_err(), "line 2: write NAME=value");
-        assert!(variables(b"PORT=1").unwrap_err().contains("set by Optimus"));
+        assert_eq!(parse_env_file(b"A=1\nhunter2").unwrap_err(), "line 2: write NAME=value");
+        assert!(parse_env_file(b"PORT=1").unwrap_err().contains("set by Optimus"));
     }
 
     #[test]
-    fn what_a_template_needs_is_known_beforehand() {
+    fn references_must_be_statically_known() {
         for (template, error) in [
             ("{{ secret[env.X] }}", "after `secret` stands a dot"),
             ("{% for s in services %}{% endfor %}", "after `services` stands a dot"),
@@ -287,13 +288,13 @@ mod tests {
             ("{% include 'other' %}", "line 1: "),
             ("{% extends 'other' %}", "line 1: "),
         ] {
-            let found = names(template).unwrap_err();
+            let found = find_references(template).unwrap_err();
             assert!(found.starts_with(error), "{template}: {found}");
         }
     }
 
     #[test]
-    fn a_template_that_grows_without_end_is_stopped() {
+    fn runaway_template_is_stopped() {
         let doubled = format!("{{% set a = 'xxxxxxxx' %}}{}{{{{ a }}}}", "{% set a = a ~ a %}".repeat(40));
         for template in [doubled.as_str(), "{% for a in range(9999) %}{% for b in range(9999) %}x{% endfor %}{% endfor %}"] {
             assert!(rendered(template).is_err());

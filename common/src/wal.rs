@@ -1,26 +1,28 @@
-//! What `optimus wal push` and the agent of its copy say to each other, on the agent's socket.
+//! The protocol between `optimus wal push` and its replica's agent, over the agent's socket, and the layout of a WAL
+//! archive.
 //!
 //! ```text
 //!   push                                   agent
-//!   Offer, a line of JSON        ──►       whose copy is it? is the file there already?
-//!                                ◄──       Answer, a line of JSON
-//!   after Answer::Send: pieces   ──►       each its length (u32, little endian) and as many bytes; the last one has none
-//!                                ◄──       Answer::Kept, once it is on the disk
+//!   WalOffer, a line of JSON     ──►       identifies the replica, checks whether the file is already archived
+//!                                ◄──       WalResponse, a line of JSON
+//!   after Send: chunks           ──►       each is a length (u32, little endian) and that many bytes; the last is empty
+//!                                ◄──       WalResponse::Kept, once the file is durable
 //! ```
-//! What comes is sealed by the one who pushes: the agent never has what opens it.
+//! The sender encrypts each file. The agent never has the decryption key.
 //!
-//! A log is a directory. Each database that the workload has had is a directory in it, called by its number:
+//! A WAL archive is a directory with one subdirectory for each database that the workload has had, named by its system
+//! identifier:
 //! ```text
-//! recipient                                    whom files are sealed for
-//! restored-12                                  empty; made when the data went back to an earlier moment
-//! undone-12                                    empty; made when what was there before was put back, as nothing ran on the other
+//! recipient                                    the age recipient that files are encrypted to
+//! restored-12                                  empty; created when the data was restored to an earlier time
+//! undone-12                                    empty; created when that restore was reverted before anything ran on it
 //! 7312345678901234567/
-//!   000000010000000000000003.zst.age           one file of the log, written once
-//!   000000010000000000000003.sha256            of what it holds, as `sha256sum` writes it
-//!   000000010000000000000004.unfinished-1777897800250.zst.age    as far as it was written then
-//!   000000010000000000000004.more-1777897807250-12.zst.age       its pages from the 12th on, as they were seven seconds later
+//!   000000010000000000000003.zst.age           one WAL file, written once
+//!   000000010000000000000003.sha256            the hash of its content, in `sha256sum` format
+//!   000000010000000000000004.unfinished-1777897800250.zst.age    a partial file, as of that time
+//!   000000010000000000000004.more-1777897807250-12.zst.age       its pages from the 12th on, seven seconds later
 //! 8123456789012345678/
-//!   1777897800250-1777897830251.zst.age        what changed in an SQLite database between two moments: a [`Stretch`]
+//!   1777897800250-1777897830251.zst.age        the changes in an SQLite database between two times: a [`SqliteSegment`]
 //! ```
 
 use std::fmt;
@@ -29,131 +31,138 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::{Span, Timestamp};
 
-/// Tells a copy where its agent listens.
+/// The environment variable that gives a replica the path of its agent's socket.
 pub const SOCKET_VARIABLE: &str = "OPTIMUS_AGENT_SOCKET";
-/// Tells a copy in a container where to put the files of its log down, and what it says.
+/// The environment variable that gives a containerized replica the directory for its WAL files, and its value.
 pub const INBOX_VARIABLE: &str = "OPTIMUS_WAL";
 pub const INBOX_IN_CONTAINER: &str = "/optimus/wal";
-/// Longest line of either side.
+/// Maximum length of a JSON line in either direction.
 pub const LINE_MAX: usize = 4096;
-/// Longest piece.
-pub const PIECE_MAX: usize = 1 << 20;
-/// Largest file of a log.
+/// Maximum size of a chunk.
+pub const WAL_CHUNK_MAX: usize = 1 << 20;
+/// Maximum size of a WAL file.
 pub const FILE_MAX: u64 = 1 << 30;
-/// The file that names the recipient.
+/// The name of the file that holds the age recipient.
 pub const RECIPIENT: &str = "recipient";
-/// What the names of sealed files end with.
-pub const SEALED: &str = ".zst.age";
-/// What the notes of restores are called, before the number of each.
-pub const RESTORED: &str = "restored-";
-/// The same of those that were undone.
-pub const UNDONE: &str = "undone-";
-/// What the name of a file goes on with that its database had not written to its end when it was taken; then when that was.
-pub const UNFINISHED: &str = ".unfinished-";
-/// The same of one that holds only pages which have changed since; after the time comes the number of the first of them.
-pub const MORE: &str = ".more-";
-/// How far SQLite databases were followed; beside their log, and no part of it.
-pub const FOLLOWED: &str = ".followed";
-/// Files that came so long before a backup are not needed by it, however the clock was set since.
-pub const MARGIN: Span = Span::secs(3600);
+/// The suffix of compressed and encrypted files.
+pub const ENCRYPTED_SUFFIX: &str = ".zst.age";
+/// The prefix of a restore marker, followed by the restore's number.
+pub const RESTORED_PREFIX: &str = "restored-";
+/// The prefix of the marker for a reverted restore.
+pub const UNDONE_PREFIX: &str = "undone-";
+/// Marks a file that the database had not finished writing. It is followed by the time of the copy.
+pub const UNFINISHED_INFIX: &str = ".unfinished-";
+/// Marks a file with only the pages changed since the previous copy. It is followed by the time and the first page
+/// number.
+pub const DELTA_INFIX: &str = ".more-";
+/// The file that records the archiving position of SQLite databases. It is stored in the archive directory but is not
+/// part of the archive.
+pub const POSITION_FILE: &str = ".followed";
+/// A backup does not need files that arrived this long before it, even allowing for clock adjustments.
+pub const RETENTION_MARGIN: Span = Span::secs(3600);
 
+/// An offer to archive one WAL file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Offer {
-    /// Number of the database: what `pg_controldata` calls its system identifier.
+pub struct WalOffer {
+    /// The database's system identifier, as shown by `pg_controldata`.
     pub system: u64,
-    /// As the database calls the file.
+    /// The database's name for the file.
     pub name: String,
     pub bytes: u64,
-    /// Of its content, in hex.
+    /// The hash of the file's content, in hex.
     pub sha256: String,
 }
 
+/// The agent's response to a [`WalOffer`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Answer {
-    /// Seal it for this recipient of age, and send it.
+pub enum WalResponse {
+    /// Encrypt the file to this age recipient and send it.
     Send {
         recipient: String,
     },
-    /// It was there, with the same content.
+    /// The file is already archived with the same content.
     There,
-    /// There is no backup that it could continue.
+    /// No backup exists that the file could continue.
     Unneeded,
-    /// It is on the disk.
+    /// The file is stored durably.
     Kept,
     Refused {
         why: String,
     },
 }
 
-/// Whether it may be the name of a file in a log: plain, and it leads nowhere.
-pub fn is_name(name: &str) -> bool {
+/// Returns whether `name` is a valid file name in a WAL archive. A valid name cannot traverse directories.
+pub fn is_valid_name(name: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     !name.is_empty() && name.len() <= 64 && !name.starts_with('.') && name.chars().all(plain)
 }
 
-/// Whether it may be the path of a file in a log: a name, or one below the number of a database.
-pub fn is_path(path: &str) -> bool {
+/// Returns whether `path` is a valid path in a WAL archive: a file name, optionally under a system identifier.
+pub fn is_valid_path(path: &str) -> bool {
     match path.split_once('/') {
-        Some((system, name)) => system.parse::<u64>().is_ok() && is_name(name),
-        None => is_name(path),
+        Some((system, name)) => system.parse::<u64>().is_ok() && is_valid_name(name),
+        None => is_valid_name(path),
     }
 }
 
-/// The name of the file that this one is a part of. None: it is a whole one.
-pub fn part_of(name: &str) -> Option<&str> {
-    name.split_once(UNFINISHED).or_else(|| name.split_once(MORE)).map(|(whole, _)| whole)
+/// Returns the name of the WAL file that this partial file belongs to, or `None` for a complete file.
+pub fn complete_file_name(name: &str) -> Option<&str> {
+    name.split_once(UNFINISHED_INFIX).or_else(|| name.split_once(DELTA_INFIX)).map(|(whole, _)| whole)
 }
 
-/// Whether a file stays however old it is: histories and notes of restores are small, and name what must not be used again.
-pub fn outlasts(path: &str) -> bool {
-    path.contains(".history") || path.starts_with(RESTORED) || path.starts_with(UNDONE) || path == RECIPIENT
+/// Returns whether a file is kept regardless of age. Timeline histories and restore markers are small, and record what
+/// must not be reused.
+pub fn is_kept_forever(path: &str) -> bool {
+    path.contains(".history") || path.starts_with(RESTORED_PREFIX) || path.starts_with(UNDONE_PREFIX) || path == RECIPIENT
 }
 
-/// Whether a file is the mark of an SQLite database ([`Stretch`]). The newest one stays however old it is: it says whose log that is.
+/// Returns whether a file is an SQLite marker (see [`SqliteSegment`]). The newest marker is kept regardless of age,
+/// because it identifies the database.
 pub fn is_mark(path: &str) -> bool {
-    let name = path.rsplit('/').next().and_then(|name| name.strip_suffix(SEALED)).unwrap_or_default();
-    Stretch::of(name).is_some_and(Stretch::is_mark)
+    let name = path.rsplit('/').next().and_then(|name| name.strip_suffix(ENCRYPTED_SUFFIX)).unwrap_or_default();
+    SqliteSegment::parse(name).is_some_and(SqliteSegment::is_mark)
 }
 
-/// The time that a file with changes of an SQLite database is of; as its name, `1777897800250-1777897830251`.
+/// The time range of a file of SQLite changes. It is also the file's name, such as `1777897800250-1777897830251`.
 ///
-/// Changes can be had back as long as each begins where another has ended, or before that. One that ends where it begins is a
-/// mark: nothing is known of what was before it. It holds the path of the database.
+/// Changes can be replayed as long as each segment starts at or before the end of another. A zero-length segment is a
+/// marker: nothing before it is known. A marker file contains the path of the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stretch {
+pub struct SqliteSegment {
     pub from: Timestamp,
     pub until: Timestamp,
 }
 
-impl Stretch {
-    pub fn of(name: &str) -> Option<Self> {
+impl SqliteSegment {
+    pub fn parse(name: &str) -> Option<Self> {
         let (from, until) = name.split_once('-')?;
         let moment = |text: &str| text.parse().ok().filter(|_| text.len() == 13).map(Timestamp);
-        Some(Stretch { from: moment(from)?, until: moment(until)? })
+        Some(SqliteSegment { from: moment(from)?, until: moment(until)? })
     }
 
     pub fn mark(at: Timestamp) -> Self {
-        Stretch { from: at, until: at }
+        SqliteSegment { from: at, until: at }
     }
 
     pub fn is_mark(self) -> bool {
         self.from == self.until
     }
 
-    /// Since when there is no gap between these, in any order. Each gap ends with a mark; what else is missing was removed as too old.
-    pub fn unbroken_since(mut all: Vec<Stretch>) -> Option<Timestamp> {
+    /// Returns the start of the latest gap-free run of segments, which may be given in any order. Every real gap ends
+    /// with a marker. Other missing segments were removed as too old.
+    pub fn contiguous_since(mut all: Vec<SqliteSegment>) -> Option<Timestamp> {
         all.sort_by_key(|stretch| (stretch.until, stretch.from));
-        let mut unbroken: Option<Stretch> = None;
-        for Stretch { from, until } in all {
+        let mut unbroken: Option<SqliteSegment> = None;
+        for SqliteSegment { from, until } in all {
             let since = unbroken.filter(|known| from <= known.until || from != until).map_or(from, |known| known.from);
-            unbroken = Some(Stretch { from: since, until });
+            unbroken = Some(SqliteSegment { from: since, until });
         }
         unbroken.map(|known| known.from)
     }
 }
 
-impl fmt::Display for Stretch {
+impl fmt::Display for SqliteSegment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:013}-{:013}", self.from.0, self.until.0)
     }
@@ -165,30 +174,36 @@ mod tests {
 
     #[test]
     fn names_are_plain() {
-        assert!(is_name("000000010000000000000003.00000028.backup") && is_name("00000002.history"));
+        assert!(is_valid_name("000000010000000000000003.00000028.backup") && is_valid_name("00000002.history"));
         for bad in ["", "..", ".x", "a/b", "a\0", "a b", &"x".repeat(65)] {
-            assert!(!is_name(bad) && !is_path(bad), "{bad:?}");
+            assert!(!is_valid_name(bad) && !is_valid_path(bad), "{bad:?}");
         }
-        let unfinished = format!("7/000000010000000000000003{UNFINISHED}1777897800250{SEALED}");
-        assert!(is_path(&unfinished) && !outlasts(&unfinished) && outlasts("undone-7"));
-        let more = format!("7/000000010000000000000003{MORE}1777897800250-131071{SEALED}");
-        assert!(is_path(&more) && part_of(&more) == Some("7/000000010000000000000003") && part_of(&more) == part_of(&unfinished));
-        assert_eq!(part_of("7/000000010000000000000003.zst.age"), None);
-        assert!(is_path("restored-7") && is_path("731/00000002.history.zst.age"));
-        assert!(!is_path("a/b") && !is_path("7/../b") && !is_path("7/") && !is_path("7/8/9"));
+        let unfinished = format!("7/000000010000000000000003{UNFINISHED_INFIX}1777897800250{ENCRYPTED_SUFFIX}");
+        assert!(is_valid_path(&unfinished) && !is_kept_forever(&unfinished) && is_kept_forever("undone-7"));
+        let more = format!("7/000000010000000000000003{DELTA_INFIX}1777897800250-131071{ENCRYPTED_SUFFIX}");
+        assert!(
+            is_valid_path(&more)
+                && complete_file_name(&more) == Some("7/000000010000000000000003")
+                && complete_file_name(&more) == complete_file_name(&unfinished)
+        );
+        assert_eq!(complete_file_name("7/000000010000000000000003.zst.age"), None);
+        assert!(is_valid_path("restored-7") && is_valid_path("731/00000002.history.zst.age"));
+        assert!(!is_valid_path("a/b") && !is_valid_path("7/../b") && !is_valid_path("7/") && !is_valid_path("7/8/9"));
     }
 
     #[test]
-    fn stretches_without_a_gap_are_one() {
-        let of = |from, until| Stretch { from: Timestamp(from), until: Timestamp(until) };
+    fn contiguous_segments_form_one_range() {
+        let of = |from, until| SqliteSegment { from: Timestamp(from), until: Timestamp(until) };
         let one = of(1_777_897_800_250, 1_777_897_830_251);
-        assert_eq!(Stretch::of(&one.to_string()), Some(one));
-        assert!(is_path(&format!("7/{one}{SEALED}")) && !outlasts(&format!("7/{one}{SEALED}")));
-        assert!(is_mark(&format!("7/{}{SEALED}", Stretch::mark(one.from))) && !is_mark(&format!("7/{one}{SEALED}")));
+        assert_eq!(SqliteSegment::parse(&one.to_string()), Some(one));
+        assert!(is_valid_path(&format!("7/{one}{ENCRYPTED_SUFFIX}")) && !is_kept_forever(&format!("7/{one}{ENCRYPTED_SUFFIX}")));
+        assert!(
+            is_mark(&format!("7/{}{ENCRYPTED_SUFFIX}", SqliteSegment::mark(one.from))) && !is_mark(&format!("7/{one}{ENCRYPTED_SUFFIX}"))
+        );
         for other in ["000000010000000000000003", "00000002.history", "1-2", ""] {
-            assert_eq!(Stretch::of(other), None, "{other}");
+            assert_eq!(SqliteSegment::parse(other), None, "{other}");
         }
-        let since = |all: &[Stretch]| Stretch::unbroken_since(all.to_vec()).map(|at| at.0);
+        let since = |all: &[SqliteSegment]| SqliteSegment::contiguous_since(all.to_vec()).map(|at| at.0);
         assert_eq!((since(&[]), since(&[of(5, 5)])), (None, Some(5)));
         assert_eq!(since(&[of(9, 12), of(1, 4), of(4, 9)]), Some(1));
         assert_eq!(since(&[of(1, 4), of(4, 9), of(4, 12)]), Some(1), "one may say again what another did");

@@ -1,7 +1,7 @@
-//! The circuit breakers of one server: around what it forwards to the leader, asks of agents and tells webhooks.
+//! One server's circuit breakers, for requests to the leader, to agents and to webhooks.
 //!
-//! Whoever does not answer again and again is not waited for by every request anew: they are told at once, and one of them
-//! tries. Only those something is known against are held.
+//! After a downstream fails repeatedly, requests to it fail fast and a single probe is let through. Only downstreams
+//! with recorded failures are tracked.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,26 +10,26 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use optimus_common::breaker::{Breaker, Stand, Wait};
+use optimus_common::breaker::{Breaker, BreakerOpen, BreakerState};
 use optimus_common::env::Clock;
 use optimus_common::{Name, NodeId, Span};
-use optimus_core::state::{Applied, Proposal, State};
+use optimus_core::state::{ApplyResult, Proposal, State};
 use prometheus::{IntGaugeVec, Opts, Registry};
 use tokio::sync::watch;
 
 use crate::store::{Consensus, ConsensusStatus, ProposeError, Store};
 
-/// Who is asked. Another leader is another one: what is known against the last says nothing of it.
+/// The target of a request. Each leader has its own breaker, because one leader's failures say nothing about the next.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Downstream {
-    /// By its Raft id; none while nobody leads.
+    /// The leader's Raft id, or `None` while there is no leader.
     Leader(Option<u64>),
     Agent(NodeId),
     Webhook(Name),
 }
 
 impl Downstream {
-    /// Its kind, for figures: ids are without number.
+    /// The metric label. Ids are not used, because their cardinality is unbounded.
     fn kind(&self) -> &'static str {
         match self {
             Downstream::Leader(_) => "leader",
@@ -50,6 +50,7 @@ impl fmt::Display for Downstream {
     }
 }
 
+/// The set of circuit breakers, keyed by downstream.
 pub struct Breakers {
     clock: Arc<dyn Clock>,
     held: Mutex<BTreeMap<Downstream, Breaker>>,
@@ -64,149 +65,152 @@ impl Breakers {
     }
 
     /// # Errors
-    /// When its name is taken.
+    /// Fails if the metric name is already registered.
     pub fn register(&self, registry: &Registry) -> Result<(), prometheus::Error> {
         registry.register(Box::new(self.open.clone()))
     }
 
-    fn held(&self) -> MutexGuard<'_, BTreeMap<Downstream, Breaker>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Downstream, Breaker>> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether to ask now; if so, say what came of it with [`Breakers::tell`].
+    /// Checks whether a request may be sent now. If so, report its result with [`Breakers::record`].
     ///
     /// # Errors
-    /// How long to leave it alone.
-    pub fn ask(&self, of: &Downstream) -> Result<(), Duration> {
-        let mut held = self.held();
+    /// Returns the time to wait if the breaker is open.
+    pub fn try_acquire(&self, of: &Downstream) -> Result<(), Duration> {
+        let mut held = self.lock();
         match held.get_mut(of) {
             None => Ok(()),
-            Some(breaker) => breaker.ask(self.clock.monotonic()).map_err(|Wait(pause)| pause),
+            Some(breaker) => breaker.try_acquire(self.clock.monotonic()).map_err(|BreakerOpen(pause)| pause),
         }
     }
 
-    /// The same for who may be gone before the answer comes.
+    /// Like [`Breakers::try_acquire`], for callers that may be cancelled before the response arrives.
     ///
     /// # Errors
-    /// How long to leave it alone.
-    pub fn begin<'a>(&'a self, of: &'a Downstream) -> Result<Asked<'a>, Duration> {
-        self.ask(of)?;
-        Ok(Asked { breakers: self, of: Some(of) })
+    /// Returns the time to wait if the breaker is open.
+    pub fn try_acquire_permit<'a>(&'a self, of: &'a Downstream) -> Result<BreakerPermit<'a>, Duration> {
+        self.try_acquire(of)?;
+        Ok(BreakerPermit { breakers: self, downstream: Some(of) })
     }
 
-    pub fn tell(&self, of: &Downstream, answered: bool) {
-        let mut held = self.held();
+    /// Records whether the downstream responded.
+    pub fn record(&self, of: &Downstream, answered: bool) {
+        let mut held = self.lock();
         if answered && !held.contains_key(of) {
             return;
         }
         let breaker = held.entry(of.clone()).or_default();
-        let before = breaker.stand();
-        breaker.tell(answered, self.clock.monotonic());
-        let after = breaker.stand();
+        let before = breaker.state();
+        breaker.record(answered, self.clock.monotonic());
+        let after = breaker.state();
         if before != after {
-            tracing::info!(of = %of, from = before.word(), to = after.word(), "a circuit breaker changed");
+            tracing::info!(of = %of, from = before.as_str(), to = after.as_str(), "a circuit breaker changed");
         }
-        if breaker.is_fine() {
+        if breaker.is_healthy() {
             held.remove(of);
         }
-        // Leaders of the past are nobody's concern.
+        // Drop the breakers of former leaders.
         if let Downstream::Leader(_) = of {
             held.retain(|other, _| !matches!(other, Downstream::Leader(_)) || other == of);
         }
-        self.count(&held, of.kind());
+        self.update_gauge(&held, of.kind());
     }
 
-    /// What is known against somebody no longer counts.
-    pub fn forget(&self, of: &Downstream) {
-        let mut held = self.held();
+    /// Discards the failures recorded for a downstream.
+    pub fn reset(&self, of: &Downstream) {
+        let mut held = self.lock();
         if held.remove(of).is_some() {
-            self.count(&held, of.kind());
+            self.update_gauge(&held, of.kind());
         }
     }
 
-    fn count(&self, held: &BTreeMap<Downstream, Breaker>, kind: &str) {
-        let open = held.iter().filter(|(of, breaker)| of.kind() == kind && breaker.stand() != Stand::Closed).count();
+    fn update_gauge(&self, held: &BTreeMap<Downstream, Breaker>, kind: &str) {
+        let open = held.iter().filter(|(of, breaker)| of.kind() == kind && breaker.state() != BreakerState::Closed).count();
         self.open.with_label_values(&[kind]).set(open as i64);
     }
 
-    /// Those that are not closed.
-    pub fn open(&self) -> Vec<(Downstream, Stand)> {
-        self.held().iter().map(|(of, breaker)| (of.clone(), breaker.stand())).filter(|(_, stand)| *stand != Stand::Closed).collect()
+    /// Returns the breakers that are not closed.
+    pub fn open(&self) -> Vec<(Downstream, BreakerState)> {
+        self.lock().iter().map(|(of, breaker)| (of.clone(), breaker.state())).filter(|(_, state)| *state != BreakerState::Closed).collect()
     }
 }
 
-/// Somebody who is being asked. Dropped without a word of what came of it, the next one may ask at once: requests end with the
-/// patience of their clients.
-pub struct Asked<'a> {
+/// Permission for one request. If it is dropped without a result, the next caller may probe immediately, because
+/// requests are cancelled whenever their clients give up.
+pub struct BreakerPermit<'a> {
     breakers: &'a Breakers,
-    of: Option<&'a Downstream>,
+    downstream: Option<&'a Downstream>,
 }
 
-impl Asked<'_> {
-    pub fn tell(mut self, answered: bool) {
-        if let Some(of) = self.of.take() {
-            self.breakers.tell(of, answered);
+impl BreakerPermit<'_> {
+    pub fn record(mut self, answered: bool) {
+        if let Some(of) = self.downstream.take() {
+            self.breakers.record(of, answered);
         }
     }
 }
 
-impl Drop for Asked<'_> {
+impl Drop for BreakerPermit<'_> {
     fn drop(&mut self) {
-        let Some(of) = self.of else { return };
-        if let Some(breaker) = self.breakers.held().get_mut(of) {
-            breaker.give_up(self.breakers.clock.monotonic());
+        let Some(of) = self.downstream else { return };
+        if let Some(breaker) = self.breakers.lock().get_mut(of) {
+            breaker.abandon(self.breakers.clock.monotonic());
         }
     }
 }
 
-/// A store whose way to the leader is guarded. For requests of users, of which there may be many.
+/// Wraps a store so that requests to the leader pass through a circuit breaker. Used for user requests, which can be
+/// numerous.
 pub fn guarded(store: &Store, breakers: Arc<Breakers>) -> Store {
     let server = store.status().server;
-    store.wrapped(|inner| Arc::new(Guarded { inner, breakers, server }))
+    store.wrapped(|inner| Arc::new(GuardedConsensus { inner, breakers, server }))
 }
 
-struct Guarded {
+struct GuardedConsensus {
     inner: Arc<dyn Consensus>,
     breakers: Arc<Breakers>,
-    /// This one, by its Raft id.
+    /// This server's Raft id.
     server: u64,
 }
 
-impl Guarded {
-    /// Asks the leader, if it may be asked. On the leader itself nothing is forwarded.
-    async fn ask<T>(&self, asked: impl Future<Output = Result<T, ProposeError>>) -> Result<T, ProposeError> {
+impl GuardedConsensus {
+    /// Sends a request to the leader if its breaker allows it. On the leader itself, the breaker is bypassed.
+    async fn with_breaker<T>(&self, request: impl Future<Output = Result<T, ProposeError>>) -> Result<T, ProposeError> {
         let leader = self.inner.leader();
         if leader == Some(self.server) {
-            return asked.await;
+            return request.await;
         }
         let leader = Downstream::Leader(leader);
-        let asking = self.breakers.begin(&leader).map_err(|pause| ProposeError::NoLeader { retry_after: Span::from(pause) })?;
-        let answer = asked.await;
-        // Too much to do, and being about to stop, are answers too.
+        let permit =
+            self.breakers.try_acquire_permit(&leader).map_err(|pause| ProposeError::NoLeader { retry_after: Span::from(pause) })?;
+        let answer = request.await;
+        // "Overloaded" and "stopping" count as responses.
         let silent = matches!(answer, Err(ProposeError::NoLeader { .. } | ProposeError::Unknown { .. } | ProposeError::TimedOut(_)));
-        asking.tell(!silent);
+        permit.record(!silent);
         answer
     }
 }
 
-impl Consensus for Guarded {
-    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<Applied, ProposeError>> + Send + '_>> {
-        Box::pin(self.ask(self.inner.propose(proposal)))
+impl Consensus for GuardedConsensus {
+    fn propose(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+        Box::pin(self.with_breaker(self.inner.propose(proposal)))
     }
-    fn propose_leading(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<Applied, ProposeError>> + Send + '_>> {
-        self.inner.propose_leading(proposal)
+    fn propose_as_leader(&self, proposal: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+        self.inner.propose_as_leader(proposal)
     }
-    fn is_newest(&self) -> bool {
-        self.inner.is_newest()
+    fn is_up_to_date(&self) -> bool {
+        self.inner.is_up_to_date()
     }
     fn linearizable(&self) -> Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send + '_>> {
-        Box::pin(self.ask(self.inner.linearizable()))
+        Box::pin(self.with_breaker(self.inner.linearizable()))
     }
     fn state(&self) -> Arc<State> {
         self.inner.state()
     }
-    fn steps(&self, after: u64) -> Vec<Arc<State>> {
-        self.inner.steps(after)
+    fn states_after(&self, after: u64) -> Vec<Arc<State>> {
+        self.inner.states_after(after)
     }
     fn applied(&self) -> watch::Receiver<u64> {
         self.inner.applied()
@@ -224,17 +228,17 @@ impl Consensus for Guarded {
 mod tests {
     use futures_util::FutureExt as _;
     use optimus_common::Timestamp;
-    use optimus_common::breaker::{FAILURES, PAUSE};
+    use optimus_common::breaker::{FAILURE_THRESHOLD, PAUSE};
     use optimus_common::env::Env;
     use optimus_host::env::HostEnv;
 
     use super::*;
 
-    /// Follows a leader that never answers.
-    struct Silent(std::sync::atomic::AtomicU32, std::sync::atomic::AtomicU64);
-    impl Consensus for Silent {
-        fn propose(&self, _: Proposal) -> Pin<Box<dyn Future<Output = Result<Applied, ProposeError>> + Send + '_>> {
-            Box::pin(async { Ok(Applied::Done { index: 1 }) })
+    /// Fake follower whose leader never responds.
+    struct SilentLeader(std::sync::atomic::AtomicU32, std::sync::atomic::AtomicU64);
+    impl Consensus for SilentLeader {
+        fn propose(&self, _: Proposal) -> Pin<Box<dyn Future<Output = Result<ApplyResult, ProposeError>> + Send + '_>> {
+            Box::pin(async { Ok(ApplyResult::Done { index: 1 }) })
         }
         fn linearizable(&self) -> Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send + '_>> {
             Box::pin(async {
@@ -255,28 +259,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_leader_that_does_not_answer_is_not_waited_for_by_everybody() {
+    async fn breaker_opens_for_an_unresponsive_leader() {
         let env = HostEnv::new();
-        let silent = Arc::new(Silent(Default::default(), 2.into()));
+        let silent = Arc::new(SilentLeader(Default::default(), 2.into()));
         let breakers = Arc::new(Breakers::new(env.clock.clone()));
         breakers.register(&Registry::new()).unwrap();
         let store = guarded(&Store::new(silent.clone(), env), breakers.clone());
-        for _ in 0..3 * FAILURES {
-            assert!(matches!(store.confirm().await, Err(ProposeError::NoLeader { .. })));
+        for _ in 0..3 * FAILURE_THRESHOLD {
+            assert!(matches!(store.read_barrier().await, Err(ProposeError::NoLeader { .. })));
         }
-        assert_eq!(silent.0.load(std::sync::atomic::Ordering::Relaxed), FAILURES, "asked although it is open");
-        assert_eq!(breakers.open(), [(Downstream::Leader(Some(2)), Stand::Open)]);
-        // Another leader is asked at once.
+        assert_eq!(silent.0.load(std::sync::atomic::Ordering::Relaxed), FAILURE_THRESHOLD, "asked although it is open");
+        assert_eq!(breakers.open(), [(Downstream::Leader(Some(2)), BreakerState::Open)]);
+        // A new leader is tried immediately.
         silent.1.store(3, std::sync::atomic::Ordering::Relaxed);
-        assert!(store.confirm().await.is_err());
-        assert_eq!(silent.0.load(std::sync::atomic::Ordering::Relaxed), FAILURES + 1);
+        assert!(store.read_barrier().await.is_err());
+        assert_eq!(silent.0.load(std::sync::atomic::Ordering::Relaxed), FAILURE_THRESHOLD + 1);
         assert!(breakers.open().is_empty());
     }
 
-    /// Stands still until it is set: seconds.
+    /// A clock that advances only when it is set, in seconds.
     #[derive(Default)]
-    struct Hands(std::sync::atomic::AtomicU64);
-    impl Clock for Hands {
+    struct ManualClock(std::sync::atomic::AtomicU64);
+    impl Clock for ManualClock {
         fn now(&self) -> Timestamp {
             Timestamp(0)
         }
@@ -289,18 +293,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_does_not_wait_for_the_leader_shuts_nobody_out() {
-        let clock = Arc::new(Hands::default());
+    async fn cancelled_probe_does_not_block_other_requests() {
+        let clock = Arc::new(ManualClock::default());
         let env = Env { clock: clock.clone(), ..HostEnv::new() };
         let breakers = Arc::new(Breakers::new(env.clock.clone()));
-        let store = guarded(&Store::new(Arc::new(Silent(Default::default(), 2.into())), env), breakers.clone());
-        for _ in 0..FAILURES {
-            assert!(store.confirm().await.is_err());
+        let store = guarded(&Store::new(Arc::new(SilentLeader(Default::default(), 2.into())), env), breakers.clone());
+        for _ in 0..FAILURE_THRESHOLD {
+            assert!(store.read_barrier().await.is_err());
         }
-        assert_eq!(breakers.open(), [(Downstream::Leader(Some(2)), Stand::Open)]);
+        assert_eq!(breakers.open(), [(Downstream::Leader(Some(2)), BreakerState::Open)]);
         clock.0.store(PAUSE.as_secs(), std::sync::atomic::Ordering::Relaxed);
         for _ in 0..3 {
-            assert!(store.confirm().now_or_never().is_none(), "refused, and nobody is asking");
+            assert!(store.read_barrier().now_or_never().is_none(), "refused, and nobody is asking");
         }
     }
 }

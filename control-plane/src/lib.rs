@@ -1,19 +1,20 @@
-//! The shell of the control plane: consensus, leader loops, agent gateway, HTTP API.
+//! The I/O shell of the control plane: consensus, leader loops, agent gateway and HTTP API.
 //!
-//! Decisions are in `optimus-core`; here they are acted on.
+//! `optimus-core` makes the decisions, and this crate carries them out.
 
 pub mod agent_calls;
-pub mod announce;
 pub mod api;
 pub mod artifacts;
 pub mod auth;
 pub mod backups;
 pub mod breakers;
 pub mod builds;
+pub mod ca_rotation;
+pub mod clock_skew;
 pub mod cluster_admin;
 pub mod consensus;
+mod egress_policy;
 pub mod federation;
-pub mod fetches;
 pub mod gateway;
 pub mod identity;
 pub mod join_tokens;
@@ -21,15 +22,14 @@ pub mod leader;
 pub mod membership;
 pub mod memory_store;
 pub mod metrics;
-mod outbound;
 pub mod peer_link;
 pub mod peers;
+pub mod prefetch;
 pub mod raft;
-pub mod rate_shares;
-pub mod rescue;
-pub mod rotation;
+pub mod rate_limit_sync;
+pub mod recovery;
+pub mod self_registration;
 pub mod server;
-pub mod server_clock;
 pub mod sources;
 pub mod store;
 pub mod webhooks;

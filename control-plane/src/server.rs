@@ -1,4 +1,4 @@
-//! One server: what it is made of, in the order it starts; it stops in the reverse order.
+//! Assembles and starts a server's components, and stops them in reverse order.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -7,32 +7,33 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use optimus_common::Network;
+use optimus_common::Cidr;
 use optimus_common::disk::Disk;
 use optimus_common::env::Env;
 use optimus_core::state::{LEVEL, ServerFacts};
+use optimus_host::dedicated_runtime::DedicatedRuntime;
 use optimus_host::disk::HostDisk;
 use optimus_host::files::DataDirLock;
-use optimus_host::home::Home;
-use optimus_host::spawn::keep_up;
-use optimus_host::telemetry::Chain;
-use optimus_host::tls::OperatorsCertificate;
+use optimus_host::spawn::restart_on_panic;
+use optimus_host::telemetry::ErrorChain;
+use optimus_host::tls::CustomCertificate;
 use rustls::server::ResolvesServerCert;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::announce::{self, Announcement};
 use crate::api::{self, ApiConfig, ApiDeps, RootSocket};
-use crate::artifacts::{self, Artifacts, Files};
+use crate::artifacts::{self, ArtifactFiles, Artifacts};
 use crate::auth::{self, Auth};
 use crate::backups;
 use crate::builds;
+use crate::ca_rotation;
+use crate::clock_skew;
 use crate::cluster_admin::{self, RaftAdmin, ServerAdmin};
 use crate::consensus::{CoreMachine, RaftConsensus};
 use crate::gateway::{Gateway, GatewayConfig};
-use crate::identity::record::Record;
+use crate::identity::record::IdentityRecord;
 use crate::identity::{Identity, ServerNames, host_name, joining};
 use crate::leader;
 use crate::membership;
@@ -40,58 +41,59 @@ use crate::metrics::Metrics;
 use crate::peer_link::PeerLink;
 use crate::peers::{PeerServer, QuicPeers};
 use crate::raft::{self, PeerError, PeerHandler, PeerRpc, RaftConfig, RaftNode, Tuning};
-use crate::rate_shares::RateShares;
-use crate::rescue::{self, archive, archiver::Archiver, schedule::Figures, schedule::Schedule};
-use crate::rotation;
-use crate::server_clock;
+use crate::rate_limit_sync::RateLimitSync;
+use crate::recovery::{self, archive, archiver::Archiver, schedule::RecoveryMetrics, schedule::Schedule};
+use crate::self_registration::{self, ServerRegistration};
 use crate::sources::Sources;
 use crate::store::Store;
 use crate::webhooks;
 
-/// How long a server may take to lead itself after its start; more means its disk is broken.
-const LEAD_WITHIN: Duration = Duration::from_secs(30);
-/// Longest wait at the end for answers to other servers.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(1);
-/// How often the operator's certificate is looked at.
-const CERTIFICATE_LOOK: Duration = Duration::from_secs(5);
-/// Raft id of the server that founds the cluster; the others get theirs when they join, a restored one from its store.
-const FOUNDER: u64 = 1;
-/// Files of artifacts, in the server's data directory.
+/// Timeout for a sole voter to become the leader after startup. Taking longer means that its disk is broken.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long shutdown waits for responses to other servers.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval between checks of the operator's certificate file.
+const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Raft id of the server that creates the cluster. Others get their ids when they join, and a restored server from its
+/// store.
+const BOOTSTRAP_SERVER_ID: u64 = 1;
+/// The artifact directory within the server's data directory.
 const ARTIFACTS_DIR: &str = "artifacts";
 
+/// Configuration for [`Server::start`].
 #[derive(Debug, Clone)]
 pub struct ServerConfig {
     pub data_dir: PathBuf,
     pub api_listen: SocketAddr,
     /// UDP address agents connect to.
     pub agent_listen: SocketAddr,
-    /// `host:port` agents reach this server at, if not `agent_listen`. For join tokens.
+    /// The `host:port` addresses at which agents reach this server, if not `agent_listen`. Used in join tokens.
     pub advertise: Vec<String>,
-    /// Further host names the API answers to.
+    /// Additional host names that the API accepts.
     pub allow_hosts: Vec<String>,
-    /// Token of the cluster to join. Not needed, and not used, by a server that is a member already.
+    /// Join token of the cluster to join. Ignored if the server is already a member.
     pub join: Option<String>,
     /// Scheduled exports and the archive.
-    pub rescue: rescue::Options,
-    pub edge: Edge,
+    pub recovery: recovery::RecoveryOptions,
+    pub http: HttpOptions,
 }
 
-/// How the API stands towards the world.
+/// Settings for the API's external interface.
 #[derive(Debug, Clone, Default)]
-pub struct Edge {
-    /// The operator's certificate and its key, PEM, for the names it holds.
+pub struct HttpOptions {
+    /// PEM files of the operator's certificate and key, used for the names that the certificate covers.
     pub certificate: Option<(PathBuf, PathBuf)>,
-    /// Proxies whose word on who a client is counts.
-    pub trusted_proxies: Vec<Network>,
-    /// Where they differ from [`api::Limits::default`].
+    /// Proxies that are trusted to report the client's address.
+    pub trusted_proxies: Vec<Cidr>,
+    /// Overrides [`api::Limits::default`].
     pub limits: Option<api::Limits>,
-    /// Webhooks may go to programs on this host.
+    /// Allows webhooks to loopback addresses.
     pub local_webhooks: bool,
-    /// Reads folders that are uploaded in a browser; without it nobody can deploy one there.
+    /// Analyzes folders uploaded from a browser. Without it, deploying a folder from the console is unavailable.
     pub sources: Option<Sources>,
 }
 
-/// Why a server did not start. The message names the step; the cause is in `source`.
+/// Error from starting a server. The message names the failed step, and `source` holds the cause.
 #[derive(Debug, thiserror::Error)]
 #[error("failed to {step}")]
 pub struct StartError {
@@ -110,17 +112,17 @@ pub struct Server {
     pub store: Store,
     pub identity: Arc<Identity>,
     pub gateway: Arc<Gateway>,
-    /// Where the API really listens.
+    /// The address that the API is bound to.
     pub api_addr: SocketAddr,
     pub admin_token: String,
     raft: RaftNode<CoreMachine>,
-    calls: Arc<QuicPeers>,
+    peer_transport: Arc<QuicPeers>,
     serve_peers: PeerServer,
     left: watch::Sender<Option<String>>,
     shutdown: CancellationToken,
     tasks: Vec<(&'static str, JoinHandle<()>)>,
-    /// The runtime of consensus and QUIC, and the lock of the data directory; the last to go.
-    base: Option<(Home, DataDirLock)>,
+    /// The runtime for consensus and QUIC, and the data directory's lock. Dropped last.
+    base: Option<(DedicatedRuntime, DataDirLock)>,
 }
 
 impl Server {
@@ -129,23 +131,23 @@ impl Server {
         optimus_host::files::create_private_dir(dir).map_err(step("create the data directory"))?;
         let lock = DataDirLock::acquire(dir).map_err(step("lock the data directory"))?;
 
-        let record = match (Record::load(dir).map_err(step("read who this server is"))?, &config.join) {
+        let record = match (IdentityRecord::load(dir).map_err(step("read who this server is"))?, &config.join) {
             (Some(record), _) => Some(record),
             (None, None) => None,
             (None, Some(token)) => {
-                let facts = facts(&config, None);
+                let facts = server_facts(&config, None);
                 Some(joining::join(token, &facts, dir, &env).await.map_err(step("join the cluster"))?)
             }
         };
         let disk: Arc<dyn Disk> = Arc::new(HostDisk::open(dir.join("raft")).map_err(step("open the log store"))?);
         let owner = raft::owner(&*disk).map_err(step("open the log store"))?;
-        // A restored or recovered store begins a cluster of its own: what the record says is of the one before.
+        // A restored or recovered store starts a new timeline, so an existing record belongs to the old one.
         let record = record.filter(|r| owner.is_none_or(|id| id == r.server));
         let (machine, consensus) = RaftConsensus::machine();
         let peers = Arc::new(PeerLink::default());
-        let home = Home::new("consensus").map_err(step("start the thread of consensus"))?;
+        let home = DedicatedRuntime::new("consensus").map_err(step("start the thread of consensus"))?;
         let starting = RaftNode::start(RaftConfig {
-            node_id: owner.or(record.as_ref().map(|r| r.server)).unwrap_or(FOUNDER),
+            node_id: owner.or(record.as_ref().map(|r| r.server)).unwrap_or(BOOTSTRAP_SERVER_ID),
             disk,
             machine,
             tuning: Tuning::default(),
@@ -153,7 +155,7 @@ impl Server {
         });
         let raft = Box::pin(home.run(starting)).await.map_err(step("start consensus"))?;
         let consensus = consensus(raft.clone());
-        match Self::on_raft(&config, env, record, peers, raft.clone(), consensus, &home).await {
+        match Self::start_services(&config, env, record, peers, raft.clone(), consensus, &home).await {
             Ok(mut server) => {
                 server.base = Some((home, lock));
                 Ok(server)
@@ -165,42 +167,42 @@ impl Server {
         }
     }
 
-    /// The steps that stand on consensus.
-    async fn on_raft(
+    /// Starts the components that depend on consensus.
+    async fn start_services(
         config: &ServerConfig,
         env: Env,
-        record: Option<Record>,
+        record: Option<IdentityRecord>,
         peers: Arc<PeerLink>,
         raft: RaftNode<CoreMachine>,
         consensus: RaftConsensus,
-        home: &Home,
+        home: &DedicatedRuntime,
     ) -> Result<Server, StartError> {
         let dir = &config.data_dir;
         if record.is_none() {
             raft.initialize_single(&config.agent_listen.to_string()).await.map_err(step("create the cluster"))?;
         }
         let store = Store::new(Arc::new(consensus), env.clone());
-        // With peers the others are waited for while this server serves already.
-        let alone = raft.is_alone().await;
+        // A server with peers starts serving without waiting for a leader.
+        let alone = raft.is_sole_voter().await;
         if alone {
-            lead(&raft).await?;
+            wait_for_leadership(&raft).await?;
         }
 
-        let names = ServerNames { server: raft.id(), names: names_of(config) };
+        let names = ServerNames { server: raft.id(), names: certificate_names(config) };
         let identity = match record {
             Some(record) => Identity::open(dir, record, &names, &env),
-            None => Identity::found(dir, &store, &names).await,
+            None => Identity::bootstrap(dir, &store, &names).await,
         }
         .map_err(step("open the cluster's identity"))?;
         let token = auth::load_or_create(&dir.join(auth::TOKEN_FILE), &*env.entropy).map_err(step("open the admin token"))?;
 
-        // Opened before anything serves: a directory that cannot be written must be known now, not on the day it is needed.
+        // Open these before serving, so that an unwritable directory is found now instead of during a disaster.
         let own_dir = |dir: &std::path::Path| -> Result<Arc<dyn Disk>, StartError> {
             let dir = archive::server_dir(dir, raft.id());
             Ok(Arc::new(HostDisk::open(&dir).map_err(step(format!("open {} for exports", dir.display())))?))
         };
-        let schedule = config.rescue.schedule.clone().map(|o| own_dir(&o.dir).map(|disk| (o, disk))).transpose()?;
-        let archive = config.rescue.archive.clone().map(|o| own_dir(&o.dir).map(|disk| (o, disk))).transpose()?;
+        let schedule = config.recovery.schedule.clone().map(|o| own_dir(&o.dir).map(|disk| (o, disk))).transpose()?;
+        let archive = config.recovery.archive.clone().map(|o| own_dir(&o.dir).map(|disk| (o, disk))).transpose()?;
 
         let settings = identity.peer_settings(Arc::new(identity.members().clone()));
         let agents = GatewayConfig { listen: config.agent_listen, advertise: config.advertise.clone(), admin: token.clone() };
@@ -213,15 +215,15 @@ impl Server {
             (calls, serve_peers, gateway)
         };
         gateway.set_peers(Arc::new(raft.clone()));
-        let files = Files::open(&dir.join(ARTIFACTS_DIR)).map_err(step("open the directory of artifacts"))?;
+        let files = ArtifactFiles::open(&dir.join(ARTIFACTS_DIR)).map_err(step("open the directory of artifacts"))?;
         let artifacts = Artifacts::new(files, store.clone());
         artifacts.set_peers(Arc::new(raft.clone()));
         gateway.set_artifacts(artifacts.clone());
         let listener = TcpListener::bind(config.api_listen).await.map_err(step(format!("listen for the API on {}", config.api_listen)))?;
         let api_addr = listener.local_addr().map_err(step("listen for the API"))?;
         peers.connect(calls.clone(), identity.members().clone());
-        let shares = Arc::new(RateShares::new(env.clock.clone()));
-        raft.set_handler(Arc::new(PeerCalls {
+        let shares = Arc::new(RateLimitSync::new(env.clock.clone()));
+        raft.set_handler(Arc::new(PeerDispatcher {
             admin: RaftAdmin(raft.clone()),
             leases: gateway.lease_handler(),
             artifacts: artifacts.files.clone(),
@@ -230,29 +232,34 @@ impl Server {
             shares: shares.clone(),
         }));
         let listening = Some((gateway.local_addr(), api_addr));
-        let own = Announcement { server: raft.id(), facts: facts(config, listening), key_fingerprint: identity.key_fingerprint(), alone };
-        let certificate = match &config.edge.certificate {
+        let own = ServerRegistration {
+            server: raft.id(),
+            facts: server_facts(config, listening),
+            key_fingerprint: identity.key_fingerprint(),
+            sole_voter: alone,
+        };
+        let certificate = match &config.http.certificate {
             Some((certificate, key)) => {
-                let opened = OperatorsCertificate::open(certificate, key, identity.api_certificate());
+                let opened = CustomCertificate::open(certificate, key, identity.api_certificate());
                 Some(Arc::new(opened.map_err(step("use the certificate given for the API"))?))
             }
             None => None,
         };
-        let shown = certificate.clone().map_or_else(|| identity.api_certificate(), |own| own as Arc<dyn ResolvesServerCert>);
-        // A full disk, or one that knows no sockets, must not keep a server from starting.
+        let resolver = certificate.clone().map_or_else(|| identity.api_certificate(), |own| own as Arc<dyn ResolvesServerCert>);
+        // A full disk, or a file system without socket support, must not keep the server from starting.
         let root = RootSocket::bind(dir, &own.facts.name)
             .inspect_err(|error| tracing::warn!(%error, "there is no socket for root of this host in the data directory"));
         let api_config = ApiConfig {
             listeners: vec![listener],
             root: root.ok(),
-            tls: identity.api_tls(shown).map_err(step("prepare TLS for the API"))?,
+            tls: identity.api_tls(resolver).map_err(step("prepare TLS for the API"))?,
             allowed_hosts: config.allow_hosts.clone(),
-            trusted_proxies: config.edge.trusted_proxies.clone(),
-            limits: config.edge.limits.unwrap_or_default(),
+            trusted_proxies: config.http.trusted_proxies.clone(),
+            limits: config.http.limits.unwrap_or_default(),
         };
         let metrics = Arc::new(Metrics::new());
-        let (exports, archived) = Figures::register(metrics.registry());
-        let sender = webhooks::Sender::new(identity.clone(), config.edge.local_webhooks);
+        let (exports, archived) = RecoveryMetrics::register(metrics.registry());
+        let sender = webhooks::WebhookSender::new(identity.clone(), config.http.local_webhooks);
         let deps = ApiDeps {
             store: store.clone(),
             agents: gateway.clone(),
@@ -264,7 +271,7 @@ impl Server {
             metrics,
             breakers: gateway.breakers(),
             webhooks: sender.clone(),
-            sources: config.edge.sources.clone(),
+            sources: config.http.sources.clone(),
         };
 
         let mut server = Server {
@@ -274,56 +281,61 @@ impl Server {
             api_addr,
             admin_token: token.expose().to_owned(),
             raft: raft.clone(),
-            calls,
+            peer_transport: calls,
             serve_peers,
             left: watch::Sender::new(None),
             shutdown: CancellationToken::new(),
             tasks: Vec::new(),
             base: None,
         };
-        let (agents, keys) = (gateway.clone(), backups::Keys(identity.clone()));
+        let (agents, keys) = (gateway.clone(), backups::BackupKeys(identity.clone()));
         let breakers = gateway.breakers();
-        server.keep("identity", (identity, store.clone()), |(identity, store), end| async move { identity.run(store, end).await });
-        server.keep("CA rotation", store.clone(), rotation::run);
-        server.rely_on("gateway", |end| async move { gateway.run(end).await });
-        server.keep("artifacts", artifacts, artifacts::keeper::run);
-        server.keep("leader", (store.clone(), agents.clone()), |(store, agents), end| leader::run(store, Some(agents), end));
-        server.keep("builds", (store.clone(), agents.clone()), |(store, agents), end| builds::run(store, agents, end));
+        server.spawn_supervised(
+            "identity",
+            (identity, store.clone()),
+            |(identity, store), end| async move { identity.run(store, end).await },
+        );
+        server.spawn_supervised("CA rotation", store.clone(), ca_rotation::run);
+        server.spawn_essential("gateway", |end| async move { gateway.run(end).await });
+        server.spawn_supervised("artifacts", artifacts, artifacts::reconciler::run);
+        server.spawn_supervised("leader", (store.clone(), agents.clone()), |(store, agents), end| leader::run(store, Some(agents), end));
+        server.spawn_supervised("builds", (store.clone(), agents.clone()), |(store, agents), end| builds::run(store, agents, end));
         let with = (store.clone(), agents, keys);
-        server.keep("database logs", with.clone(), |(store, agents, keys), end| backups::logs::run(store, agents, keys, end));
-        server.keep("backups", with, |(store, agents, keys), end| backups::run(store, agents, keys, end));
+        server.spawn_supervised("database logs", with.clone(), |(store, agents, keys), end| backups::wal::run(store, agents, keys, end));
+        server.spawn_supervised("backups", with, |(store, agents, keys), end| backups::run(store, agents, keys, end));
         let with = (store.clone(), sender, breakers);
-        server.keep("webhooks", with, |(store, sender, breakers), end| webhooks::run(store, sender, breakers, end));
-        server.keep("clock", (store.clone(), raft.clone()), |(store, raft), end| {
+        server.spawn_supervised("webhooks", with, |(store, sender, breakers), end| webhooks::run(store, sender, breakers, end));
+        server.spawn_supervised("clock", (store.clone(), raft.clone()), |(store, raft), end| {
             let me = raft.id();
-            server_clock::run(store, RaftAdmin(raft), me, end)
+            clock_skew::run(store, RaftAdmin(raft), me, end)
         });
-        server.keep("membership", (store.clone(), raft.clone()), |(store, raft), end| membership::run(store, raft, end));
-        server.keep("announce", (store.clone(), own, server.left.clone()), |(store, own, left), end| async move {
-            if let Some(why) = announce::run(store, own, end).await {
+        server.spawn_supervised("membership", (store.clone(), raft.clone()), |(store, raft), end| membership::run(store, raft, end));
+        server.spawn_supervised("announce", (store.clone(), own, server.left.clone()), |(store, own, left), end| async move {
+            if let Some(why) = self_registration::run(store, own, end).await {
                 left.send_replace(Some(why));
             }
         });
-        server.rely_on("API", |end| serve(api_config, deps, end));
+        server.spawn_essential("API", |end| serve(api_config, deps, end));
         if let Some(certificate) = certificate {
-            server.keep("API certificate", certificate, keep_fresh);
+            server.spawn_supervised("API certificate", certificate, reload_certificate);
         }
         if let Some((options, disk)) = schedule {
-            let rescue::schedule::ScheduleOptions { dir: _, lock, every, keep } = options;
-            let schedule = Schedule { store: store.clone(), disk, lock, every, keep, figures: exports };
-            server.keep("exports", schedule, Schedule::run);
+            let recovery::schedule::ScheduleOptions { dir: _, lock, every, keep } = options;
+            let schedule = Schedule { store: store.clone(), disk, lock, every, keep, metrics: exports };
+            server.spawn_supervised("exports", schedule, Schedule::run);
         }
         if let Some((options, disk)) = archive {
-            let rescue::archiver::ArchiveOptions { dir: _, lock, keep } = options;
-            server.keep("archive", (raft, store, disk, lock, archived), move |(raft, store, disk, lock, archived), end| {
+            let recovery::archiver::ArchiveOptions { dir: _, lock, keep } = options;
+            server.spawn_supervised("archive", (raft, store, disk, lock, archived), move |(raft, store, disk, lock, archived), end| {
                 Archiver::new(raft, store, disk, lock, keep, archived).run(end)
             });
         }
         Ok(server)
     }
 
-    /// Starts a part that begins again if it panics. Each decides from what there is, so the next run goes on where the last one was.
-    fn keep<S, F>(&mut self, name: &'static str, with: S, run: impl Fn(S, CancellationToken) -> F + Send + 'static)
+    /// Spawns a loop that is restarted if it panics. Each loop works from the current state, so a restart continues
+    /// where it left off.
+    fn spawn_supervised<S, F>(&mut self, name: &'static str, with: S, run: impl Fn(S, CancellationToken) -> F + Send + 'static)
     where
         S: Clone + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
@@ -331,18 +343,19 @@ impl Server {
         let (clock, end) = (self.store.env.clock.clone(), self.shutdown.child_token());
         let until = end.clone();
         let begin = move || run(with.clone(), until.clone());
-        self.tasks.push((name, tokio::spawn(async move { keep_up(name, &*clock, &end, begin).await })));
+        self.tasks.push((name, tokio::spawn(async move { restart_on_panic(name, &*clock, &end, begin).await })));
     }
 
-    /// Starts a part that cannot begin again, as a port is its own. When it ends too soon the server must stop, and whoever keeps it up
-    /// starts another.
-    fn rely_on<F: Future<Output = ()> + Send + 'static>(&mut self, name: &'static str, run: impl FnOnce(CancellationToken) -> F) {
+    /// Spawns a task that cannot be restarted because it owns a port. If it ends early, the server must stop so that
+    /// its supervisor starts a new one.
+    fn spawn_essential<F: Future<Output = ()> + Send + 'static>(&mut self, name: &'static str, run: impl FnOnce(CancellationToken) -> F) {
         let (raft, end) = (self.raft.clone(), self.shutdown.child_token());
         let part = run(end.clone());
-        self.tasks.push((name, tokio::spawn(async move { raft.rely_on(name, end, part).await })));
+        self.tasks.push((name, tokio::spawn(async move { raft.run_essential(name, end, part).await })));
     }
 
-    /// Resolves with the news when this server has left the cluster, or was removed: it has nothing more to do.
+    /// Resolves with the reason when this server has left or been removed from the cluster, and so has nothing more to
+    /// do.
     pub async fn left(&self) -> String {
         let mut left = self.left.subscribe();
         match left.wait_for(Option::is_some).await {
@@ -351,12 +364,12 @@ impl Server {
         }
     }
 
-    /// Resolves with the cause when the server can no longer keep its promises and must end.
+    /// Resolves with the cause when the server has failed and must exit.
     pub async fn fatal(&self) -> String {
         self.raft.fatal().await
     }
 
-    /// Stops in the reverse order of the start and waits for every task.
+    /// Stops the components in reverse order and waits for every task.
     pub async fn stop(mut self) {
         self.shutdown.cancel();
         while let Some((name, task)) = self.tasks.pop() {
@@ -365,44 +378,44 @@ impl Server {
             }
         }
         self.raft.shutdown().await;
-        // Last: handing leadership over takes the way to the others.
-        self.serve_peers.close(CLOSE_PATIENCE).await;
-        self.calls.close_endpoint().await;
+        // Close the peer connections last, because the leadership transfer needs them.
+        self.serve_peers.close(CLOSE_TIMEOUT).await;
+        self.peer_transport.close_endpoint().await;
         drop(self.base.take());
     }
 }
 
-/// What peers ask beside Raft's own requests.
-struct PeerCalls {
+/// Dispatches peer requests other than Raft's own.
+struct PeerDispatcher {
     admin: RaftAdmin<CoreMachine>,
     leases: Arc<dyn PeerHandler>,
-    artifacts: Arc<Files>,
+    artifacts: Arc<ArtifactFiles>,
     identity: Arc<Identity>,
     env: Env,
-    shares: Arc<RateShares>,
+    shares: Arc<RateLimitSync>,
 }
 
-impl PeerHandler for PeerCalls {
+impl PeerHandler for PeerDispatcher {
     fn handle(&self, from: u64, kind: PeerRpc, body: Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         match kind {
             PeerRpc::Leases => self.leases.handle(from, kind, body),
             PeerRpc::Artifact => {
                 let files = self.artifacts.clone();
                 Box::pin(async move {
-                    let read = tokio::task::spawn_blocking(move || artifacts::answer(&files, &body)).await;
+                    let read = tokio::task::spawn_blocking(move || artifacts::serve_chunk(&files, &body)).await;
                     read.unwrap_or_else(|_| Err(PeerError::Stopped("this server is stopping".to_owned())))
                 })
             }
             PeerRpc::Admin => {
-                if let Some(answer) = cluster_admin::clock_answer(&body, self.env.clock.now()) {
+                if let Some(answer) = cluster_admin::handle_clock_request(&body, self.env.clock.now()) {
                     return Box::pin(async { Ok(answer) });
                 }
-                if let Some(answer) = cluster_admin::rates_answer(from, &body, &self.shares) {
+                if let Some(answer) = cluster_admin::handle_rates_request(from, &body, &self.shares) {
                     return Box::pin(async { Ok(answer) });
                 }
                 let (admin, identity) = (RaftAdmin(self.admin.0.clone()), self.identity.clone());
                 Box::pin(async move {
-                    match cluster_admin::key_answer(&body, &identity) {
+                    match cluster_admin::handle_root_key_request(&body, &identity) {
                         Some(answer) => Ok(answer),
                         None => admin.handle(&body).await,
                     }
@@ -413,17 +426,17 @@ impl PeerHandler for PeerCalls {
     }
 }
 
-/// Takes up the operator's certificate when it is renewed.
-async fn keep_fresh(certificate: Arc<OperatorsCertificate>, shutdown: CancellationToken) {
+/// Reloads the operator's certificate when it is renewed.
+async fn reload_certificate(certificate: Arc<CustomCertificate>, shutdown: CancellationToken) {
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(CERTIFICATE_LOOK) => {}
+            () = tokio::time::sleep(CERTIFICATE_POLL_INTERVAL) => {}
         }
         match certificate.refresh() {
             Ok(false) => {}
             Ok(true) => tracing::info!("the API shows its new certificate"),
-            Err(error) => tracing::error!(error = %Chain(&error), "the API's new certificate cannot be used; the old one stays"),
+            Err(error) => tracing::error!(error = %ErrorChain(&error), "the API's new certificate cannot be used; the old one stays"),
         }
     }
 }
@@ -434,8 +447,8 @@ async fn serve(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken) {
     }
 }
 
-/// Waits until this server leads: with one voter, as soon as its disk has taken the vote.
-async fn lead(raft: &RaftNode<CoreMachine>) -> Result<(), StartError> {
+/// Waits until this server is the leader. A sole voter is, as soon as its vote is durable.
+async fn wait_for_leadership(raft: &RaftNode<CoreMachine>) -> Result<(), StartError> {
     let mut leading = raft.is_leader();
     let wait = async {
         while !*leading.borrow_and_update() {
@@ -445,16 +458,16 @@ async fn lead(raft: &RaftNode<CoreMachine>) -> Result<(), StartError> {
         }
         Ok(())
     };
-    match tokio::time::timeout(LEAD_WITHIN, wait).await {
+    match tokio::time::timeout(ELECTION_TIMEOUT, wait).await {
         Ok(result) => result.map_err(step("become leader"))?,
         Err(_) => return Err(step("become leader")("no vote was stored in time")),
     }
-    // What was committed before must be in the state before anything reads it.
+    // Everything committed earlier must be applied before anything reads the state.
     raft.linearizable().await.map_err(step("become leader"))?;
     Ok(())
 }
 
-fn names_of(config: &ServerConfig) -> Vec<String> {
+fn certificate_names(config: &ServerConfig) -> Vec<String> {
     let mut names = config.allow_hosts.clone();
     names.push(config.api_listen.ip().to_string());
     for address in &config.advertise {
@@ -463,8 +476,8 @@ fn names_of(config: &ServerConfig) -> Vec<String> {
     names
 }
 
-/// What this server says of itself; `listening` are its real addresses (UDP and API), once they are known.
-fn facts(config: &ServerConfig, listening: Option<(SocketAddr, SocketAddr)>) -> ServerFacts {
+/// Builds the facts that this server registers. `listening` holds its bound UDP and API addresses, once they are known.
+fn server_facts(config: &ServerConfig, listening: Option<(SocketAddr, SocketAddr)>) -> ServerFacts {
     let (agents, api) = listening.unwrap_or((config.agent_listen, config.api_listen));
     let address = config.advertise.first().cloned().unwrap_or_else(|| agents.to_string());
     let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);

@@ -1,8 +1,7 @@
 //! Control groups: one parent cgroup per agent, one cgroup per run, and hard limits that are read back from the kernel.
 //!
 //! Both v1 and v2 are supported. A **hybrid** host (v1 controllers beside an empty v2 mount) is treated as v1.
-//! `cgroups-rs` creates cgroups and writes limits. It ignores some write errors, so every limit is read back, and the
-//! features it lacks (`memory.oom.group`, `memory.events`, the kill file) are implemented here.
+//! The kernel may round or ignore a written limit, so every limit is read back.
 
 mod bpf;
 mod detect;
@@ -17,9 +16,9 @@ pub use devices::DeviceNode;
 pub use disk::Disk;
 
 pub use detect::{Detected, Hierarchy, Version, detect};
-pub use group::Group;
+pub use group::ControlGroup;
 pub use reserve::WHAT as KEPT_FOR_HOST;
-pub use root::{CgroupRoot, OpenError, group_of};
+pub use root::{CgroupRoot, OpenError, cgroup_of};
 
 use std::path::PathBuf;
 
@@ -84,7 +83,7 @@ pub enum SetLimitError {
 
 impl SetLimitError {
     /// Names the limit in the terms of the spec.
-    pub fn what(&self) -> String {
+    pub fn limit_name(&self) -> String {
         match self {
             SetLimitError::ControllerMissing { controller } => format!("the {controller} limit"),
             SetLimitError::Create { .. } => "its limits".into(),

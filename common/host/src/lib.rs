@@ -1,19 +1,19 @@
-//! The real side of the traits in `optimus-common`: this host's clock, randomness, tasks and disk; and what
-//! both shells share of files, TLS, QUIC and logging.
+//! Host implementations of the traits in `optimus-common` (clock, entropy, task spawning and disk), and the file, TLS,
+//! QUIC and logging helpers that the server and the agent share.
 
 pub mod bundle;
 pub mod busy_poll;
 pub mod clock;
+pub mod dedicated_runtime;
 pub mod dial;
 pub mod disk;
 pub mod entropy;
 pub mod env;
 pub mod failpoint;
 pub mod files;
-pub mod home;
 pub mod open_files;
+pub mod safe_tar;
 pub mod spawn;
 pub mod telemetry;
 pub mod tls;
 pub mod transport;
-pub mod tree;

@@ -1,19 +1,20 @@
-//! Command lines: split into arguments when they are plain, left to a shell when they use its syntax.
+//! Parses command lines. A plain line is split into arguments, and a line with shell syntax is passed to a shell.
 
-use super::types::Run;
+use super::types::CommandLine;
 
-/// First words a shell understands and no program answers to.
+/// Shell builtins and keywords, which cannot be executed as programs.
 const SHELL_WORDS: [&str; 21] = [
     "exec", "cd", "export", "source", ".", ":", "set", "unset", "eval", "ulimit", "umask", "trap", "wait", "if", "for", "while", "until",
     "case", "exit", "alias", "!",
 ];
 
-/// Reads a line as a person wrote it.
+/// Parses a command line written by a user.
 ///
-/// A line without shell syntax becomes its words, started directly. A line with `$`, `|`, `;`, `&`, `<`, `>`, `*`,
-/// `?`, `(`, `)`, `[`, `` ` ``, `~`, a comment, a leading `NAME=value` or a leading shell word is kept as it is for
-/// `/bin/sh -c`. Quoted or escaped characters are plain. `Err` says what is wrong with the line.
-pub fn parse_line(line: &str) -> Result<Run, &'static str> {
+/// A line without shell syntax is split into words and executed directly. A line with `$`, `|`, `;`, `&`, `<`, `>`,
+/// `*`, `?`, `(`, `)`, `[`, `` ` ``, `~`, a comment, a leading `NAME=value` or a leading shell keyword is passed
+/// unchanged to `/bin/sh -c`. Quoted or escaped characters are not shell syntax. The error describes what is wrong with
+/// the line.
+pub fn parse_line(line: &str) -> Result<CommandLine, &'static str> {
     if line.trim().is_empty() {
         return Err("the command is empty");
     }
@@ -23,13 +24,13 @@ pub fn parse_line(line: &str) -> Result<Run, &'static str> {
     match words {
         Ok(words) if !shell && !first_is_shell(&words) => match words.first().map(String::as_str) {
             None | Some("") => Err("the command is empty"),
-            Some(_) => Ok(Run::Argv(words)),
+            Some(_) => Ok(CommandLine::Argv(words)),
         },
-        _ => Ok(Run::Shell(line.trim().to_owned())),
+        _ => Ok(CommandLine::Shell(line.trim().to_owned())),
     }
 }
 
-/// Whether the line has shell syntax outside quotes; an open quote is an error for either reading.
+/// Returns whether the line has shell syntax outside quotes. An unclosed quote is an error either way.
 fn uses_shell(line: &str) -> Result<bool, &'static str> {
     let mut shell = false;
     let mut word_start = true;
@@ -58,7 +59,7 @@ fn uses_shell(line: &str) -> Result<bool, &'static str> {
             '~' | '#' if at_start => {
                 shell = true;
                 if c == '#' {
-                    while chars.next_if(|c| *c != '\n').is_some() {} // quotes in a comment open nothing
+                    while chars.next_if(|c| *c != '\n').is_some() {} // ignore quotes inside a comment
                 }
             }
             _ => {}
@@ -68,7 +69,7 @@ fn uses_shell(line: &str) -> Result<bool, &'static str> {
 }
 
 fn is_assignment(word: &str) -> bool {
-    word.split_once('=').is_some_and(|(name, _)| super::check::is_variable(name))
+    word.split_once('=').is_some_and(|(name, _)| super::check::is_variable_name(name))
 }
 
 #[cfg(test)]
@@ -87,7 +88,7 @@ mod tests {
             ("x ''", vec!["x", ""]),
             ("a b#c d~e", vec!["a", "b#c", "d~e"]),
         ] {
-            assert_eq!(parse_line(line).unwrap(), Run::Argv(words.into_iter().map(String::from).collect()), "{line}");
+            assert_eq!(parse_line(line).unwrap(), CommandLine::Argv(words.into_iter().map(String::from).collect()), "{line}");
         }
     }
 
@@ -111,12 +112,12 @@ mod tests {
             "(a)",
             "[ -f x ]",
         ] {
-            assert_eq!(parse_line(line).unwrap(), Run::Shell(line.into()), "{line}");
+            assert_eq!(parse_line(line).unwrap(), CommandLine::Shell(line.into()), "{line}");
         }
     }
 
     #[test]
-    fn lines_no_shell_could_read_are_refused() {
+    fn malformed_lines_are_rejected() {
         for line in ["", "  ", "a 'b", "a \"b", "a \\", "'' a", "a \"b\\\""] {
             assert!(parse_line(line).is_err(), "{line:?}");
         }

@@ -1,11 +1,13 @@
+//! Tests for cron schedules, especially across daylight saving changes.
+
 #![allow(clippy::unwrap_used)]
 
 use proptest::prelude::*;
 
 use super::*;
 
-fn table(cron: &str, zone: &str) -> Timetable {
-    Timetable::of(&Schedule { timezone: zone.into(), ..Schedule::of(cron) }).unwrap()
+fn table(cron: &str, zone: &str) -> CronSchedule {
+    CronSchedule::parse(&Schedule { timezone: zone.into(), ..Schedule::from_cron(cron) }).unwrap()
 }
 
 fn at(text: &str) -> Timestamp {
@@ -46,8 +48,9 @@ fn an_interval_goes_on_through_the_repeated_hour() {
 }
 
 #[test]
-fn what_is_no_schedule_is_refused_with_its_reason() {
-    let refused = |cron: &str, zone: &str| Timetable::of(&Schedule { timezone: zone.into(), ..Schedule::of(cron) }).unwrap_err();
+fn invalid_expression_or_zone_is_rejected() {
+    let refused =
+        |cron: &str, zone: &str| CronSchedule::parse(&Schedule { timezone: zone.into(), ..Schedule::from_cron(cron) }).unwrap_err();
     assert!(matches!(refused("* * * *", "UTC"), CronError::Line(_)));
     assert!(matches!(refused("* * * * * *", "UTC"), CronError::Line(_)));
     assert!(matches!(refused("61 * * * *", "UTC"), CronError::Line(_)));
@@ -74,14 +77,14 @@ const ZONES: [&str; 8] = [
     "Europe/Berlin",
     "America/New_York",
     "America/Sao_Paulo",
-    "Australia/Lord_Howe", // half an hour
+    "Australia/Lord_Howe", // shifts by half an hour
     "Asia/Kathmandu",
     "Africa/Casablanca", // changes around Ramadan
     "Pacific/Apia",      // skipped a whole day
 ];
 
-/// Every minute a line with plain numbers names, told apart from croner: by asking each minute of the year what the
-/// local clock shows.
+/// An oracle that is independent of croner. It finds the occurrences of a fixed daily time by checking the local clock
+/// at every minute.
 fn expected(hour: i8, minute: i8, zone: &TimeZone, from: Timestamp, days: u64) -> Vec<Timestamp> {
     let mut found = Vec::new();
     let mut seen: Option<jiff::civil::Date> = None;
@@ -89,7 +92,7 @@ fn expected(hour: i8, minute: i8, zone: &TimeZone, from: Timestamp, days: u64) -
     for n in 0..=days * 24 * 60 {
         let now = Instant::from_millisecond((from.0 + n * 60_000) as i64).unwrap().to_zoned(zone.clone());
         let wanted = now.date().at(hour, minute, 0, 0);
-        // The clock shows it, or has just jumped over it.
+        // The local clock shows the time or has just jumped over it.
         let jumped = before.as_ref().is_some_and(|b| b.date() == now.date() && b.datetime() < wanted && now.datetime() > wanted);
         if (now.datetime() == wanted || jumped) && seen != Some(now.date()) {
             seen = Some(now.date());
@@ -105,7 +108,7 @@ fn expected(hour: i8, minute: i8, zone: &TimeZone, from: Timestamp, days: u64) -
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
-    /// In every zone and over every clock change: once a day, never missed, never doubled.
+    /// In every zone and across every clock change, a daily schedule fires exactly once per day.
     #[test]
     fn a_daily_run_happens_once_each_day(zone in 0..ZONES.len(), hour in 0i8..24, minute in 0i8..60, day in 0u64..300) {
         let from = Timestamp(at("2026-01-01T00:00:00Z").0 + day * 86_400_000);
@@ -116,9 +119,9 @@ proptest! {
         prop_assert_eq!(found, expected(hour, minute, &zone_of, from, 120));
     }
 
-    /// Asking from any instant gives a later one, and none lies between.
+    /// The next occurrence is later than the starting time, and there is none in between.
     #[test]
-    fn the_next_is_later_and_nothing_is_between(zone in 0..ZONES.len(), step in 1u32..60, offset in 0u64..31_536_000) {
+    fn next_occurrence_is_the_earliest_later_one(zone in 0..ZONES.len(), step in 1u32..60, offset in 0u64..31_536_000) {
         let table = table(&format!("*/{step} * * * *"), ZONES[zone]);
         let from = Timestamp(at("2026-01-01T00:00:00Z").0 + offset * 1000);
         let next = table.after(from).unwrap();

@@ -1,13 +1,12 @@
-//! What a user asks to run: the workload spec, after parsing and with every default filled in.
+//! The workload spec: a parsed project file with all defaults filled in.
 //!
-//! `optimus.toml` and JSON of the same shape are read by [`parse_toml`] and [`parse_json`]: unknown keys are
-//! refused with the nearest known one, and each error has its place. [`types`] are what comes out, what the control
-//! plane stores and what agents receive; they carry no default that depends on the reader. [`check`] holds what must
-//! be true of a spec wherever it comes from; the server runs it again on what clients send.
-//! [`fields`] documents every field once, for the reader, `optimus explain` and the template.
+//! [`parse_toml`] and [`parse_json`] read `optimus.toml` and JSON of the same shape. They reject unknown keys with a
+//! suggestion, and every error has a location. The result uses the [`types`] that the control plane stores and agents
+//! receive, which have no reader-dependent defaults. [`check`] validates a spec from any source, and the server runs it
+//! again on what clients send. [`fields`] documents every field once, for the parser, `optimus explain` and the
+//! template.
 
 pub mod backup;
-mod carry;
 mod check;
 mod command;
 mod container;
@@ -16,14 +15,15 @@ mod edited;
 mod error;
 pub mod fields;
 mod files;
-mod inside;
 pub mod job;
 mod job_fields;
 mod node;
 pub mod placement;
+mod promote;
 mod read;
 mod read_build;
 mod read_placement;
+mod runtime;
 mod suggest;
 mod template;
 #[cfg(test)]
@@ -33,64 +33,65 @@ mod update;
 mod values;
 mod window;
 
-pub use backup::{BackupPolicy, Consistency, Continuous, Drill, KeepBackups};
-pub use carry::{Carried, carry_over};
-pub use check::{bad_secret_name, check, not_available};
-pub(crate) use check::{bad_variable_name, is_variable};
+pub use backup::{BackupPolicy, Consistency, ContinuousDatabase, DrillPolicy, RetentionPolicy};
+pub use check::{check, secret_name_error, unimplemented_fields};
+pub(crate) use check::{is_variable_name, variable_name_error};
 pub use command::parse_line;
-pub use container::{Container, Mount, Network, Pull, Source};
-pub use cron::{CronError, Instance, Timetable};
-pub use edited::edited;
+pub use container::{Container, ContainerNetwork, Mount, MountSource, PullPolicy};
+pub use cron::{CronError, CronOccurrence, CronSchedule};
+pub use edited::parse_edited;
 pub use error::{SpecError, SpecErrors};
 pub use fields::{explain_field, field, field_names};
 pub use files::{ConfigFile, OnChange, TEMPLATE_MAX};
-pub use inside::{Inside, Sandbox, Sidecar};
-pub use job::{Missed, Overlap, PayloadRule, RunInput, RunOn, Runs, Schedule};
-pub use placement::{Affinity, Attribute, Constraint, DeviceAsk, GivenDevice, NodeField, Placement, Spread, VolumeMount};
+pub use job::{MissedRunPolicy, OverlapPolicy, PayloadRule, RunInput, RunOn, RunPolicy, Schedule};
+pub use placement::{Affinity, AssignedDevice, Attribute, Constraint, DeviceRequest, NodeField, Placement, Spread, VolumeMount};
+pub use promote::{PromotedSpec, promote_spec};
 pub use read_build::BuildSource;
+pub use runtime::{RuntimeSpec, SandboxProfile, Sidecar};
 pub use template::template;
 pub use types::*;
-pub use update::after_circle;
-pub use window::Window;
+pub use update::find_after_cycle;
+pub use window::DailyWindow;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use crate::environment::Unsaid;
+use crate::environment::InheritedFields;
 use crate::ids::Name;
 
-/// Longest project file.
+/// Maximum size of a project file.
 pub const FILE_MAX: usize = 256 << 10;
-/// Most errors told of one file.
+/// Maximum number of errors reported for one file.
 pub const ERRORS_MAX: usize = 20;
 
-/// What a reader knows beside the text.
+/// The inputs to parsing other than the file's text.
 #[derive(Debug, Clone)]
-pub struct Context {
-    /// The project of a file that names none; usually its directory's name.
+pub struct ParseContext {
+    /// The project to use if the file does not name one. Usually the name of its directory.
     pub default_project: Option<Name>,
-    /// Absolute directory relative paths start from.
+    /// The absolute directory against which relative paths are resolved.
     pub base_dir: PathBuf,
-    /// The environment asked for; unset: `dev`.
+    /// The environment to resolve the file for. Defaults to `dev`.
     pub environment: Option<Name>,
 }
 
-/// A file that was read.
+/// A parsed project file.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Parsed {
+pub struct ParsedProject {
     pub spec: ProjectSpec,
-    /// Odd but allowed.
+    /// Warnings that do not make the file invalid.
     pub warnings: Vec<String>,
-    /// Environments the file has overlays for.
+    /// The environments that have an overlay in the file.
     pub environments: Vec<Name>,
-    /// What workloads are built of, for those that are. Their plans hold what the file says and nothing else.
+    /// The source of each workload that has a build. Their plans contain only what the file specifies, without
+    /// detection.
     pub sources: BTreeMap<Name, BuildSource>,
-    /// What it leaves to the environment, by workload.
-    pub unsaid: BTreeMap<Name, Unsaid>,
+    /// The fields that each workload inherits from the environment.
+    pub inherited: BTreeMap<Name, InheritedFields>,
 }
 
-/// Reads an `optimus.toml`. Never panics, whatever the text.
-pub fn parse_toml(file_name: &str, text: &str, context: &Context) -> Result<Parsed, SpecErrors> {
+/// Parses an `optimus.toml`. Never panics on any input.
+pub fn parse_toml(file_name: &str, text: &str, context: &ParseContext) -> Result<ParsedProject, SpecErrors> {
     let failed = |errors| SpecErrors::new(file_name, text, errors);
     if text.len() > FILE_MAX {
         return Err(failed(vec![SpecError::new(None, format!("the file is {} bytes long; at most {FILE_MAX} are read", text.len()))]));
@@ -99,8 +100,8 @@ pub fn parse_toml(file_name: &str, text: &str, context: &Context) -> Result<Pars
     read::project(&root, context).map_err(failed)
 }
 
-/// Reads JSON of the same shape as `optimus.toml`; errors carry JSON pointers instead of lines.
-pub fn parse_json(value: &serde_json::Value, context: &Context) -> Result<Parsed, SpecErrors> {
+/// Parses JSON of the same shape as `optimus.toml`. Errors have JSON pointers instead of line numbers.
+pub fn parse_json(value: &serde_json::Value, context: &ParseContext) -> Result<ParsedProject, SpecErrors> {
     let failed = |errors| SpecErrors::new("", "", errors);
     read::project(&node::from_json(value).map_err(failed)?, context).map_err(failed)
 }

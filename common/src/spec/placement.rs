@@ -1,7 +1,7 @@
-//! Where a workload may run, and where it would rather: what the scheduler is asked.
+//! Placement rules for the scheduler: constraints, affinities, spread and device requests.
 //!
-//! Rules are written as one line each: `label.zone in a, b`. They are kept as lines too, so that what the API shows
-//! is what the file said; reading one never fails later than when the file is read.
+//! Each rule is one line, such as `label.zone in a, b`. Rules are also stored as lines, so the API shows what the file
+//! said. A rule that parsed in the file always parses later.
 //!
 //! ```text
 //! constraint  ATTRIBUTE OPERATOR VALUE      arch = amd64        label.ssd exists      kernel.version >= 5.10
@@ -22,79 +22,82 @@ use super::error::{nearest, printable};
 use crate::ids::Name;
 use crate::units::Bytes;
 
-/// The priority of a workload that states none. Copies may be displaced by those at least ten points above them.
-pub const PRIORITY: u8 = 50;
-/// Most rules of one kind.
+/// The default priority. A replica can be preempted by one whose priority is at least ten points higher.
+pub const DEFAULT_PRIORITY: u8 = 50;
+/// Maximum number of rules of one kind.
 pub const RULES_MAX: usize = 32;
-/// Longest rule.
+/// Maximum length of a rule.
 pub const RULE_MAX: usize = 512;
-/// Most memory a compiled pattern may take: patterns come from users.
+/// Maximum size of a compiled pattern, since patterns are user input.
 const PATTERN_SIZE_MAX: usize = 256 << 10;
 
-/// What a workload asks of the nodes it runs on, beside CPU, memory and ports.
+/// A workload's requirements for its nodes, other than CPU, memory and ports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Placement {
-    /// Rules a node must meet, all of them: `arch = amd64`, `label.zone in a, b`, `kernel.version >= 5.10`.
+    /// Constraints that a node must all meet, such as `arch = amd64`, `label.zone in a, b` or `kernel.version >= 5.10`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub constraints: Vec<Constraint>,
-    /// Rules that make a node better or worse, each with a weight from -100 to 100: `+50 label.disk = ssd`.
+    /// Node preferences, each with a weight from -100 to 100, such as `+50 label.disk = ssd`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub affinity: Vec<Affinity>,
-    /// Workloads of the same project and environment to keep away from, where there is a choice.
+    /// Workloads in the same project and environment whose nodes should be avoided if possible.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub anti_affinity: Vec<Name>,
-    /// Attributes whose values share the copies: evenly, or by percent: `label.zone a 70%, b 30%`.
+    /// Attributes to spread the replicas across, either evenly or by percentage: `label.zone a 70%, b 30%`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
     pub spread: Vec<Spread>,
-    /// At most one copy on a node.
+    /// Place at most one replica on each node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub distinct_hosts: bool,
-    /// Never two live copies of one place, on no two nodes. A copy ends when its node has no word of a server for
-    /// [`LEASE`](crate::lease::LEASE), and is replaced only after that.
+    /// Never run two replicas of the same slot at once, even on different nodes. A replica is killed when its node has
+    /// not reached a server for the lease time (8 s), and is replaced only after that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub exclusive: bool,
-    /// The pool of nodes to run in. Unset: `default`.
+    /// The node pool to run in. Defaults to `default`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<Name>,
-    /// 0 to 100; higher ones are placed first and may displace lower ones.
+    /// The priority, from 0 to 100. Higher priorities are placed first and may preempt lower ones.
     #[serde(default = "usual_priority", skip_serializing_if = "is_usual_priority")]
     pub priority: u8,
     /// Disk reserved on the node.
     #[serde(default, skip_serializing_if = "no_bytes")]
     pub disk: Bytes,
-    /// Devices given to each copy alone: `2 nvidia/gpu where memory >= 16G`.
+    /// Devices to assign exclusively to each replica, such as `2 nvidia/gpu where memory >= 16G`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
-    pub devices: Vec<DeviceAsk>,
-    /// Devices a copy was given. Said to its agent; what a file says here is not heard.
+    pub devices: Vec<DeviceRequest>,
+    /// The devices assigned to a replica. They are set only in the spec sent to its agent, and cannot be set in a
+    /// project file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(ignore)]
-    pub given: Vec<GivenDevice>,
-    /// Volumes the copies use: they run on the node that holds them.
+    pub given: Vec<AssignedDevice>,
+    /// The volumes that the replicas use. Replicas run on the node that stores them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Name>,
-    /// Those of them that several copies may use at a time. Any other has one service's copy on it, and the next waits for its end.
+    /// The volumes that several replicas may use at once. Any other volume is used by one service replica at a time,
+    /// and the next replica waits for it to exit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shared: Vec<Name>,
-    /// How large volumes may grow. From nine tenths on it is told; a file system with project quotas also refuses what is beyond.
+    /// The size limit of each volume. A warning is raised at 90%. A file system with project quotas also enforces the
+    /// limit.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sizes: BTreeMap<Name, Bytes>,
-    /// Where the copies see volumes; one that is not here is told of by `OPTIMUS_VOLUME_NAME` only.
+    /// The mount paths of volumes. A volume that is not listed is available only through `OPTIMUS_VOLUME_NAME`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mounts: Vec<VolumeMount>,
-    /// Architectures it was built for; empty: any.
+    /// The supported architectures. If empty, any architecture is allowed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub arch: Vec<String>,
 }
 
 fn usual_priority() -> u8 {
-    PRIORITY
+    DEFAULT_PRIORITY
 }
 fn is_usual_priority(priority: &u8) -> bool {
-    *priority == PRIORITY
+    *priority == DEFAULT_PRIORITY
 }
 fn no_bytes(bytes: &Bytes) -> bool {
     bytes.0 == 0
@@ -110,7 +113,7 @@ impl Default for Placement {
             distinct_hosts: false,
             exclusive: false,
             pool: None,
-            priority: PRIORITY,
+            priority: DEFAULT_PRIORITY,
             disk: Bytes(0),
             devices: vec![],
             given: vec![],
@@ -124,23 +127,23 @@ impl Default for Placement {
 }
 
 impl Placement {
-    /// Nothing is asked.
+    /// Returns whether all placement settings have their default values.
     pub fn is_default(&self) -> bool {
         *self == Placement::default()
     }
 }
 
-/// What a rule looks at.
+/// The node attribute that a rule tests.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Attribute {
-    /// `label.zone`: given by whoever runs the node.
+    /// A label set by the node's operator, such as `label.zone`.
     Label(String),
-    /// `attr.kernel.version`, or `kernel.version` for short: found out by the agent.
+    /// An attribute detected by the agent, such as `attr.kernel.version`, or `kernel.version` for short.
     Attr(String),
     Node(NodeField),
 }
 
-/// What every node has.
+/// A built-in field that every node has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeField {
     Arch,
@@ -166,12 +169,12 @@ const NODE_FIELDS: [(&str, NodeField); 9] = [
     ("disk", NodeField::Disk),
 ];
 
-/// First words of what agents find out, so that `attr.` may be left out before them.
-const FOUND_OUT: [&str; 7] = ["kernel", "os", "cpu", "cgroup", "driver", "hostname", "toolchain"];
+/// The prefixes of detected attributes, before which `attr.` may be omitted.
+const DETECTED_PREFIXES: [&str; 7] = ["kernel", "os", "cpu", "cgroup", "driver", "hostname", "toolchain"];
 
 impl Attribute {
-    /// Whether two nodes of one class may differ in it.
-    pub fn is_own(&self) -> bool {
+    /// Returns whether the attribute can differ between nodes of the same class.
+    pub fn is_node_specific(&self) -> bool {
         match self {
             Attribute::Node(field) => matches!(field, NodeField::Name | NodeField::Id | NodeField::Address),
             Attribute::Attr(name) => name == "hostname",
@@ -197,7 +200,7 @@ impl FromStr for Attribute {
             }),
             ("arch", "") => Ok(Attribute::Node(NodeField::Arch)),
             ("hostname", "") => Ok(Attribute::Attr("hostname".into())),
-            (root, rest) if FOUND_OUT.contains(&root) && !rest.is_empty() => Ok(Attribute::Attr(text.into())),
+            (root, rest) if DETECTED_PREFIXES.contains(&root) && !rest.is_empty() => Ok(Attribute::Attr(text.into())),
             _ => {
                 let hint = if rest.is_empty() && nearest(root, &["arch"]).is_some() {
                     "did you mean `arch`?".to_owned()
@@ -214,7 +217,7 @@ impl fmt::Display for Attribute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Attribute::Label(name) => write!(f, "label.{name}"),
-            Attribute::Attr(name) if FOUND_OUT.contains(&name.split('.').next().unwrap_or("")) => write!(f, "{name}"),
+            Attribute::Attr(name) if DETECTED_PREFIXES.contains(&name.split('.').next().unwrap_or("")) => write!(f, "{name}"),
             Attribute::Attr(name) => write!(f, "attr.{name}"),
             Attribute::Node(NodeField::Arch) => write!(f, "arch"),
             Attribute::Node(field) => {
@@ -224,28 +227,28 @@ impl fmt::Display for Attribute {
     }
 }
 
-/// How a value is judged.
+/// A predicate on an attribute's value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Test {
+pub enum ValuePredicate {
     Equal(String),
     NotEqual(String),
-    /// Compared as versions: part by part, numbers as numbers. A size such as `16G` counts in bytes.
-    Compare(Order, String),
-    /// Any part of it matches the pattern (ASCII); `^` and `$` bind it to the ends.
+    /// Compares as versions, numerically by component. A size such as `16G` is compared in bytes.
+    Compare(ComparisonOperator, String),
+    /// The ASCII regular expression matches any part of the value. Use `^` and `$` to anchor it.
     Matches(String),
     DoesNotMatch(String),
     In(Vec<String>),
     NotIn(Vec<String>),
-    /// The value is a list parted by commas that holds all of these.
+    /// The value is a comma-separated list that contains all of these items.
     Contains(Vec<String>),
-    /// All hold: `version >= 1.2, < 2`.
-    Version(Vec<(Order, String)>),
+    /// All comparisons hold, as in `version >= 1.2, < 2`.
+    Version(Vec<(ComparisonOperator, String)>),
     Exists,
     NotExists,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub enum ComparisonOperator {
     Less,
     LessOrEqual,
     Equal,
@@ -253,25 +256,30 @@ pub enum Order {
     More,
 }
 
-const ORDERS: [(&str, Order); 5] =
-    [("<=", Order::LessOrEqual), (">=", Order::MoreOrEqual), ("<", Order::Less), (">", Order::More), ("=", Order::Equal)];
+const COMPARISON_OPERATORS: [(&str, ComparisonOperator); 5] = [
+    ("<=", ComparisonOperator::LessOrEqual),
+    (">=", ComparisonOperator::MoreOrEqual),
+    ("<", ComparisonOperator::Less),
+    (">", ComparisonOperator::More),
+    ("=", ComparisonOperator::Equal),
+];
 
-impl Order {
-    fn holds(self, found: Ordering) -> bool {
+impl ComparisonOperator {
+    fn accepts(self, found: Ordering) -> bool {
         match self {
-            Order::Less => found.is_lt(),
-            Order::LessOrEqual => found.is_le(),
-            Order::Equal => found.is_eq(),
-            Order::MoreOrEqual => found.is_ge(),
-            Order::More => found.is_gt(),
+            ComparisonOperator::Less => found.is_lt(),
+            ComparisonOperator::LessOrEqual => found.is_le(),
+            ComparisonOperator::Equal => found.is_eq(),
+            ComparisonOperator::MoreOrEqual => found.is_ge(),
+            ComparisonOperator::More => found.is_gt(),
         }
     }
-    fn sign(self) -> &'static str {
-        ORDERS.iter().find(|(_, order)| *order == self).map_or("", |(sign, _)| sign)
+    fn symbol(self) -> &'static str {
+        COMPARISON_OPERATORS.iter().find(|(_, order)| *order == self).map_or("", |(sign, _)| sign)
     }
 }
 
-/// The numbers a version or a size begins with; none when it begins with no number.
+/// Parses the leading numbers of a version or size. Returns `None` if the text does not start with a number.
 fn quantity(text: &str) -> Option<Vec<u64>> {
     let text = text.trim();
     if text.ends_with(['K', 'M', 'G', 'T'])
@@ -287,13 +295,13 @@ fn quantity(text: &str) -> Option<Vec<u64>> {
         }
         parts.push(part[..digits].parse().ok()?);
         if digits < part.len() {
-            break; // `0-23-amd64`: what follows names a build
+            break; // in `0-23-amd64`, the rest is a build suffix
         }
     }
     (!parts.is_empty()).then_some(parts)
 }
 
-/// Compares as versions; unset when one of them begins with no number.
+/// Compares two versions. Returns `None` if either does not start with a number.
 fn compare(one: &str, other: &str) -> Option<Ordering> {
     let (one, other) = (quantity(one)?, quantity(other)?);
     let parts = one.len().max(other.len());
@@ -301,7 +309,7 @@ fn compare(one: &str, other: &str) -> Option<Ordering> {
     Some((0..parts).map(|n| at(&one, n).cmp(&at(&other, n))).find(|o| o.is_ne()).unwrap_or(Ordering::Equal))
 }
 
-/// ASCII only, so that every server agrees whatever tables it was built with.
+/// Compiles a pattern as ASCII only, so that all servers agree regardless of their Unicode tables.
 fn pattern(text: &str) -> Result<regex::bytes::Regex, String> {
     regex::bytes::RegexBuilder::new(text).unicode(false).size_limit(PATTERN_SIZE_MAX).build().map_err(|error| match error {
         regex::Error::CompiledTooBig(_) => "the pattern is too large".to_owned(),
@@ -309,37 +317,37 @@ fn pattern(text: &str) -> Result<regex::bytes::Regex, String> {
     })
 }
 
-impl Test {
-    /// Whether a value passes; unset: the node does not have it.
-    pub fn holds(&self, value: Option<&str>) -> bool {
+impl ValuePredicate {
+    /// Evaluates the predicate. `None` means that the node does not have the attribute.
+    pub fn evaluate(&self, value: Option<&str>) -> bool {
         let is = |wanted: &String| value == Some(wanted.as_str());
         let matches = |text: &str| value.is_some_and(|v| pattern(text).is_ok_and(|p| p.is_match(v.as_bytes())));
-        let compares = |order: &Order, to: &str| value.and_then(|v| compare(v, to)).is_some_and(|found| order.holds(found));
+        let compares = |order: &ComparisonOperator, to: &str| value.and_then(|v| compare(v, to)).is_some_and(|found| order.accepts(found));
         match self {
-            Test::Equal(wanted) => is(wanted),
-            Test::NotEqual(other) => !is(other),
-            Test::Compare(order, to) => compares(order, to),
-            Test::Matches(text) => matches(text),
-            Test::DoesNotMatch(text) => !matches(text),
-            Test::In(list) => list.iter().any(is),
-            Test::NotIn(list) => !list.iter().any(is),
-            Test::Contains(wanted) => value.is_some_and(|v| wanted.iter().all(|w| v.split(',').any(|part| part.trim() == w))),
-            Test::Version(range) => range.iter().all(|(order, to)| compares(order, to)),
-            Test::Exists => value.is_some(),
-            Test::NotExists => value.is_none(),
+            ValuePredicate::Equal(wanted) => is(wanted),
+            ValuePredicate::NotEqual(other) => !is(other),
+            ValuePredicate::Compare(order, to) => compares(order, to),
+            ValuePredicate::Matches(text) => matches(text),
+            ValuePredicate::DoesNotMatch(text) => !matches(text),
+            ValuePredicate::In(list) => list.iter().any(is),
+            ValuePredicate::NotIn(list) => !list.iter().any(is),
+            ValuePredicate::Contains(wanted) => value.is_some_and(|v| wanted.iter().all(|w| v.split(',').any(|part| part.trim() == w))),
+            ValuePredicate::Version(range) => range.iter().all(|(order, to)| compares(order, to)),
+            ValuePredicate::Exists => value.is_some(),
+            ValuePredicate::NotExists => value.is_none(),
         }
     }
 }
 
-/// A rule over one attribute. Reads from and writes to its line.
+/// A rule on one node attribute. It is serialized as its text form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Constraint {
     pub attribute: Attribute,
-    pub test: Test,
+    pub test: ValuePredicate,
 }
 
-/// A constraint that is wished for; the weight is from -100 to 100, never 0.
+/// A soft constraint. The weight is from -100 to 100 and is never 0.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Affinity {
@@ -347,54 +355,56 @@ pub struct Affinity {
     pub rule: Constraint,
 }
 
-/// An attribute over whose values the copies are spread.
+/// An attribute across whose values the replicas are spread.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Spread {
     pub attribute: Attribute,
-    /// Percent by value, 100 at most together; what is left is shared by all other values. Empty: all alike.
+    /// The target percentage per value, at most 100 in total. All other values share the remainder. If empty, replicas
+    /// are spread evenly.
     pub targets: Vec<(String, u8)>,
 }
 
-/// Devices a copy gets for itself.
+/// A request for devices to assign exclusively to each replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct DeviceAsk {
+pub struct DeviceRequest {
     pub count: u32,
     /// `gpu`, `nvidia/gpu` or `nvidia/gpu/a100`.
     pub kind: String,
-    /// Over the attributes of the devices.
-    pub rules: Vec<(String, Test)>,
+    /// Conditions on the devices' attributes.
+    pub rules: Vec<(String, ValuePredicate)>,
 }
 
-/// A device of the node that a copy has for itself.
+/// A device assigned exclusively to a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct GivenDevice {
-    /// `nvidia/gpu/a100`
+#[schema(as = GivenDevice)]
+pub struct AssignedDevice {
+    /// The device type, for example `nvidia/gpu/a100`.
     pub kind: String,
     pub id: String,
 }
 
-/// Where a volume is seen.
+/// The path at which a volume is mounted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeMount {
     /// One of `volumes`.
     pub volume: Name,
-    /// Absolute; made on the node if it is missing, to mount on.
+    /// An absolute path. The mount point is created on the node if it is missing.
     pub path: String,
 }
 
-/// One of `volumes` as it is written: `data`, `data 10G`, `data at /var/lib/shop`, `shared data 10G at /var/lib/shop`.
+/// An entry of `volumes`, such as `data`, `data 10G`, `data at /var/lib/shop` or `shared data 10G at /var/lib/shop`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct VolumeUse {
+pub(super) struct VolumeEntry {
     pub name: Name,
     pub shared: bool,
     pub size: Option<Bytes>,
     pub path: Option<String>,
 }
 
-impl FromStr for VolumeUse {
+impl FromStr for VolumeEntry {
     type Err = RuleError;
     fn from_str(text: &str) -> Result<Self, RuleError> {
         let (name, path) = match text.trim().split_once(" at ") {
@@ -406,13 +416,13 @@ impl FromStr for VolumeUse {
         let usage = |error: String| RuleError::new(error).hint("write `NAME`, `NAME SIZE` or `NAME at /PATH`");
         let size = size.map(|size| size.parse::<Bytes>().map_err(|error| usage(error.to_string()))).transpose()?;
         let name = Name::new(name).map_err(|error| usage(error.to_string()))?;
-        Ok(VolumeUse { name, shared, size, path: path.map(str::to_owned) })
+        Ok(VolumeEntry { name, shared, size, path: path.map(str::to_owned) })
     }
 }
 
-/// Why a volume cannot be seen at a path; unset: it can.
-pub(super) fn bad_mount_path(path: &str) -> Option<&'static str> {
-    const KERNELS: [&str; 4] = ["/proc", "/sys", "/dev", "/run"];
+/// Returns the reason why a volume cannot be mounted at `path`, if any.
+pub(super) fn mount_path_error(path: &str) -> Option<&'static str> {
+    const SYSTEM_DIRS: [&str; 4] = ["/proc", "/sys", "/dev", "/run"];
     let parts: Vec<&str> = path.trim_end_matches('/').split('/').skip(1).collect();
     let below = |root: &str| path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
     match path {
@@ -420,12 +430,12 @@ pub(super) fn bad_mount_path(path: &str) -> Option<&'static str> {
         path if path.len() > RULE_MAX || path.contains(char::is_control) => Some("it is too long or holds control characters"),
         _ if parts.is_empty() => Some("the whole root cannot be covered"),
         _ if parts.iter().any(|part| matches!(*part, "" | "." | "..")) => Some("it must be written without `.`, `..` and doubled slashes"),
-        _ if KERNELS.iter().any(|root| below(root)) => Some("/proc, /sys, /dev and /run are the system's"),
+        _ if SYSTEM_DIRS.iter().any(|root| below(root)) => Some("/proc, /sys, /dev and /run are the system's"),
         _ => None,
     }
 }
 
-/// What is wrong with a rule, and what to write instead.
+/// An error from parsing a rule, with an optional hint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct RuleError {
@@ -443,13 +453,13 @@ impl RuleError {
     }
 }
 
-/// Splits off the name a rule begins with.
-fn name_of(text: &str) -> (&str, &str) {
+/// Splits a rule into its leading name and the rest.
+fn split_name(text: &str) -> (&str, &str) {
     let end = text.find(|c: char| !(c.is_ascii_alphanumeric() || "._-/".contains(c))).unwrap_or(text.len());
     (&text[..end], text[end..].trim_start())
 }
 
-fn checked(text: &str) -> Result<&str, RuleError> {
+fn check_rule_text(text: &str) -> Result<&str, RuleError> {
     let text = text.trim();
     match text {
         "" => Err(RuleError::new("the rule is empty")),
@@ -459,7 +469,7 @@ fn checked(text: &str) -> Result<&str, RuleError> {
     }
 }
 
-fn listed(text: &str) -> Result<Vec<String>, RuleError> {
+fn split_list(text: &str) -> Result<Vec<String>, RuleError> {
     let list: Vec<String> = text.split(',').map(|part| part.trim().to_owned()).collect();
     match list.iter().any(String::is_empty) {
         true => Err(RuleError::new("the list has an empty place").hint("write the values with a comma between: a, b")),
@@ -469,8 +479,8 @@ fn listed(text: &str) -> Result<Vec<String>, RuleError> {
 
 const OPERATORS: &str = "=, !=, <, <=, >, >=, ~, !~, in, not in, contains, version, exists, not exists";
 
-/// Reads `OPERATOR VALUE`.
-fn test(of: &str, text: &str) -> Result<Test, RuleError> {
+/// Parses `OPERATOR VALUE`.
+fn parse_predicate(of: &str, text: &str) -> Result<ValuePredicate, RuleError> {
     let shown = printable(of);
     let wanted = |value: &str, sign: &str| match value.trim() {
         "" => Err(RuleError::new(format!("nothing follows `{shown} {sign}`")).hint(format!("write `{shown} {sign} VALUE`"))),
@@ -494,21 +504,24 @@ fn test(of: &str, text: &str) -> Result<Test, RuleError> {
     let words: Vec<&str> = text.splitn(3, char::is_whitespace).collect();
     let after = |word: &str| text[word.len()..].trim_start();
     match words.as_slice() {
-        ["exists"] => return Ok(Test::Exists),
-        ["not", "exists"] => return Ok(Test::NotExists),
+        ["exists"] => return Ok(ValuePredicate::Exists),
+        ["not", "exists"] => return Ok(ValuePredicate::NotExists),
         ["exists", ..] | ["not", "exists", ..] => {
             return Err(RuleError::new(format!("nothing may follow `{shown} exists`")));
         }
-        ["in", ..] => return Ok(Test::In(listed(&wanted(after("in"), "in")?)?)),
-        ["not", "in", ..] => return Ok(Test::NotIn(listed(&wanted(after("not").strip_prefix("in").unwrap_or(""), "not in")?)?)),
-        ["contains", ..] => return Ok(Test::Contains(listed(&wanted(after("contains"), "contains")?)?)),
+        ["in", ..] => return Ok(ValuePredicate::In(split_list(&wanted(after("in"), "in")?)?)),
+        ["not", "in", ..] => {
+            return Ok(ValuePredicate::NotIn(split_list(&wanted(after("not").strip_prefix("in").unwrap_or(""), "not in")?)?));
+        }
+        ["contains", ..] => return Ok(ValuePredicate::Contains(split_list(&wanted(after("contains"), "contains")?)?)),
         ["version", ..] => {
             let mut range = Vec::new();
-            for part in listed(&wanted(after("version"), "version")?)? {
-                let (sign, order) = *ORDERS.iter().find(|(sign, _)| part.starts_with(sign)).unwrap_or(&("", Order::Equal));
+            for part in split_list(&wanted(after("version"), "version")?)? {
+                let (sign, order) =
+                    *COMPARISON_OPERATORS.iter().find(|(sign, _)| part.starts_with(sign)).unwrap_or(&("", ComparisonOperator::Equal));
                 range.push((order, number(&part[sign.len()..], "version")?));
             }
-            return Ok(Test::Version(range));
+            return Ok(ValuePredicate::Version(range));
         }
         _ => {}
     }
@@ -523,34 +536,35 @@ fn test(of: &str, text: &str) -> Result<Test, RuleError> {
     };
     let value = &text[sign.len()..];
     Ok(match sign {
-        "=" | "==" => Test::Equal(wanted(value, "=")?),
-        "!=" => Test::NotEqual(wanted(value, sign)?),
-        "~" => Test::Matches(matcher(value, sign)?),
-        "!~" => Test::DoesNotMatch(matcher(value, sign)?),
+        "=" | "==" => ValuePredicate::Equal(wanted(value, "=")?),
+        "!=" => ValuePredicate::NotEqual(wanted(value, sign)?),
+        "~" => ValuePredicate::Matches(matcher(value, sign)?),
+        "!~" => ValuePredicate::DoesNotMatch(matcher(value, sign)?),
         _ => {
-            let order = ORDERS.iter().find(|(known, _)| *known == sign).map_or(Order::Equal, |(_, order)| *order);
-            Test::Compare(order, number(value, sign)?)
+            let order =
+                COMPARISON_OPERATORS.iter().find(|(known, _)| *known == sign).map_or(ComparisonOperator::Equal, |(_, order)| *order);
+            ValuePredicate::Compare(order, number(value, sign)?)
         }
     })
 }
 
-impl fmt::Display for Test {
+impl fmt::Display for ValuePredicate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Test::Equal(value) => write!(f, "= {value}"),
-            Test::NotEqual(value) => write!(f, "!= {value}"),
-            Test::Compare(order, value) => write!(f, "{} {value}", order.sign()),
-            Test::Matches(text) => write!(f, "~ {text}"),
-            Test::DoesNotMatch(text) => write!(f, "!~ {text}"),
-            Test::In(list) => write!(f, "in {}", list.join(", ")),
-            Test::NotIn(list) => write!(f, "not in {}", list.join(", ")),
-            Test::Contains(list) => write!(f, "contains {}", list.join(", ")),
-            Test::Version(range) => {
-                let parts: Vec<String> = range.iter().map(|(order, value)| format!("{} {value}", order.sign())).collect();
+            ValuePredicate::Equal(value) => write!(f, "= {value}"),
+            ValuePredicate::NotEqual(value) => write!(f, "!= {value}"),
+            ValuePredicate::Compare(order, value) => write!(f, "{} {value}", order.symbol()),
+            ValuePredicate::Matches(text) => write!(f, "~ {text}"),
+            ValuePredicate::DoesNotMatch(text) => write!(f, "!~ {text}"),
+            ValuePredicate::In(list) => write!(f, "in {}", list.join(", ")),
+            ValuePredicate::NotIn(list) => write!(f, "not in {}", list.join(", ")),
+            ValuePredicate::Contains(list) => write!(f, "contains {}", list.join(", ")),
+            ValuePredicate::Version(range) => {
+                let parts: Vec<String> = range.iter().map(|(order, value)| format!("{} {value}", order.symbol())).collect();
                 write!(f, "version {}", parts.join(", "))
             }
-            Test::Exists => write!(f, "exists"),
-            Test::NotExists => write!(f, "not exists"),
+            ValuePredicate::Exists => write!(f, "exists"),
+            ValuePredicate::NotExists => write!(f, "not exists"),
         }
     }
 }
@@ -558,13 +572,13 @@ impl fmt::Display for Test {
 impl FromStr for Constraint {
     type Err = RuleError;
     fn from_str(text: &str) -> Result<Self, RuleError> {
-        let text = checked(text)?;
-        let (name, rest) = name_of(text);
+        let text = check_rule_text(text)?;
+        let (name, rest) = split_name(text);
         if name.is_empty() {
             return Err(RuleError::new(format!("`{}` does not begin with an attribute", printable(text)))
                 .hint("write for example \"label.zone = a\""));
         }
-        Ok(Constraint { attribute: name.parse()?, test: test(name, rest)? })
+        Ok(Constraint { attribute: name.parse()?, test: parse_predicate(name, rest)? })
     }
 }
 
@@ -577,7 +591,7 @@ impl fmt::Display for Constraint {
 impl FromStr for Affinity {
     type Err = RuleError;
     fn from_str(text: &str) -> Result<Self, RuleError> {
-        let text = checked(text)?;
+        let text = check_rule_text(text)?;
         let (word, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
         let weight = word.parse::<i32>().map_err(|_| {
             RuleError::new(format!("`{}` does not begin with a weight", printable(text)))
@@ -600,11 +614,11 @@ impl fmt::Display for Affinity {
 impl FromStr for Spread {
     type Err = RuleError;
     fn from_str(text: &str) -> Result<Self, RuleError> {
-        let text = checked(text)?;
-        let (name, rest) = name_of(text);
+        let text = check_rule_text(text)?;
+        let (name, rest) = split_name(text);
         let attribute = name.parse()?;
         let mut targets: Vec<(String, u8)> = Vec::new();
-        for part in if rest.is_empty() { vec![] } else { listed(rest)? } {
+        for part in if rest.is_empty() { vec![] } else { split_list(rest)? } {
             let target = part.rsplit_once(char::is_whitespace).and_then(|(value, share)| {
                 let share = share.strip_suffix('%')?.parse().ok().filter(|s| (1..=100).contains(s))?;
                 Some((value.trim().to_owned(), share))
@@ -636,16 +650,16 @@ impl fmt::Display for Spread {
     }
 }
 
-impl FromStr for DeviceAsk {
+impl FromStr for DeviceRequest {
     type Err = RuleError;
     fn from_str(text: &str) -> Result<Self, RuleError> {
-        let text = checked(text)?;
+        let text = check_rule_text(text)?;
         let (first, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
         let (count, named) = match first.parse::<u32>() {
             Ok(count) => (count, rest.trim_start()),
             Err(_) => (1, text),
         };
-        let (kind, rest) = name_of(named);
+        let (kind, rest) = split_name(named);
         if !(1..=64).contains(&count) {
             return Err(RuleError::new(format!("a copy can have 1 to 64 devices of a kind, not {count}")));
         }
@@ -660,15 +674,15 @@ impl FromStr for DeviceAsk {
                     .hint(format!("write \"{kind} where memory >= 16G and model ~ A100\"")));
             };
             for condition in conditions.split(" and ") {
-                let (name, rest) = name_of(condition.trim());
-                rules.push((name.to_owned(), test(name, rest)?));
+                let (name, rest) = split_name(condition.trim());
+                rules.push((name.to_owned(), parse_predicate(name, rest)?));
             }
         }
-        Ok(DeviceAsk { count, kind: kind.into(), rules })
+        Ok(DeviceRequest { count, kind: kind.into(), rules })
     }
 }
 
-impl fmt::Display for DeviceAsk {
+impl fmt::Display for DeviceRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.count, self.kind)?;
         for (n, (name, test)) in self.rules.iter().enumerate() {
@@ -678,7 +692,7 @@ impl fmt::Display for DeviceAsk {
     }
 }
 
-/// A rule is stored as its line.
+/// Implements the string conversions that serialize a rule as its text form.
 macro_rules! as_line {
     ($($rule:ty),+) => {$(
         impl TryFrom<String> for $rule {
@@ -694,9 +708,9 @@ macro_rules! as_line {
         }
     )+};
 }
-as_line!(Constraint, Affinity, Spread, DeviceAsk);
+as_line!(Constraint, Affinity, Spread, DeviceRequest);
 
-/// One name for each architecture, whatever it is called elsewhere.
+/// Normalizes the aliases of an architecture to one name.
 pub fn architecture(text: &str) -> &str {
     match text {
         "x86_64" | "x64" | "x86-64" => "amd64",

@@ -1,36 +1,36 @@
-//! Walks the tree of a project file: finds the workloads, lays overlays over them, reads each field.
+//! Parses the value tree of a project file: finds the workloads, applies overlays and reads each field.
 //!
-//! All errors are collected; a field that cannot be read gets its default, so that the rest is still looked at.
+//! All errors are collected. An invalid field gets its default value, so that the rest can still be checked.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::check::{check_workload, circle, warnings};
+use super::check::{check_workload, dependency_cycle_error, warnings};
 use super::error::{SpecError, nearest, parse, printable};
 use super::node::{Entry, Node, Value};
 use super::read_build::BuildSource;
-use super::suggest::{elsewhere, meant};
-use super::values::{a_name, example, probe};
-use super::{Container, Context, Parsed, fields, types::*};
-use crate::environment::Unsaid;
+use super::suggest::{misplaced_key_hint, suggest_key};
+use super::values::{default_probe, example, name_hint};
+use super::{Container, ParseContext, ParsedProject, fields, types::*};
+use crate::environment::InheritedFields;
 use crate::ids::Name;
 use crate::time::Span;
 use crate::units::{Bytes, Millicores};
 
 const DEFAULT_ENVIRONMENT: &str = "dev";
 const KINDS: [(&str, Kind); 3] = [("service", Kind::Service), ("job", Kind::Job), ("daemon", Kind::Daemon)];
-/// How long a copy without a readiness check must stay up before it counts.
+/// How long a replica without a readiness check must stay up to count as ready.
 const MIN_READY_UNCHECKED: Span = Span::secs(1);
-/// Most workloads of one file.
+/// Maximum number of workloads in a file.
 const WORKLOADS_MAX: usize = 200;
-/// Most overlays of one file; each costs reading it once more.
+/// Maximum number of overlays in a file. Each one costs another parse.
 const ENVIRONMENTS_MAX: usize = 32;
-/// Most errors collected; a little more than are told.
+/// Maximum number of errors to collect. This is more than are reported.
 const ERRORS_KEPT: usize = 1000;
 
-/// Reads a whole file.
-pub fn project(root: &Node, context: &Context) -> Result<Parsed, Vec<SpecError>> {
-    let mut reader = Reader { context, errors: Vec::new(), path: Vec::new(), base: 0, source: None };
+/// Parses a whole project file.
+pub fn project(root: &Node, context: &ParseContext) -> Result<ParsedProject, Vec<SpecError>> {
+    let mut reader = SpecReader { context, errors: Vec::new(), path: Vec::new(), base: 0, source: None };
     let parsed = reader.project(root);
     match parsed {
         Some(parsed) if reader.errors.is_empty() => Ok(parsed),
@@ -43,17 +43,18 @@ pub fn project(root: &Node, context: &Context) -> Result<Parsed, Vec<SpecError>>
     }
 }
 
-pub(super) struct Reader<'a> {
-    pub context: &'a Context,
+/// Parser state: the errors so far, and the path of the value being read.
+pub(super) struct SpecReader<'a> {
+    pub context: &'a ParseContext,
     pub errors: Vec<SpecError>,
     path: Vec<String>,
-    /// How much of `path` leads to the workload being read.
+    /// The length of the prefix of `path` that leads to the current workload.
     base: usize,
-    /// What the workload read last is built of.
+    /// The build source of the most recently read workload.
     source: Option<BuildSource>,
 }
 
-/// A table being read: which keys were asked for is which are known.
+/// The entries of a table, for lookup by key.
 pub(super) struct Fields<'n> {
     pub entries: &'n [Entry],
 }
@@ -64,26 +65,26 @@ impl<'n> Fields<'n> {
     }
 }
 
-impl Reader<'_> {
+impl SpecReader<'_> {
     pub fn error(&mut self, span: &Option<Range<usize>>, key: Option<&str>, message: impl Into<String>) -> &mut SpecError {
         let mut error = SpecError::new(span.clone(), message);
         error.path = self.path.iter().cloned().chain(key.map(str::to_owned)).collect();
         let at = self.errors.len();
         if at >= ERRORS_KEPT {
-            self.errors.truncate(at - 1); // keeps the bound; this many are never told
+            self.errors.truncate(at - 1); // stay within the limit; this many are never reported
         }
         self.errors.push(error);
         let last = self.errors.len() - 1;
         &mut self.errors[last]
     }
 
-    /// A key as people name it: `health.interval`.
+    /// Returns the dotted name of `key` for messages, such as `health.interval`.
     pub fn label(&self, key: &str) -> String {
         let keys = self.path.iter().skip(self.base).map(String::as_str).chain([key]);
         keys.map(printable).collect::<Vec<_>>().join(".")
     }
 
-    /// Runs `read` with a key on the path.
+    /// Runs `read` with `key` pushed onto the path.
     pub fn within<T>(&mut self, key: &str, read: impl FnOnce(&mut Self) -> T) -> T {
         self.path.push(key.to_owned());
         let value = read(self);
@@ -103,7 +104,7 @@ impl Reader<'_> {
         }
     }
 
-    fn project(&mut self, root: &Node) -> Option<Parsed> {
+    fn project(&mut self, root: &Node) -> Option<ParsedProject> {
         let Value::Table(entries) = &root.value else {
             self.error(&root.span, None, format!("a project file is a table, not {}", root.value.kind()));
             return None;
@@ -125,7 +126,7 @@ impl Reader<'_> {
         let overlays = self.overlays(&top);
         let environments: Vec<Name> = overlays.iter().map(|(name, _)| name.clone()).collect();
         let (mut workloads, mut unsaid) = (BTreeMap::new(), BTreeMap::new());
-        let mut notes = self.doubts(&environment, &environments);
+        let mut notes = self.unknown_environment_warnings(&environment, &environments);
         let chosen = overlays.iter().find(|(name, _)| *name == environment).map(|(_, entries)| *entries);
         let read = |r: &mut Self, env: Option<(&Name, &[Entry])>| {
             let mut specs = Vec::new();
@@ -135,7 +136,7 @@ impl Reader<'_> {
                 if let Some(spec) = r.workload(found.kind, &found.entries, &found.span) {
                     let says = |key: &str| found.entries.iter().any(|e| e.key == key);
                     let secrets = found.entries.iter().any(|e| e.key == "secrets" && is_all(&e.node));
-                    let unsaid = Unsaid { cpu: !says("cpu"), memory: !says("memory"), secrets };
+                    let unsaid = InheritedFields { cpu: !says("cpu"), memory: !says("memory"), secrets };
                     specs.push((found.name, spec, r.source.take(), unsaid));
                 }
                 (r.path, r.base) = (outer, base);
@@ -146,13 +147,13 @@ impl Reader<'_> {
         for (name, spec, source, left) in read(self, chosen.map(|overlay| (&environment, overlay))) {
             notes.extend(warnings(&name, &spec));
             sources.extend(source.map(|source| (name.clone(), source)));
-            if !left.is_nothing() {
+            if !left.is_empty() {
                 unsaid.insert(name.clone(), left);
             }
             workloads.insert(name, spec);
         }
-        // A circle is told once, of its first workload.
-        if let Some(message) = workloads.keys().find_map(|name| circle(&workloads, name)) {
+        // Report a dependency cycle only once, for its first workload.
+        if let Some(message) = workloads.keys().find_map(|name| dependency_cycle_error(&workloads, name)) {
             self.error(&root.span, Some("after"), message);
         }
         if sectioned && workloads.is_empty() && self.errors.is_empty() {
@@ -160,15 +161,21 @@ impl Reader<'_> {
             self.error(&section.and_then(|e| e.key_span.clone()), None, "the file holds no workload").hint =
                 Some("add one: [service.NAME] with `run = \"COMMAND\"`".into());
         }
-        // A mistake in another environment's overlay must not wait for the day it is deployed to.
+        // Check the other overlays too, so that a mistake is found before that environment is deployed.
         for (name, overlay) in overlays.iter().filter(|(name, _)| *name != environment) {
             read(self, Some((name, overlay)));
         }
-        Some(Parsed { spec: ProjectSpec { project: project?, environment, workloads }, warnings: notes, environments, sources, unsaid })
+        Some(ParsedProject {
+            spec: ProjectSpec { project: project?, environment, workloads },
+            warnings: notes,
+            environments,
+            sources,
+            inherited: unsaid,
+        })
     }
 
-    /// An environment the file does not know, next to ones it does, may be a slip.
-    fn doubts(&self, asked: &Name, known: &[Name]) -> Vec<String> {
+    /// Warns if the file has overlays but none for the requested environment, which may be a typo.
+    fn unknown_environment_warnings(&self, asked: &Name, known: &[Name]) -> Vec<String> {
         let names: Vec<&str> = known.iter().map(Name::as_str).collect();
         if names.is_empty() || asked.as_str() == DEFAULT_ENVIRONMENT || known.contains(asked) {
             return Vec::new();
@@ -177,7 +184,7 @@ impl Reader<'_> {
         vec![format!("the file says nothing of the environment `{asked}`, so its base applies{near}")]
     }
 
-    /// The tables below `env`, by environment.
+    /// Returns the overlay tables under `env`, by environment.
     fn overlays<'n>(&mut self, top: &Fields<'n>) -> Vec<(Name, &'n [Entry])> {
         let Some(Node { value: Value::Table(entries), .. }) = top.get("env") else { return Vec::new() };
         let mut found = Vec::new();
@@ -198,8 +205,8 @@ impl Reader<'_> {
         found
     }
 
-    /// One workload whose fields are at the top of the file.
-    fn flat(&mut self, entries: &[Entry], overlay: Option<(&Name, &[Entry])>, root: &Node) -> Vec<Found> {
+    /// Finds the workload of a flat file, whose fields are at the top level.
+    fn flat(&mut self, entries: &[Entry], overlay: Option<(&Name, &[Entry])>, root: &Node) -> Vec<RawWorkload> {
         let Some(name) = entries.iter().find(|e| e.key == "name") else {
             let top = Some(0..0);
             if entries.is_empty() {
@@ -212,11 +219,11 @@ impl Reader<'_> {
                     Some("add `name = \"NAME\"` and `run = \"COMMAND\"`, or [service.NAME] sections".into());
                 return Vec::new();
             }
-            let mut known = fields::below("");
+            let mut known = fields::child_keys("");
             known.extend(KINDS.map(|(kind, _)| kind));
             let before = self.errors.len();
-            self.unknown(entries, &known, "");
-            // A section's name written wrongly says more than that `name` is missing.
+            self.reject_unknown_keys(entries, &known, "");
+            // A misspelt section name is a more useful error than the missing `name`.
             let a_section = |e: &Entry| matches!(e.node.value, Value::Table(_)) && !known.contains(&e.key.as_str());
             if self.errors.len() == before || !entries.iter().any(a_section) {
                 let top = entries[0].key_span.clone();
@@ -237,16 +244,16 @@ impl Reader<'_> {
         let over: Vec<Entry> = over.iter().filter(|e| !KINDS.iter().any(|(k, _)| e.key == *k)).cloned().collect();
         let entries: Vec<Entry> = entries.iter().filter(|e| e.key != "project" && e.key != "name").map(without_overlays).collect();
         let entries = merge(&entries, &over, overlay.map(|(env, _)| env));
-        name.map(|name| Found { kind: Kind::Service, name, entries, span, path: Vec::new() }).into_iter().collect()
+        name.map(|name| RawWorkload { kind: Kind::Service, name, entries, span, path: Vec::new() }).into_iter().collect()
     }
 
-    /// `[service.NAME]`, `[job.NAME]`, `[daemon.NAME]`.
-    fn sections(&mut self, entries: &[Entry], overlay: Option<(&Name, &[Entry])>) -> Vec<Found> {
+    /// Finds the workloads in `[service.NAME]`, `[job.NAME]` and `[daemon.NAME]` sections.
+    fn sections(&mut self, entries: &[Entry], overlay: Option<(&Name, &[Entry])>) -> Vec<RawWorkload> {
         let known = ["service", "job", "daemon", "project", "env"];
-        let fields = fields::below("");
+        let fields = fields::child_keys("");
         let (stray, rest): (Vec<Entry>, Vec<Entry>) =
             entries.iter().cloned().partition(|e| fields.contains(&e.key.as_str()) && !known.contains(&e.key.as_str()));
-        self.unknown(&rest, &known, "");
+        self.reject_unknown_keys(&rest, &known, "");
         for entry in stray {
             let hint = match entry.key.as_str() {
                 "name" => "a section is named by its header: [service.NAME]".to_owned(),
@@ -266,11 +273,11 @@ impl Reader<'_> {
             });
         }
         if let Some((env, overlay)) = overlay {
-            self.within("env", |r| r.within(env.as_str(), |r| r.unknown(overlay, &known[..3], &format!("env.{env}"))));
+            self.within("env", |r| r.within(env.as_str(), |r| r.reject_unknown_keys(overlay, &known[..3], &format!("env.{env}"))));
         }
         let in_overlay =
             |key: &str| overlay.iter().flat_map(|(env, _)| ["env".to_owned(), env.to_string()]).chain([key.to_owned()]).collect();
-        let mut found: Vec<Found> = Vec::new();
+        let mut found: Vec<RawWorkload> = Vec::new();
         for (word, kind) in KINDS {
             let section = entries.iter().find(|e| e.key == word);
             let over = overlay.and_then(|(_, o)| o.iter().find(|e| e.key == word));
@@ -313,7 +320,7 @@ impl Reader<'_> {
                 let name = self.within(word, |r| match parse::<Name>(&workload.key) {
                     Ok(name) => Some(name),
                     Err(error) => {
-                        r.error(&workload.key_span, Some(&workload.key), error).hint = a_name(&workload.key);
+                        r.error(&workload.key_span, Some(&workload.key), error).hint = name_hint(&workload.key);
                         None
                     }
                 });
@@ -332,7 +339,7 @@ impl Reader<'_> {
                 }
                 let over = over.iter().find(|o| o.key == workload.key).map(|o| &o.node.value);
                 let over = if let Some(Value::Table(entries)) = over { entries.as_slice() } else { &[] };
-                found.push(Found {
+                found.push(RawWorkload {
                     kind,
                     name,
                     entries: merge(fields, over, overlay.map(|(env, _)| env)),
@@ -344,11 +351,11 @@ impl Reader<'_> {
         found
     }
 
-    /// Refuses keys that are not known, each with the nearest that is.
-    pub fn unknown(&mut self, entries: &[Entry], known: &[&str], inside: &str) {
+    /// Reports each unknown key, with a suggestion.
+    pub fn reject_unknown_keys(&mut self, entries: &[Entry], known: &[&str], inside: &str) {
         for entry in entries.iter().filter(|e| !known.contains(&e.key.as_str())) {
-            let near = meant(entry, known).map(|k| format!("did you mean `{k}`?"));
-            let hint = near.or_else(|| elsewhere(&entry.key, inside));
+            let near = suggest_key(entry, known).map(|k| format!("did you mean `{k}`?"));
+            let hint = near.or_else(|| misplaced_key_hint(&entry.key, inside));
             let place = if inside.is_empty() { String::new() } else { format!(" in `{inside}`") };
             let error = self.error(&entry.key_span, Some(&entry.key), format!("unknown key `{}`{place}", printable(&entry.key)));
             error.hint = hint.or_else(|| (known.len() <= 8).then(|| format!("known are {}", known.join(", "))));
@@ -356,10 +363,10 @@ impl Reader<'_> {
     }
 
     fn workload(&mut self, kind: Kind, entries: &[Entry], span: &Option<Range<usize>>) -> Option<WorkloadSpec> {
-        let mut known = fields::below("");
+        let mut known = fields::child_keys("");
         known.retain(|k| *k != "project" && *k != "name");
         let before = self.errors.len();
-        self.unknown(entries, &known, "");
+        self.reject_unknown_keys(entries, &known, "");
         let f = Fields { entries };
         let (build, source) = self.build(&f).unzip();
         let makes_image = build.as_ref().is_some_and(|plan| plan.dockerfile.is_some());
@@ -367,7 +374,7 @@ impl Reader<'_> {
         let in_container = f.get("image").is_some() || makes_image;
         let run = match f.get("run") {
             Some(node) => self.run(node),
-            None if in_container => Some(Run::Argv(vec![])),
+            None if in_container => Some(CommandLine::Argv(vec![])),
             None => {
                 self.error(span, Some("run"), "the workload says nothing to run").hint = Some("add `run = \"COMMAND\"`".into());
                 None
@@ -376,12 +383,12 @@ impl Reader<'_> {
         let ports = self.ports(&f);
         let readiness = match f.get("health") {
             Some(node) => self.probe("health", node),
-            None if kind == Kind::Service && !ports.is_empty() => Some(probe(Check::Tcp)),
+            None if kind == Kind::Service && !ports.is_empty() => Some(default_probe(Check::Tcp)),
             None => None,
         };
         let liveness = f.get("liveness").and_then(|node| self.probe("liveness", node));
         let (memory_request, memory_limit) = f.get("memory").and_then(|n| self.memory(n)).unwrap_or((Bytes::mib(128), Bytes::mib(128)));
-        // With nothing that says it is ready, a copy proves itself by staying up.
+        // Without a readiness check, a replica shows that it is healthy by staying up.
         let min_ready = if readiness.is_some() { Span(0) } else { MIN_READY_UNCHECKED };
         let mut update = self.update(f.get("update"), min_ready);
         update.after = self.after(f.get("after"));
@@ -390,17 +397,18 @@ impl Reader<'_> {
         let runs = self.runs(kind, f.get("runs"), schedule.as_ref());
         let spec = WorkloadSpec {
             kind,
-            // An image that cannot be read was refused above.
-            driver: driver.unwrap_or_else(|| if in_container { Driver::Container(Box::new(Container::of("?"))) } else { Driver::Process }),
-            run: run.unwrap_or(Run::Argv(vec!["?".into()])),
+            // An invalid image was already reported above.
+            driver: driver
+                .unwrap_or_else(|| if in_container { Driver::Container(Box::new(Container::from_image("?"))) } else { Driver::Process }),
+            run: run.unwrap_or(CommandLine::Argv(vec!["?".into()])),
             artifact: None,
             dir: match f.get("dir") {
-                _ if makes_image => None, // `dir` is where its source is
+                _ if makes_image => None, // `dir` is the build's source directory
                 Some(node) if in_container => self.text("dir", node),
                 None if in_container => None,
                 node => Some(self.dir(node)),
             },
-            env: f.get("env").map(|n| self.texts("env", n)).unwrap_or_default(),
+            env: f.get("env").map(|n| self.string_table("env", n)).unwrap_or_default(),
             user: f.get("user").and_then(|n| self.text("user", n)),
             copies: f.get("copies").and_then(|n| self.integer("copies", n, 0, 10_000)).map(|n| n as u32),
             ports,
@@ -418,8 +426,8 @@ impl Reader<'_> {
             logs: self.logs(f.get("logs")),
             secret_values: BTreeMap::new(),
             secrets: f.get("secrets").filter(|n| !is_all(n)).map(|n| self.list("secrets", n)).unwrap_or_default(),
-            inside: self.inside(&f),
-            labels: f.get("labels").map(|n| self.texts("labels", n)).unwrap_or_default(),
+            inside: self.runtime(&f),
+            labels: f.get("labels").map(|n| self.string_table("labels", n)).unwrap_or_default(),
             schedule,
             placement: self.placement(&f),
             timeout: f.get("timeout").and_then(|n| self.span("timeout", n)),
@@ -428,7 +436,8 @@ impl Reader<'_> {
             build,
             backup: f.get("backup").and_then(|n| self.backup(n)),
         };
-        // Rules between fields. One about a field that was refused above would be told of a value nobody wrote.
+        // Run the cross-field rules. Skip fields that already have an error, since they hold defaults that the user did
+        // not write.
         let depth = self.path.len();
         let refused: Vec<String> = self.errors[before..].iter().filter_map(|e| e.path.get(depth).cloned()).collect();
         let is_refused = |key: &str| refused.iter().any(|r| r == key);
@@ -436,14 +445,16 @@ impl Reader<'_> {
             let top = fault.field[0].as_str();
             let asks_ports = matches!(top, "health" | "liveness") && (is_refused("port") || is_refused("ports"));
             if !is_refused(top) && !asks_ports {
-                let place = place(entries, &fault.field, fault.of_key).or(span.clone());
+                let place = locate_field(entries, &fault.field, fault.of_key).or(span.clone());
                 self.error(&place, None, fault.message).path.extend(fault.field);
             }
         }
         for error in &mut self.errors[before..] {
-            // What an overlay gave stands below `env`.
-            let from =
-                entries.iter().find(|e| Some(&e.key) == error.path.get(depth)).and_then(|e| below_overlay(e, error.path.get(depth + 1)));
+            // Errors in values from an overlay have paths under `env`.
+            let from = entries
+                .iter()
+                .find(|e| Some(&e.key) == error.path.get(depth))
+                .and_then(|e| overlay_environment(e, error.path.get(depth + 1)));
             if let Some(env) = from {
                 error.path.splice(0..0, ["env".to_owned(), env]);
             }
@@ -453,39 +464,39 @@ impl Reader<'_> {
     }
 }
 
-/// A workload of the file, before its fields are read.
-struct Found {
+/// A workload found in the file, before its fields are parsed.
+struct RawWorkload {
     kind: Kind,
     name: Name,
-    /// Its fields, with the overlay laid over.
+    /// The workload's fields, with the overlay applied.
     entries: Vec<Entry>,
-    /// Place of its name.
+    /// The location of the workload's name.
     span: Option<Range<usize>>,
-    /// Path of its table.
+    /// The path of the workload's table.
     path: Vec<String>,
 }
 
-/// What may be written as one thing or as several; the rules know the second word only.
+/// Keys that have a singular and a plural form. Validation uses only the plural.
 const ONE_OR_MORE: [[&str; 2]; 2] = [["port", "ports"], ["volume", "volumes"]];
 
-/// The deepest part of a field's path that the file has.
-fn place(entries: &[Entry], field: &[String], of_key: bool) -> Option<Range<usize>> {
+/// Returns the location of the deepest part of a field's path that exists in the file.
+fn locate_field(entries: &[Entry], field: &[String], of_key: bool) -> Option<Range<usize>> {
     let (key, rest) = field.split_first()?;
     let one = ONE_OR_MORE.iter().find(|[_, more]| key.as_str() == *more).map(|[one, _]| *one);
     let entry = entries.iter().find(|e| e.key == *key).or_else(|| entries.iter().find(|e| Some(e.key.as_str()) == one))?;
     let deeper = match (&entry.node.value, rest) {
         (Value::Table(below), [name]) if of_key => below.iter().find(|e| e.key == *name).and_then(|e| e.key_span.clone()),
-        (Value::Table(below), [_, ..]) => place(below, rest, of_key),
+        (Value::Table(below), [_, ..]) => locate_field(below, rest, of_key),
         (Value::List(items), [at]) => at.parse::<usize>().ok().and_then(|at| items.get(at)?.span.clone()),
         _ => None,
     };
-    // The value of a table may begin at its header; its key is what people look for.
+    // A table's span may start at its header, so point at its key.
     let own = if matches!(entry.node.value, Value::Table(_)) { entry.key_span.clone() } else { entry.node.span.clone() };
     deeper.or(own)
 }
 
-/// The environment whose overlay gave an entry, or the key below it.
-fn below_overlay(entry: &Entry, below: Option<&String>) -> Option<String> {
+/// Returns the environment whose overlay supplied an entry or its child key `below`.
+fn overlay_environment(entry: &Entry, below: Option<&String>) -> Option<String> {
     let inner = match &entry.node.value {
         Value::Table(entries) => entries.iter().find(|e| Some(&e.key) == below).and_then(|e| e.overlay.clone()),
         _ => None,
@@ -493,13 +504,13 @@ fn below_overlay(entry: &Entry, below: Option<&String>) -> Option<String> {
     inner.or_else(|| entry.overlay.clone())
 }
 
-/// Tables whose entries an overlay adds to; all other fields it replaces.
+/// The tables that an overlay merges into. It replaces all other fields.
 const MERGED: [&str; 3] = ["env", "labels", "files"];
 
 fn merge(base: &[Entry], over: &[Entry], env: Option<&Name>) -> Vec<Entry> {
     let env = env.map(Name::to_string);
     let mut out = base.to_vec();
-    // `port` over `ports`, and the other way round, replaces as well. An overlay with both keeps both, to be refused.
+    // `port` and `ports` replace each other. An overlay with both keeps both, so that it is rejected later.
     for words in ONE_OR_MORE {
         let is_it = |e: &Entry| words.contains(&e.key.as_str());
         if over.iter().any(is_it) {
@@ -528,12 +539,12 @@ fn merge(base: &[Entry], over: &[Entry], env: Option<&Name>) -> Vec<Entry> {
     out
 }
 
-/// `secrets = "all"`: which there are only the environment can say.
+/// Returns whether the value is `secrets = "all"`, which only the environment can expand.
 fn is_all(secrets: &Node) -> bool {
     matches!(&secrets.value, Value::Text(word) if word == "all")
 }
 
-/// In a flat file `env` holds variables and overlays; a variable is never a table.
+/// Removes the overlays from a flat file's `env`, which also holds variables. Only overlays are tables.
 fn without_overlays(entry: &Entry) -> Entry {
     let mut entry = entry.clone();
     if entry.key == "env"

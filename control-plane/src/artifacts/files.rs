@@ -1,6 +1,7 @@
-//! The files of artifacts on this server's disk.
+//! Artifact files on this server's disk.
 //!
-//! `artifacts/DIGEST` is whole, checked and flushed; `artifacts/partial/DIGEST` is on its way and may be gone on with.
+//! `artifacts/DIGEST` is complete, verified and synced. `artifacts/partial/DIGEST` is an unfinished upload that can be
+//! resumed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -11,18 +12,18 @@ use std::time::{Duration, SystemTime};
 
 use optimus_common::Bytes;
 use optimus_common::artifact::{ARTIFACT_MAX, Digest};
-use optimus_host::bundle::digest_of;
+use optimus_host::bundle::compute_digest;
 use tokio::io::{AsyncSeekExt as _, AsyncWriteExt as _};
 
 const PARTIAL: &str = "partial";
-/// Left free on the disk, which the log and snapshots share.
-const ROOM_LEFT: u64 = 512 << 20;
-/// A part nobody went on with for so long is deleted.
-const PARTIAL_KEPT: Duration = Duration::from_secs(24 * 3600);
-/// A file the state does not know is kept so long: it may be about to be told.
-const UNTOLD_KEPT: Duration = Duration::from_secs(3600);
+/// Disk space to leave free for the Raft log and snapshots, which share the disk.
+const RESERVED_SPACE: u64 = 512 << 20;
+/// A partial upload is deleted after this long without progress.
+const PARTIAL_TTL: Duration = Duration::from_secs(24 * 3600);
+/// A file that is not in the state is kept this long, because it may be about to be registered.
+const UNREGISTERED_TTL: Duration = Duration::from_secs(3600);
 
-/// Why a part of an artifact was not taken.
+/// Error from receiving part of an artifact.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
     #[error("artifact {0} is being received already")]
@@ -31,44 +32,45 @@ pub enum ReceiveError {
     Size(Bytes),
     #[error("the next byte wanted is {wanted}, not {given}")]
     Offset { wanted: u64, given: u64 },
-    #[error("this server's disk has {free} left, and {} are kept for its log; {wanted} more do not fit", Bytes(ROOM_LEFT))]
-    NoRoom { free: Bytes, wanted: Bytes },
+    #[error("this server's disk has {free} left, and {} are kept for its log; {wanted} more do not fit", Bytes(RESERVED_SPACE))]
+    NoSpace { free: Bytes, wanted: Bytes },
     #[error("what was sent is not artifact {0}; send it again from the start")]
     Corrupt(Digest),
     #[error("failed to write the artifact")]
     Io(#[from] io::Error),
 }
 
-pub struct Files {
+/// The directory that holds this server's artifacts.
+pub struct ArtifactFiles {
     dir: PathBuf,
-    /// Digests that somebody writes.
+    /// Digests with an upload in progress.
     receiving: Mutex<BTreeSet<Digest>>,
 }
 
-impl Files {
-    pub fn open(dir: &Path) -> io::Result<Files> {
+impl ArtifactFiles {
+    pub fn open(dir: &Path) -> io::Result<ArtifactFiles> {
         optimus_host::files::create_private_dir(&dir.join(PARTIAL))?;
-        Ok(Files { dir: dir.to_owned(), receiving: Mutex::default() })
+        Ok(ArtifactFiles { dir: dir.to_owned(), receiving: Mutex::default() })
     }
 
     fn path(&self, digest: Digest) -> PathBuf {
         self.dir.join(digest.to_string())
     }
-    fn partial(&self, digest: Digest) -> PathBuf {
+    fn partial_path(&self, digest: Digest) -> PathBuf {
         self.dir.join(PARTIAL).join(digest.to_string())
     }
     fn lock(&self) -> MutexGuard<'_, BTreeSet<Digest>> {
         self.receiving.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Its size, if it is here whole.
-    pub fn held(&self, digest: Digest) -> Option<Bytes> {
+    /// Returns the artifact's size if its file is complete.
+    pub fn complete_size(&self, digest: Digest) -> Option<Bytes> {
         fs::metadata(self.path(digest)).ok().map(|meta| Bytes(meta.len()))
     }
 
-    /// How much of it is here.
+    /// Returns how many bytes of the artifact have been received.
     pub fn received(&self, digest: Digest) -> Bytes {
-        self.held(digest).unwrap_or_else(|| Bytes(fs::metadata(self.partial(digest)).map_or(0, |meta| meta.len())))
+        self.complete_size(digest).unwrap_or_else(|| Bytes(fs::metadata(self.partial_path(digest)).map_or(0, |meta| meta.len())))
     }
 
     pub fn read(&self, digest: Digest) -> io::Result<File> {
@@ -82,8 +84,8 @@ impl Files {
         }
     }
 
-    /// All that are here whole.
-    pub fn all(&self) -> io::Result<BTreeMap<Digest, Bytes>> {
+    /// Lists the complete artifacts with their sizes.
+    pub fn list(&self) -> io::Result<BTreeMap<Digest, Bytes>> {
         let mut found = BTreeMap::new();
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
@@ -94,37 +96,37 @@ impl Files {
         Ok(found)
     }
 
-    /// Deletes what is not `wanted` and is old enough to be nobody's, and forgotten parts.
+    /// Deletes files that are not `wanted` once their grace period has passed, and abandoned partial uploads.
     pub fn sweep(&self, wanted: impl Fn(Digest) -> bool) -> io::Result<()> {
         let older = |path: &Path, than: Duration| {
             let age =
                 fs::metadata(path).and_then(|meta| meta.modified()).map(|at| SystemTime::now().duration_since(at).unwrap_or_default());
             age.is_ok_and(|age| age >= than)
         };
-        for digest in self.all()?.into_keys() {
-            if !wanted(digest) && older(&self.path(digest), UNTOLD_KEPT) {
+        for digest in self.list()?.into_keys() {
+            if !wanted(digest) && older(&self.path(digest), UNREGISTERED_TTL) {
                 self.remove(digest)?;
             }
         }
         for entry in fs::read_dir(self.dir.join(PARTIAL))? {
             let path = entry?.path();
-            if older(&path, PARTIAL_KEPT) {
+            if older(&path, PARTIAL_TTL) {
                 fs::remove_file(path)?;
             }
         }
         Ok(())
     }
 
-    /// Goes on receiving an artifact at `offset`, which must not be beyond what is here.
-    pub async fn receive(self: &Arc<Self>, digest: Digest, size: Bytes, offset: u64) -> Result<Receiving, ReceiveError> {
+    /// Starts or resumes an upload at `offset`, which must not exceed the bytes already received.
+    pub async fn receive(self: &Arc<Self>, digest: Digest, size: Bytes, offset: u64) -> Result<Upload, ReceiveError> {
         if size.0 == 0 || size > ARTIFACT_MAX {
             return Err(ReceiveError::Size(size));
         }
         if !self.lock().insert(digest) {
             return Err(ReceiveError::Busy(digest));
         }
-        let claim = Claim { files: self.clone(), digest };
-        let path = self.partial(digest);
+        let claim = UploadGuard { files: self.clone(), digest };
+        let path = self.partial_path(digest);
         let mut file = tokio::fs::OpenOptions::new().write(true).create(true).truncate(false).open(&path).await?;
         let here = file.metadata().await?.len();
         if offset > here.min(size.0) {
@@ -133,38 +135,38 @@ impl Files {
         let left = size.0 - offset;
         let disk = rustix::fs::statvfs(&self.dir).map_err(io::Error::from)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        if free < left.saturating_add(ROOM_LEFT) {
-            return Err(ReceiveError::NoRoom { free: Bytes(free), wanted: Bytes(left) });
+        if free < left.saturating_add(RESERVED_SPACE) {
+            return Err(ReceiveError::NoSpace { free: Bytes(free), wanted: Bytes(left) });
         }
         file.set_len(offset).await?;
         file.seek(io::SeekFrom::Start(offset)).await?;
-        Ok(Receiving { claim, size, at: offset, file })
+        Ok(Upload { claim, size, at: offset, file })
     }
 }
 
-/// One that receives a digest; others wait.
-struct Claim {
-    files: Arc<Files>,
+/// Exclusive right to upload one digest, released on drop.
+struct UploadGuard {
+    files: Arc<ArtifactFiles>,
     digest: Digest,
 }
 
-impl Drop for Claim {
+impl Drop for UploadGuard {
     fn drop(&mut self) {
         self.files.lock().remove(&self.digest);
     }
 }
 
-/// An artifact on its way. What was written stays when this is dropped.
-pub struct Receiving {
-    claim: Claim,
+/// An upload in progress. Dropping it keeps the bytes written so far.
+pub struct Upload {
+    claim: UploadGuard,
     size: Bytes,
     at: u64,
     file: tokio::fs::File,
 }
 
-impl Receiving {
-    /// The next byte wanted.
-    pub fn at(&self) -> u64 {
+impl Upload {
+    /// Offset of the next expected byte.
+    pub fn offset(&self) -> u64 {
         self.at
     }
 
@@ -178,9 +180,9 @@ impl Receiving {
         Ok(())
     }
 
-    /// Ends this part. True: the artifact is whole, checked and flushed.
+    /// Finishes this part. Returns true if the artifact is now complete, verified and synced.
     pub async fn finish(self) -> Result<bool, ReceiveError> {
-        let Receiving { claim, size, at, mut file } = self;
+        let Upload { claim, size, at, mut file } = self;
         file.flush().await?;
         if at < size.0 {
             return Ok(false);
@@ -188,9 +190,9 @@ impl Receiving {
         drop(file);
         let done = tokio::task::spawn_blocking(move || {
             let (files, digest) = (&claim.files, claim.digest);
-            let (partial, path) = (files.partial(digest), files.path(digest));
+            let (partial, path) = (files.partial_path(digest), files.path(digest));
             let file = File::open(&partial)?;
-            if digest_of(&file)? != (digest, size) {
+            if compute_digest(&file)? != (digest, size) {
                 fs::remove_file(&partial)?;
                 return Err(ReceiveError::Corrupt(digest));
             }
@@ -208,35 +210,35 @@ impl Receiving {
 mod tests {
     use super::*;
 
-    async fn put(files: &Arc<Files>, digest: Digest, size: u64, offset: u64, bytes: &[u8]) -> Result<bool, ReceiveError> {
+    async fn put(files: &Arc<ArtifactFiles>, digest: Digest, size: u64, offset: u64, bytes: &[u8]) -> Result<bool, ReceiveError> {
         let mut receiving = files.receive(digest, Bytes(size), offset).await?;
         receiving.write(bytes).await?;
         receiving.finish().await
     }
 
     #[tokio::test]
-    async fn an_artifact_comes_in_parts_and_is_checked_before_it_counts() {
+    async fn artifact_is_received_in_parts_and_verified() {
         let dir = tempfile::tempdir().unwrap();
-        let files = Arc::new(Files::open(dir.path()).unwrap());
-        let (digest, size) = digest_of(&b"hello world"[..]).unwrap();
+        let files = Arc::new(ArtifactFiles::open(dir.path()).unwrap());
+        let (digest, size) = compute_digest(&b"hello world"[..]).unwrap();
         assert!(!put(&files, digest, size.0, 0, b"hello ").await.unwrap());
-        assert_eq!((files.received(digest), files.held(digest)), (Bytes(6), None));
-        // Another server of the same directory goes on where it was.
-        let files = Arc::new(Files::open(dir.path()).unwrap());
+        assert_eq!((files.received(digest), files.complete_size(digest)), (Bytes(6), None));
+        // The upload resumes after the directory is reopened.
+        let files = Arc::new(ArtifactFiles::open(dir.path()).unwrap());
         assert!(matches!(put(&files, digest, size.0, 7, b"orld").await, Err(ReceiveError::Offset { wanted: 6, given: 7 })));
         assert!(matches!(put(&files, digest, size.0, 6, b"world and more").await, Err(ReceiveError::Size(_))));
         let first = files.receive(digest, size, 6).await.unwrap();
         assert!(matches!(files.receive(digest, size, 6).await, Err(ReceiveError::Busy(_))));
         drop(first);
         assert!(put(&files, digest, size.0, 6, b"world").await.unwrap());
-        assert_eq!(files.held(digest), Some(size));
+        assert_eq!(files.complete_size(digest), Some(size));
         assert_eq!(io::read_to_string(files.read(digest).unwrap()).unwrap(), "hello world");
-        assert_eq!(files.all().unwrap(), BTreeMap::from([(digest, size)]));
+        assert_eq!(files.list().unwrap(), BTreeMap::from([(digest, size)]));
 
         let other = Digest([7; 32]);
         assert!(matches!(put(&files, other, 3, 0, b"bad").await, Err(ReceiveError::Corrupt(_))));
         assert_eq!(files.received(other), Bytes(0), "nothing is left to go on with");
         files.sweep(|_| false).unwrap();
-        assert_eq!(files.held(digest), Some(size), "it may be about to be told");
+        assert_eq!(files.complete_size(digest), Some(size), "it may be about to be told");
     }
 }

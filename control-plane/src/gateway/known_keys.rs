@@ -1,4 +1,5 @@
-//! The keys on record, for handshakes: those of the other servers, and those of the nodes in the replicated state.
+//! The registered public keys that TLS handshakes check: those of other servers, and those of the nodes in the
+//! replicated state.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use optimus_host::tls::PinnedKeys;
 
 use crate::store::Store;
 
-/// Asked in every handshake. A node without a row (removed, or never joined) has no key here.
+/// Key lookup for every handshake. A node without a row (removed, or never joined) has no key.
 pub struct KnownKeys {
     servers: Arc<dyn PinnedKeys>,
     store: Store,
@@ -27,11 +28,11 @@ impl fmt::Debug for KnownKeys {
 }
 
 impl PinnedKeys for KnownKeys {
-    fn key_of(&self, server: u64) -> Option<[u8; 32]> {
-        self.servers.key_of(server)
+    fn server_key(&self, server: u64) -> Option<[u8; 32]> {
+        self.servers.server_key(server)
     }
 
-    fn key_of_node(&self, node: NodeId) -> Option<[u8; 32]> {
+    fn node_key(&self, node: NodeId) -> Option<[u8; 32]> {
         self.store.state().nodes.get(&node)?.key_fingerprint.as_slice().try_into().ok()
     }
 }

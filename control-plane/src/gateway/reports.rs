@@ -1,11 +1,11 @@
-//! Takes what agents report into the replicated state.
+//! Commits agents' status reports to the replicated state.
 //!
-//! Reports of all agents are gathered while the commands of the round before are in flight, and go
-//! out together: under load one round carries many, at rest a report waits for nothing. All of a
-//! round is proposed at once, so that consensus can commit it in one write.
+//! Reports from all agents accumulate while the previous round's commands are in flight, and are then proposed
+//! together, so that consensus can commit them in one write. Under load a round carries many reports; when idle, a
+//! report is proposed immediately.
 //!
-//! What is gathered is bounded by what the state knows: a status of an allocation that is not this
-//! node's, or not newer than the one on record, is dropped here.
+//! The state bounds the queue: a status is dropped if its allocation does not belong to the reporting node, or if it is
+//! not newer than the stored one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,16 +15,16 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use optimus_common::protocol::{AllocStatus, LAST_LINES_MAX, Report, STATUS_MAX, TEXT_MAX};
 use optimus_common::{AllocId, NodeId};
-use optimus_core::state::{Applied, Command, State};
+use optimus_core::state::{ApplyResult, Command, State};
 use tokio::sync::Notify;
 
 use super::Shared;
 
-/// Statuses in one command: a failure carries up to 10 KiB of output.
+/// Maximum number of statuses per command. A failure carries up to 10 KiB of output.
 const STATUSES_PER_COMMAND: usize = 128;
-/// Commands in flight at once.
+/// Maximum number of commands in flight.
 const COMMANDS_IN_FLIGHT: usize = 256;
-/// Entries of `unenforced` kept.
+/// Maximum number of `unenforced` entries kept.
 const UNENFORCED_MAX: usize = 32;
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
@@ -36,7 +36,7 @@ struct Pending {
 }
 
 impl Pending {
-    /// Adds a status, unless a newer one waits.
+    /// Adds a status unless a newer one is already queued.
     fn add(&mut self, status: AllocStatus) {
         match self.statuses.get(&status.id) {
             Some(waiting) if waiting.seq >= status.seq => {}
@@ -47,39 +47,39 @@ impl Pending {
     }
 }
 
-/// What waits to be proposed, by node.
+/// Reports waiting to be proposed, by node.
 #[derive(Default)]
-pub struct Reports {
+pub struct ReportQueue {
     pending: Mutex<BTreeMap<NodeId, Pending>>,
     wake: Notify,
     has_begun: AtomicBool,
 }
 
-impl Reports {
+impl ReportQueue {
     fn pending(&self) -> MutexGuard<'_, BTreeMap<NodeId, Pending>> {
         self.pending.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    /// Takes a report of `node`. `state` tells what concerns it and is news.
+    /// Queues the parts of a report that belong to `node` and are newer than `state`.
     pub fn submit(&self, node: NodeId, report: Report, state: &State) {
         let Report { generation: _, statuses, gone } = report;
-        let mut news = Vec::new();
+        let mut updates = Vec::new();
         let (mut foreign, mut malformed) = (0u32, 0u32);
         for blob in statuses {
             if blob.0.len() > STATUS_MAX {
                 malformed += 1;
                 continue;
             }
-            let Ok(status) = blob.open::<AllocStatus>() else {
+            let Ok(status) = blob.decode::<AllocStatus>() else {
                 malformed += 1;
                 continue;
             };
             match state.allocs.get(&status.id) {
                 Some(alloc) if alloc.node != node => foreign += 1,
                 Some(alloc) if alloc.status.as_ref().is_some_and(|s| s.seq >= status.seq) => {}
-                Some(_) => news.push(bounded(status)),
-                None if state.is_at_rest() => news.push(bounded(status)),
-                None => {} // forgotten meanwhile
+                Some(_) => updates.push(truncate_status(status)),
+                None if state.is_in_recovery_hold() => updates.push(truncate_status(status)),
+                None => {} // the allocation was removed meanwhile
             }
         }
         let mut ended = Vec::new();
@@ -96,18 +96,18 @@ impl Reports {
         if malformed > 0 {
             tracing::warn!(%node, count = malformed, "an agent sent statuses that cannot be read; ignored");
         }
-        if news.is_empty() && ended.is_empty() {
+        if updates.is_empty() && ended.is_empty() {
             return;
         }
         let mut pending = self.pending();
         let waiting = pending.entry(node).or_default();
-        news.into_iter().for_each(|status| waiting.add(status));
+        updates.into_iter().for_each(|status| waiting.add(status));
         waiting.gone.extend(ended);
         drop(pending);
         self.wake.notify_one();
     }
 
-    fn put_back(&self, node: NodeId, statuses: Vec<AllocStatus>, gone: Vec<AllocId>) {
+    fn requeue(&self, node: NodeId, statuses: Vec<AllocStatus>, gone: Vec<AllocId>) {
         let mut pending = self.pending();
         let waiting = pending.entry(node).or_default();
         statuses.into_iter().for_each(|status| waiting.add(status));
@@ -115,8 +115,8 @@ impl Reports {
     }
 }
 
-/// Cuts what a status carries to the bounds of the protocol; a status is never lost for its length.
-fn bounded(mut status: AllocStatus) -> AllocStatus {
+/// Truncates a status to the protocol's limits, so that no status is dropped for its length.
+fn truncate_status(mut status: AllocStatus) -> AllocStatus {
     status.last_lines.truncate(LAST_LINES_MAX);
     status.unenforced.truncate(UNENFORCED_MAX);
     for text in status.last_lines.iter_mut().chain(&mut status.unenforced) {
@@ -126,7 +126,7 @@ fn bounded(mut status: AllocStatus) -> AllocStatus {
 }
 
 pub async fn run(shared: Arc<Shared>) {
-    // What a run before this one had taken and not committed, agents tell anew in new sessions.
+    // After a restart of this loop, uncommitted reports are lost. Closing the sessions makes agents resend them.
     if shared.reports.has_begun.swap(true, Ordering::Relaxed) {
         shared.sessions.close_all();
     }
@@ -143,16 +143,16 @@ pub async fn run(shared: Arc<Shared>) {
             .map(|(node, (statuses, gone))| async move {
                 let command = Command::Report { node, statuses: statuses.clone(), gone: gone.clone() };
                 match shared.store.propose(command).await {
-                    Ok(Applied::Refused(refusal)) => {
+                    Ok(ApplyResult::Refused(refusal)) => {
                         tracing::warn!(%node, %refusal, "report refused");
                         true
                     }
                     Ok(_) => true,
                     Err(error) => {
-                        // Without its session the agent reports everything anew in the next one.
+                        // If the session has ended, the agent resends everything in its next one.
                         if shared.sessions.get(node).is_some() {
                             tracing::debug!(%node, %error, "report not committed; trying again");
-                            shared.reports.put_back(node, statuses, gone);
+                            shared.reports.requeue(node, statuses, gone);
                         }
                         false
                     }
@@ -180,7 +180,7 @@ pub async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// Parts of at most [`STATUSES_PER_COMMAND`].
+/// Splits the pending reports into batches of at most [`STATUSES_PER_COMMAND`].
 fn split(pending: Pending) -> impl Iterator<Item = (Vec<AllocStatus>, Vec<AllocId>)> {
     let mut statuses = pending.statuses.into_values().peekable();
     let mut gone = pending.gone.into_iter().peekable();
@@ -189,7 +189,7 @@ fn split(pending: Pending) -> impl Iterator<Item = (Vec<AllocStatus>, Vec<AllocI
             return None;
         }
         let part: Vec<_> = statuses.by_ref().take(STATUSES_PER_COMMAND).collect();
-        // Last words before the end: an allocation goes with or after its last status.
+        // An allocation's removal must be sent with or after its last status.
         let ended: Vec<_> = if statuses.peek().is_none() { gone.by_ref().take(STATUSES_PER_COMMAND).collect() } else { Vec::new() };
         Some((part, ended))
     })
@@ -204,7 +204,7 @@ mod tests {
     use optimus_core::state::Alloc;
 
     #[test]
-    fn only_news_of_the_nodes_own_allocations_is_taken() {
+    fn only_newer_statuses_of_own_allocations_are_queued() {
         let name = |n: &str| Name::new(n).unwrap();
         let key = WorkloadKey { project: name("p"), environment: name("e"), workload: name("w") };
         let (mine, other) = (NodeId(uuid::Uuid::from_u128(1)), NodeId(uuid::Uuid::from_u128(2)));
@@ -228,15 +228,15 @@ mod tests {
         let mut state = State::default();
         state.allocs.insert(alloc.id, Arc::new(alloc));
         let taken = |node, statuses: Vec<Blob>, gone: Vec<AllocId>| {
-            let reports = Reports::default();
+            let reports = ReportQueue::default();
             reports.submit(node, Report { generation: 1, statuses, gone }, &state);
             reports.pending.into_inner().unwrap().remove(&node).map_or((0, 0), |p| (p.statuses.len(), p.gone.len()))
         };
-        let newer = Blob::of(&status(10, 6));
+        let newer = Blob::encode(&status(10, 6));
         assert_eq!(taken(mine, vec![newer.clone()], vec![known.id]), (1, 1));
         assert_eq!(taken(other, vec![newer], vec![known.id]), (0, 0), "of another node");
-        assert_eq!(taken(mine, vec![Blob::of(&known)], vec![]), (0, 0), "on record already");
-        assert_eq!(taken(mine, vec![Blob::of(&status(11, 1))], vec![AllocId(uuid::Uuid::from_u128(11))]), (0, 0), "unknown");
+        assert_eq!(taken(mine, vec![Blob::encode(&known)], vec![]), (0, 0), "on record already");
+        assert_eq!(taken(mine, vec![Blob::encode(&status(11, 1))], vec![AllocId(uuid::Uuid::from_u128(11))]), (0, 0), "unknown");
         assert_eq!(taken(mine, vec![Blob(vec![0xc1]), Blob(vec![0; STATUS_MAX + 1])], vec![]), (0, 0), "malformed");
     }
 
@@ -283,10 +283,10 @@ mod tests {
     }
 
     #[test]
-    fn long_texts_are_cut_and_not_in_the_middle_of_a_character() {
+    fn long_texts_are_truncated_at_char_boundaries() {
         let mut long = status(1, 1);
         long.last_lines = vec!["é".repeat(TEXT_MAX); LAST_LINES_MAX + 5];
-        let cut = bounded(long);
+        let cut = truncate_status(long);
         assert_eq!(cut.last_lines.len(), LAST_LINES_MAX);
         assert!(cut.last_lines.iter().all(|l| l.len() <= TEXT_MAX && !l.is_empty()));
     }

@@ -1,4 +1,4 @@
-//! The called side: who is it, may it still call, and one task a stream.
+//! The server side of peer RPC: authenticates the caller, checks its membership and runs one task per stream.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -15,32 +15,33 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use super::wire::{self, BODY_MAX, Fault, PART_MAX};
+use super::wire::{self, BODY_MAX, PART_MAX, StreamError};
 use super::{PeerSettings, QuicPeers};
 use crate::raft::{Machine, PeerError, PeerHandler, PeerRpc, RaftNode};
 
-/// Connections of one peer. It uses one; while it redials there may be more, and the oldest is closed.
+/// Maximum number of connections per peer. A peer uses one, but may have more while it redials. The oldest is closed
+/// first.
 const CONNECTIONS_MAX: usize = 4;
-/// Longest wait for the rest of a request.
-const BODY_PATIENCE: Duration = Duration::from_secs(30);
-/// A body longer than this takes its length out of [`LARGE_TOTAL`] until the request is answered.
-const LARGE: usize = 256 << 10;
-/// Bytes of long bodies held at once for one connection, in KiB; further ones wait.
-const LARGE_TOTAL: usize = 2 * BODY_MAX / 1024;
+/// Timeout for reading the rest of a request.
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// A larger body counts against [`LARGE_BODY_BUDGET_KIB`] until its request is handled.
+const LARGE_BODY: usize = 256 << 10;
+/// Total size of the large bodies held at once per connection, in KiB. Further ones wait.
+const LARGE_BODY_BUDGET_KIB: usize = 2 * BODY_MAX / 1024;
 
-/// Serves connections of other servers.
+/// Serves connections from other servers.
 pub trait PeerServe: Send + Sync + 'static {
-    /// Serves one accepted connection with ALPN `optimus-raft/1` to its end.
+    /// Serves an accepted connection with ALPN `optimus-raft/1` until it closes.
     fn serve(&self, connection: Connection) -> BoxFuture<'static, ()>;
 
-    /// The members, for the check of certificates in the handshake.
+    /// The members' pinned keys, for verifying certificates in the handshake.
     fn pins(&self) -> Arc<dyn PinnedKeys>;
 
-    /// The number of the member at the other end, or why it is none.
+    /// Returns the id of the member at the other end, or the reason that it is not a member.
     fn identify(&self, connection: &Connection) -> Result<u64, String>;
 }
 
-/// A node answers its peers itself.
+/// A Raft node handles its peers' requests itself.
 impl<M: Machine> PeerHandler for RaftNode<M> {
     fn handle(&self, from: u64, kind: PeerRpc, body: bytes::Bytes) -> BoxFuture<'static, Result<bytes::Bytes, PeerError>> {
         let node = self.clone();
@@ -60,7 +61,7 @@ struct Shared {
     peers: Option<Arc<QuicPeers>>,
     connections: Mutex<BTreeMap<u64, VecDeque<Connection>>>,
     tasks: TaskTracker,
-    home: Handle,
+    runtime: Handle,
 }
 
 impl fmt::Debug for PeerServer {
@@ -70,7 +71,7 @@ impl fmt::Debug for PeerServer {
 }
 
 impl PeerServer {
-    /// `handler` answers the requests, on the caller's runtime. `peers`, if given, is told which peers came up.
+    /// `handler` handles the requests, on the caller's runtime. `peers`, if given, is notified when a peer connects.
     pub fn new(settings: &PeerSettings, handler: Arc<dyn PeerHandler>, peers: Option<Arc<QuicPeers>>) -> Self {
         PeerServer(Arc::new(Shared {
             cluster: settings.cluster,
@@ -80,12 +81,11 @@ impl PeerServer {
             peers,
             connections: Mutex::default(),
             tasks: TaskTracker::new(),
-            home: Handle::current(),
+            runtime: Handle::current(),
         }))
     }
 
-    /// Closes all connections of peers and waits until every request taken has been answered or has failed, at most
-    /// for `patience`; tells whether that was enough.
+    /// Closes all peer connections and waits up to `timeout` for accepted requests to finish. Returns whether they did.
     pub async fn close(&self, patience: Duration) -> bool {
         for connection in self.0.connections().values().flatten() {
             connection.close(VarInt::from_u32(close::GOING_AWAY), b"the server is stopping");
@@ -98,9 +98,9 @@ impl PeerServer {
 impl PeerServe for PeerServer {
     fn serve(&self, connection: Connection) -> BoxFuture<'static, ()> {
         let shared = self.0.clone();
-        let home = shared.home.clone();
+        let runtime = shared.runtime.clone();
         Box::pin(async move {
-            let served = AbortOnDropHandle::new(home.spawn(shared.serve(connection))).await;
+            let served = AbortOnDropHandle::new(runtime.spawn(shared.serve(connection))).await;
             if let Err(error) = served {
                 tracing::error!(%error, "serving a peer ended badly");
             }
@@ -121,66 +121,67 @@ impl Shared {
         self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The number of the server at the other end. The handshake has checked the certificate.
+    /// Returns the id of the server at the other end. The handshake has already verified its certificate.
     fn identify(&self, connection: &Connection) -> Result<u64, String> {
         let chain = connection.peer_identity().and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok());
         let Some(certificate) = chain.as_ref().and_then(|chain| chain.first()) else {
             return Err("servers must show a certificate".to_owned());
         };
-        let identity = PeerIdentity::of(certificate).map_err(|e| e.to_string())?;
+        let identity = PeerIdentity::from_certificate(certificate).map_err(|e| e.to_string())?;
         if identity.cluster != self.cluster {
             return Err(format!("the certificate is for cluster {}, this is {}", identity.cluster, self.cluster));
         }
         match identity.role {
             Role::Server(number) if number == self.server => Err(format!("the certificate is that of server {number}, which is this one")),
-            Role::Server(number) => self.member(number).map(|()| number),
+            Role::Server(number) => self.check_member(number).map(|()| number),
             role @ Role::Agent(_) => Err(format!("the certificate is that of {role}, not of a server")),
         }
     }
 
-    fn member(&self, number: u64) -> Result<(), String> {
+    fn check_member(&self, number: u64) -> Result<(), String> {
         self.pins
-            .key_of(number)
+            .server_key(number)
             .map(drop)
             .ok_or_else(|| format!("server {number} is not a member of this cluster: it was removed, or never joined"))
     }
 
     async fn serve(self: Arc<Self>, connection: Connection) {
         let address = connection.remote_address();
-        // Before the first byte: who is it?
+        // Authenticate before reading the first byte.
         let from = match self.identify(&connection) {
             Ok(from) => from,
             Err(reason) => return refuse(&connection, &reason),
         };
-        let entered = Entered::new(self.clone(), from, connection);
-        let connection = &entered.connection;
+        let guard = ConnectionGuard::new(self.clone(), from, connection);
+        let connection = &guard.connection;
         connection.set_max_concurrent_bi_streams(VarInt::from_u32(PEER_STREAMS));
         tracing::debug!(peer = from, %address, "a peer connected");
         if let Some(peers) = &self.peers {
-            peers.knocked(from);
+            peers.on_peer_connected(from);
         }
-        // A request whose caller gave up frees its stream while it is still worked on: the bound on streams is not enough.
-        let places = Arc::new(Semaphore::new(PEER_STREAMS as usize));
-        let large = Arc::new(Semaphore::new(LARGE_TOTAL));
+        // The stream limit is not enough, because an abandoned request frees its stream while it is still being
+        // handled.
+        let permits = Arc::new(Semaphore::new(PEER_STREAMS as usize));
+        let large = Arc::new(Semaphore::new(LARGE_BODY_BUDGET_KIB));
         loop {
-            let Ok(place) = places.clone().acquire_owned().await else { return };
+            let Ok(permit) = permits.clone().acquire_owned().await else { return };
             let streams = match connection.accept_bi().await {
                 Ok(streams) => streams,
                 Err(error) => {
-                    tracing::debug!(peer = from, %address, reason = %transport::explain(&error), "a peer disconnected");
+                    tracing::debug!(peer = from, %address, reason = %transport::describe_connection_error(&error), "a peer disconnected");
                     return;
                 }
             };
             let (shared, connection, large) = (self.clone(), connection.clone(), large.clone());
             self.tasks.spawn(async move {
-                let _place = place;
-                match shared.answer(from, &connection, streams, &large).await {
+                let _permit = permit;
+                match shared.serve_stream(from, &connection, streams, &large).await {
                     Ok(()) => {}
-                    Err(Fault::Violation(what)) => {
+                    Err(StreamError::Violation(what)) => {
                         tracing::warn!(peer = from, %address, error = what, "a peer broke the protocol");
                         connection.close(VarInt::from_u32(close::PROTOCOL), what.as_bytes());
                     }
-                    Err(fault @ (Fault::Lost(_) | Fault::GivenUp)) => {
+                    Err(fault @ (StreamError::Lost(_) | StreamError::Abandoned)) => {
                         tracing::trace!(peer = from, error = %fault, "an answer was not wanted any more");
                     }
                 }
@@ -188,75 +189,76 @@ impl Shared {
         }
     }
 
-    /// Answers the requests of one stream, one after the other.
-    async fn answer(
+    /// Serves one stream's requests in sequence.
+    async fn serve_stream(
         &self,
         from: u64,
         connection: &Connection,
         (mut send, mut receive): (SendStream, RecvStream),
         large: &Arc<Semaphore>,
-    ) -> Result<(), Fault> {
-        let begun = tokio::time::timeout(BODY_PATIENCE, wire::begin(&mut receive)).await.unwrap_or(Err(Fault::GivenUp))?;
-        let mut begun = begun.ok_or_else(wire::cut_off)?;
+    ) -> Result<(), StreamError> {
+        let begun =
+            tokio::time::timeout(BODY_TIMEOUT, wire::read_first_chunk(&mut receive)).await.unwrap_or(Err(StreamError::Abandoned))?;
+        let mut begun = begun.ok_or_else(wire::truncated_error)?;
         loop {
-            if let Err(reason) = self.member(from) {
+            if let Err(reason) = self.check_member(from) {
                 refuse(connection, &reason);
                 return Ok(());
             }
             let read = async {
                 let (number, length, rest) = wire::read_head(&mut receive, begun).await?;
                 let kind = PeerRpc::try_from(number);
-                // A kind we do not know yet gets an answer, if it is not too long.
-                let most = kind.as_ref().map_or(PART_MAX, |kind| wire::body_max(*kind));
-                if length > most {
-                    return Err(Fault::Violation(format!("request {number} of {length} bytes is longer than {most}")));
+                // An unknown request kind gets an error response, unless it is too large.
+                let limit = kind.as_ref().map_or(PART_MAX, |kind| wire::body_max(*kind));
+                if length > limit {
+                    return Err(StreamError::Violation(format!("request {number} of {length} bytes is longer than {limit}")));
                 }
-                let room = match length {
-                    0..=LARGE => None,
+                let reservation = match length {
+                    0..=LARGE_BODY => None,
                     _ => {
-                        let kib = u32::try_from(length.div_ceil(1024)).map_err(|e| Fault::Violation(e.to_string()))?;
-                        Some(large.clone().acquire_many_owned(kib).await.map_err(|_| Fault::GivenUp)?)
+                        let kib = u32::try_from(length.div_ceil(1024)).map_err(|e| StreamError::Violation(e.to_string()))?;
+                        Some(large.clone().acquire_many_owned(kib).await.map_err(|_| StreamError::Abandoned)?)
                     }
                 };
                 let body = wire::read_body(&mut receive, length, rest).await?;
-                Ok((kind, body, room))
+                Ok((kind, body, reservation))
             };
-            let (kind, body, room) = match tokio::time::timeout(BODY_PATIENCE, read).await {
+            let (kind, body, reservation) = match tokio::time::timeout(BODY_TIMEOUT, read).await {
                 Ok(read) => read?,
-                Err(_) => return Err(Fault::GivenUp),
+                Err(_) => return Err(StreamError::Abandoned),
             };
             let kind = match kind {
                 Ok(kind) => kind,
                 Err(unknown) => return wire::reply(&mut send, PeerRpc::Append, Err(unknown), true).await,
             };
             let answer = self.handler.handle(from, kind, body).await;
-            drop(room);
-            let last = wire::ended(&mut receive)?;
+            drop(reservation);
+            let last = wire::has_ended(&mut receive)?;
             wire::reply(&mut send, kind, answer, last).await?;
             if last {
                 return Ok(());
             }
-            // However long the next one takes.
-            let Some(next) = wire::begin(&mut receive).await? else { return Ok(()) };
+            // A pooled stream may stay idle indefinitely.
+            let Some(next) = wire::read_first_chunk(&mut receive).await? else { return Ok(()) };
             begun = next;
         }
     }
 }
 
-/// Sends a caller away that is no member.
+/// Closes the connection of a caller that is not a member.
 pub(crate) fn refuse(connection: &Connection, reason: &str) {
     tracing::warn!(address = %connection.remote_address(), reason, "peer refused");
     connection.close(VarInt::from_u32(close::REFUSED), reason.as_bytes());
 }
 
-/// A connection in the table of those that are served; taken out at its end.
-struct Entered {
+/// Keeps a connection in the table of served connections, and removes it on drop.
+struct ConnectionGuard {
     shared: Arc<Shared>,
     from: u64,
     connection: Connection,
 }
 
-impl Entered {
+impl ConnectionGuard {
     fn new(shared: Arc<Shared>, from: u64, connection: Connection) -> Self {
         {
             let mut connections = shared.connections();
@@ -268,13 +270,13 @@ impl Entered {
             }
             held.push_back(connection.clone());
         }
-        Entered { shared, from, connection }
+        ConnectionGuard { shared, from, connection }
     }
 }
 
-impl Drop for Entered {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        // Streams that wait for their next request would hold it, and with it the port.
+        // Close explicitly, because idle streams would otherwise keep the connection and its port alive.
         self.connection.close(VarInt::from_u32(close::GOING_AWAY), b"no longer served");
         let mut connections = self.shared.connections();
         if let Some(held) = connections.get_mut(&self.from) {

@@ -1,8 +1,8 @@
-//! Many proposals, one log entry.
+//! Batches many proposals into one log entry (group commit).
 //!
-//! openraft 0.9 flushes once per entry and never overlaps two flushes, so an entry per command would cap the cluster at a
-//! few hundred writes a second on a slow disk. While one entry is being flushed and replicated, proposals gather; then all
-//! of them become the next entry. Under load batches grow by themselves, and a lone proposal waits for nobody.
+//! openraft 0.9 flushes once per entry and never overlaps flushes, so one entry per command would cap the cluster at a
+//! few hundred writes per second on a slow disk. Proposals accumulate while an entry is flushed and replicated, and
+//! then all become the next entry. Batches grow automatically under load, and a lone proposal is not delayed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,22 +12,22 @@ use bytes::Bytes;
 use openraft::error::{ClientWriteError, Fatal as RaftFatal, RaftError};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::clock::Clock;
+use super::clock::ElectionClock;
 use super::error::ProposeError;
-use super::fatal::Fatal;
+use super::fatal::FatalSignal;
 use super::machine::Machine;
-use super::stored::named;
+use super::stored::to_msgpack_named;
 use super::tuning::Tuning;
 use super::types::{Batch, Blob, Raft};
 
-/// Most commands in one log entry.
+/// Maximum number of commands in one log entry.
 pub const MAX_BATCH_COMMANDS: usize = 512;
-/// Most encoded bytes in one log entry.
+/// Maximum encoded size of one log entry.
 pub const MAX_BATCH_BYTES: usize = 1 << 20;
 
 pub(crate) type Outcome<A> = Result<(u64, Vec<A>), ProposeError>;
 
-/// Encoded commands that stay together, and who waits for their answers.
+/// Encoded commands that must share an entry, and the channel for their responses.
 pub(crate) struct Proposal<A> {
     pub commands: Vec<Blob>,
     pub reply: oneshot::Sender<Outcome<A>>,
@@ -41,7 +41,7 @@ impl<A> Proposal<A> {
 
 /// Encodes commands and checks that they fit one entry.
 pub(crate) fn encode<M: Machine>(commands: &[M::Command]) -> Result<Vec<Blob>, ProposeError> {
-    let encoded = commands.iter().map(|c| named(c).map(|bytes| Blob(Bytes::copy_from_slice(&bytes))));
+    let encoded = commands.iter().map(|c| to_msgpack_named(c).map(|bytes| Blob(Bytes::copy_from_slice(&bytes))));
     let encoded: Vec<Blob> = encoded.collect::<Result<_, _>>().map_err(|e| ProposeError::Encode(e.to_string()))?;
     let bytes = encoded.iter().map(|c| c.0.len()).sum();
     if encoded.len() > MAX_BATCH_COMMANDS || bytes > MAX_BATCH_BYTES {
@@ -54,12 +54,12 @@ pub(crate) fn encode<M: Machine>(commands: &[M::Command]) -> Result<Vec<Blob>, P
 /// The task that turns proposals into entries.
 pub(crate) struct Batcher<M: Machine> {
     pub raft: Raft,
-    pub queue: mpsc::Receiver<Proposal<M::Answer>>,
+    pub queue: mpsc::Receiver<Proposal<M::Response>>,
     pub stop: watch::Receiver<bool>,
-    pub fatal: Fatal,
+    pub fatal: FatalSignal,
     pub tuning: Arc<Tuning>,
-    pub clock: Arc<Clock>,
-    /// Held while an entry is written, and by a hand-over of leadership: meanwhile proposals wait here.
+    pub clock: Arc<ElectionClock>,
+    /// Held while an entry is written and during a leadership transfer. Proposals queue up meanwhile.
     pub gate: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -85,51 +85,52 @@ impl<M: Machine> Batcher<M> {
         while let Some(proposal) = self.queue.recv().await {
             left.push(proposal);
         }
-        // After a hand-over these were never appended, and there is somebody to go to.
+        // After a leadership transfer, these proposals were never appended and can be redirected to the new leader.
         let elsewhere = self.cannot_lead().flatten().map(|leader| ProposeError::NoLeader { leader: Some(leader) });
-        answer_all(left, &elsewhere.unwrap_or(ProposeError::Stopped));
+        fail_all(left, &elsewhere.unwrap_or(ProposeError::Stopped));
     }
 
-    /// Proposes one entry and gives each proposer its part of the answers.
-    async fn write(&mut self, batch: Vec<Proposal<M::Answer>>) {
+    /// Proposes one entry and gives each proposer its share of the responses.
+    async fn write(&mut self, batch: Vec<Proposal<M::Response>>) {
         let gate = self.gate.clone();
         let _writing = gate.lock().await;
         if let Some(reason) = self.fatal.get() {
-            return answer_all(batch, &ProposeError::Fatal(reason));
+            return fail_all(batch, &ProposeError::Fatal(reason));
         }
         if let Some(leader) = self.cannot_lead() {
-            return answer_all(batch, &ProposeError::NoLeader { leader });
+            return fail_all(batch, &ProposeError::NoLeader { leader });
         }
         let commands: Vec<Blob> = batch.iter().flat_map(|p| p.commands.iter().cloned()).collect();
         let mut stop = self.stop.clone();
         let written = tokio::select! {
             biased;
-            written = self.tuning.patiently(self.raft.client_write(Batch(Arc::new(commands)))) => written,
-            _ = stop.wait_for(|s| *s) => return answer_all(batch, &ProposeError::Stopped),
-            // openraft 0.9.25 drops no proposal when the task of the state machine dies; it would wait out the patience.
-            reason = self.fatal.wait() => return answer_all(batch, &ProposeError::Fatal(reason)),
+            written = self.tuning.with_timeout(self.raft.client_write(Batch(Arc::new(commands)))) => written,
+            _ = stop.wait_for(|s| *s) => return fail_all(batch, &ProposeError::Stopped),
+            // openraft 0.9.25 does not fail proposals when the state machine task dies, so this one would wait until
+            // its timeout.
+            reason = self.fatal.wait() => return fail_all(batch, &ProposeError::Fatal(reason)),
         };
         let response = match written {
-            None => return answer_all(batch, &ProposeError::Timeout),
-            Some(Err(e)) => return answer_all(batch, &self.explain(e)),
+            None => return fail_all(batch, &ProposeError::Timeout),
+            Some(Err(e)) => return fail_all(batch, &self.map_write_error(e)),
             Some(Ok(response)) => response,
         };
-        let answers = response.data.0.and_then(|any| any.downcast::<Vec<M::Answer>>().ok());
+        let answers = response.data.0.and_then(|any| any.downcast::<Vec<M::Response>>().ok());
         let expected: usize = batch.iter().map(|p| p.commands.len()).sum();
         match answers {
             Some(answers) if answers.len() == expected => fan_out(response.log_id.index, batch, *answers),
-            // The state machine answers every command of every batch it applies; anything else is a bug that would hand
-            // one client another's answer.
+            // The state machine returns one response per command. Anything else is a bug that would give one client
+            // another's response.
             _ => {
                 let reason = format!("log entry {} of {expected} commands came back with other answers", response.log_id.index);
                 self.fatal.raise(reason.clone());
-                answer_all(batch, &ProposeError::Fatal(reason));
+                fail_all(batch, &ProposeError::Fatal(reason));
             }
         }
     }
 
-    /// `Some(leader)` when a proposal would be in vain. openraft 0.9 has no check-quorum: a leader cut off from its peers
-    /// goes on believing in itself, and every proposal would wait out its patience.
+    /// Returns `Some(leader)` if a proposal cannot succeed here. openraft 0.9 has no check-quorum: a partitioned leader
+    /// still considers itself the leader, so every proposal would wait until its timeout.
     fn cannot_lead(&self) -> Option<Option<u64>> {
         let metrics = self.raft.metrics();
         let m = metrics.borrow();
@@ -142,10 +143,10 @@ impl<M: Machine> Batcher<M> {
         (silent && !alone).then_some(None)
     }
 
-    fn explain(&self, e: RaftError<u64, ClientWriteError<u64, openraft::BasicNode>>) -> ProposeError {
+    fn map_write_error(&self, e: RaftError<u64, ClientWriteError<u64, openraft::BasicNode>>) -> ProposeError {
         match e {
-            // openraft says so before it appends, and also when a new leader has cut the entry off this log; then another
-            // server may still hold it and win the next election.
+            // openraft returns this both before appending and after a new leader has truncated the entry from this log.
+            // In the second case, another server may still hold the entry and win the next election.
             RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => ProposeError::Unknown,
             RaftError::APIError(ClientWriteError::ChangeMembershipError(e)) => ProposeError::Fatal(e.to_string()),
             RaftError::Fatal(RaftFatal::Stopped) => match self.fatal.get() {
@@ -173,12 +174,12 @@ fn fan_out<A>(index: u64, batch: Vec<Proposal<A>>, answers: Vec<A>) {
     let mut answers = answers.into_iter();
     for proposal in batch {
         let own: Vec<A> = answers.by_ref().take(proposal.commands.len()).collect();
-        // A proposer that went away does not need its answers.
+        // The proposer may have gone away.
         let _ = proposal.reply.send(Ok((index, own)));
     }
 }
 
-pub(crate) fn answer_all<A>(batch: Vec<Proposal<A>>, error: &ProposeError) {
+pub(crate) fn fail_all<A>(batch: Vec<Proposal<A>>, error: &ProposeError) {
     for proposal in batch {
         let _ = proposal.reply.send(Err(error.clone()));
     }
@@ -196,8 +197,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the sizes, every proposal ends up whole in exactly one entry, in order, within the bounds, and gets
-        /// exactly its own answers.
+        /// For any sizes, each proposal lands whole in exactly one entry, in order and within the limits, and receives
+        /// exactly its own responses.
         #[test]
         fn batches_keep_order_and_bounds(sizes in proptest::collection::vec((1usize..300, 0usize..4000), 1..40)) {
             let (proposals, mut replies): (VecDeque<_>, Vec<_>) = sizes.iter().map(|&(n, size)| proposal(n, size)).unzip();

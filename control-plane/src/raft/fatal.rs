@@ -1,8 +1,8 @@
-//! The one signal that says: this server must stop.
+//! The fatal signal, which means that this server must stop.
 //!
-//! After a failed sync, a damaged record or an undecodable command nothing this process believes about its disk or its
-//! state can be trusted, and carrying on would fork history. Whoever notices raises the signal; everything refuses from
-//! then on, and the owner of the process exits so that the service manager starts a fresh one.
+//! After a failed sync, a damaged record or an undecodable command, the process cannot trust its view of the disk or
+//! the state, and continuing would fork history. Whichever component notices raises the signal. Every later operation
+//! fails, and the process exits so that the service manager starts a new one.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -10,16 +10,16 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
 
-/// A cheap handle on the signal; the first reason raised is kept.
+/// A cheaply cloned handle to the signal. Only the first reason is kept.
 #[derive(Clone, Debug)]
-pub(crate) struct Fatal(Arc<watch::Sender<Option<String>>>);
+pub(crate) struct FatalSignal(Arc<watch::Sender<Option<String>>>);
 
-impl Fatal {
+impl FatalSignal {
     pub(crate) fn new() -> Self {
         Self(Arc::new(watch::Sender::new(None)))
     }
 
-    /// Raises the signal; logs the first reason as an error, since it needs a human.
+    /// Raises the signal. The first reason is logged as an error, because it needs an operator.
     pub(crate) fn raise(&self, reason: impl Into<String>) {
         let reason = reason.into();
         self.0.send_if_modified(|held| {
@@ -36,7 +36,7 @@ impl Fatal {
         self.0.borrow().clone()
     }
 
-    /// Runs a task that cannot begin again. If it panics, this server must stop.
+    /// Runs a task that cannot be restarted, and raises the signal if it panics.
     pub(crate) async fn guard(self, name: &'static str, task: impl Future<Output = ()>) {
         if AssertUnwindSafe(Box::pin(task)).catch_unwind().await.is_err() {
             self.raise(format!("its {name} panicked"));
@@ -60,8 +60,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_panic_of_what_cannot_begin_again_stops_the_server() {
-        let fatal = Fatal::new();
+    async fn panic_in_a_guarded_task_raises_the_signal() {
+        let fatal = FatalSignal::new();
         fatal.clone().guard("batcher", async {}).await;
         assert_eq!(fatal.get(), None);
         fatal.clone().guard("batcher", async { panic!("on purpose") }).await;

@@ -1,4 +1,4 @@
-//! A directory into a bundle. Blocking.
+//! Packs a directory into a bundle. All functions block.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -12,74 +12,76 @@ use sha2::Digest as _;
 
 use super::tar::{self, Entry, Kind};
 use super::unpack::content_max;
-use super::{PackError, RATIO_MAX, stays_inside};
+use super::{PackError, RATIO_MAX, link_stays_inside};
 
-/// Files that say what of a source is left out, beside `.gitignore`. What they say goes before that.
+/// Name of the ignore file for source bundles. It applies in addition to `.gitignore` and takes precedence.
 pub const IGNORE_FILE: &str = ".optimusignore";
-/// Stays behind too: a release holds it as it was written. So another limit in it is no other source, and restarts nothing.
+/// The project file is excluded, because the release stores it separately. Changing a limit in it therefore does not
+/// change the source digest or restart anything.
 const PROJECT_FILE: &str = "optimus.toml";
-/// Directories that are never a source: the history, and what Python writes beside its files.
-const NEVER: [&str; 5] = [".git", ".hg", ".svn", "__pycache__", ".optimus"];
-/// What a Python environment holds at its top. Such a directory only works where it was made.
-const PYTHON_ENVIRONMENT: &str = "pyvenv.cfg";
-/// How strongly bundles are compressed. Part of the format: another level gives other digests.
-const LEVEL: i32 = 3;
-/// Named when there is too much.
-const LARGEST_NAMED: usize = 3;
+/// Directories that are always excluded from a source bundle, such as version control history and Python's bytecode
+/// cache.
+const EXCLUDED_DIRS: [&str; 5] = [".git", ".hg", ".svn", "__pycache__", ".optimus"];
+/// Marks the root of a Python virtual environment. These are excluded because they only work where they were created.
+const PYTHON_VENV_MARKER: &str = "pyvenv.cfg";
+/// The zstd level. It is part of the format, because a different level produces different digests.
+const COMPRESSION_LEVEL: i32 = 3;
+/// Number of largest entries to list in a size limit error.
+const LARGEST_LISTED: usize = 3;
 
-/// What of a directory is packed.
+/// Selects the files of a directory to pack.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Selection {
-    /// A source: without what `.gitignore` and [`IGNORE_FILE`] name. Links must stay inside.
+pub enum FileSelection {
+    /// Source code, excluding paths matched by `.gitignore` and [`IGNORE_FILE`]. Links must point inside the directory.
     Source,
-    /// All but these paths.
+    /// Build output, excluding the paths in `leave_out`.
     Built { leave_out: Vec<String>, owner: u32 },
 }
 
 #[derive(Debug, Clone)]
 pub struct PackOptions {
-    pub selection: Selection,
+    pub selection: FileSelection,
     pub bytes_max: Bytes,
     pub files_max: usize,
 }
 
 impl PackOptions {
     pub fn source() -> Self {
-        PackOptions { selection: Selection::Source, bytes_max: SOURCE_MAX, files_max: SOURCE_FILES_MAX }
+        PackOptions { selection: FileSelection::Source, bytes_max: SOURCE_MAX, files_max: SOURCE_FILES_MAX }
     }
-    /// What a build run by the user `owner` left. A file of somebody else in it is refused: it can only be a link to
-    /// one that the build may not read.
+    /// Options for the output of a build that ran as user `owner`. A file owned by another user is rejected, because it
+    /// can only be a hard link to a file that the build may not read.
     pub fn built(leave_out: Vec<String>, owner: u32) -> Self {
-        PackOptions { selection: Selection::Built { leave_out, owner }, bytes_max: BUILT_MAX, files_max: BUILT_FILES_MAX }
+        PackOptions { selection: FileSelection::Built { leave_out, owner }, bytes_max: BUILT_MAX, files_max: BUILT_FILES_MAX }
     }
 }
 
-/// What was packed.
+/// Summary of a packed bundle.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Packed {
+pub struct PackedBundle {
     pub digest: Digest,
-    /// Of the bundle.
+    /// Compressed size of the bundle.
     pub size: Bytes,
     pub files: usize,
-    /// Of all files in it.
+    /// Total uncompressed size of the files.
     pub content: Bytes,
 }
 
-struct Found {
+struct ListedEntry {
     path: String,
     at: PathBuf,
     kind: Kind,
     target: String,
 }
 
-/// Packs `dir` into `out`, which is written from its beginning.
-pub fn pack(dir: &Path, out: &mut File, options: &PackOptions) -> Result<Packed, PackError> {
-    let found = list(dir, options)?;
+/// Packs `dir` into `out`, writing from the start of the file.
+pub fn pack(dir: &Path, out: &mut File, options: &PackOptions) -> Result<PackedBundle, PackError> {
+    let found = list_entries(dir, options)?;
     let content = check_size(&found, options)?;
-    let hashed = Hashed { out, hash: sha2::Sha256::new(), size: 0 };
-    let mut packer = zstd::Encoder::new(hashed, LEVEL).map_err(PackError::Write)?;
+    let hashed = HashingWriter { out, hash: sha2::Sha256::new(), size: 0 };
+    let mut packer = zstd::Encoder::new(hashed, COMPRESSION_LEVEL).map_err(PackError::Write)?;
     packer.include_checksum(true).map_err(PackError::Write)?;
-    for Found { path, at, kind, target } in &found {
+    for ListedEntry { path, at, kind, target } in &found {
         let entry = Entry { path: path.clone(), target: target.clone(), kind: *kind };
         tar::write_header(&mut packer, &entry).map_err(PackError::Write)?;
         if let Kind::File { size, .. } = *kind {
@@ -88,27 +90,27 @@ pub fn pack(dir: &Path, out: &mut File, options: &PackOptions) -> Result<Packed,
         }
     }
     tar::finish(&mut packer).map_err(PackError::Write)?;
-    let Hashed { out, hash, size } = packer.finish().map_err(PackError::Write)?;
+    let HashingWriter { out, hash, size } = packer.finish().map_err(PackError::Write)?;
     out.flush().map_err(PackError::Write)?;
     if size > ARTIFACT_MAX.0 {
         let what = format!("the packed directory takes {}", Bytes(size).human());
         return Err(PackError::TooLarge { what, most: ARTIFACT_MAX.human(), largest: vec!["compressed, all of it together".into()] });
     }
-    // Nobody would unpack it: it looks like a bomb.
+    // Unpacking would reject this bundle as a decompression bomb.
     if content.0 > content_max(size) {
         let what = format!("the files take {}, {} times what is packed of them", content.human(), content.0 / size.max(1));
-        return Err(PackError::TooLarge { what, most: format!("{RATIO_MAX} times"), largest: largest(&found) });
+        return Err(PackError::TooLarge { what, most: format!("{RATIO_MAX} times"), largest: largest_files(&found) });
     }
-    Ok(Packed { digest: Digest(hash.finalize().into()), size: Bytes(size), files: found.len(), content })
+    Ok(PackedBundle { digest: Digest(hash.finalize().into()), size: Bytes(size), files: found.len(), content })
 }
 
-/// What is to be packed, sorted, each after the directory it is in.
-fn list(dir: &Path, options: &PackOptions) -> Result<Vec<Found>, PackError> {
+/// Lists the entries to pack, sorted so that each directory precedes its contents.
+fn list_entries(dir: &Path, options: &PackOptions) -> Result<Vec<ListedEntry>, PackError> {
     let mut walk = WalkBuilder::new(dir);
     walk.standard_filters(false).follow_links(false);
     let root = dir.to_owned();
     match &options.selection {
-        Selection::Source => {
+        FileSelection::Source => {
             walk.git_ignore(true).git_exclude(true).require_git(false).parents(true).add_custom_ignore_filename(IGNORE_FILE);
             walk.filter_entry(|entry| {
                 let is_dir = entry.file_type().is_some_and(|kind| kind.is_dir());
@@ -116,10 +118,10 @@ fn list(dir: &Path, options: &PackOptions) -> Result<Vec<Found>, PackError> {
                 if !is_dir {
                     return entry.depth() != 1 || name != PROJECT_FILE;
                 }
-                entry.depth() == 0 || !(NEVER.contains(&name) || entry.path().join(PYTHON_ENVIRONMENT).exists())
+                entry.depth() == 0 || !(EXCLUDED_DIRS.contains(&name) || entry.path().join(PYTHON_VENV_MARKER).exists())
             });
         }
-        Selection::Built { leave_out, .. } => {
+        FileSelection::Built { leave_out, .. } => {
             let leave_out: Vec<PathBuf> = leave_out.iter().map(|path| root.join(path)).collect();
             walk.filter_entry(move |entry| !leave_out.iter().any(|path| path == entry.path()));
         }
@@ -134,7 +136,7 @@ fn list(dir: &Path, options: &PackOptions) -> Result<Vec<Found>, PackError> {
         let read = |source| PackError::Read { path: at.clone(), source };
         let path = at.strip_prefix(dir).unwrap_or(&at).to_str().ok_or_else(|| PackError::Name(at.clone()))?.to_owned();
         let meta = fs::symlink_metadata(&at).map_err(read)?;
-        if let Selection::Built { owner, .. } = &options.selection
+        if let FileSelection::Built { owner, .. } = &options.selection
             && meta.uid() != *owner
         {
             return Err(PackError::Foreign(at));
@@ -147,12 +149,12 @@ fn list(dir: &Path, options: &PackOptions) -> Result<Vec<Found>, PackError> {
         } else if kind.is_symlink() {
             let target = fs::read_link(&at).map_err(read)?;
             let target = target.to_str().ok_or_else(|| PackError::Name(at.clone()))?.to_owned();
-            if options.selection == Selection::Source && !stays_inside(&path, &target) {
+            if options.selection == FileSelection::Source && !link_stays_inside(&path, &target) {
                 return Err(PackError::LinkOut { path, target });
             }
             (Kind::Link, target)
-        } else if matches!(options.selection, Selection::Built { .. }) {
-            continue; // a socket or pipe that a step left has no use without its process
+        } else if matches!(options.selection, FileSelection::Built { .. }) {
+            continue; // a leftover socket or pipe is useless without its process
         } else {
             let what = if kind.is_socket() {
                 "a socket"
@@ -163,29 +165,29 @@ fn list(dir: &Path, options: &PackOptions) -> Result<Vec<Found>, PackError> {
             };
             return Err(PackError::Special { path, what });
         };
-        found.push(Found { path, at, kind, target });
+        found.push(ListedEntry { path, at, kind, target });
     }
     found.sort_unstable_by(|a, b| a.path.cmp(&b.path));
     Ok(found)
 }
 
-fn sizes(found: &[Found]) -> impl Iterator<Item = (u64, &str)> {
+fn file_sizes(found: &[ListedEntry]) -> impl Iterator<Item = (u64, &str)> {
     found.iter().filter_map(|entry| if let Kind::File { size, .. } = entry.kind { Some((size, entry.path.as_str())) } else { None })
 }
 
-/// The largest files, for people.
-fn largest(found: &[Found]) -> Vec<String> {
-    let mut sizes: Vec<(u64, &str)> = sizes(found).collect();
+/// Formats the largest files for an error message.
+fn largest_files(found: &[ListedEntry]) -> Vec<String> {
+    let mut sizes: Vec<(u64, &str)> = file_sizes(found).collect();
     sizes.sort_unstable_by(|a, b| b.cmp(a));
-    sizes.iter().take(LARGEST_NAMED).map(|(size, path)| format!("{path} ({})", Bytes(*size).human())).collect()
+    sizes.iter().take(LARGEST_LISTED).map(|(size, path)| format!("{path} ({})", Bytes(*size).human())).collect()
 }
 
-/// The size of all files; too much is refused with the names of the largest.
-fn check_size(found: &[Found], options: &PackOptions) -> Result<Bytes, PackError> {
-    let total = Bytes(sizes(found).map(|(size, _)| size).sum());
+/// Returns the total size of all files, or an error that lists the largest entries if a limit is exceeded.
+fn check_size(found: &[ListedEntry], options: &PackOptions) -> Result<Bytes, PackError> {
+    let total = Bytes(file_sizes(found).map(|(size, _)| size).sum());
     if total > options.bytes_max {
         let what = format!("the files take {}", total.human());
-        return Err(PackError::TooLarge { what, most: options.bytes_max.human(), largest: largest(found) });
+        return Err(PackError::TooLarge { what, most: options.bytes_max.human(), largest: largest_files(found) });
     }
     if found.len() > options.files_max {
         let mut counts = std::collections::BTreeMap::<&str, usize>::new();
@@ -194,7 +196,7 @@ fn check_size(found: &[Found], options: &PackOptions) -> Result<Bytes, PackError
         }
         let mut counts: Vec<(usize, &str)> = counts.into_iter().map(|(path, count)| (count, path)).collect();
         counts.sort_unstable_by(|a, b| b.cmp(a));
-        let largest = counts.iter().take(LARGEST_NAMED).map(|(count, path)| format!("{path} ({count} files)")).collect();
+        let largest = counts.iter().take(LARGEST_LISTED).map(|(count, path)| format!("{path} ({count} files)")).collect();
         return Err(PackError::TooLarge { what: format!("there are {} files", found.len()), most: options.files_max.to_string(), largest });
     }
     Ok(total)
@@ -202,7 +204,7 @@ fn check_size(found: &[Found], options: &PackOptions) -> Result<Bytes, PackError
 
 fn copy(path: &Path, size: u64, out: &mut impl Write) -> Result<(), PackError> {
     let read = |source| PackError::Read { path: path.to_owned(), source };
-    // What is a link now was none when it was looked at.
+    // The file may have been replaced by a link since it was listed.
     let opened = fs::OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path);
     let mut file = opened.map_err(read)?.take(size);
     let mut buffer = vec![0; 128 << 10];
@@ -221,13 +223,13 @@ fn copy(path: &Path, size: u64, out: &mut impl Write) -> Result<(), PackError> {
     Ok(())
 }
 
-struct Hashed<'a> {
+struct HashingWriter<'a> {
     out: &'a mut File,
     hash: sha2::Sha256,
     size: u64,
 }
 
-impl Write for Hashed<'_> {
+impl Write for HashingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let n = self.out.write(bytes)?;
         self.hash.update(&bytes[..n]);

@@ -1,9 +1,9 @@
-//! The little of tar that is needed: ustar headers, and pax records for paths that do not fit them.
+//! Minimal tar reader and writer: ustar headers, plus pax records for long paths.
 
 use std::io::{self, Read, Write};
 
 pub const BLOCK: usize = 512;
-/// Longest path of an entry, and longest target of a link.
+/// Maximum length of an entry's path or a link's target.
 pub const PATH_MAX: usize = 4096;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,23 +13,23 @@ pub enum Kind {
     Link,
 }
 
-/// One entry: what `tar -tv` shows, without what differs between hosts.
+/// A tar entry, without host-specific metadata such as owner and timestamps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     pub path: String,
-    /// Of a link.
+    /// The link target. Empty for files and directories.
     pub target: String,
     pub kind: Kind,
 }
 
-/// Writes the headers of an entry; the content of a file follows, then [`pad`].
+/// Writes the headers of an entry. For a file, the caller then writes the content and calls [`pad`].
 pub fn write_header(out: &mut impl Write, entry: &Entry) -> io::Result<()> {
     let mut records = String::new();
     if entry.path.len() > 100 {
-        record(&mut records, "path", &entry.path);
+        append_pax_record(&mut records, "path", &entry.path);
     }
     if entry.target.len() > 100 {
-        record(&mut records, "linkpath", &entry.target);
+        append_pax_record(&mut records, "linkpath", &entry.target);
     }
     if !records.is_empty() {
         out.write_all(&header("pax", "", b'x', 0o644, records.len() as u64))?;
@@ -44,8 +44,8 @@ pub fn write_header(out: &mut impl Write, entry: &Entry) -> io::Result<()> {
     out.write_all(&header(&entry.path, &entry.target, flag, mode, size))
 }
 
-/// `LENGTH KEY=VALUE\n`, where the length counts itself.
-fn record(records: &mut String, key: &str, value: &str) {
+/// Appends a pax record, `LENGTH KEY=VALUE\n`. The length includes its own digits.
+fn append_pax_record(records: &mut String, key: &str, value: &str) {
     let rest = key.len() + value.len() + 3;
     let mut length = rest + 1;
     while length != rest + length.to_string().len() {
@@ -74,13 +74,13 @@ fn header(path: &str, target: &str, flag: u8, mode: u32, size: u64) -> [u8; BLOC
     block
 }
 
-/// With its own field taken as blanks.
+/// Computes the header checksum, treating the checksum field as spaces.
 fn checksum(block: &[u8; BLOCK]) -> u32 {
     let field = 148..156;
     block.iter().enumerate().map(|(at, byte)| if field.contains(&at) { 32 } else { u32::from(*byte) }).sum()
 }
 
-/// Fills the last block of what is `size` long.
+/// Pads content of length `size` to a block boundary.
 pub fn pad(out: &mut impl Write, size: u64) -> io::Result<()> {
     out.write_all(&[0; BLOCK][..padding(size)])
 }
@@ -89,7 +89,7 @@ fn padding(size: u64) -> usize {
     (BLOCK - (size % BLOCK as u64) as usize) % BLOCK
 }
 
-/// The end of an archive.
+/// Writes the end-of-archive marker.
 pub fn finish(out: &mut impl Write) -> io::Result<()> {
     out.write_all(&[0; 2 * BLOCK])
 }
@@ -98,31 +98,32 @@ fn malformed(what: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.into())
 }
 
-/// The next entry; none at the end. Whatever [`write_header`] does not write is refused, as
-/// [`io::ErrorKind::InvalidData`]. The content of a file must be read before the next call, with [`skip_padding`].
+/// Reads the next entry, or `None` at the end of the archive. Anything that [`write_header`] would not produce fails
+/// with [`io::ErrorKind::InvalidData`]. Before the next call, the caller must read a file's content and call
+/// [`skip_padding`].
 pub fn read_header(from: &mut impl Read) -> io::Result<Option<Entry>> {
     let (mut path, mut target) = (None, None);
     loop {
         let mut block = [0u8; BLOCK];
-        from.read_exact(&mut block).map_err(|e| cut_off(e, "the archive ends without an end"))?;
+        from.read_exact(&mut block).map_err(|e| eof_as_malformed(e, "the archive ends without an end"))?;
         if block == [0; BLOCK] {
             let mut rest = Vec::new();
             from.take(2 * BLOCK as u64).read_to_end(&mut rest)?;
             return if path.is_none() && rest == [0; BLOCK] { Ok(None) } else { Err(malformed("something follows its end")) };
         }
-        if octal(&block[148..154])? != u64::from(checksum(&block)) || &block[257..262] != b"ustar" {
+        if parse_octal(&block[148..154])? != u64::from(checksum(&block)) || &block[257..262] != b"ustar" {
             return Err(malformed("the header of an entry is damaged"));
         }
-        let (size, mode) = (octal(&block[124..135])?, octal(&block[100..107])?);
+        let (size, mode) = (parse_octal(&block[124..135])?, parse_octal(&block[100..107])?);
         let kind = match block[156] {
             b'x' if path.is_none() && target.is_none() => {
                 if size > 3 * PATH_MAX as u64 {
                     return Err(malformed("the path of an entry is too long"));
                 }
                 let mut records = vec![0; size as usize];
-                from.read_exact(&mut records).map_err(|e| cut_off(e, "cut off in a path"))?;
+                from.read_exact(&mut records).map_err(|e| eof_as_malformed(e, "cut off in a path"))?;
                 skip_padding(from, size)?;
-                (path, target) = read_records(&records)?;
+                (path, target) = parse_pax_records(&records)?;
                 continue;
             }
             b'0' if matches!(mode, 0o644 | 0o755) => Kind::File { size, executable: mode == 0o755 },
@@ -131,22 +132,22 @@ pub fn read_header(from: &mut impl Read) -> io::Result<Option<Entry>> {
             b'0' => return Err(malformed(format!("a file has the mode {mode:o}: only 644 and 755 are possible"))),
             other => return Err(malformed(format!("an entry is no file, directory or link (type {:?})", char::from(other)))),
         };
-        let path = path.map_or_else(|| text(&block[..100]), Ok)?;
-        let target = target.map_or_else(|| text(&block[157..257]), Ok)?;
+        let path = path.map_or_else(|| parse_text_field(&block[..100]), Ok)?;
+        let target = target.map_or_else(|| parse_text_field(&block[157..257]), Ok)?;
         return Ok(Some(Entry { path, target, kind }));
     }
 }
 
 pub fn skip_padding(from: &mut impl Read, size: u64) -> io::Result<()> {
     let mut rest = [0u8; BLOCK];
-    from.read_exact(&mut rest[..padding(size)]).map_err(|e| cut_off(e, "cut off after a file"))
+    from.read_exact(&mut rest[..padding(size)]).map_err(|e| eof_as_malformed(e, "cut off after a file"))
 }
 
-fn cut_off(error: io::Error, what: &str) -> io::Error {
+fn eof_as_malformed(error: io::Error, what: &str) -> io::Error {
     if error.kind() == io::ErrorKind::UnexpectedEof { malformed(what) } else { error }
 }
 
-fn read_records(bytes: &[u8]) -> io::Result<(Option<String>, Option<String>)> {
+fn parse_pax_records(bytes: &[u8]) -> io::Result<(Option<String>, Option<String>)> {
     let (mut path, mut target) = (None, None);
     let mut rest = std::str::from_utf8(bytes).map_err(|_| malformed("a path is no UTF-8 text"))?;
     while !rest.is_empty() {
@@ -169,13 +170,13 @@ fn read_records(bytes: &[u8]) -> io::Result<(Option<String>, Option<String>)> {
     Ok((path, target))
 }
 
-fn octal(field: &[u8]) -> io::Result<u64> {
+fn parse_octal(field: &[u8]) -> io::Result<u64> {
     let digits = field.iter().all(|c| matches!(c, b'0'..=b'7'));
     let text = std::str::from_utf8(field).ok().filter(|_| digits);
     text.and_then(|t| u64::from_str_radix(t, 8).ok()).ok_or_else(|| malformed("a number of a header is written wrongly"))
 }
 
-fn text(field: &[u8]) -> io::Result<String> {
+fn parse_text_field(field: &[u8]) -> io::Result<String> {
     let end = field.iter().position(|byte| *byte == 0).unwrap_or(field.len());
     let text = std::str::from_utf8(&field[..end]).map_err(|_| malformed("a path is no UTF-8 text"))?;
     Ok(text.to_owned())

@@ -1,3 +1,5 @@
+//! Tests for packing and unpacking bundles, including malicious and damaged ones.
+
 #![allow(clippy::unwrap_used)]
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -10,17 +12,17 @@ use proptest::prelude::*;
 use super::tar::{Entry, Kind, finish, pad, write_header};
 use super::*;
 
-fn packed(dir: &Path, options: &PackOptions) -> Result<(Packed, File), PackError> {
+fn packed(dir: &Path, options: &PackOptions) -> Result<(PackedBundle, File), PackError> {
     let mut file = tempfile::tempfile().unwrap();
     let packed = pack(dir, &mut file, options)?;
     file.rewind().unwrap();
-    let (digest, size) = digest_of(&file).unwrap();
+    let (digest, size) = compute_digest(&file).unwrap();
     assert_eq!((digest, size), (packed.digest, packed.size));
     file.rewind().unwrap();
     Ok((packed, file))
 }
 
-/// Path, and what is there: `d`, `-> target`, `x content` or `f content`.
+/// Describes each path under `dir` as `d`, `-> target`, `x content` or `f content`.
 fn tree(dir: &Path) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     let mut open = vec![dir.to_owned()];
@@ -49,7 +51,7 @@ fn write(dir: &Path, path: &str, text: &str) {
 }
 
 #[test]
-fn a_source_is_packed_without_what_is_ignored_and_comes_out_as_it_was() {
+fn source_round_trips_without_ignored_files() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (dir.path().join("from"), dir.path().join("to"));
     for (path, text) in [
@@ -95,13 +97,13 @@ fn a_source_is_packed_without_what_is_ignored_and_comes_out_as_it_was() {
     assert_eq!(shown, expected);
     assert_eq!(fs::metadata(to.join("run")).unwrap().mode() & 0o7777, 0o755, "no rights but the plain ones");
 
-    // The same content elsewhere and at another time has the same name.
+    // The same content has the same digest, regardless of location and time.
     let (again, _) = packed(&to, &PackOptions::source()).unwrap();
     assert_eq!(again.digest, first.digest);
 }
 
 #[test]
-fn one_text_is_changed_on_the_way_and_nothing_else() {
+fn write_tar_with_edit_changes_only_the_named_file() {
     let dir = tempfile::tempdir().unwrap();
     let from = dir.path().join("from");
     for (path, text) in [("Dockerfile", "FROM a"), ("sub/Dockerfile", "FROM a"), ("z", &*"z".repeat(513))] {
@@ -110,7 +112,7 @@ fn one_text_is_changed_on_the_way_and_nothing_else() {
     symlink("z", from.join("link")).unwrap();
     let (_, file) = packed(&from, &PackOptions::source()).unwrap();
     let mut tar = Vec::new();
-    write_changed(&file, &mut tar, "Dockerfile", |text| text.replace('a', &"b".repeat(600))).unwrap();
+    write_tar_with_edit(&file, &mut tar, "Dockerfile", |text| text.replace('a', &"b".repeat(600))).unwrap();
     let bundle = dir.path().join("changed");
     fs::write(&bundle, zstd::encode_all(&tar[..], 1).unwrap()).unwrap();
     let to = dir.path().join("to");
@@ -121,7 +123,7 @@ fn one_text_is_changed_on_the_way_and_nothing_else() {
 }
 
 #[test]
-fn what_cannot_be_packed_is_named() {
+fn pack_errors_name_the_offending_files() {
     let dir = tempfile::tempdir().unwrap();
     let from = dir.path().join("from");
     write(&from, "a", "x");
@@ -143,7 +145,7 @@ fn what_cannot_be_packed_is_named() {
     let sparse = |size: u64| File::create(from.join("zeros")).unwrap().set_len(size).unwrap();
     sparse(2 << 30);
     assert!(refused(&PackOptions::source()).contains("the largest: zeros (2 GiB)"), "{}", refused(&PackOptions::source()));
-    // Small enough, but nobody would unpack it.
+    // Within the size limit, but above the compression ratio limit.
     sparse(65 << 20);
     let said = refused(&PackOptions::source());
     assert!(said.contains("times what is packed of them, more than the 100 times possible; the largest: zeros (65 MiB)"), "{said}");
@@ -155,7 +157,7 @@ fn what_cannot_be_packed_is_named() {
 }
 
 #[test]
-fn what_a_build_leaves_may_link_to_the_programs_of_its_node() {
+fn build_output_may_link_outside_the_bundle() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (dir.path().join("from"), dir.path().join("to"));
     write(&from, "keep", "1");
@@ -181,7 +183,7 @@ fn folder(path: &str) -> Entry {
     Entry { path: path.into(), target: String::new(), kind: Kind::Directory }
 }
 
-/// A bundle of these entries; files are full of zeros.
+/// Builds a bundle with these entries. Files contain zeros.
 fn bundle(entries: &[Entry]) -> File {
     let file = tempfile::tempfile().unwrap();
     let mut out = zstd::Encoder::new(file, 1).unwrap();
@@ -199,7 +201,7 @@ fn bundle(entries: &[Entry]) -> File {
 }
 
 #[test]
-fn a_bundle_of_an_enemy_touches_nothing_outside_and_leaves_nothing() {
+fn malicious_bundle_writes_nothing_outside_and_is_cleaned_up() {
     let dir = tempfile::tempdir().unwrap();
     let (outside, to) = (dir.path().join("outside"), dir.path().join("to"));
     fs::create_dir(&outside).unwrap();
@@ -226,7 +228,7 @@ fn a_bundle_of_an_enemy_touches_nothing_outside_and_leaves_nothing() {
         assert!(!to.exists());
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
     }
-    // Also where links may lead anywhere, nothing is written through one.
+    // Even when links may point anywhere, nothing is written through one.
     let through = [link("a", out), file("a/x", 1)];
     assert!(unpack(&bundle(&through), &to, UnpackLimits::BUILT).is_err());
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
@@ -238,9 +240,9 @@ fn a_bundle_of_an_enemy_touches_nothing_outside_and_leaves_nothing() {
 }
 
 #[test]
-fn other_kinds_of_entries_and_rights_are_refused() {
+fn special_entry_types_and_modes_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    // A device, a hard link, and a file that runs as its owner: ours never hold them, so headers are changed by hand.
+    // Our writer never produces devices, hard links or setuid files, so patch the headers directly.
     for (at, bytes) in [(156, b"3".as_slice()), (156, b"1"), (156, b"L"), (100, b"0004755")] {
         let mut tar = Vec::new();
         write_header(&mut tar, &file("x", 0)).unwrap();
@@ -266,12 +268,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn what_is_packed_comes_out_again(files in some_tree()) {
+    fn packed_tree_round_trips(files in some_tree()) {
         let dir = tempfile::tempdir().unwrap();
         let (from, to) = (dir.path().join("from"), dir.path().join("to"));
         fs::create_dir(&from).unwrap();
         for (path, text) in &files {
-            // A path may be below one that is a file: then it is left out.
+            // A path under an existing file cannot be created and is skipped.
             let at = from.join(path);
             let _ = match text {
                 Some(text) => fs::create_dir_all(at.parent().unwrap()).and_then(|()| fs::write(&at, text)),
@@ -297,7 +299,7 @@ proptest! {
             }
         }
         finish(&mut tar).unwrap();
-        // Most of it is padding: change what means something.
+        // Most of the archive is padding, so corrupt a meaningful byte.
         let block = (at / 100) * 512;
         tar[block + (at % 100) * 3] = with;
         tar.truncate(tar.len() - cut.min(tar.len()));

@@ -1,4 +1,4 @@
-//! The authorities whose signatures count. Several at once, so that a CA can be replaced with an overlap.
+//! The set of trusted CAs. Several can be trusted at once, so that the old and new CA overlap during a rotation.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -7,33 +7,33 @@ use rustls_pki_types::CertificateDer;
 
 use super::TlsError;
 
-/// Most authorities trusted at once: the one before, the present one, the next, and one to spare.
+/// Maximum number of trusted CAs: the previous, current and next one, plus one spare.
 pub const ROOTS_MAX: usize = 4;
 
-/// Certificates of the cluster's CA. Shared by all who verify; a change holds from the next handshake on.
+/// The cluster's CA certificates, shared by all verifiers. A change takes effect at the next handshake.
 #[derive(Debug)]
-pub struct Roots(RwLock<Arc<RootCertStore>>);
+pub struct TrustRoots(RwLock<Arc<RootCertStore>>);
 
-impl Roots {
-    /// From certificates in DER, at least one.
+impl TrustRoots {
+    /// Creates the set from one or more DER certificates.
     pub fn new<T: AsRef<[u8]>>(certificates: &[T]) -> Result<Arc<Self>, TlsError> {
-        Ok(Arc::new(Roots(RwLock::new(store(certificates)?))))
+        Ok(Arc::new(TrustRoots(RwLock::new(build_store(certificates)?))))
     }
 
-    /// Trusts exactly these from now on. After an error the old ones stay.
+    /// Replaces the trusted CAs. On error, the set is unchanged.
     pub fn replace<T: AsRef<[u8]>>(&self, certificates: &[T]) -> Result<(), TlsError> {
-        let fresh = store(certificates)?;
+        let fresh = build_store(certificates)?;
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = fresh;
         Ok(())
     }
 
-    /// Those trusted at the moment.
+    /// Returns the currently trusted CAs.
     pub fn current(&self) -> Arc<RootCertStore> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-fn store<T: AsRef<[u8]>>(certificates: &[T]) -> Result<Arc<RootCertStore>, TlsError> {
+fn build_store<T: AsRef<[u8]>>(certificates: &[T]) -> Result<Arc<RootCertStore>, TlsError> {
     if certificates.is_empty() || certificates.len() > ROOTS_MAX {
         return Err(TlsError::Verifier(format!("{} CA certificates given, 1 to {ROOTS_MAX} can be trusted at once", certificates.len())));
     }
@@ -50,12 +50,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bad_set_of_authorities_changes_nothing() {
+    fn invalid_ca_set_leaves_roots_unchanged() {
         let certificate = |name: &str| {
             let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             rcgen::CertificateParams::new(vec![name.to_owned()]).unwrap().self_signed(&key).unwrap().der().to_vec()
         };
-        let roots = Roots::new(&[certificate("a"), certificate("b")]).unwrap();
+        let roots = TrustRoots::new(&[certificate("a"), certificate("b")]).unwrap();
         assert_eq!(roots.current().len(), 2);
         assert!(roots.replace::<Vec<u8>>(&[]).is_err());
         assert!(roots.replace(&[b"junk".to_vec()]).is_err());

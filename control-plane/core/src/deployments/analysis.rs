@@ -1,35 +1,39 @@
-//! Whether new copies do worse under traffic than those of the release before, told from chance by two tests.
+//! Canary analysis: two statistical tests compare the errors and latency of new replicas with those of the previous
+//! release.
 //!
-//! What routers count while a step bakes is in the deployment's row. Where no router counts, health and restarts decide alone.
+//! The counts that routers report during bake time are stored in the deployment's row. Without router counts, only
+//! health checks and restarts decide.
 
 use std::cmp::Ordering;
 
 use serde::{Deserialize, Serialize};
 
-/// Fewer requests than this on either side say nothing.
+/// Minimum number of requests on each side for a result.
 pub const REQUESTS_MIN: u64 = 100;
-/// How many standard deviations apart the sides must be: one chance in a thousand, one-sided, as it is asked often.
-pub const DEVIATIONS: f64 = 3.09;
-/// A difference smaller than this matters to nobody, however certain: in shares of all requests.
-pub const ERRORS_MATTER: f64 = 0.005;
-/// As [`ERRORS_MATTER`]: by how much the chance that a request to a new copy is the slower of two exceeds a half.
-pub const LATENCY_MATTERS: f64 = 0.1;
+/// Required distance between the sides in standard deviations: p = 0.001, one-sided, because the test is repeated
+/// often.
+pub const Z_THRESHOLD: f64 = 3.09;
+/// Minimum difference in error rate, as a fraction of all requests. A smaller one is ignored even if it is significant.
+pub const MIN_ERROR_RATE_EFFECT: f64 = 0.005;
+/// Like [`MIN_ERROR_RATE_EFFECT`] for latency: the margin above 0.5 for the probability that a request to a new replica
+/// is the slower of a pair.
+pub const MIN_LATENCY_EFFECT: f64 = 0.1;
 
-/// Most buckets of latencies that are kept.
+/// Maximum number of latency buckets stored.
 pub const LATENCY_BUCKETS: usize = 32;
 
-/// What was counted on one side since the step began.
+/// Request counts for one side since the step began.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
     pub requests: u64,
-    /// Of them, answered by a fault of the server or not at all.
+    /// Requests that ended in a server error or got no response.
     pub errors: u64,
-    /// Requests by latency: the same buckets on both sides, from quick to slow.
+    /// Latency histogram, from fast to slow. Both sides use the same buckets.
     pub latency: Vec<u64>,
 }
 
 impl Sample {
-    /// Counts on; what would overflow stays at the top.
+    /// Adds the counts of `more`, saturating on overflow.
     pub fn add(&mut self, more: &Sample) {
         self.requests = self.requests.saturating_add(more.requests);
         self.errors = self.errors.saturating_add(more.errors);
@@ -41,21 +45,21 @@ impl Sample {
     }
 }
 
-/// Both sides at the same time.
+/// Samples of the new and old replicas over the same period.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Traffic {
     pub new: Sample,
     pub old: Sample,
 }
 
-/// Unset: nothing speaks against the new copies. Otherwise what does, in a sentence.
-pub fn worse(traffic: &Traffic) -> Option<String> {
+/// Returns a description of the regression if the new replicas perform worse.
+pub fn find_regression(traffic: &Traffic) -> Option<String> {
     let Traffic { new, old } = traffic;
     if new.requests.min(old.requests) < REQUESTS_MIN {
         return None;
     }
     let share = |s: &Sample| s.errors.min(s.requests) as f64 / s.requests as f64;
-    if share(new) - share(old) > ERRORS_MATTER && errors_apart(new, old) > DEVIATIONS {
+    if share(new) - share(old) > MIN_ERROR_RATE_EFFECT && error_rate_z_score(new, old) > Z_THRESHOLD {
         let percent = |s: &Sample| share(s) * 100.0;
         return Some(format!(
             "{:.1} % of {} requests to the new copies failed, {:.1} % of {} to the old ones",
@@ -65,8 +69,8 @@ pub fn worse(traffic: &Traffic) -> Option<String> {
             old.requests
         ));
     }
-    let (slower, deviations) = latency_apart(&new.latency, &old.latency)?;
-    if slower - 0.5 > LATENCY_MATTERS && deviations > DEVIATIONS {
+    let (slower, deviations) = mann_whitney(&new.latency, &old.latency)?;
+    if slower - 0.5 > MIN_LATENCY_EFFECT && deviations > Z_THRESHOLD {
         return Some(format!(
             "the new copies are slower: of two requests, one to each side, theirs takes longer in {:.0} % of cases",
             slower * 100.0
@@ -75,19 +79,20 @@ pub fn worse(traffic: &Traffic) -> Option<String> {
     None
 }
 
-/// What is to be said of it so far, in a sentence.
-pub fn verdict(traffic: &Traffic) -> String {
+/// Summarizes the analysis so far in one sentence.
+pub fn summarize(traffic: &Traffic) -> String {
     let Traffic { new, old } = traffic;
     let (fewest, side) = if new.requests <= old.requests { (new.requests, "new") } else { (old.requests, "old") };
-    match worse(traffic) {
+    match find_regression(traffic) {
         Some(against) => against,
         None if fewest < REQUESTS_MIN => format!("too few to judge: {fewest} of {REQUESTS_MIN} requests to the {side} copies"),
         None => "nothing speaks against the new copies".into(),
     }
 }
 
-/// Below how many milliseconds `percent` of the answered requests stayed. Unset without any.
-pub fn below_ms(sample: &Sample, percent: u64) -> Option<u32> {
+/// Returns the upper bound, in milliseconds, of the given latency percentile. Returns `None` if no request was
+/// answered.
+pub fn percentile_ms(sample: &Sample, percent: u64) -> Option<u32> {
     let total: u64 = sample.latency.iter().fold(0, |sum, count| sum.saturating_add(*count));
     let mut seen = 0_u64;
     let bucket = sample.latency.iter().position(|count| {
@@ -97,8 +102,9 @@ pub fn below_ms(sample: &Sample, percent: u64) -> Option<u32> {
     Some(1_u32.checked_shl(bucket as u32).unwrap_or(u32::MAX))
 }
 
-/// The two-proportion z-test with pooled variance: how many standard deviations the new error share lies above the old.
-pub fn errors_apart(new: &Sample, old: &Sample) -> f64 {
+/// Two-proportion z-test with pooled variance. Returns how many standard deviations the new error rate is above the old
+/// one.
+pub fn error_rate_z_score(new: &Sample, old: &Sample) -> f64 {
     let (n, m) = (new.requests as f64, old.requests as f64);
     if n == 0.0 || m == 0.0 {
         return 0.0;
@@ -109,9 +115,9 @@ pub fn errors_apart(new: &Sample, old: &Sample) -> f64 {
     if deviation == 0.0 { 0.0 } else { (a / n - b / m) / deviation }
 }
 
-/// The Mann-Whitney test on bucketed values, with the correction for ties: the chance that a value of `new` exceeds one
-/// of `old` (ties count half), and how many standard deviations that lies above a half. Unset without values.
-pub fn latency_apart(new: &[u64], old: &[u64]) -> Option<(f64, f64)> {
+/// Mann-Whitney U test on bucketed values, with tie correction. Returns the probability that a `new` value exceeds an
+/// `old` one (ties count half), and how many standard deviations that is above 0.5. Returns `None` if a side is empty.
+pub fn mann_whitney(new: &[u64], old: &[u64]) -> Option<(f64, f64)> {
     let total = |counts: &[u64]| counts.iter().map(|c| *c as f64).sum::<f64>();
     let (n, m) = (total(new), total(old));
     if n.partial_cmp(&0.0) != Some(Ordering::Greater) || m.partial_cmp(&0.0) != Some(Ordering::Greater) {
@@ -142,63 +148,63 @@ mod tests {
     }
 
     #[test]
-    fn few_requests_say_nothing() {
+    fn small_samples_are_inconclusive() {
         let traffic = Traffic { new: sample(99, 99), old: sample(10_000, 0) };
-        assert_eq!(worse(&traffic), None);
+        assert_eq!(find_regression(&traffic), None);
     }
 
     #[test]
-    fn a_verdict_says_what_is_missing_or_what_speaks_against_it() {
-        let said = |new, old| verdict(&Traffic { new, old });
-        assert_eq!(said(sample(57, 0), sample(900, 0)), "too few to judge: 57 of 100 requests to the new copies");
-        assert_eq!(said(sample(570, 0), sample(9, 0)), "too few to judge: 9 of 100 requests to the old copies");
-        assert_eq!(said(sample(570, 1), sample(900, 1)), "nothing speaks against the new copies");
-        assert!(said(sample(1000, 50), sample(9000, 45)).starts_with("5.0 % of 1000 requests"));
+    fn summary_reports_sample_size_or_regression() {
+        let summary = |new, old| summarize(&Traffic { new, old });
+        assert_eq!(summary(sample(57, 0), sample(900, 0)), "too few to judge: 57 of 100 requests to the new copies");
+        assert_eq!(summary(sample(570, 0), sample(9, 0)), "too few to judge: 9 of 100 requests to the old copies");
+        assert_eq!(summary(sample(570, 1), sample(900, 1)), "nothing speaks against the new copies");
+        assert!(summary(sample(1000, 50), sample(9000, 45)).starts_with("5.0 % of 1000 requests"));
     }
 
     #[test]
-    fn a_latency_is_the_bound_of_its_bucket() {
+    fn percentile_is_bucket_upper_bound() {
         let of = |latency: &[u64]| Sample { latency: latency.into(), ..sample(10, 0) };
-        assert_eq!((below_ms(&of(&[0, 6, 3, 1]), 50), below_ms(&of(&[0, 6, 3, 1]), 95)), (Some(2), Some(8)));
-        assert_eq!((below_ms(&of(&[]), 50), below_ms(&of(&[0, 0]), 50)), (None, None));
+        assert_eq!((percentile_ms(&of(&[0, 6, 3, 1]), 50), percentile_ms(&of(&[0, 6, 3, 1]), 95)), (Some(2), Some(8)));
+        assert_eq!((percentile_ms(&of(&[]), 50), percentile_ms(&of(&[0, 0]), 50)), (None, None));
     }
 
     #[test]
-    fn errors_that_chance_does_not_explain_are_told() {
+    fn significant_error_increase_is_a_regression() {
         let traffic = Traffic { new: sample(1000, 50), old: sample(9000, 45) };
-        assert_eq!(worse(&traffic).unwrap(), "5.0 % of 1000 requests to the new copies failed, 0.5 % of 9000 to the old ones");
-        // Twice the share, of so few, may be chance; and what is certain but tiny matters to nobody.
-        assert_eq!(worse(&Traffic { new: sample(100, 2), old: sample(900, 9) }), None);
-        assert_eq!(worse(&Traffic { new: sample(10_000_000, 20_000), old: sample(10_000_000, 10_000) }), None);
-        // The other way round it is an improvement.
-        assert_eq!(worse(&Traffic { new: sample(9000, 45), old: sample(1000, 50) }), None);
+        assert_eq!(find_regression(&traffic).unwrap(), "5.0 % of 1000 requests to the new copies failed, 0.5 % of 9000 to the old ones");
+        // A doubled rate in a small sample may be chance, and a significant but tiny difference is ignored.
+        assert_eq!(find_regression(&Traffic { new: sample(100, 2), old: sample(900, 9) }), None);
+        assert_eq!(find_regression(&Traffic { new: sample(10_000_000, 20_000), old: sample(10_000_000, 10_000) }), None);
+        // A lower error rate is an improvement.
+        assert_eq!(find_regression(&Traffic { new: sample(9000, 45), old: sample(1000, 50) }), None);
     }
 
     /// By hand: 60 of 200 against 30 of 200 is z = 3.592.
     #[test]
-    fn the_proportions_test_agrees_with_a_table() {
-        let z = errors_apart(&sample(200, 60), &sample(200, 30));
+    fn z_test_matches_known_value() {
+        let z = error_rate_z_score(&sample(200, 60), &sample(200, 30));
         assert!((z - 3.592).abs() < 0.001, "{z}");
-        assert_eq!(errors_apart(&sample(0, 0), &sample(5, 1)), 0.0);
+        assert_eq!(error_rate_z_score(&sample(0, 0), &sample(5, 1)), 0.0);
     }
 
     /// By hand: {1, 3} against {0, 2} wins 3 of 4 pairs; the variance is 2 * 2 * 5 / 12.
     #[test]
-    fn the_rank_test_agrees_with_counting_pairs() {
-        let (share, deviations) = latency_apart(&[0, 1, 0, 1], &[1, 0, 1, 0]).unwrap();
+    fn mann_whitney_matches_pair_count() {
+        let (share, deviations) = mann_whitney(&[0, 1, 0, 1], &[1, 0, 1, 0]).unwrap();
         assert_eq!(share, 0.75);
         assert!((deviations - 1.0 / (20.0f64 / 12.0).sqrt()).abs() < 1e-9, "{deviations}");
         // All in one bucket: no difference can be seen.
-        assert_eq!(latency_apart(&[5], &[7]), Some((0.5, 0.0)));
-        assert_eq!(latency_apart(&[], &[7]), None);
+        assert_eq!(mann_whitney(&[5], &[7]), Some((0.5, 0.0)));
+        assert_eq!(mann_whitney(&[], &[7]), None);
     }
 
     #[test]
-    fn slower_copies_are_told() {
+    fn slower_replicas_are_a_regression() {
         let with = |latency: Vec<u64>| Sample { requests: latency.iter().sum(), errors: 0, latency };
         let traffic = Traffic { new: with(vec![100, 300, 400]), old: with(vec![6000, 2000, 100]) };
-        assert!(worse(&traffic).unwrap().contains("slower"));
-        assert_eq!(worse(&Traffic { new: traffic.old.clone(), old: traffic.new }), None);
-        assert_eq!(worse(&Traffic { new: traffic.old.clone(), old: traffic.old }), None);
+        assert!(find_regression(&traffic).unwrap().contains("slower"));
+        assert_eq!(find_regression(&Traffic { new: traffic.old.clone(), old: traffic.new }), None);
+        assert_eq!(find_regression(&Traffic { new: traffic.old.clone(), old: traffic.old }), None);
     }
 }

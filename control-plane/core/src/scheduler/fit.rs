@@ -1,10 +1,10 @@
-//! The one judge of placement: asked when planning, and again when a plan is committed.
+//! Feasibility checks for placements. They run when a plan is made and again when it is committed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use optimus_common::planted::planted;
-use optimus_common::reason::Refusal;
+use optimus_common::injected_bugs::is_injected;
+use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::{Kind, WorkloadSpec};
 use optimus_common::{AllocId, Bytes, Millicores, Name, NodeId, Timestamp, WorkloadKey};
 
@@ -12,28 +12,29 @@ use super::device::{self, Device};
 use super::{constraint, quota};
 use crate::state::{Alloc, Node, QuotaKey, State, VolumeKey};
 
-/// What is taken of a node by copies that run or have not stopped yet.
+/// The resources of a node that are held by allocations that have not stopped.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Taken {
-    /// Thousandths of a core.
+pub struct AllocatedResources {
+    /// Millicores.
     pub cpu: u64,
     /// Bytes.
     pub memory: u64,
     /// Bytes.
     pub disk: u64,
-    /// How many copies hold each; never more than one, unless an agent went back on an end it had reported.
+    /// Number of allocations that hold each port. It exceeds one only if an agent reports an ended allocation as
+    /// running again.
     pub ports: BTreeMap<u16, u32>,
     pub devices: BTreeMap<Device, u32>,
-    /// How many copies there are of each priority.
+    /// Number of allocations at each priority.
     pub priorities: BTreeMap<u8, u32>,
-    pub copies: u32,
+    pub allocs: u32,
 }
 
-fn count<K: Ord>(held: &mut BTreeMap<K, u32>, key: K) {
+fn increment<K: Ord>(held: &mut BTreeMap<K, u32>, key: K) {
     *held.entry(key).or_default() += 1;
 }
 
-fn uncount<K: Ord>(held: &mut BTreeMap<K, u32>, key: &K) {
+fn decrement<K: Ord>(held: &mut BTreeMap<K, u32>, key: &K) {
     if let Some(n) = held.get_mut(key) {
         *n -= 1;
         if *n == 0 {
@@ -42,52 +43,53 @@ fn uncount<K: Ord>(held: &mut BTreeMap<K, u32>, key: &K) {
     }
 }
 
-impl Taken {
+impl AllocatedResources {
     pub(crate) fn add(&mut self, ports: &[(String, u16)], devices: &[Device], spec: &WorkloadSpec) {
-        self.copies += 1;
-        ports.iter().for_each(|(_, port)| count(&mut self.ports, *port));
-        devices.iter().for_each(|device| count(&mut self.devices, device.clone()));
-        count(&mut self.priorities, spec.placement.priority);
+        self.allocs += 1;
+        ports.iter().for_each(|(_, port)| increment(&mut self.ports, *port));
+        devices.iter().for_each(|device| increment(&mut self.devices, device.clone()));
+        increment(&mut self.priorities, spec.placement.priority);
         self.cpu += u64::from(spec.resources.cpu.0);
         self.memory += spec.resources.memory_request.0;
         self.disk += spec.placement.disk.0;
     }
 
-    /// A copy without its release, which should not be, counts as one and no more.
-    pub(crate) fn add_copy(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
+    /// Adds an allocation. If its release is missing, which should not happen, only the count increases.
+    pub(crate) fn add_alloc(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
         match spec {
             Some(spec) => self.add(&alloc.ports, &alloc.devices, spec),
-            None => self.copies += 1,
+            None => self.allocs += 1,
         }
     }
 
-    pub(crate) fn remove_copy(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
-        self.copies = self.copies.saturating_sub(1);
+    pub(crate) fn remove_alloc(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
+        self.allocs = self.allocs.saturating_sub(1);
         let Some(spec) = spec else { return };
-        alloc.ports.iter().for_each(|(_, port)| uncount(&mut self.ports, port));
-        alloc.devices.iter().for_each(|device| uncount(&mut self.devices, device));
-        uncount(&mut self.priorities, &spec.placement.priority);
+        alloc.ports.iter().for_each(|(_, port)| decrement(&mut self.ports, port));
+        alloc.devices.iter().for_each(|device| decrement(&mut self.devices, device));
+        decrement(&mut self.priorities, &spec.placement.priority);
         self.cpu = self.cpu.saturating_sub(u64::from(spec.resources.cpu.0));
         self.memory = self.memory.saturating_sub(spec.resources.memory_request.0);
         self.disk = self.disk.saturating_sub(spec.placement.disk.0);
     }
 
-    /// What would be taken without a copy.
-    pub(crate) fn without(&self, alloc: &Alloc, spec: &WorkloadSpec) -> Taken {
+    /// Returns the totals without `alloc`.
+    pub(crate) fn without(&self, alloc: &Alloc, spec: &WorkloadSpec) -> AllocatedResources {
         let mut rest = self.clone();
-        if alloc.holds_room() {
-            rest.remove_copy(alloc, Some(spec));
+        if alloc.holds_resources() {
+            rest.remove_alloc(alloc, Some(spec));
         }
         rest
     }
 }
 
-/// What the copies on a node hold. A copy holds its share until its end is reported. Kept with the state.
-pub fn taken(state: &State, node: NodeId) -> Taken {
-    state.taken_of(node).map_or_else(Taken::default, |t| Taken::clone(t))
+/// Returns the resources held on a node, from an index in the state. An allocation holds its resources until it is
+/// reported as ended.
+pub fn allocated_resources(state: &State, node: NodeId) -> AllocatedResources {
+    state.allocated_on(node).map_or_else(AllocatedResources::default, |t| AllocatedResources::clone(t))
 }
 
-/// What a node has for copies, without what is kept for the host: cpu, memory, disk.
+/// Returns a node's allocatable CPU, memory and disk, excluding what is reserved for the host.
 pub(crate) fn capacity(node: &Node) -> (u64, u64, u64) {
     let (facts, kept) = (&node.facts, &node.facts.reserved);
     (
@@ -97,9 +99,9 @@ pub(crate) fn capacity(node: &Node) -> (u64, u64, u64) {
     )
 }
 
-/// Whether a node can take one more copy of a workload's release, with `ports` if they are chosen already.
+/// Checks whether a node can take one more replica of a release, using `ports` if they are already chosen.
 ///
-/// CPU, memory and disk are reservations without overcommit: `cpu`, the memory request, `disk`.
+/// CPU, memory and disk are reserved without overcommit, based on `cpu`, the memory request and `disk`.
 pub fn fits(
     state: &State,
     node: NodeId,
@@ -107,31 +109,37 @@ pub fn fits(
     spec: &WorkloadSpec,
     ports: Option<&[(String, u16)]>,
     now: Timestamp,
-) -> Result<(), Refusal> {
-    let Some(row) = state.nodes.get(&node) else { return Err(Refusal::NodeDown) };
-    quota::within(state, key, spec, |scope| quota::usage(state, scope))?;
-    is_open(row)?;
-    constraint::suits(row, spec)?;
-    volumes(state, node, key, spec, None)?;
-    if spec.placement.distinct_hosts && state.allocs_on(node).any(|a| a.key == *key && a.holds_room()) {
-        return Err(Refusal::DistinctHosts);
+) -> Result<(), InfeasibleReason> {
+    let Some(row) = state.nodes.get(&node) else { return Err(InfeasibleReason::NodeDown) };
+    quota::check_quotas(state, key, spec, |scope| quota::usage(state, scope))?;
+    check_schedulable(row)?;
+    constraint::check_constraints(row, spec)?;
+    check_volumes(state, node, key, spec, None)?;
+    if spec.placement.distinct_hosts && state.allocs_on(node).any(|a| a.key == *key && a.holds_resources()) {
+        return Err(InfeasibleReason::DistinctHosts);
     }
-    let none = Arc::new(Taken::default());
-    has_room(row, state.taken_of(node).unwrap_or(&none), spec, ports, now)
+    let none = Arc::new(AllocatedResources::default());
+    check_resources(row, state.allocated_on(node).unwrap_or(&none), spec, ports, now)
 }
 
-/// The volumes of a spec are on the node, and nobody has them for himself; `gone` counts as ended.
-pub(crate) fn volumes(state: &State, node: NodeId, key: &WorkloadKey, spec: &WorkloadSpec, gone: Option<AllocId>) -> Result<(), Refusal> {
+/// Checks that the spec's volumes are on the node and not in exclusive use. The allocation `gone` is treated as ended.
+pub(crate) fn check_volumes(
+    state: &State,
+    node: NodeId,
+    key: &WorkloadKey,
+    spec: &WorkloadSpec,
+    gone: Option<AllocId>,
+) -> Result<(), InfeasibleReason> {
     for name in &spec.placement.volumes {
         let volume = VolumeKey { project: key.project.clone(), environment: key.environment.clone(), name: name.clone() };
         match state.volumes.get(&volume) {
-            None => return Err(Refusal::VolumeMissing { volume: name.to_string() }),
+            None => return Err(InfeasibleReason::VolumeMissing { volume: name.to_string() }),
             Some(row) if row.node != node => {
                 let holder = state.nodes.get(&row.node).map_or_else(|| row.node.to_string(), |n| n.facts.name.clone());
-                return Err(Refusal::VolumeElsewhere { volume: name.to_string(), node: holder });
+                return Err(InfeasibleReason::VolumeElsewhere { volume: name.to_string(), node: holder });
             }
             Some(_) => {
-                // Jobs come and go, beside whoever has it.
+                // Jobs may use a volume alongside its holder.
                 let has = |alloc: &&Arc<Alloc>| {
                     let release = state.release(&alloc.key, alloc.release).filter(|r| r.spec.kind != Kind::Job && !alloc.is_release_step());
                     let all_share = |theirs: &WorkloadSpec| [theirs, spec].iter().all(|of| of.placement.shared.contains(name));
@@ -140,7 +148,7 @@ pub(crate) fn volumes(state: &State, node: NodeId, key: &WorkloadKey, spec: &Wor
                 if spec.kind != Kind::Job
                     && let Some(holder) = state.volume_holders(&volume).find(has)
                 {
-                    return Err(Refusal::VolumeInUse { volume: name.to_string(), by: holder.subject() });
+                    return Err(InfeasibleReason::VolumeInUse { volume: name.to_string(), by: holder.subject() });
                 }
             }
         }
@@ -148,88 +156,95 @@ pub(crate) fn volumes(state: &State, node: NodeId, key: &WorkloadKey, spec: &Wor
     Ok(())
 }
 
-/// The volumes a copy keeps others from, each with whether it shares it. Jobs come and go, beside whoever has one.
+/// Returns the volumes that a replica claims, each with whether it is shared. Jobs claim none, because they may use a
+/// volume alongside its holder.
 pub(crate) fn volumes_held<'s>(key: &'s WorkloadKey, spec: &'s WorkloadSpec) -> impl Iterator<Item = (VolumeKey, bool)> + 's {
     let key_of = move |name: &Name| VolumeKey { project: key.project.clone(), environment: key.environment.clone(), name: name.clone() };
     let held = spec.placement.volumes.iter().filter(move |_| spec.kind != Kind::Job);
     held.map(move |name| (key_of(name), spec.placement.shared.contains(name)))
 }
 
-/// The part of [`fits`] that one node decides, with the sums at hand.
-pub fn fits_with(node: &Node, taken: &Taken, spec: &WorkloadSpec, ports: Option<&[(String, u16)]>, now: Timestamp) -> Result<(), Refusal> {
-    is_open(node)?;
-    constraint::suits(node, spec)?;
-    has_room(node, taken, spec, ports, now)
+/// Runs the node-local checks of [`fits`] against the given resource totals.
+pub fn fits_with(
+    node: &Node,
+    taken: &AllocatedResources,
+    spec: &WorkloadSpec,
+    ports: Option<&[(String, u16)]>,
+    now: Timestamp,
+) -> Result<(), InfeasibleReason> {
+    check_schedulable(node)?;
+    constraint::check_constraints(node, spec)?;
+    check_resources(node, taken, spec, ports, now)
 }
 
-/// The node answers and takes copies.
-pub(crate) fn is_open(node: &Node) -> Result<(), Refusal> {
+/// Checks that the node is up and not cordoned.
+pub(crate) fn check_schedulable(node: &Node) -> Result<(), InfeasibleReason> {
     if !node.up {
-        return Err(Refusal::NodeDown);
+        return Err(InfeasibleReason::NodeDown);
     }
     if node.cordoned {
-        return Err(Refusal::Cordoned);
+        return Err(InfeasibleReason::Cordoned);
     }
     Ok(())
 }
 
-/// What changes with each copy on the node.
-pub(crate) fn has_room(
+/// Checks the resources that each allocation uses up: CPU, memory, disk, devices and ports.
+pub(crate) fn check_resources(
     node: &Node,
-    taken: &Taken,
+    taken: &AllocatedResources,
     spec: &WorkloadSpec,
     ports: Option<&[(String, u16)]>,
     now: Timestamp,
-) -> Result<(), Refusal> {
+) -> Result<(), InfeasibleReason> {
     let (cpu, memory, disk) = capacity(node);
     let free_cpu = cpu.saturating_sub(taken.cpu);
     if u64::from(spec.resources.cpu.0) > free_cpu {
-        return Err(Refusal::Cpu { asked: spec.resources.cpu, free: Millicores(u32::try_from(free_cpu).unwrap_or(u32::MAX)) });
+        return Err(InfeasibleReason::Cpu { asked: spec.resources.cpu, free: Millicores(u32::try_from(free_cpu).unwrap_or(u32::MAX)) });
     }
     let free_memory = memory.saturating_sub(taken.memory);
     if spec.resources.memory_request.0 > free_memory {
-        return Err(Refusal::Memory { asked: spec.resources.memory_request, free: Bytes(free_memory) });
+        return Err(InfeasibleReason::Memory { asked: spec.resources.memory_request, free: Bytes(free_memory) });
     }
     let free_disk = disk.saturating_sub(taken.disk);
     if spec.placement.disk.0 > free_disk {
-        return Err(Refusal::Disk { asked: spec.placement.disk, free: Bytes(free_disk) });
+        return Err(InfeasibleReason::Disk { asked: spec.placement.disk, free: Bytes(free_disk) });
     }
     if !spec.placement.devices.is_empty() {
-        device::allot(node, &taken.devices, &spec.placement.devices)?;
+        device::select_devices(node, &taken.devices, &spec.placement.devices)?;
     }
     match ports {
-        None => dynamic_ports_left(node, taken, spec, now),
-        Some(chosen) => ports_stand(node, taken, spec, chosen, now),
+        None => check_ports_available(node, taken, spec, now),
+        Some(chosen) => check_chosen_ports(node, taken, spec, chosen, now),
     }
 }
 
-/// Whether a copy that runs by `old` may run on by `new`, with its ports as they are: its node has what that asks
-/// beyond, and the quotas allow it.
+/// Returns whether an allocation can switch from spec `old` to `new` in place, keeping its ports. Both its node and the
+/// quotas must allow the increase.
 pub fn fits_resized(state: &State, alloc: &Alloc, old: &WorkloadSpec, new: &WorkloadSpec) -> bool {
     let Some(node) = state.nodes.get(&alloc.node) else { return false };
-    let given_back = quota::Usage::of(Some(old));
+    let given_back = quota::ReservedResources::for_replica(Some(old));
     let used = |scope: &QuotaKey| {
         let mut used = quota::usage(state, scope);
         used.subtract(&given_back);
         used
     };
-    let rest = taken(state, alloc.node).without(alloc, old);
+    let rest = allocated_resources(state, alloc.node).without(alloc, old);
     let (cpu, memory, disk) = capacity(node);
-    constraint::suits(node, new).is_ok()
-        && quota::within(state, &alloc.key, new, used).is_ok()
+    constraint::check_constraints(node, new).is_ok()
+        && quota::check_quotas(state, &alloc.key, new, used).is_ok()
         && rest.cpu + u64::from(new.resources.cpu.0) <= cpu
         && rest.memory + new.resources.memory_request.0 <= memory
         && rest.disk + new.placement.disk.0 <= disk
 }
 
-/// The fixed ports are free, and there are enough others.
-fn dynamic_ports_left(node: &Node, taken: &Taken, spec: &WorkloadSpec, now: Timestamp) -> Result<(), Refusal> {
+/// Checks that the fixed ports are free and that enough dynamic ports remain.
+fn check_ports_available(node: &Node, taken: &AllocatedResources, spec: &WorkloadSpec, now: Timestamp) -> Result<(), InfeasibleReason> {
     let mut fixed = 0;
     for (at, port) in spec.ports.iter().enumerate() {
         let Some(number) = port.fixed else { continue };
         fixed += 1;
         if taken.ports.contains_key(&number) || spec.ports[..at].iter().any(|p| p.fixed == Some(number)) {
-            return Err(Refusal::PortReserved { port: number });
+            return Err(InfeasibleReason::PortReserved { port: number });
         }
     }
     let wanted = spec.ports.len() - fixed;
@@ -238,17 +253,23 @@ fn dynamic_ports_left(node: &Node, taken: &Taken, spec: &WorkloadSpec, now: Time
     }
     let (first, last) = node.facts.ports;
     let range = (usize::from(last) + 1).saturating_sub(usize::from(first));
-    // Most nodes have ports to spare: no need to count.
+    // Most nodes have plenty of free ports, so skip the count.
     if range >= taken.ports.len() + node.blocked_ports.len() + fixed + wanted {
         return Ok(());
     }
     let is_fixed = |port: u16| spec.ports.iter().any(|p| p.fixed == Some(port));
     let free = (first..=last).filter(|p| is_free(node, taken, *p, now) && !is_fixed(*p)).take(wanted).count();
-    if free < wanted { Err(Refusal::NoFreePort) } else { Ok(()) }
+    if free < wanted { Err(InfeasibleReason::NoFreePort) } else { Ok(()) }
 }
 
-/// The ports chosen when planning are ports of the spec, and still to be had.
-fn ports_stand(node: &Node, taken: &Taken, spec: &WorkloadSpec, chosen: &[(String, u16)], now: Timestamp) -> Result<(), Refusal> {
+/// Checks that the ports chosen during planning match the spec and are still free.
+fn check_chosen_ports(
+    node: &Node,
+    taken: &AllocatedResources,
+    spec: &WorkloadSpec,
+    chosen: &[(String, u16)],
+    now: Timestamp,
+) -> Result<(), InfeasibleReason> {
     let (first, last) = node.facts.ports;
     let mut used = std::collections::BTreeSet::new();
     for (name, number) in chosen {
@@ -258,19 +279,25 @@ fn ports_stand(node: &Node, taken: &Taken, spec: &WorkloadSpec, chosen: &[(Strin
             Some(None) => (first..=last).contains(number) && is_free(node, taken, *number, now),
         };
         if !stands || !used.insert(*number) {
-            return Err(Refusal::PortReserved { port: *number });
+            return Err(InfeasibleReason::PortReserved { port: *number });
         }
     }
     Ok(())
 }
 
-fn is_free(node: &Node, taken: &Taken, port: u16, now: Timestamp) -> bool {
-    (!taken.ports.contains_key(&port) || planted("ports-double-booked")) && !node.avoids(port, now)
+fn is_free(node: &Node, taken: &AllocatedResources, port: u16, now: Timestamp) -> bool {
+    (!taken.ports.contains_key(&port) || is_injected("ports-double-booked")) && !node.is_port_blocked(port, now)
 }
 
-/// Chooses the host ports of a copy: fixed ones as asked, dynamic ones from the node's range, starting at a
-/// place that depends on the copy, so that a port just given back is not handed out at once.
-pub(crate) fn choose_ports(node: &Node, taken: &Taken, spec: &WorkloadSpec, alloc: AllocId, now: Timestamp) -> Option<Vec<(String, u16)>> {
+/// Chooses an allocation's host ports. Fixed ports are used as requested. The search for dynamic ports starts at an
+/// offset derived from the allocation ID, so that a port that was just released is not reused immediately.
+pub(crate) fn choose_ports(
+    node: &Node,
+    taken: &AllocatedResources,
+    spec: &WorkloadSpec,
+    alloc: AllocId,
+    now: Timestamp,
+) -> Option<Vec<(String, u16)>> {
     let mut used: Vec<u16> = spec.ports.iter().filter_map(|p| p.fixed).collect();
     let mut chosen = Vec::with_capacity(spec.ports.len());
     for port in &spec.ports {
@@ -279,7 +306,7 @@ pub(crate) fn choose_ports(node: &Node, taken: &Taken, spec: &WorkloadSpec, allo
             None => {
                 let (first, last) = node.facts.ports;
                 let range = u32::from(last.checked_sub(first)?) + 1;
-                // The tail of the id is its random part.
+                // The low bits of the ID are random.
                 let start = (alloc.0.as_u128() as u32) % range;
                 let free = (0..range)
                     .map(|n| first + ((start + n) % range) as u16)

@@ -1,13 +1,13 @@
-//! Where a copy may run, and where best.
+//! The scheduler decides on which nodes an allocation can run, and which of them is best.
 //!
-//! [`fits`] is the only judge of whether, [`Score`] of where best. A [`View`] holds the sums of every node and follows
-//! a batch of placements as it is made.
+//! [`fits`] alone decides feasibility, and [`Score`] ranks the feasible nodes. A [`SchedulerView`] holds each node's
+//! resource totals and updates them as a batch of placements is made.
 //!
 //! ```text
-//!   fit ── constraint (driver, pool, architecture, rules), device, quota, volumes ──► yes, or a refusal with amounts
-//!   score ── spread (even), affinity (liked), company (alone, apart), room, load ──► a number
-//!   view ── batch: scores every node once for a release, then only the nodes it placed on
-//!        └─ preempt: who gives way to a workload of higher priority that found no room
+//!   fit ── constraints (driver, pool, architecture, rules), devices, quota, volumes ──► yes, or a reason with amounts
+//!   score ── spread, affinity, anti-affinity, free capacity, load ──► a number
+//!   view ── batch: scores every node once per release, then only the nodes it placed on
+//!        └─ preempt: picks the allocations to stop for a higher-priority workload that does not fit
 //! ```
 
 mod batch;
@@ -23,14 +23,14 @@ mod spread;
 mod tests;
 mod view;
 
-pub use constraint::{suits, value_of};
-pub use device::{Device, allot_devices, kind_of as device_kind};
-pub use explain::{judge, why_nowhere};
-pub use fit::{Taken, fits, fits_resized, fits_with, taken};
-pub use preempt::{PREEMPTION_DISTANCE, Room};
-pub use quota::{Usage, usage};
+pub use constraint::{attribute_value, check_constraints};
+pub use device::{Device, assign_devices, kind_of as device_kind};
+pub use explain::{explain_placement, unschedulable_reason};
+pub use fit::{AllocatedResources, allocated_resources, fits, fits_resized, fits_with};
+pub use preempt::{PREEMPTION_DISTANCE, PreemptionDecision};
+pub use quota::{ReservedResources, usage};
 pub use score::Score;
-pub use view::{Ask, Judged, View};
+pub use view::{NodeEvaluation, PlacementRequest, SchedulerView};
 
-pub(crate) use constraint::{class_of, liking};
+pub(crate) use constraint::{affinity_weight, class_of};
 pub(crate) use fit::capacity;

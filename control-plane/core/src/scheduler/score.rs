@@ -1,104 +1,114 @@
-//! How good a node is that can take the copy. Every term is an integer in `0..=1000` and always there, so that a
-//! term nobody asked for moves nothing, and every machine agrees.
+//! Scores feasible nodes.
+//!
+//! Every term is an integer in `0..=1000`, so all machines compute the same result. Every term is always present, so
+//! one that the spec does not use has no effect on the ranking.
 
 use optimus_common::spec::WorkloadSpec;
 
-use super::fit::{Taken, capacity};
-use crate::state::{Layout, Node};
+use super::fit::{AllocatedResources, capacity};
+use crate::state::{Node, PlacementStrategy};
 
-/// The whole of a term.
-pub const FULL: u32 = 1000;
+/// The maximum value of a term.
+pub const MAX_TERM: u32 = 1000;
 
 /// The terms of a node's score.
 ///
-/// Compared in four steps, each outweighing all below it: a node that just failed is the last choice; then the
-/// spread that was asked for; then wishes and company, weighed against each other; then room and load.
+/// Scores are compared in four tiers, each of which outweighs all lower ones: recent failures on the node; the
+/// requested spread; affinity, colocation and anti-affinity, weighted against each other; and free capacity and load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Score {
-    /// 1000, or 0 where a copy of this slot could not run lately.
-    pub untroubled: u32,
-    /// How far the node's values of the spread attributes are below their share: 1000 for the one most below.
-    pub even: u32,
-    /// `affinity`: 500 when no wish says anything, 1000 for a full hundred of weight.
-    pub liked: u32,
-    /// Few copies of the same workload: 1000 with none.
+    /// 1000, or 0 if an allocation of this slot recently failed on the node.
+    pub no_failures: u32,
+    /// How far the node's values of the spread attributes are below their share. The one furthest below gets 1000.
+    pub spread: u32,
+    /// 500 if no `affinity` matches, rising to 1000 at a total weight of 100.
+    pub affinity: u32,
+    /// 1000 if the node has no replica of the same workload, and less for each one.
     pub alone: u32,
-    /// Few copies of the workloads in `anti_affinity`: 1000 with none.
-    pub apart: u32,
-    /// Of the scarcer of CPU and memory after placing, what is free; or what is used, in a pool that is packed.
-    pub room: u32,
-    /// Idle share of the CPUs when the agent last said.
+    /// 1000 if the node has no replica of the `anti_affinity` workloads, and less for each one.
+    pub anti_affinity: u32,
+    /// Free share of the scarcer of CPU and memory after the placement. In a bin-packed pool, the used share.
+    pub resource_fit: u32,
+    /// Idle share of the CPUs in the agent's last report.
     pub idle: u32,
 }
 
-const LIKED: u32 = 6;
-const ALONE: u32 = 4;
-const APART: u32 = 2;
-const ROOM: u32 = 3;
-const IDLE: u32 = 1;
-const COMPANY: u64 = ((LIKED + ALONE + APART) * FULL + 1) as u64;
-const COMFORT: u64 = ((ROOM + IDLE) * FULL + 1) as u64;
-const EVEN: u64 = COMPANY * COMFORT;
-const UNTROUBLED: u64 = (FULL as u64 + 1) * EVEN;
+const AFFINITY_WEIGHT: u32 = 6;
+const ALONE_WEIGHT: u32 = 4;
+const ANTI_AFFINITY_WEIGHT: u32 = 2;
+const RESOURCE_FIT_WEIGHT: u32 = 3;
+const IDLE_WEIGHT: u32 = 1;
+const PREFERENCE_RANGE: u64 = ((AFFINITY_WEIGHT + ALONE_WEIGHT + ANTI_AFFINITY_WEIGHT) * MAX_TERM + 1) as u64;
+const UTILIZATION_RANGE: u64 = ((RESOURCE_FIT_WEIGHT + IDLE_WEIGHT) * MAX_TERM + 1) as u64;
+const SPREAD_WEIGHT: u64 = PREFERENCE_RANGE * UTILIZATION_RANGE;
+const NO_FAILURES_WEIGHT: u64 = (MAX_TERM as u64 + 1) * SPREAD_WEIGHT;
 
 impl Score {
-    /// One number to compare.
+    /// Combines the terms into one comparable number.
     pub fn total(self) -> u64 {
-        self.without_even() + u64::from(self.even) * EVEN
+        self.without_spread() + u64::from(self.spread) * SPREAD_WEIGHT
     }
 
-    /// [`Score::total`] but for the spread: what of it no copy on another node changes.
-    pub(crate) fn without_even(self) -> u64 {
-        let Score { untroubled, even: _, liked, alone, apart, room, idle } = self;
-        let company = u64::from(liked * LIKED + alone * ALONE + apart * APART);
-        let comfort = u64::from(room * ROOM + idle * IDLE);
-        u64::from(untroubled / FULL) * UNTROUBLED + company * COMFORT + comfort
+    /// Returns [`Score::total`] without the spread term. Placements on other nodes do not change this part.
+    pub(crate) fn without_spread(self) -> u64 {
+        let Score { no_failures: untroubled, spread: _, affinity: liked, alone, anti_affinity: apart, resource_fit: room, idle } = self;
+        let preference = u64::from(liked * AFFINITY_WEIGHT + alone * ALONE_WEIGHT + apart * ANTI_AFFINITY_WEIGHT);
+        let utilization = u64::from(room * RESOURCE_FIT_WEIGHT + idle * IDLE_WEIGHT);
+        u64::from(untroubled / MAX_TERM) * NO_FAILURES_WEIGHT + preference * UTILIZATION_RANGE + utilization
     }
 
-    /// The terms with their names, for people.
+    /// Returns the terms with their display names.
     pub fn terms(self) -> [(&'static str, u32); 7] {
-        let Score { untroubled, even, liked, alone, apart, room, idle } = self;
+        let Score { no_failures: untroubled, spread: even, affinity: liked, alone, anti_affinity: apart, resource_fit: room, idle } = self;
         [("untroubled", untroubled), ("even", even), ("liked", liked), ("alone", alone), ("apart", apart), ("room", room), ("idle", idle)]
     }
 }
 
-/// What the total gains by an even term.
-pub(crate) fn weight_of_even(even: u32) -> u64 {
-    u64::from(even) * EVEN
+/// Returns a spread term's contribution to the total.
+pub(crate) fn spread_bonus(even: u32) -> u64 {
+    u64::from(even) * SPREAD_WEIGHT
 }
 
-/// What the total loses on a node where a copy of the slot could not run.
-pub(crate) const TROUBLE: u64 = UNTROUBLED;
+/// Penalty for a node on which an allocation of the slot has failed.
+pub(crate) const FAILURE_PENALTY: u64 = NO_FAILURES_WEIGHT;
 
-/// What of a score does not hang on other nodes.
-pub(crate) struct Standing {
-    /// [`super::constraint::liking`]
-    pub liking: i32,
-    /// Copies of the workload on the node, wished to run.
+/// The inputs of a score that do not depend on other nodes.
+pub(crate) struct ScoreInputs {
+    /// See [`super::constraint::affinity_weight`].
+    pub affinity: i32,
+    /// Replicas of the workload on the node that should run.
     pub same: u32,
-    /// Copies of the workloads to keep away from.
-    pub unwanted: u32,
-    pub layout: Layout,
+    /// Replicas of the `anti_affinity` workloads on the node.
+    pub anti_affine: u32,
+    pub layout: PlacementStrategy,
 }
 
 impl Score {
-    pub(crate) fn of(node: &Node, taken: &Taken, spec: &WorkloadSpec, standing: &Standing, even: u32, troubled: bool) -> Score {
-        let share = |capacity: u64, used: u64| (capacity.saturating_sub(used) * u64::from(FULL)).checked_div(capacity).unwrap_or(0) as u32;
+    pub(crate) fn compute(
+        node: &Node,
+        taken: &AllocatedResources,
+        spec: &WorkloadSpec,
+        inputs: &ScoreInputs,
+        even: u32,
+        troubled: bool,
+    ) -> Score {
+        let share =
+            |capacity: u64, used: u64| (capacity.saturating_sub(used) * u64::from(MAX_TERM)).checked_div(capacity).unwrap_or(0) as u32;
         let (cpu, memory, _) = capacity(node);
         let cpu = share(cpu, taken.cpu + u64::from(spec.resources.cpu.0));
         let memory = share(memory, taken.memory + spec.resources.memory_request.0);
         let free = cpu.min(memory);
         Score {
-            untroubled: if troubled { 0 } else { FULL },
-            even,
-            liked: (500 + 5 * standing.liking.clamp(-100, 100)) as u32,
-            alone: FULL / (1 + standing.same),
-            apart: FULL / (1 + standing.unwanted),
-            room: match standing.layout {
-                Layout::Spread => free,
-                Layout::BinPack => FULL - free,
+            no_failures: if troubled { 0 } else { MAX_TERM },
+            spread: even,
+            affinity: (500 + 5 * inputs.affinity.clamp(-100, 100)) as u32,
+            alone: MAX_TERM / (1 + inputs.same),
+            anti_affinity: MAX_TERM / (1 + inputs.anti_affine),
+            resource_fit: match inputs.layout {
+                PlacementStrategy::Spread => free,
+                PlacementStrategy::BinPack => MAX_TERM - free,
             },
-            idle: FULL - u32::from(node.facts.load).min(FULL),
+            idle: MAX_TERM - u32::from(node.facts.load).min(MAX_TERM),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Look-ups derived from the tables: never stored, never part of the digest, rebuilt from a snapshot.
+//! Secondary indexes derived from the tables. They are not stored or included in the digest, and are rebuilt when a
+//! snapshot is loaded.
 
 use std::sync::Arc;
 
@@ -9,41 +10,42 @@ use optimus_common::{AllocId, DeploymentId, Name, NodeId, WorkloadKey};
 use uuid::Uuid;
 
 use super::tables::*;
-use super::{EnvironmentKey, answered};
-use crate::scheduler::{self, Taken, Usage};
+use super::{EnvironmentKey, idempotency};
+use crate::scheduler::{self, AllocatedResources, ReservedResources};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Indexes {
-    /// By slot, then by age: ids are ordered by creation.
+    /// Each workload's allocations, ordered by slot and then by age, since IDs sort by creation time.
     pub copies: OrdMap<WorkloadKey, OrdSet<(u32, AllocId)>>,
     pub on_node: OrdMap<NodeId, OrdSet<AllocId>>,
     pub deployments: OrdMap<WorkloadKey, OrdSet<DeploymentId>>,
-    /// How many workloads an environment has; no row where there are none.
+    /// Number of workloads per environment. Empty environments have no entry.
     pub workloads: OrdMap<EnvironmentKey, u32>,
-    /// Requests without a key of their client, by the index they were answered at.
+    /// Requests without an idempotency key, ordered by the index at which they were applied.
     pub requests: OrdSet<(u64, RequestId)>,
-    /// The same of those with one.
+    /// Requests with an idempotency key, in the same order.
     pub keyed: OrdSet<(u64, RequestId)>,
-    /// The room that answers to the latter take, by sender.
-    pub keyed_of: OrdMap<answered::Sender, u64>,
-    /// Runs that wait or are active.
+    /// Total weight of the keyed results, by sender.
+    pub keyed_weight: OrdMap<idempotency::SenderPrefix, u64>,
+    /// Queued and active job runs.
     pub live_runs: OrdSet<(WorkloadKey, u64)>,
-    /// What copies hold of each node; no row where none does.
-    pub taken: OrdMap<NodeId, Arc<Taken>>,
-    /// The same by project and environment, but for copies on nodes that do not answer: others take their place.
-    pub usage: OrdMap<Name, OrdMap<Name, Usage>>,
-    /// How many copies there are of each priority, of those that hold room.
+    /// Allocated resources per node. Nodes without allocations have no entry.
+    pub taken: OrdMap<NodeId, Arc<AllocatedResources>>,
+    /// Quota usage by project and environment. Allocations on unreachable nodes are excluded, because they get
+    /// replaced.
+    pub usage: OrdMap<Name, OrdMap<Name, ReservedResources>>,
+    /// Number of resource-holding allocations at each priority.
     pub priorities: OrdMap<u8, u32>,
-    /// Nodes of one class differ in nothing a rule can tell apart, but for their own names.
+    /// Each node's class. Nodes of one class look the same to every constraint, except for their unique attributes.
     pub classes: OrdMap<NodeId, u128>,
 }
 
 impl Indexes {
-    pub fn hold_answer(&mut self, id: RequestId, row: &Answered) {
-        match answered::sender(id) {
+    pub fn index_result(&mut self, id: RequestId, row: &IdempotencyRecord) {
+        match idempotency::sender(id) {
             Some(sender) => {
                 self.keyed.insert((row.index, id));
-                *self.keyed_of.entry(sender).or_default() += answered::weight(&row.answer);
+                *self.keyed_weight.entry(sender).or_default() += idempotency::weight(&row.answer);
             }
             None => {
                 self.requests.insert((row.index, id));
@@ -51,32 +53,32 @@ impl Indexes {
         }
     }
 
-    pub fn drop_answer(&mut self, at: (u64, RequestId), row: Option<&Answered>) {
-        let Some(sender) = answered::sender(at.1) else {
+    pub fn unindex_result(&mut self, at: (u64, RequestId), row: Option<&IdempotencyRecord>) {
+        let Some(sender) = idempotency::sender(at.1) else {
             self.requests.remove(&at);
             return;
         };
         self.keyed.remove(&at);
-        if let (Some(row), Some(held)) = (row, self.keyed_of.get_mut(&sender)) {
-            *held = held.saturating_sub(answered::weight(&row.answer));
+        if let (Some(row), Some(held)) = (row, self.keyed_weight.get_mut(&sender)) {
+            *held = held.saturating_sub(idempotency::weight(&row.answer));
             if *held == 0 {
-                self.keyed_of.remove(&sender);
+                self.keyed_weight.remove(&sender);
             }
         }
     }
 
-    fn hold(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
-        Arc::make_mut(self.taken.entry(alloc.node).or_default()).add_copy(alloc, spec);
+    fn add_resources(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
+        Arc::make_mut(self.taken.entry(alloc.node).or_default()).add_alloc(alloc, spec);
         if let Some(spec) = spec {
             *self.priorities.entry(spec.placement.priority).or_default() += 1;
         }
     }
 
-    fn give_back(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
+    fn release_resources(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>) {
         if let Some(taken) = self.taken.get_mut(&alloc.node) {
             let taken = Arc::make_mut(taken);
-            taken.remove_copy(alloc, spec);
-            if *taken == Taken::default() {
+            taken.remove_alloc(alloc, spec);
+            if *taken == AllocatedResources::default() {
                 self.taken.remove(&alloc.node);
             }
         }
@@ -90,17 +92,17 @@ impl Indexes {
         }
     }
 
-    /// The copy counts under the quotas from now on, or no longer.
-    fn count(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>, counts: bool) {
+    /// Adds an allocation to the quota usage if `counts` is set, and removes it otherwise.
+    fn update_usage(&mut self, alloc: &Alloc, spec: Option<&WorkloadSpec>, counts: bool) {
         let (project, environment) = (&alloc.key.project, &alloc.key.environment);
         if counts {
             let of_project = self.usage.entry(project.clone()).or_default();
-            return of_project.entry(environment.clone()).or_default().add(&Usage::of(spec));
+            return of_project.entry(environment.clone()).or_default().add(&ReservedResources::for_replica(spec));
         }
         let Some(of_project) = self.usage.get_mut(project) else { return };
         if let Some(usage) = of_project.get_mut(environment) {
-            usage.subtract(&Usage::of(spec));
-            if *usage == Usage::default() {
+            usage.subtract(&ReservedResources::for_replica(spec));
+            if *usage == ReservedResources::default() {
                 of_project.remove(environment);
             }
         }
@@ -115,7 +117,7 @@ impl State {
         self.workloads.get(key)
     }
 
-    /// The environments that have workloads, and how many. Costs nothing for the workloads.
+    /// Returns the environments that have workloads, with their counts, without scanning the workloads.
     pub fn workloads_by_environment(&self) -> impl Iterator<Item = (&EnvironmentKey, u32)> {
         self.indexes.workloads.iter().map(|(environment, count)| (environment, *count))
     }
@@ -124,38 +126,38 @@ impl State {
         self.releases.get(&(key.clone(), number))
     }
 
-    /// The releases kept of a workload, oldest first.
+    /// Returns a workload's stored releases, oldest first.
     pub fn releases_of<'a>(&'a self, key: &WorkloadKey) -> impl Iterator<Item = &'a Arc<Release>> + 'a {
         self.releases.range((key.clone(), 0)..=(key.clone(), u64::MAX)).map(|(_, release)| release)
     }
 
-    /// All allocations of a workload, ended ones included, by slot and age.
+    /// Returns all allocations of a workload, including ended ones, ordered by slot and age.
     pub fn allocs_of<'a>(&'a self, key: &'a WorkloadKey) -> impl Iterator<Item = &'a Arc<Alloc>> + 'a {
         self.indexes.copies.get(key).into_iter().flatten().filter_map(|(_, id)| self.allocs.get(id))
     }
 
-    /// All allocations of one slot of a workload, ended ones included, by age.
-    pub fn allocs_in<'a>(&'a self, key: &WorkloadKey, index: u32) -> impl Iterator<Item = &'a Arc<Alloc>> + 'a {
+    /// Returns all allocations of one slot, including ended ones, oldest first.
+    pub fn allocs_in_slot<'a>(&'a self, key: &WorkloadKey, index: u32) -> impl Iterator<Item = &'a Arc<Alloc>> + 'a {
         let slot = (index, AllocId(Uuid::nil()))..=(index, AllocId(Uuid::max()));
         self.indexes.copies.get(key).into_iter().flat_map(move |set| set.range(slot.clone())).filter_map(|(_, id)| self.allocs.get(id))
     }
 
-    /// All allocations placed on a node, ended ones included.
+    /// Returns all allocations on a node, including ended ones.
     pub fn allocs_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Alloc>> {
         self.indexes.on_node.get(&node).into_iter().flatten().filter_map(|id| self.allocs.get(id))
     }
 
-    /// What copies hold of a node; none when none does.
-    pub(crate) fn taken_of(&self, node: NodeId) -> Option<&Arc<Taken>> {
+    /// Returns a node's allocated resources, or `None` if it has none.
+    pub(crate) fn allocated_on(&self, node: NodeId) -> Option<&Arc<AllocatedResources>> {
         self.indexes.taken.get(&node)
     }
 
-    /// What a project reserves in each of its environments.
-    pub(crate) fn usage_by_environment<'s>(&'s self, project: &'s Name) -> impl Iterator<Item = (&'s Name, &'s Usage)> {
+    /// Returns a project's quota usage in each of its environments.
+    pub(crate) fn usage_by_environment<'s>(&'s self, project: &'s Name) -> impl Iterator<Item = (&'s Name, &'s ReservedResources)> {
         self.indexes.usage.get(project).into_iter().flatten()
     }
 
-    /// The lowest priority of a copy that holds room.
+    /// Returns the lowest priority among the allocations that hold resources.
     pub(crate) fn lowest_priority(&self) -> Option<u8> {
         self.indexes.priorities.get_min().map(|(priority, _)| *priority)
     }
@@ -164,7 +166,7 @@ impl State {
         self.indexes.classes.get(&node.id).copied().unwrap_or_else(|| scheduler::class_of(node))
     }
 
-    /// The deployments kept of a workload, oldest first.
+    /// Returns a workload's stored deployments, oldest first.
     pub fn deployments_of<'a>(&'a self, key: &'a WorkloadKey) -> impl DoubleEndedIterator<Item = &'a Arc<Deployment>> + 'a {
         self.indexes.deployments.get(key).into_iter().flatten().filter_map(|id| self.deployments.get(id))
     }
@@ -172,7 +174,7 @@ impl State {
     pub(crate) fn insert_workload(&mut self, workload: Workload) {
         let key = workload.key.clone();
         if self.workloads.insert(key.clone(), Arc::new(workload)).is_none() {
-            *self.indexes.workloads.entry(EnvironmentKey::of(&key)).or_default() += 1;
+            *self.indexes.workloads.entry(EnvironmentKey::for_workload(&key)).or_default() += 1;
         }
     }
 
@@ -180,7 +182,7 @@ impl State {
         if self.workloads.remove(key).is_none() {
             return;
         }
-        let environment = EnvironmentKey::of(key);
+        let environment = EnvironmentKey::for_workload(key);
         if let Some(count) = self.indexes.workloads.get_mut(&environment) {
             *count = count.saturating_sub(1);
             if *count == 0 {
@@ -194,67 +196,67 @@ impl State {
         insert(&mut self.indexes.on_node, alloc.node, alloc.id);
         let alloc = Arc::new(alloc);
         self.allocs.insert(alloc.id, alloc.clone());
-        self.hold(&alloc);
+        self.add_resources(&alloc);
     }
 
-    /// Every change of a copy's row goes through here, so that what nodes hold follows.
+    /// Modifies an allocation. Every change must go through here to keep the resource indexes correct.
     pub(crate) fn change_alloc(&mut self, id: AllocId, change: impl FnOnce(&mut Alloc)) {
         let Some(row) = self.allocs.get_mut(&id) else { return };
         let before = row.clone();
         change(Arc::make_mut(row));
         let row = row.clone();
-        if before.holds_room() != row.holds_room() || before.release != row.release {
-            if before.holds_room() {
-                self.give_back(&before);
+        if before.holds_resources() != row.holds_resources() || before.release != row.release {
+            if before.holds_resources() {
+                self.release_resources(&before);
             }
-            self.hold(&row);
+            self.add_resources(&row);
         }
     }
 
-    fn hold(&mut self, alloc: &Alloc) {
-        if alloc.holds_room() {
+    fn add_resources(&mut self, alloc: &Alloc) {
+        if alloc.holds_resources() {
             let spec = self.release(&alloc.key, alloc.release).map(|r| r.spec.clone());
-            self.indexes.hold(alloc, spec.as_deref());
-            if self.answers(alloc.node) {
-                self.indexes.count(alloc, spec.as_deref(), true);
+            self.indexes.add_resources(alloc, spec.as_deref());
+            if self.is_node_up(alloc.node) {
+                self.indexes.update_usage(alloc, spec.as_deref(), true);
             }
         }
     }
 
-    fn give_back(&mut self, alloc: &Alloc) {
+    fn release_resources(&mut self, alloc: &Alloc) {
         let spec = self.release(&alloc.key, alloc.release).map(|r| r.spec.clone());
-        self.indexes.give_back(alloc, spec.as_deref());
-        if self.answers(alloc.node) {
-            self.indexes.count(alloc, spec.as_deref(), false);
+        self.indexes.release_resources(alloc, spec.as_deref());
+        if self.is_node_up(alloc.node) {
+            self.indexes.update_usage(alloc, spec.as_deref(), false);
         }
     }
 
-    fn answers(&self, node: NodeId) -> bool {
+    fn is_node_up(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|n| n.up)
     }
 
-    /// After a change of a node's row: whether its copies count under quotas follows. `answered`: it did before.
-    pub(crate) fn recount(&mut self, id: NodeId, answered: bool) {
-        let answers = self.answers(id);
-        if answers == answered {
+    /// Updates the quota usage after a node went up or down. `was_up` is its previous status.
+    pub(crate) fn update_node_usage(&mut self, id: NodeId, was_up: bool) {
+        let is_up = self.is_node_up(id);
+        if is_up == was_up {
             return;
         }
-        let held: Vec<Arc<Alloc>> = self.allocs_on(id).filter(|a| a.holds_room()).cloned().collect();
+        let held: Vec<Arc<Alloc>> = self.allocs_on(id).filter(|a| a.holds_resources()).cloned().collect();
         for alloc in held {
             let spec = self.release(&alloc.key, alloc.release).map(|r| r.spec.clone());
-            self.indexes.count(&alloc, spec.as_deref(), answers);
+            self.indexes.update_usage(&alloc, spec.as_deref(), is_up);
         }
     }
 
     pub(crate) fn insert_node(&mut self, node: Node) {
-        let (id, answered) = (node.id, self.answers(node.id));
+        let (id, was_up) = (node.id, self.is_node_up(node.id));
         self.nodes.insert(id, Arc::new(node));
-        self.recount(id, answered);
-        self.reclass(id);
+        self.update_node_usage(id, was_up);
+        self.update_node_class(id);
     }
 
-    /// After a change of a node's facts.
-    pub(crate) fn reclass(&mut self, id: NodeId) {
+    /// Recomputes a node's class after its facts have changed.
+    pub(crate) fn update_node_class(&mut self, id: NodeId) {
         if let Some(class) = self.nodes.get(&id).map(|node| scheduler::class_of(node)) {
             self.indexes.classes.insert(id, class);
         }
@@ -262,16 +264,16 @@ impl State {
 
     pub(crate) fn remove_node(&mut self, id: NodeId) -> Option<Arc<Node>> {
         self.indexes.classes.remove(&id);
-        let answered = self.answers(id);
+        let was_up = self.is_node_up(id);
         let row = self.nodes.remove(&id);
-        self.recount(id, answered);
+        self.update_node_usage(id, was_up);
         row
     }
 
     pub(crate) fn remove_alloc(&mut self, id: AllocId) {
         if let Some(alloc) = self.allocs.remove(&id) {
-            if alloc.holds_room() {
-                self.give_back(&alloc);
+            if alloc.holds_resources() {
+                self.release_resources(&alloc);
             }
             remove(&mut self.indexes.copies, &alloc.key, &(alloc.index, id));
             remove(&mut self.indexes.on_node, &alloc.node, &id);
@@ -305,20 +307,20 @@ impl State {
         self.indexes.live_runs.remove(&row);
     }
 
-    /// Rebuilds what is derived from the tables. For whoever filled them without `apply`.
+    /// Rebuilds all indexes. Call this after filling the tables without `apply`.
     pub fn reindex(&mut self) {
         let mut fresh = Indexes::default();
         for key in self.workloads.keys() {
-            *fresh.workloads.entry(EnvironmentKey::of(key)).or_default() += 1;
+            *fresh.workloads.entry(EnvironmentKey::for_workload(key)).or_default() += 1;
         }
         for alloc in self.allocs.values() {
             insert(&mut fresh.copies, alloc.key.clone(), (alloc.index, alloc.id));
             insert(&mut fresh.on_node, alloc.node, alloc.id);
-            if alloc.holds_room() {
+            if alloc.holds_resources() {
                 let spec = self.release(&alloc.key, alloc.release).map(|r| &*r.spec);
-                fresh.hold(alloc, spec);
-                if self.answers(alloc.node) {
-                    fresh.count(alloc, spec, true);
+                fresh.add_resources(alloc, spec);
+                if self.is_node_up(alloc.node) {
+                    fresh.update_usage(alloc, spec, true);
                 }
             }
         }
@@ -327,7 +329,7 @@ impl State {
             insert(&mut fresh.deployments, deployment.key.clone(), deployment.id);
         }
         fresh.live_runs = self.runs.iter().filter(|(_, run)| !run.phase.is_final()).map(|(row, _)| row.clone()).collect();
-        self.requests.iter().for_each(|(id, row)| fresh.hold_answer(*id, row));
+        self.requests.iter().for_each(|(id, row)| fresh.index_result(*id, row));
         self.indexes = fresh;
     }
 }

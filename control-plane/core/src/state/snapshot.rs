@@ -1,41 +1,41 @@
-//! The state as bytes, and its digest.
+//! Serializes the state for snapshots and computes its digest.
 
 use std::sync::Arc;
 
 use optimus_common::codec::{self, DecodeError};
-use optimus_common::planted::planted;
+use optimus_common::injected_bugs::is_injected;
 
-use super::{Event, Happened, State};
+use super::{Event, EventDetail, State};
 
 /// Envelope kind and version of a snapshot.
 const KIND: u16 = 1;
 const VERSION: u16 = 1;
 
 impl State {
-    /// The whole state in an envelope.
+    /// Serializes the whole state in a versioned envelope.
     pub fn to_bytes(&self) -> Vec<u8> {
         codec::envelope(KIND, VERSION, self)
     }
 
     pub fn from_bytes(bytes: &[u8]) -> Result<State, DecodeError> {
         let mut state: State = codec::from_envelope(KIND, VERSION, bytes)?;
-        if planted("snapshot-forgets-requests") {
+        if is_injected("snapshot-forgets-requests") {
             state.requests.clear();
         }
         state.reindex();
         Ok(state)
     }
 
-    /// Equal on every server of one version that applied the same log.
+    /// Returns a hash that is equal on all servers of one version that applied the same log.
     pub fn digest(&self) -> [u8; 32] {
         *blake3::hash(&codec::to_msgpack(self)).as_bytes()
     }
 
-    /// The same without the sentences of events, which nothing is decided by and another version may word differently: the
-    /// [`digest`](State::digest) of this one is equal on servers of two versions, too.
-    pub fn without_words(&self) -> State {
+    /// Returns the state without the message texts of events. No decision depends on them, and versions may word them
+    /// differently. The [`digest`](State::digest) of the result is therefore comparable across versions.
+    pub fn without_event_messages(&self) -> State {
         let wordless = |event: &Arc<Event>| {
-            let what = event.what.clone().filter(|what| !matches!(what, Happened::Words(_)));
+            let what = event.what.clone().filter(|what| !matches!(what, EventDetail::Words(_)));
             Arc::new(Event { message: String::new(), what, ..Event::clone(event) })
         };
         let events = self.events.iter().map(|(key, event)| (*key, wordless(event))).collect();

@@ -1,19 +1,19 @@
-//! What no deployment may do, whatever users and the world do meanwhile.
+//! Safety and liveness properties of deployments under any sequence of user actions and faults.
 
 use std::collections::BTreeSet;
 
 use proptest::prelude::{Strategy as Generates, *};
 
-use super::properties::{Act, act, comes_to_rest, perform};
-use super::{World, changed, key};
+use super::properties::{Act, act, assert_converges, perform};
+use super::{World, key, spec_version};
 use crate::deployments::{RELAPSES_MAX, RELEASE_STEP_MARGIN, ROUTERS_MAX_WAIT};
 use crate::state::*;
 use crate::{scheduler, view};
 use optimus_common::api::v1::DeploymentPhase;
-use optimus_common::spec::{Amount, CanaryStep, Strategy as Way, Update};
+use optimus_common::spec::{CanaryStep, CountOrPercent, Strategy as Way, UpdatePolicy};
 use optimus_common::{AllocId, DeploymentId, Millicores, Span, Timestamp, WorkloadKey};
 
-/// Whether the copy should run, and its node answers.
+/// Returns whether the allocation is a replica that should run and whose node is up.
 fn runs(state: &State, alloc: &Alloc) -> bool {
     alloc.run && !alloc.is_release_step() && state.nodes.get(&alloc.node).is_some_and(|n| n.up)
 }
@@ -22,47 +22,49 @@ fn running(state: &State, key: &WorkloadKey) -> u32 {
     state.allocs_of(key).filter(|a| runs(state, a)).count() as u32
 }
 
-/// Slots of a workload somebody serves in.
+/// Counts the workload's slots that have a serving replica.
 fn serving(state: &State, key: &WorkloadKey, copies: u32) -> u32 {
     let serves = |a: &&std::sync::Arc<Alloc>| runs(state, a) && a.index < copies && a.is_ready() && a.draining_since.is_none();
     state.allocs_of(key).filter(serves).map(|a| a.index).collect::<BTreeSet<_>>().len() as u32
 }
 
-fn update_of(state: &State, key: &WorkloadKey, release: u64) -> Update {
-    state.release(key, release).map_or_else(Update::default, |r| r.spec.update.clone())
+fn update_of(state: &State, key: &WorkloadKey, release: u64) -> UpdatePolicy {
+    state.release(key, release).map_or_else(UpdatePolicy::default, |r| r.spec.update.clone())
 }
 
-fn under_way(state: &State) -> impl Iterator<Item = &std::sync::Arc<Deployment>> {
+fn active_deployments(state: &State) -> impl Iterator<Item = &std::sync::Arc<Deployment>> {
     state.deployments.values().filter(|d| !d.phase.is_final())
 }
 
-/// How many slots there are, how many copies there may be beyond that, and in how many slots somebody must serve: by the
-/// deployment under way.
+/// Returns the bounds of the current deployment: the number of slots, the allowed extra replicas, and the minimum
+/// number of serving slots.
 fn bounds(state: &State, workload: &Workload) -> (u32, u32, u32) {
     let newest = workload.deployment.and_then(|id| state.deployments.get(&id));
-    let deployment = newest.filter(|d| !d.phase.is_final() || crate::reconciler::keeps_before(workload, d));
+    let deployment = newest.filter(|d| !d.phase.is_final() || crate::reconciler::keeps_previous_release(workload, d));
     let own = update_of(state, &workload.key, workload.release);
     let copies = workload.copies;
     let slots = deployment.and_then(|d| d.from_copies).unwrap_or(copies).max(copies);
-    let surge = own.max_surge.map_or(own.parallel, |a| a.of(copies));
+    let surge = own.max_surge.map_or(own.parallel, |a| a.resolve_ceil(copies));
     let moves = state.allocs_of(&workload.key).any(|a| a.run && a.migrate);
     let extra = match deployment {
         Some(d) if d.phase.is_forward() && d.keeps_old() => {
             let beside = match d.strategy {
                 Way::BlueGreen => copies,
-                _ => own.canary.of(copies),
+                _ => own.canary.resolve_ceil(copies),
             };
-            // Both sets are moved off a node that is drained as copies are at any other time.
+            // During a drain, both sets migrate with the usual surge.
             beside + if moves { surge } else { 0 }
         }
         _ => surge,
     };
-    (slots, extra, copies.saturating_sub(own.max_unavailable.map_or(own.parallel, |a| a.at_most(copies))))
+    (slots, extra, copies.saturating_sub(own.max_unavailable.map_or(own.parallel, |a| a.resolve_floor(copies))))
 }
 
-/// Fails where a plan of the leader, applied at `now`, did what none may: put more copies there than may be, or took one away
-/// that had to serve. `lost`: copies whose node was lost while they ran. Back again, they are there beside what replaced them until
-/// that has settled.
+/// Asserts that a plan applied at `now` neither exceeded the replica limit nor stopped a replica that had to keep
+/// serving.
+///
+/// `lost` holds the replicas whose node went down while they ran. After the node returns, they run beside their
+/// replacements until those have settled.
 fn check_plan(before: &State, after: &State, workload: &Workload, lost: &BTreeSet<AllocId>, now: Timestamp) {
     let key = &workload.key;
     let (slots, most, least) = bounds(before, workload);
@@ -72,18 +74,17 @@ fn check_plan(before: &State, after: &State, workload: &Workload, lost: &BTreeSe
 
     let (was, is) = (serving(before, key, workload.copies), serving(after, key, workload.copies));
     let own = update_of(before, key, workload.release);
-    // Where nobody said how many may be missing, one may go even when fewer serve: it would never end otherwise.
+    // Without `max_unavailable`, one replica may stop even if too few are serving, or the rollout would never finish.
     let least = if own.max_unavailable.is_some() { least } else { least.min(was.saturating_sub(1)) };
     assert!(is >= was.min(least), "{key}: {is} of {} serve, {least} must; {was} did", workload.copies);
-    // And none goes first while its successor could start beside it.
+    // Also, no replica stops first if its replacement could start beside it.
     let unsaid = own.max_unavailable.is_none() && own.max_surge.is_none();
     let release = before.release(key, workload.release).filter(|_| unsaid && is < was);
-    let full = release.is_none_or(|r| scheduler::why_nowhere(after, key, &r.spec, now).is_some());
+    let full = release.is_none_or(|r| scheduler::unschedulable_reason(after, key, &r.spec, now).is_some());
     assert!(full, "{key}: {is} serve where {was} did, with room for a successor beside them");
 }
 
-/// Goes through all that happened once more and looks at every plan. Applied twice it is as applied once, and the replay ends in
-/// the same state.
+/// Replays the log and checks every plan. Each plan must be idempotent, and the replay must end in the same state.
 fn check_every_plan(world: &World) {
     let (mut state, mut lost) = (State::default(), BTreeSet::new());
     for (index, proposal) in &world.log {
@@ -105,11 +106,12 @@ fn check_every_plan(world: &World) {
     assert_eq!(state.digest(), world.state.digest(), "a replay gives another state");
 }
 
-/// The longest a deployment may take that nobody hinders: each of its waits for a copy has the deadline, and the others their own.
-fn longest(state: &State, deployment: &Deployment) -> Span {
+/// Returns an upper bound for an unhindered deployment: one deadline for each wait for a replica, plus the timeouts of
+/// the other waits.
+fn max_duration(state: &State, deployment: &Deployment) -> Span {
     let copies = state.workload(&deployment.key).map_or(0, |w| w.copies).max(deployment.from_copies.unwrap_or(0));
     let update = update_of(state, &deployment.key, deployment.release);
-    // Until the first copy is ready, and after each one that is, up to the end of the last old one.
+    // One wait for the first replica, and one after each ready replica until the last old one has stopped.
     let rollout = 1 + copies;
     let steps = update.canary_steps();
     let (relapses, promotion, bakes, shifts) = match deployment.strategy {
@@ -117,26 +119,26 @@ fn longest(state: &State, deployment: &Deployment) -> Span {
         Way::BlueGreen => (RELAPSES_MAX, 1, update.hold.0, 1),
         Way::Canary => (RELAPSES_MAX, 1, steps.iter().map(|s| s.bake.0).sum::<u64>(), steps.len() as u64),
     };
-    // To begin, there, after a relapse, once promoted, and the same way back.
+    // Waits for the start, the rollout, each relapse, the promotion and the rollback.
     let waits = 1 + rollout + relapses + promotion + rollout;
     let share = (bakes + shifts * ROUTERS_MAX_WAIT.0) * u64::from(1 + relapses);
-    // Its own, and that of the deployment before, which may still be at work.
+    // The deployment's own release command, and that of the previous deployment, which may still be running.
     let command = update.release.map_or(0, |step| 2 * (step.timeout.0 + RELEASE_STEP_MARGIN.0));
     Span(deployment.deadline.0 * u64::from(waits) + share + command)
 }
 
-/// Somebody lets go at once what waits for a person.
-fn attend(world: &mut World) {
+/// Immediately resumes or promotes every deployment that waits for a user.
+fn unblock_deployments(world: &mut World) {
     let waits = |d: &&std::sync::Arc<Deployment>| d.paused.is_some() || d.phase == DeploymentPhase::Promoting && d.keeps_old();
-    let waiting: Vec<_> = under_way(&world.state).filter(waits).map(|d| (d.key.clone(), d.paused.is_some())).collect();
+    let waiting: Vec<_> = active_deployments(&world.state).filter(waits).map(|d| (d.key.clone(), d.paused.is_some())).collect();
     for (key, paused) in waiting {
-        let (act, deployment) = (if paused { Steering::Resume } else { Steering::Promote }, DeploymentId(world.next_id()));
+        let (act, deployment) = (if paused { DeploymentAction::Resume } else { DeploymentAction::Promote }, DeploymentId(world.next_id()));
         world.apply(Command::Steer { key, act, why: None, deployment });
     }
 }
 
-/// What may happen to `w0` while a release takes over: most of all that it gets on, a turn at a time.
-fn meanwhile() -> impl Generates<Value = Act> {
+/// Generates actions on `w0` during a rollout, weighted toward single steps of progress.
+fn action_during_rollout() -> impl Generates<Value = Act> {
     prop_oneof![
         6 => Just(Act::Turn),
         3 => (1u8..4).prop_map(Act::Pass),
@@ -150,8 +152,8 @@ fn meanwhile() -> impl Generates<Value = Act> {
     ]
 }
 
-/// As [`meanwhile`], but the old release stays well, and two of the three nodes are always there.
-fn harmless() -> impl Generates<Value = Act> {
+/// Like [`action_during_rollout`], but the old release stays healthy and two of the three nodes are always available.
+fn benign_action() -> impl Generates<Value = Act> {
     prop_oneof![
         4 => Just(Act::Turn),
         2 => (1u8..4).prop_map(Act::Pass),
@@ -161,7 +163,7 @@ fn harmless() -> impl Generates<Value = Act> {
     ]
 }
 
-/// Release 1 of `w0` runs, and release 2 was just deployed, of which one copy more than its version says moves at a time.
+/// Builds a world in which release 1 of `w0` runs and release 2 has just been deployed with `parallel = version + 1`.
 fn updated(copies: u8, cpu: u16, version: u8, fixed: bool, way: u8) -> World {
     let mut world = World::new(3);
     let deploy = |version| Act::Deploy { workload: 0, copies, cpu, version, fixed, way };
@@ -173,7 +175,7 @@ fn updated(copies: u8, cpu: u16, version: u8, fixed: bool, way: u8) -> World {
 
 proptest! {
     #[test]
-    fn property_never_too_many_and_never_too_few(acts in proptest::collection::vec(act(), 1..20)) {
+    fn property_replica_count_stays_within_bounds(acts in proptest::collection::vec(act(), 1..20)) {
         let mut world = World::new(3);
         for act in &acts {
             perform(&mut world, act);
@@ -182,61 +184,61 @@ proptest! {
     }
 
     #[test]
-    fn property_whatever_happens_while_a_release_takes_over(
+    fn property_rollout_is_safe_under_any_actions(
         copies in 1u8..6, cpu in 10u16..1500, version in 1u8..3, fixed: bool, way in 0u8..16,
-        acts in proptest::collection::vec(meanwhile(), 1..25),
+        acts in proptest::collection::vec(action_during_rollout(), 1..25),
     ) {
         let mut world = updated(copies, cpu, version, fixed, way);
         for act in &acts {
             perform(&mut world, act);
         }
-        comes_to_rest(&mut world);
+        assert_converges(&mut world);
         check_every_plan(&world);
     }
 
     #[test]
-    fn property_called_off_at_any_moment_the_old_release_is_whole(
-        copies in 1u8..5, version in 1u8..3, way in 0u8..16, acts in proptest::collection::vec(harmless(), 0..20),
+    fn property_abort_at_any_time_restores_old_release(
+        copies in 1u8..5, version in 1u8..3, way in 0u8..16, acts in proptest::collection::vec(benign_action(), 0..20),
     ) {
         let mut world = updated(copies, 100, version, false, way);
-        let old = world.of("w0", 1);
+        let old = world.replicas_of("w0", 1);
         prop_assert_eq!(old.len(), usize::from(copies));
         for act in &acts {
             perform(&mut world, act);
         }
         let deployment = world.deployment("w0");
         if deployment.phase.is_final() {
-            return Ok(()); // too late
+            return Ok(()); // Too late to abort.
         }
         let kept = deployment.keeps_old() && !acts.iter().any(|act| matches!(act, Act::Tend { .. }));
         let by_itself = deployment.phase == DeploymentPhase::RollingBack;
-        let answer = world.steer("w0", Steering::Abort);
-        prop_assert!(by_itself || matches!(answer, Applied::Done { .. }), "{answer:?}");
-        world.run(longest(&world.state, &deployment).0 / 1000);
+        let answer = world.deployment_action("w0", DeploymentAction::Abort);
+        prop_assert!(by_itself || matches!(answer, ApplyResult::Done { .. }), "{answer:?}");
+        world.run(max_duration(&world.state, &deployment).0 / 1000);
 
         let ended = if by_itself { DeploymentPhase::RolledBack } else { DeploymentPhase::Cancelled };
         prop_assert_eq!(world.phase("w0"), ended);
-        let whole = world.copies("w0");
+        let whole = world.replicas("w0");
         prop_assert!(whole.iter().all(|a| a.release == 1 && a.is_ready()), "{whole:?}");
         prop_assert!(whole.iter().map(|a| a.index).eq(0..u32::from(copies)), "{whole:?}");
         prop_assert!(!kept || whole.iter().map(|a| a.id).eq(old), "none of them had to be replaced");
         check_every_plan(&world);
     }
 
-    /// What is broken stays broken, and what is down stays down: only who has to decide does.
+    /// Faults are never repaired. Only the pending user decisions are made.
     #[test]
     fn property_every_deployment_ends_within_its_deadlines(acts in proptest::collection::vec(act(), 1..15)) {
         let mut world = World::new(3);
         for act in &acts {
             perform(&mut world, act);
         }
-        attend(&mut world);
-        let ends: Vec<(DeploymentId, Timestamp)> = under_way(&world.state).map(|d| (d.id, world.now + longest(&world.state, d))).collect();
-        while under_way(&world.state).any(|d| ends.iter().any(|(id, by)| d.id == *id && world.now <= *by)) {
-            attend(&mut world);
+        unblock_deployments(&mut world);
+        let ends: Vec<(DeploymentId, Timestamp)> = active_deployments(&world.state).map(|d| (d.id, world.now + max_duration(&world.state, d))).collect();
+        while active_deployments(&world.state).any(|d| ends.iter().any(|(id, by)| d.id == *id && world.now <= *by)) {
+            unblock_deployments(&mut world);
             world.run(1);
-            for deployment in under_way(&world.state) {
-                // While a release command has not ended, its own time counts.
+            for deployment in active_deployments(&world.state) {
+                // A running release command has its own timeout.
                 let begun = deployment.prepared || update_of(&world.state, &deployment.key, deployment.release).release.is_none();
                 let until = view::deployment(&world.state, deployment).deadline_at;
                 prop_assert!(!begun || until.is_none_or(|at| at >= world.now), "{deployment:?} should have gone on at {until:?}");
@@ -249,22 +251,22 @@ proptest! {
         prop_assert!(!world.reconcile() || !world.behaviour.is_empty(), "it still has something to do");
     }
 
-    /// One look for as many copies as may move at a time, and a fixed number for the steps of the traffic.
+    /// A rollout takes one pass per `parallel` replicas, plus a fixed number for the traffic steps.
     #[test]
-    fn property_each_strategy_converges_as_fast_as_it_may(copies in 1u32..12, parallel in 1u32..5, way in 0u8..3, nodes in 1usize..4) {
-        let canary = Amount::Percent(30);
+    fn property_each_strategy_converges_in_minimal_passes(copies in 1u32..12, parallel in 1u32..5, way in 0u8..3, nodes in 1usize..4) {
+        let canary = CountOrPercent::Percent(30);
         let spec = |version| {
-            let mut spec = changed(version);
+            let mut spec = spec_version(version);
             spec.copies = Some(copies);
             spec.resources.cpu = Millicores(100);
-            spec.update = Update {
+            spec.update = UpdatePolicy {
                 strategy: [Way::Rolling, Way::Canary, Way::BlueGreen][usize::from(way)],
                 parallel,
                 canary,
                 steps: vec![CanaryStep { weight: 10, bake: Span(0) }, CanaryStep { weight: 50, bake: Span(0) }],
                 hold: Span(0),
                 deadline: Span::secs(30),
-                ..Update::default()
+                ..UpdatePolicy::default()
             };
             spec
         };
@@ -277,12 +279,12 @@ proptest! {
             let decided = world.reconcile();
             prop_assert_eq!(serving(&world.state, &key("web"), copies), copies, "with room for both, nothing is ever missing");
             looks += u32::from(decided);
-            if !(world.agents() | decided) {
+            if !(world.step_agents() | decided) {
                 break;
             }
         }
-        prop_assert!(world.copies("web").len() as u32 == copies && world.copies("web").iter().all(|a| a.release == 2));
-        let (one_by_one, steps) = [(copies, 2), (copies - canary.of(copies), 8), (0, 6)][usize::from(way)];
+        prop_assert!(world.replicas("web").len() as u32 == copies && world.replicas("web").iter().all(|a| a.release == 2));
+        let (one_by_one, steps) = [(copies, 2), (copies - canary.resolve_ceil(copies), 8), (0, 6)][usize::from(way)];
         prop_assert!(looks <= one_by_one.div_ceil(parallel) + steps, "{looks} looks for {copies} copies");
         check_every_plan(&world);
     }

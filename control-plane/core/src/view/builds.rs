@@ -1,4 +1,4 @@
-//! Builds as the API shows them.
+//! Converts build rows to API types.
 
 use optimus_common::api::v1 as api;
 use optimus_common::api::v1::ReasonView;
@@ -31,14 +31,14 @@ pub fn build(state: &State, row: &Build) -> api::Build {
         key: key.clone(),
         language: plan.language.clone(),
         phase: *phase,
-        steps: plan.steps_shown(),
+        steps: plan.display_steps(),
         step: *step,
         node: *node,
         node_name: node.and_then(|id| state.nodes.get(&id)).map(|node| node.facts.name.clone()),
         created_at: *created_at,
         started_at: *started_at,
-        ended_at: phase.is_over().then_some(*since),
-        reason: state.why(row).as_ref().map(ReasonView::from),
+        ended_at: phase.is_final().then_some(*since),
+        reason: state.build_reason(row).as_ref().map(ReasonView::from),
         source: *source,
         artifact: made.as_ref().map(|made| made.artifact),
     }

@@ -1,4 +1,4 @@
-//! Quotas, pools, volumes, devices and secrets as the API shows them.
+//! Converts quotas, pools, volumes, devices and secrets to API types.
 
 use std::sync::Arc;
 
@@ -9,11 +9,11 @@ use optimus_common::protocol::HostReserve;
 use optimus_common::{Bytes, Millicores};
 
 use crate::scheduler;
-use crate::state::{Alloc, DEFAULT_POOL, Layout, Node, Pool, Quota, QuotaKey, Secret, SecretKey, State, Volume};
+use crate::state::{Alloc, DEFAULT_POOL, Node, PlacementStrategy, Pool, Quota, QuotaKey, Secret, SecretKey, State, Volume};
 
-/// Names listed with a pool, a volume or a node.
+/// Number of names listed with a pool, volume or node.
 const NAMES_SHOWN: usize = 100;
-/// Devices listed with a node.
+/// Number of devices listed with a node.
 const DEVICES_SHOWN: usize = 1000;
 
 fn cores(thousandths: u64) -> Millicores {
@@ -22,7 +22,7 @@ fn cores(thousandths: u64) -> Millicores {
 
 pub fn quota(state: &State, key: &QuotaKey, row: &Quota) -> api::Quota {
     let Quota { cpu, memory, disk, copies, devices } = *row;
-    let scheduler::Usage { cpu: used_cpu, memory: used_memory, disk: used_disk, copies: used_copies, devices: used_devices } =
+    let scheduler::ReservedResources { cpu: used_cpu, memory: used_memory, disk: used_disk, copies: used_copies, devices: used_devices } =
         scheduler::usage(state, key);
     api::Quota {
         project: key.project.clone(),
@@ -38,20 +38,20 @@ pub fn quota(state: &State, key: &QuotaKey, row: &Quota) -> api::Quota {
     }
 }
 
-/// Names of all pools: those that something was set for, and those that a node is in. Costs a look at every node.
+/// Returns the names of all pools that have settings or nodes. Scans all nodes.
 pub fn pool_names(state: &State) -> BTreeSet<String> {
     let set = state.pools.keys().map(|name| name.to_string());
     set.chain(state.nodes.values().map(|node| node.pool().to_owned())).chain([DEFAULT_POOL.to_owned()]).collect()
 }
 
-/// None for a pool that has no node and no settings. Costs a look at every node.
+/// Converts a pool, or returns `None` if it has no nodes and no settings. Scans all nodes.
 pub fn pool(state: &State, name: &str) -> Option<api::Pool> {
     let row = state.pools.iter().find(|(known, _)| known.as_str() == name).map(|(_, row)| row);
     let mut shown = api::Pool {
         name: name.to_owned(),
         layout: match row.map(|row| row.layout).unwrap_or_default() {
-            Layout::Spread => api::PoolLayout::Spread,
-            Layout::BinPack => api::PoolLayout::BinPack,
+            PlacementStrategy::Spread => api::PoolLayout::Spread,
+            PlacementStrategy::BinPack => api::PoolLayout::BinPack,
         },
         set: row.is_some(),
         nodes: 0,
@@ -71,21 +71,21 @@ pub fn pool(state: &State, name: &str) -> Option<api::Pool> {
             shown.node_names.push(node.facts.name.clone());
         }
         let (node_cpu, node_memory, _) = scheduler::capacity(node);
-        let taken = scheduler::taken(state, node.id);
+        let taken = scheduler::allocated_resources(state, node.id);
         (cpu, cpu_reserved) = (cpu + node_cpu, cpu_reserved + taken.cpu);
         shown.memory.0 += node_memory;
         shown.memory_reserved.0 += taken.memory;
-        shown.copies += taken.copies;
+        shown.copies += taken.allocs;
     }
     (shown.cpu, shown.cpu_reserved) = (cores(cpu), cores(cpu_reserved));
     (shown.set || shown.nodes > 0 || name == DEFAULT_POOL).then_some(shown)
 }
 
-/// The row that a request asks for.
+/// Builds the stored row for a request's pool settings.
 pub fn pool_row(name: optimus_common::Name, settings: api::PoolSettings) -> Pool {
     let layout = match settings.layout {
-        api::PoolLayout::Spread => Layout::Spread,
-        api::PoolLayout::BinPack => Layout::BinPack,
+        api::PoolLayout::Spread => PlacementStrategy::Spread,
+        api::PoolLayout::BinPack => PlacementStrategy::BinPack,
     };
     Pool { name, layout }
 }
@@ -95,12 +95,12 @@ pub fn volume(state: &State, row: &Volume) -> api::Volume {
     let host = state.nodes.get(node);
     let holders: Vec<String> = state.volume_holders(key).take(NAMES_SHOWN).map(|alloc| alloc.subject()).collect();
     let workloads: Vec<_> = state.volume_workloads(key).take(NAMES_SHOWN).map(|row| row.key.clone()).collect();
-    let told = |alloc: &Arc<Alloc>| alloc.status.as_ref()?.volumes.iter().find(|used| used.name == key.name).cloned();
-    let told = state.volume_holders(key).find_map(told);
+    let reported = |alloc: &Arc<Alloc>| alloc.status.as_ref()?.volumes.iter().find(|used| used.name == key.name).cloned();
+    let reported = state.volume_holders(key).find_map(reported);
     api::Volume {
-        used: told.as_ref().map(|told| told.used),
-        size: told.as_ref().and_then(|told| told.size),
-        enforced: told.is_some_and(|told| told.enforced),
+        used: reported.as_ref().map(|reported| reported.used),
+        size: reported.as_ref().and_then(|reported| reported.size),
+        enforced: reported.is_some_and(|reported| reported.enforced),
         project: key.project.clone(),
         environment: key.environment.clone(),
         name: key.name.clone(),
@@ -118,12 +118,12 @@ pub(super) fn host_reserve(reserve: HostReserve) -> api::NodeReserve {
     api::NodeReserve { cpu, memory, disk }
 }
 
-/// The devices of a node, with the copy each was given to.
+/// Lists a node's devices, each with the allocation that holds it.
 pub(super) fn devices(state: &State, node: &Node) -> Vec<api::NodeDevice> {
     if node.facts.devices.is_empty() {
         return vec![];
     }
-    let holds = |alloc: &Alloc, kind: &str, id: &str| alloc.holds_room() && alloc.devices.iter().any(|(k, i)| k == kind && i == id);
+    let holds = |alloc: &Alloc, kind: &str, id: &str| alloc.holds_resources() && alloc.devices.iter().any(|(k, i)| k == kind && i == id);
     let mut shown = Vec::new();
     for group in &node.facts.devices {
         let kind = scheduler::device_kind(group);
@@ -139,7 +139,7 @@ pub(super) fn devices(state: &State, node: &Node) -> Vec<api::NodeDevice> {
     shown
 }
 
-/// Volumes that live on a node. Costs a look at every volume.
+/// Lists the volumes on a node. Scans all volumes.
 pub(super) fn volumes_on(state: &State, node: &Node) -> Vec<String> {
     state.volumes.values().filter(|row| row.node == node.id).take(NAMES_SHOWN).map(|row| row.key.to_string()).collect()
 }
@@ -148,7 +148,7 @@ pub(super) fn allocation_devices(alloc: &Alloc) -> Vec<api::AllocationDevice> {
     alloc.devices.iter().map(|(kind, id)| api::AllocationDevice { kind: kind.clone(), id: id.clone() }).collect()
 }
 
-/// A secret as the API shows it: everything but its value.
+/// Converts a secret's metadata. The value is never included.
 pub fn secret(state: &State, key: &SecretKey, row: &Secret) -> api::Secret {
     let version = |v: &Arc<crate::state::SecretVersion>| api::SecretVersion { version: v.number, created_at: v.created_at };
     let reader = |w: &Arc<crate::state::Workload>| api::SecretReader {

@@ -1,82 +1,84 @@
-//! A server's side of the lease reports: what to tell the leader, given what it holds already. Pure.
+//! Builds a server's lease reports as deltas against what the leader has acknowledged. Performs no I/O.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use optimus_common::NodeId;
 
-use super::FRESH;
-use super::wire::{Content, LeaseAnswer, LeaseReport, hash_of};
+use super::FRESH_WINDOW;
+use super::wire::{LeaseReport, LeaseResponse, ReportContent, hash_of};
 
-/// A node this server hears, or heard lately. Times on its own monotonic clock.
+/// A node that this server hears from, or heard from recently. Times are on this server's monotonic clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Hearing {
+pub struct NodeContact {
     pub heard: Duration,
-    /// When its session began; `None`: it has none any more.
+    /// The start of the node's session, or `None` if the session has ended.
     pub session: Option<Duration>,
 }
 
-/// What the leader is known to hold.
+/// The set of sessions that the leader has acknowledged.
 #[derive(Debug, Clone)]
-struct Acked {
+struct AckedSet {
     version: u64,
     nodes: BTreeMap<NodeId, Duration>,
-    /// When that was so.
+    /// When the set was captured.
     at: Duration,
 }
 
-/// Makes reports. One is in flight at a time: [`Reporter::report`], then [`Reporter::answered`] or [`Reporter::lost`].
+/// Builds reports. Only one is in flight at a time: call [`Reporter::report`], then [`Reporter::on_response`] or
+/// [`Reporter::on_failure`].
 #[derive(Debug)]
 pub struct Reporter {
     server: u64,
     incarnation: u64,
     seq: u64,
     version: u64,
-    acked: Option<Acked>,
-    in_flight: Option<Acked>,
+    acked: Option<AckedSet>,
+    in_flight: Option<AckedSet>,
 }
 
 impl Reporter {
-    /// `incarnation`: random, so that a server that starts again is not taken for the one before.
+    /// `incarnation` must be random, so that a restarted server is not mistaken for its previous run.
     pub fn new(server: u64, incarnation: u64) -> Self {
         Reporter { server, incarnation, seq: 0, version: 0, acked: None, in_flight: None }
     }
 
-    /// The next report. `hearings`: every node connected or heard lately. `serving_since`: since when agents may connect
-    /// here; what was heard before is not told, as it was not listened for all the time since.
-    pub fn report(&mut self, now: Duration, serving_since: Duration, hearings: &BTreeMap<NodeId, Hearing>) -> LeaseReport {
+    /// Builds the next report. `contacts` lists every node that is connected or was heard recently. `serving_since` is
+    /// when this server started accepting sessions; earlier contacts are omitted, because the server has not listened
+    /// continuously since then.
+    pub fn report(&mut self, now: Duration, serving_since: Duration, contacts: &BTreeMap<NodeId, NodeContact>) -> LeaseReport {
         let age = |at: Duration| u32::try_from(now.saturating_sub(at).as_millis()).unwrap_or(u32::MAX);
         let mut nodes = BTreeMap::new();
         let (mut silent, mut within, mut hash) = (Vec::new(), 0, 0);
-        for (&node, hearing) in hearings {
-            let Some(began) = hearing.session else { continue };
+        for (&node, contact) in contacts {
+            let Some(began) = contact.session else { continue };
             nodes.insert(node, began);
             hash ^= hash_of(node);
-            let age = age(hearing.heard);
-            if u128::from(age) > FRESH.as_millis() {
+            let age = age(contact.heard);
+            if u128::from(age) > FRESH_WINDOW.as_millis() {
                 silent.push((node, age));
             } else {
                 within = age.max(within);
             }
         }
-        let last_words = |node: &NodeId| {
-            let hearing = hearings.get(node).filter(|h| h.session.is_none() && h.heard >= serving_since)?;
-            Some((*node, age(hearing.heard)))
+        let last_contact = |node: &NodeId| {
+            let contact = contacts.get(node).filter(|h| h.session.is_none() && h.heard >= serving_since)?;
+            Some((*node, age(contact.heard)))
         };
         let content = match &self.acked {
-            None => Content::Full {
+            None => ReportContent::Full {
                 nodes: nodes.iter().map(|(&node, &began)| (node, age(began))).collect(),
-                left: hearings.keys().filter_map(last_words).collect(),
+                left: contacts.keys().filter_map(last_contact).collect(),
             },
             Some(acked) => {
                 let joined = nodes.iter().filter(|(node, began)| acked.nodes.get(*node) != Some(*began));
-                // One that is not even heard lately has no last word worth telling.
+                // A node that was not heard recently is reported with the maximum age.
                 let gone = acked.nodes.keys().filter(|node| !nodes.contains_key(*node));
-                let gone = gone.map(|node| last_words(node).unwrap_or((*node, u32::MAX)));
-                // Came and went since.
-                let passed = hearings.iter().filter(|(node, h)| h.heard >= acked.at && !acked.nodes.contains_key(*node));
-                let passed = passed.filter_map(|(node, _)| last_words(node));
-                Content::Changes {
+                let gone = gone.map(|node| last_contact(node).unwrap_or((*node, u32::MAX)));
+                // Nodes that connected and disconnected since the acknowledged report.
+                let passed = contacts.iter().filter(|(node, h)| h.heard >= acked.at && !acked.nodes.contains_key(*node));
+                let passed = passed.filter_map(|(node, _)| last_contact(node));
+                ReportContent::Changes {
                     base: acked.version,
                     joined: joined.map(|(&node, &began)| (node, age(began))).collect(),
                     left: gone.chain(passed).collect(),
@@ -84,16 +86,16 @@ impl Reporter {
             }
         };
         let changed = match &content {
-            Content::Full { .. } => true,
-            Content::Changes { joined, left, .. } => !joined.is_empty() || !left.is_empty(),
+            ReportContent::Full { .. } => true,
+            ReportContent::Changes { joined, left, .. } => !joined.is_empty() || !left.is_empty(),
         };
         if changed {
-            self.version += 1; // of a lost report too: one version never names two sets
+            self.version += 1; // even if the report is lost, so that a version never identifies two sets
         }
         let version = if changed { self.version } else { self.acked.as_ref().map_or(self.version, |acked| acked.version) };
         self.seq += 1;
         let count = u32::try_from(nodes.len()).unwrap_or(u32::MAX);
-        self.in_flight = Some(Acked { version, nodes, at: now });
+        self.in_flight = Some(AckedSet { version, nodes, at: now });
         LeaseReport {
             server: self.server,
             incarnation: self.incarnation,
@@ -108,32 +110,32 @@ impl Reporter {
         }
     }
 
-    /// Takes the leader's answer. True: the next report is due at once.
-    pub fn answered(&mut self, answer: &LeaseAnswer) -> bool {
+    /// Processes the leader's response. Returns true if the next report is due immediately.
+    pub fn on_response(&mut self, answer: &LeaseResponse) -> bool {
         let sent = self.in_flight.take();
         match answer {
-            LeaseAnswer::Taken { version, .. } => {
+            LeaseResponse::Taken { version, .. } => {
                 self.acked = sent.filter(|sent| sent.version == *version);
                 self.acked.is_none()
             }
-            LeaseAnswer::SendFull => {
+            LeaseResponse::SendFull => {
                 self.acked = None;
                 true
             }
-            LeaseAnswer::NotLeading => {
+            LeaseResponse::NotLeading => {
                 self.acked = None;
                 false
             }
         }
     }
 
-    /// No answer came: the leader may or may not have it, and finds out by the version.
-    pub fn lost(&mut self) {
+    /// Records that no response arrived. The leader may or may not have the report, and detects which from the version.
+    pub fn on_failure(&mut self) {
         self.in_flight = None;
     }
 
-    /// There may be another leader: it gets the whole set.
-    pub fn start_over(&mut self) {
+    /// Makes the next report a full one, because the leader may have changed.
+    pub fn reset(&mut self) {
         self.acked = None;
     }
 }

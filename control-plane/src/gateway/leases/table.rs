@@ -1,102 +1,105 @@
-//! What the leader knows of all leases, and its verdict on who is down. Pure.
+//! The leader's table of all leases, which decides which nodes are down. Performs no I/O.
 //!
-//! For each server the set of nodes connected there, and one time before which none of them was last heard; for nodes
-//! that left, their last word. A beat of a server without changes costs the same for one node and for ten thousand.
+//! For each server, the table holds the connected nodes and one lower bound on when they were last heard. For
+//! disconnected nodes, it holds the time of their last contact. A report without changes costs the same for one node as
+//! for ten thousand.
 //!
-//! When does silence count?
-//! - A node is down when no server has heard it for [`LEASE`].
-//! - A new leader knows nothing at first. Once every server has told what it hears, silence counts from the true last
-//!   word, as if the leader had not changed. A server that does not tell (it died, or has just started, as this one may have) may have heard
-//!   nodes until the end, so as long as one is missing silence counts from the leader's beginning at the earliest.
-//! - A node nobody has heard gets a lease from the leader's beginning; after a start of the whole cluster, [`GRACE`].
-//! - Nodes of a server that falls silent get [`MOVE`] on top, to show up elsewhere.
+//! Expiry rules:
+//! - A node is down when no server has heard from it for [`LEASE`].
+//! - A new leader starts with an empty table. Once every server has reported, leases run from the true last contact, as
+//!   if the leader had not changed. A server that has not reported (it died, or has just started, as this one may have)
+//!   may have heard nodes until the end. So while one is missing, leases run from the start of the leadership at the
+//!   earliest.
+//! - A node that no server has heard gets a lease from the start of the leadership, or [`GRACE`] after the whole
+//!   cluster starts.
+//! - The nodes of a server that goes silent get an extra [`RECONNECT_GRACE`] to connect elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use optimus_common::NodeId;
-use optimus_common::planted::planted;
+use optimus_common::injected_bugs::is_injected;
 
 use super::super::{GRACE, LEASE};
-use super::wire::{Content, LeaseAnswer, LeaseReport, hash_of};
-use super::{MOVE, RECENT, SILENT_SERVER};
+use super::wire::{LeaseReport, LeaseResponse, ReportContent, hash_of};
+use super::{RECENT_WINDOW, RECONNECT_GRACE, SERVER_SILENCE_THRESHOLD};
 
-/// A node of this server itself, as [`Table::judge`] asks for it.
-pub type OwnHeard<'a> = &'a dyn Fn(NodeId) -> Option<Duration>;
+/// Returns when this server itself last heard a node, for [`LeaseTable::find_expired`].
+pub type LocalLastHeard<'a> = &'a dyn Fn(NodeId) -> Option<Duration>;
 
-/// What one other server has told. Times are on the leader's monotonic clock.
+/// The reported state of one other server. Times are on the leader's monotonic clock.
 #[derive(Debug)]
-struct Reported {
+struct ServerReport {
     incarnation: u64,
     seq: u64,
     version: u64,
     hash: u64,
     /// Connected nodes and when their sessions began.
     nodes: BTreeMap<NodeId, Duration>,
-    /// Those of them not heard lately, with their last word.
+    /// Connected nodes that were not heard recently, with the time of their last contact.
     silent: BTreeMap<NodeId, Duration>,
-    /// All others were heard at this time or later.
+    /// All other connected nodes were heard at this time or later.
     all_heard: Duration,
     last_report: Duration,
     serving_since: Duration,
-    /// Nodes with a younger session elsewhere, to be told in the next answer: when that began.
+    /// Nodes that have a newer session elsewhere, with its start time. Sent in the next response.
     replaced: BTreeMap<NodeId, Duration>,
 }
 
-impl Reported {
-    fn heard(&self, node: NodeId) -> Option<Duration> {
+impl ServerReport {
+    fn last_heard(&self, node: NodeId) -> Option<Duration> {
         self.nodes.get(&node)?;
         Some(self.silent.get(&node).copied().unwrap_or(self.all_heard))
     }
 }
 
-/// The leases of one leadership.
+/// The leases tracked during one period of leadership.
 #[derive(Debug)]
-pub struct Table {
-    /// When this server began to lead, or to listen again.
+pub struct LeaseTable {
+    /// When this server became the leader or resumed after a suspension.
     since: Duration,
-    /// Since when this server itself has been open to agents.
+    /// Since when this server itself has been accepting sessions.
     own_serving_since: Duration,
-    servers: BTreeMap<u64, Reported>,
-    /// Last words of nodes that left a server, and of nodes that came up lately.
-    last: BTreeMap<NodeId, Duration>,
+    servers: BTreeMap<u64, ServerReport>,
+    /// Last contact with nodes that disconnected from a server or recently came up.
+    last_contact: BTreeMap<NodeId, Duration>,
 }
 
-/// Who is down.
+/// The result of an expiry check.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Verdict {
+pub struct ExpiryCheck {
     pub down: Vec<NodeId>,
-    /// No other node can be down before this time.
-    pub look_at: Duration,
+    /// No other lease can expire before this time.
+    pub next_check: Duration,
 }
 
-impl Table {
+impl LeaseTable {
     pub fn new(since: Duration, own_serving_since: Duration) -> Self {
-        Table { since, own_serving_since: own_serving_since.min(since), servers: BTreeMap::new(), last: BTreeMap::new() }
+        LeaseTable { since, own_serving_since: own_serving_since.min(since), servers: BTreeMap::new(), last_contact: BTreeMap::new() }
     }
 
-    /// Takes a report. Nothing of it is in the future, whatever it says.
-    pub fn take(&mut self, now: Duration, report: LeaseReport) -> LeaseAnswer {
+    /// Applies a report. No time derived from it can be in the future.
+    pub fn apply_report(&mut self, now: Duration, report: LeaseReport) -> LeaseResponse {
         let LeaseReport { server, incarnation, seq, serving, version, count, hash, within, silent, content } = report;
         let at = |age: u32| now.saturating_sub(Duration::from_millis(age.into()));
         let known = self.servers.get_mut(&server);
         if known.as_ref().is_some_and(|k| k.incarnation == incarnation && seq <= k.seq) {
-            return LeaseAnswer::SendFull; // overtaken by a later one; whoever still waits for an answer starts over
+            return LeaseResponse::SendFull; // superseded by a later report; a sender that is still waiting starts over
         }
         let mut joined = Vec::new();
         match content {
-            Content::Full { nodes, left } => {
+            ReportContent::Full { nodes, left } => {
                 if let Some(before) = self.servers.remove(&server) {
-                    self.fold(before, now, |reported| reported.incarnation != incarnation);
+                    self.retire_report(before, now, |reported| reported.incarnation != incarnation);
                 }
                 for (node, age) in left {
-                    heard_at(&mut self.last, node, at(age));
+                    record_contact(&mut self.last_contact, node, at(age));
                 }
                 let nodes: BTreeMap<NodeId, Duration> = nodes.into_iter().map(|(node, age)| (node, at(age))).collect();
                 joined.extend(nodes.iter().map(|(&node, &began)| (node, began)));
                 let digest = nodes.keys().fold(0, |hash, &node| hash ^ hash_of(node));
                 let serving_since = now.saturating_sub(Duration::from_millis(serving));
-                let reported = Reported {
+                let reported = ServerReport {
                     incarnation,
                     seq,
                     version,
@@ -110,9 +113,9 @@ impl Table {
                 };
                 self.servers.insert(server, reported);
             }
-            Content::Changes { base, joined: new, left } => {
+            ReportContent::Changes { base, joined: new, left } => {
                 let Some(known) = known.filter(|k| k.incarnation == incarnation && k.version == base) else {
-                    return LeaseAnswer::SendFull;
+                    return LeaseResponse::SendFull;
                 };
                 for (node, age) in new {
                     if known.nodes.insert(node, at(age)).is_none() {
@@ -121,20 +124,20 @@ impl Table {
                     joined.push((node, at(age)));
                 }
                 for (node, age) in left {
-                    let reported = known.heard(node);
+                    let reported = known.last_heard(node);
                     if known.nodes.remove(&node).is_some() {
                         known.hash ^= hash_of(node);
                     }
                     known.replaced.remove(&node);
-                    heard_at(&mut self.last, node, at(age).max(reported.unwrap_or_default()));
+                    record_contact(&mut self.last_contact, node, at(age).max(reported.unwrap_or_default()));
                 }
             }
         }
-        let Some(known) = self.servers.get_mut(&server) else { return LeaseAnswer::SendFull };
+        let Some(known) = self.servers.get_mut(&server) else { return LeaseResponse::SendFull };
         if known.hash != hash || known.nodes.len() != count as usize {
-            // Nothing of what we hold of this server can be trusted; its nodes keep their last words.
+            // The stored set for this server is out of sync. Its nodes keep their last contact times.
             known.version = u64::MAX;
-            return LeaseAnswer::SendFull;
+            return LeaseResponse::SendFull;
         }
         known.seq = seq;
         known.version = version;
@@ -147,11 +150,12 @@ impl Table {
             self.session_began(Some(server), node, began);
         }
         let age = |began: Duration| u32::try_from(now.saturating_sub(began).as_millis()).unwrap_or(u32::MAX);
-        LeaseAnswer::Taken { version, replaced: replaced.into_iter().map(|(node, began)| (node, age(began))).collect() }
+        LeaseResponse::Taken { version, replaced: replaced.into_iter().map(|(node, began)| (node, age(began))).collect() }
     }
 
-    /// A session began at server `at` (`None`: here). Of two sessions of a node the older one is to end, as on one server:
-    /// other servers are told in their next answer. Gives when a younger one elsewhere began, if there is one.
+    /// Records that a session began on server `at` (`None` for this server). If a node has two sessions, the older one
+    /// must end, as it would on a single server; other servers are told in their next response. Returns the start of a
+    /// newer session elsewhere, if there is one.
     pub fn session_began(&mut self, at: Option<u64>, node: NodeId, began: Duration) -> Option<Duration> {
         let mut younger = None;
         for (&server, reported) in &mut self.servers {
@@ -168,24 +172,25 @@ impl Table {
         younger
     }
 
-    /// The server another server's report says a node is connected to.
+    /// Returns the other server that reports a session with `node`.
     pub fn holder(&self, node: NodeId) -> Option<u64> {
         let holding = self.servers.iter().filter_map(|(&id, s)| Some((*s.nodes.get(&node)?, id)));
         holding.max().map(|(_, id)| id)
     }
 
-    /// Keeps the last words of a server's nodes. `vanished`: it ended, and its nodes must look for another server.
-    fn fold(&mut self, reported: Reported, now: Duration, vanished: impl Fn(&Reported) -> bool) {
-        let extra = if vanished(&reported) { (reported.last_report + MOVE).min(now) } else { Duration::ZERO };
+    /// Moves the last contact times of a server's nodes into `last_contact`. `vanished` means that the server stopped,
+    /// so its nodes must find another.
+    fn retire_report(&mut self, reported: ServerReport, now: Duration, vanished: impl Fn(&ServerReport) -> bool) {
+        let extra = if vanished(&reported) { (reported.last_report + RECONNECT_GRACE).min(now) } else { Duration::ZERO };
         for &node in reported.nodes.keys() {
             let silent = reported.silent.get(&node).copied();
-            heard_at(&mut self.last, node, silent.unwrap_or_else(|| reported.all_heard.max(extra)));
+            record_contact(&mut self.last_contact, node, silent.unwrap_or_else(|| reported.all_heard.max(extra)));
         }
     }
 
-    /// A node was brought up just now, which takes a server that hears it.
-    pub fn came_up(&mut self, node: NodeId, now: Duration) {
-        heard_at(&mut self.last, node, now);
+    /// Records that a node was just marked up, which implies that a server heard from it.
+    pub fn record_up(&mut self, node: NodeId, now: Duration) {
+        record_contact(&mut self.last_contact, node, now);
     }
 
     /// Forgets servers that left the cluster and nodes that were removed.
@@ -193,31 +198,37 @@ impl Table {
         let gone: Vec<u64> = self.servers.keys().filter(|id| !members.contains(id)).copied().collect();
         for id in gone {
             if let Some(reported) = self.servers.remove(&id) {
-                self.fold(reported, now, |_| true);
+                self.retire_report(reported, now, |_| true);
             }
         }
-        self.last.retain(|&node, _| is_node(node));
+        self.last_contact.retain(|&node, _| is_node(node));
     }
 
-    /// The nodes to declare down. `up`: those the state has as up; `others`: the other servers of the cluster;
-    /// `own`: when this server last heard a node.
-    pub fn judge(&self, now: Duration, up: impl Iterator<Item = NodeId>, others: &BTreeSet<u64>, own: OwnHeard<'_>) -> Verdict {
-        // One that began to serve shortly before we began to lead may have been the server of anyone until it was stopped. So
-        // may this one.
+    /// Finds the nodes to declare down. `up` lists the nodes that are up in the state, `others` the other servers, and
+    /// `own` returns when this server last heard a node.
+    pub fn find_expired(
+        &self,
+        now: Duration,
+        up: impl Iterator<Item = NodeId>,
+        others: &BTreeSet<u64>,
+        own: LocalLastHeard<'_>,
+    ) -> ExpiryCheck {
+        // A server that started serving shortly before this leadership began may have held any node's session until it
+        // stopped. That includes this server.
         let watched = |server: u64| self.servers.get(&server).is_some_and(|s| s.serving_since + LEASE <= self.since);
         let complete = self.own_serving_since + LEASE <= self.since && others.iter().all(|&server| watched(server));
         let cluster_since = self.servers.values().map(|s| s.serving_since).fold(self.own_serving_since, Duration::min);
         let nobody_heard = (self.since + LEASE).max(cluster_since + GRACE);
-        let own_from = self.own_serving_since.max(self.since.saturating_sub(RECENT));
-        let mut verdict = Verdict { down: Vec::new(), look_at: now + LEASE };
+        let own_from = self.own_serving_since.max(self.since.saturating_sub(RECENT_WINDOW));
+        let mut verdict = ExpiryCheck { down: Vec::new(), next_check: now + LEASE };
         for node in up {
-            let mut heard = self.last.get(&node).copied().max(own(node).filter(|at| *at >= own_from));
+            let mut heard = self.last_contact.get(&node).copied().max(own(node).filter(|at| *at >= own_from));
             let mut moving = Duration::ZERO;
-            for server in self.servers.values().filter(|_| !planted("followers-unheard")) {
-                let Some(at) = server.heard(node) else { continue };
+            for server in self.servers.values().filter(|_| !is_injected("followers-unheard")) {
+                let Some(at) = server.last_heard(node) else { continue };
                 heard = heard.max(Some(at));
-                if now.saturating_sub(server.last_report) > SILENT_SERVER && !server.silent.contains_key(&node) {
-                    moving = moving.max(server.last_report + LEASE + MOVE);
+                if now.saturating_sub(server.last_report) > SERVER_SILENCE_THRESHOLD && !server.silent.contains_key(&node) {
+                    moving = moving.max(server.last_report + LEASE + RECONNECT_GRACE);
                 }
             }
             let deadline = match heard {
@@ -229,14 +240,14 @@ impl Table {
             if now > deadline {
                 verdict.down.push(node);
             } else {
-                verdict.look_at = verdict.look_at.min(deadline);
+                verdict.next_check = verdict.next_check.min(deadline);
             }
         }
         verdict
     }
 }
 
-fn heard_at(last: &mut BTreeMap<NodeId, Duration>, node: NodeId, at: Duration) {
+fn record_contact(last: &mut BTreeMap<NodeId, Duration>, node: NodeId, at: Duration) {
     let held = last.entry(node).or_default();
     *held = at.max(*held);
 }

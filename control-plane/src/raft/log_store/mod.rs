@@ -1,15 +1,15 @@
-//! The durable Raft log and vote on redb, with a [journal] before it.
+//! The durable Raft log and vote, stored in redb behind a write-ahead [journal].
 //!
 //! ```text
-//! RaftCore --save_vote/append--> queue --> writer: one record in the journal, one flush --> answers
-//! RaftCore --truncate/purge----> queue --> writer: redb, with all that only the journal holds, one flush --> answers
-//! replication, apply <--read-- the end of the log in memory, before it redb
+//! RaftCore --save_vote/append--> queue --> writer: one journal record, one flush --> responses
+//! RaftCore --truncate/purge----> queue --> writer: redb, including everything still in the journal, one flush --> responses
+//! replication, apply <--read-- the log's tail from memory, older entries from redb
 //! ```
-//! Guards of ours on top of openraft 0.9.25, each found necessary by simulation:
-//! - **G1**: a server's own committed vote is read back as uncommitted at start, so that it stands for election instead
-//!   of resuming as leader with a commit index it no longer knows.
-//! - **G2**: [`purge`](LogStore::purge) waits for a durable snapshot that covers what is purged; a crash in between would
-//!   leave neither the entries nor the state they led to.
+//! Simulation showed that two guards are needed on top of openraft 0.9.25:
+//! - **G1**: at startup, a server's own committed vote is read back as uncommitted. The server then campaigns again
+//!   instead of resuming as leader with a commit index that it has lost.
+//! - **G2**: [`purge`](LogStore::purge) waits for a durable snapshot that covers the purged entries. Otherwise a crash
+//!   could lose both the entries and the state that they produced.
 
 mod compaction;
 mod journal;
@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{AsyncRuntime, EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftLogReader, StorageIOError};
 use optimus_common::disk::Disk;
-use optimus_common::planted::planted;
+use optimus_common::injected_bugs::is_injected;
 use optimus_host::busy_poll;
 use rand_core_06::RngCore;
 use redb::Database;
@@ -35,24 +35,24 @@ use tokio::sync::{mpsc, oneshot, watch};
 use self::tail::Tail;
 use self::writer::{Done, Op, Writer};
 use super::IoMode;
-use super::clock::Latency;
+use super::clock::LatencyHistogram;
 use super::error::{StoreError, chain, invalid};
-use super::fatal::Fatal;
-use super::network::Early;
-use super::runtime::{self, Mark, Runtime, Stored, stored, watched};
+use super::fatal::FatalSignal;
+use super::network::AppendPipeline;
+use super::runtime::{self, EntrySummary, Runtime, StoreEvent, emit_store_event, has_hooks};
 use super::types::{Entry, LogId, StorageError, Types, Vote};
 
-pub(crate) use self::tables::Offline;
+pub(crate) use self::tables::OfflineLog;
 
-/// Most bytes of entries read for one message to a peer; at least one entry is always read.
+/// Maximum bytes of entries read for one message to a peer. At least one entry is always read.
 const READ_BYTES: usize = 2 << 20;
 
 /// Index up to which snapshots are durable; [`LogStore::purge`] waits on it.
 pub(crate) type SnapshotGate = watch::Receiver<Option<u64>>;
 
-/// What readers see: always what is durable, never what is on its way.
+/// The state that readers see. It includes only durable writes.
 #[derive(Debug, Default)]
-pub(crate) struct View {
+pub(crate) struct DurableView {
     pub vote: Option<Vote>,
     pub purged: Option<LogId>,
     pub last: Option<LogId>,
@@ -60,39 +60,40 @@ pub(crate) struct View {
 }
 
 pub(crate) struct Shared {
-    /// Taken out at the end, so that redb closes the file cleanly.
+    /// Taken at shutdown, so that redb closes the file cleanly.
     db: RwLock<Option<Database>>,
-    view: Mutex<View>,
-    /// Newest commit mark not written yet. It only saves work at the next start, and rides with the next flush.
+    view: Mutex<DurableView>,
+    /// The newest commit mark that is not yet written. It only saves work at the next start, so it is piggybacked on
+    /// the next flush.
     committed: Mutex<Option<LogId>>,
-    fatal: Fatal,
-    /// How long the flushes take; election timers follow it.
-    flushes: Arc<Latency>,
-    /// Whether an append must directly follow the last entry. Always, except in openraft's suite, whose cases append
-    /// out of order.
+    fatal: FatalSignal,
+    /// Flush latency, which scales the election timers.
+    flushes: Arc<LatencyHistogram>,
+    /// Whether an append must directly follow the last entry. False only in openraft's test suite, which appends out of
+    /// order.
     strict: AtomicBool,
-    /// Operations openraft waits for.
+    /// Number of operations that openraft is waiting for.
     busy: AtomicUsize,
 }
 
-/// Counts one operation as long as it lives.
-struct Counted<'a>(&'a AtomicUsize);
+/// Counts one operation until it is dropped.
+struct BusyGuard<'a>(&'a AtomicUsize);
 
-impl<'a> Counted<'a> {
+impl<'a> BusyGuard<'a> {
     fn new(count: &'a AtomicUsize) -> Self {
         count.fetch_add(1, Ordering::Relaxed);
         Self(count)
     }
 }
 
-impl Drop for Counted<'_> {
+impl Drop for BusyGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Shared {
-    fn view(&self) -> MutexGuard<'_, View> {
+    fn view(&self) -> MutexGuard<'_, DurableView> {
         self.view.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -102,8 +103,8 @@ impl Shared {
 
     fn close(&self) {
         let db = self.db.write().unwrap_or_else(PoisonError::into_inner).take();
-        // redb writes its allocator state when it closes, which spares the next start a repair. On a failing disk that
-        // fails too, and the next start repairs.
+        // redb writes its allocator state on close, which saves a repair at the next start. If that fails, the next
+        // start repairs.
         let closed = tables::without_panic(|| match db.map(Database::close) {
             Some(Err(e)) => Err(StoreError::redb("close", tables::FILE, e)),
             _ => Ok(()),
@@ -133,7 +134,7 @@ impl Shared {
             }
             match view.tail.first() {
                 Some(first) if first <= start => return Ok(view.tail.read(start..=end - 1, max_bytes)),
-                // What redb does not hold is in the tail. A bounded read may end before it.
+                // Entries that are not in redb are in the tail. A size-limited read may stop before it.
                 Some(first) if first < end => {
                     let after = if max_bytes == usize::MAX { view.tail.read(first..=end - 1, max_bytes) } else { Vec::new() };
                     (start..=first - 1, after)
@@ -154,7 +155,7 @@ impl Shared {
 pub(crate) struct LogReader(Arc<Shared>);
 
 impl LogReader {
-    /// Entries of `from..=upto` that are still there, in order, about `max_bytes` of them and at least one.
+    /// Reads the unpurged entries of `from..=upto` in order: about `max_bytes` of them, and at least one.
     pub(crate) fn read(&self, from: u64, upto: u64, max_bytes: usize) -> Result<Vec<Entry>, StoreError> {
         self.0.read(from..=upto, max_bytes)
     }
@@ -172,11 +173,11 @@ pub(crate) struct LogStore {
     gate: SnapshotGate,
     committed: Option<LogId>,
     node: u64,
-    /// Told of new entries right before they are written.
-    early: Option<Arc<Early>>,
+    /// Receives new entries just before they are written.
+    pipeline: Option<Arc<AppendPipeline>>,
 }
 
-/// Ends the writer.
+/// Handle for stopping the writer.
 pub(crate) struct WriterHandle {
     queue: mpsc::Sender<Op>,
     thread: Option<std::thread::JoinHandle<()>>,
@@ -184,11 +185,11 @@ pub(crate) struct WriterHandle {
 }
 
 impl WriterHandle {
-    /// Lets the writer finish what is queued, close the file and end; waits for it.
+    /// Waits for the writer to drain its queue, close the file and exit.
     pub(crate) async fn stop(mut self) {
         let (done, answer) = oneshot::channel();
         if self.queue.send(Op::Stop(done)).await.is_ok() {
-            // An error means the writer ended on its own, after the fatal signal.
+            // An error means that the writer already exited after the fatal signal.
             let _ = answer.await;
         }
         if let Some(thread) = self.thread.take() {
@@ -204,26 +205,27 @@ impl WriterHandle {
 }
 
 impl LogStore {
-    /// Opens the store of `node`, checks it, and starts its writer.
+    /// Opens and verifies the store of `node`, and starts its writer.
     ///
     /// # Errors
-    /// Damage anywhere in the file, a disk that refuses, or a store that belongs to another server.
+    /// Fails on corruption anywhere in the file, on I/O errors, or if the store belongs to another server.
     pub(crate) async fn open(
         disk: Arc<dyn Disk>,
         node: u64,
         gate: SnapshotGate,
-        fatal: Fatal,
+        fatal: FatalSignal,
         io: IoMode,
     ) -> Result<(Self, WriterHandle), StoreError> {
         Self::open_with(disk, node, gate, fatal, io, None).await
     }
 
-    /// [`open`](Self::open), compacting after every purge in steps of `forced` bytes, whatever the size: for tests.
+    /// Like [`open`](Self::open). Tests set `forced` to compact after every purge, regardless of size, in steps of that
+    /// many bytes.
     async fn open_with(
         disk: Arc<dyn Disk>,
         node: u64,
         gate: SnapshotGate,
-        fatal: Fatal,
+        fatal: FatalSignal,
         io: IoMode,
         forced: Option<usize>,
     ) -> Result<(Self, WriterHandle), StoreError> {
@@ -233,7 +235,7 @@ impl LogStore {
             IoMode::Inline => (journal::BYTES_INLINE, Runtime::thread_rng().next_u64()),
         };
         let (db, opened, journal) = io.run(move || tables::open(&*opening, node, bytes, salt)).await?;
-        let view = View { vote: opened.vote, purged: opened.purged, last: opened.last, tail: Tail::default() };
+        let view = DurableView { vote: opened.vote, purged: opened.purged, last: opened.last, tail: Tail::default() };
         let shared = Arc::new(Shared {
             db: RwLock::new(Some(db)),
             view: Mutex::new(view),
@@ -253,7 +255,7 @@ impl LogStore {
             }
             IoMode::Inline => handle.task = Some(Runtime::spawn(writer.run_inline(waiting))),
         }
-        Ok((Self { shared, queue, gate, committed: opened.committed, node, early: None }, handle))
+        Ok((Self { shared, queue, gate, committed: opened.committed, node, pipeline: None }, handle))
     }
 
     #[cfg(test)]
@@ -261,31 +263,31 @@ impl LogStore {
         self.shared.strict.store(false, Ordering::Relaxed);
     }
 
-    /// Tells whether openraft waits for this store at the moment.
-    pub(crate) fn busy(&self) -> impl Fn() -> bool + Send + Sync + 'static {
+    /// Returns a probe for whether openraft is currently waiting for this store.
+    pub(crate) fn busy_probe(&self) -> impl Fn() -> bool + Send + Sync + 'static {
         let shared = Arc::downgrade(&self.shared);
         move || shared.upgrade().is_some_and(|s| s.busy.load(Ordering::Relaxed) > 0)
     }
 
-    /// How long its flushes take.
-    pub(crate) fn flushes(&self) -> Arc<Latency> {
+    /// Returns the flush latency histogram.
+    pub(crate) fn flushes(&self) -> Arc<LatencyHistogram> {
         self.shared.flushes.clone()
     }
 
-    /// Tells whoever watches what the file held.
-    pub(crate) fn tell_opened(&self, snapshot: Option<Mark>) {
-        if watched() {
+    /// Reports the opened file's contents to the storage observer, if there is one.
+    pub(crate) fn report_opened(&self, snapshot: Option<EntrySummary>) {
+        if has_hooks() {
             let (vote, purged) = {
                 let view = self.shared.view();
                 (view.vote, view.purged)
             };
-            // A failure here raises the fatal signal, and the start fails of itself.
+            // A read error raises the fatal signal, which makes startup fail anyway.
             let entries = self.shared.read(.., usize::MAX).unwrap_or_default();
-            stored(|| Stored::Opened {
+            emit_store_event(|| StoreEvent::Opened {
                 vote: vote.map(|v| (v.leader_id.term, v.leader_id.node_id, v.committed)),
-                purged: purged.map(Mark::from),
-                entries: entries.iter().map(Mark::from).collect(),
-                committed: self.committed.map(Mark::from),
+                purged: purged.map(EntrySummary::from),
+                entries: entries.iter().map(EntrySummary::from).collect(),
+                committed: self.committed.map(EntrySummary::from),
                 snapshot,
             });
         }
@@ -302,14 +304,14 @@ impl LogStore {
         LogReader(self.shared.clone())
     }
 
-    /// Has new entries of this server, when it leads, sent while they are written.
-    pub(crate) fn send_early(&mut self, early: Arc<Early>) {
-        self.early = Some(early);
+    /// Makes the leader send new entries to followers while it writes them locally.
+    pub(crate) fn set_pipeline(&mut self, pipeline: Arc<AppendPipeline>) {
+        self.pipeline = Some(pipeline);
     }
 
     /// Queues the operation and waits for it.
     async fn perform(&self, op: impl FnOnce(Done) -> Op) -> Result<(), StoreError> {
-        let _busy = Counted::new(&self.shared.busy);
+        let _busy = BusyGuard::new(&self.shared.busy);
         let (done, answer) = oneshot::channel();
         let stopped = || StoreError::Stopped(self.shared.fatal.get().unwrap_or_else(|| "the writer has ended".to_owned()));
         self.queue.send(op(done)).await.map_err(|_| stopped())?;
@@ -317,11 +319,11 @@ impl LogStore {
     }
 
     /// G2: waits until a snapshot that covers `index` is durable.
-    async fn snapshot_covers(&self, index: u64) -> Result<(), StoreError> {
-        if planted("no-g2") {
+    async fn wait_for_snapshot(&self, index: u64) -> Result<(), StoreError> {
+        if is_injected("no-g2") {
             return Ok(());
         }
-        let _busy = Counted::new(&self.shared.busy);
+        let _busy = BusyGuard::new(&self.shared.busy);
         let mut gate = self.gate.clone();
         tokio::select! {
             covered = gate.wait_for(|durable| durable.is_some_and(|d| d >= index)) => {
@@ -332,12 +334,13 @@ impl LogStore {
     }
 }
 
-/// Whether `entries` hold a single command. With more, writers wait for each other and not for a thread to wake up.
-fn is_lone(entries: &[Entry]) -> bool {
+/// Whether `entries` hold exactly one command. With more, writers are waiting for each other, not for a thread to wake
+/// up.
+fn is_single_command(entries: &[Entry]) -> bool {
     matches!(entries, [Entry { payload: EntryPayload::Normal(batch), .. }] if batch.0.len() == 1)
 }
 
-fn storage(subject: ErrorSubject<u64>, verb: ErrorVerb, e: &StoreError) -> StorageError {
+fn storage_error(subject: ErrorSubject<u64>, verb: ErrorVerb, e: &StoreError) -> StorageError {
     StorageIOError::new(subject, verb, openraft::AnyError::error(e.chain())).into()
 }
 
@@ -346,11 +349,11 @@ impl RaftLogReader<Types> for LogReader {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, StorageError> {
-        self.0.read(range, usize::MAX).map_err(|e| storage(ErrorSubject::Logs, ErrorVerb::Read, &e))
+        self.0.read(range, usize::MAX).map_err(|e| storage_error(ErrorSubject::Logs, ErrorVerb::Read, &e))
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
-        self.0.read(start..end, READ_BYTES).map_err(|e| storage(ErrorSubject::Logs, ErrorVerb::Read, &e))
+        self.0.read(start..end, READ_BYTES).map_err(|e| storage_error(ErrorSubject::Logs, ErrorVerb::Read, &e))
     }
 }
 
@@ -383,25 +386,25 @@ impl RaftLogStorage<Types> for LogStore {
         let vote = *vote;
         let saved = self.perform(|done| Op::Vote(vote, done)).await;
         if saved.is_ok() {
-            stored(|| Stored::Vote(vote.leader_id.term, vote.leader_id.node_id, vote.committed));
+            emit_store_event(|| StoreEvent::Vote(vote.leader_id.term, vote.leader_id.node_id, vote.committed));
         }
-        saved.map_err(|e| storage(ErrorSubject::Vote, ErrorVerb::Write, &e))
+        saved.map_err(|e| storage_error(ErrorSubject::Vote, ErrorVerb::Write, &e))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
         let mut vote = self.shared.view().vote;
-        // G1. openraft reads the vote once, at start. Resuming as leader without an election would serve reads from a
+        // G1. openraft reads the vote once, at startup. Resuming as leader without an election would serve reads from a
         // commit index that was never made durable.
-        if let Some(own) = vote.as_mut().filter(|v| v.leader_id.node_id == self.node && !planted("no-g1")) {
+        if let Some(own) = vote.as_mut().filter(|v| v.leader_id.node_id == self.node && !is_injected("no-g1")) {
             own.committed = false;
         }
         Ok(vote)
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        // Not worth a flush of its own, nor a turn of the writer.
+        // The commit mark is not worth its own flush, or even waking the writer.
         if let Some(id) = committed {
-            stored(|| Stored::Committed(id.into()));
+            emit_store_event(|| StoreEvent::Committed(id.into()));
             *self.shared.committed() = Some(id);
             self.committed = Some(id);
         }
@@ -418,51 +421,51 @@ impl RaftLogStorage<Types> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        if is_lone(&entries) {
-            busy_poll::step();
+        if is_single_command(&entries) {
+            busy_poll::record_step();
         }
-        // openraft 0.9 waits for the callback before it goes on, so waiting here costs nothing and makes "readable when
-        // append returns" the same moment as "durable".
-        let marks: Option<Vec<Mark>> = watched().then(|| entries.iter().map(Mark::from).collect());
+        // openraft 0.9 waits for the callback before it continues, so waiting here costs nothing. It also means that
+        // entries become readable and durable at the same moment.
+        let marks: Option<Vec<EntrySummary>> = has_hooks().then(|| entries.iter().map(EntrySummary::from).collect());
         let (vote, prev) = {
             let view = self.shared.view();
             (view.vote, view.last)
         };
-        if let (Some(early), Some(vote)) = (self.early.as_ref().filter(|early| early.wanted(vote, prev, &entries)), vote) {
-            early.send(vote, prev, self.committed, entries.clone());
-            // The packets leave first: a follower has the longer way to its flush than the writer here, which with few cores
-            // would take the one the follower wakes up on.
+        if let (Some(pipeline), Some(vote)) = (self.pipeline.as_ref().filter(|pipeline| pipeline.should_send(vote, prev, &entries)), vote) {
+            pipeline.send(vote, prev, self.committed, entries.clone());
+            // Let the packets go out first. A follower has the longer path to its flush, and with few cores the local
+            // writer would occupy the core that the follower needs to wake up on.
             runtime::let_others_run().await;
         }
         match self.perform(|done| Op::Append(entries, done)).await {
             Ok(()) => {
-                stored(|| Stored::Appended(marks.unwrap_or_default()));
+                emit_store_event(|| StoreEvent::Appended(marks.unwrap_or_default()));
                 callback.log_io_completed(Ok(()));
                 Ok(())
             }
             Err(e) => {
                 callback.log_io_completed(Err(invalid(e.chain())));
-                Err(storage(ErrorSubject::Logs, ErrorVerb::Write, &e))
+                Err(storage_error(ErrorSubject::Logs, ErrorVerb::Write, &e))
             }
         }
     }
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        stored(|| Stored::Truncating(log_id.index));
+        emit_store_event(|| StoreEvent::Truncating(log_id.index));
         let cut = self.perform(|done| Op::Truncate(log_id.index, done)).await;
-        cut.map_err(|e| storage(ErrorSubject::Logs, ErrorVerb::Delete, &e))
+        cut.map_err(|e| storage_error(ErrorSubject::Logs, ErrorVerb::Delete, &e))
     }
 
     async fn purge(&mut self, mut log_id: LogId) -> Result<(), StorageError> {
-        log_id.index += u64::from(planted("purge-too-far"));
-        let purged = match self.snapshot_covers(log_id.index).await {
+        log_id.index += u64::from(is_injected("purge-too-far"));
+        let purged = match self.wait_for_snapshot(log_id.index).await {
             Ok(()) => {
-                stored(|| Stored::Purging(log_id.into()));
+                emit_store_event(|| StoreEvent::Purging(log_id.into()));
                 self.perform(|done| Op::Purge(log_id, done)).await
             }
             Err(e) => Err(e),
         };
-        purged.map_err(|e| storage(ErrorSubject::Logs, ErrorVerb::Delete, &e))
+        purged.map_err(|e| storage_error(ErrorSubject::Logs, ErrorVerb::Delete, &e))
     }
 }
 

@@ -1,11 +1,11 @@
-//! Tests of the module as a whole, with a small key-value machine in place of the core.
+//! Tests of the whole Raft layer, with a small key-value state machine in place of the core.
 #![allow(clippy::unwrap_used)]
 
 mod cluster;
 mod forward;
 mod forward_faults;
 mod forward_property;
-mod seed;
+mod offline;
 mod single;
 mod suite;
 mod transfer;
@@ -28,7 +28,7 @@ enum Command {
         key: String,
         by: u64,
     },
-    /// Adds once, however often it is applied.
+    /// An idempotent add.
     AddOnce {
         client: u64,
         seq: u64,
@@ -47,14 +47,14 @@ struct Answer {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct State {
     values: BTreeMap<String, u64>,
-    /// Every command applied, so that a lost, doubled or reordered one shows.
+    /// Every applied command, so that lost, duplicated or reordered ones can be detected.
     history: Vec<(u64, String)>,
-    /// Answers to [`Command::AddOnce`].
+    /// Responses to [`Command::AddOnce`], by request id.
     #[serde(default)]
     answered: Vec<((u64, u64), Answer)>,
 }
 
-/// The machine, and the state its readers see.
+/// The state machine, and the state that it has published.
 #[derive(Default)]
 struct Kv {
     state: State,
@@ -63,7 +63,7 @@ struct Kv {
 
 impl Machine for Kv {
     type Command = Command;
-    type Answer = Answer;
+    type Response = Answer;
 
     fn retry_safe(command: &Command) -> bool {
         matches!(command, Command::AddOnce { .. })
@@ -100,7 +100,7 @@ impl Machine for Kv {
         Ok(())
     }
 
-    fn outgrown(&self) -> Option<String> {
+    fn version_error(&self) -> Option<String> {
         self.state.values.contains_key("newer").then(|| "this state is for a later version".to_owned())
     }
 
@@ -109,7 +109,7 @@ impl Machine for Kv {
     }
 }
 
-type Seen = Arc<Mutex<(u64, State)>>;
+type PublishedKv = Arc<Mutex<(u64, State)>>;
 type Node = RaftNode<Kv>;
 
 fn set(key: &str, value: u64) -> Command {
@@ -129,7 +129,7 @@ async fn start(
     disk: impl optimus_common::disk::Disk,
     tuning: Tuning,
     network: Arc<dyn super::PeerTransport>,
-) -> Result<(Node, Seen), super::StartError> {
+) -> Result<(Node, PublishedKv), super::StartError> {
     let machine = Kv::default();
     let seen = machine.seen.clone();
     let node = RaftNode::start(RaftConfig { node_id, disk: Arc::new(disk), machine, tuning, network }).await?;
@@ -145,7 +145,7 @@ async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Awaits what must happen within moments.
+/// Awaits a future with a 20-second timeout.
 async fn soon<T>(what: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(20), what).await.expect("within 20 s")
 }

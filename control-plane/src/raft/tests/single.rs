@@ -1,4 +1,4 @@
-//! One server: founding, proposing, restarting, stopping, failing.
+//! Tests of a single server: bootstrap, proposals, restarts, shutdown and failures.
 
 use std::time::Instant;
 
@@ -7,20 +7,20 @@ use optimus_common::disk::sim::{Crash, MemDisk};
 use optimus_host::disk::HostDisk;
 use tokio::task::JoinSet;
 
-use super::super::fatal::Fatal;
+use super::super::fatal::FatalSignal;
 use super::super::snapshots::SnapshotStore;
 use super::super::state_machine::StateMachine;
 use super::super::{IoMode, MAX_BATCH_COMMANDS, NoPeers, ProposeError, Role, SalvageError, StartError, salvage};
 use super::*;
 
-async fn alone(disk: impl Disk) -> (Node, Seen) {
+async fn start_single(disk: impl Disk) -> (Node, PublishedKv) {
     start(1, disk, Tuning::default(), Arc::new(NoPeers)).await.unwrap()
 }
 
 #[tokio::test]
-async fn a_single_server_is_founded_answers_and_leads_at_once_after_a_restart() {
+async fn single_server_bootstraps_and_leads_immediately_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let (node, seen) = alone(HostDisk::open(dir.path()).unwrap()).await;
+    let (node, seen) = start_single(HostDisk::open(dir.path()).unwrap()).await;
     node.initialize_single("here:1").await.unwrap();
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
@@ -34,7 +34,7 @@ async fn a_single_server_is_founded_answers_and_leads_at_once_after_a_restart() 
     node.shutdown().await;
     assert_eq!(node.propose(set("b", 1)).await, Err(ProposeError::Stopped));
 
-    // Timers so long that an election timeout cannot be what makes it lead.
+    // The timers are so long that leadership cannot come from an election timeout.
     let slow = Tuning {
         heartbeat: Duration::from_secs(60),
         election_min: Duration::from_secs(120),
@@ -56,29 +56,29 @@ async fn a_single_server_is_founded_answers_and_leads_at_once_after_a_restart() 
 
 #[tokio::test]
 async fn a_server_without_a_cluster_refuses_and_names_no_leader() {
-    let (node, _) = alone(MemDisk::new()).await;
+    let (node, _) = start_single(MemDisk::new()).await;
     assert_eq!(node.propose(set("a", 1)).await, Err(ProposeError::NoLeader { leader: None }));
     node.shutdown().await;
 }
 
 #[tokio::test]
-async fn with_the_only_vote_a_server_knows_its_state_to_be_the_newest() {
+async fn sole_voter_knows_its_state_is_up_to_date() {
     let disk = MemDisk::new();
-    let (node, seen) = alone(disk.clone()).await;
-    assert!(!node.is_newest(), "it has no cluster");
+    let (node, seen) = start_single(disk.clone()).await;
+    assert!(!node.is_up_to_date(), "it has no cluster");
     node.initialize_single("here:1").await.unwrap();
-    eventually("knows it", || node.is_newest()).await;
+    eventually("knows it", || node.is_up_to_date()).await;
     for _ in 0..20 {
         let (index, _) = node.propose(add("n", 1)).await.unwrap();
-        assert!(node.is_newest() && seen.lock().unwrap().0 >= index);
+        assert!(node.is_up_to_date() && seen.lock().unwrap().0 >= index);
     }
-    // After a power cut the disk does not say that the last write was committed.
+    // After a power cut, the disk has no commit mark for the last write.
     disk.crash(Crash::LoseAll);
     node.shutdown().await;
-    assert!(!node.is_newest(), "it has stopped");
+    assert!(!node.is_up_to_date(), "it has stopped");
 
-    let (node, seen) = alone(disk).await;
-    eventually("knows it again", || node.is_newest()).await;
+    let (node, seen) = start_single(disk).await;
+    eventually("knows it again", || node.is_up_to_date()).await;
     assert_eq!(seen.lock().unwrap().1.values["n"], 20, "not before the whole log is applied once more");
     node.shutdown().await;
 }
@@ -86,7 +86,7 @@ async fn with_the_only_vote_a_server_knows_its_state_to_be_the_newest() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_proposers_share_entries_and_each_gets_its_own_answer() {
     let dir = tempfile::tempdir().unwrap();
-    let (node, seen) = alone(HostDisk::open(dir.path()).unwrap()).await;
+    let (node, seen) = start_single(HostDisk::open(dir.path()).unwrap()).await;
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
     let started = Instant::now();
@@ -126,7 +126,8 @@ async fn a_full_queue_and_a_too_large_proposal_are_refused() {
     assert!(matches!(refused, Err(ProposeError::TooLarge { commands: 1, .. })), "{refused:?}");
     assert_eq!(node.propose_many(Vec::new()).await.unwrap().1, []);
 
-    // On one thread nobody takes from the queue before all have asked: 2 fit, the others are told at once.
+    // On a single thread, nothing drains the queue until all have proposed: two fit, and the rest are refused
+    // immediately.
     let (a, b) = (set("a", 1), set("b", 1));
     let all = futures_util::future::join_all((0..10).map(|n| node.propose(if n % 2 == 0 { a.clone() } else { b.clone() }))).await;
     assert_eq!(all.iter().filter(|r| r.is_ok()).count(), 2);
@@ -162,7 +163,7 @@ async fn snapshots_purge_the_log_and_a_restart_begins_with_them() {
 #[tokio::test]
 async fn a_failed_flush_ends_the_node_with_its_reason() {
     let disk = MemDisk::new();
-    let (node, _) = alone(disk.clone()).await;
+    let (node, _) = start_single(disk.clone()).await;
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
     node.propose(set("a", 1)).await.unwrap();
@@ -176,20 +177,20 @@ async fn a_failed_flush_ends_the_node_with_its_reason() {
     node.shutdown().await;
 
     disk.crash(Crash::LoseAll);
-    let (node, seen) = alone(disk).await;
+    let (node, seen) = start_single(disk).await;
     eventually("leads", || *node.is_leader().borrow()).await;
     node.linearizable().await.unwrap();
     assert_eq!(seen.lock().unwrap().1.values["a"], 1);
     node.shutdown().await;
 }
 
-/// A machine of an older release: it does not know `Add`.
+/// The state machine of an older release, which does not know `Add`.
 #[derive(Default)]
-struct Older;
+struct OlderMachine;
 
-impl Machine for Older {
+impl Machine for OlderMachine {
     type Command = OlderCommand;
-    type Answer = ();
+    type Response = ();
     fn apply(&mut self, _: u64, _: OlderCommand) {}
     fn snapshot(&self) -> Capture {
         Box::new(Vec::new)
@@ -208,14 +209,15 @@ enum OlderCommand {
 #[tokio::test]
 async fn a_committed_command_that_does_not_decode_stops_the_server() {
     let disk = MemDisk::new();
-    let (node, _) = alone(disk.clone()).await;
+    let (node, _) = start_single(disk.clone()).await;
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
     node.propose(set("a", 1)).await.unwrap();
     let (index, _) = node.propose(add("a", 1)).await.unwrap();
     node.shutdown().await;
 
-    let config = RaftConfig { node_id: 1, disk: Arc::new(disk), machine: Older, tuning: Tuning::default(), network: Arc::new(NoPeers) };
+    let config =
+        RaftConfig { node_id: 1, disk: Arc::new(disk), machine: OlderMachine, tuning: Tuning::default(), network: Arc::new(NoPeers) };
     let reason = match RaftNode::start(config).await {
         Err(StartError::Raft(reason)) => reason,
         Err(other) => panic!("{other}"),
@@ -229,9 +231,9 @@ async fn a_committed_command_that_does_not_decode_stops_the_server() {
 }
 
 #[tokio::test]
-async fn a_state_that_has_outgrown_the_binary_stops_the_server_before_anybody_sees_it() {
+async fn state_that_needs_a_newer_binary_stops_the_server_unpublished() {
     let disk = MemDisk::new();
-    let (node, seen) = alone(disk.clone()).await;
+    let (node, seen) = start_single(disk.clone()).await;
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
     node.propose(set("a", 1)).await.unwrap();
@@ -243,14 +245,14 @@ async fn a_state_that_has_outgrown_the_binary_stops_the_server_before_anybody_se
     assert!(matches!(salvage(Arc::new(disk), Kv::default()), Err(SalvageError::Outgrown(_))));
 }
 
-/// A machine that panics at what its test names.
-struct Fragile {
+/// A state machine that panics in the operation named by `at`.
+struct PanickingMachine {
     at: &'static str,
 }
 
-impl Machine for Fragile {
+impl Machine for PanickingMachine {
     type Command = String;
-    type Answer = ();
+    type Response = ();
     fn apply(&mut self, _: u64, command: String) {
         assert!(command != self.at, "cannot apply {command}");
     }
@@ -271,11 +273,11 @@ async fn a_panic_of_the_machine_ends_the_server_and_answers_every_proposal() {
     for io in [IoMode::Threads, IoMode::Inline] {
         for at in ["apply", "snapshot"] {
             let disk = MemDisk::new();
-            let tuning = Tuning { io, patience: Duration::from_secs(600), ..Tuning::default() };
+            let tuning = Tuning { io, request_timeout: Duration::from_secs(600), ..Tuning::default() };
             let config = |at| RaftConfig {
                 node_id: 1,
                 disk: Arc::new(disk.clone()),
-                machine: Fragile { at },
+                machine: PanickingMachine { at },
                 tuning: tuning.clone(),
                 network: Arc::new(NoPeers),
             };
@@ -296,7 +298,7 @@ async fn a_panic_of_the_machine_ends_the_server_and_answers_every_proposal() {
             assert!(matches!(soon(node.propose("later".to_owned())).await, Err(ProposeError::Fatal(_))));
             soon(node.shutdown()).await;
 
-            // A binary that can do it opens the store again.
+            // A binary without the bug can open the store again.
             disk.crash(Crash::LoseAll);
             let node = RaftNode::start(config("never")).await.unwrap();
             eventually("leads", || *node.is_leader().borrow()).await;
@@ -313,7 +315,7 @@ async fn a_panic_of_the_machine_ends_the_server_and_answers_every_proposal() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 async fn a_core_that_dies_or_hangs_ends_the_server() {
     for hangs in [false, true] {
-        let tuning = Tuning { patience: Duration::from_secs(600), ..Tuning::default() };
+        let tuning = Tuning { request_timeout: Duration::from_secs(600), ..Tuning::default() };
         let (node, _) = start(1, MemDisk::new(), tuning, Arc::new(NoPeers)).await.unwrap();
         node.initialize_single("here:1").await.unwrap();
         eventually("leads", || *node.is_leader().borrow()).await;
@@ -338,25 +340,25 @@ async fn a_core_that_dies_or_hangs_ends_the_server() {
         let expected = if hangs { "has not answered for 5 s" } else { "a bug in the core|panicked|has ended" };
         assert!(expected.split('|').any(|e| reason.contains(e)), "{reason}");
         assert!(matches!(soon(node.propose(set("a", 1))).await, Err(ProposeError::Fatal(_))));
-        // While it hangs: nobody starts another server before this one has ended.
+        // Shutdown must finish while the core hangs, because no replacement starts until this process exits.
         soon(node.shutdown()).await;
         drop(release);
         let _ = soon(inside).await;
     }
 }
 
-/// Whether flushes wait.
-type Hold = Arc<(std::sync::Mutex<bool>, std::sync::Condvar)>;
+/// Whether flushes are blocked.
+type FlushGate = Arc<(std::sync::Mutex<bool>, std::sync::Condvar)>;
 
-/// A disk whose flushes of snapshots wait as long as they are held.
+/// A disk whose snapshot flushes block while the gate is held.
 #[derive(Debug)]
-struct Slow {
+struct SlowDisk {
     disk: MemDisk,
-    held: Hold,
+    held: FlushGate,
 }
 
 #[derive(Debug)]
-struct SlowFile(Box<dyn optimus_common::disk::DiskFile>, Hold);
+struct SlowFile(Box<dyn optimus_common::disk::DiskFile>, FlushGate);
 
 impl optimus_common::disk::DiskFile for SlowFile {
     fn len(&self) -> std::io::Result<u64> {
@@ -377,10 +379,10 @@ impl optimus_common::disk::DiskFile for SlowFile {
     }
 }
 
-impl Disk for Slow {
+impl Disk for SlowDisk {
     fn open(&self, name: &str) -> std::io::Result<Box<dyn optimus_common::disk::DiskFile>> {
         let file = self.disk.open(name)?;
-        // Only snapshots are slow: the log has its own flushes.
+        // Only snapshots are slow. The log flushes normally.
         Ok(if name.starts_with("snapshot") { Box::new(SlowFile(file, self.held.clone())) } else { file })
     }
     fn exists(&self, name: &str) -> std::io::Result<bool> {
@@ -402,8 +404,8 @@ impl Disk for Slow {
 
 #[tokio::test]
 async fn writes_go_on_while_a_snapshot_is_written() {
-    let held: Hold = Arc::new((std::sync::Mutex::new(true), std::sync::Condvar::new()));
-    let disk = Slow { disk: MemDisk::new(), held: held.clone() };
+    let held: FlushGate = Arc::new((std::sync::Mutex::new(true), std::sync::Condvar::new()));
+    let disk = SlowDisk { disk: MemDisk::new(), held: held.clone() };
     let tuning = Tuning { snapshot_every: 50, keep_logs: 5, ..Tuning::default() };
     let (node, _) = start(1, disk, tuning, Arc::new(NoPeers)).await.unwrap();
     node.initialize_single("here:1").await.unwrap();
@@ -416,7 +418,7 @@ async fn writes_go_on_while_a_snapshot_is_written() {
     *held.0.lock().unwrap() = false;
     held.1.notify_all();
     eventually("purges", || node.status().purged.is_some_and(|p| p > 40)).await;
-    // Taking one did not stop the policy (upstream d0e245a2): the next ones follow.
+    // The slow snapshot did not stop the snapshot policy (upstream d0e245a2), so later ones follow.
     let first = node.status().snapshot;
     for n in 0..120 {
         soon(node.propose(add("n", n))).await.unwrap();
@@ -444,11 +446,11 @@ async fn a_log_purged_beyond_its_snapshots_is_refused() {
     assert!(matches!(e, StartError::SnapshotMissing { snapshot: 0, .. }), "{e}");
 }
 
-/// Also with no entry to apply afterwards, which would publish it by the way.
+/// This must hold even with no later entry, whose apply would publish the state as a side effect.
 #[tokio::test]
 async fn a_restored_state_is_shown_to_readers() {
     let disk = MemDisk::new();
-    let (node, seen) = alone(disk.clone()).await;
+    let (node, seen) = start_single(disk.clone()).await;
     node.initialize_single("here:1").await.unwrap();
     eventually("leads", || *node.is_leader().borrow()).await;
     node.propose(set("a", 1)).await.unwrap();
@@ -460,7 +462,7 @@ async fn a_restored_state_is_shown_to_readers() {
     let (snapshots, newest) = SnapshotStore::open(Arc::new(disk)).unwrap();
     let (machine, applied) = (Kv::default(), tokio::sync::watch::Sender::new(0));
     let (seen, index) = (machine.seen.clone(), applied.subscribe());
-    StateMachine::new(machine, newest, Arc::new(snapshots), applied, Fatal::new(), IoMode::Inline).unwrap();
+    StateMachine::new(machine, newest, Arc::new(snapshots), applied, FatalSignal::new(), IoMode::Inline).unwrap();
     assert_eq!(*seen.lock().unwrap(), expected);
     assert_eq!(*index.borrow(), expected.0);
 }

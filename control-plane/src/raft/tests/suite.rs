@@ -1,4 +1,4 @@
-//! openraft's own conformance suite on the production store, on both kinds of disk.
+//! Runs openraft's conformance suite against the production store, on both real and simulated disks.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use optimus_common::disk::sim::MemDisk;
 use optimus_host::disk::HostDisk;
 use tokio::sync::watch;
 
-use super::super::fatal::Fatal;
+use super::super::fatal::FatalSignal;
 use super::super::log_store::{LogStore, WriterHandle};
 use super::super::snapshots::SnapshotStore;
 use super::super::state_machine::StateMachine;
@@ -17,7 +17,7 @@ use super::super::tuning::IoMode;
 use super::super::types::Types;
 use super::Kv;
 
-/// Keeps alive what the store needs; the purge gate stands open, since the suite purges without snapshots.
+/// Keeps the store's dependencies alive. The purge gate is always open, because the suite purges without snapshots.
 struct Guard {
     _gate: watch::Sender<Option<u64>>,
     _writer: WriterHandle,
@@ -35,7 +35,7 @@ impl StoreBuilder<Types, LogStore, StateMachine<Kv>, Guard> for OnDisk {
             Some(dir) => (Arc::new(HostDisk::open(dir.path()).unwrap()), IoMode::Threads),
             None => (Arc::new(MemDisk::new()), IoMode::Inline),
         };
-        let fatal = Fatal::new();
+        let fatal = FatalSignal::new();
         let (gate, open) = watch::channel(Some(u64::MAX));
         let (snapshots, newest) = SnapshotStore::open(disk.clone()).unwrap();
         let (log, writer) = LogStore::open(disk, 99, open, fatal.clone(), io).await.unwrap();

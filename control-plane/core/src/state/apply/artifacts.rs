@@ -1,12 +1,12 @@
-//! Which servers hold which artifacts.
+//! Applies changes to which servers hold which artifacts.
 
 use optimus_common::artifact::Digest;
 
 use super::*;
-use crate::state::{ARTIFACTS_MAX, Artifact, ArtifactChange, garbage};
+use crate::state::{ARTIFACTS_MAX, Artifact, ArtifactChange, collectable_artifacts};
 
-impl Step<'_> {
-    pub(super) fn artifact(&mut self, change: ArtifactChange) -> Applied {
+impl Applier<'_> {
+    pub(super) fn change_artifact(&mut self, change: ArtifactChange) -> ApplyResult {
         match change {
             ArtifactChange::Held { digest, size, server, made_of } => {
                 let known = self.state.artifacts.get(&digest).map(|row| Artifact::clone(row));
@@ -16,7 +16,7 @@ impl Step<'_> {
                 let fresh = Artifact { size, holders: Default::default(), created_at: self.at, used_at: self.at, made_of: None };
                 let mut row = known.clone().unwrap_or(fresh);
                 row.holders.insert(server);
-                // Sent again: somebody is about to use it.
+                // A repeated upload means that the artifact is about to be used.
                 if known.as_ref().is_some_and(|row| row.holders.contains(&server)) {
                     row.used_at = row.used_at.max(self.at);
                 }
@@ -33,7 +33,7 @@ impl Step<'_> {
                 Arc::make_mut(row).holders.remove(&server);
             }
             ArtifactChange::Drop { digests } => {
-                let spare = garbage(self.state, self.at);
+                let spare = collectable_artifacts(self.state, self.at);
                 let gone: Vec<Digest> = digests.into_iter().filter(|digest| spare.contains(digest)).collect();
                 if gone.is_empty() {
                     return self.unchanged();
@@ -46,22 +46,23 @@ impl Step<'_> {
         self.done()
     }
 
-    /// A release that names an artifact keeps it; one that is not stored cannot be deployed.
-    pub(super) fn artifact_missing(&self, items: &[DeployItem]) -> Option<Refusal> {
+    /// Returns an error if an item refers to an artifact that is not stored. Once deployed, the release keeps its
+    /// artifact from being collected.
+    pub(super) fn artifact_missing(&self, items: &[DeployItem]) -> Option<CommandError> {
         let named = items.iter().filter_map(|item| item.spec.artifact);
         named
             .filter(|digest| !self.state.artifacts.get(digest).is_some_and(|row| self.state.is_stored(row)))
-            .map(Refusal::ArtifactNotStored)
+            .map(CommandError::ArtifactNotStored)
             .next()
     }
 
-    pub(super) fn use_artifact(&mut self, digest: Digest) {
+    pub(super) fn touch_artifact(&mut self, digest: Digest) {
         if let Some(row) = self.state.artifacts.get_mut(&digest) {
             Arc::make_mut(row).used_at = self.at;
         }
     }
 
-    /// A server that left took its files with it.
+    /// Removes a server that left the cluster from the holders of all artifacts.
     pub(super) fn forget_holder(&mut self, server: u64) {
         let held: Vec<Digest> = self.state.artifacts.iter().filter(|(_, row)| row.holders.contains(&server)).map(|(d, _)| *d).collect();
         for digest in held {

@@ -1,0 +1,101 @@
+//! The recovery key: a passphrase that only the user has, and that opens every repository with plain restic.
+//!
+//! A restic key file holds the repository's master key, encrypted with a key that scrypt derives from a password and a
+//! salt. Optimus stores only the derived key, so that it can add the key file to repositories created later. The
+//! recovery key cannot be computed from it.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use optimus_common::backup::DerivedRecoveryKey;
+use optimus_common::secret::SecretValue;
+use rand::TryRngCore as _;
+use rustic_core::repofile::{KeyFile, MasterKey};
+use scrypt::Params;
+use zeroize::Zeroizing;
+
+use crate::keys;
+
+/// restic's scrypt parameters: N = 2^15, r = 8, p = 1.
+const LOG_N: u8 = 15;
+const R: u32 = 8;
+const P: u32 = 1;
+/// Alphabet of the key, without easily confused characters.
+const LETTERS: &[u8; 32] = b"abcdefghjkmnpqrstuvwxyz023456789";
+const GROUPS: usize = 8;
+const GROUP: usize = 4;
+
+#[derive(Debug, thiserror::Error)]
+pub enum RecoveryKeyError {
+    #[error("what the recovery key comes to is damaged")]
+    Damaged,
+}
+
+/// Generates a key of 160 random bits, formatted for writing down.
+pub fn generate() -> Zeroizing<String> {
+    let mut random = Zeroizing::new([0u8; GROUPS * GROUP]);
+    rand::rngs::OsRng.try_fill_bytes(&mut *random).expect("the kernel gives random bytes");
+    let mut key = Zeroizing::new(String::with_capacity(GROUPS * (GROUP + 1)));
+    for (n, byte) in random.iter().enumerate() {
+        if n > 0 && n % GROUP == 0 {
+            key.push('-');
+        }
+        key.push(char::from(LETTERS[usize::from(byte & 31)]));
+    }
+    key
+}
+
+/// Converts a typed key to its printed form, ignoring case and separators.
+pub fn normalize(typed: &str) -> Zeroizing<String> {
+    let letters: Zeroizing<Vec<char>> =
+        Zeroizing::new(typed.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect());
+    let groups: Vec<String> = letters.chunks(GROUP).map(|group| group.iter().collect()).collect();
+    Zeroizing::new(groups.join("-"))
+}
+
+/// Derives the value to store for a recovery key, using a new salt.
+pub fn access(key: &str) -> DerivedRecoveryKey {
+    let mut salt = [0u8; 64];
+    rand::rngs::OsRng.try_fill_bytes(&mut salt).expect("the kernel gives random bytes");
+    access_with(key, &salt)
+}
+
+/// Derives the secret for `key` using the salt of an existing [`DerivedRecoveryKey`].
+pub fn derive(key: &str, salt: &str) -> Result<SecretValue, RecoveryKeyError> {
+    let salt = STANDARD.decode(salt).map_err(|_| RecoveryKeyError::Damaged)?;
+    Ok(access_with(key, &salt).derived)
+}
+
+fn params() -> Params {
+    Params::new(LOG_N, R, P).expect("they are restic's")
+}
+
+fn access_with(key: &str, salt: &[u8]) -> DerivedRecoveryKey {
+    let derived = keys::derive(key.as_bytes(), salt, &params());
+    let derived = SecretValue::new(STANDARD.encode(*derived)).expect("base64 is text");
+    DerivedRecoveryKey { salt: STANDARD.encode(salt), derived }
+}
+
+/// Builds the key file that lets the recovery key open a repository.
+pub(crate) fn key_file(access: &DerivedRecoveryKey, master: &MasterKey) -> Result<KeyFile, RecoveryKeyError> {
+    let salt = STANDARD.decode(&access.salt).map_err(|_| RecoveryKeyError::Damaged)?;
+    let derived = STANDARD.decode(access.derived.reveal()).ok().and_then(|key| key.try_into().ok()).ok_or(RecoveryKeyError::Damaged)?;
+    keys::build_key_file("recovery key", master, derived, salt, &params()).map_err(|_| RecoveryKeyError::Damaged)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_is_recognized_however_it_is_typed() {
+        let key = generate();
+        assert_eq!((key.len(), key.matches('-').count()), (39, 7));
+        assert_ne!(key, generate());
+        let access = access(&key);
+        assert!(!access.derived.reveal().contains(&**key));
+        let typed = format!("  {}\n", key.replace('-', " ").to_uppercase());
+        assert_eq!(derive(&normalize(&typed), &access.salt).unwrap(), access.derived);
+        assert_ne!(derive(&generate(), &access.salt).unwrap(), access.derived);
+    }
+}

@@ -1,0 +1,207 @@
+//! Decides how many passes over the sources a snapshot takes, and freezes the workload for the last one.
+
+use std::mem;
+use std::time::{Duration, Instant};
+
+use optimus_common::backup::{BackupFailure, BackupParams, BackupSource, FailureKind};
+use optimus_common::time::Span;
+use rustic_core::TreeId;
+use rustic_core::jiff::{Timestamp, Zoned};
+
+use crate::archive::{AddedBlobs, Archiver, PassResult};
+use crate::freeze::{self, FreezeError, FreezeGuard, ThawHelper};
+use crate::source::SourceRoot;
+use crate::worker::thaw_helper;
+
+/// Maximum number of passes while the workload is running.
+const PASSES_MAX: u32 = 3;
+/// A pass that takes this long is followed by another, so that the changes made during it are not read while the
+/// workload is frozen.
+const LONG_PASS: Duration = Duration::from_secs(1);
+/// Granularity of file system timestamps.
+const TICK: Duration = Duration::from_millis(20);
+
+/// Accumulated result of the passes for one snapshot.
+pub struct SnapshotData {
+    pub pass: PassResult,
+    /// Start time of the last pass.
+    pub at: Zoned,
+    /// Size of the new data. `stored_bytes` is its size in the repository.
+    pub bytes: u64,
+    pub stored_bytes: u64,
+    pub frozen: Option<Span>,
+}
+
+impl SnapshotData {
+    fn add(&mut self, mut pass: PassResult, added: &AddedBlobs) -> Result<(), BackupFailure> {
+        self.bytes += added.bytes;
+        self.stored_bytes += added.stored_bytes;
+        if let Some(failure) = mem::take(&mut pass.left_out.problems).failure("could not be read") {
+            return Err(failure);
+        }
+        self.pass = pass;
+        Ok(())
+    }
+
+    /// Runs a pass that reads the changes since the tree `before`.
+    fn read(&mut self, archive: &mut Archiver, before: Option<TreeId>) -> Result<(), BackupFailure> {
+        let mut packer = archive.store.packer(false)?;
+        self.at = Zoned::now();
+        let pass = archive.read(before, &mut packer, &|| true)?;
+        self.add(pass, &archive.store.finish(packer)?)
+    }
+
+    /// Runs a pass while the workload is frozen. Slow work that can be moved happens before or after the freeze.
+    fn read_frozen(
+        &mut self,
+        archive: &mut Archiver,
+        start: impl FnOnce() -> Result<FreezeGuard, FreezeError>,
+    ) -> Result<(), BackupFailure> {
+        let mut packer = archive.store.packer(true)?;
+        let frozen = start().map_err(freeze_failure)?;
+        self.at = Zoned::now();
+        let pass = archive.read(Some(self.pass.tree), &mut packer, &|| !frozen.is_expired());
+        self.frozen = frozen.end().map(Span::from);
+        if self.frozen.is_none() {
+            return Err(BackupFailure::new(FailureKind::Incomplete, "the workload had to go on before all was read"));
+        }
+        self.add(pass?, &archive.store.finish(packer)?)
+    }
+}
+
+fn freeze_failure(error: FreezeError) -> BackupFailure {
+    BackupFailure::new(FailureKind::Refused, error.to_string())
+}
+
+/// Runs passes until no file changes while it is read. The last pass runs with the workload frozen, if the request
+/// allows that.
+pub fn run_passes(request: &BackupParams, archive: &mut Archiver, before: Option<TreeId>) -> Result<SnapshotData, BackupFailure> {
+    let mut data = SnapshotData { pass: PassResult::default(), at: Zoned::now(), bytes: 0, stored_bytes: 0, frozen: None };
+    let mut began = Instant::now();
+    data.read(archive, before)?;
+    let mut running = None;
+    if let Some(freeze) = &request.freeze {
+        for _ in 1..PASSES_MAX {
+            if began.elapsed() < LONG_PASS {
+                break;
+            }
+            began = Instant::now();
+            archive.settled_before = sync_sources(&request.sources)?;
+            let before = Some(data.pass.tree);
+            data.read(archive, before)?;
+        }
+        // The set of running replicas may have changed since the backup began, or be empty.
+        let now = freeze::refresh_targets(freeze).map_err(|error| freeze_failure(error.into()))?;
+        running = Some(now).filter(|now| now.switches.iter().any(|switch| !switch.reached.is_empty()));
+    }
+    if let Some(freeze) = running {
+        let helper = ThawHelper::start(&freeze, thaw_helper()).map_err(|error| freeze_failure(error.into()))?;
+        data.read_frozen(archive, || FreezeGuard::start(&freeze, helper))?;
+    } else {
+        // The replicas to freeze may have just exited, and written until then, so run at least one more pass.
+        let mut is_due = request.freeze.is_some();
+        for _ in 1..PASSES_MAX {
+            if data.pass.left_out.changed.count == 0 && !mem::take(&mut is_due) {
+                break;
+            }
+            let before = Some(data.pass.tree);
+            data.read(archive, before)?;
+        }
+    }
+    mem::take(&mut data.pass.left_out.changed).failure("changed at each reading").map_or(Ok(data), Err)
+}
+
+/// Flushes dirty pages, so that later changes update file timestamps. Returns the time of the flush, minus the
+/// timestamp granularity.
+pub fn sync_sources(sources: &[BackupSource]) -> Result<Timestamp, BackupFailure> {
+    let now = Timestamp::now();
+    for source in sources {
+        let written = SourceRoot::for_source(source).and_then(|top| Ok(rustix::fs::syncfs(&top.dir)?));
+        written.map_err(|error| BackupFailure::new(FailureKind::Incomplete, format!("{}: {error}", source.path.display())))?;
+    }
+    Ok(now - TICK)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::fs;
+    use std::path::Path;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use optimus_common::backup::{FreezeParams, FreezeSwitch};
+
+    use super::*;
+    use crate::storage::Kind;
+    use crate::testing::{back_up, hooked_storage};
+
+    #[test]
+    fn backup_fails_if_its_lock_is_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let [data, repository] = ["data", "repository"].map(|name| dir.path().join(name));
+        fs::create_dir(&data).unwrap();
+        fs::write(data.join("file"), "content").unwrap();
+        let locks = repository.join("locks");
+        // Another host considers the lock stale, and may go on to remove data.
+        let storage = hooked_storage(&repository, move |kind| {
+            for lock in fs::read_dir(&locks).unwrap().filter(|_| kind == Kind::Pack) {
+                let _ = fs::remove_file(lock.unwrap().path()); // another writer may have removed it
+            }
+        });
+        let failed = back_up(data, &repository, storage, None).unwrap_err();
+        assert_eq!(failed.kind, FailureKind::Locked, "{failed}");
+        assert_eq!(fs::read_dir(repository.join("snapshots")).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn changes_during_a_long_pass_are_read_before_the_freeze() {
+        let dir = tempfile::tempdir().unwrap();
+        let [data, repository, file, state] = ["data", "repository", "switch", "state"].map(|name| dir.path().join(name));
+        fs::create_dir(&data).unwrap();
+        fs::write(data.join("file"), "before").unwrap();
+        fs::write(&state, "stands").unwrap();
+        let (is_first, changing, stopped) = (AtomicBool::new(true), data.join("file"), file.clone());
+        let storage = hooked_storage(&repository, move |kind| {
+            if kind != Kind::Pack {
+                return;
+            }
+            assert!(!stopped.exists(), "the last pass found something new");
+            if is_first.swap(false, Ordering::Relaxed) {
+                fs::write(&changing, "after").unwrap();
+                std::thread::sleep(LONG_PASS); // simulate slow storage
+            }
+        });
+        let switch = FreezeSwitch { file, frozen: "stop".into(), thawed: "go".into(), state, reached: "stands".into() };
+        let freeze = FreezeParams { switches: vec![switch], at_most: Span::secs(60), now: None };
+        let made = back_up(data, &repository, storage, Some(freeze)).unwrap();
+        assert!(made.frozen.is_some() && made.bytes == 5, "{made:?}");
+    }
+
+    #[test]
+    fn replica_started_during_the_backup_is_frozen_too() {
+        let dir = tempfile::tempdir().unwrap();
+        let [data, repository, before, started, limit, state, question] =
+            ["data", "repository", "before", "started", "limit", "state", "question"].map(|name| dir.path().join(name));
+        fs::create_dir(&data).unwrap();
+        fs::write(data.join("file"), "content").unwrap();
+        fs::write(&state, "stands").unwrap();
+        let switch = |file: &Path, reached: &str| {
+            let (file, state) = (file.to_owned(), state.clone());
+            FreezeSwitch { file, frozen: "stop".into(), thawed: "go".into(), state, reached: reached.into() }
+        };
+        let (switches, now) = (vec![switch(&limit, ""), switch(&before, "stands")], Some(question.clone()));
+        let answer = serde_json::to_vec(&Ok::<_, String>(vec![switch(&started, "stands")])).unwrap();
+        let agent = std::thread::spawn(move || {
+            while !question.exists() {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            fs::write(question.with_extension("new"), answer).unwrap();
+            fs::rename(question.with_extension("new"), question).unwrap();
+        });
+        let freeze = FreezeParams { switches, at_most: Span::secs(60), now };
+        let made = back_up(data, &repository, hooked_storage(&repository, |_| ()), Some(freeze)).unwrap();
+        agent.join().unwrap();
+        assert!(made.frozen.is_some() && !before.exists(), "{made:?}");
+        assert_eq!([started, limit].map(|file| fs::read_to_string(file).unwrap()), ["go", "go"]);
+    }
+}

@@ -1,0 +1,771 @@
+//! Follows SQLite databases while they are in use and archives their changes.
+//!
+//! The application is never contacted or blocked: its WAL is polled many times a second as SQLite writes it. If the WAL
+//! has restarted since the last poll, most of the old frames are still there behind the new ones. SQLite counts
+//! transactions and so does the follower, so reading fewer means that some were lost. The archive then starts a new
+//! chain, which the next backup can use.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use optimus_common::backup::{UnarchivedChanges, WalWatchParams};
+use optimus_common::time::{Span, Timestamp};
+use optimus_common::wal::{ENCRYPTED_SUFFIX, POSITION_FILE, SqliteSegment};
+use rustix::fs::OFlags;
+use serde::{Deserialize, Serialize};
+
+use super::frames::{ChangedPages, Salts, WalIndex, WalPosition};
+use super::{SHM_SUFFIX, WAL_SUFFIX, database_id, find_databases, is_missing, is_wal_mode, open, with_suffix};
+use crate::clock::{Clock, wall_time as now};
+use crate::source::SourceRoot;
+use crate::storage::{WalFile, wal_files};
+use crate::wal::{ARCHIVE_INTERVAL, recipient, seal};
+
+/// Poll interval. A WAL usually restarts after 1,000 pages. The shorter interval applies after a change, when more are
+/// likely.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Each archived file also repeats the previous file's changes, until it spans this long or has `MERGE_BYTES_MAX` bytes
+/// of pages. Few files remain after cleanup.
+const MERGE_SPAN_MAX: Span = Span::secs(20);
+const MERGE_BYTES_MAX: usize = 1 << 20;
+/// Delay before archiving is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Interval between searches for new databases. In a large volume, searching is limited to 1% of the time.
+const SEARCH_EVERY: Duration = Duration::from_secs(10);
+const SEARCH_PAUSE: u32 = 100;
+/// Limit on the bytes of pages waiting to be archived, across all databases. A worker has 1 GB.
+const BUFFERED_MAX: usize = 256 << 20;
+/// Maximum number of databases per workload.
+const DATABASES_MAX: usize = 200;
+/// How long the WAL index may stay inconsistent. A replica may be frozen for ten seconds in the middle of writing it.
+const INCONSISTENT_MAX: Duration = Duration::from_secs(60);
+
+/// A file's modification time in nanoseconds since the Unix epoch.
+type MtimeNanos = i64;
+
+fn nanoseconds(seconds: i64, more: i64) -> MtimeNanos {
+    seconds.saturating_mul(1_000_000_000).saturating_add(more)
+}
+
+/// A position in a database's stream of changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Cursor {
+    place: WalPosition,
+    /// Number of transactions up to this position, as SQLite counts them.
+    transactions: u32,
+    /// Whether the WAL has restarted since this count was last compared with SQLite's.
+    began: bool,
+}
+
+/// Persisted progress of one database, from which the next follower resumes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+enum SavedProgress {
+    Closed(MtimeNanos),
+    Open(Cursor),
+}
+
+/// A database that is in use.
+struct OpenDatabase {
+    index: File,
+    log: File,
+    at: Cursor,
+    /// Since when the WAL has been inconsistent with its index.
+    inconsistent_since: Option<Instant>,
+}
+
+enum State {
+    /// Following starts at the next poll.
+    New,
+    /// The database has not been opened since this modification time.
+    Closed(MtimeNanos),
+    Open(OpenDatabase),
+}
+
+/// Outcome of one poll.
+enum PollOutcome {
+    CaughtUp,
+    /// The rest is read once the buffered pages are archived.
+    Partial,
+    /// A write is in progress.
+    Inconsistent,
+    Lost,
+}
+
+impl OpenDatabase {
+    /// Starts following at the current end of the WAL. Returns `None` if a write is in progress.
+    fn at_end(index: File, log: File) -> io::Result<Option<Self>> {
+        let Some(seen) = WalIndex::read(&index)? else { return Ok(None) };
+        let place = WalPosition::end(&log, &seen)?;
+        Ok(place.map(|place| OpenDatabase {
+            index,
+            log,
+            at: Cursor { place, transactions: seen.transactions, began: false },
+            inconsistent_since: None,
+        }))
+    }
+
+    fn poll(&mut self, pages: &mut ChangedPages) -> io::Result<PollOutcome> {
+        let Some(index) = WalIndex::read(&self.index)? else { return Ok(self.note_inconsistency()) };
+        let Cursor { place, transactions, began } = &mut self.at;
+        if place.salts != index.salts {
+            *transactions = transactions.wrapping_add(place.read_transactions(&self.log, u32::MAX, pages)?);
+            if pages.is_full() {
+                return Ok(PollOutcome::Partial);
+            }
+            if !place.is_before(&index.salts) {
+                return Ok(PollOutcome::Lost);
+            }
+            (*place, *began) = (WalPosition::beginning(index.salts), true);
+        }
+        if place.frames > index.frames {
+            return Ok(PollOutcome::Lost);
+        }
+        *transactions = transactions.wrapping_add(place.read_transactions(&self.log, index.frames, pages)?);
+        if place.frames < index.frames {
+            return Ok(if pages.is_full() { PollOutcome::Partial } else { self.note_inconsistency() });
+        }
+        if *began && *transactions != index.transactions {
+            return Ok(PollOutcome::Lost);
+        }
+        // An index that was rebuilt after a crash counts from zero.
+        (*transactions, *began, self.inconsistent_since) = (index.transactions, false, None);
+        Ok(PollOutcome::CaughtUp)
+    }
+
+    fn note_inconsistency(&mut self) -> PollOutcome {
+        if self.inconsistent_since.get_or_insert_with(Instant::now).elapsed() > INCONSISTENT_MAX {
+            PollOutcome::Lost
+        } else {
+            PollOutcome::Inconsistent
+        }
+    }
+}
+
+struct Database {
+    /// Path including the volume name, such as `data/shop.db`.
+    name: String,
+    top: Arc<SourceRoot>,
+    path: PathBuf,
+    state: State,
+    /// Pages changed since `since`, which may be earlier than `archived_until`.
+    pages: ChangedPages,
+    since: Timestamp,
+    archived_until: Timestamp,
+    /// Changes before `archived_until` are unknown, and the marker for that has not been archived yet.
+    is_new: bool,
+    /// Progress at the last moment when everything read had been archived.
+    saved: Option<(Timestamp, SavedProgress)>,
+    /// Whether the last poll found changes.
+    is_busy: bool,
+    problem: Option<String>,
+}
+
+fn mtime_nanos(root: &SourceRoot, path: &Path) -> io::Result<MtimeNanos> {
+    let meta = root.open(path, OFlags::PATH)?.metadata()?;
+    Ok(nanoseconds(meta.mtime(), meta.mtime_nsec()))
+}
+
+impl Database {
+    /// `left` is the previous follower's progress and the time up to which it had archived. `newest` is the end of the
+    /// archive.
+    fn new(
+        name: String,
+        root: Arc<SourceRoot>,
+        path: PathBuf,
+        left: Option<(Timestamp, SavedProgress)>,
+        newest: Timestamp,
+    ) -> io::Result<Self> {
+        let file = |ending| open(&root, &with_suffix(&path, ending), OFlags::RDONLY);
+        let (kept, state) = match left.clone() {
+            Some((kept, SavedProgress::Closed(written))) => (kept, State::Closed(written)),
+            // The very first WAL has no salts, so it cannot be distinguished from the first WAL of another session.
+            Some((kept, SavedProgress::Open(at))) if at.place.salts != Salts::default() => match (file(SHM_SUFFIX)?, file(WAL_SUFFIX)?) {
+                (Some(index), Some(log)) => (kept, State::Open(OpenDatabase { index, log, at, inconsistent_since: None })),
+                _ => (newest, State::New),
+            },
+            _ => (newest, State::New),
+        };
+        // A killed follower may have archived more than it recorded. New changes must be dated later, whatever the
+        // clock says.
+        let (since, kept, pages) = (kept, kept.max(newest), ChangedPages::default());
+        Ok(Database {
+            name,
+            top: root,
+            path,
+            state,
+            pages,
+            since,
+            archived_until: kept,
+            is_new: false,
+            saved: left,
+            is_busy: false,
+            problem: None,
+        })
+    }
+
+    fn file(&self, ending: &str) -> io::Result<Option<File>> {
+        open(&self.top, &with_suffix(&self.path, ending), OFlags::RDONLY)
+    }
+
+    fn poll(&mut self) -> io::Result<()> {
+        self.is_busy = false;
+        if let State::Closed(before) = self.state {
+            let is_same = mtime_nanos(&self.top, &self.path)? == before;
+            match (self.file(SHM_SUFFIX)?, self.file(WAL_SUFFIX)?) {
+                (Some(index), Some(log)) if is_same => {
+                    // Both files were created when the database was opened, so all their contents are new.
+                    let at = Cursor { place: WalPosition::beginning(Salts::default()), transactions: 0, began: true };
+                    self.state = State::Open(OpenDatabase { index, log, at, inconsistent_since: None });
+                }
+                (None, Some(log)) if log.metadata()?.len() > 0 => {
+                    return Err(io::Error::other("one connection has it for itself (locking_mode), so that nobody can follow it"));
+                }
+                _ if is_same => return Ok(()),
+                _ => self.state = State::New,
+            }
+        }
+        if let State::Open(open) = &mut self.state {
+            // Check before reading: files that were already removed get no more writes.
+            let index = self.top.open(&with_suffix(&self.path, SHM_SUFFIX), OFlags::PATH).and_then(|file| file.metadata());
+            let (meta, is_left) = (open.index.metadata()?, index.as_ref().is_err_and(is_missing));
+            let is_left = is_left || index?.ino() != meta.ino();
+            let (before, seen) = (open.at.transactions, open.poll(&mut self.pages));
+            self.is_busy = open.at.transactions != before;
+            match seen {
+                // The last connection to close checkpoints the WAL and then removes it.
+                Ok(PollOutcome::CaughtUp) if is_left => {
+                    let (removed, written) = (open.log.metadata()?, mtime_nanos(&self.top, &self.path)?);
+                    let removed = nanoseconds(removed.ctime(), removed.ctime_nsec());
+                    self.state = if written <= removed { State::Closed(written) } else { State::New };
+                }
+                Ok(PollOutcome::Lost) => self.state = State::New,
+                Ok(PollOutcome::Inconsistent) if is_left => self.state = State::New,
+                Ok(_) => {}
+                Err(error) => {
+                    self.state = State::New;
+                    return Err(error);
+                }
+            }
+        }
+        if matches!(self.state, State::New) { self.begin() } else { Ok(()) }
+    }
+
+    /// Starts following from the current position, unless a write is in progress.
+    fn begin(&mut self) -> io::Result<()> {
+        let state = match (self.file(SHM_SUFFIX)?, self.file(WAL_SUFFIX)?) {
+            (Some(index), Some(log)) => OpenDatabase::at_end(index, log)?.map(State::Open),
+            (Some(_), None) => None,
+            (None, _) => Some(State::Closed(mtime_nanos(&self.top, &self.path)?)),
+        };
+        if let Some(state) = state {
+            self.state = state;
+            self.restart_chain(now());
+        }
+        Ok(())
+    }
+
+    /// Starts a new chain at `at`, discarding earlier changes.
+    fn restart_chain(&mut self, at: Timestamp) {
+        (self.pages, self.saved, self.is_new) = (ChangedPages::default(), None, true);
+        // Do not start where an earlier file ends, or the new chain would appear to continue it.
+        self.archived_until = at.max(self.archived_until + Span(1));
+        self.since = self.archived_until;
+    }
+
+    /// Archives the changes up to `at`. Without a recipient there is no backup to continue, so they are discarded.
+    fn archive(&mut self, log: &Path, recipient: Option<&str>, at: Timestamp) -> io::Result<()> {
+        if matches!(self.state, State::New) {
+            return Ok(());
+        }
+        let Some(recipient) = recipient else {
+            self.restart_chain(at);
+            return Ok(());
+        };
+        let write = |stretch: SqliteSegment, mut content: &[u8]| {
+            let mut sealed = Vec::new();
+            seal(recipient, &mut content, &mut sealed)?;
+            let path = format!("{}/{stretch}{ENCRYPTED_SUFFIX}", database_id(&self.name));
+            wal_files::put(log, &WalFile { at: stretch.until, path, size: 0 }, &sealed)
+        };
+        if self.is_new {
+            write(SqliteSegment::mark(self.archived_until), format!("{}\n", self.name).as_bytes())?;
+            self.is_new = false;
+        }
+        if self.pages.is_dirty {
+            let until = at.max(self.archived_until + Span(1));
+            write(SqliteSegment { from: self.since, until }, &self.pages.to_wal())?;
+            (self.archived_until, self.pages.is_dirty) = (until, false);
+        }
+        if at.since(self.since) >= MERGE_SPAN_MAX || self.pages.bytes() >= MERGE_BYTES_MAX {
+            (self.since, self.pages) = (self.archived_until, ChangedPages::default());
+        }
+        self.saved = match &self.state {
+            State::New => None,
+            State::Closed(written) => Some((self.archived_until, SavedProgress::Closed(*written))),
+            State::Open(open) => Some((self.archived_until, SavedProgress::Open(open.at.clone()))),
+        };
+        Ok(())
+    }
+}
+
+/// Returns the end time of a database's archived changes.
+fn newest(log: &Path, name: &str) -> Timestamp {
+    let files = fs::read_dir(log.join(database_id(name).to_string())).into_iter().flatten().flatten();
+    let until = |file: fs::DirEntry| Some(SqliteSegment::parse(file.file_name().to_str()?.strip_suffix(ENCRYPTED_SUFFIX)?)?.until);
+    files.filter_map(until).max().unwrap_or_default()
+}
+
+struct Follower<'a> {
+    order: &'a WalWatchParams,
+    databases: BTreeMap<String, Database>,
+    /// Databases that are not in WAL mode: their first known modification time, and when a change was first noticed.
+    unlogged: BTreeMap<String, (MtimeNanos, Option<Timestamp>)>,
+    /// Progress saved by the previous follower.
+    saved: BTreeMap<String, (Timestamp, SavedProgress)>,
+    /// This follower's progress file, as last written.
+    progress_json: Vec<u8>,
+    /// The kernel's boot ID.
+    boot: String,
+    /// Error of the last search for databases.
+    problem: Option<String>,
+}
+
+impl Follower<'_> {
+    fn search(&mut self) -> io::Result<()> {
+        let unlogged = std::mem::take(&mut self.unlogged); // some may be gone
+        let (request, mut looked) = (self.order, Instant::now());
+        for volume in &request.volumes {
+            let root = Arc::new(SourceRoot::new(&volume.path)?);
+            // Keep polling during the search, or the WALs would be overwritten.
+            let mut look = || {
+                if looked.elapsed() >= POLL_INTERVAL {
+                    self.poll();
+                    looked = Instant::now();
+                }
+            };
+            let found = find_databases(&root, &mut look)?;
+            for path in found {
+                let name = format!("{}/{}", volume.name, path.display());
+                match is_wal_mode(&root, &path)? {
+                    None => {}
+                    Some(false) => {
+                        self.databases.remove(&name);
+                        let now_written = mtime_nanos(&root, &path)?;
+                        let (before, changed) = unlogged.get(&name).copied().unwrap_or((now_written, None));
+                        self.unlogged.insert(name, (before, changed.or_else(|| (before != now_written).then(now))));
+                    }
+                    Some(true) if self.databases.contains_key(&name) => {}
+                    Some(true) if self.databases.len() >= DATABASES_MAX => {
+                        return Err(io::Error::other(format!("there are more than {DATABASES_MAX} databases")));
+                    }
+                    Some(true) => {
+                        let (left, newest) = (self.saved.remove(&name), newest(&self.order.log, &name));
+                        self.databases.insert(name.clone(), Database::new(name, root.clone(), path, left, newest)?);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn buffered_bytes(&self) -> usize {
+        self.databases.values().map(|database| database.pages.bytes()).sum()
+    }
+
+    fn poll(&mut self) {
+        let mut buffered = self.buffered_bytes();
+        self.databases.retain(|_, database| {
+            if buffered >= BUFFERED_MAX {
+                return true; // wait until the buffered pages are archived
+            }
+            buffered -= database.pages.bytes();
+            let looked = database.poll();
+            buffered += database.pages.bytes();
+            match looked {
+                Err(error) if is_missing(&error) => false, // deleted; a later search finds a new one
+                Err(error) => {
+                    database.problem = Some(error.to_string());
+                    true
+                }
+                Ok(()) => true,
+            }
+        });
+    }
+
+    /// Archives the changes of all databases. Returns true if all succeeded.
+    fn archive(&mut self) -> bool {
+        // Everything read so far is older than this time.
+        let at = now();
+        let recipient = recipient(&self.order.log);
+        for database in self.databases.values_mut() {
+            let kept = match &recipient {
+                Ok(recipient) => database.archive(&self.order.log, recipient.as_deref(), at).map_err(|error| error.to_string()),
+                Err(error) => Err(error.to_string()),
+            };
+            database.problem = kept.err().map(|why| format!("they cannot be kept in {}: {why}", self.order.log.display()));
+        }
+        let left: BTreeMap<&String, _> = self.databases.iter().filter_map(|(name, known)| Some((name, known.saved.as_ref()?))).collect();
+        // Without the progress file, the next follower would start a new chain. It is rewritten only if it differs, so
+        // that the shipper does not look for new files.
+        if let Ok(text) = serde_json::to_vec(&(&self.boot, &left))
+            && !left.is_empty()
+            && text != self.progress_json
+        {
+            let (path, new) = (self.order.log.join(POSITION_FILE), self.order.log.join(format!("{POSITION_FILE}.new")));
+            if fs::write(&new, &text).and_then(|()| fs::rename(new, path)).is_ok() {
+                self.progress_json = text;
+            }
+        }
+        self.databases.values().all(|database| database.problem.is_none())
+    }
+
+    /// Returns the oldest condition that puts changes at risk.
+    fn unsaved(&self) -> Option<UnarchivedChanges> {
+        let failed = self.databases.values().filter_map(|database| {
+            let why = format!("the changes of {}: {}", database.name, database.problem.as_ref()?);
+            Some(UnarchivedChanges { since: database.archived_until, why })
+        });
+        let unlogged = self.unlogged.iter().filter_map(|(name, (_, changed))| {
+            let why = format!("{name} writes no log that could be kept; `pragma journal_mode = wal` lets it");
+            Some(UnarchivedChanges { since: (*changed)?, why })
+        });
+        let unfound = self.problem.iter().map(|why| UnarchivedChanges { since: now(), why: why.clone() });
+        failed.chain(unlogged).chain(unfound).min_by_key(|unsaved| unsaved.since)
+    }
+}
+
+/// Follows a workload's databases until `stop` is set. Calls `report` when changes become at risk, and again when that
+/// ends.
+pub fn follow(request: &WalWatchParams, stop: &AtomicBool, clock: &dyn Clock, report: &mut dyn FnMut(Option<&UnarchivedChanges>)) {
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let left = fs::read(request.log.join(POSITION_FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
+    let (before, mut left): (String, BTreeMap<String, (Timestamp, SavedProgress)>) = left.unwrap_or_default();
+    // A power failure can remove already archived changes from a database. After a reboot, the chain of an open
+    // database must therefore not continue.
+    left.retain(|_, (_, left)| before == boot || matches!(left, SavedProgress::Closed(_)));
+    let mut follower = Follower {
+        order: request,
+        databases: BTreeMap::new(),
+        unlogged: BTreeMap::new(),
+        saved: left,
+        progress_json: vec![],
+        boot,
+        problem: None,
+    };
+    let (mut search_at, mut keep_at, mut reported) = (clock.now(), clock.now(), false);
+    loop {
+        let is_stopping = stop.load(Ordering::Relaxed);
+        let began = clock.now();
+        if began >= search_at {
+            follower.problem = follower.search().err().map(|error| format!("not all of its databases are found: {error}"));
+            let ended = clock.now();
+            search_at = ended + SEARCH_EVERY.max(ended.saturating_sub(began) * SEARCH_PAUSE);
+        }
+        follower.poll();
+        let is_much = follower.buffered_bytes() >= BUFFERED_MAX;
+        let are_many = follower.databases.values().any(|known| (is_much || known.pages.is_full()) && known.problem.is_none());
+        if is_stopping || are_many || clock.now() >= keep_at {
+            keep_at = clock.now() + if follower.archive() { ARCHIVE_INTERVAL } else { RETRY_DELAY };
+        }
+        let unsaved = follower.unsaved();
+        if unsaved.is_some() != reported {
+            report(unsaved.as_ref());
+            reported = unsaved.is_some();
+        }
+        if is_stopping {
+            return;
+        }
+        let is_busy = follower.databases.values().any(|database| database.is_busy);
+        clock.sleep(if is_busy { BUSY_POLL_INTERVAL } else { POLL_INTERVAL });
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, Lines, Read as _, Write as _};
+    use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+
+    use optimus_common::backup::{BackupSource, WalReplayEnd};
+
+    use super::*;
+    use crate::clock::testing::FakeClock;
+    use crate::sqlite::recovery;
+    use crate::wal::{WalArchive, WalKey, set_recipient};
+
+    const NAME: &str = "data/shop.db";
+
+    /// A `sqlite3` session that stays open.
+    struct Connection {
+        sqlite: Child,
+        input: ChildStdin,
+        output: Lines<BufReader<ChildStdout>>,
+    }
+
+    impl Connection {
+        fn run(&mut self, sql: &str) {
+            writeln!(self.input, "{sql};\nselect 'done';").unwrap();
+            assert!(self.output.by_ref().any(|line| line.unwrap() == "done"), "{sql}");
+        }
+
+        fn close(mut self) {
+            drop(self.input);
+            assert!(self.sqlite.wait().unwrap().success());
+        }
+    }
+
+    fn sqlite(database: &Path, sql: &str) -> String {
+        let output = Command::new("sqlite3").arg(database).arg(sql).output().unwrap();
+        assert!(output.status.success(), "{sql}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// SQL that inserts `count` rows of one page each.
+    fn rows(count: u32) -> String {
+        format!(
+            "with recursive i(n) as (select 1 union all select n + 1 from i where n < {count}) insert into t (b) select randomblob(3000) from i"
+        )
+    }
+
+    /// A database that is followed step by step, and its backups.
+    struct Fixture {
+        dir: tempfile::TempDir,
+        log: PathBuf,
+        key: WalKey,
+        followed: Database,
+    }
+
+    struct BaseBackup {
+        dir: PathBuf,
+        at: Timestamp,
+    }
+
+    fn copy(from: &Path, to: &Path) {
+        fs::create_dir_all(to).unwrap();
+        for file in fs::read_dir(from).unwrap().flatten() {
+            fs::copy(file.path(), to.join(file.file_name())).unwrap();
+        }
+    }
+
+    fn follow(dir: &Path, left: Option<(Timestamp, SavedProgress)>) -> Database {
+        let root = Arc::new(SourceRoot::new(&dir.join("data")).unwrap());
+        Database::new(NAME.into(), root, "shop.db".into(), left, newest(&dir.join("log"), NAME)).unwrap()
+    }
+
+    impl Fixture {
+        fn new() -> (Self, Connection) {
+            let (dir, key) = (tempfile::tempdir().unwrap(), WalKey::generate());
+            let log = dir.path().join("log");
+            fs::create_dir(dir.path().join("data")).unwrap();
+            set_recipient(&log, &key.recipient()).unwrap();
+            let mut connection = connect(dir.path());
+            connection.run("pragma journal_mode = wal; create table t (n integer primary key, b)");
+            let mut fixture = Fixture { followed: follow(dir.path(), None), dir, log, key };
+            fixture.step();
+            connection.run(&rows(300));
+            fixture.step();
+            (fixture, connection)
+        }
+
+        /// Polls and archives once. Returns the time up to which changes are archived.
+        fn step(&mut self) -> Timestamp {
+            self.followed.poll().unwrap();
+            self.followed.archive(&self.log, Some(&self.key.recipient()), now()).unwrap();
+            self.followed.archived_until
+        }
+
+        fn content(&self) -> String {
+            sqlite(&self.dir.path().join(NAME), ".dump")
+        }
+
+        fn back_up(&self, name: &str) -> BaseBackup {
+            let dir = self.dir.path().join(name);
+            copy(&self.dir.path().join("data"), &dir.join("data"));
+            BaseBackup { dir, at: now() }
+        }
+
+        fn restored(&self, base: &BaseBackup, until: Timestamp) -> (WalReplayEnd, String) {
+            let target = tempfile::tempdir().unwrap();
+            copy(&base.dir.join("data"), &target.path().join("data"));
+            let log = WalArchive::read(&self.log, None).unwrap();
+            let would = recovery::preview(&log, base.at, until).unwrap();
+            let reached = recovery::prepare(target.path(), &log, &self.key, base.at, until).unwrap();
+            assert_eq!(WalReplayEnd { files: 0, ..reached.clone() }, would);
+            (reached, sqlite(&target.path().join(NAME), ".dump"))
+        }
+
+        fn marks(&self) -> usize {
+            let files = WalArchive::read(&self.log, None).unwrap().files(database_id(NAME));
+            files.iter().filter(|file| SqliteSegment::parse(&file.name).is_some_and(SqliteSegment::is_mark)).count()
+        }
+    }
+
+    fn connect(dir: &Path) -> Connection {
+        let mut sqlite = Command::new("sqlite3");
+        let mut sqlite = sqlite.arg("-batch").arg(dir.join(NAME)).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let (input, output) = (sqlite.stdin.take().unwrap(), BufReader::new(sqlite.stdout.take().unwrap()).lines());
+        Connection { sqlite, input, output }
+    }
+
+    #[test]
+    fn database_is_restored_to_any_recovery_point() {
+        let (mut fixture, mut connection) = Fixture::new();
+        let base = fixture.back_up("base");
+        let mut seen = vec![(base.at, fixture.content())];
+        let mut see = |fixture: &mut Fixture| seen.push((fixture.step(), fixture.content()));
+        // Checkpointed and partly overwritten before the follower reads it.
+        connection.run(&rows(300));
+        connection.run("pragma wal_checkpoint(passive); insert into t (b) values ('anew')");
+        see(&mut fixture);
+        connection.run("delete from t where n % 3 = 0; vacuum");
+        see(&mut fixture);
+        connection.run("pragma wal_checkpoint(truncate)");
+        connection.run("insert into t (b) values ('after that')");
+        see(&mut fixture);
+        connection.close();
+        see(&mut fixture);
+        // A new connection and a new follower.
+        let mut connection = connect(fixture.dir.path());
+        fixture.followed = follow(fixture.dir.path(), fixture.followed.saved.take());
+        connection.run("update t set b = 'other' where n = 1");
+        see(&mut fixture);
+        fixture.followed = follow(fixture.dir.path(), fixture.followed.saved.take());
+        connection.run("begin; delete from t; rollback; insert into t (b) values ('last')");
+        see(&mut fixture);
+        assert_eq!(fixture.marks(), 1, "nothing was lost");
+        for (until, content) in &seen {
+            let (reached, restored) = fixture.restored(&base, *until);
+            assert!(restored == *content, "{until}: {reached:?}");
+            assert_eq!(reached.missing, None);
+        }
+
+        // Manual restore: SQLite accepts each archived file as its WAL.
+        let database = base.dir.join(NAME);
+        sqlite(&database, "pragma wal_checkpoint(truncate)");
+        let log = WalArchive::read(&fixture.log, None).unwrap();
+        for file in log.files(database_id(NAME)).iter().filter(|file| SqliteSegment::parse(&file.name).is_some_and(|s| s.until > base.at)) {
+            let mut content = Vec::new();
+            log.open(&fixture.key, file).unwrap().read_to_end(&mut content).unwrap();
+            fs::write(with_suffix(&database, WAL_SUFFIX), content).unwrap();
+            sqlite(&database, "pragma wal_checkpoint(truncate)");
+        }
+        assert!(sqlite(&database, ".dump") == fixture.content());
+        connection.close();
+    }
+
+    #[test]
+    fn change_is_archived_within_seven_seconds_and_nothing_is_written_when_idle() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("log");
+        fs::create_dir(dir.path().join("data")).unwrap();
+        set_recipient(&log, &WalKey::generate().recipient()).unwrap();
+        let mut connection = connect(dir.path());
+        connection.run("pragma journal_mode = wal; create table t (n integer primary key, b)");
+        let request = WalWatchParams {
+            log: log.clone(),
+            volumes: vec![BackupSource { name: "data".into(), path: dir.path().join("data") }],
+            inbox: None,
+        };
+        let count = || WalArchive::read(&log, None).unwrap().files(database_id(NAME)).len();
+        let (stop, mut changed, mut kept) = (AtomicBool::new(false), None::<(Duration, usize)>, Vec::<Duration>::new());
+        let clock = FakeClock::new(|now| match changed {
+            // Just after archiving, the wait until the next time is longest.
+            Some((at, before)) if count() > before => {
+                kept.push(now - at);
+                changed = None;
+            }
+            Some((at, _)) => assert!(now - at < Duration::from_secs(60), "it is not kept"),
+            None if kept.len() == 3 => stop.store(true, Ordering::Relaxed),
+            None if now >= Duration::from_secs(30) => {
+                let before = count();
+                assert_eq!(before, 1 + kept.len(), "what was there at first, and each change");
+                assert!(!kept.is_empty() || !log.join(POSITION_FILE).exists(), "how far it came is written again");
+                connection.run("insert into t (b) values (1)");
+                changed = Some((now, before));
+            }
+            None if now < Duration::from_secs(20) => drop(fs::remove_file(log.join(POSITION_FILE))),
+            None => {}
+        });
+        super::follow(&request, &stop, &clock, &mut |unsaved| panic!("{unsaved:?}"));
+        assert!(log.join(POSITION_FILE).exists());
+        assert!(kept.iter().all(|took| *took <= ARCHIVE_INTERVAL + POLL_INTERVAL), "{kept:?}");
+        connection.close();
+    }
+
+    #[test]
+    fn clock_set_back_between_followers_hides_no_change() {
+        let (mut fixture, mut connection) = Fixture::new();
+        let (base, noted) = (fixture.back_up("base"), fixture.followed.saved.clone());
+        connection.run("insert into t (b) values ('first')");
+        fixture.followed.poll().unwrap();
+        let ahead = now() + Span::secs(3600);
+        fixture.followed.archive(&fixture.log, Some(&fixture.key.recipient()), ahead).unwrap();
+        // The follower was killed before it saved its progress.
+        fixture.followed = follow(fixture.dir.path(), noted);
+        connection.run("update t set b = 'second' where b = 'first'");
+        fixture.step();
+        let (reached, restored) = fixture.restored(&base, ahead + Span::secs(60));
+        assert!(restored == fixture.content() && reached.missing.is_none(), "{reached:?}");
+        connection.close();
+    }
+
+    #[test]
+    fn small_changes_are_merged_into_few_files() {
+        let (mut fixture, mut connection) = Fixture::new();
+        let (base, began) = (fixture.back_up("base"), now() + Span::secs(60));
+        for n in 0..13 {
+            if n < 12 {
+                connection.run("insert into t (b) values ('small')");
+            }
+            fixture.followed.poll().unwrap();
+            fixture.followed.archive(&fixture.log, Some(&fixture.key.recipient()), began + Span::secs(7 * n)).unwrap();
+        }
+        // An hour later.
+        connection.run("insert into t (b) values ('last')");
+        fixture.followed.poll().unwrap();
+        let until = began + Span::secs(2 * 3600);
+        fixture.followed.archive(&fixture.log, Some(&fixture.key.recipient()), until).unwrap();
+        let files = || WalArchive::read(&fixture.log, None).unwrap().files(database_id(NAME)).len();
+        let before = files();
+        wal_files::trim_dir(&fixture.log, Timestamp(0)).unwrap();
+        assert!(before > 14 && files() < 9, "{before} and {}", files());
+        let (reached, restored) = fixture.restored(&base, until);
+        assert!(restored == fixture.content() && reached.missing.is_none(), "{reached:?}");
+        connection.close();
+    }
+
+    #[test]
+    fn overwritten_wal_leaves_a_gap_until_the_next_backup() {
+        let (mut fixture, mut connection) = Fixture::new();
+        let base = fixture.back_up("base");
+        connection.run(&rows(300));
+        connection.run("pragma wal_checkpoint(passive)");
+        connection.run(&rows(500));
+        fixture.step();
+        assert_eq!(fixture.marks(), 2);
+        connection.run("insert into t (b) values ('after the gap')");
+        let until = fixture.step();
+        assert!(fixture.restored(&base, until).0.missing.is_some_and(|gap| gap.contains("what changed between")));
+        let base = fixture.back_up("another");
+        connection.run("delete from t where n % 2 = 0");
+        let until = fixture.step();
+        let (reached, restored) = fixture.restored(&base, until);
+        assert!(restored == fixture.content() && reached.missing.is_none(), "{reached:?}");
+        // Changed between polls by a connection that left no WAL behind.
+        connection.close();
+        fixture.step();
+        sqlite(&fixture.dir.path().join(NAME), "delete from t where n % 5 = 0");
+        fixture.step();
+        assert_eq!(fixture.marks(), 3);
+        fs::write(fixture.log.join("restored-9"), "").unwrap();
+        let refused = recovery::preview(&WalArchive::read(&fixture.log, None).unwrap(), base.at, now() + Span::secs(1)).unwrap_err();
+        assert!(refused.to_string().contains("an earlier state was restored"), "{refused}");
+    }
+}

@@ -1,0 +1,171 @@
+//! Entry points of the backup worker process. It reads one job from stdin and reports progress on stdout.
+//!
+//! The worker exits when the job is done, or when stdin closes, which means that the requester is gone.
+
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use optimus_common::backup::{
+    BackupEvent, BackupFailure, BackupTaskOutput, ContinuousTask, FailureKind, FreezeSwitch, Progress, UnarchivedChanges,
+    WORKER_SUBCOMMAND, WorkerJob, WorkerTask,
+};
+use optimus_common::time::Timestamp;
+use serde::Serialize;
+
+use crate::clock::SystemClock;
+use crate::engine::perform;
+use crate::freeze;
+use crate::restic::Restic;
+use crate::source::Counters;
+use crate::sqlite;
+use crate::storage::{append_only_server, ship, wal_files};
+use crate::wal;
+
+/// Flag that makes the [`WORKER_SUBCOMMAND`] command call [`thaw`] instead of [`run`].
+pub const THAW: &str = "--thaw";
+const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+/// Interval at which redundant files are removed from a WAL archive.
+const TRIM_EVERY: Duration = Duration::from_secs(600);
+/// Allocations of at least this size get their own mapping, which returns to the kernel when freed.
+#[cfg(target_env = "gnu")]
+const MMAP_THRESHOLD: i32 = 1 << 20;
+/// Amount of free heap memory that is kept for smaller allocations.
+#[cfg(target_env = "gnu")]
+const TRIM_THRESHOLD: i32 = 4 << 20;
+
+/// Returns the command that runs this binary as the thaw helper.
+pub(crate) fn thaw_helper() -> Command {
+    let mut helper = Command::new("/proc/self/exe");
+    helper.args([WORKER_SUBCOMMAND, THAW]);
+    helper
+}
+
+/// Thaws the cgroups listed in `switches` (JSON) once stdin closes.
+///
+/// # Errors
+/// Fails if the JSON is invalid or a cgroup cannot be thawed.
+pub fn thaw(switches: &str) -> io::Result<()> {
+    let switches: Vec<FreezeSwitch> = serde_json::from_str(switches)?;
+    freeze::thaw_on_stdin_close(&switches)
+}
+
+/// Serves the repository in `directory` to one client over stdin and stdout.
+///
+/// # Errors
+/// Fails if the client breaks off or sends an invalid message.
+pub fn serve_repository(directory: &Path) -> io::Result<()> {
+    append_only_server::serve(directory, BufReader::new(io::stdin().lock()), io::stdout().lock())
+}
+
+fn emit(line: &impl Serialize) {
+    let mut out = io::stdout().lock();
+    // If the reader is gone, stdin has closed too.
+    let _ = serde_json::to_writer(&mut out, line).map_err(io::Error::from).and_then(|()| out.write_all(b"\n")).and_then(|()| out.flush());
+}
+
+/// Follows or ships a WAL, as the first line of stdin specifies, until stdin closes.
+///
+/// # Errors
+/// Fails if that line cannot be read.
+pub fn follow() -> io::Result<()> {
+    let mut line = zeroize::Zeroizing::new(String::new());
+    io::stdin().lock().read_line(&mut line)?;
+    let request: ContinuousTask = serde_json::from_str(&line)?;
+    let (clock, stop) = (SystemClock::default(), Arc::new(AtomicBool::new(false)));
+    set_on_stdin_close(stop.clone());
+    let mut report = |unsaved: Option<&UnarchivedChanges>| emit(&unsaved);
+    if let ContinuousTask::Sqlite(request) | ContinuousTask::Postgres(request) = &request {
+        let log = request.log.clone();
+        std::thread::spawn(move || {
+            loop {
+                std::thread::sleep(TRIM_EVERY);
+                let _ = wal_files::trim_dir(&log, Timestamp(0)); // retried next time
+            }
+        });
+    }
+    match &request {
+        ContinuousTask::Sqlite(request) => sqlite::follow::follow(request, &stop, &clock, &mut report),
+        ContinuousTask::Postgres(request) => wal::follow::follow(request, &stop, &clock, &mut report),
+        ContinuousTask::Log(request) => ship::ship(request, &stop, &clock, &mut report),
+    }
+    Ok(())
+}
+
+/// Sets the flag when stdin closes. No other input is expected.
+fn set_on_stdin_close(stop: Arc<AtomicBool>) {
+    std::thread::spawn(move || {
+        let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
+        stop.store(true, Ordering::Relaxed);
+    });
+}
+
+/// Fixes glibc's malloc thresholds. By default glibc soon serves large buffers from the heap, where they end up between
+/// long-lived allocations and are never returned.
+fn tune_allocator() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: plain mallopt(3), called while there is only one thread. If it fails, the worker just uses more memory.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, TRIM_THRESHOLD);
+    }
+}
+
+/// Runs the job on stdin. Returns true on success.
+pub fn run() -> bool {
+    tune_allocator();
+    let mut line = zeroize::Zeroizing::new(String::new());
+    let job = io::stdin().lock().read_line(&mut line).map_err(|error| error.to_string());
+    let job = job.and_then(|_| serde_json::from_str::<WorkerJob>(&line).map_err(|error| error.to_string()));
+    let outcome = match job {
+        Ok(job) => with_progress(&job),
+        Err(error) => Err(BackupFailure::new(FailureKind::Refused, format!("the job cannot be read: {error}"))),
+    };
+    match outcome {
+        Ok(answer) => {
+            emit(&BackupEvent::Done(answer));
+            true
+        }
+        Err(failure) => {
+            emit(&BackupEvent::Failed(failure));
+            false
+        }
+    }
+}
+
+fn with_progress(job: &WorkerJob) -> Result<BackupTaskOutput, BackupFailure> {
+    let counters = Arc::new(Counters::default());
+    set_on_stdin_close(counters.cancelled.clone());
+    let (done, stop) = mpsc::channel::<()>();
+    let reporter = std::thread::spawn({
+        let counters = counters.clone();
+        move || {
+            while stop.recv_timeout(PROGRESS_EVERY) == Err(mpsc::RecvTimeoutError::Timeout) {
+                let total = counters.total_bytes.load(Ordering::Relaxed);
+                emit(&BackupEvent::Progress(Progress {
+                    files: counters.files.load(Ordering::Relaxed),
+                    bytes: counters.bytes.load(Ordering::Relaxed),
+                    total_bytes: (total > 0).then_some(total),
+                }));
+            }
+        }
+    });
+    let outcome = match &job.task {
+        WorkerTask::Take(request) => {
+            wal::collect::collect_pending(request).map(|files| BackupTaskOutput::Shipped { files }).map_err(|error| {
+                BackupFailure::new(FailureKind::Storage, format!("its log cannot be kept in {}: {error}", request.log.display()))
+            })
+        }
+        task => {
+            // Only a backup may create a repository.
+            let create = matches!(task, WorkerTask::Backup(request) if request.may_create);
+            Restic::open_at(&job.repository, create, counters).and_then(|engine| perform(&engine, task))
+        }
+    };
+    drop(done);
+    let _ = reporter.join(); // it only reports progress
+    outcome
+}
