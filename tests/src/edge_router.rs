@@ -1,5 +1,5 @@
 //! A test router in front of a real cluster. It watches the endpoint sets and acknowledges those it has applied
-//! (`docs/endpoints.md`).
+//! (`docs/reference/endpoints.md`).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

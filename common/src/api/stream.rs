@@ -13,7 +13,7 @@ use crate::time::{Span, Timestamp};
 /// The WebSocket subprotocol that both sides must specify.
 pub const PROTOCOL: &str = "optimus.v1+json";
 
-/// The number of log indexes in an epoch. A cluster restore skips at least this many (ADR 0009).
+/// The number of log indexes in an epoch. A cluster restore skips at least this many (ADR 8).
 const EPOCH_LENGTH: u64 = 1_000_000_000;
 
 /// Returns the epoch of a log index. A new epoch begins when the cluster is restored, and otherwise perhaps once in

@@ -2,7 +2,7 @@
 //!
 //! An endpoint set is a function of the state. Its **generation** is the index at which it last changed. A router that
 //! acknowledges a generation also acknowledges all earlier ones. A serving replica is stopped only after every live
-//! router has acknowledged a set without it, or after two seconds. `docs/endpoints.md` describes the protocol.
+//! router has acknowledged a set without it, or after two seconds. `docs/reference/endpoints.md` describes the protocol.
 
 use optimus_common::api::v1::{Endpoint, EndpointSet};
 use optimus_common::{Span, Timestamp, WorkloadKey};

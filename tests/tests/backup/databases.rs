@@ -324,7 +324,7 @@ dump = "cat STATE; test ! -e STATE.broken"
 load = "cat > STATE"
 "#;
 
-/// Covers defect 6 of ADR 0055.
+/// Covers defect 6 of ADR 20.
 #[test]
 fn dump_is_kept_only_if_its_command_succeeds_and_is_restored_by_load() {
     let mut sandbox = Sandbox::new();

@@ -390,7 +390,7 @@ fn run_worker_measuring_memory(sandbox: &Sandbox, job: &WorkerJob) -> (Option<Ba
     (captured.lines().last().and_then(|line| serde_json::from_str(line).ok()), peak * 1024)
 }
 
-/// Covers defect 5 of ADR 0055: on its own, the engine uses as much memory as the data it restores.
+/// Covers defect 5 of ADR 20: on its own, the engine uses as much memory as the data it restores.
 #[test]
 fn backup_and_restore_memory_is_bounded() {
     const MIB: u64 = 1 << 20;
@@ -414,7 +414,7 @@ fn backup_and_restore_memory_is_bounded() {
     assert!(peak < 200 * MIB, "the restore took {peak} bytes for 300 MiB");
 }
 
-/// Covers defect 8 of ADR 0055, among other cases.
+/// Covers defect 8 of ADR 20, among other cases.
 #[test]
 fn killing_a_worker_at_any_moment_leaves_the_repository_intact_and_unlocked() {
     let sandbox = Sandbox::new();

@@ -47,7 +47,7 @@ fn each_good_spec_is_read_as_expected() {
 #[test]
 fn the_project_files_in_the_guides_are_read() {
     let context = ParseContext { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None };
-    for page in ["docs/deployments.md", "docs/guides/jobs.md"] {
+    for page in ["docs/concepts/deployments.md", "docs/guides/jobs.md"] {
         let text = fs::read_to_string(repo_root().join(page)).unwrap();
         let shown: Vec<&str> = text.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
         assert!(shown.len() >= 2, "{page} shows {} files", shown.len());

@@ -9,7 +9,7 @@ import { withSheets } from "../lib/sheets";
 import { wordsOf } from "../lib/words";
 import { Button, Card } from "../ui/parts";
 
-/** First byte of each message: docs/reference/inside.md. */
+/** First byte of each message: docs/reference/runtime.md. */
 const [INPUT, OUTPUT, ERRORS, END, SIZE] = [0, 1, 2, 3, 4];
 const bytesOf = (text: string) => new TextEncoder().encode(text);
 const message = (channel: number, bytes: Uint8Array) => {

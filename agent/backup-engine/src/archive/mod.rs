@@ -1,5 +1,5 @@
 //! Archives directories into a restic repository: walks them, splits files into chunks and stores the new chunks (ADR
-//! 0099).
+//! 20).
 //!
 //! A backup may take several passes, each storing only what changed since the previous one. The last pass must be quick
 //! if a workload is frozen for it, so it only stats all files and reads the changed ones. Other threads pack the data,

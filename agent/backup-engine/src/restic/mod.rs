@@ -2,7 +2,7 @@
 //!
 //! This crate implements storage ([`crate::storage`]), write and removal restrictions ([`crate::storage_guard`]),
 //! backups ([`crate::archive`]), locks ([`crate::lock`]), key files ([`crate::keys`]) and restores
-//! ([`crate::restore`]). The library does reading, copying, checking and pruning. ADR 0055 lists the library defects
+//! ([`crate::restore`]). The library does reading, copying, checking and pruning. ADR 20 lists the library defects
 //! that each of these modules works around.
 
 mod passes;

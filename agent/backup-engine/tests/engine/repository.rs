@@ -1,7 +1,7 @@
 //! Checks that plain restic can check, list and restore our repositories, and that the library's known defects do not
 //! affect them.
 //!
-//! Defect numbers refer to ADR 0055.
+//! Defect numbers refer to ADR 20.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};

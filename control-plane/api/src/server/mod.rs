@@ -1,6 +1,6 @@
 //! Connection handling: accept, TLS, HTTP/1.1 or HTTP/2, and graceful shutdown.
 //!
-//! The host's root user can also connect through a Unix socket in the data directory (ADR 0108). That socket serves
+//! The host's root user can also connect through a Unix socket in the data directory (ADR 8). That socket serves
 //! HTTP/1.1 without TLS, through the same middleware.
 
 mod audit_head;

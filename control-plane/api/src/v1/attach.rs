@@ -115,7 +115,7 @@ fn format_command(argv: &[String]) -> String {
 }
 
 /// Run a command in a replica, with the replica's user, limits, environment, files and working directory. Opens a
-/// WebSocket of binary messages whose first byte is the channel; see `docs/reference/inside.md`.
+/// WebSocket of binary messages whose first byte is the channel; see `docs/reference/runtime.md`.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations/{allocation}:exec", tag = "inside",
     operation_id = "exec", params(ExecQuery), responses((status = 101, description = "A WebSocket.")))]
 pub(crate) async fn exec(ctx: Ctx) -> Result<Response, ApiError> {

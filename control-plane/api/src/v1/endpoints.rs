@@ -1,5 +1,5 @@
 //! Replica endpoints for routers, and routers' acknowledgements of them. The protocol is described in
-//! `docs/endpoints.md`.
+//! `docs/reference/endpoints.md`.
 
 use std::sync::Arc;
 

@@ -14,7 +14,7 @@
 //! ```
 //! Nothing is paused until the target and a quorum have agreed, so a transfer that cannot succeed costs nothing. From
 //! step 3 on, [`MAX_PAUSE`] bounds the transfer. Whatever fails, proposals then resume, here or on the elected server.
-//! The election itself is an ordinary one; see docs/adr/0007.
+//! The election itself is an ordinary one; see docs/development/adr/02-leadership-transfer.md.
 
 use std::sync::Arc;
 use std::time::Duration;
