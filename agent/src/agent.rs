@@ -98,7 +98,7 @@ pub enum AgentError {
         #[source]
         source: io::Error,
     },
-    #[error("another agent uses {}", .0.display())]
+    #[error("{} is in use by another agent", .0.display())]
     InUse(PathBuf),
     #[error("failed to open the ledger")]
     Ledger(#[from] LedgerError),
@@ -145,7 +145,7 @@ impl Agent {
         let sealer = match Sealer::from_file(&key, Arc::clone(&env.entropy)) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 let aside = data_dir.join(format!("ledger.key.damaged-{}", env.clock.now().0));
-                tracing::error!(%error, moved_to = %aside.display(), "the ledger's key is damaged: starting a new one");
+                tracing::error!(%error, moved_to = %aside.display(), "the ledger key is corrupt; generating a new one");
                 fs::rename(&key, &aside).and_then(|()| Sealer::from_file(&key, Arc::clone(&env.entropy)))
             }
             other => other,
@@ -214,7 +214,7 @@ impl Agent {
         let history = HistoryConfig { dir: data_dir.join("metrics"), keep: METRICS_RETENTION, bytes_max: METRICS_BYTES_MAX };
         // A collector failure is not fatal: workloads then run without metrics.
         let metrics = Collector::start(history, SAMPLE_INTERVAL, Arc::clone(&env.clock))
-            .inspect_err(|error| tracing::error!(%error, "nothing will be measured on this node"))
+            .inspect_err(|error| tracing::error!(%error, "failed to start the metrics collector; this node will report no metrics"))
             .ok();
         let ctx = Arc::new(AllocContext {
             runtime: Runtime::new(env),
@@ -318,7 +318,7 @@ impl Agent {
     pub async fn detach(self) {
         self.ctx.runtime.detach.cancel();
         if !self.join_tasks(DETACH_DEADLINE).await {
-            tracing::error!(tasks = self.ctx.runtime.tasks.len(), "tasks of the agent did not end in time");
+            tracing::error!(tasks = self.ctx.runtime.tasks.len(), "timed out waiting for agent tasks to stop");
         }
         self.container.close().await;
     }
@@ -336,7 +336,7 @@ impl Agent {
 fn validate_config(runner: &Path, ports: (u16, u16), cgroup_owner: &str) -> Result<(), AgentError> {
     let invalid = |field, why: String| Err(AgentError::Config { field, why });
     if ports.0 == 0 || ports.0 > ports.1 {
-        return invalid("ports", format!("{}-{} is not a range of ports", ports.0, ports.1));
+        return invalid("ports", format!("{}-{} is not a valid port range", ports.0, ports.1));
     }
     let simple = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if cgroup_owner.is_empty() || cgroup_owner.starts_with('.') || !cgroup_owner.chars().all(simple) {

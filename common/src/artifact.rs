@@ -41,7 +41,7 @@ pub struct ArtifactHead {
 pub struct Digest(pub [u8; 32]);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no digest: 64 hex digits in lower case")]
+#[error("`{0}` is not a valid digest: expected 64 lowercase hex digits")]
 pub struct ParseDigestError(String);
 
 impl Digest {

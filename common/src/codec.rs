@@ -43,7 +43,7 @@ pub enum DecodeError {
 
 /// Encodes the bincode payload of a wire message.
 pub fn to_wire<T: Serialize>(value: &T) -> Vec<u8> {
-    bincode::serde::encode_to_vec(value, config::standard()).expect("wire types hold no map without a length and no untagged value")
+    bincode::serde::encode_to_vec(value, config::standard()).expect("wire types contain no unsized maps or untagged values")
 }
 
 /// Decodes the bincode payload of a wire message; bytes left over are an error.
@@ -148,7 +148,7 @@ fn build_envelope(kind: u16, version: u16, mut out: Vec<u8>, write: impl FnOnce(
     out.extend_from_slice(&version.to_le_bytes());
     out.extend_from_slice(&[0; 4]); // length placeholder, filled in below
     write(&mut out);
-    let length = u32::try_from(out.len() - ENVELOPE_HEAD).expect("a record of 4 GiB could not be read again");
+    let length = u32::try_from(out.len() - ENVELOPE_HEAD).expect("records are smaller than 4 GiB");
     out[ENVELOPE_HEAD - 4..ENVELOPE_HEAD].copy_from_slice(&length.to_le_bytes());
     let sum = crc32fast::hash(&out);
     out.extend_from_slice(&sum.to_le_bytes());

@@ -115,9 +115,9 @@ pub enum MaximumExceeded {
 impl fmt::Display for MaximumExceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            MaximumExceeded::Cpu { asked, most } => write!(f, "cpu: asks for {asked}, at most {most}"),
-            MaximumExceeded::Memory { asked, most } => write!(f, "memory: asks for {}, at most {}", asked.human(), most.human()),
-            MaximumExceeded::Copies { asked, most } => write!(f, "copies: asks for {asked}, at most {most}"),
+            MaximumExceeded::Cpu { asked, most } => write!(f, "cpu: requested {asked}, maximum {most}"),
+            MaximumExceeded::Memory { asked, most } => write!(f, "memory: requested {}, maximum {}", asked.human(), most.human()),
+            MaximumExceeded::Copies { asked, most } => write!(f, "replicas: requested {asked}, maximum {most}"),
         }
     }
 }
@@ -188,33 +188,33 @@ impl EnvironmentRules {
         let windows = self.windows.iter().enumerate().map(|(n, window)| (format!("windows/{n}"), window));
         for (field, text) in texts.into_iter().filter_map(|(field, text)| Some((field.to_owned(), text?))) {
             if !is_valid_line(text) {
-                add(&field, format!("one line of at most {TEXT_MAX} bytes"));
+                add(&field, format!("must be a single line of at most {TEXT_MAX} bytes"));
             }
         }
         if self.windows.len() > WINDOWS_MAX {
-            add("windows", format!("at most {WINDOWS_MAX}"));
+            add("windows", format!("must have at most {WINDOWS_MAX} entries"));
         }
         for (field, window) in windows.take(WINDOWS_MAX) {
             if let Err(why) = CronSchedule::parse(&window.schedule()) {
                 add(&field, why.to_string());
             }
             if window.duration == Span(0) || window.duration > WINDOW_MAX {
-                add(&format!("{field}/duration"), format!("more than 0s and at most {WINDOW_MAX}"));
+                add(&format!("{field}/duration"), format!("must be greater than 0s and at most {WINDOW_MAX}"));
             }
             if window.why.as_ref().is_some_and(|why| !is_valid_line(why)) {
-                add(&format!("{field}/why"), format!("one line of at most {TEXT_MAX} bytes"));
+                add(&format!("{field}/why"), format!("must be a single line of at most {TEXT_MAX} bytes"));
             }
         }
         if self.approve_within == Span(0) {
-            add("approve_within", "more than 0s".into());
+            add("approve_within", "must be greater than 0s".into());
         }
         let ResourceDefaults { cpu, memory_request, memory_limit } = self.defaults;
         if memory_request.zip(memory_limit).is_some_and(|(request, limit)| request > limit) {
-            add("defaults/memory_request", "more than the limit".into());
+            add("defaults/memory_request", "must not exceed the memory limit".into());
         }
         let none = [("cpu", cpu == Some(Millicores(0))), ("memory_limit", memory_request.or(memory_limit) == Some(Bytes(0)))];
         for (field, _) in none.iter().filter(|(_, is_zero)| *is_zero) {
-            add(&format!("defaults/{field}"), "nothing can run with none of it".into());
+            add(&format!("defaults/{field}"), "must be greater than 0".into());
         }
         let resources = Resources {
             cpu: cpu.unwrap_or(Millicores(0)),
@@ -224,7 +224,7 @@ impl EnvironmentRules {
             io: Default::default(),
         };
         if let Some(above) = self.exceeded_maximum(&resources, 0) {
-            add("defaults", format!("above the maximum of the environment itself: {above}"));
+            add("defaults", format!("exceeds the environment's own maximum: {above}"));
         }
         errors
     }
@@ -259,7 +259,8 @@ impl FromStr for FreezeWindow {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let shape = || "write CRON for DURATION, and in ZONE if it is not UTC: `0 18 * * 5 for 62h in Europe/Berlin`".to_owned();
+        let shape =
+            || "expected `CRON for DURATION`, followed by `in ZONE` if not UTC, such as `0 18 * * 5 for 62h in Europe/Berlin`".to_owned();
         let (cron, rest) = text.split_once(" for ").ok_or_else(shape)?;
         let (duration, timezone) = rest.split_once(" in ").unwrap_or((rest, "UTC"));
         let duration = duration.trim().parse().map_err(|error: crate::time::SpanError| error.to_string())?;

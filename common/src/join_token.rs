@@ -82,19 +82,19 @@ pub enum JoinTokenError {
     Empty,
     #[error("not a join token: it must start with `{PREFIX}`")]
     Prefix,
-    #[error("the join token holds {found:?}, which no token does; copy it again, on one line and without quotes")]
+    #[error("the join token contains the invalid character {found:?}; copy it again, on one line and without quotes")]
     Character { found: char },
-    #[error("the join token is cut off: its end is missing; copy the whole line")]
+    #[error("the join token is truncated; copy the whole line")]
     CutOff,
     #[error("the join token is damaged: its checksum does not match; copy it again")]
     Checksum,
     #[error("the join token is longer than {TEXT_MAX} characters")]
     TooLong,
-    #[error("the join token is of format {0}, which this version does not know; upgrade optimus on this host")]
+    #[error("the join token uses format {0}, which this version does not support; upgrade optimus on this host")]
     Format(u8),
     #[error("the join token is malformed: {0}")]
     Malformed(String),
-    #[error("the join token expired at {at}, {ago} ago; make a new one with `optimus nodes join-token`")]
+    #[error("the join token expired at {at}, {ago} ago; create a new one with `optimus nodes join-token`")]
     Expired { at: Timestamp, ago: crate::time::Span },
 }
 
@@ -192,7 +192,7 @@ impl JoinToken {
         let wire: TokenPayload = codec::from_msgpack(&bytes).map_err(|e| malformed(e.to_string()))?;
         let ca_sha256: [u8; 32] = wire.ca.0.try_into().map_err(|_| malformed("the CA fingerprint is not 32 bytes long".into()))?;
         if wire.servers.is_empty() || wire.servers.len() > SERVERS_MAX {
-            return Err(malformed(format!("it names {} servers; 1 to {SERVERS_MAX} are possible", wire.servers.len())));
+            return Err(malformed(format!("it lists {} servers, expected 1 to {SERVERS_MAX}", wire.servers.len())));
         }
         if let Some(bad) = wire.servers.iter().find(|s| s.len() > SERVER_MAX || !is_host_port(s)) {
             return Err(malformed(format!("`{bad}` is not an address of the form host:port")));

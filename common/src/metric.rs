@@ -96,7 +96,7 @@ impl std::str::FromStr for Metric {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("there is no metric `{0}`")]
+#[error("unknown metric `{0}`")]
 pub struct UnknownMetric(pub String);
 
 #[cfg(test)]

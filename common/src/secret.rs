@@ -75,9 +75,9 @@ impl<K: Serialize, T: SerializeSecret> SerializeSecret for BTreeMap<K, T> {
 pub enum InvalidSecret {
     #[error("a secret cannot be empty")]
     Empty,
-    #[error("a secret holds at most {SECRET_MAX} bytes")]
+    #[error("a secret cannot be larger than {SECRET_MAX} bytes")]
     TooLong,
-    #[error("a secret is text without NUL bytes; encode others, with base64 for example")]
+    #[error("a secret must be text without NUL bytes; encode binary data, for example with base64")]
     NotText,
 }
 

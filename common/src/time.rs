@@ -72,7 +72,7 @@ impl<'de> Deserialize<'de> for Timestamp {
         }
         let text = String::deserialize(d)?;
         let at: jiff::Timestamp = text.parse().map_err(de::Error::custom)?;
-        u64::try_from(at.as_millisecond()).map(Timestamp).map_err(|_| de::Error::custom("a time before 1970"))
+        u64::try_from(at.as_millisecond()).map(Timestamp).map_err(|_| de::Error::custom("timestamp is before 1970"))
     }
 }
 

@@ -20,7 +20,7 @@ pub struct Bytes(pub u64);
 pub enum UnitError {
     #[error("`{0}` is not a size; write a number with K, M, G or T, such as `256M`")]
     Size(String),
-    #[error("`{0}` is larger than any size we count")]
+    #[error("`{0}` exceeds the maximum size")]
     SizeTooLarge(String),
     #[error("`{0}` is not a number of cores; write for example `0.5` or `2`")]
     Cores(String),

@@ -17,7 +17,7 @@ pub struct UserName(Arc<str>);
 
 /// An error from parsing a [`UserName`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a user's name is 1 to {USER_NAME_MAX} of a-z, 0-9 and . _ @ + -, beginning with a letter or digit")]
+#[error("a username must be 1 to {USER_NAME_MAX} characters from a-z, 0-9 and . _ @ + -, and start with a letter or digit")]
 pub struct InvalidUserName;
 
 impl UserName {

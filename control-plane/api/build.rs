@@ -22,7 +22,7 @@ fn main() -> io::Result<()> {
     }
     println!("cargo:rerun-if-env-changed={REQUIRE_CONSOLE_ENV}");
     if files.is_empty() && env::var_os(REQUIRE_CONSOLE_ENV).is_some_and(|value| !value.is_empty()) {
-        println!("cargo::error=the console is not built, and {REQUIRE_CONSOLE_ENV} is set: run `scripts/web build`, then this again");
+        println!("cargo::error=the console is not built, but {REQUIRE_CONSOLE_ENV} is set; run `scripts/web build`, then build again");
     }
     // Embed copies, because the console may be rebuilt while this crate compiles.
     let out = PathBuf::from(env::var("OUT_DIR").map_err(io::Error::other)?);

@@ -20,14 +20,14 @@ use crate::telemetry::workload_usage::WorkloadUsageHistory;
 /// Error from a request to an agent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AgentCallError {
-    #[error("the node is not connected to any server that can be reached")]
+    #[error("the node is not connected to any reachable server")]
     NotConnected,
-    #[error("the node did not answer in time")]
+    #[error("the request to the node timed out")]
     TimedOut,
     /// The agent's circuit breaker is open for this much longer.
-    #[error("the node has not answered several times, and is asked again in {0}")]
+    #[error("the node failed to respond several times; the circuit breaker allows a retry in {0}")]
     CircuitOpen(Span),
-    #[error("the node refused: {0}")]
+    #[error("the node rejected the request: {0}")]
     Refused(String),
 }
 

@@ -36,7 +36,7 @@ impl Resolve for FilteringResolver {
             let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
             let allowed: Vec<SocketAddr> = found.filter(|address| is_allowed(address.ip(), local)).collect();
             if allowed.is_empty() {
-                return Err(format!("{} is no address that is asked", name.as_str()).into());
+                return Err(format!("{} does not resolve to an address that the egress policy allows", name.as_str()).into());
             }
             Ok(Box::new(allowed.into_iter()) as Addrs)
         })
@@ -48,13 +48,13 @@ impl Resolve for FilteringResolver {
 /// # Errors
 /// Describes the problem without quoting the URL.
 pub fn check_url(url: &str, local: bool) -> Result<Url, String> {
-    let url = Url::parse(url).map_err(|error| format!("it is no URL: {error}"))?;
+    let url = Url::parse(url).map_err(|error| format!("invalid URL: {error}"))?;
     if !matches!(url.scheme(), "http" | "https") {
-        return Err("it begins with neither https:// nor http://".into());
+        return Err("the URL must start with https:// or http://".into());
     }
     let host = url.host_str().unwrap_or_default();
     match host.trim_matches(['[', ']']).parse::<IpAddr>() {
-        Ok(address) if !is_allowed(address, local) => Err(format!("{address} is no address that is asked")),
+        Ok(address) if !is_allowed(address, local) => Err(format!("address {address} is blocked by the egress policy")),
         _ => Ok(url),
     }
 }

@@ -49,14 +49,14 @@ impl Filter {
     /// Returns a human-readable message if `text` is not a valid filter.
     pub fn parse(text: &str) -> Result<Filter, String> {
         if text.len() > FILTER_MAX {
-            return Err(format!("it is longer than {FILTER_MAX} bytes"));
+            return Err(format!("the filter is longer than {FILTER_MAX} bytes"));
         }
         let tokens = tokenize(text)?;
         let mut parser = Parser { tokens: &tokens, terms: 0 };
         let filter = parser.parse_and(0)?;
         match parser.tokens.first() {
             None => Ok(filter),
-            Some(token) => Err(format!("{} is not expected there; join terms with AND or OR", describe_token(token))),
+            Some(token) => Err(format!("unexpected {}; join terms with AND or OR", describe_token(token))),
         }
     }
 
@@ -171,7 +171,7 @@ impl Parser<'_> {
 
     fn parse_term(&mut self, depth: usize) -> Result<Filter, String> {
         if depth > DEPTH_MAX {
-            return Err(format!("brackets are nested deeper than {DEPTH_MAX}"));
+            return Err(format!("parentheses are nested more than {DEPTH_MAX} levels deep"));
         }
         match self.tokens {
             [Token::Word(not), rest @ ..] if not == "NOT" => {
@@ -183,7 +183,7 @@ impl Parser<'_> {
                 let inner = self.parse_and(depth + 1)?;
                 match self.tokens {
                     [Token::Close, rest @ ..] => self.tokens = rest,
-                    _ => return Err("a bracket is not closed".into()),
+                    _ => return Err("unclosed parenthesis".into()),
                 }
                 Ok(inner)
             }
@@ -191,12 +191,12 @@ impl Parser<'_> {
                 self.tokens = rest;
                 self.terms += 1;
                 if self.terms > TERMS_MAX {
-                    return Err(format!("it has more than {TERMS_MAX} comparisons"));
+                    return Err(format!("the filter has more than {TERMS_MAX} comparisons"));
                 }
                 Ok(Filter::Compare { field: parse_path(field)?, op: *op, value: value.clone() })
             }
-            [] => Err("a term is missing at the end".into()),
-            [token, ..] => Err(format!("at {}: a term is `field = value`", describe_token(token))),
+            [] => Err("expected a term at the end of the filter".into()),
+            [token, ..] => Err(format!("expected `field = value` at {}", describe_token(token))),
         }
     }
 }
@@ -205,7 +205,7 @@ impl Parser<'_> {
 pub fn parse_path(text: &str) -> Result<Vec<String>, String> {
     let names: Vec<String> = text.split('.').map(str::to_owned).collect();
     if names.iter().any(String::is_empty) {
-        return Err(format!("`{}` is not a field", text.chars().take(40).collect::<String>()));
+        return Err(format!("`{}` is not a valid field name", text.chars().take(40).collect::<String>()));
     }
     Ok(names)
 }
@@ -213,7 +213,7 @@ pub fn parse_path(text: &str) -> Result<Vec<String>, String> {
 fn describe_token(token: &Token) -> String {
     match token {
         Token::Word(text) | Token::Quoted(text) => format!("`{}`", text.chars().take(40).collect::<String>()),
-        Token::Op(_) => "a comparison".into(),
+        Token::Op(_) => "comparison operator".into(),
         Token::Open => "`(`".into(),
         Token::Close => "`)`".into(),
     }
@@ -243,7 +243,7 @@ fn tokenize(text: &str) -> Result<Vec<Token>, String> {
                     ('>', false) => Op::Greater,
                     ('>', true) => Op::GreaterOrEqual,
                     (':', _) => Op::Has,
-                    _ => return Err("`!` alone is no comparison; say `!=` or NOT".into()),
+                    _ => return Err("`!` is not an operator; use `!=` or NOT".into()),
                 })
             }
             '"' | '\'' => {
@@ -254,7 +254,7 @@ fn tokenize(text: &str) -> Result<Vec<Token>, String> {
                         Some(end) if end == c => break,
                         Some('\\') => quoted.extend(chars.next()),
                         Some(other) => quoted.push(other),
-                        None => return Err("a quote is not closed".into()),
+                        None => return Err("unclosed quote".into()),
                     }
                 }
                 Token::Quoted(quoted)

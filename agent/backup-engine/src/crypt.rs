@@ -73,8 +73,8 @@ impl Cipher {
         sealed.resize(plain.len() + OVERHEAD, 0);
         let (nonce, rest) = sealed.split_at_mut(NONCE);
         let (content, tag) = rest.split_at_mut(plain.len());
-        rand::rngs::OsRng.try_fill_bytes(nonce).expect("the kernel gives random bytes");
-        self.stream(nonce).apply_keystream_b2b(plain, content).expect("both are as long");
+        rand::rngs::OsRng.try_fill_bytes(nonce).expect("the OS random number generator is available");
+        self.stream(nonce).apply_keystream_b2b(plain, content).expect("input and output have the same length");
         tag.copy_from_slice(&self.tag(nonce, content));
     }
 

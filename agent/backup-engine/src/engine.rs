@@ -58,6 +58,6 @@ fn dispatch(engine: &dyn Engine, task: &WorkerTask) -> Result<BackupTaskOutput, 
         }
         WorkerTask::Usage => engine.usage().map(BackupTaskOutput::Usage),
         WorkerTask::Copy(request) => engine.copy(request),
-        WorkerTask::Take(_) => Err(BackupFailure::new(FailureKind::Refused, "for a log no repository is opened")),
+        WorkerTask::Take(_) => Err(BackupFailure::new(FailureKind::Refused, "WAL collection is not a repository task")),
     }
 }

@@ -21,9 +21,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
 pub enum FreezeError {
-    #[error("failed to stop the workload for a moment: {0}")]
+    #[error("failed to freeze the workload: {0}")]
     Write(#[from] io::Error),
-    #[error("the workload did not stand still in time")]
+    #[error("timed out waiting for the workload to freeze")]
     TooSlow,
 }
 
@@ -46,7 +46,7 @@ pub fn refresh_targets(freeze: &FreezeParams) -> io::Result<FreezeParams> {
             break answer;
         }
         if Instant::now() >= until {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "the agent does not say which copies run"));
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the agent to list the running replicas"));
         }
         std::thread::sleep(POLL);
     };

@@ -25,7 +25,7 @@ const WORK_MAX: u64 = 1 << 22;
 /// Derives a 64-byte key from a password with scrypt.
 pub fn derive(password: &[u8], salt: &[u8], params: &Params) -> Zeroizing<[u8; 64]> {
     let mut derived = Zeroizing::new([0u8; 64]);
-    scrypt::scrypt(password, salt, params, &mut *derived).expect("scrypt gives 64 bytes");
+    scrypt::scrypt(password, salt, params, &mut *derived).expect("64 bytes is a valid scrypt output length");
     derived
 }
 
@@ -55,8 +55,8 @@ pub fn write(storage: &dyn Storage, file: &KeyFile) -> io::Result<Id> {
 /// Adds a key file for `password` to the repository and returns its ID.
 pub fn add(storage: &dyn Storage, password: &SecretValue, master: &MasterKey) -> io::Result<Id> {
     let mut salt = vec![0u8; 64];
-    rand::rngs::OsRng.try_fill_bytes(&mut salt).expect("the kernel gives random bytes");
-    let params = Params::new(LOG_N, R, P).expect("they are in its bounds");
+    rand::rngs::OsRng.try_fill_bytes(&mut salt).expect("the OS random number generator is available");
+    let params = Params::new(LOG_N, R, P).expect("the scrypt parameters are valid");
     let derived = derive(password.reveal().as_bytes(), &salt, &params);
     write(storage, &build_key_file("optimus", master, *derived, salt, &params)?)
 }
@@ -65,7 +65,7 @@ pub fn add(storage: &dyn Storage, password: &SecretValue, master: &MasterKey) ->
 /// given, the master key must also decrypt it: a process killed while creating the repository may have left a different
 /// key.
 pub fn find(storage: &dyn Storage, password: &SecretValue, config: Option<&Bytes>) -> Result<Option<(Id, MasterKey)>, BackupFailure> {
-    let failed = |error: io::Error| BackupFailure::new(FailureKind::Storage, format!("the storage of the repository failed: {error}"));
+    let failed = |error: io::Error| BackupFailure::new(FailureKind::Storage, format!("repository storage error: {error}"));
     let (mut files, mut damaged) = (Vec::new(), None);
     for (id, _) in storage.list(Kind::Key).map_err(failed)? {
         let content = storage.read(Kind::Key, &id).map_err(failed)?;
@@ -93,7 +93,7 @@ pub fn find(storage: &dyn Storage, password: &SecretValue, config: Option<&Bytes
         None => Ok(None),
         Some(id) => Err(BackupFailure::new(
             FailureKind::Damaged,
-            format!("the key file {} is damaged, and no other opens the repository", &*id.to_hex()),
+            format!("key file {} is corrupt, and no other key file opens the repository", &*id.to_hex()),
         )),
     }
 }

@@ -44,11 +44,13 @@ struct LockFile {
 
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    #[error("{by} works on the repository, since {since}")]
+    #[error("the repository has been locked by {by} since {since}")]
     Held { by: String, since: String },
-    #[error("a lock of the repository cannot be read; it was written with another key, or is damaged")]
+    #[error("cannot read a repository lock: it is corrupt or was written with a different key")]
     Unreadable,
-    #[error("somebody removed the lock of the repository, and perhaps more of it: was this host asleep, or is its clock wrong?")]
+    #[error(
+        "the repository lock was removed, and data may have been removed too; check whether this node was suspended or its clock is wrong"
+    )]
     Lost,
     #[error("failed to lock the repository")]
     Storage(#[from] io::Error),
@@ -178,7 +180,7 @@ fn check_conflicts(storage: &dyn Storage, cipher: &Cipher, exclusive: bool, ours
         if age > STALE || died {
             storage.remove(Kind::Lock, &id)?;
         } else if exclusive || theirs {
-            let by = format!("process {pid} of {hostname}");
+            let by = format!("process {pid} on {hostname}");
             return Err(LockError::Held { by, since: time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string() });
         }
     }

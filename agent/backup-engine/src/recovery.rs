@@ -26,14 +26,14 @@ const GROUP: usize = 4;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryKeyError {
-    #[error("what the recovery key comes to is damaged")]
+    #[error("the key derived from the recovery key is corrupt")]
     Damaged,
 }
 
 /// Generates a key of 160 random bits, formatted for writing down.
 pub fn generate() -> Zeroizing<String> {
     let mut random = Zeroizing::new([0u8; GROUPS * GROUP]);
-    rand::rngs::OsRng.try_fill_bytes(&mut *random).expect("the kernel gives random bytes");
+    rand::rngs::OsRng.try_fill_bytes(&mut *random).expect("the OS random number generator is available");
     let mut key = Zeroizing::new(String::with_capacity(GROUPS * (GROUP + 1)));
     for (n, byte) in random.iter().enumerate() {
         if n > 0 && n % GROUP == 0 {
@@ -55,7 +55,7 @@ pub fn normalize(typed: &str) -> Zeroizing<String> {
 /// Derives the value to store for a recovery key, using a new salt.
 pub fn access(key: &str) -> DerivedRecoveryKey {
     let mut salt = [0u8; 64];
-    rand::rngs::OsRng.try_fill_bytes(&mut salt).expect("the kernel gives random bytes");
+    rand::rngs::OsRng.try_fill_bytes(&mut salt).expect("the OS random number generator is available");
     access_with(key, &salt)
 }
 
@@ -66,12 +66,12 @@ pub fn derive(key: &str, salt: &str) -> Result<SecretValue, RecoveryKeyError> {
 }
 
 fn params() -> Params {
-    Params::new(LOG_N, R, P).expect("they are restic's")
+    Params::new(LOG_N, R, P).expect("restic's scrypt parameters are valid")
 }
 
 fn access_with(key: &str, salt: &[u8]) -> DerivedRecoveryKey {
     let derived = keys::derive(key.as_bytes(), salt, &params());
-    let derived = SecretValue::new(STANDARD.encode(*derived)).expect("base64 is text");
+    let derived = SecretValue::new(STANDARD.encode(*derived)).expect("base64 is a valid secret value");
     DerivedRecoveryKey { salt: STANDARD.encode(salt), derived }
 }
 

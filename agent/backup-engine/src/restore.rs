@@ -59,7 +59,7 @@ pub fn kind_name(kind: &NodeType) -> &'static str {
 pub fn find_node<S: IndexedFull>(repository: &Repository<S>, top: TreeId, path: &str) -> Result<Node, BackupFailure> {
     let mut node = Node { node_type: NodeType::Dir, subtree: Some(top), ..Node::default() };
     for name in components(path)? {
-        let missing = || BackupFailure::new(FailureKind::Refused, format!("there is no {path} in the snapshot"));
+        let missing = || BackupFailure::new(FailureKind::Refused, format!("{path} not found in the snapshot"));
         let tree = node.subtree.ok_or_else(missing)?;
         node = children(repository, &tree)?.into_iter().find(|child| child.name() == name).ok_or_else(missing)?;
     }
@@ -68,7 +68,7 @@ pub fn find_node<S: IndexedFull>(repository: &Repository<S>, top: TreeId, path: 
 
 pub fn children<S: IndexedFull>(repository: &Repository<S>, tree: &TreeId) -> Result<Vec<Node>, BackupFailure> {
     let damaged = |error: Box<rustic_core::RusticError>| {
-        BackupFailure::new(FailureKind::Damaged, format!("a directory is lost: {}", error.display_log()))
+        BackupFailure::new(FailureKind::Damaged, format!("a directory is missing or corrupt: {}", error.display_log()))
     };
     Ok(repository.get_tree(tree).map_err(damaged)?.nodes)
 }
@@ -77,7 +77,7 @@ fn components(path: &str) -> Result<Vec<OsString>, BackupFailure> {
     let name = |part: Component<'_>| match part {
         Component::Normal(name) => Some(Ok(name.to_owned())),
         Component::RootDir | Component::CurDir => None,
-        _ => Some(Err(BackupFailure::new(FailureKind::Refused, format!("{path:?} is not a path in a snapshot")))),
+        _ => Some(Err(BackupFailure::new(FailureKind::Refused, format!("{path:?} is not a valid snapshot path")))),
     };
     Path::new(path).components().filter_map(name).collect()
 }
@@ -136,7 +136,7 @@ impl Batcher {
 }
 
 fn thread_failure() -> BackupFailure {
-    BackupFailure::new(FailureKind::Incomplete, "the restore broke down")
+    BackupFailure::new(FailureKind::Incomplete, "a restore thread failed")
 }
 
 /// Work that is deferred until all files are written.
@@ -238,7 +238,7 @@ fn make_target(target: &Path, staging: &Path) -> Result<File, BackupFailure> {
     let make = || {
         DirBuilder::new().recursive(true).mode(0o700).create(target)?;
         if fs::read_dir(target)?.next().is_some() {
-            return Err(io::Error::other("there is something in it"));
+            return Err(io::Error::other("the directory is not empty"));
         }
         DirBuilder::new().mode(0o700).create(staging)?;
         File::open(target)
@@ -313,7 +313,7 @@ impl<S: IndexedFull + Sync> Restorer<'_, S> {
                 continue;
             }
             if !is_safe_name(&name) {
-                self.record_error(&at, Err(io::Error::other("its name leads out of its directory")));
+                self.record_error(&at, Err(io::Error::other("the file name escapes its directory")));
                 continue;
             }
             if self.counters.is_cancelled() {
@@ -406,11 +406,13 @@ impl<S: IndexedFull + Sync> Restorer<'_, S> {
                     Some(content) => content,
                     None => {
                         alone = self.repository.get_blob_cached(&BlobId::from(**id), BlobType::Data);
-                        alone.as_deref().map_err(|error| io::Error::other(format!("a part of it is lost: {}", error.display_log())))?
+                        alone.as_deref().map_err(|error| {
+                            io::Error::other(format!("part of the file is missing from the repository: {}", error.display_log()))
+                        })?
                     }
                 };
                 if id_of(content) != **id {
-                    return Err(io::Error::other("a part of it is not as it was written"));
+                    return Err(io::Error::other("part of the file is corrupt"));
                 }
                 size += content.len() as u64;
                 is_hole = content.iter().all(|byte| *byte == 0);
@@ -436,7 +438,7 @@ fn restore_special_file(path: &Path, node: &Node) -> io::Result<()> {
         NodeType::Chardev { device } => make(FileType::CharacterDevice, *device)?,
         // The process that listens on a socket recreates it.
         NodeType::Socket => return Ok(()),
-        NodeType::File | NodeType::Dir => return Err(io::Error::other("its content is lost")),
+        NodeType::File | NodeType::Dir => return Err(io::Error::other("the content is missing from the repository")),
     }
     set_attributes(path, &node.meta, link)
 }

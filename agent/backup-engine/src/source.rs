@@ -153,7 +153,11 @@ pub(crate) fn open(dir: &File, name: &OsStr, is_file: bool) -> io::Result<(File,
     };
     let found = File::from(found);
     let node = describe(&found, name, is_file)?;
-    if node.is_file() == is_file { Ok((found, node)) } else { Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it became another")) }
+    if node.is_file() == is_file {
+        Ok((found, node))
+    } else {
+        Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file was replaced while it was being opened"))
+    }
 }
 
 /// Builds the snapshot node for a file that is open for reading or with `O_PATH`.

@@ -107,7 +107,7 @@ impl StorageGuard {
     fn record_error<T>(&self, result: io::Result<T>) -> RusticResult<T> {
         result.map_err(|error| {
             lock(&self.failed).get_or_insert_with(|| error.to_string());
-            RusticError::with_source(ErrorKind::Backend, "the storage of the repository failed", error)
+            RusticError::with_source(ErrorKind::Backend, "repository storage error", error)
         })
     }
 
@@ -132,7 +132,7 @@ impl ReadBackend for StorageGuard {
         }
         let sized = |(id, size): (Id, u64)| match u32::try_from(size) {
             Ok(size) => Ok((id, size)),
-            Err(_) => self.refuse(&format!("{}/{} is too large to be a part of a repository", tpe.dirname(), id.to_hex().as_str())),
+            Err(_) => self.refuse(&format!("{}/{} is too large to be a repository file", tpe.dirname(), id.to_hex().as_str())),
         };
         found.into_iter().map(sized).collect()
     }
@@ -182,7 +182,7 @@ impl WriteBackend for StorageGuard {
 
     fn remove(&self, tpe: FileType, id: &Id, _cacheable: bool) -> RusticResult<()> {
         if !self.removals_allowed.load(Ordering::Acquire) {
-            return self.refuse("nothing is removed from a repository but by a prune");
+            return self.refuse("only a prune can delete data from a repository");
         }
         self.record_error(self.storage.remove(kind(tpe), id))
     }

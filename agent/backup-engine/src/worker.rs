@@ -112,7 +112,7 @@ pub fn run() -> bool {
     let job = job.and_then(|_| serde_json::from_str::<WorkerJob>(&line).map_err(|error| error.to_string()));
     let outcome = match job {
         Ok(job) => with_progress(&job),
-        Err(error) => Err(BackupFailure::new(FailureKind::Refused, format!("the job cannot be read: {error}"))),
+        Err(error) => Err(BackupFailure::new(FailureKind::Refused, format!("failed to read the job: {error}"))),
     };
     match outcome {
         Ok(answer) => {
@@ -146,7 +146,7 @@ fn with_progress(job: &WorkerJob) -> Result<BackupTaskOutput, BackupFailure> {
     let outcome = match &job.task {
         WorkerTask::Take(request) => {
             wal::collect::collect_pending(request).map(|files| BackupTaskOutput::Shipped { files }).map_err(|error| {
-                BackupFailure::new(FailureKind::Storage, format!("its log cannot be kept in {}: {error}", request.log.display()))
+                BackupFailure::new(FailureKind::Storage, format!("failed to archive the WAL in {}: {error}", request.log.display()))
             })
         }
         task => {

@@ -68,7 +68,7 @@ struct Command {
 }
 
 fn c_string(bytes: &[u8]) -> Result<CString, StartError> {
-    CString::new(bytes).map_err(|_| StartError { step: Step::Prepare, errno: libc::EINVAL, detail: "a string holds a NUL".into() })
+    CString::new(bytes).map_err(|_| StartError { step: Step::Prepare, errno: libc::EINVAL, detail: "a string contains a NUL byte".into() })
 }
 
 impl SpawnPlan {
@@ -88,7 +88,7 @@ impl SpawnPlan {
             Ok(Command { programs: programs(start, argv)?, argv: pointers(&mut argv.iter().map(|a| a.clone().into_bytes()))? })
         };
         let main = command(&start.argv)?;
-        let failure_message = |argv: &[String]| c_string(format!("optimus: `{}` of `before` failed\n", argv.join(" ")).as_bytes());
+        let failure_message = |argv: &[String]| c_string(format!("optimus: `before` command `{}` failed\n", argv.join(" ")).as_bytes());
         let before = start.before.iter().map(|argv| Ok((command(argv)?, failure_message(argv)?))).collect::<Result<_, StartError>>()?;
         let envp = pointers(&mut start.env.iter().map(|(k, v)| format!("{k}={v}").into_bytes()))?;
         Ok(SpawnPlan {

@@ -38,7 +38,9 @@ pub fn run(start: &StartFile, group: &RunGroup, mut server: Server, exit: ExitFi
             match order {
                 Action::Handle(Request::Lease { until_ms }) => lease.set(until_ms),
                 Action::Handle(Request::Kill) => kill_requested = true,
-                Action::Exec { .. } => server.reply_exec(Err("its engine starts programs in a container".to_owned())),
+                Action::Exec { .. } => {
+                    server.reply_exec(Err("commands in a container must be started through the container engine".to_owned()))
+                }
                 Action::Handle(_) | Action::KillExec { .. } => {} // the engine handles everything else
             }
         }

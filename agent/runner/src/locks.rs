@@ -17,7 +17,9 @@ pub fn acquire_locks(files: &[PathBuf]) -> io::Result<Vec<File>> {
         match file.try_lock() {
             Ok(()) => Ok(file),
             Err(TryLockError::Error(error)) => Err(with_path(error)),
-            Err(TryLockError::WouldBlock) => Err(io::Error::new(io::ErrorKind::WouldBlock, format!("another run has {}", path.display()))),
+            Err(TryLockError::WouldBlock) => {
+                Err(io::Error::new(io::ErrorKind::WouldBlock, format!("{} is locked by another run", path.display())))
+            }
         }
     };
     files.iter().map(lock).collect()

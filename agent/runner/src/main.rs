@@ -61,9 +61,9 @@ fn run(dir: &Path) -> io::Result<()> {
     // Use paths relative to the run directory, which keeps socket paths short.
     std::env::set_current_dir(dir)?;
     let lock = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(LOCK_FILE)?;
-    lock.try_lock().map_err(|_| io::Error::new(io::ErrorKind::AlreadyExists, format!("another runner holds {}", dir.display())))?;
+    lock.try_lock().map_err(|_| io::Error::new(io::ErrorKind::AlreadyExists, format!("{} is locked by another runner", dir.display())))?;
     if Path::new(EXIT_FILE).exists() {
-        return Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("the run in {} has ended already", dir.display())));
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("the run in {} has already ended", dir.display())));
     }
     let bytes = record::read(Path::new(START_FILE))?.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no start file"))?;
     let start = StartFile::decode(&bytes)?;
@@ -308,7 +308,8 @@ impl Supervisor {
 
     /// Starts a program alongside the main process. The error is one human-readable line.
     fn exec(&self, files: Vec<OwnedFd>) -> Result<u32, String> {
-        let [order, input, output, errors] = <[OwnedFd; 4]>::try_from(files).map_err(|_| "four descriptors belong to it".to_owned())?;
+        let [order, input, output, errors] =
+            <[OwnedFd; 4]>::try_from(files).map_err(|_| "an exec request needs exactly four file descriptors".to_owned())?;
         let mut bytes = Vec::new();
         let read = File::from(order).take(EXEC_MAX).read_to_end(&mut bytes).and_then(|_| ExecSpec::decode(&bytes));
         let ExecSpec { argv, env, terminal } = read.map_err(|e| e.to_string())?;

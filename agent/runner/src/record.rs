@@ -39,12 +39,12 @@ pub struct Reader<'a>(&'a str);
 impl<'a> Reader<'a> {
     pub fn new(bytes: &'a [u8], head: &str) -> io::Result<Self> {
         let text = std::str::from_utf8(bytes).map_err(|_| invalid_data("not UTF-8"))?;
-        let (found, rest) = text.split_once('\0').ok_or_else(|| invalid_data("no head"))?;
+        let (found, rest) = text.split_once('\0').ok_or_else(|| invalid_data("missing header"))?;
         if found.strip_prefix("optimus-runner ") != Some(head) {
-            return Err(invalid_data("another kind or version of file"));
+            return Err(invalid_data("unexpected file type or version"));
         }
         if !rest.is_empty() && !rest.ends_with('\0') {
-            return Err(invalid_data("cut off"));
+            return Err(invalid_data("truncated record"));
         }
         Ok(Reader(rest))
     }
@@ -53,8 +53,8 @@ impl<'a> Reader<'a> {
         if self.0.is_empty() {
             return Ok(None);
         }
-        let (key, rest) = self.0.split_once('\0').ok_or_else(|| invalid_data("cut off"))?;
-        let (value, rest) = rest.split_once('\0').ok_or_else(|| invalid_data("cut off"))?;
+        let (key, rest) = self.0.split_once('\0').ok_or_else(|| invalid_data("truncated record"))?;
+        let (value, rest) = rest.split_once('\0').ok_or_else(|| invalid_data("truncated record"))?;
         self.0 = rest;
         Ok(Some((key, value)))
     }

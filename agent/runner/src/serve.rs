@@ -169,8 +169,10 @@ impl Client {
             let files = std::mem::take(&mut self.files);
             let reply = match request {
                 Some(Request::Status) => status.encode(),
-                Some(Request::Exec) if self.exec != ExecState::None => "error one program for each connection\n".to_owned(),
-                Some(Request::Exec) if *execs >= EXECS_MAX => format!("error {EXECS_MAX} commands run beside the process already\n"),
+                Some(Request::Exec) if self.exec != ExecState::None => "error only one command is allowed per connection\n".to_owned(),
+                Some(Request::Exec) if *execs >= EXECS_MAX => {
+                    format!("error the replica has reached its limit of {EXECS_MAX} concurrent commands\n")
+                }
                 Some(Request::Exec) => {
                     self.exec = ExecState::Requested;
                     *execs += 1;

@@ -67,8 +67,8 @@ impl Leases {
             // Fails only at agent shutdown, when there is no one to report the error to.
             Ok(until) = enough => Ok(until),
             () = clock.sleep(WAIT_MAX) => {
-                let error = "no server has confirmed it, and an exclusive copy runs only while one does".to_owned();
-                Err(StartError::retryable(Reason::StartFailed { step: "get its lease".into(), error }))
+                let error = "no server has granted a lease, and an exclusive replica cannot run without one".to_owned();
+                Err(StartError::retryable(Reason::StartFailed { step: "acquire a lease".into(), error }))
             }
         }
     }

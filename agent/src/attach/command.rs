@@ -38,7 +38,7 @@ pub(super) async fn serve(run: &dyn Run, argv: Vec<String>, terminal: Option<Ter
         }
     };
     tokio::select! {
-        () = feed => AttachExit::Error("nobody waits for it any more".to_owned()),
+        () = feed => AttachExit::Error("the client disconnected".to_owned()),
         (end, ()) = async { tokio::join!(command, answer) } => end,
     }
 }

@@ -31,7 +31,7 @@ pub(super) async fn download(run: &dyn Run, path: String, channels: AttachChanne
     });
     tokio::select! {
         packed = pack => packed.map_err(|error| format!("{path}: {error}")),
-        () = wait_for_disconnect(&mut from_client) => Err("nobody waits for it any more".to_owned()),
+        () = wait_for_disconnect(&mut from_client) => Err("the client disconnected".to_owned()),
     }
 }
 

@@ -34,7 +34,7 @@ pub async fn serve(run: Arc<dyn Run>, request: AttachRequest, channels: AttachCh
         AttachRequest::Exec { argv, terminal } => return command::serve(&*run, argv, terminal, channels).await,
         AttachRequest::Signal { signal } => run.signal(signal.number()).await.map_err(|e| crate::ledger::error_chain(&e)),
         AttachRequest::Forward { port } => port::forward(&run, port, channels).await,
-        AttachRequest::Checks => Err("it is answered from outside".to_owned()),
+        AttachRequest::Checks => Err("health check results are not served through an attach session".to_owned()),
         AttachRequest::Download { path } => files::download(&*run, path, channels).await,
         AttachRequest::Upload { path } => files::upload(&*run, path, channels).await,
     };

@@ -88,7 +88,7 @@ async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Sen
         let done = unsafe { rustix::thread::unshare_unsafe(UnshareFlags::FS) }.map_err(io::Error::from).and_then(|()| work());
         let _ = result_tx.send(done); // the caller may be gone
     })?;
-    result_rx.await.unwrap_or_else(|_| Err(io::Error::other("the thread for it panicked")))
+    result_rx.await.unwrap_or_else(|_| Err(io::Error::other("the worker thread panicked")))
 }
 
 #[cfg(test)]

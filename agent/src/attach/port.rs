@@ -31,12 +31,12 @@ pub(super) async fn forward(run: &Arc<dyn Run>, port: u16, channels: AttachChann
     });
     let stream = match connected.await {
         Ok(Ok(stream)) => tokio::net::TcpStream::from_std(stream).map_err(|e| e.to_string())?,
-        Ok(Err(listening)) if listening.is_empty() => return Err(format!("it does not listen on port {port}, nor on any other")),
+        Ok(Err(listening)) if listening.is_empty() => return Err(format!("the replica is not listening on port {port} or any other port")),
         Ok(Err(listening)) => {
             let ports: Vec<String> = listening.iter().map(u16::to_string).collect();
-            return Err(format!("it does not listen on port {port}, but on {}", ports.join(", ")));
+            return Err(format!("the replica is not listening on port {port}; it listens on {}", ports.join(", ")));
         }
-        Err(error) => return Err(format!("failed to connect to its port {port}: {error}")),
+        Err(error) => return Err(format!("failed to connect to port {port} of the replica: {error}")),
     };
     let _ = stream.set_nodelay(true); // failure only adds latency
     let (mut from_workload, mut to_workload) = stream.into_split();

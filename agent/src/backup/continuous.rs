@@ -63,7 +63,7 @@ impl Backups {
                 while !stop.is_cancelled() {
                     let since = clock.now();
                     if let Err(why) = this.follow_once(&key, &volumes, &policy, &stop, &unsaved).await {
-                        tracing::warn!(workload = %key, why, "the changes of its databases are not kept");
+                        tracing::warn!(workload = %key, why, "continuous backup failed; database changes are not being archived");
                         *lock(&unsaved) = Some(UnarchivedChanges { since, why });
                         tokio::select! {
                             () = stop.cancelled() => {}
@@ -99,7 +99,7 @@ impl Backups {
             _ => ContinuousTask::Sqlite(WalWatchParams { log, volumes, inbox: None }),
         };
         let followed = self.run_follow_worker(&request, BackupLimits::default(), stop, unsaved).await;
-        followed.map_err(|error| format!("its worker broke down: {error}"))
+        followed.map_err(|error| format!("the backup worker failed: {error}"))
     }
 
     /// Runs a long-lived worker until `stop` is cancelled. Its reports of changes at risk are stored in `unsaved`.
@@ -114,14 +114,14 @@ impl Backups {
         command.arg(WORKER_SUBCOMMAND).arg("--follow").stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut worker = self.spawn_worker(&mut command, share)?;
         let ends = worker.child.stdin.take().zip(worker.child.stdout.take());
-        let (mut input, output) = ends.ok_or_else(|| io::Error::other("it has no standard input"))?;
+        let (mut input, output) = ends.ok_or_else(|| io::Error::other("the worker has no standard input"))?;
         let mut line = zeroize::Zeroizing::new(serde_json::to_vec(request)?);
         line.push(b'\n');
         input.write_all(&line).await?;
         let mut lines = BufReader::new(output).lines();
         let ended = loop {
             tokio::select! {
-                line = lines.next_line() => match line.and_then(|line| line.ok_or_else(|| io::Error::other("it ended by itself"))) {
+                line = lines.next_line() => match line.and_then(|line| line.ok_or_else(|| io::Error::other("the worker exited unexpectedly"))) {
                     Ok(line) => match serde_json::from_str(&line) {
                         Ok(report) => *lock(unsaved) = report,
                         Err(error) => break Err(error.into()),

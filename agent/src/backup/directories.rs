@@ -28,7 +28,8 @@ pub(super) fn resolve(allowed: &AllowedDirectories, data_dir: &Path, key: &Workl
     let below = |root: &PathBuf| Some((root.clone(), Path::new(path).strip_prefix(root).ok()?.to_owned()));
     let Some((root, rest)) = allowed.get(&key.project).into_iter().flatten().find_map(below) else {
         return Err(format!(
-            "the operator of this node does not let {} have {path}: [backup.directories] {} = [{path:?}] in its node.toml would",
+            "project {} is not allowed to use {path} on this node; to allow it, add {} = [{path:?}] under [backup.directories] in \
+             the node's node.toml",
             key.project, key.project
         ));
     };
@@ -36,7 +37,7 @@ pub(super) fn resolve(allowed: &AllowedDirectories, data_dir: &Path, key: &Workl
     let real = |path: &Path| fs::canonicalize(path).map_err(|error| failed(path, error));
     let (at, ours) = (real(&root)?.join(rest).components().collect::<PathBuf>(), real(data_dir)?);
     if at.starts_with(&ours) || ours.starts_with(&at) {
-        return Err(format!("{path} holds what the agent itself keeps, also the backups"));
+        return Err(format!("{path} overlaps the agent's data directory, which also contains the backups"));
     }
     Ok(at)
 }
@@ -49,7 +50,10 @@ pub(super) fn check_swappable(at: &Path, volumes: &Path) -> Result<(), String> {
     if there.is_some() && there == fs::metadata(volumes).ok().map(|meta| meta.dev()) {
         return Ok(());
     }
-    Err(format!("{} is not on the disk with the agent's volumes, so that it cannot be replaced at once; restore beside it", at.display()))
+    Err(format!(
+        "{} is not on the same disk as the agent's volumes, so it cannot be replaced atomically; restore with --beside instead",
+        at.display()
+    ))
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ impl Drop for Scratch {
 fn remove(dir: &Path) {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(path = %dir.display(), %error, "what a drill restored cannot be removed");
+            tracing::warn!(path = %dir.display(), %error, "failed to remove the data of a restore test");
         }
         _ => {}
     }
@@ -88,7 +88,7 @@ impl Backups {
         requester: &Requester,
     ) -> BackupEvent {
         let environment = Name::new(format!("{SCRATCH}{}", request.id.0.simple()));
-        let environment = environment.expect("letters, a dash and hexadecimal digits");
+        let environment = environment.expect("letters, a dash and hex digits form a valid name");
         let dir = self.volumes_dir.join(request.workload.project.as_str()).join(environment.as_str());
         let left = dir.clone();
         let _ = tokio::task::spawn_blocking(move || remove(&left)).await; // `remove` logs failures
@@ -107,7 +107,10 @@ impl Backups {
         };
         if !drill.check.is_empty() {
             let Some(drill_target) = drill_target else {
-                return failed(FailureKind::Refused, "all was restored, but its check needs a copy on this node, and there is none");
+                return failed(
+                    FailureKind::Refused,
+                    "the data was restored, but the check command needs a replica on this node, and there is none",
+                );
             };
             requester.events.send_replace(BackupEvent::Progress(Progress {
                 files: restored.files,
@@ -119,7 +122,7 @@ impl Backups {
                 return failed(FailureKind::Storage, format!("{}: {error}", scratch.0.display()));
             }
             if let Err(reason) = run_check(request, drill, &environment, drill_target, ctx, &requester.cancel).await {
-                return failed(FailureKind::Refused, format!("all was restored, but its check {reason}"));
+                return failed(FailureKind::Refused, format!("the data was restored, but the check command {reason}"));
             }
         }
         let made = scratch.0.clone();
@@ -157,9 +160,9 @@ async fn run_check(
         Ok(run) => {
             let ended = tokio::select! {
                 ended = tokio::time::timeout(drill.within.as_duration(), run.wait()) => {
-                    ended.map_err(|_| format!("had not ended after {}", drill.within))
+                    ended.map_err(|_| format!("timed out after {}", drill.within))
                 }
-                () = called_off.cancelled() => Err("was called off".to_owned()),
+                () = called_off.cancelled() => Err("was cancelled".to_owned()),
             };
             match ended {
                 Ok(ended) if ended.exit().is_some_and(|exit| exit.code == Some(0)) => Ok(()),
@@ -181,7 +184,7 @@ async fn run_check(
     if let Err(error) = fs::remove_dir_all(&dir)
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(path = %dir.display(), %error, "what a drill's check left cannot be removed");
+        tracing::warn!(path = %dir.display(), %error, "failed to clean up after the check command of a restore test");
     }
     ended
 }

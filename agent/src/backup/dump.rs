@@ -84,9 +84,11 @@ impl SafetyDump {
             Ok(()) => {
                 // Roll back only once: a repeated request would discard later writes.
                 let _ = fs::remove_file(self.dir.join(RESTORE_ID_FILE));
-                format!("{said}; what was there before is back, and also in {at}")
+                format!("{said}; the previous data was restored, and a copy is in {at}")
             }
-            Err(reason) => format!("{said}; part of the backup may be there: what was there before is in {at}, but its command {reason}"),
+            Err(reason) => {
+                format!("{said}; the backup may be partly loaded: the previous data is in {at}, but the command to load it {reason}")
+            }
         };
         BackupFailure { message, ..failure }
     }
@@ -133,7 +135,7 @@ async fn run_in_replica(
     input: mpsc::Receiver<Input>,
     mut printed: Option<&mut tokio::fs::File>,
 ) -> Result<(), String> {
-    let run = runs.first().ok_or("needs a copy that runs, and there is none")?;
+    let run = runs.first().ok_or("needs a running replica, and there is none")?;
     let (output, mut take) = mpsc::channel::<Output>(4);
     let command = run.exec(Command { argv: argv.to_vec(), terminal: None, input, output });
     let collect = async {
@@ -157,11 +159,11 @@ async fn run_in_replica(
     };
     let (exit, (said, written)) = tokio::time::timeout(COMMAND_TIMEOUT, async { tokio::join!(command, collect) })
         .await
-        .map_err(|_| "had not ended after 12 hours".to_owned())?;
+        .map_err(|_| "timed out after 12 hours".to_owned())?;
     let last = String::from_utf8_lossy(&said).lines().last().map(|line| format!(": {}", line.chars().take(200).collect::<String>()));
     match exit {
-        Ok(CommandExit::Code(0)) => written.map_err(|error| format!("printed what cannot be kept: {error}")),
-        Ok(CommandExit::Code(code)) => Err(format!("ended with {code}{}", last.unwrap_or_default())),
+        Ok(CommandExit::Code(0)) => written.map_err(|error| format!("produced output that could not be saved: {error}")),
+        Ok(CommandExit::Code(code)) => Err(format!("exited with code {code}{}", last.unwrap_or_default())),
         Ok(CommandExit::Signal(signal)) => Err(format!("was killed by signal {signal}")),
         Err(reason) => Err(format!("could not run: {reason}")),
     }

@@ -38,7 +38,7 @@ impl Backups {
         };
         let spool = match Spool::new(self.own_dir.join(format!(".fetch-{}", request.id))) {
             Ok(spool) => spool,
-            Err(error) => return failed(FailureKind::Storage, format!("cannot make room for it: {error}")),
+            Err(error) => return failed(FailureKind::Storage, format!("failed to create a temporary directory: {error}")),
         };
         let target = spool.0.join("restored");
         let (snapshot, paths) = (snapshot.to_owned(), vec![path.to_owned()]);

@@ -60,7 +60,7 @@ fn switches_of(pids: &[u32]) -> Result<Vec<FreezeSwitch>, String> {
         let group = cgroup_of(pid).filter(|group| !group.pids().contains(&std::process::id()));
         let switch = group
             .and_then(|group| group.freeze_switch())
-            .ok_or("this node cannot stop the workload for a moment; with backup.consistency = \"live\" files are read as they change")?;
+            .ok_or("this node cannot freeze the workload; set backup.consistency = \"live\" to read files while they may be changing")?;
         if !switches.contains(&switch) {
             switches.push(switch);
         }
@@ -107,7 +107,7 @@ impl<'a> FreezeCoordinator<'a> {
             let switches = switches_of(&pids);
             *lock(&self.targets) = FreezeTargets { pids, switches: switches.clone().unwrap_or_default() };
             if let Err(error) = write_reply(&query, &switches) {
-                tracing::warn!(workload = %self.key, %error, "a backup is not told which copies are to stand still");
+                tracing::warn!(workload = %self.key, %error, "failed to send the backup worker the replicas to freeze");
             }
         }
     }

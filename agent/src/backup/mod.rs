@@ -225,7 +225,7 @@ impl Backups {
             BackupOperation::Undo { restore, directories } => return self.undo(request, *restore, directories).await,
             BackupOperation::Drill(drill) => return self.drill(request, drill, repository, drill_target, ctx, asker).await,
             BackupOperation::Fetch { .. } | BackupOperation::Log { .. } => {
-                return failed(FailureKind::Refused, "that is done at once, or not at all");
+                return failed(FailureKind::Refused, "this operation cannot be queued");
             }
             BackupOperation::List { snapshot, path } => WorkerTask::List { snapshot: snapshot.clone(), path: path.clone() },
             BackupOperation::Check { part } => WorkerTask::Check { part: *part },
@@ -270,7 +270,7 @@ impl Backups {
     ) -> BackupEvent {
         let BackupOperation::Backup { volumes: names, directories, pre, post, freeze, continuous, dump, tolerate, exclude } = &order.task
         else {
-            return failed(FailureKind::Refused, "that is no backup");
+            return failed(FailureKind::Refused, "not a backup request");
         };
         let wal = match continuous.then(|| self.wal_dir(&order.workload, order.log_to.as_deref())).transpose() {
             Ok(wal) => wal,
@@ -295,12 +295,12 @@ impl Backups {
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let before = async {
             self.record_post_hook(&order.workload, post).await;
-            run_hook(runs, pre).await.map_err(|why| format!("the command before the backup {why}"))?;
+            run_hook(runs, pre).await.map_err(|why| format!("the `backup.pre` command {why}"))?;
             if dump.is_empty() {
                 return Ok(None);
             }
             let spool = Spool::new(self.own_dir.join(format!(".dump-{}", order.id))).map_err(|error| error.to_string())?;
-            dump::dump(runs, dump, &spool.0.join(dump::FILE)).await.map_err(|why| format!("the command that dumps {why}"))?;
+            dump::dump(runs, dump, &spool.0.join(dump::FILE)).await.map_err(|why| format!("the `backup.dump` command {why}"))?;
             Ok::<_, String>(Some(spool))
         };
         let before = tokio::select! {
@@ -332,20 +332,21 @@ impl Backups {
         };
         if has_missed_one {
             // The next backup removes the snapshot, as for any failed run.
-            outcome = failed(FailureKind::Incomplete, "a copy of it started just when all were to stand still, and wrote meanwhile");
+            outcome =
+                failed(FailureKind::Incomplete, "a replica started while the workload was being frozen and wrote data during the backup");
         }
         drop(coordinator);
         if *continuous
             && matches!(outcome, BackupEvent::Done(BackupTaskOutput::Backup(_)))
             && let Err(error) = self.mark_wal_started(&order.workload, order.log_to.as_deref())
         {
-            tracing::warn!(workload = %order.workload, %error, "a disk with the log of its databases that is not mounted goes unnoticed");
+            tracing::warn!(workload = %order.workload, %error, "failed to record the start of the WAL archive; an unmounted archive disk will not be detected");
         }
         // Look up the runs again, because the earlier ones may have ended.
         if let Err(why) = run_hook(&ctx.run_registry.for_workload(&order.workload), post).await {
-            tracing::warn!(workload = %order.workload, why, "the command after a backup failed");
+            tracing::warn!(workload = %order.workload, why, "the `backup.post` command failed");
             if let BackupEvent::Done(BackupTaskOutput::Backup(made)) = &mut outcome {
-                made.note += &format!("; but the command after it {why}");
+                made.note += &format!("; but the `backup.post` command {why}");
             }
         }
         if !post.is_empty() {
@@ -358,7 +359,7 @@ impl Backups {
     async fn restore(&self, request: &BackupRequest, repository: RepositoryConfig, requester: &Requester) -> BackupEvent {
         let BackupOperation::Restore { snapshot, paths, volumes, directories, in_place, dry_run, until, load: _, into } = &request.task
         else {
-            return failed(FailureKind::Refused, "that is no restore");
+            return failed(FailureKind::Refused, "not a restore request");
         };
         let mut place = Staging::new(self.volumes(&request.workload, into.as_ref()), request, *in_place);
         if let Some(done) = place.completed_result() {
@@ -381,7 +382,7 @@ impl Backups {
         let _settled = if *in_place && !*dry_run { self.wait_for_follower(&request.workload).await } else { None };
         // Do this first: a previous agent may have died in the middle of a swap.
         if let Err(error) = blocking(&place, Staging::clear).await {
-            return failed(FailureKind::Storage, format!("cannot make room for the restored data: {error}"));
+            return failed(FailureKind::Storage, format!("failed to prepare a directory for the restored data: {error}"));
         }
         // WAL that is not archived yet exists only on this disk, and is about to be moved aside.
         let left = if until.is_some() && !*dry_run { self.collect_unarchived(request, volumes).await.err() } else { None };
@@ -402,7 +403,7 @@ impl Backups {
                 Ok(place) => {
                     restored.place = place;
                     if let Some(reason) = left {
-                        restored.place += &format!("; what its database had not handed over yet is not in it: {reason}");
+                        restored.place += &format!("; changes that the database had not archived yet are not included: {reason}");
                     }
                     if *in_place && until.is_some() {
                         self.note_restore(request);
@@ -411,7 +412,7 @@ impl Backups {
                 }
                 Err(error) => {
                     let _ = blocking(&place, Staging::clear).await; // best effort, as below
-                    failed(FailureKind::Storage, format!("the restored data cannot take its place: {error}"))
+                    failed(FailureKind::Storage, format!("failed to move the restored data into place: {error}"))
                 }
             },
             other if *dry_run => other,
@@ -426,7 +427,7 @@ impl Backups {
     fn note_restore(&self, order: &BackupRequest) {
         let noted = self.wal_dir(&order.workload, order.log_to.as_deref()).map(|wal| wal::note_restore(&wal, order.number));
         if let Ok(Err(error)) = noted {
-            tracing::warn!(workload = %order.workload, %error, "a later restore may choose the wrong history");
+            tracing::warn!(workload = %order.workload, %error, "failed to record the restore in the WAL archive; a later restore may choose the wrong timeline");
         }
     }
 
@@ -442,11 +443,11 @@ impl Backups {
             Ok(place) => {
                 let noted = self.wal_dir(&order.workload, order.log_to.as_deref()).map(|wal| wal::note_undone(&wal, order.number));
                 if let Ok(Err(error)) = noted {
-                    tracing::warn!(workload = %order.workload, %error, "a later restore may choose the wrong history");
+                    tracing::warn!(workload = %order.workload, %error, "failed to record the undo in the WAL archive; a later restore may choose the wrong timeline");
                 }
                 BackupEvent::Done(BackupTaskOutput::Restored(RestoreSummary { place, ..RestoreSummary::default() }))
             }
-            Err(error) => failed(FailureKind::Storage, format!("what was there before cannot be put back: {error}")),
+            Err(error) => failed(FailureKind::Storage, format!("failed to put the previous data back: {error}")),
         }
     }
 
@@ -465,7 +466,7 @@ impl Backups {
         let safety_dump = dump::SafetyDump::new(safety_dump, request.id);
         let spool = match Spool::new(self.own_dir.join(format!(".load-{}", request.id))) {
             Ok(spool) => spool,
-            Err(error) => return failed(FailureKind::Storage, format!("cannot make room for the restored data: {error}")),
+            Err(error) => return failed(FailureKind::Storage, format!("failed to prepare a directory for the restored data: {error}")),
         };
         let (target, now) = (spool.0.join("restored"), spool.0.join("now"));
         let snapshot = snapshot.to_owned();
@@ -483,17 +484,20 @@ impl Backups {
         // restored.
         if !safety_dump.exists() {
             if let Err(reason) = dump::dump(runs, &load.dump, &now).await {
-                return refused(format!("nothing was changed, as what is there now cannot be kept: the command that dumps {reason}"));
+                return refused(format!(
+                    "nothing was changed because the current data could not be saved: the `backup.dump` command {reason}"
+                ));
             }
             if let Err(error) = safety_dump.save(&now) {
-                return failed(FailureKind::Storage, format!("nothing was changed, as what is there now cannot be kept: {error}"));
+                return failed(FailureKind::Storage, format!("nothing was changed because the current data could not be saved: {error}"));
             }
         }
         let safety_dump = safety_dump.path();
         if let Err(reason) = dump::load(runs, &load.load, &target.join(dump::FILE).join(dump::FILE)).await {
-            return refused(format!("the command that takes the backup {reason}; what was there before is in {}", safety_dump.display()));
+            return refused(format!("the `backup.load` command {reason}; the previous data is in {}", safety_dump.display()));
         }
-        restored.place = format!("taken by its command; what was there before is in {} until the next restore", safety_dump.display());
+        restored.place =
+            format!("loaded by the `backup.load` command; the previous data is kept in {} until the next restore", safety_dump.display());
         BackupEvent::Done(BackupTaskOutput::Restored(restored))
     }
 
@@ -520,7 +524,7 @@ impl Backups {
     /// Creates a temporary directory for WAL downloaded from a backup's destination.
     fn scratch_wal_dir(&self, request: &BackupRequest) -> Result<(PathBuf, Spool), String> {
         let spool = Spool::new(self.own_dir.join(format!(".log-{}", request.id)))
-            .map_err(|error| format!("cannot make room for its log: {error}"))?;
+            .map_err(|error| format!("failed to create a temporary directory for the WAL: {error}"))?;
         Ok((spool.0.clone(), spool))
     }
 }
@@ -530,11 +534,11 @@ async fn run_hook(runs: &[Arc<dyn Run>], argv: &[String]) -> Result<(), String> 
     if argv.is_empty() {
         return Ok(());
     }
-    let run = runs.first().ok_or("needs a copy that runs, and there is none")?;
+    let run = runs.first().ok_or("needs a running replica, and there is none")?;
     let ran = exec_captured(&**run, argv.to_vec(), HOOK_TIMEOUT).await.map_err(|reason| format!("could not run: {reason}"))?;
     if ran.code == 0 {
         return Ok(());
     }
     let output = String::from_utf8_lossy(&ran.output);
-    Err(format!("ended with {}: {}", ran.code, output.lines().last().unwrap_or_default().chars().take(200).collect::<String>()))
+    Err(format!("exited with code {}: {}", ran.code, output.lines().last().unwrap_or_default().chars().take(200).collect::<String>()))
 }

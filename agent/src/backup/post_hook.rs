@@ -57,7 +57,7 @@ impl Backups {
             record.sync_all()
         };
         if let Err(error) = write() {
-            tracing::warn!(workload = %key, %error, "if this agent dies during the backup, the command after it is not run");
+            tracing::warn!(workload = %key, %error, "failed to record the `backup.post` command; it will not run if the agent crashes during the backup");
         }
     }
 
@@ -92,7 +92,7 @@ impl Backups {
                 let runs = live.for_workload(key);
                 if !runs.is_empty() || clock.monotonic() >= until {
                     if let Err(why) = run_hook(&runs, &argv).await {
-                        tracing::warn!(workload = %key, why, "the command after a backup failed, during which an agent had died");
+                        tracing::warn!(workload = %key, why, "the `backup.post` command of a backup interrupted by an agent crash failed");
                     }
                     argv.clear();
                     return self.clear_post_hook(key);

@@ -66,7 +66,7 @@ impl Tunnel {
             tokio::select! {
                 worker = self.listener.accept() => match worker {
                     Ok((worker, _)) => drop(open.spawn(relay_connection(worker, link.clone(), request.clone()))),
-                    Err(error) => return tracing::warn!(%error, "a worker for backups cannot be let through"),
+                    Err(error) => return tracing::warn!(%error, "failed to accept a tunnel connection from a backup worker"),
                 },
                 Some(_) = open.join_next() => {}
             }
@@ -82,7 +82,7 @@ impl Drop for Tunnel {
 
 async fn relay_connection(mut worker: UnixStream, mut link: watch::Receiver<Option<ServerLink>>, request: RepositoryOpen) {
     let opened = tokio::time::timeout(OPEN_TIMEOUT, open(&mut link, request)).await;
-    let (first, reason) = match opened.unwrap_or_else(|_| Err("no server has opened the way in time".into())) {
+    let (first, reason) = match opened.unwrap_or_else(|_| Err("timed out waiting for a server to open the tunnel".into())) {
         Ok(Ok((to, from))) => {
             if worker.write_all(&[OPEN]).await.is_ok() {
                 let (from_worker, to_worker) = worker.into_split();
@@ -109,7 +109,7 @@ async fn open(link: &mut watch::Receiver<Option<ServerLink>>, request: Repositor
         Ok(Some(Message::RepositoryReady(RepositoryReady {}))) => Ok(Ok((writer.into_stream(), reader.into_stream()))),
         Ok(Some(Message::PeerRejection(refused))) if refused.code == code::FORBIDDEN.code => Ok(Err(refused.message)),
         Ok(Some(Message::PeerRejection(PeerRejection { message, .. }))) => Err(message),
-        Ok(_) => Err("the server answered with something else".into()),
+        Ok(_) => Err("unexpected response from the server".into()),
         Err(error) => Err(error.to_string()),
     }
 }
@@ -131,7 +131,7 @@ async fn relay(
         to_a.shutdown().await
     };
     if let Err(error) = tokio::try_join!(there, back) {
-        tracing::debug!(%error, "a way to a repository broke"); // the worker reconnects
+        tracing::debug!(%error, "repository tunnel disconnected"); // the worker reconnects
     }
 }
 
@@ -146,12 +146,15 @@ impl Backups {
         let directory = self.hosted_repository_dir(at.project.as_str(), at.environment.as_str());
         let mut command = tokio::process::Command::new("/proc/self/exe");
         command.arg(WORKER_SUBCOMMAND).arg("--keep").arg(directory).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        let started = self.serving.try_acquire().map_err(|_| "it serves too many others".to_owned()).and_then(|permit| {
-            let mut worker =
-                self.spawn_worker(&mut command, BackupLimits::default()).map_err(|error| format!("its worker does not start: {error}"))?;
-            let ends = worker.child.stdin.take().zip(worker.child.stdout.take()).ok_or("its worker has no standard input")?;
-            Ok((permit, worker, ends))
-        });
+        let started =
+            self.serving.try_acquire().map_err(|_| "the node is serving too many repository connections".to_owned()).and_then(|permit| {
+                let mut worker = self
+                    .spawn_worker(&mut command, BackupLimits::default())
+                    .map_err(|error| format!("failed to start the repository worker: {error}"))?;
+                let ends =
+                    worker.child.stdin.take().zip(worker.child.stdout.take()).ok_or("the repository worker has no standard input")?;
+                Ok((permit, worker, ends))
+            });
         let (_permit, worker, (input, output)) = match started {
             Ok(started) => started,
             Err(message) => {

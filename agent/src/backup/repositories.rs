@@ -57,7 +57,7 @@ impl Backups {
                 static NUMBER: AtomicU64 = AtomicU64::new(0);
                 let number = NUMBER.fetch_add(1, Ordering::Relaxed);
                 let tunnel = Tunnel::new(&self.own_dir.join(".ways"), &format!("{}-{number}", order.id));
-                let tunnel = tunnel.map_err(|error| format!("cannot open a way to node {name}: {error}"))?;
+                let tunnel = tunnel.map_err(|error| format!("failed to open a tunnel to node {name}: {error}"))?;
                 let socket = tunnel.path().to_owned();
                 let request = RepositoryOpen { workload: order.workload.clone(), run: order.id, to: to.unwrap_or_default().to_owned() };
                 tunnels.spawn(tunnel.serve(self.link.subscribe(), request));
@@ -74,7 +74,7 @@ impl Backups {
                     secret: secret.clone(),
                 }));
             }
-            (Some(place), _) => return Err(format!("the server does not say how to get to {place}")),
+            (Some(place), _) => return Err(format!("the server sent no connection details for {place}")),
         };
         let dir = above.join(project).join(environment);
         if first {
@@ -91,7 +91,7 @@ pub(super) fn require_mounted(dir: &str) -> Result<PathBuf, String> {
     if Path::new(dir).is_dir() {
         Ok(PathBuf::from(dir))
     } else {
-        Err(format!("there is no directory {dir} on this node; is its disk mounted?"))
+        Err(format!("directory {dir} does not exist on this node; check that its disk is mounted"))
     }
 }
 

@@ -84,7 +84,7 @@ impl Staging {
         let Some(at) = name.to_str().and_then(|name| self.directories.get(name)) else {
             return Ok((fs::File::open(&self.volumes)?, name.to_owned()));
         };
-        let (above, name) = at.parent().zip(at.file_name()).ok_or_else(|| io::Error::other("nothing is restored in place of /"))?;
+        let (above, name) = at.parent().zip(at.file_name()).ok_or_else(|| io::Error::other("cannot restore over /"))?;
         Ok((directories::open(above)?, name.to_owned()))
     }
 
@@ -114,7 +114,7 @@ impl Staging {
     }
 
     fn in_place_message(&self) -> String {
-        format!("in place; what was there before is in {} until the next restore", self.previous_dir().display())
+        format!("in place; the previous data is kept in {} until the next restore", self.previous_dir().display())
     }
 
     /// Moves each restored volume into place. On an error, everything is rolled back.
@@ -137,7 +137,7 @@ impl Staging {
             if is_over && entry.file_name().to_string_lossy().starts_with(&ours) {
                 let removed = fs::remove_dir_all(entry.path());
                 if let Err(error) = removed {
-                    tracing::warn!(path = %entry.path().display(), %error, "what an earlier restore left cannot be removed");
+                    tracing::warn!(path = %entry.path().display(), %error, "failed to remove the leftovers of an earlier restore");
                 }
             }
         }
@@ -181,9 +181,9 @@ impl Staging {
             let _locks = self.lock_volumes(&undone)?;
             self.finish(&before, &undone)?;
         } else if !undone.is_dir() {
-            return Err(io::Error::new(io::ErrorKind::NotFound, "it is not there any more"));
+            return Err(io::Error::new(io::ErrorKind::NotFound, "the previous data no longer exists"));
         }
-        Ok(format!("what was there before is back, and what was restored is in {} until the next restore", undone.display()))
+        Ok(format!("the previous data was put back, and the restored data is kept in {} until the next restore", undone.display()))
     }
 
     /// Recovers after a crash: rolls back an interrupted restore, or finishes an interrupted undo.
@@ -263,7 +263,10 @@ impl Staging {
             let is_there = statat(&above, &there, AtFlags::SYMLINK_NOFOLLOW).is_ok_and(|found| noted.contains(&found.st_ino));
             if is_here == is_there {
                 // Some file systems assign different inodes after a restart.
-                return Err(io::Error::other(format!("{} and what is in its place cannot be told apart any more", here.display())));
+                return Err(io::Error::other(format!(
+                    "cannot determine whether {} or its counterpart holds the restored data",
+                    here.display()
+                )));
             }
             if is_there && has_left {
                 continue;
@@ -295,8 +298,12 @@ pub(super) fn recover_interrupted_swap(volumes_dir: &Path, find: ResolveDirector
     let left: Vec<PathBuf> = inner(volumes_dir.to_owned()).flat_map(inner).flat_map(inner).filter(is_left).collect();
     for dir in left {
         match staging_from_dir(&dir, find).and_then(|staging| staging.recover().map_err(|error| error.to_string())) {
-            Ok(()) => tracing::info!(path = %dir.display(), "an agent died in the middle of a restore: its volumes are of one moment"),
-            Err(why) => tracing::error!(path = %dir.display(), why, "an agent died in the middle of a restore: its volumes may be of two"),
+            Ok(()) => {
+                tracing::info!(path = %dir.display(), "recovered from a restore that an agent crash interrupted; the volumes are consistent")
+            }
+            Err(why) => {
+                tracing::error!(path = %dir.display(), why, "failed to recover from a restore that an agent crash interrupted; the volumes may mix old and restored data")
+            }
         }
     }
 }
@@ -310,7 +317,7 @@ fn staging_from_dir(dir: &Path, find: ResolveDirectory<'_>) -> Result<Staging, S
         let key = WorkloadKey { project: name(above)?, environment: name(volumes)?, workload: workload.parse().ok()? };
         Some((volumes.to_owned(), key, id.split('.').next()?.parse::<RunId>().ok()?))
     };
-    let (volumes, key, id) = read().ok_or("its name is none of ours")?;
+    let (volumes, key, id) = read().ok_or("unrecognized restore directory name")?;
     let mut places = BTreeMap::new();
     for name in names(dir).map_err(|error| error.to_string())? {
         if let Some(path) = name.to_str().and_then(directory::from_entry_name) {

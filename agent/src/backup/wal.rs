@@ -52,7 +52,9 @@ pub fn listen(data_dir: &Path, backups: &Arc<Backups>, owner_of: OwnerOf, runtim
     };
     let socket = match bound {
         Ok(socket) => socket,
-        Err(error) => return tracing::error!(path = %path.display(), %error, "no database can hand over its log of changes"),
+        Err(error) => {
+            return tracing::error!(path = %path.display(), %error, "failed to listen on the WAL socket; databases cannot push WAL files");
+        }
     };
     let (backups, permits) = (Arc::clone(backups), Arc::new(Semaphore::new(CONCURRENT_MAX)));
     let for_each = runtime.clone();
@@ -76,7 +78,7 @@ pub fn listen(data_dir: &Path, backups: &Arc<Backups>, owner_of: OwnerOf, runtim
                         () = end.0.cancelled() => {}
                         () = end.1.cancelled() => {}
                         taken = backups.handle_push(stream, &owner_of) => if let Err(error) = taken {
-                            tracing::info!(%error, "a file of a log was not handed over to its end");
+                            tracing::info!(%error, "a WAL push did not complete");
                         }
                     }
                 });
@@ -106,7 +108,7 @@ impl Backups {
         let log = self.wal_dir(key, to)?;
         let has_begun = to.is_some_and(|to| fs::read_to_string(self.started_marker(key)).is_ok_and(|noted| noted == to));
         if has_begun && !log.join(RECIPIENT).exists() {
-            return Err(format!("the log of its databases is no longer in {}; is its disk mounted?", log.display()));
+            return Err(format!("the WAL archive is no longer in {}; check that its disk is mounted", log.display()));
         }
         Ok(log)
     }
@@ -140,25 +142,29 @@ impl Backups {
                     Ok(answer) => answer,
                     Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(error),
                     Err(error) => {
-                        WalResponse::Refused { why: format!("{} cannot be kept in {}: {error}", offer.name, place.dir.display()) }
+                        WalResponse::Refused { why: format!("failed to archive {} in {}: {error}", offer.name, place.dir.display()) }
                     }
                 }
             }
         };
         if let WalResponse::Refused { why } = &answer {
-            tracing::warn!(workload = owner.map(|owner| owner.key.to_string()), why, "a file of a log of changes is refused");
+            tracing::warn!(workload = owner.map(|owner| owner.key.to_string()), why, "rejected a WAL file");
         }
         send_reply(&mut write, &answer).await
     }
 
     fn push_target(&self, owner: Option<&DesiredAlloc>, offer: &WalOffer) -> Result<PushTarget, WalResponse> {
         let refused = |why: String| WalResponse::Refused { why };
-        let owner = owner.ok_or_else(|| refused("only copies of workloads hand over their log".into()))?;
+        let owner = owner.ok_or_else(|| refused("only workload replicas can push WAL files".into()))?;
         let spec = owner.spec().map_err(|error| refused(error.to_string()))?;
         let policy = spec.backup.filter(|policy| policy.continuous == Some(ContinuousDatabase::Postgres));
-        let policy = policy.ok_or_else(|| refused("its project file does not say so: backup = { continuous = \"postgres\" }".into()))?;
+        let policy = policy.ok_or_else(|| {
+            refused(
+                "continuous backup is not enabled for this workload; set backup = { continuous = \"postgres\" } in its project file".into(),
+            )
+        })?;
         if !is_valid_name(&offer.name) || offer.bytes > FILE_MAX {
-            return Err(refused(format!("{:?} of {} bytes is no file of a log", offer.name, offer.bytes)));
+            return Err(refused(format!("{:?} ({} bytes) is not a valid WAL file", offer.name, offer.bytes)));
         }
         // A `.partial` segment belongs to an abandoned timeline and is never read.
         if offer.name.ends_with(".partial") {
@@ -186,12 +192,14 @@ fn check_existing(dir: &Path, offer: &WalOffer) -> Option<WalResponse> {
     if sum.split_whitespace().next() == Some(offer.sha256.as_str()) {
         return Some(WalResponse::There);
     }
-    let why = format!("{} is there already with other content: two servers write one history", offer.name);
+    let why = format!("{} is already archived with different content: two database servers are writing to the same timeline", offer.name);
     Some(WalResponse::Refused { why })
 }
 
 async fn with_timeout<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    tokio::time::timeout(IO_TIMEOUT, work).await.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::UnexpectedEof, "nothing more came")))
+    tokio::time::timeout(IO_TIMEOUT, work)
+        .await
+        .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::UnexpectedEof, "timed out waiting for data")))
 }
 
 async fn send_reply(write: &mut tokio::net::unix::OwnedWriteHalf, answer: &WalResponse) -> io::Result<()> {
@@ -212,7 +220,7 @@ async fn receive_file(read: &mut (impl tokio::io::AsyncRead + Unpin), dir: &Path
         let length = with_timeout(read.read_u32_le()).await? as usize;
         total += length as u64;
         if length > WAL_CHUNK_MAX || total > offer.bytes + SEAL_MAX {
-            return Err(io::Error::other("more came than was offered"));
+            return Err(io::Error::other("received more data than announced"));
         }
         if length == 0 {
             break;

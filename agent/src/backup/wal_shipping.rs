@@ -101,7 +101,7 @@ impl Backups {
         };
         let behind = at_home.map(|since| UnarchivedChanges {
             since: timestamp(since),
-            why: "its database has not handed them over; are archive_mode, archive_command and archive_timeout set?".into(),
+            why: "the database has not archived its WAL; check archive_mode, archive_command and archive_timeout".into(),
         });
         let missing: Vec<UnarchivedChanges> =
             destinations.iter().filter_map(|destination| self.ship(request, destination, runtime)).collect();
@@ -127,7 +127,7 @@ impl Backups {
             .run_collect_job(order, CollectWalParams { inbox: None, volumes: vec![], log: log.to_owned(), system: 0, clear_before })
             .await;
         if let Err(why) = done.and_then(|()| fs::write(cleared, "").map_err(|error| error.to_string())) {
-            tracing::warn!(workload = %order.workload, why, "the log of its databases is not cleared of what is elsewhere");
+            tracing::warn!(workload = %order.workload, why, "failed to remove local WAL files that were already shipped");
         }
     }
 
@@ -180,7 +180,7 @@ impl Backups {
         match self.run_job(WorkerJob { repository, task: WorkerTask::Take(taking) }, &Requester::new().0).await {
             BackupEvent::Done(_) => Ok(()),
             BackupEvent::Failed(failure) => Err(failure.message),
-            _ => Err("the worker broke off".into()),
+            _ => Err("the backup worker ended without a result".into()),
         }
     }
 
@@ -194,7 +194,8 @@ impl Backups {
             return lock(&known.missing).clone();
         }
         all.retain(|_, known| !known.wanted.is_closed());
-        let missing = UnarchivedChanges { since: runtime.env.clock.now(), why: format!("they are on their way to {}", destination.to) };
+        let missing =
+            UnarchivedChanges { since: runtime.env.clock.now(), why: format!("the WAL is still being shipped to {}", destination.to) };
         let (sender, wanted) = watch::channel(wanted);
         let shipped = ShipperHandle { wanted: sender, missing: Arc::new(Mutex::new(Some(missing.clone()))) };
         let (this, shared, unsaved) = (Arc::clone(self), runtime.clone(), Arc::clone(&shipped.missing));
@@ -236,7 +237,7 @@ impl Backups {
             if let Err(why) = ended {
                 let known = lock(missing).clone();
                 if known.as_ref().is_none_or(|known| known.why != why) {
-                    tracing::warn!(workload = %order.workload, to = destination.to, why, "the log of its databases is not brought there");
+                    tracing::warn!(workload = %order.workload, to = destination.to, why, "failed to ship the WAL");
                 }
                 *lock(missing) = Some(UnarchivedChanges { since: known.map_or_else(|| clock.now(), |known| known.since), why });
                 clock.sleep(RESTART_DELAY).await;
@@ -259,7 +260,7 @@ impl Backups {
         let (log, name) = (self.wal_dir(&request.workload, request.log_to.as_deref())?, request.workload.workload.to_string());
         let shipping = ContinuousTask::Log(WalShippingParams { log, name, site, from: destination.from, rate: request.share.rate });
         let shipped = self.run_follow_worker(&shipping, request.share, stop, missing).await;
-        shipped.map_err(|error| format!("its worker broke down: {error}"))
+        shipped.map_err(|error| format!("the backup worker failed: {error}"))
     }
 }
 

@@ -31,7 +31,7 @@ impl Backups {
     pub(super) async fn run_job(&self, job: WorkerJob, requester: &Requester) -> BackupEvent {
         match self.try_run_job(job, requester).await {
             Ok(last) => last,
-            Err(error) => failed(FailureKind::Refused, format!("the worker for backups broke down: {error}")),
+            Err(error) => failed(FailureKind::Refused, format!("the backup worker failed: {error}")),
         }
     }
 
@@ -45,8 +45,12 @@ impl Backups {
             // Lift the worker's limits while the workload is frozen for it.
             freeze.switches.splice(0..0, group.limit_lift_switches(Disk::from_path(&self.volumes_dir).ok().as_ref()));
         }
-        let (mut input, output) =
-            worker.child.stdin.take().zip(worker.child.stdout.take()).ok_or_else(|| io::Error::other("it has no standard input"))?;
+        let (mut input, output) = worker
+            .child
+            .stdin
+            .take()
+            .zip(worker.child.stdout.take())
+            .ok_or_else(|| io::Error::other("the worker has no standard input"))?;
         let mut line = zeroize::Zeroizing::new(serde_json::to_vec(&job)?);
         line.push(b'\n');
         input.write_all(&line).await?;
@@ -80,7 +84,7 @@ impl Backups {
         let ran_out = worker.group.as_ref().and_then(|group| group.usage().ok()).is_some_and(|usage| usage.oom_kills > 0);
         worker.kill().await;
         last.ok_or_else(|| {
-            let reason = if ran_out { "it ran out of memory".to_owned() } else { format!("it ended with {status}") };
+            let reason = if ran_out { "the worker ran out of memory".to_owned() } else { format!("the worker exited ({status})") };
             io::Error::other(reason)
         })
     }
@@ -96,17 +100,17 @@ impl Backups {
         let cpu_millicores = share.cpu.map(|cpu| cpu.0);
         let limits = Limits { cpu_millicores, memory_limit: Some(WORKER_MEMORY), pids: Some(WORKER_PIDS), ..Limits::default() };
         let group = self.cgroups.as_ref()?.create(&format!("backup.{pid}"), &limits);
-        let group = group.inspect_err(|error| tracing::warn!(%error, "a worker for backups runs without limits")).ok()?;
+        let group = group.inspect_err(|error| tracing::warn!(%error, "the backup worker is running without resource limits")).ok()?;
         if !share.io.is_unlimited() {
             let limited =
                 Disk::from_path(&self.volumes_dir).and_then(|disk| group.limit_io(&disk, &share.io).map_err(|error| error_chain(&error)));
             if let Err(why) = limited {
-                tracing::warn!(why, "a worker for backups uses the disk as fast as it can");
+                tracing::warn!(why, "the backup worker is running without disk I/O limits");
             }
         }
         for file in group.procs_files() {
             if let Err(error) = fs::write(&file, pid.to_string()) {
-                tracing::warn!(file = %file.display(), %error, "a worker for backups is not in its control group");
+                tracing::warn!(file = %file.display(), %error, "failed to add the backup worker to its cgroup");
             }
         }
         Some(group)
@@ -124,7 +128,7 @@ impl Worker {
             group.delete()
         });
         if let Ok(Err(error)) = removed.await {
-            tracing::warn!(%error, "the control group of a worker for backups is left");
+            tracing::warn!(%error, "failed to remove the backup worker's cgroup");
         }
     }
 }

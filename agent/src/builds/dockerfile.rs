@@ -18,7 +18,7 @@ pub struct BaseImage {
 
 /// `$NAME`, `${NAME}`, `${NAME:-otherwise}` and `${NAME:+instead}`.
 static VARIABLE: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new(r"\$(?:(\w+)|\{(\w+)(?::([-+])([^{}]*))?\})").expect("a pattern of ours, used by the tests"));
+    LazyLock::new(|| Regex::new(r"\$(?:(\w+)|\{(\w+)(?::([-+])([^{}]*))?\})").expect("the built-in regex is valid"));
 
 /// Returns the images of `FROM` and `COPY --from`, and the Dockerfile text to build. Unrecognized lines are left for
 /// the engine to report.

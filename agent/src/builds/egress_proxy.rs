@@ -35,15 +35,15 @@ const METADATA: [Ipv4Addr; 3] = [Ipv4Addr::new(100, 100, 100, 200), Ipv4Addr::ne
 
 /// Returns the reason a build may not reach an address, or `None` if it may.
 pub fn deny_reason(address: IpAddr, servers: &BTreeSet<IpAddr>, is_own: impl FnOnce(IpAddr) -> bool) -> Option<&'static str> {
-    let IpAddr::V4(v4) = address else { return Some("builds speak IPv4 only") };
+    let IpAddr::V4(v4) = address else { return Some("builds support only IPv4") };
     if v4.is_link_local() || METADATA.contains(&v4) {
-        return Some("the host's metadata service is none of a build's business");
+        return Some("builds may not access the node's metadata service");
     }
     if servers.contains(&address) {
-        return Some("the control plane is none of a build's business");
+        return Some("builds may not access the control plane");
     }
     if v4.is_loopback() || v4.is_unspecified() || v4.is_broadcast() || v4.is_multicast() || is_own(address) {
-        return Some("the host's own services are none of a build's business");
+        return Some("builds may not access the node's own services");
     }
     None
 }
@@ -115,7 +115,7 @@ impl<F: Fn(String)> DenialLog<F> {
     fn refused(&self, to: SocketAddr, reason: &str) {
         let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
         if reported.len() < REPORTED_MAX && reported.insert(to.ip()) {
-            (self.remark)(format!("{to} was not reached: {reason}"));
+            (self.remark)(format!("connection to {to} was not established: {reason}"));
         }
     }
 }

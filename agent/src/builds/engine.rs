@@ -69,7 +69,7 @@ pub(super) async fn start(builds: &Arc<Builds>, order: &BuildJob, log: &BuildLog
         biased;
         free = &mut free => free?,
         () = std::future::ready(()) => {
-            log.remark(0, "a node builds one image at a time: this one waits for another");
+            log.remark(0, "waiting for another image build: a node builds one image at a time");
             free.await?
         }
     };
@@ -92,11 +92,11 @@ pub(super) async fn start(builds: &Arc<Builds>, order: &BuildJob, log: &BuildLog
     let reason = tokio::select! {
         engine = up => return Ok(ImageEngine { engine, egress: way, dir }),
         ended = run.wait() => ended.reason.to_string(),
-        () = log.env.clock.sleep(START_TIMEOUT) => format!("no answer within {START_TIMEOUT:?}"),
+        () = log.env.clock.sleep(START_TIMEOUT) => format!("timed out after {START_TIMEOUT:?}"),
     };
     let output = logs::last_lines(&builds.dir_of(id).join(RUN), ATTEMPT).unwrap_or_default();
     let output = output[output.len().saturating_sub(LINES)..].join("; ");
-    Err(ExecuteError::NodeFault(format!("the engine that builds images did not come up: {reason}; it said: {output}")))
+    Err(ExecuteError::NodeFault(format!("the image build engine did not become ready: {reason}; output: {output}")))
 }
 
 /// The engine's cgroups and network. They are created before it starts, so that killing the build finds everything.
@@ -110,11 +110,13 @@ impl EngineIsolation {
     /// Creates the cgroups and the network. Blocking.
     fn make(builds: &Builds, order: &BuildJob) -> Result<(EngineIsolation, Option<EgressSockets>), ExecuteError> {
         if users::current().uid != 0 || !dynamic_user::is_range_available() {
-            return Err(ExecuteError::NodeFault("only an agent that is root of its host can build images, not one in a container".into()));
+            return Err(ExecuteError::NodeFault(
+                "building images requires an agent that runs as root on the node, outside a container".into(),
+            ));
         }
         let steps = sandbox::group(builds, order).map_err(ExecuteError::NodeFault)?;
         let (Some(steps), Some(root)) = (steps, &builds.cgroups) else {
-            return Err(ExecuteError::NodeFault("this host has no control groups for us, and images are not built without".into()));
+            return Err(ExecuteError::NodeFault("building images requires cgroups, which are not available on this node".into()));
         };
         let group = root.create(&group_name(order.id), &Limits::default()).map_err(|error| ExecuteError::NodeFault(error_chain(&error)))?;
         let (network, egress) = sandbox::network(order).map_err(ExecuteError::NodeFault)?;
@@ -141,7 +143,7 @@ fn launch(
         make_dir(dir)?;
     }
     // Any non-root user works: it only selects the ID range in the subordinate ID files.
-    let nobody = users::by_name("nobody")?.ok_or_else(|| ExecuteError::NodeFault("this host has no user nobody".into()))?;
+    let nobody = users::by_name("nobody")?.ok_or_else(|| ExecuteError::NodeFault("user `nobody` does not exist on this node".into()))?;
     let (first, count) = dynamic_user::IMAGE_BUILD_UIDS;
     // Without a bridge, dockerd deletes `docker0`. The host's is safe, because this is another network namespace.
     let config = json!({
@@ -194,8 +196,7 @@ fn launch(
         ..StartFile::default()
     };
     let supervised = start_in(Some(&isolation.network), &builds.config.runner, &run_dir, &start);
-    let supervised =
-        supervised.map_err(|reason| ExecuteError::NodeFault(format!("the engine that builds images did not start: {reason}")))?;
+    let supervised = supervised.map_err(|reason| ExecuteError::NodeFault(format!("the image build engine failed to start: {reason}")))?;
     let run = process::adopt_runner(env.clone(), Some(isolation.group.clone()), run_dir, ATTEMPT, supervised)?;
     let it = run.clone();
     env.spawn.spawn(

@@ -61,8 +61,8 @@ pub(super) async fn run_build(builds: &Arc<Builds>, order: &BuildJob, tell: &wat
             BuildUpdate::Failed(failure)
         }
         Err(ExecuteError::NodeFault(why)) => {
-            log.remark(u32::MAX, &format!("this node could not build it: {why}"));
-            tracing::warn!(build = %order.id, why, "a build came to nothing here");
+            log.remark(u32::MAX, &format!("this node could not run the build: {why}"));
+            tracing::warn!(build = %order.id, why, "build failed because of a node error");
             BuildUpdate::Broken(why)
         }
     }
@@ -84,7 +84,7 @@ impl BuildLogWriter {
             .and_then(|()| fs::OpenOptions::new().append(true).create(true).open(dir.join("log.0")))
             .and_then(|mut file| file.write_all(lines.as_bytes()));
         if let Err(error) = written {
-            tracing::warn!(dir = %dir.display(), %error, "a remark on a build was not written");
+            tracing::warn!(dir = %dir.display(), %error, "failed to write to the build log");
         }
     }
 }
@@ -134,8 +134,10 @@ impl BuildExecutor<'_> {
             match tokio::time::timeout(left, steps).await {
                 Ok(done) => done?,
                 Err(_) => {
-                    let BuildUpdate::Step(step) = *tell.borrow() else { return Err(ExecuteError::NodeFault("it lost count".into())) };
-                    let why = format!("{} was not done within `build.timeout`, {}", self.describe_step(step as usize), order.plan.timeout);
+                    let BuildUpdate::Step(step) = *tell.borrow() else {
+                        return Err(ExecuteError::NodeFault("the build timed out at an unknown step".into()));
+                    };
+                    let why = format!("{} exceeded `build.timeout` ({})", self.describe_step(step as usize), order.plan.timeout);
                     let last_lines = self.last_lines(attempt(step as usize));
                     return Err(ExecuteError::Failed(BuildFailure { why, last_lines }));
                 }
@@ -176,7 +178,7 @@ impl BuildExecutor<'_> {
             self.updates.send_replace(BuildUpdate::Step(number as u32));
             let fills = step.fills.as_ref().and_then(|name| kept.iter().find(|kept| kept.cache.name == *name));
             if fills.is_some_and(|kept| kept.found) {
-                self.log.remark(attempt(number) - 1, &format!("# {}: as before, nothing to do", step.run.display()));
+                self.log.remark(attempt(number) - 1, &format!("# {}: cached, skipping", step.run.display()));
                 continue;
             }
             self.log.remark(attempt(number) - 1, &format!("$ {}", step.run.display()));
@@ -218,7 +220,7 @@ impl BuildExecutor<'_> {
                 let place = builds.caches.path_for(&order.key, cache, &source, &tools)?;
                 let at = caches::path_in_build(cache, &sandbox.home, &source);
                 if caches::is_behind_a_link(&sandbox.dir, &at) {
-                    return Err(ExecuteError::failed(format!("the cache {} lies behind a link", cache.name)));
+                    return Err(ExecuteError::failed(format!("the path of cache {} goes through a symlink", cache.name)));
                 }
                 let found = builds.caches.restore(&place, &at, sandbox.owner)?;
                 Ok(CacheSlot { cache: cache.clone(), cache_dir: place, at, found })
@@ -234,7 +236,7 @@ impl BuildExecutor<'_> {
         blocking(move || {
             // The build succeeds without its cache.
             if let Err(error) = builds.caches.save(&cache_dir, &at, owner) {
-                tracing::warn!(cache = name, %error, "a cache of a build was not kept");
+                tracing::warn!(cache = name, %error, "failed to save a build cache");
             }
             Ok(())
         })
@@ -263,7 +265,7 @@ impl BuildExecutor<'_> {
             let mut out = File::options().read(true).write(true).create(true).truncate(true).open(&to)?;
             pack(&room.app, &mut out, &options).map_err(|error| match error {
                 PackError::Write(error) => ExecuteError::NodeFault(error.to_string()),
-                error => ExecuteError::failed(format!("what was built cannot be packed: {}", ErrorChain(&error))),
+                error => ExecuteError::failed(format!("failed to pack the build output: {}", ErrorChain(&error))),
             })
         });
         let packed = packed.await?;
@@ -312,10 +314,10 @@ pub(super) fn start_in(
     let launched = std::thread::scope(|scope| {
         // Use a short-lived thread, so that only it and its children enter the namespace.
         let launch = || {
-            network.map_or(Ok(()), NetworkNamespace::enter).map_err(|error| StartError::step("enter its network", error))?;
+            network.map_or(Ok(()), NetworkNamespace::enter).map_err(|error| StartError::step("enter the network namespace", error))?;
             supervisor::launch(runner, run_dir, start)
         };
-        scope.spawn(launch).join().unwrap_or_else(|_| Err(StartError::step("start it", "a thread of the agent broke down")))
+        scope.spawn(launch).join().unwrap_or_else(|_| Err(StartError::step("start the process", "an agent thread panicked")))
     });
     launched.map_err(|error| error.reason)
 }

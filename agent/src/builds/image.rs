@@ -98,14 +98,14 @@ pub(super) async fn build(
         let before = printed.fetch_add(text.len() as u64, Ordering::Relaxed);
         match before {
             ..OUTPUT_MAX => log.remark(ATTEMPT, text.trim_end_matches('\n')),
-            _ if before - OUTPUT_MAX < text.len() as u64 => log.remark(ATTEMPT, "what follows is too much, and is not kept"),
+            _ if before - OUTPUT_MAX < text.len() as u64 => log.remark(ATTEMPT, "output limit reached; further output is discarded"),
             _ => {}
         }
     };
     let network = format!("container:{holder}");
     let building = async {
         for base in &bases {
-            write_log(&format!("{}: as this node has it, or can fetch it", base.image));
+            write_log(&format!("{}: using the node's image, or pulling it if missing", base.image));
             Box::pin(builds.config.container.copy_image_to(&base.image, &base.name, &engine)).await?;
         }
         build_image(&engine, &context, file, plan, &image, &network, write_log).await
@@ -122,7 +122,7 @@ pub(super) async fn build(
         ExecuteError::Failed(BuildFailure { why, last_lines })
     };
     match built {
-        Err(_) => return Err(failed(format!("the image was not done within `build.timeout`, {}", plan.timeout))),
+        Err(_) => return Err(failed(format!("the image build exceeded `build.timeout` ({})", plan.timeout))),
         Ok(Err(BuildError::Failed(why))) => return Err(failed(why)),
         Ok(built) => built?,
     }
@@ -139,7 +139,7 @@ pub(super) async fn build(
         fs::remove_file(&tar)?;
         if size > ARTIFACT_MAX {
             return Err(ExecuteError::failed(format!(
-                "the image takes {} compressed, more than the {} possible",
+                "the compressed image is {}, which exceeds the limit of {}",
                 size.human(),
                 ARTIFACT_MAX.human()
             )));

@@ -103,7 +103,7 @@ impl Builds {
             };
             // Retry once: a process that was just starting may have joined after the others were killed.
             if let Err(error) = end().or_else(|_| end()) {
-                tracing::warn!(build = %id, %error, "a control group of a build is left");
+                tracing::warn!(build = %id, %error, "failed to remove a build's cgroup");
             }
             remove_cgroup_dirs(group.path());
         }
@@ -112,7 +112,7 @@ impl Builds {
     /// Evicts unused caches. Blocking.
     fn sweep_caches(&self) {
         if let Err(error) = self.caches.sweep() {
-            tracing::warn!(%error, "failed to delete old caches of builds");
+            tracing::warn!(%error, "failed to delete old build caches");
         }
     }
 
@@ -158,10 +158,10 @@ impl Builds {
             };
             let last = tokio::select! {
                 last = execute::run_build(&this, &order, &updates_tx, &env) => last,
-                () = end.cancelled() => BuildUpdate::Broken("it was stopped".into()),
-                () = abandoned => BuildUpdate::Broken("nobody asked about it any more".into()),
-                () = detach.cancelled() => BuildUpdate::Broken("the agent ended".into()),
-                () = leave.cancelled() => BuildUpdate::Broken("the agent ended".into()),
+                () = end.cancelled() => BuildUpdate::Broken("the build was cancelled".into()),
+                () = abandoned => BuildUpdate::Broken("no server is following the build any more".into()),
+                () = detach.cancelled() => BuildUpdate::Broken("the agent stopped".into()),
+                () = leave.cancelled() => BuildUpdate::Broken("the agent stopped".into()),
             };
             this.clean_up(order.id).await;
             updates_tx.send_replace(last);
@@ -180,7 +180,7 @@ impl Builds {
         if let Err(error) = cleaned.await
             && error.is_panic()
         {
-            tracing::error!(build = %id, %error, "cleaning up after a build broke down");
+            tracing::error!(build = %id, %error, "build cleanup panicked");
         }
     }
 
@@ -196,7 +196,7 @@ impl Builds {
             }
             drop(live);
             if let Err(error) = fs::remove_dir_all(self.dir_of(*id)) {
-                tracing::warn!(build = %id, %error, "failed to delete the output of an old build");
+                tracing::warn!(build = %id, %error, "failed to delete the logs of an old build");
             }
         }
     }

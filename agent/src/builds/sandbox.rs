@@ -98,7 +98,7 @@ pub fn clear(dir: &Path) {
     for file in [ARTIFACT, CONTEXT, IMAGE] {
         match fs::remove_file(dir.join(file)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(dir = %dir.display(), file, %error, "failed to delete a file of a build");
+                tracing::warn!(dir = %dir.display(), file, %error, "failed to delete a build file");
             }
             _ => {}
         }
@@ -106,7 +106,7 @@ pub fn clear(dir: &Path) {
     for part in WORK_DIRS {
         match fs::remove_dir_all(dir.join(part)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(dir = %dir.display(), part, %error, "failed to delete a directory of a build");
+                tracing::warn!(dir = %dir.display(), part, %error, "failed to delete a build directory");
             }
             _ => {}
         }
@@ -123,27 +123,27 @@ impl BuildSandbox {
             if !builds.config.allow_unenforced {
                 return Err("only an agent that runs as root can build".into());
             }
-            remarks.push("the agent does not run as root: this build runs as its user, in the host's network".to_owned());
+            remarks.push("the agent is not running as root: this build runs as the agent's user, on the host network".to_owned());
         }
-        let user = if root { Some(BuildUid::take(&builds.users).ok_or("too many builds at a time")?) } else { None };
+        let user = if root { Some(BuildUid::take(&builds.users).ok_or("too many concurrent builds")?) } else { None };
         let current = users::current();
         let owner = user.as_ref().map_or((current.uid, current.gid), |user| (user.number, user.number));
 
         let dir = builds.dir_of(order.id);
-        make_dir(&dir).map_err(failed("make its directory"))?;
+        make_dir(&dir).map_err(failed("create the build directory"))?;
         clear(&dir);
-        copy_tree(source, &dir.join("app"), Some(owner)).map_err(failed("lay out the source"))?;
+        copy_tree(source, &dir.join("app"), Some(owner)).map_err(failed("copy the source"))?;
         for part in ["home", "tmp", "shm"] {
-            fs::DirBuilder::new().mode(0o700).create(dir.join(part)).map_err(failed("make its directories"))?;
-            chown(dir.join(part), Some(owner.0), Some(owner.1)).map_err(failed("make its directories"))?;
+            fs::DirBuilder::new().mode(0o700).create(dir.join(part)).map_err(failed("create the build directories"))?;
+            chown(dir.join(part), Some(owner.0), Some(owner.1)).map_err(failed("create the build directories"))?;
         }
         if let Some(home) = &builds.config.settings.home {
-            fs::remove_dir(dir.join("home")).map_err(failed("make its home"))?;
+            fs::remove_dir(dir.join("home")).map_err(failed("create the build's home directory"))?;
             copy_tree(home, &dir.join("home"), Some(owner)).map_err(|error| format!("failed to copy {}: {error}", home.display()))?;
         }
 
         let (binds, home_seen, app_seen) = match root {
-            true => prepare_mounts(&dir, owner, order.plan.network).map_err(failed("make its view of the host"))?,
+            true => prepare_mounts(&dir, owner, order.plan.network).map_err(failed("prepare the build's mounts"))?,
             false => (vec![], dir.join("home"), dir.join("app")),
         };
         let tmp_seen = if root { PathBuf::from("/tmp") } else { dir.join("tmp") };
@@ -166,7 +166,7 @@ impl BuildSandbox {
         };
         let group = group(builds, order)?;
         if group.is_none() {
-            remarks.push("this host has no control groups for us: the build runs without limits".to_owned());
+            remarks.push("cgroups are not available on this node: the build runs without resource limits".to_owned());
         }
         let limits = group.as_deref();
         let template = StartFile {
@@ -204,7 +204,7 @@ impl BuildSandbox {
 /// Creates a build's network namespace, and its egress if the plan allows any.
 pub fn network(order: &BuildJob) -> Result<(NetworkNamespace, Option<EgressSockets>), String> {
     NetworkNamespace::new(order.plan.network == BuildNetwork::Internet)
-        .map_err(|error| format!("this host's kernel cannot give builds a network of their own (5.9 or later can): {error}"))
+        .map_err(|error| format!("failed to create a network namespace for the build (requires Linux 5.9 or later): {error}"))
 }
 
 /// Creates the cgroup that limits a build. Returns `None` if the host has no cgroups and may run without them.
@@ -217,7 +217,7 @@ pub fn group(builds: &Builds, order: &BuildJob) -> Result<Option<Arc<ControlGrou
             group.map(|group| Some(Arc::new(group))).map_err(|error| crate::ledger::error_chain(&error))
         }
         None if builds.config.allow_unenforced => Ok(None),
-        None => Err("this host has no control groups for us, so a build could not be limited".into()),
+        None => Err("cgroups are not available on this node, so build limits cannot be enforced".into()),
     }
 }
 

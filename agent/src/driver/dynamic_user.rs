@@ -58,8 +58,9 @@ pub fn for_alloc(dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec, home: &P
 /// Returns the reason to reject a start if the uid range is not [available](is_range_available). Sharing one user would
 /// let workloads read each other's secrets, which only an operator may choose.
 pub fn unavailable_reason(available: bool) -> Option<Reason> {
-    let why = "this host gives the agent too few users; set `user`, or start the agent with `--workload-user NAME` to run all as one";
-    (!available).then(|| Reason::LimitNotEnforceable { what: "a user of its own".to_owned(), why: why.to_owned() })
+    let why = "too few user IDs are available to the agent on this node; set `user`, or start the agent with `--workload-user NAME` \
+     to run all workloads as one user";
+    (!available).then(|| Reason::LimitNotEnforceable { what: "a dedicated user".to_owned(), why: why.to_owned() })
 }
 
 /// Whether the whole uid range is mapped. An agent inside a container may have only a few uids.
@@ -104,7 +105,7 @@ fn claim(dir: &Path, owner_key: &str) -> io::Result<u32> {
             Err(error) => return Err(error),
         }
     }
-    Err(io::Error::other(format!("{TRIES} users of {} are taken", dir.display())))
+    Err(io::Error::other(format!("no free user ID found after {TRIES} attempts in {}", dir.display())))
 }
 
 /// Writes copies of the host's `passwd` and `group` files that include `user`, because many programs look up their own

@@ -124,7 +124,7 @@ pub fn payload(spec: &WorkloadSpec) -> Option<&[u8]> {
 /// start without it.
 pub fn missing_secret(spec: &WorkloadSpec) -> Option<StartError> {
     let name = spec.all_secrets().into_iter().find(|name| !spec.secret_values.contains_key(*name))?;
-    Some(StartError::retryable(Reason::Missing { what: format!("the control plane gave no value of secret {name}") }))
+    Some(StartError::retryable(Reason::Missing { what: format!("the control plane sent no value for secret {name}") }))
 }
 
 #[cfg(test)]

@@ -222,6 +222,6 @@ pub async fn exec_captured(run: &dyn Run, argv: Vec<String>, longest: Duration) 
         Ok((Ok(CommandExit::Code(code)), output)) => Ok(ExecOutput { code, output }),
         Ok((Ok(CommandExit::Signal(signal)), _)) => Err(format!("killed by signal {signal}")),
         Ok((Err(why), _)) => Err(why),
-        Err(_) => Err(format!("no answer within {}", Span::from(longest))),
+        Err(_) => Err(format!("timed out after {}", Span::from(longest))),
     }
 }

@@ -52,7 +52,7 @@ impl Default for Script {
 
 /// An invalid directive in a script.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{word}` is no word of a mock's script")]
+#[error("invalid mock script directive `{word}`")]
 pub struct ScriptError {
     pub word: String,
 }

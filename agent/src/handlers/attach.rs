@@ -38,12 +38,12 @@ impl AttachHandler for AttachRequests {
             }
             let Ok(_permit) = self.permits.try_acquire() else {
                 return AttachExit::Error(format!(
-                    "{ATTACHED_MAX} are inside the copies of this node already; try again when one has left"
+                    "this node has reached its limit of {ATTACHED_MAX} attached sessions; try again when one has ended"
                 ));
             };
             match self.ctx.run_registry.get(alloc) {
                 Some(run) => attach::serve(run, request, channels).await,
-                None => AttachExit::Error("the copy is not running".to_owned()),
+                None => AttachExit::Error("the replica is not running".to_owned()),
             }
         })
     }

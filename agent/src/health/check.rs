@@ -53,19 +53,19 @@ pub async fn run_network_check(probe: &Probe, port: u16) -> Result<String, Strin
             Check::Https { path } => http_get(tls::handshake(connect(port).await?, host).await?, port, path, host).await,
             Check::Tcp => connect(port).await.map(|_| "connected".to_owned()),
             Check::Grpc { service } => grpc::check_health(connect(port).await?, port, service).await,
-            Check::Command { .. } => Err("a command is asked inside its run".to_owned()),
+            Check::Command { .. } => Err("a command check must run inside the replica".to_owned()),
         }
     };
     match tokio::time::timeout(probe.timeout.as_duration(), attempt).await {
         Ok(answer) => answer,
-        Err(_) => Err(format!("no answer within {}", probe.timeout)),
+        Err(_) => Err(format!("timed out after {}", probe.timeout)),
     }
 }
 
 /// Checks that a process listens on `port` inside a container. Passes if that cannot be determined.
 pub async fn check_listening(pid: u32, port: u16) -> Result<(), String> {
     match tokio::task::spawn_blocking(move || ports::is_listened_on(pid, port)).await {
-        Ok(Some(false)) => Err(format!("nothing listens on port {port} inside")),
+        Ok(Some(false)) => Err(format!("nothing is listening on port {port} in the container")),
         _ => Ok(()),
     }
 }
@@ -81,7 +81,7 @@ async fn http_get(stream: impl AsyncRead + AsyncWrite + Unpin, port: u16, path: 
         .header(http::header::USER_AGENT, concat!("optimus-health/", env!("CARGO_PKG_VERSION")))
         .header(http::header::CONNECTION, "close")
         .body(Empty::<Bytes>::new())
-        .map_err(|e| format!("path {path:?} cannot be asked for: {e}"))?;
+        .map_err(|e| format!("invalid request path {path:?}: {e}"))?;
     let exchange = async {
         let mut response = sender.send_request(request).await.map_err(http_error)?;
         let status = response.status();
@@ -121,10 +121,10 @@ async fn http_get(stream: impl AsyncRead + AsyncWrite + Unpin, port: u16, path: 
 
 fn http_error(error: hyper::Error) -> String {
     if error.is_parse() {
-        return "the answer is not HTTP".to_owned();
+        return "the response is not valid HTTP".to_owned();
     }
     if error.is_incomplete_message() || error.is_canceled() || error.is_closed() {
-        return "connection closed without an answer".to_owned();
+        return "connection closed without a response".to_owned();
     }
     match std::error::Error::source(&error).and_then(|e| e.downcast_ref::<std::io::Error>()) {
         Some(io) => describe_io_error(io),

@@ -16,7 +16,7 @@ const PREFIX_LEN: usize = 5;
 /// Checks whether `service` is serving. An empty name means the whole server.
 pub async fn check_health(stream: TcpStream, port: u16, service: &str) -> Result<String, String> {
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
-    let (mut sender, connection) = handshake.await.map_err(|e| format!("the answer is not HTTP/2: {e}"))?;
+    let (mut sender, connection) = handshake.await.map_err(|e| format!("the response is not valid HTTP/2: {e}"))?;
     let exchange = async move {
         let request = Request::builder()
             .method(Method::POST)
@@ -26,7 +26,7 @@ pub async fn check_health(stream: TcpStream, port: u16, service: &str) -> Result
             .header(header::USER_AGENT, concat!("optimus-health/", env!("CARGO_PKG_VERSION")))
             .body(Full::new(Bytes::from(encode_request(service))))
             .map_err(|e| e.to_string())?;
-        let mut response = sender.send_request(request).await.map_err(|e| format!("the answer is not gRPC: {e}"))?;
+        let mut response = sender.send_request(request).await.map_err(|e| format!("the response is not valid gRPC: {e}"))?;
         let refused = |headers: &http::HeaderMap| {
             let status = headers.get("grpc-status").and_then(|status| status.to_str().ok()).filter(|status| *status != "0")?;
             let message = headers.get("grpc-message").and_then(|message| message.to_str().ok()).unwrap_or_default();
@@ -41,7 +41,7 @@ pub async fn check_health(stream: TcpStream, port: u16, service: &str) -> Result
         let mut answer = Vec::new();
         while let Some(frame) = response.body_mut().frame().await {
             match frame.map_err(|e| e.to_string())?.into_data() {
-                Ok(data) if answer.len() + data.len() > RESPONSE_MAX => return Err("the answer is too long for a health check".to_owned()),
+                Ok(data) if answer.len() + data.len() > RESPONSE_MAX => return Err("the health check response is too large".to_owned()),
                 Ok(data) => answer.extend_from_slice(&data),
                 Err(trailers) => {
                     if let Some(why) = trailers.trailers_ref().and_then(refused) {
@@ -55,13 +55,13 @@ pub async fn check_health(stream: TcpStream, port: u16, service: &str) -> Result
             Some(2) => Err("NOT_SERVING".to_owned()),
             Some(3) => Err("SERVICE_UNKNOWN".to_owned()),
             Some(other) => Err(format!("health status {other}")),
-            None => Err("the answer is not that of a health check".to_owned()),
+            None => Err("invalid gRPC health check response".to_owned()),
         }
     };
     // Drive the connection alongside the request and drop both together.
     tokio::select! {
         answer = exchange => answer,
-        ended = connection => Err(ended.map_or_else(|e| e.to_string(), |()| "connection closed without an answer".to_owned())),
+        ended = connection => Err(ended.map_or_else(|e| e.to_string(), |()| "connection closed without a response".to_owned())),
     }
 }
 
@@ -98,7 +98,7 @@ fn decode_status(answer: &[u8]) -> Option<u64> {
 fn describe_status_code(status: &str) -> &'static str {
     match status {
         "5" => "(not found) ",
-        "12" => "(unimplemented: it has no health service) ",
+        "12" => "(unimplemented: the server has no health service) ",
         "14" => "(unavailable) ",
         _ => "",
     }

@@ -30,8 +30,8 @@ pub async fn handshake(stream: TcpStream, host: Option<&str>) -> Result<TlsStrea
         .and_then(|name| ServerName::try_from(name).ok())
         .unwrap_or_else(|| ServerName::from(std::net::IpAddr::from(Ipv4Addr::LOCALHOST)));
     client.connect(name, stream).await.map_err(|error| match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
-        Some(Error::InvalidMessage(_)) => "no TLS: it answers something else".to_owned(),
-        _ => format!("no TLS: {error}"),
+        Some(Error::InvalidMessage(_)) => "TLS handshake failed: the response is not TLS".to_owned(),
+        _ => format!("TLS handshake failed: {error}"),
     })
 }
 

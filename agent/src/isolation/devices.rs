@@ -29,7 +29,7 @@ impl DeviceNode {
         let meta = fs::metadata(path)?;
         let kind = meta.file_type();
         if !kind.is_char_device() && !kind.is_block_device() {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is no device file"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a device file"));
         }
         Ok(DeviceNode { block: kind.is_block_device(), major: rustix::fs::major(meta.rdev()), minor: rustix::fs::minor(meta.rdev()) })
     }

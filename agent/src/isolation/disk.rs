@@ -41,7 +41,7 @@ fn mount_source_device(numbers: &str) -> Result<u64, String> {
     let line = mounts.lines().find(|line| line.split(' ').nth(2) == Some(numbers));
     let (kind, source) = line.and_then(|line| line.split_once(" - ")?.1.split_once(' ')).unwrap_or(("a", ""));
     let source = source.split(' ').next().filter(|source| source.starts_with('/'));
-    let source = source.ok_or_else(|| format!("a file system of kind {kind} is on no disk"))?;
+    let source = source.ok_or_else(|| format!("the {kind} file system is not backed by a block device"))?;
     fs::metadata(source).map(|meta| meta.rdev()).map_err(|error| format!("{source}: {error}"))
 }
 

@@ -163,7 +163,7 @@ impl ControlGroup {
             return Ok(());
         }
         if self.version == Version::V2 {
-            return devices::attach(self.dir(), nodes).map_err(|error| write_error(self.dir(), "a device program", error));
+            return devices::attach(self.dir(), nodes).map_err(|error| write_error(self.dir(), "an eBPF device filter", error));
         }
         let path = self.required_file(DEVICES, "devices.deny", "")?;
         nodes.iter().try_for_each(|node| write(&path, &format!("{node} rwm")))
@@ -177,7 +177,7 @@ impl ControlGroup {
         let before = self.read_back();
         self.set(limits).inspect_err(|_| {
             if let Err(error) = self.set(&before) {
-                tracing::warn!(%error, "a limit of before could not be set again");
+                tracing::warn!(%error, "failed to restore a previous limit");
             }
         })
     }
@@ -301,7 +301,7 @@ impl ControlGroup {
 
     pub fn usage(&self) -> io::Result<Usage> {
         if !self.exists() {
-            return Err(io::Error::new(io::ErrorKind::NotFound, format!("cgroup {} is gone", self.dir().display())));
+            return Err(io::Error::new(io::ErrorKind::NotFound, format!("cgroup {} no longer exists", self.dir().display())));
         }
         let read = |path: Option<PathBuf>| path.and_then(|p| read_number(&p)).unwrap_or(0);
         let stat = self.file("cpu", "cpu.stat", "cpu.stat").and_then(|p| fs::read_to_string(p).ok()).unwrap_or_default();

@@ -59,7 +59,7 @@ pub struct Usage {
 /// Failure to apply a limit.
 #[derive(Debug, thiserror::Error)]
 pub enum SetLimitError {
-    #[error("this host has no `{controller}` controller")]
+    #[error("this node has no `{controller}` cgroup controller")]
     ControllerMissing { controller: &'static str },
     #[error("failed to create cgroup {}", path.display())]
     Create {
@@ -67,7 +67,7 @@ pub enum SetLimitError {
         #[source]
         source: std::io::Error,
     },
-    #[error("failed to write {wanted} to {}, which is {actual}", path.display())]
+    #[error("failed to write {wanted} to {} (current value: {actual})", path.display())]
     Write {
         path: PathBuf,
         wanted: String,
@@ -77,7 +77,7 @@ pub enum SetLimitError {
     },
     #[error("{} is {actual} after {wanted} was written", path.display())]
     NotTaken { path: PathBuf, wanted: String, actual: String },
-    #[error("{} cannot become {wanted}: {used} bytes are in use", path.display())]
+    #[error("cannot set {} to {wanted}: {used} bytes are in use", path.display())]
     InUse { path: PathBuf, wanted: u64, used: u64 },
 }
 
@@ -86,7 +86,7 @@ impl SetLimitError {
     pub fn limit_name(&self) -> String {
         match self {
             SetLimitError::ControllerMissing { controller } => format!("the {controller} limit"),
-            SetLimitError::Create { .. } => "its limits".into(),
+            SetLimitError::Create { .. } => "resource limits".into(),
             SetLimitError::Write { path, .. } | SetLimitError::NotTaken { path, .. } | SetLimitError::InUse { path, .. } => {
                 let file = path.file_name().and_then(|n| n.to_str()).unwrap_or_default();
                 let controller = file.split('.').next().unwrap_or(file);

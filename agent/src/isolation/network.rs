@@ -51,7 +51,7 @@ impl NetworkNamespace {
             let egress = with_egress.then(|| set_up_egress(&namespace)).transpose()?;
             Ok((NetworkNamespace { namespace }, egress))
         })?;
-        made.join().map_err(|_| io::Error::other("making a network broke down"))?
+        made.join().map_err(|_| io::Error::other("the thread that creates the network namespace panicked"))?
     }
 
     /// Sets up egress in the network namespace of a container, given one of its processes. The namespace must be
@@ -62,7 +62,7 @@ impl NetworkNamespace {
             network.enter()?;
             set_up_egress(&network.namespace)
         })?;
-        made.join().map_err(|_| io::Error::other("making a way out of a network broke down"))?
+        made.join().map_err(|_| io::Error::other("the thread that sets up network egress panicked"))?
     }
 
     /// Moves the calling thread, and any process it starts afterwards, into the namespace.

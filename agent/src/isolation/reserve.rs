@@ -13,7 +13,7 @@ use super::group::write;
 use super::{CgroupRoot, SetLimitError};
 
 /// Label for the host reservation in messages about unenforced limits.
-pub const WHAT: &str = "what the host keeps for itself";
+pub const WHAT: &str = "system resource reservation";
 
 impl CgroupRoot {
     /// Applies the reservation to all of this agent's cgroups. `memory` is the host's total. Returns the `cgroup.procs`

@@ -39,7 +39,7 @@ impl CgroupRoot {
         let missing: Vec<String> = wanted
             .iter()
             .filter(|c| !hierarchy.mounts.contains_key(**c))
-            .map(|c| format!("{c}: this host has no `{c}` controller"))
+            .map(|c| format!("{c}: this node has no `{c}` cgroup controller"))
             .collect();
         let root = CgroupRoot { owner: hierarchy.delegated.clone().unwrap_or_default().join(owner), hierarchy, missing };
         root.prepare().map_err(|error| OpenError { why: format!("failed to prepare {}: {error}", root.owner.display()) })?;

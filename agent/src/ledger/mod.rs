@@ -86,7 +86,7 @@ pub enum LedgerError {
         #[source]
         source: Box<redb::Error>,
     },
-    #[error("ledger row is damaged")]
+    #[error("ledger row is corrupt")]
     Row(#[source] SealError),
     #[error("the ledger's storage panicked: {0}")]
     Panicked(String),
@@ -107,14 +107,14 @@ pub fn open(data_dir: &Path, sealer: &Sealer, env: &Env) -> Result<(LedgerWriter
         // a new agent with nothing running.
         Ok((database, contents)) if contents.epoch == 0 => {
             if existed {
-                tracing::error!(path = %path.display(), "the ledger was blank: running copies are found through their run directories");
+                tracing::error!(path = %path.display(), "the ledger was empty; recovering running replicas from their run directories");
             }
             (database, LedgerContents { rebuilt: true, ..LedgerContents::default() })
         }
         Ok(opened) => opened,
         Err(error) if path.exists() && !matches!(error, LedgerError::File { .. }) => {
             let aside = data_dir.join(format!("ledger.redb.damaged-{}", env.clock.now().0));
-            tracing::error!(error = %error_chain(&error), moved_to = %aside.display(), "the ledger is damaged: starting a new one, running copies are found through their run directories");
+            tracing::error!(error = %error_chain(&error), moved_to = %aside.display(), "the ledger is corrupt; creating a new one and recovering running replicas from their run directories");
             fs::rename(&path, &aside).map_err(|source| LedgerError::File { step: "move aside", path: path.clone(), source })?;
             drop_old_damaged(data_dir);
             let (database, contents) = load_catching_panics(&path, sealer)?;
@@ -210,7 +210,7 @@ fn drop_old_damaged(data_dir: &Path) {
     damaged.sort_unstable();
     for path in damaged.iter().rev().skip(DAMAGED_KEPT_MAX) {
         if let Err(error) = fs::remove_file(path) {
-            tracing::warn!(path = %path.display(), %error, "failed to delete an old damaged ledger");
+            tracing::warn!(path = %path.display(), %error, "failed to delete an old corrupt ledger");
         }
     }
 }

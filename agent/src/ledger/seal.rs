@@ -29,7 +29,7 @@ pub enum SealError {
     Decode(#[from] DecodeError),
     #[error("kind {found:#06x} version {version} where kind {wanted:#06x} was expected")]
     Kind { found: u16, version: u16, wanted: u16 },
-    #[error("sealed with another key, for another place, or changed")]
+    #[error("decryption failed: the value was modified, or encrypted with another key or for another record")]
     Tag,
 }
 
@@ -47,7 +47,7 @@ impl Sealer {
         match File::open(path) {
             Ok(mut file) => {
                 if file.metadata()?.len() != KEY as u64 {
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a ledger key has {KEY} bytes")));
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a ledger key must be {KEY} bytes")));
                 }
                 file.read_exact(key.as_mut())?;
             }

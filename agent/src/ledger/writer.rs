@@ -76,7 +76,7 @@ impl LedgerWriter {
         let shared = Arc::new(Shared { queue: Mutex::new(Queue::default()), wake: Condvar::new() });
         let theirs = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name("ledger".into()).spawn(move || run(&theirs, write));
-        let thread = thread.map_err(|error| tracing::error!(%error, "failed to start the ledger's thread: nothing is remembered")).ok();
+        let thread = thread.map_err(|error| tracing::error!(%error, "failed to start the ledger thread; no state will be persisted")).ok();
         LedgerWriter { shared, thread }
     }
 
@@ -149,9 +149,9 @@ fn run(shared: &Shared, mut write: impl FnMut(&Queue) -> Result<(), LedgerError>
         let written = catch_unwind(AssertUnwindSafe(|| write(&batch))).unwrap_or_else(|panic| Err(panic_error(&*panic)));
         match &written {
             Err(error) if !refused => {
-                tracing::error!(error = %error_chain(error), "failed to write the ledger: tried again; the next agent may know an older set");
+                tracing::error!(error = %error_chain(error), "failed to write the ledger; retrying (a restarted agent may see an outdated desired set)");
             }
-            Ok(()) if refused => tracing::info!("the ledger is written again"),
+            Ok(()) if refused => tracing::info!("ledger writes have recovered"),
             _ => {}
         }
         refused = written.is_err();

@@ -62,7 +62,7 @@ pub(super) async fn serve(handlers: Arc<Handlers>, send: quinn::SendStream, rece
             let sent = writer.send(VolumeDeleteResponse { error }).await;
             sent.and_then(|()| writer.finish())
         }
-        Ok(Ok(Some(_))) => refuse(&mut writer, code::BAD_REQUEST.code, "this agent does not know the request".into()).await,
+        Ok(Ok(Some(_))) => refuse(&mut writer, code::BAD_REQUEST.code, "this agent does not support the request".into()).await,
         Ok(Ok(None)) | Err(_) => Ok(()),
         Ok(Err(error)) if error.is_violation() => {
             let text = ErrorChain(&error).to_string();
@@ -71,7 +71,7 @@ pub(super) async fn serve(handlers: Arc<Handlers>, send: quinn::SendStream, rece
         Ok(Err(error)) => Err(error),
     };
     if let Err(error) = result {
-        tracing::debug!(error = %ErrorChain(&error), "an answer ended early"); // the requester left or the connection closed
+        tracing::debug!(error = %ErrorChain(&error), "a response ended early"); // the requester left or the connection closed
     }
 }
 
@@ -103,7 +103,7 @@ async fn attach(handlers: &Handlers, request: Attach, mut reader: FrameReader, m
     let work = async move {
         match ask.decode::<AttachRequest>() {
             Ok(ask) => handlers.attach.attach(alloc, ask, AttachChannels { from_client, to_client }).await,
-            Err(_) => AttachExit::Error("this agent does not know what is asked; it is older than the server".to_owned()),
+            Err(_) => AttachExit::Error("this agent does not support the request; it is older than the server".to_owned()),
         }
     };
     let both = async {
@@ -119,7 +119,7 @@ async fn attach(handlers: &Handlers, request: Attach, mut reader: FrameReader, m
         () = async { read.await; std::future::pending().await } => Ok(()),
     };
     if let Err(error) = ended {
-        tracing::debug!(%alloc, error = %ErrorChain(&error), "one who was inside a copy has left");
+        tracing::debug!(%alloc, error = %ErrorChain(&error), "an attached client disconnected");
     }
 }
 
@@ -162,7 +162,7 @@ async fn history(handlers: &Handlers, request: HistoryRequest, writer: &mut Fram
     let HistoryRequest { alloc, metrics, from, to, step } = request;
     let known: Vec<Metric> = metrics.iter().filter_map(|id| Metric::from_id(*id)).collect();
     if known.len() != metrics.len() {
-        return refuse(writer, code::BAD_REQUEST.code, "this agent does not know all of these metrics".into()).await;
+        return refuse(writer, code::BAD_REQUEST.code, "this agent does not support all of the requested metrics".into()).await;
     }
     let query = Query { subject: alloc.map_or(Subject::Host, Subject::Alloc), metrics: known, from, to, step };
     match handlers.metrics.history(query).await {

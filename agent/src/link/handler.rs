@@ -44,7 +44,7 @@ pub struct Handlers {
 
 /// The offered desired set is older than the current one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("desired set of generation {offered} is older than the one held, {held}")]
+#[error("desired set generation {offered} is older than the current generation {held}")]
 pub struct OlderGeneration {
     pub offered: u64,
     pub held: u64,

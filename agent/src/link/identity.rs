@@ -37,7 +37,7 @@ pub enum IdentityError {
         #[source]
         source: io::Error,
     },
-    #[error("the node's identity {} is damaged; restore it from a backup, or remove it and join again", path.display())]
+    #[error("the node identity file {} is corrupt; restore it from a backup, or remove it and join again", path.display())]
     Damaged {
         path: PathBuf,
         #[source]
@@ -45,9 +45,9 @@ pub enum IdentityError {
     },
     #[error("the node's identity cannot be used")]
     Tls(#[from] TlsError),
-    #[error("the certificate is not one for this node: {0}")]
+    #[error("the certificate is not valid for this node: {0}")]
     NotOurs(String),
-    #[error("the node's identity names no server")]
+    #[error("the node identity has no server addresses")]
     NoServers,
 }
 
@@ -176,12 +176,12 @@ impl AgentIdentity {
     pub(super) fn renew(&mut self, certificate: Vec<u8>, ca: Vec<u8>) -> Result<(), IdentityError> {
         let peer = verify_certificate(&certificate, self.cluster, self.node, &self.key)?;
         if !tls::issued_by(&certificate, &ca) {
-            return Err(IdentityError::NotOurs("it is not signed by the CA that came with it".into()));
+            return Err(IdentityError::NotOurs("it is not signed by the CA that was sent with it".into()));
         }
         if ca != self.ca && !self.superseded() && self.roots.contains(&ca) {
             // The node has already reported holding a certificate of the current CA, so the old CA may be retired at
             // any time.
-            return Err(IdentityError::NotOurs("a server that lags signed it with the CA before".into()));
+            return Err(IdentityError::NotOurs("a lagging server signed it with the previous CA".into()));
         }
         let mut roots = self.roots.clone();
         if !roots.contains(&ca) && roots.len() < ROOTS_MAX {
@@ -200,7 +200,7 @@ impl AgentIdentity {
             return Ok(false);
         }
         if roots.len() > ROOTS_MAX || roots.iter().any(|root| root.len() > DER_MAX) {
-            return Err(IdentityError::NotOurs(format!("{} CAs, or one that is too long", roots.len())));
+            return Err(IdentityError::NotOurs(format!("the trust bundle has too many CAs ({}), or one is too large", roots.len())));
         }
         TrustRoots::new(&roots)?; // validate first: unusable CAs must not replace usable ones
         let mut pins = self.pins.clone();
@@ -322,7 +322,7 @@ pub(super) fn pending_key(data_dir: &Path) -> Result<Key, IdentityError> {
         match key.ok().and_then(|key| Key::from_pkcs8(&key).ok()) {
             Some(key) => return Ok(key),
             // Only a failed attempt depended on this key.
-            None => tracing::warn!("the key of an unfinished join is damaged; making another"),
+            None => tracing::warn!("the key of an unfinished join is corrupt; generating a new one"),
         }
     }
     let key = Key::generate()?;
@@ -352,7 +352,7 @@ fn write(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), IdentityError> {
 /// Checks that a certificate is for this cluster, node and key.
 fn verify_certificate(certificate: &[u8], cluster: ClusterId, node: NodeId, key: &Key) -> Result<PeerIdentity, IdentityError> {
     if certificate.len() > DER_MAX {
-        return Err(IdentityError::NotOurs(format!("{} bytes are too long", certificate.len())));
+        return Err(IdentityError::NotOurs(format!("it is too large ({} bytes)", certificate.len())));
     }
     let peer = PeerIdentity::from_certificate(certificate)?;
     if peer.cluster != cluster || peer.role != Role::Agent(node) {

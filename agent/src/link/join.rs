@@ -34,19 +34,20 @@ pub enum JoinError {
     Tls(#[from] TlsError),
     #[error("failed to set up QUIC")]
     Quic(#[from] SetupError),
-    #[error("no server of the join token can be reached: {}", tried.join("; "))]
+    #[error("cannot reach any server in the join token: {}", tried.join("; "))]
     Unreachable { tried: Vec<String> },
-    #[error("{server}: {PIN_MISMATCH} (its CA has another fingerprint)")]
+    #[error("{server}: {PIN_MISMATCH} (its CA fingerprint does not match)")]
     WrongCluster { server: String },
     #[error("{code} {message}")]
     Refused { code: String, message: String },
-    #[error("{server} answered what cannot be understood: {what}")]
+    #[error("invalid response from {server}: {what}")]
     Answer { server: String, what: String },
     #[error(
-        "this node belongs to cluster {has} already, the join token is for another (or that cluster's CA was replaced while this node was away); to join with it, remove its data directory"
+        "this node already belongs to cluster {has}, but the join token is for another cluster (or the cluster's CA was rotated \
+         while this node was offline); to join with this token, remove the node's data directory"
     )]
     OtherCluster { has: optimus_common::ClusterId },
-    #[error("this node has not joined a cluster yet; pass a token of `optimus nodes join-token`")]
+    #[error("this node has not joined a cluster yet; pass a token from `optimus nodes join-token`")]
     TokenNeeded,
 }
 
@@ -125,7 +126,7 @@ async fn try_servers(
                 tried.push(format!("{server}: {message}"))
             }
             Ok(Ok(Message::PeerRejection(PeerRejection { code, message }))) => return Err(JoinError::Refused { code, message }),
-            Ok(Ok(_)) => return Err(JoinError::Answer { server: server.clone(), what: "another message than an answer".into() }),
+            Ok(Ok(_)) => return Err(JoinError::Answer { server: server.clone(), what: "unexpected message type".into() }),
             Ok(Err(error)) if error.is_violation() => {
                 return Err(JoinError::Answer { server: server.clone(), what: ErrorChain(&error).to_string() });
             }
@@ -133,7 +134,7 @@ async fn try_servers(
                 let why = error.connection().map_or_else(|| ErrorChain(&error).to_string(), transport::describe_connection_error);
                 tried.push(format!("{server}: {why}"));
             }
-            Err(_) => tried.push(format!("{server}: no answer for {} s", ANSWER_TIMEOUT.as_secs())),
+            Err(_) => tried.push(format!("{server}: timed out after {}s", ANSWER_TIMEOUT.as_secs())),
         }
     }
     match wrong {
@@ -156,7 +157,7 @@ async fn send_join_request(connection: &Connection, request: &JoinRequest) -> Re
 fn store_identity(data_dir: &Path, token: &JoinToken, server: &str, answer: JoinResponse, key: Key) -> Result<AgentIdentity, JoinError> {
     // The CA may differ from the pinned one: during a rotation it is the next CA, for which the pinned one vouches.
     if !tls::issued_by(&answer.certificate, &answer.ca) {
-        return Err(JoinError::Answer { server: server.to_owned(), what: "a certificate that its CA did not sign".into() });
+        return Err(JoinError::Answer { server: server.to_owned(), what: "the certificate is not signed by the server's CA".into() });
     }
     Ok(AgentIdentity::create(data_dir, token, answer, key)?)
 }

@@ -173,7 +173,7 @@ impl Link {
             });
             if is_duplicate_node {
                 // Another host owns this node identity. Do not take it over the next time that host is briefly silent.
-                tracing::error!("this agent does not ask again before it is started anew");
+                tracing::error!("another agent is using this node's identity; not reconnecting until this agent is restarted");
                 shutdown.cancelled().await;
                 break;
             }
@@ -257,12 +257,12 @@ impl SessionEndLogger {
         self.last = Some((key, now));
         match end {
             SessionEnd::Refused { code, .. } if !is_transient(code) => {
-                tracing::error!(server, code, reason = text, "the control plane refuses this node; what runs keeps running");
+                tracing::error!(server, code, reason = text, "the control plane rejected this node; running workloads are not affected");
             }
             SessionEnd::Refused { .. } | SessionEnd::Failed { .. } => {
-                tracing::warn!(server, reason = text, "no session with the control plane; trying again")
+                tracing::warn!(server, reason = text, "failed to connect to the control plane; retrying")
             }
-            SessionEnd::Lost { .. } => tracing::warn!(server, reason = text, "lost the session with the control plane; connecting again"),
+            SessionEnd::Lost { .. } => tracing::warn!(server, reason = text, "lost the connection to the control plane; reconnecting"),
             SessionEnd::Renewed => {}
         }
     }

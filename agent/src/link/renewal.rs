@@ -78,10 +78,10 @@ impl Renewal {
 pub async fn apply_trust_bundle(link: &Link, trust: TrustBundle, out: &mpsc::Sender<Message>) -> bool {
     let taken = link.identity().set_trust_bundle(trust.progress, trust.roots);
     match taken {
-        Ok(true) => tracing::info!(trusted = link.identity().roots.len(), "told which CAs to trust"),
+        Ok(true) => tracing::info!(trusted = link.identity().roots.len(), "updated the trusted CAs"),
         Ok(false) => {}
         Err(error) => {
-            tracing::error!(error = %ErrorChain(&error), "failed to store the cluster's CAs; told again in the next session");
+            tracing::error!(error = %ErrorChain(&error), "failed to store the cluster's CAs; the server will resend them in the next session");
             return true;
         }
     }
@@ -123,7 +123,7 @@ pub async fn run(link: &Link, out: &mpsc::Sender<Message>) -> SessionEnd {
                         return SessionEnd::lost("the session is ending");
                     }
                 }
-                Err(error) => tracing::error!(error = %ErrorChain(&error), "failed to make a certificate request; trying again"),
+                Err(error) => tracing::error!(error = %ErrorChain(&error), "failed to create a certificate signing request; retrying"),
             }
         }
         tokio::select! {

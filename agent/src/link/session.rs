@@ -124,13 +124,15 @@ async fn connect(link: &Link, endpoint: &Endpoint, address: &str, connect_timeou
         DialError::NotTrusted(reason) if reason.contains("expired") || reason.contains("not valid yet") => SessionEnd::Refused {
             code: code::CERTIFICATE_EXPIRED.code.into(),
             message: format!(
-                "the certificate of the server at {address} does not hold at this time; check the clocks of both hosts: {reason}"
+                "the certificate of the server at {address} has expired or is not valid yet; check the clocks of the node and the \
+                 server: {reason}"
             ),
         },
         DialError::NotTrusted(reason) => SessionEnd::Refused {
             code: code::NODE_REFUSED.code.into(),
             message: format!(
-                "whoever answers at {address} is not a server of this node's cluster, or the cluster's CA was replaced more than once while this node was away (then it joins again, with a new token and an empty data directory): {reason}"
+                "the peer at {address} is not a server of this node's cluster, or the cluster's CA was rotated more than once while \
+                 this node was offline (in that case, join again with a new token and an empty data directory): {reason}"
             ),
         },
         DialError::Closed(error) => SessionEnd::from_connection_error(&error, SessionEnd::failed),
@@ -162,7 +164,9 @@ async fn connect(link: &Link, endpoint: &Endpoint, address: &str, connect_timeou
         Ok(Ok((mut reader, writer, Some(Message::Welcome(Welcome { version, cluster, heartbeat: _ }))))) if !expired => {
             if !(PROTOCOL.0..=PROTOCOL.1).contains(&version) || cluster != identity.cluster {
                 connection.close(close::PROTOCOL.into(), b"not the version or cluster greeted");
-                return Err(SessionEnd::failed(format!("the server answered with protocol version {version} of cluster {cluster}")));
+                return Err(SessionEnd::failed(format!(
+                    "the server responded with an unexpected protocol version ({version}) or cluster ({cluster})"
+                )));
             }
             reader.set_limit(optimus_common::codec::FRAME_MAX);
             link.renewal.on_welcomed(version);
@@ -178,12 +182,12 @@ async fn connect(link: &Link, endpoint: &Endpoint, address: &str, connect_timeou
         Ok(Ok((_, _, Some(Message::PeerRejection(PeerRejection { code, message }))))) => Err(SessionEnd::Refused { code, message }),
         Ok(Ok(_)) => {
             connection.close(close::PROTOCOL.into(), b"a welcome was expected");
-            Err(SessionEnd::failed("the server answered the greeting with something else"))
+            Err(SessionEnd::failed("unexpected response from the server during the handshake"))
         }
         Ok(Err(error)) => Err(SessionEnd::from_frame_error(&error, SessionEnd::failed)),
         Err(_) => {
             connection.close(close::DONE.into(), b"no welcome in time");
-            Err(SessionEnd::failed(format!("no welcome for {} s", 2 * HANDSHAKE_TIMEOUT.as_secs())))
+            Err(SessionEnd::failed(format!("the handshake timed out after {}s", 2 * HANDSHAKE_TIMEOUT.as_secs())))
         }
     }
 }
@@ -253,14 +257,14 @@ async fn read_loop(
                     true
                 });
                 if !is_held {
-                    return SessionEnd::lost("the server changed a desired set that it had not sent");
+                    return SessionEnd::lost("the server sent a delta for a desired set that it had not sent");
                 }
             }
             Message::RenewResponse(answer) => {
                 let renewed = link.identity().renew(answer.certificate, answer.ca);
                 match renewed {
                     Ok(()) => tracing::info!(expires_at = %link.identity().not_after, "certificate renewed"),
-                    Err(error) => tracing::error!(error = %ErrorChain(&error), "failed to take a renewed certificate; asking again"),
+                    Err(error) => tracing::error!(error = %ErrorChain(&error), "failed to apply a renewed certificate; requesting another"),
                 }
                 if !renewal::send_trust_ack(link, out).await {
                     return SessionEnd::lost("the session is ending");
@@ -274,10 +278,10 @@ async fn read_loop(
             Message::ServerList(servers) => {
                 let learned = link.identity().set_learned_servers(servers.addresses);
                 match learned {
-                    Ok(true) => tracing::info!(servers = ?link.identity().learned, "told where the servers are"),
+                    Ok(true) => tracing::info!(servers = ?link.identity().learned, "updated the server addresses"),
                     Ok(false) => {}
                     Err(error) => {
-                        tracing::error!(error = %ErrorChain(&error), "failed to store where the servers are; told again in the next session")
+                        tracing::error!(error = %ErrorChain(&error), "failed to store the server addresses; the server will resend them in the next session")
                     }
                 }
             }
@@ -289,7 +293,7 @@ async fn read_loop(
                 granted.send_replace(Some(grant));
             }
             Message::PeerRejection(PeerRejection { code, message }) => return SessionEnd::Refused { code, message },
-            _ => return SessionEnd::lost("the server sent a message that is not for agents"),
+            _ => return SessionEnd::lost("the server sent an unexpected message type"),
         }
     }
 }
@@ -336,13 +340,13 @@ async fn apply_desired_sets(
         let (generation, allocs) = (set.generation, set.allocs.len());
         match link.handlers.allocs.accept(set).await {
             Ok(()) => {
-                tracing::debug!(generation, allocs, "took a desired set");
+                tracing::debug!(generation, allocs, "accepted a desired set");
                 let done = Report { generation: link.handlers.allocs.generation(), statuses: vec![], gone: vec![] };
                 if out.send(done.into()).await.is_err() {
                     return SessionEnd::lost("the session is ending");
                 }
             }
-            Err(older) => tracing::warn!(offered = older.offered, held = older.held, "refused a desired set older than the one held"),
+            Err(older) => tracing::warn!(offered = older.offered, held = older.held, "rejected a desired set older than the current one"),
         }
     }
 }
@@ -383,7 +387,7 @@ fn split(report: Report) -> Vec<Report> {
     for status in statuses {
         if status.0.len() > STATUS_MAX {
             // The server would reject it, and resending it would break every session.
-            tracing::error!(bytes = status.0.len(), "the status of an allocation is too long to be reported");
+            tracing::error!(bytes = status.0.len(), "an allocation's status is too large to report");
             continue;
         }
         if size > 0 && size + status.0.len() > REPORT_FRAME {
@@ -415,7 +419,7 @@ async fn serve_streams(link: &Link, connection: &Connection) -> SessionEnd {
             },
             Some(ended) = open.join_next() => {
                 if ended.is_err_and(|e| e.is_panic()) {
-                    tracing::error!("serving a request panicked");
+                    tracing::error!("a request handler panicked");
                 }
             }
         }
@@ -440,10 +444,10 @@ async fn detect_silence(
         let silent = packets.observe(connection.stats().udp_rx.datagrams, passed);
         let mute = message.observe(*last_message_at.lock().unwrap_or_else(|e| e.into_inner()), passed);
         if silent > SILENCE_MAX {
-            return SessionEnd::lost(format!("nothing heard from the server for {} ms", SILENCE_MAX.as_millis()));
+            return SessionEnd::lost(format!("no data received from the server for {}ms", SILENCE_MAX.as_millis()));
         }
         if mute > MESSAGE_SILENCE_MAX {
-            return SessionEnd::lost(format!("no message of the server for {} s", MESSAGE_SILENCE_MAX.as_secs()));
+            return SessionEnd::lost(format!("no message received from the server for {}s", MESSAGE_SILENCE_MAX.as_secs()));
         }
         probed &= !silent.is_zero();
         if !probed && silent > PROBE_AFTER {

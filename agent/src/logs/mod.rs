@@ -16,11 +16,11 @@ pub use reader::{last_lines, stream};
 /// Failure to read the logs of an allocation or build.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    #[error("this node holds no allocation {0}")]
+    #[error("allocation {0} not found on this node")]
     NoSuchAlloc(AllocId),
     #[error("cannot search for `{text}`: {why}")]
     Pattern { text: String, why: String },
-    #[error("this node has nothing of build {0} any more")]
+    #[error("the logs of build {0} are no longer on this node")]
     NoSuchBuild(BuildId),
     #[error("failed to read the log")]
     Read(#[source] std::io::Error),

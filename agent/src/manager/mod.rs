@@ -99,7 +99,7 @@ impl Manager {
         }
         let files = Arc::clone(&manager.ctx.files);
         if let Err(error) = tokio::task::spawn_blocking(move || files.root().sweep(&keep)).await {
-            tracing::error!(%error, "failed to look for files of copies that are gone");
+            tracing::error!(%error, "failed to clean up the config files of removed replicas");
         }
         manager.reconcile();
         let looping = Arc::clone(&manager);
@@ -146,7 +146,7 @@ impl Manager {
                 }
                 Step::Stop(id) => {
                     if let Some(handle) = inner.held.get(&id) {
-                        tracing::info!(alloc = %id, workload = %handle.alloc.key, "stopping it");
+                        tracing::info!(alloc = %id, workload = %handle.alloc.key, "stopping the allocation");
                         failpoint::hit("agent.stopping");
                         handle.stop.cancel();
                     }
@@ -155,7 +155,7 @@ impl Manager {
                     inner.held.remove(&id);
                     self.ctx.ledger.record(id, None);
                     if let Err(error) = fs::remove_file(alloc_dir(&self.ctx.allocs_dir, id).join(ALLOC_FILE)) {
-                        tracing::debug!(alloc = %id, %error, "it had no file of its own");
+                        tracing::debug!(alloc = %id, %error, "failed to remove the allocation file");
                     }
                     self.ctx.reports.forget(id);
                     self.ctx.checks.forget(id);
@@ -170,7 +170,7 @@ impl Manager {
             self.ctx.runtime.spawn("retention", async move {
                 let swept = tokio::task::spawn_blocking(move || retention::sweep_ended(&dir, &keep)).await;
                 if let Ok(Err(error)) = swept {
-                    tracing::warn!(%error, "failed to delete the output of ended allocations");
+                    tracing::warn!(%error, "failed to delete the logs of ended allocations");
                 }
             });
         }
@@ -210,7 +210,7 @@ impl Manager {
             },
             Err(error) => Reason::StartFailed { step: "read the spec".into(), error: error.to_string() },
         };
-        tracing::error!(alloc = %alloc.id, workload = %alloc.key, reason = %refusal, "cannot hold it");
+        tracing::error!(alloc = %alloc.id, workload = %alloc.key, reason = %refusal, "cannot run the allocation");
         ended.store(true, Ordering::Release);
         let phase = if run { Phase::Failed } else { Phase::Stopped };
         let mut status = AllocStatus::unknown(alloc.id);
@@ -228,17 +228,17 @@ impl Manager {
         let bytes = self.sealer.seal(crate::ledger::KIND_DESIRED, alloc.id, alloc);
         let written = make_dir(&dir).and_then(|()| fs::write(&path, bytes));
         if let Err(error) = written {
-            tracing::warn!(alloc = %alloc.id, path = %path.display(), %error, "failed to keep a copy of it");
+            tracing::warn!(alloc = %alloc.id, path = %path.display(), %error, "failed to write the allocation file");
         }
     }
 
     /// Kills recovered runs that are not in the desired set.
     fn kill_orphans(&self, orphans: BTreeMap<AllocId, Arc<dyn Run>>) {
         for (id, run) in orphans {
-            tracing::warn!(alloc = %id, pid = run.pid(), "killing a run that no set names");
+            tracing::warn!(alloc = %id, pid = run.pid(), "killing a run that is not in the desired set");
             self.ctx.runtime.spawn("orphan", async move {
                 if let Err(error) = run.kill().await {
-                    tracing::error!(alloc = %id, error = %crate::ledger::error_chain(&error), "failed to kill it");
+                    tracing::error!(alloc = %id, error = %crate::ledger::error_chain(&error), "failed to kill an orphaned run");
                 }
             });
         }
@@ -259,7 +259,7 @@ impl Manager {
                 let before = inner.desired.allocs.get(&alloc.id);
                 if before.is_none_or(|b| **b != alloc) {
                     if before.is_some_and(|b| b.ports != alloc.ports) {
-                        tracing::error!(alloc = %alloc.id, workload = %alloc.key, "its ports changed under the same id: what runs is kept as it was started");
+                        tracing::error!(alloc = %alloc.id, workload = %alloc.key, "the ports changed for the same allocation ID; the replica keeps running with its original ports");
                     }
                     put.push(alloc.clone());
                 }

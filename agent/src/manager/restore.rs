@@ -24,7 +24,7 @@ impl Manager {
             let Some(run) = self.find_alive(id).await else { continue };
             match self.read_alloc_file(id) {
                 Some(alloc) => {
-                    tracing::warn!(alloc = %id, workload = %alloc.key, pid = run.pid(), keep = rebuilt, "found a run the ledger does not name");
+                    tracing::warn!(alloc = %id, workload = %alloc.key, pid = run.pid(), keep = rebuilt, "found a run that is not in the ledger");
                     let mut inner = self.lock();
                     if rebuilt {
                         // Treat it as desired until a server says otherwise.
@@ -34,7 +34,7 @@ impl Manager {
                     }
                 }
                 None => {
-                    tracing::error!(alloc = %id, pid = run.pid(), "found a run of which nothing else is known; it stays until a server says what is wanted");
+                    tracing::error!(alloc = %id, pid = run.pid(), "found a run with no allocation record; keeping it until a server sends the desired set");
                     self.lock().orphans.insert(id, run);
                 }
             }
@@ -69,7 +69,7 @@ impl Manager {
         match opened.and_then(|bytes| self.sealer.open(KIND_DESIRED, id, &bytes).map_err(|e| crate::ledger::error_chain(&e))) {
             Ok(alloc) => Some(alloc),
             Err(error) => {
-                tracing::warn!(path = %path.display(), error, "cannot use the copy of an allocation");
+                tracing::warn!(path = %path.display(), error, "failed to read the allocation file");
                 None
             }
         }

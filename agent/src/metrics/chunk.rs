@@ -49,7 +49,7 @@ fn column_index(metric: Metric) -> Option<usize> {
 /// Failure to decode a chunk.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChunkError {
-    #[error("chunk of version {0}, this build reads {VERSION}")]
+    #[error("unsupported chunk version {0}; this build reads version {VERSION}")]
     Version(u8),
     #[error("chunk of {0} bytes is too short")]
     Short(usize),

@@ -41,7 +41,7 @@ enum CollectorCommand {
 
 /// The collector has stopped or is overloaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("metrics are not to be had now: the collector is behind or has ended")]
+#[error("metrics are unavailable: the collector is overloaded or has stopped")]
 pub struct Unavailable;
 
 /// The newest reading of each subject.
@@ -103,7 +103,7 @@ impl Collector {
         match self.commands.try_send(command) {
             Ok(()) => true,
             Err(TrySendError::Full(_)) => {
-                tracing::warn!("the metrics collector is behind: an order to it is dropped");
+                tracing::warn!("the metrics collector is overloaded; dropping a command");
                 false
             }
             Err(TrySendError::Disconnected(_)) => false,

@@ -63,9 +63,9 @@ pub struct Query {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum QueryError {
-    #[error("the step is zero")]
+    #[error("the step must be greater than zero")]
     NoStep,
-    #[error("{asked} points asked for; at most {POINTS_MAX}: choose a step of {least} or longer")]
+    #[error("{asked} points requested, but the limit is {POINTS_MAX}; use a step of {least} or longer")]
     TooMany { asked: u64, least: Span },
 }
 
@@ -144,7 +144,7 @@ impl History {
         for start in self.databases.keys() {
             // Data that sled flushes to a grown file is not durable until the file system has recorded the new length.
             if let Err(error) = sync(&self.path(*start)) {
-                tracing::warn!(%error, "a power cut may take more than a minute of the metric history");
+                tracing::warn!(%error, "failed to sync the metrics history; a power failure may lose more than a minute of it");
             }
         }
         self.rotate(now);
@@ -195,7 +195,7 @@ impl History {
                     }
                     match chunk::decode(&value) {
                         Ok(chunk) => rows.extend(chunk),
-                        Err(error) => tracing::warn!(%error, "a chunk of the metric history is not readable"),
+                        Err(error) => tracing::warn!(%error, "failed to decode a chunk of the metrics history"),
                     }
                 }
                 Ok(())
@@ -251,7 +251,7 @@ impl History {
             }
             Err(error) => {
                 let error: &dyn std::error::Error = &error;
-                tracing::error!(error, "the metric history cannot be kept");
+                tracing::error!(error, "failed to open the metrics history database");
                 self.failed_partition = Some(start);
                 None
             }
@@ -263,7 +263,7 @@ impl History {
         self.databases.remove(&start);
         if let Err(error) = sled_open::set_aside(&self.path(start), damage) {
             let error: &dyn std::error::Error = &error;
-            tracing::error!(error, "a damaged metric history stays where it is");
+            tracing::error!(error, "failed to move a corrupt metrics history aside");
         }
     }
 
@@ -293,7 +293,7 @@ impl History {
 
 fn remove(path: &Path) {
     if let Err(error) = fs::remove_dir_all(path).or_else(|e| if e.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(e) }) {
-        tracing::warn!(path = %path.display(), %error, "an old metric history could not be removed");
+        tracing::warn!(path = %path.display(), %error, "failed to remove old metrics history");
     }
 }
 

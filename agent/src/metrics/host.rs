@@ -75,7 +75,7 @@ impl HostSampler {
 
 fn read_text<'b>(file: &Option<StatFile>, buffer: &'b mut Vec<u8>) -> Option<&'b str> {
     let read: io::Result<&str> = file.as_ref()?.read(buffer);
-    read.inspect_err(|error| tracing::debug!(%error, "failed to read a file of /proc")).ok()
+    read.inspect_err(|error| tracing::debug!(%error, "failed to read a file in /proc")).ok()
 }
 
 /// Returns the total CPU time, excluding idle and I/O wait. Only the first line is needed; the others are per core.

@@ -24,13 +24,13 @@ pub enum Damage {
     Error(String),
     #[error("panic: {0}")]
     Panic(String),
-    #[error("no answer for {OPEN_MAX:?}")]
+    #[error("timed out after {OPEN_MAX:?}")]
     Hang,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    #[error("failed to move a damaged database aside, to {}", .to.display())]
+    #[error("failed to move a corrupt database to {}", .to.display())]
     Aside {
         to: PathBuf,
         #[source]
@@ -55,7 +55,7 @@ pub fn open(path: &Path, cache: u64) -> Result<sled::Db, OpenError> {
 /// Moves a damaged database aside. It must be closed, or never used again.
 pub fn set_aside(path: &Path, damage: &Damage) -> Result<(), OpenError> {
     let aside = path.with_file_name(DAMAGED_NAME);
-    tracing::warn!(path = %path.display(), aside = %aside.display(), %damage, "a database is damaged: starting an empty one");
+    tracing::warn!(path = %path.display(), aside = %aside.display(), %damage, "a database is corrupt; creating an empty one");
     let moved = match fs::remove_dir_all(&aside) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => fs::rename(path, &aside),
@@ -70,7 +70,7 @@ pub fn guarded<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, Damage> {
         Ok(Err(error)) => Err(Damage::Error(error.to_string())),
         Err(panic) => {
             let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-            Err(Damage::Panic(text.unwrap_or("without a message").to_owned()))
+            Err(Damage::Panic(text.unwrap_or("no message").to_owned()))
         }
     }
 }
@@ -110,7 +110,7 @@ fn probe(path: &Path, cache: u64) -> Result<sled::Db, Damage> {
     match answer.recv_timeout(OPEN_MAX) {
         Ok(opened) => opened,
         Err(mpsc::RecvTimeoutError::Timeout) => Err(Damage::Hang),
-        Err(mpsc::RecvTimeoutError::Disconnected) => Err(Damage::Panic("its thread ended".into())),
+        Err(mpsc::RecvTimeoutError::Disconnected) => Err(Damage::Panic("the thread that opens the database exited".into())),
     }
 }
 

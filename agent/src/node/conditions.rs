@@ -79,17 +79,17 @@ impl Conditions {
         let condition = |kind: &str, what: String| NodeCondition { kind: kind.to_owned(), what };
         let mut found = Vec::new();
         if self.disk_full {
-            found.push(condition("disk_full", format!("less than {} % of its disk is free", DISK_FREE.0 / 10)));
+            found.push(condition("disk_full", format!("less than {}% of disk space is free", DISK_FREE.0 / 10)));
         }
         if self.memory_pressure {
-            found.push(condition("memory_pressure", "its processes wait for memory".to_owned()));
+            found.push(condition("memory_pressure", "memory pressure is high".to_owned()));
         }
         if engine.map_or(self.engine_seen, |answers| !answers) {
-            found.push(condition("engine_down", "its container engine does not answer".to_owned()));
+            found.push(condition("engine_down", "the container engine is not responding".to_owned()));
         }
         if let Some((jump, _)) = self.jump {
             let direction = if jump > 0 { "ahead" } else { "back" };
-            found.push(condition("clock_jump", format!("its clock jumped {} s {direction}", jump.abs() / 1000)));
+            found.push(condition("clock_jump", format!("the clock jumped {}s {direction}", jump.abs() / 1000)));
         }
         found
     }

@@ -119,16 +119,16 @@ pub async fn read(data_dir: &Path) -> io::Result<NodeConfig> {
     let NodeToml { pool, labels, reserved, devices: commands, nvidia, build, backup } =
         toml::from_str(&text).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.message().to_owned()))?;
     if commands.len() > COMMANDS_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("more than {COMMANDS_MAX} commands for devices")));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("more than {COMMANDS_MAX} device commands")));
     }
     if let Some(path) = backup.directories.values().flatten().find(|path| !path.is_absolute()) {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("backup.directories: {} is no whole path", path.display())));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("backup.directories: {} is not an absolute path", path.display())));
     }
     let mut devices = Vec::new();
     for command in commands {
         match run_device_command(&command).await {
             Ok(groups) => devices.extend(groups),
-            Err(error) => tracing::warn!(?command, %error, "a command for devices failed; its devices are not offered"),
+            Err(error) => tracing::warn!(?command, %error, "a device command failed; its devices are unavailable"),
         }
     }
     devices.extend(detect_gpus(nvidia).await);
@@ -146,9 +146,9 @@ async fn detect_gpus(nvidia: Nvidia) -> Vec<DeviceGroup> {
     match tokio::time::timeout(TIMEOUT, tokio::task::spawn_blocking(move || nvml::devices(&library))).await {
         Ok(Ok(Ok(groups))) => return groups,
         Ok(Ok(Err(NvmlError::NotThere { .. }))) if !explicit => {}
-        Ok(Ok(Err(error))) => tracing::warn!(%error, "NVIDIA's devices are not offered"),
-        Ok(Err(error)) => tracing::warn!(%error, "NVIDIA's devices are not offered"),
-        Err(_) => tracing::warn!("NVIDIA's driver does not answer; its devices are not offered"),
+        Ok(Ok(Err(error))) => tracing::warn!(%error, "failed to detect NVIDIA devices; they are unavailable"),
+        Ok(Err(error)) => tracing::warn!(%error, "failed to detect NVIDIA devices; they are unavailable"),
+        Err(_) => tracing::warn!("the NVIDIA driver is not responding; its devices are unavailable"),
     }
     vec![]
 }
@@ -169,14 +169,14 @@ async fn run_device_command(command: &[String]) -> io::Result<Vec<DeviceGroup>> 
         stdout.take(OUTPUT_MAX + 1).read_to_end(&mut bytes).await?;
         let status = child.wait().await?;
         match (bytes.len() as u64 > OUTPUT_MAX, status.success()) {
-            (true, _) => Err(io::Error::new(io::ErrorKind::InvalidData, format!("it prints more than {OUTPUT_MAX} bytes"))),
-            (_, false) => Err(io::Error::other(format!("it ended with {status}"))),
+            (true, _) => Err(io::Error::new(io::ErrorKind::InvalidData, format!("the output exceeds {OUTPUT_MAX} bytes"))),
+            (_, false) => Err(io::Error::other(format!("the command failed ({status})"))),
             _ => serde_json::from_slice(&bytes).map_err(io::Error::from),
         }
     };
     match tokio::time::timeout(TIMEOUT, answer).await {
         Ok(groups) => groups,
-        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("no answer in {} s", TIMEOUT.as_secs()))),
+        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("timed out after {}s", TIMEOUT.as_secs()))),
     }
 }
 

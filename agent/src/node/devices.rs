@@ -40,7 +40,7 @@ impl Devices {
         for device in given {
             let AssignedDevice { kind, id } = device;
             let group = self.0.iter().find(|group| kind_of(group) == *kind && group.ids.contains(id));
-            let group = group.ok_or_else(|| format!("this node has no device {kind} {id} any more"))?;
+            let group = group.ok_or_else(|| format!("device {kind} {id} no longer exists on this node"))?;
             let named = by_kind.entry(group.kind.clone()).or_default();
             for path in group.paths.get(id).into_iter().flatten() {
                 if !named.contains(path) {

@@ -113,7 +113,7 @@ fn disk_space(dir: &Path) -> (Bytes, Bytes) {
             (Bytes(fs.f_blocks.saturating_mul(fs.f_frsize)), Bytes(free >> 30 << 30))
         }
         Err(error) => {
-            tracing::warn!(%error, dir = %dir.display(), "failed to ask for the size of the disk");
+            tracing::warn!(%error, dir = %dir.display(), "failed to read the disk size");
             (Bytes(0), Bytes(0))
         }
     }
@@ -143,7 +143,7 @@ fn cores() -> Millicores {
         Ok(cores) => Millicores(u32::try_from(cores.get()).unwrap_or(u32::MAX / 1000).saturating_mul(1000)),
         Err(error) => {
             let cpus = procfs::CpuInfo::current().map(|c| c.num_cores()).unwrap_or(1);
-            tracing::warn!(%error, cpus, "failed to ask how many cores may be used");
+            tracing::warn!(%error, cpus, "failed to determine the number of usable cores");
             Millicores(u32::try_from(cpus).unwrap_or(1).saturating_mul(1000))
         }
     }
@@ -153,7 +153,7 @@ pub fn memory() -> Bytes {
     match procfs::Meminfo::current() {
         Ok(info) => Bytes(info.mem_total),
         Err(error) => {
-            tracing::warn!(%error, "failed to read the size of memory");
+            tracing::warn!(%error, "failed to read the memory size");
             Bytes(0)
         }
     }

@@ -24,7 +24,7 @@ pub enum NvmlError {
     NotThere { library: String, why: String },
     #[error("the library has no function {0}")]
     NoFunction(&'static str),
-    #[error("{function} answers {code}")]
+    #[error("{function} returned error {code}")]
     Refused { function: &'static str, code: i32 },
 }
 
@@ -44,7 +44,7 @@ struct Library(Handle);
 impl Library {
     fn open(name: &str) -> Result<Library, NvmlError> {
         let failed = |why: String| NvmlError::NotThere { library: name.to_owned(), why };
-        let path = CString::new(name).map_err(|_| failed("the name holds a NUL".into()))?;
+        let path = CString::new(name).map_err(|_| failed("the name contains a NUL byte".into()))?;
         // SAFETY: the path is NUL-terminated. The library's initializers run; it is the driver's own, or a test's.
         let handle = unsafe { libc::dlopen(path.as_ptr(), libc::RTLD_NOW | libc::RTLD_LOCAL) };
         if handle.is_null() {

@@ -130,7 +130,7 @@ async fn find_in(dirs: &[PathBuf], for_others: bool) -> Toolchains {
                     found.insert(name, Toolchain { version, dir });
                     break;
                 }
-                None => tracing::debug!(path = %path.display(), "does not say its version, so it is not counted"),
+                None => tracing::debug!(path = %path.display(), "ignoring a toolchain that does not report its version"),
             }
         }
     }

@@ -45,7 +45,7 @@ impl MetricsHandler for Unsupported {
 
 impl AttachHandler for Unsupported {
     fn attach(&self, _alloc: AllocId, _request: AttachRequest, _channels: AttachChannels) -> BoxFuture<'_, AttachExit> {
-        Box::pin(async { AttachExit::Error("there is nothing to go into".to_owned()) })
+        Box::pin(async { AttachExit::Error("this agent does not support attaching to replicas".to_owned()) })
     }
 }
 
@@ -57,14 +57,14 @@ impl PrefetchHandler for Unsupported {
 
 impl VolumeHandler for Unsupported {
     fn erase_volume(&self, _volume: VolumeDeleteRequest) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async { Err("this agent has no volumes".to_owned()) })
+        Box::pin(async { Err("this agent does not support volumes".to_owned()) })
     }
 }
 
 impl BackupHandler for Unsupported {
     fn backup(&self, _request: BackupRequest, out: mpsc::Sender<BackupEvent>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let failure = BackupFailure::new(FailureKind::Refused, "this agent makes no backups");
+            let failure = BackupFailure::new(FailureKind::Refused, "this agent does not support backups");
             let _ = out.send(BackupEvent::Failed(failure)).await; // the requester may be gone
         })
     }
@@ -76,7 +76,7 @@ impl BackupHandler for Unsupported {
 impl BuildHandler for Unsupported {
     fn build(&self, _request: BuildRequest, out: mpsc::Sender<BuildUpdate>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let _ = out.send(BuildUpdate::Broken("this agent builds nothing".to_owned())).await; // the requester may be gone
+            let _ = out.send(BuildUpdate::Broken("this agent does not support builds".to_owned())).await; // the requester may be gone
         })
     }
     fn build_log(&self, request: BuildLogRequest, _out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {

@@ -10,7 +10,7 @@ use super::tree::SourceTree;
 use super::{DetectError, Draft, Health, Port, Process, Start};
 
 fn pattern(text: &str) -> Regex {
-    Regex::new(text).expect("a pattern of ours, used by the corpus")
+    Regex::new(text).expect("the built-in regex is valid")
 }
 
 static EXPOSE: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?im)^\s*EXPOSE\s+(\d{1,5})(?:/tcp)?(?:\s|$)"));
@@ -46,26 +46,28 @@ fn health(text: &str) -> Option<Health> {
 
 pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let Some(file) = marker_file(tree) else {
-        return Err(DetectError::new("there is no Dockerfile", "add one, or leave `build.language` out"));
+        return Err(DetectError::new("no Dockerfile found", "add one, or remove `build.language`"));
     };
     let text = tree.text(&file).unwrap_or_default();
     if !STAGE.is_match(&text) {
         return Err(DetectError::new(
-            format!("{file} has no FROM line, so no image can be made of it"),
+            format!("{file} has no FROM instruction, so no image can be built from it"),
             "add one, such as `FROM debian:12`",
         ));
     }
-    draft.title = format!("an image built of its {file}");
+    draft.title = format!("an image built from {file}");
     draft.build.dockerfile = Some(file.clone());
     draft.tool("docker", None, &file, super::AtRun::No);
     // The last stage is the one that runs.
     let exposed = EXPOSE.captures_iter(&text).last().and_then(|found| found[1].parse::<u16>().ok()).filter(|port| *port > 0);
     let (port, because) = match exposed {
-        Some(port) => (Port::Given, format!("{file} exposes {port}; the host's port leads there")),
-        None => (Port::Given, format!("{file} exposes none, so the program is given $PORT")),
+        Some(port) => (Port::Given, format!("{file} exposes {port}; the node port is mapped to it")),
+        None => (Port::Given, format!("{file} exposes no port, so the port is passed in $PORT")),
     };
     if text.lines().any(|line| line.trim_start().to_ascii_uppercase().starts_with("VOLUME")) {
-        draft.notes.push(format!("{file} has a VOLUME: what is written there is lost with the copy; name `container.mounts` to keep it"));
+        draft
+            .notes
+            .push(format!("{file} declares a VOLUME: its data is lost when the replica is removed; set `container.mounts` to keep it"));
     }
     let process = Process { port, inner_port: exposed, health: health(&text), ..Process::default() };
     draft.start = Some(Start { process, because: file, port_because: because });

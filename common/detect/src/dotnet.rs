@@ -16,7 +16,7 @@ const SHARED: &str = "Directory.Build.props";
 
 /// Matches the SDK version in `global.json`. The file may have comments, so it is not parsed as JSON.
 static SDK: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new(r#""sdk"\s*:\s*\{[^}]*"version"\s*:\s*"([^"]+)""#).expect("a pattern of ours, used by the corpus"));
+    LazyLock::new(|| Regex::new(r#""sdk"\s*:\s*\{[^}]*"version"\s*:\s*"([^"]+)""#).expect("the built-in regex is valid"));
 
 struct Project {
     path: String,
@@ -91,8 +91,8 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     if paths.is_empty() {
         if let [one, other, ..] = solutions.as_slice() {
             return Err(DetectError::new(
-                format!("there are several solutions: {one}, {other}"),
-                "keep one at the root, or deploy the directory of the project",
+                format!("found multiple solution files: {one}, {other}"),
+                "keep only one at the root, or deploy the project's directory",
             ));
         }
         because = solutions.first().cloned().unwrap_or_default();
@@ -100,10 +100,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     }
     let projects: Vec<Project> = paths.into_iter().filter_map(|path| Some(Project { text: tree.text(&path)?, path })).collect();
     if let Some(broken) = projects.iter().find(|p| roxmltree::Document::parse(&p.text).is_err()) {
-        return Err(DetectError::new(
-            format!("{} cannot be read: it is no whole XML", broken.path),
-            "correct it; `dotnet build` tells more",
-        ));
+        return Err(DetectError::new(format!("cannot parse {}: invalid XML", broken.path), "fix the file; run `dotnet build` for details"));
     }
     let mut running: Vec<&Project> = projects.iter().filter(|p| p.is_web()).collect();
     if running.is_empty() {
@@ -113,15 +110,15 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         [one] => *one,
         [] => {
             return Err(DetectError::new(
-                format!("{because} has no project that runs: none uses Microsoft.NET.Sdk.Web or makes an Exe"),
-                "add `<OutputType>Exe</OutputType>` to the one that does",
+                format!("{because} has no runnable project: none uses Microsoft.NET.Sdk.Web or builds an Exe"),
+                "add `<OutputType>Exe</OutputType>` to the project that should run",
             ));
         }
         several => {
             let all: Vec<&str> = several.iter().map(|p| p.path.as_str()).collect();
             let name = several[0].name();
             return Err(DetectError::new(
-                format!("there are several projects that run: {}", all.join(", ")),
+                format!("found multiple runnable projects: {}", all.join(", ")),
                 format!(
                     "choose one in an optimus.toml: `build = \"dotnet publish {} -c Release -o out\"` \
                      and `run = \"cd out && exec dotnet {name}.dll\"`",
@@ -173,7 +170,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
             format!("{} is a web project", project.path),
         );
     } else {
-        draft.starts(format!("cd out && exec dotnet {program}"), project.path.clone(), super::Port::None, "it is no web project");
+        draft.starts(format!("cd out && exec dotnet {program}"), project.path.clone(), super::Port::None, "not a web project");
     }
     Ok(())
 }

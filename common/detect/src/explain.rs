@@ -71,9 +71,9 @@ pub(super) fn in_order(found: &Detected) -> Vec<Decision> {
         let value: Vec<String> = build.caches.iter().map(|cache| at(&cache.at)).collect();
         let keyed: Vec<&str> = build.caches.iter().flat_map(|cache| cache.key.iter().map(String::as_str)).collect();
         let because = if keyed.is_empty() {
-            "kept from build to build".to_owned()
+            "reused between builds".to_owned()
         } else {
-            format!("installed anew when one of these changes: {}", keyed.join(", "))
+            format!("reinstalled when one of these files changes: {}", keyed.join(", "))
         };
         let change = Some("build = { caches = false }".into());
         all.push(Decision { what: "caches".into(), value: value.join(", "), because, change });
@@ -85,7 +85,7 @@ pub(super) fn in_order(found: &Detected) -> Vec<Decision> {
 pub fn explain(found: &Detected) -> String {
     let all = &found.decisions;
     let wide = all.iter().map(|decision| decision.what.len()).max().unwrap_or(0);
-    let mut text = format!("This is {}.\n\n", found.title);
+    let mut text = format!("Detected {}.\n\n", found.title);
     for Decision { what, value, because, change } in all {
         let _ = writeln!(text, "{what:wide$}  {value}");
         let _ = writeln!(text, "{:wide$}    because: {because}", "");

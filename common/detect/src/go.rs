@@ -17,7 +17,7 @@ static USE: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?m)^\s*(?:use\s+)?(\./
 const DIRS_MAX: usize = 100;
 
 fn pattern(text: &str) -> Regex {
-    Regex::new(text).expect("a pattern of ours, used by the corpus")
+    Regex::new(text).expect("the built-in regex is valid")
 }
 
 pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
@@ -84,8 +84,8 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     let chosen = match found.as_slice() {
         [] => {
             return Err(DetectError::new(
-                format!("{manifest} is there, but no package named main: this is a library"),
-                "add a main.go with `package main`, or name what to build in an optimus.toml",
+                format!("found {manifest} but no main package: this is a library"),
+                "add a main.go with `package main`, or set `build` in an optimus.toml",
             ));
         }
         [one] => one,
@@ -98,7 +98,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
                     let all: Vec<&str> = several.iter().map(|(dir, _)| dir.as_str()).collect();
                     let first = all[0];
                     return Err(DetectError::new(
-                        format!("there are several programs, and none is called web or {own}: {}", all.join(", ")),
+                        format!("found multiple main packages, and none is named web or {own}: {}", all.join(", ")),
                         format!("choose one in an optimus.toml: `build = \"go build -o out/app ./{first}\"` and `run = \"out/app\"`"),
                     ));
                 }
@@ -121,10 +121,10 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         .find(|c| tree.text("go.mod").is_some_and(|t| t.contains(**c)));
     draft.build_env(&[("CGO_ENABLED", if c.is_some() { "1" } else { "0" })]);
     if let Some(c) = c {
-        draft.notes.push(format!("{c} needs a C compiler where it is built, and the same C library where it runs"));
+        draft.notes.push(format!("{c} needs a C compiler at build time and the same C library at runtime"));
     }
     let out = format!("out/{name}");
-    draft.step("build", &format!("{file} holds package main"), &["go", "build", "-trimpath", "-ldflags=-s -w", "-o", &out, &package]);
+    draft.step("build", &format!("{file} contains package main"), &["go", "build", "-trimpath", "-ldflags=-s -w", "-o", &out, &package]);
     draft.cache("compiled packages", ".cache/go-build");
     draft.cache("modules", "go/pkg/mod");
     let main = if dir.is_empty() { "main.go".to_owned() } else { format!("{dir}/main.go") };
@@ -133,8 +133,8 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     if port == Port::None
         && let Some(framework) = frameworks.iter().find(|f| source.contains(**f) || tree.text("go.mod").is_some_and(|t| t.contains(**f)))
     {
-        (port, because) = (Port::Given, format!("go.mod has {framework}"));
+        (port, because) = (Port::Given, format!("go.mod requires {framework}"));
     }
-    draft.starts(out, "what the build makes", port, because);
+    draft.starts(out, "the build output", port, because);
     Ok(())
 }

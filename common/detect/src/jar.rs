@@ -14,7 +14,7 @@ const MANIFEST_MAX: u64 = 64 << 10;
 pub enum JarError {
     #[error("failed to read {}", path.display())]
     Read { path: PathBuf, source: io::Error },
-    #[error("no jar in {} has a main class, so none of them runs", .0.display())]
+    #[error("no runnable jar in {}: none has a main class", .0.display())]
     None(PathBuf),
     #[error("several jars have a main class: {0}")]
     Several(String),

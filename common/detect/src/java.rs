@@ -19,7 +19,7 @@ const HEAP: &str = "-XX:MaxRAMPercentage=75";
 const SOURCE_DIRS_MAX: usize = 200;
 
 fn pattern(text: &str) -> Regex {
-    Regex::new(text).expect("a pattern of ours, used by the corpus")
+    Regex::new(text).expect("the built-in regex is valid")
 }
 
 /// `JavaLanguageVersion.of(21)`, `sourceCompatibility = '17'`, `JavaVersion.VERSION_17`, `jvmToolchain(21)`
@@ -71,7 +71,7 @@ fn port_in_sources(tree: &SourceTree<'_>, manifest: &str) -> (Port, String) {
         }
         dirs.extend(tree.dirs(&dir).into_iter().map(|name| format!("{dir}/{name}")));
     }
-    fixed.unwrap_or_else(|| (Port::None, format!("{manifest} has no web framework we know, and its sources name no port")))
+    fixed.unwrap_or_else(|| (Port::None, format!("{manifest} uses no known web framework, and no port was found in the sources")))
 }
 
 /// Sets the start command for the built jar.
@@ -83,12 +83,12 @@ fn start(tree: &SourceTree<'_>, draft: &mut Draft, manifest: &str, text: &str, j
     let java = format!("java {HEAP} -jar {jar}");
     match framework {
         Some(framework) if framework.port != "PORT" => {
-            draft.serves(format!("{}=$PORT exec {java}", framework.port), format!("{manifest} has {}", framework.name));
+            draft.serves(format!("{}=$PORT exec {java}", framework.port), format!("{manifest} uses {}", framework.name));
         }
-        Some(framework) => draft.serves(java, format!("{manifest} has {}", framework.name)),
+        Some(framework) => draft.serves(java, format!("{manifest} uses {}", framework.name)),
         None => {
             let (port, because) = port_in_sources(tree, manifest);
-            draft.starts(java, "what the build makes", port, because);
+            draft.starts(java, "the build output", port, because);
         }
     }
     if text.contains("spring-boot-starter-actuator")
@@ -122,7 +122,7 @@ fn at_least(text: &str) -> Option<String> {
 fn maven(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let text = tree.text("pom.xml").unwrap_or_default();
     let document = Document::parse(&text)
-        .map_err(|error| DetectError::new(format!("pom.xml cannot be read: {error}"), "correct it; `mvn validate` tells more"))?;
+        .map_err(|error| DetectError::new(format!("cannot parse pom.xml: {error}"), "fix the file; run `mvn validate` for details"))?;
     let project = document.root_element();
     let below = |node: Node<'_, '_>, name: &str| {
         node.children().find(|n| n.tag_name().name() == name).and_then(|n| n.text()).map(|t| t.trim().to_owned())
@@ -131,7 +131,7 @@ fn maven(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
         project.descendants().filter(|n| n.tag_name().name() == "module").filter_map(|n| n.text()).map(|t| t.trim().to_owned()).collect();
     if below(project, "packaging").as_deref() == Some("pom") || !modules.is_empty() {
         return Err(DetectError::new(
-            format!("pom.xml only gathers modules: {}", modules.join(", ")),
+            format!("pom.xml only aggregates modules: {}", modules.join(", ")),
             format!(
                 "choose one in an optimus.toml: `build = [\"mvn -B -DskipTests package -pl {0} -am\", \"optimus pick-jar {0}/target app.jar\"]` and `run = \"java -jar app.jar\"`",
                 modules.first().map_or("MODULE", String::as_str)
@@ -158,7 +158,7 @@ fn maven(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
         start(tree, draft, "pom.xml", &text, "target/quarkus-app/quarkus-run.jar");
         return Ok(());
     }
-    draft.step("choose", "the one jar with a main class", &["optimus", "pick-jar", "target", "app.jar"]);
+    draft.step("choose", "the only jar with a main class", &["optimus", "pick-jar", "target", "app.jar"]);
     draft.build.leave_out.push("target".into());
     start(tree, draft, "pom.xml", &text, "app.jar");
     Ok(())
@@ -168,14 +168,14 @@ fn gradle(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let manifest = tree.first(&GRADLE).unwrap_or("build.gradle");
     if !tree.has("gradlew") {
         return Err(DetectError::new(
-            format!("{manifest} is there, but gradlew is not, so nobody knows which Gradle builds this"),
+            format!("found {manifest} but no gradlew, so the Gradle version is unknown"),
             "run `gradle wrapper` and add gradlew and gradle/wrapper/ to the source",
         ));
     }
     if !tree.has("gradle/wrapper/gradle-wrapper.jar") {
         return Err(DetectError::new(
-            "gradlew is there, but gradle/wrapper/gradle-wrapper.jar is not",
-            "add it to the source; a `*.jar` in .gitignore often keeps it out: `git add -f gradle/wrapper/gradle-wrapper.jar`",
+            "found gradlew, but gradle/wrapper/gradle-wrapper.jar is missing",
+            "add it to the source (`*.jar` in .gitignore often excludes it): `git add -f gradle/wrapper/gradle-wrapper.jar`",
         ));
     }
     let text: String =
@@ -203,21 +203,21 @@ fn gradle(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
         let settings: String = ["settings.gradle", "settings.gradle.kts"].iter().filter_map(|file| tree.text(file)).collect();
         let Some(name) = ROOT_PROJECT.captures(&settings).map(|found| found[1].to_owned()) else {
             return Err(DetectError::new(
-                "the project has no name, so nobody knows what its start script is called",
+                "the project has no name, so the name of its start script is unknown",
                 "add `rootProject.name = \"NAME\"` to settings.gradle",
             ));
         };
         gradle("installDist", &[]);
         let run = format!("build/install/{name}/bin/{name}");
         let (port, port_because) = match ["ktor", "ratpack"].into_iter().find(|name| text.contains(name)) {
-            Some(framework) => (Port::Given, format!("{manifest} has {framework}")),
+            Some(framework) => (Port::Given, format!("{manifest} uses {framework}")),
             None => port_in_sources(tree, manifest),
         };
         draft.starts(run, format!("{manifest} uses the application plugin"), port, port_because);
         return Ok(());
     }
     gradle("build", &["-x", "check"]);
-    draft.step("choose", "the one jar with a main class", &["optimus", "pick-jar", "build/libs", "app.jar"]);
+    draft.step("choose", "the only jar with a main class", &["optimus", "pick-jar", "build/libs", "app.jar"]);
     draft.build.leave_out.push("build".into());
     start(tree, draft, manifest, &text, "app.jar");
     Ok(())

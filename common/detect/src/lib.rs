@@ -226,7 +226,7 @@ impl Draft {
 
     /// Sets a start command that serves requests on `$PORT`.
     fn serves(&mut self, run: impl Into<String>, because: impl Into<String>) {
-        self.starts(run, because, Port::Given, "it is told $PORT");
+        self.starts(run, because, Port::Given, "the port is passed in $PORT");
     }
 
     fn starts(&mut self, run: impl Into<String>, because: impl Into<String>, port: Port, port_because: impl Into<String>) {
@@ -238,9 +238,9 @@ impl Draft {
 /// Infers a program's port from `source`, with an explanation that names `file`.
 fn port_of(file: &str, source: &str) -> (Port, String) {
     match ports::infer(source) {
-        Port::Given => (Port::Given, format!("{file} looks at $PORT")),
-        Port::Fixed(port) => (Port::Fixed(port), format!("{file} listens on {port}, whatever $PORT says: one copy fits on a node")),
-        Port::None => (Port::None, format!("{file} says nothing of one")),
+        Port::Given => (Port::Given, format!("{file} reads $PORT")),
+        Port::Fixed(port) => (Port::Fixed(port), format!("{file} listens on {port} and ignores $PORT, so only one replica fits on a node")),
+        Port::None => (Port::None, format!("no port found in {file}")),
     }
 }
 
@@ -262,7 +262,7 @@ fn detect_in(tree: &SourceTree<'_>, options: &Options) -> Result<Detected, Detec
     let asked = match &options.language {
         None => None,
         Some(word) => Some(DETECTORS.iter().find(|kind| kind.id == word).ok_or_else(|| {
-            DetectError::new(format!("there is no language `{}`", word.escape_debug()), format!("known are {}", LANGUAGES.join(", ")))
+            DetectError::new(format!("unknown language `{}`", word.escape_debug()), format!("valid values: {}", LANGUAGES.join(", ")))
         })?),
     };
     let candidates: Vec<(&Language, String)> = DETECTORS.iter().filter_map(|kind| Some((kind, (kind.marker_file)(tree)?))).collect();
@@ -275,8 +275,8 @@ fn detect_in(tree: &SourceTree<'_>, options: &Options) -> Result<Detected, Detec
     };
     // Python may be just a few scripts. Every other language needs its marker file.
     if let Some(kind) = asked.filter(|kind| kind.id != "python" && !candidates.iter().any(|(known, _)| known.id == kind.id)) {
-        let found = candidates.first().map_or("nothing that is known".to_owned(), |(known, file)| format!("{} ({file})", known.name));
-        return Err(DetectError::new(format!("nothing at the root says that this is {}", kind.name), format!("there is {found}")));
+        let found = candidates.first().map_or("no known project type".to_owned(), |(known, file)| format!("{} ({file})", known.name));
+        return Err(DetectError::new(format!("the root directory has no files that indicate {}", kind.name), format!("found {found}")));
     }
     let mut draft = Draft::default();
     match &chosen {
@@ -291,7 +291,7 @@ fn detect_in(tree: &SourceTree<'_>, options: &Options) -> Result<Detected, Detec
                 change: others.first().map(|other| format!("build = {{ language = \"{other}\" }}")),
             });
             if let Some((_, file)) = candidates.iter().find(|(k, _)| k.id == "docker" && kind.id != "docker") {
-                let why = if options.containers { "the Procfile says what is started" } else { "no node runs containers" };
+                let why = if options.containers { "the Procfile defines the start commands" } else { "no node can run containers" };
                 draft.notes.push(format!("{file} is not used: {why}"));
             }
             if !matches!(kind.id, "docker" | "node" | "static" | "shell") {
@@ -299,7 +299,7 @@ fn detect_in(tree: &SourceTree<'_>, options: &Options) -> Result<Detected, Detec
             }
             (kind.plan)(tree, &mut draft)?;
         }
-        None if procfile.is_some() => draft.title = "what its Procfile starts".into(),
+        None if procfile.is_some() => draft.title = "a Procfile application".into(),
         None => return Err(no_project_error(tree)),
     }
     let found = finish(draft, procfile)?;
@@ -322,7 +322,7 @@ fn finish(mut draft: Draft, procfile: Option<procfile::Procfile>) -> Result<Dete
             // The `web` process is the one that serves requests.
             let port = if name == "web" { Port::Given } else { ports::infer(&run) };
             let port = if matches!(port, Port::Fixed(_)) { Port::None } else { port };
-            let because = if name == "web" { "it is the web process" } else { "only the web process has one" };
+            let because = if name == "web" { "it is the web process" } else { "only the web process gets a port" };
             let change = Some(format!("run = {}", project_toml::quoted(&run)));
             draft.decisions.push(Decision { what: name.clone(), value: run.clone(), because: "Procfile".into(), change });
             if name == "web" {
@@ -340,19 +340,19 @@ fn finish(mut draft: Draft, procfile: Option<procfile::Procfile>) -> Result<Dete
         let Start { process, because, port_because } = start;
         let (value, change) = match &process.run {
             Some(run) => (run.clone(), format!("run = {}", project_toml::quoted(run))),
-            None => ("as the image says".into(), "run = \"COMMAND\"".into()),
+            None => ("the image's default command".into(), "run = \"COMMAND\"".into()),
         };
         draft.decisions.push(Decision { what: "start".into(), value, because, change: Some(change) });
         draft.decisions.push(explain::port(process.port, &port_because));
         processes.push(process);
     } else {
-        let missing = || DetectError::new(format!("this is {}, but nothing says what to start", draft.title), START_HINT);
+        let missing = || DetectError::new(format!("detected {}, but found no start command", draft.title), START_HINT);
         return Err(draft.no_start.unwrap_or_else(missing));
     }
     if let Some(health) = &processes[0].health {
         let (value, because) = match health {
-            Health::Path(path) => ((*path).to_owned(), "the framework answers there"),
-            Health::Command { command, .. } => (explain::command_line(command), "the HEALTHCHECK of the image"),
+            Health::Path(path) => ((*path).to_owned(), "the framework's health endpoint"),
+            Health::Command { command, .. } => (explain::command_line(command), "the image's HEALTHCHECK"),
         };
         draft.decisions.push(Decision { what: "health".into(), value, because: because.into(), change: Some("health = \"tcp\"".into()) });
     }
@@ -366,7 +366,7 @@ fn finish(mut draft: Draft, procfile: Option<procfile::Procfile>) -> Result<Dete
         decisions.push(Decision {
             what: "memory".into(),
             value: memory.into(),
-            because: "less is too little for its runtime".into(),
+            because: "the runtime needs more than the default".into(),
             change,
         });
     }
@@ -383,7 +383,7 @@ fn no_project_error(tree: &SourceTree<'_>) -> DetectError {
     let names = tree.list("");
     if names.iter().all(|entry| entry.name.starts_with('.')) {
         let mut error =
-            DetectError::new("the directory is empty", "put a project into it, or write an optimus.toml with `run = \"COMMAND\"`");
+            DetectError::new("the directory is empty", "add a project to it, or write an optimus.toml with `run = \"COMMAND\"`");
         error.nothing = true;
         return error;
     }
@@ -410,22 +410,23 @@ fn no_project_error(tree: &SourceTree<'_>) -> DetectError {
     match below.as_slice() {
         [] => {
             let mut error = DetectError::new(
-                "nothing here says what this is",
+                "cannot detect the project type",
                 "add a manifest (package.json, requirements.txt, go.mod, ...), a Procfile, or an optimus.toml with `run = \"COMMAND\"`",
             );
             error.nothing = true;
             error
         }
         [(dir, what)] => DetectError::new(
-            format!("there is no project at the root, but {dir}/ holds {what}"),
+            format!("no project found at the root, but {dir}/ contains {what}"),
             format!("deploy that directory: `optimus deploy {dir}`"),
         ),
         [(dir, _), ..] => {
             let all: Vec<String> = below.iter().map(|(dir, what)| format!("{dir}/ ({what})")).collect();
             DetectError::new(
-                format!("there are several projects and none at the root: {}", all.join(", ")),
+                format!("found multiple projects and none at the root: {}", all.join(", ")),
                 format!(
-                    "deploy one of them: `optimus deploy {dir}`, or write an optimus.toml with a [service.NAME] and its `dir` for each"
+                    "deploy one of them: `optimus deploy {dir}`, or write an optimus.toml with a [service.NAME] section and a `dir` \
+                     for each"
                 ),
             )
         }

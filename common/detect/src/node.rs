@@ -81,8 +81,8 @@ impl Package {
             let why = error.to_string();
             let why = why.split(" at line").next().unwrap_or("").to_owned();
             DetectError::new(
-                format!("package.json is no JSON, line {}: {why}", error.line()),
-                "correct it; often a comma is missing, or one too many",
+                format!("package.json is not valid JSON, line {}: {why}", error.line()),
+                "fix the file; a missing or trailing comma is a common cause",
             )
         })?;
         Ok(Some(Package { json }))
@@ -129,11 +129,11 @@ pub(super) fn misspelt(tree: &SourceTree<'_>) -> Option<DetectError> {
         .find(|name| matches!(name.to_lowercase().as_str(), "package.json" | "packages.json" | "package.jsn" | "pacakge.json"));
     match (near, lock) {
         (Some(near), _) => Some(DetectError::new(
-            format!("`{near}` is not read; the manifest is called package.json"),
+            format!("`{near}` is ignored; the manifest must be named package.json"),
             format!("rename it: mv {near} package.json"),
         )),
         (None, Some(lock)) => {
-            Some(DetectError::new(format!("{lock} is there, but its package.json is not"), "add package.json to the source"))
+            Some(DetectError::new(format!("found {lock}, but package.json is missing"), "add package.json to the source"))
         }
         (None, None) => None,
     }
@@ -146,8 +146,8 @@ fn manager(tree: &SourceTree<'_>, package: &Package) -> Result<(&'static Manager
         let name = named.split('@').next().unwrap_or("");
         let Some(manager) = MANAGERS.iter().find(|m| m.name == name) else {
             return Err(DetectError::new(
-                format!("package.json names the package manager `{}`, which is not known", named.escape_debug()),
-                "known are npm, pnpm, yarn and bun",
+                format!("package.json specifies an unsupported package manager `{}`", named.escape_debug()),
+                "supported package managers: npm, pnpm, yarn, bun",
             ));
         };
         return Ok((manager, locked(manager).is_some(), format!("packageManager in package.json: {named}")));
@@ -163,8 +163,8 @@ fn manager(tree: &SourceTree<'_>, package: &Package) -> Result<(&'static Manager
         [(first, _), ..] => {
             let all: Vec<&str> = found.iter().map(|(_, lock)| *lock).collect();
             Err(DetectError::new(
-                format!("there are lock files of several package managers: {}", all.join(", ")),
-                format!("delete those you do not use, or say which in package.json: \"packageManager\": \"{}@VERSION\"", first.name),
+                format!("found lock files of multiple package managers: {}", all.join(", ")),
+                format!("delete the unused ones, or choose one in package.json: \"packageManager\": \"{}@VERSION\"", first.name),
             ))
         }
     }
@@ -224,13 +224,13 @@ fn install_and_build(tree: &SourceTree<'_>, package: &Package, draft: &mut Draft
         draft.cache(&format!("packages of {}", manager.name), if berry { ".yarn/berry/cache" } else { manager.cache });
         if !is_locked {
             let name = manager.name;
-            draft
-                .notes
-                .push(format!("there is no lock file, so each build may take other versions: commit the one `{name} install` writes"));
+            draft.notes.push(format!(
+                "no lock file found, so dependency versions may change between builds: run `{name} install` and commit the lock file"
+            ));
         }
     }
     if let Some(script) = package.script("build") {
-        draft.step("build", &format!("the script `build` in package.json: {script}"), &[manager.name, "run", "build"]);
+        draft.step("build", &format!("the `build` script in package.json: {script}"), &[manager.name, "run", "build"]);
     }
     draft.build.path.push("node_modules/.bin".into());
     Ok(manager)
@@ -253,19 +253,19 @@ fn version_from_lockfile(tree: &SourceTree<'_>, manager: &Manager) -> Option<Str
 pub(super) fn plan_asset_build(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let Some(package) = Package::read(tree)? else { return Ok(()) };
     if package.script("build").is_none() {
-        draft.notes.push("package.json has no script `build`, so it is left alone".into());
+        draft.notes.push("package.json has no `build` script, so it is ignored".into());
         return Ok(());
     }
     install_and_build(tree, &package, draft, AtRun::No)?;
     draft.build.leave_out.push("node_modules".into());
-    draft.notes.push("package.json only helps to build; to start it instead: build = { language = \"node\" }".into());
+    draft.notes.push("package.json is only used for the build; to run it as the application, set build = { language = \"node\" }".into());
     Ok(())
 }
 
 pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let Some(package) = Package::read(tree)? else {
         let Some(file) = tree.first(&MAINS) else {
-            return Err(DetectError::new("there is no package.json", "add one: `npm init`"));
+            return Err(DetectError::new("no package.json found", "add one: `npm init`"));
         };
         let (node, because) = version(tree, None);
         draft.tool("node", node, if because == "package.json" { file } else { &because }, AtRun::SameMajor);
@@ -276,14 +276,14 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         if package.script("build").is_none() {
             let command = if name == "Expo" { "expo export --platform web" } else { "vite build" };
             return Err(DetectError::new(
-                format!("package.json has {name}, but no script `build` that makes the pages"),
+                format!("package.json depends on {name}, but has no `build` script to generate the site"),
                 format!("add one to \"scripts\", such as \"build\": \"{command}\""),
             ));
         }
         install_and_build(tree, &package, draft, AtRun::No)?;
         draft.title = format!("a site built with {name}");
         draft.build.leave_out.push("node_modules".into());
-        site::serve_app(draft, &dir, &format!("{name} builds pages into {dir}/, and nothing else is started"));
+        site::serve_app(draft, &dir, &format!("{name} builds a static site into {dir}/, and there is no server to start"));
         return Ok(());
     }
     let manager = install_and_build(tree, &package, draft, AtRun::SameMajor)?;
@@ -385,12 +385,12 @@ fn start(tree: &SourceTree<'_>, package: &Package, manager: &Manager, draft: &mu
     // Nest's `start` compiles first, and `start:prod` is meant for production.
     let script = ["start:prod", "start"].into_iter().find_map(|name| Some((name, package.script(name)?)));
     if let Some((name, script)) = script.filter(|(_, script)| !is_dev_server(script)) {
-        let because = format!("the script `{name}` in package.json");
+        let because = format!("the `{name}` script in package.json");
         let around = package.script(&format!("pre{name}")).or_else(|| package.script(&format!("post{name}"))).is_some();
         // Run the command directly if possible, because a package manager may not forward signals.
         let run = if around { format!("{} run {name}", manager.name) } else { script.to_owned() };
         let (port, port_because) = match (framework, ports_of_script(tree, script)) {
-            (Some((_, name, _)), _) => (Port::Given, format!("{name} looks at $PORT")),
+            (Some((_, name, _)), _) => (Port::Given, format!("{name} reads $PORT")),
             (None, Some(found)) => found,
             (None, None) => port_from_dependencies(package),
         };
@@ -405,7 +405,7 @@ fn start(tree: &SourceTree<'_>, package: &Package, manager: &Manager, draft: &mu
         return Ok(());
     }
     if let Some((_, name, run)) = framework {
-        draft.serves(*run, format!("{name} builds it"));
+        draft.serves(*run, format!("the {name} build output"));
         return Ok(());
     }
     let main = package.text("/main").map(|main| main.trim_start_matches("./").to_owned());
@@ -427,11 +427,11 @@ fn start(tree: &SourceTree<'_>, package: &Package, manager: &Manager, draft: &mu
         .filter_map(Value::as_str)
         .collect();
     draft.no_start = Some(if workspaces.is_empty() && !tree.has("pnpm-workspace.yaml") {
-        DetectError::new("package.json does not say what to start", "add \"start\": \"node FILE\" to its \"scripts\"")
+        DetectError::new("package.json defines no start command", "add \"start\": \"node FILE\" to its \"scripts\"")
     } else {
         let of = if workspaces.is_empty() { "pnpm-workspace.yaml".to_owned() } else { workspaces.join(", ") };
         DetectError::new(
-            format!("this is a workspace ({of}), and its package.json does not say which package to start"),
+            format!("this is a workspace ({of}), and its package.json does not specify which package to start"),
             format!(
                 "add \"start\" to the \"scripts\" at the root, such as \"{} --workspace=NAME start\"",
                 if manager.name == "npm" { "npm run" } else { manager.name }
@@ -464,7 +464,7 @@ fn fall_back_to_dependency_port(package: &Package, draft: &mut Draft) {
 /// Infers the port from a script's command line or the file that it runs.
 fn ports_of_script(tree: &SourceTree<'_>, script: &str) -> Option<(Port, String)> {
     if script.contains("$PORT") {
-        return Some((Port::Given, "its command line names $PORT".into()));
+        return Some((Port::Given, "the command line uses $PORT".into()));
     }
     let file = script.split_whitespace().map(|word| word.trim_start_matches("./")).find(|word| tree.has(word))?;
     Some(port_of(file, &tree.peek(file)?))
@@ -474,7 +474,7 @@ fn port_from_dependencies(package: &Package) -> (Port, String) {
     let known =
         ["express", "fastify", "koa", "@nestjs/core", "hono", "@hapi/hapi", "restify", "socket.io", "ws", "polka", "serve", "http-server"];
     match known.into_iter().find(|name| package.depends(name)) {
-        Some(name) => (Port::Given, format!("package.json has {name}")),
-        None => (Port::None, "nothing says that it listens".into()),
+        Some(name) => (Port::Given, format!("package.json depends on {name}")),
+        None => (Port::None, "no listening port detected".into()),
     }
 }

@@ -18,7 +18,7 @@ pub enum Port {
 }
 
 fn pattern(text: &str) -> Regex {
-    Regex::new(text).expect("a pattern of ours, used by the tests below")
+    Regex::new(text).expect("the built-in regex is valid")
 }
 
 /// Matches uses of the `PORT` environment variable, but not a constant with that name.

@@ -8,7 +8,7 @@ use super::DetectError;
 use super::tree::SourceTree;
 
 const FILE: &str = "Procfile";
-const DUPLICATE_NOTE: &str = "Procfile: `NAME` is there twice; the last line counts";
+const DUPLICATE_NOTE: &str = "Procfile: `NAME` is defined more than once; the last definition is used";
 
 pub(super) struct Procfile {
     /// Names and command lines, with `web` first and the rest in file order.
@@ -25,18 +25,18 @@ pub(super) fn read(tree: &SourceTree<'_>) -> Result<Option<Procfile>, DetectErro
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let wrong = |why: String| DetectError::new(format!("line {n} of the Procfile {why}"), "a line is written `web: COMMAND`");
+        let wrong = |why: String| DetectError::new(format!("line {n} of the Procfile {why}"), "each line has the form `web: COMMAND`");
         let (written, command) = line.split_once(':').ok_or_else(|| wrong(format!("has no colon: `{}`", line.escape_debug())))?;
         let name = written.trim().to_lowercase().replace('_', "-");
         let command = command.trim();
         if let Err(error) = Name::from_str(&name) {
-            return Err(wrong(format!("does not begin with the name of a process: {error}")));
+            return Err(wrong(format!("does not start with a valid process name: {error}")));
         }
         if command.is_empty() {
-            return Err(wrong(format!("gives `{name}` no command")));
+            return Err(wrong(format!("has no command for `{name}`")));
         }
         if name != written.trim() {
-            found.notes.push(format!("Procfile: the process `{}` is called `{name}` here", written.trim()));
+            found.notes.push(format!("Procfile: process `{}` is renamed to `{name}`", written.trim()));
         }
         if name == "release" {
             if found.release.replace(command.to_owned()).is_some() {
@@ -52,7 +52,7 @@ pub(super) fn read(tree: &SourceTree<'_>) -> Result<Option<Procfile>, DetectErro
         found.processes.push((name, command.to_owned()));
     }
     if found.processes.is_empty() {
-        return Err(DetectError::new("the Procfile starts nothing", "add a line `web: COMMAND`"));
+        return Err(DetectError::new("the Procfile defines no process to run", "add a line `web: COMMAND`"));
     }
     found.processes.sort_by_key(|(name, _)| name != "web");
     Ok(Some(found))
@@ -61,5 +61,5 @@ pub(super) fn read(tree: &SourceTree<'_>) -> Result<Option<Procfile>, DetectErro
 pub(super) fn misspelt(tree: &SourceTree<'_>) -> Option<DetectError> {
     let is_meant = |name: &String| matches!(name.to_lowercase().as_str(), "procfile" | "procfile.txt" | "profile" | "procfil");
     let name = tree.files("").into_iter().find(is_meant)?;
-    Some(DetectError::new(format!("`{name}` is not read; a Procfile is called `{FILE}`"), format!("rename it: mv {name} {FILE}")))
+    Some(DetectError::new(format!("`{name}` is ignored; the file must be named `{FILE}`"), format!("rename it: mv {name} {FILE}")))
 }

@@ -17,7 +17,7 @@ pub(super) fn quoted(text: &str) -> String {
 /// Renders a complete project file.
 pub fn project_file(name: &Name, found: &Detected) -> String {
     let title = format!("{}{}", found.title[..1].to_uppercase(), &found.title[1..]);
-    let mut text = format!("# {title}. `optimus init --explain` says why, and how to change each choice.\n");
+    let mut text = format!("# {title}. Run `optimus init --explain` to see the reason for each setting and how to change it.\n");
     for note in &found.notes {
         let _ = writeln!(text, "# Note: {note}");
     }
@@ -69,28 +69,28 @@ fn workload(text: &mut String, found: &Detected, process: &Process, is_first: bo
         add(&format!("run = {}", quoted(run)), "");
     }
     match process.port {
-        Port::Given => add("port = \"auto\"", "a free port of the node; the process finds it in $PORT"),
-        Port::Fixed(port) => add(&format!("port = {port}"), "it listens there whatever $PORT says, so one copy fits on a node"),
+        Port::Given => add("port = \"auto\"", "a free port on the node, passed in $PORT"),
+        Port::Fixed(port) => add(&format!("port = {port}"), "the process ignores $PORT, so only one replica fits on a node"),
         Port::None => {}
     }
     if let Some(port) = process.inner_port {
-        add(&format!("container.ports.http = {port}"), "where it listens inside");
+        add(&format!("container.ports.http = {port}"), "the port inside the container");
     }
     if let Some(health) = &process.health {
         add(&format!("health = {}", self::health(health)), "");
     }
     if let Some(memory) = found.memory {
-        add(&format!("memory = \"{memory}\""), "reserved .. killed above");
+        add(&format!("memory = \"{memory}\""), "request..limit");
     }
     if let Some(line) = found.release_command.as_ref().filter(|_| is_first) {
-        add(&format!("release_command = {}", quoted(line)), "once per deployment, before the first new copy");
+        add(&format!("release_command = {}", quoted(line)), "runs once per deployment, before the first new replica");
     }
     for (key, value) in &found.env {
         add(&format!("env.{key} = {}", quoted(value)), "");
     }
     // A static site needs no secrets.
     if process.run.as_ref().is_none_or(|run| !run.starts_with("optimus serve ")) {
-        add("secrets = \"all\"", "those of the environment; or a list of names");
+        add("secrets = \"all\"", "all secrets of the environment, or a list of names");
     }
 }
 
@@ -111,5 +111,5 @@ fn health(health: &Health) -> String {
 fn build_summary(build: &BuildPlan) -> String {
     let mut names: Vec<&str> = build.steps.iter().map(|step| step.name.as_str()).collect();
     names.dedup();
-    if names.is_empty() { "an image, made on a node".into() } else { format!("on a node: {}", names.join(", ")) }
+    if names.is_empty() { "an image, built on a node".into() } else { format!("on a node: {}", names.join(", ")) }
 }

@@ -29,7 +29,7 @@ fn manifest(tree: &SourceTree<'_>, dir: &str) -> Result<Option<Table>, DetectErr
     let Some(text) = tree.text(&path) else { return Ok(None) };
     text.parse::<Table>().map(Some).map_err(|error| {
         let line = error.span().map_or(1, |span| text[..span.start.min(text.len())].lines().count().max(1));
-        DetectError::new(format!("{path} cannot be read, line {line}: {}", error.message()), "correct it; `cargo check` tells more")
+        DetectError::new(format!("cannot parse {path}, line {line}: {}", error.message()), "fix the file; run `cargo check` for details")
     })
 }
 
@@ -86,7 +86,7 @@ fn programs(tree: &SourceTree<'_>, dir: &str, manifest: &Table) -> Vec<Program> 
 
 pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let Some(root) = manifest(tree, "")? else {
-        return Err(DetectError::new("there is no Cargo.toml", "add one, or leave `build.language` out"));
+        return Err(DetectError::new("no Cargo.toml found", "add one, or remove `build.language`"));
     };
     let mut found = programs(tree, "", &root);
     let mut manifests = vec![root.clone()];
@@ -104,7 +104,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     let chosen = match found.as_slice() {
         [] => {
             return Err(DetectError::new(
-                "Cargo.toml makes a library: there is no src/main.rs, src/bin or [[bin]]",
+                "Cargo.toml defines only a library: no src/main.rs, src/bin or [[bin]] found",
                 "add a src/main.rs, or deploy the package that has one",
             ));
         }
@@ -119,7 +119,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
                     let all: Vec<&str> = several.iter().map(|p| p.name.as_str()).collect();
                     let first = all[0];
                     return Err(DetectError::new(
-                        format!("there are several programs and none is called web: {}", all.join(", ")),
+                        format!("found multiple binaries, and none is named web: {}", all.join(", ")),
                         format!(
                             "add `default-run = \"{first}\"` to [package], or choose in an optimus.toml: \
                              `build = \"cargo install --path . --root out --bin {first}\"` and `run = \"out/bin/{first}\"`"
@@ -137,7 +137,9 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     if tree.has("Cargo.lock") {
         build.push("--locked");
     } else {
-        draft.notes.push("there is no Cargo.lock, so each build may take other versions: commit the one `cargo build` writes".into());
+        draft
+            .notes
+            .push("no Cargo.lock found, so dependency versions may change between builds: run `cargo build` and commit Cargo.lock".into());
     }
     if !chosen.dir.is_empty() {
         build.extend(["--package", &chosen.package]);
@@ -146,7 +148,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     draft.step("build", &chosen.file, &build);
     // `target/` is large, so keep only the binary.
     let out = format!("out/{name}");
-    draft.step("keep", "the program alone goes along, not target/", &["install", "-D", &format!("target/release/{name}"), &out]);
+    draft.step("keep", "only the binary is deployed, not target/", &["install", "-D", &format!("target/release/{name}"), &out]);
     draft.build.leave_out.push("target".into());
     draft.cache("crates", ".cargo/registry");
     draft.cache("crates from git", ".cargo/git");
@@ -157,16 +159,16 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     if depends("rocket") {
         draft.title = "Rust with Rocket".into();
         draft.run_env(&[("ROCKET_ADDRESS", "0.0.0.0")]);
-        draft.serves(format!("ROCKET_PORT=$PORT exec {out}"), "what the build makes");
+        draft.serves(format!("ROCKET_PORT=$PORT exec {out}"), "the build output");
         return Ok(());
     }
     let (mut port, mut because) = port_of(&chosen.file, &source);
     if port == Port::None
         && let Some(framework) = ["axum", "actix-web", "warp", "poem", "salvo", "tide"].into_iter().find(|name| depends(name))
     {
-        (port, because) = (Port::Given, format!("Cargo.toml has {framework}"));
+        (port, because) = (Port::Given, format!("Cargo.toml depends on {framework}"));
     }
-    draft.starts(out, "what the build makes", port, because);
+    draft.starts(out, "the build output", port, because);
     Ok(())
 }
 
@@ -180,7 +182,7 @@ fn version(tree: &SourceTree<'_>, manifests: &[Table], draft: &mut Draft) -> (Op
         let pinned = versions::pin(&channel, 2);
         if pinned.is_none() && channel != "stable" {
             draft.notes.push(format!(
-                "{file} asks for `{}`: nodes tell numbers only, so one with that channel must be chosen by a label",
+                "{file} requires `{}`: nodes report only version numbers, so use a label to select a node with that channel",
                 channel.escape_debug()
             ));
         }

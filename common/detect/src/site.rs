@@ -23,15 +23,12 @@ pub(super) fn marker_file(tree: &SourceTree<'_>) -> Option<String> {
 
 pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), DetectError> {
     let Some((dir, because)) = root(tree) else {
-        return Err(DetectError::new(
-            "there is no index.html",
-            "put the pages into public/, or name their directory in a Staticfile: `root: DIR`",
-        ));
+        return Err(DetectError::new("no index.html found", "put the site in public/, or set its directory in a Staticfile: `root: DIR`"));
     };
     if dir != "." && !tree.has_dir(&dir) {
         return Err(DetectError::new(
-            format!("the Staticfile names `{}`, which is no directory", dir.escape_debug()),
-            "correct its `root:`",
+            format!("the Staticfile refers to `{}`, which is not a directory", dir.escape_debug()),
+            "fix its `root:` line",
         ));
     }
     draft.title = "a static site".into();

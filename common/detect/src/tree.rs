@@ -45,7 +45,7 @@ impl Listing for Directory {
         for entry in found {
             let entry = entry?;
             if entries.len() >= NAMES_MAX {
-                return Err(io::Error::other(format!("it holds more than {NAMES_MAX} names")));
+                return Err(io::Error::other(format!("it has more than {NAMES_MAX} entries")));
             }
             // Symlinks are followed. A name that is not UTF-8 cannot be one that detection looks for.
             let Ok(name) = entry.file_name().into_string() else { continue };

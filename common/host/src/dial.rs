@@ -44,7 +44,7 @@ pub async fn dial(endpoint: &Endpoint, config: quinn::ClientConfig, address: &st
         Ok(Ok(found)) => found.take(ADDRESSES_MAX).collect(),
         Ok(Err(error)) => return Err(DialError::Unreachable(format!("failed to resolve {address}: {error}"))),
         Err(_) => {
-            return Err(DialError::Unreachable(format!("failed to resolve {address}: no answer for {} s", RESOLVE_TIMEOUT.as_secs())));
+            return Err(DialError::Unreachable(format!("failed to resolve {address}: timed out after {} s", RESOLVE_TIMEOUT.as_secs())));
         }
     };
     let mut tries: FuturesUnordered<_> = addresses
@@ -58,7 +58,7 @@ pub async fn dial(endpoint: &Endpoint, config: quinn::ClientConfig, address: &st
                 match tokio::time::timeout(patience, connecting).await {
                     Ok(Ok(connection)) => Ok(connection),
                     Ok(Err(error)) => Err(to_dial_error(error)),
-                    Err(_) => Err(DialError::Unreachable(format!("nothing answers at {to} (UDP)"))),
+                    Err(_) => Err(DialError::Unreachable(format!("no response from {to} (UDP)"))),
                 }
             }
         })
@@ -72,14 +72,14 @@ pub async fn dial(endpoint: &Endpoint, config: quinn::ClientConfig, address: &st
             Err(error) => worst = worst.or(Some(error)),
         }
     }
-    Err(worst.unwrap_or_else(|| DialError::Unreachable(format!("{address} resolves to no address"))))
+    Err(worst.unwrap_or_else(|| DialError::Unreachable(format!("{address} did not resolve to any address"))))
 }
 
 fn to_dial_error(error: ConnectionError) -> DialError {
     match error {
         // Codes from 0x100 are TLS alerts. A locally raised alert means that we rejected the server.
         ConnectionError::TransportError(e) if (0x100..0x200).contains(&u64::from(e.code)) => DialError::NotTrusted(e.reason),
-        ConnectionError::TimedOut => DialError::Unreachable("nothing answers (UDP)".into()),
+        ConnectionError::TimedOut => DialError::Unreachable("connection timed out (UDP)".into()),
         other => DialError::Closed(other),
     }
 }

@@ -129,7 +129,7 @@ mod armed {
             let signal = match self.action {
                 Action::Kill => libc::SIGKILL,
                 Action::Stop => libc::SIGSTOP,
-                Action::Error => return Err(io::Error::other(format!("failpoint {} at its pass {}", self.point, self.at))),
+                Action::Error => return Err(io::Error::other(format!("failpoint {} triggered on pass {}", self.point, self.at))),
             };
             // Signal this thread, so that it runs no further. SAFETY: `raise` accesses no memory.
             unsafe { libc::raise(signal) };
@@ -141,9 +141,9 @@ mod armed {
     pub(super) fn parse(text: &str) -> Result<Vec<ArmedFailpoint>, String> {
         let one = |part: &str| {
             let (point, rest) = part.split_once('=').ok_or_else(|| format!("`{part}` is not POINT=ACTION@PASS"))?;
-            let (action, at) = rest.split_once('@').ok_or_else(|| format!("`{part}` does not say at which pass"))?;
+            let (action, at) = rest.split_once('@').ok_or_else(|| format!("`{part}` is missing @PASS"))?;
             if !POINTS.contains(&point) && !AGENT_POINTS.contains(&point) && point != RESTORE_STEP {
-                return Err(format!("there is no failpoint `{point}`"));
+                return Err(format!("unknown failpoint `{point}`"));
             }
             let action = match action {
                 "kill" => Action::Kill,
@@ -151,7 +151,8 @@ mod armed {
                 "error" => Action::Error,
                 other => return Err(format!("`{other}` is not kill, stop or error")),
             };
-            let at = at.parse().ok().filter(|at| *at > 0).ok_or_else(|| format!("`{at}` is not a pass, counted from 1"))?;
+            let at =
+                at.parse().ok().filter(|at| *at > 0).ok_or_else(|| format!("`{at}` is not a valid pass number (passes start at 1)"))?;
             Ok(ArmedFailpoint { point: point.to_owned(), action, at, hits: AtomicU64::new(0) })
         };
         text.split(';').map(str::trim).filter(|part| !part.is_empty()).map(one).collect()

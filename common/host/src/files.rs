@@ -14,7 +14,7 @@ use rustix::fs::FlockOperation;
 /// in full. The write is durable when this returns.
 pub fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let dir = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let name = path.file_name().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the path names no file"))?;
+    let name = path.file_name().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the path has no file name"))?;
     let mut temp_path = name.to_os_string();
     // The pid keeps concurrent processes apart. A temporary file left by a crash is overwritten.
     temp_path.push(format!(".tmp.{}", std::process::id()));
@@ -59,7 +59,7 @@ pub fn check_private(path: &Path) -> io::Result<()> {
     if mode & 0o077 != 0 {
         return Err(io::Error::new(
             io::ErrorKind::PermissionDenied,
-            format!("its mode is {mode:03o}; others than its owner may use it: chmod 600 it"),
+            format!("permissions {mode:03o} allow access by other users; run `chmod 600` on the file"),
         ));
     }
     Ok(())
@@ -86,7 +86,7 @@ pub fn lock(file: impl AsFd) -> io::Result<bool> {
 /// An error from locking a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    #[error("another optimus already runs on {}, pid {pid}", dir.display())]
+    #[error("another optimus process is already using {}, pid {pid}", dir.display())]
     Taken { dir: PathBuf, pid: String },
     #[error("failed to lock {}", path.display())]
     Io {

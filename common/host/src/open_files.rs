@@ -15,7 +15,7 @@ pub fn raise_limit() -> Option<u64> {
     *BEFORE.get_or_init(|| {
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
         if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-            tracing::warn!(%error, "failed to raise how many files may be open");
+            tracing::warn!(%error, "failed to raise the open file limit");
         }
         current
     })

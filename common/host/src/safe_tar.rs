@@ -54,7 +54,7 @@ impl ConfinedDir {
     pub fn open_file(&self, path: &Path) -> io::Result<File> {
         let file = File::from(self.open_path(path, OFlags::RDONLY | OFlags::NONBLOCK)?);
         if !file.metadata()?.is_file() {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is no file"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
         }
         Ok(file)
     }
@@ -77,7 +77,7 @@ impl ConfinedDir {
         match kind(&rustix::fs::fstat(&found)?) {
             FileType::Directory => packer.directory(&self.open_path(path, OFlags::RDONLY | OFlags::DIRECTORY)?, &top, 0)?,
             FileType::RegularFile => packer.file(self.open_path(path, OFlags::RDONLY | OFlags::NONBLOCK)?, &top)?,
-            _ => return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is neither a file nor a directory")),
+            _ => return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file or directory")),
         }
         packer.tar.into_inner()?.flush()
     }
@@ -145,7 +145,7 @@ impl<F: FnMut() -> Option<Vec<u8>>> CallbackReader<F> {
 impl<F: FnMut() -> Option<Vec<u8>>> Read for CallbackReader<F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.position == self.chunk.len() && !self.ended {
-            let piece = (self.next_chunk)().ok_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "the archive broke off"))?;
+            let piece = (self.next_chunk)().ok_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is truncated"))?;
             (self.ended, self.chunk, self.position) = (piece.is_empty(), piece, 0);
         }
         let n = buffer.len().min(self.chunk.len() - self.position);
@@ -255,7 +255,7 @@ impl<W: Write> Packer<W> {
 
     fn directory(&mut self, dir: &OwnedFd, name: &Path, depth: usize) -> io::Result<()> {
         if depth > DEPTH_MAX {
-            return Err(invalid_data(format!("{}: more than {DEPTH_MAX} directories inside each other", name.display())));
+            return Err(invalid_data(format!("{}: directories are nested more than {DEPTH_MAX} levels deep", name.display())));
         }
         let mut header = self.header(&rustix::fs::fstat(dir)?, EntryType::Directory, 0)?;
         self.tar.append_data(&mut header, name, io::empty())?;
@@ -303,7 +303,7 @@ fn destination_path(path: &Path, name: Option<&OsStr>) -> io::Result<PathBuf> {
             (Component::Normal(_) | Component::CurDir, Some(name)) if n == 0 => inner.push(name),
             (Component::Normal(part), _) => inner.push(part),
             (Component::CurDir, _) => {}
-            _ => return Err(invalid_data(format!("{}: it leads out of its directory", path.display()))),
+            _ => return Err(invalid_data(format!("{}: path points outside the destination directory", path.display()))),
         }
     }
     Ok(inner)
@@ -331,7 +331,7 @@ fn extract_entry(base: &OwnedFd, inner: &Path, entry: &mut tar::Entry<'_, impl R
             return Ok(());
         }
         EntryType::Symlink => {
-            let target = entry.link_name()?.ok_or_else(|| invalid_data("a link to nothing".into()))?;
+            let target = entry.link_name()?.ok_or_else(|| invalid_data("symlink has no target".into()))?;
             match rustix::fs::unlinkat(&parent, name, AtFlags::empty()) {
                 Ok(()) | Err(Errno::NOENT) => {}
                 Err(error) => return Err(error.into()),
@@ -339,10 +339,10 @@ fn extract_entry(base: &OwnedFd, inner: &Path, entry: &mut tar::Entry<'_, impl R
             return Ok(rustix::fs::symlinkat(&*target, &parent, name)?);
         }
         EntryType::Regular => open(parent.as_fd(), Path::new(name), OFlags::WRONLY | OFlags::CREATE | OFlags::NONBLOCK, mode)?,
-        _ => return Err(invalid_data("neither a file, a directory nor a symbolic link".into())),
+        _ => return Err(invalid_data("not a regular file, directory or symlink".into())),
     };
     if self::kind(&rustix::fs::fstat(&made)?) != FileType::RegularFile {
-        return Err(io::Error::new(io::ErrorKind::AlreadyExists, "what is there is no file"));
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the destination exists and is not a regular file"));
     }
     rustix::fs::ftruncate(&made, 0)?;
     let mut file = File::from(made);

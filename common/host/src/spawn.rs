@@ -43,7 +43,7 @@ pub async fn restart_on_panic<F: Future<Output = ()>>(
         if clock.monotonic().saturating_sub(began) > BACKOFF_MAX {
             pause = BACKOFF_INITIAL;
         }
-        tracing::error!(task = name, ?pause, "a background loop panicked, which is a fault of ours; it begins again after a pause");
+        tracing::error!(task = name, ?pause, "background loop panicked (this is a bug); restarting it after a delay");
         if end.run_until_cancelled(clock.sleep(pause)).await.is_none() {
             return;
         }

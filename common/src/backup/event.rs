@@ -180,16 +180,16 @@ pub struct WalReplayEnd {
 impl std::fmt::Display for WalReplayEnd {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.last {
-            Some(last) => write!(f, "the last change in it is of {last}")?,
-            None => f.write_str("no change was handed over since the backup")?,
+            Some(last) => write!(f, "the last included change is from {last}")?,
+            None => f.write_str("no changes were archived since the backup")?,
         }
         match (&self.next, &self.missing) {
-            (Some(next), _) => write!(f, ", the first one left out of {next}")?,
-            (None, Some(missing)) => write!(f, "; later ones are lost, as {missing} is missing in the log")?,
-            (None, None) => f.write_str("; the log ends there")?,
+            (Some(next), _) => write!(f, ", the first excluded change is from {next}")?,
+            (None, Some(missing)) => write!(f, "; later changes are lost because WAL segment {missing} is missing")?,
+            (None, None) => f.write_str("; the WAL ends there")?,
         }
         match self.pending {
-            Some(since) => write!(f, "; what its database may have written since {since} is not handed over yet, and comes on top"),
+            Some(since) => write!(f, "; database changes since {since} may not be archived yet, and a restore will also include them"),
             None => Ok(()),
         }
     }

@@ -471,28 +471,32 @@ impl fmt::Display for InfeasibleReason {
         match self {
             InfeasibleReason::NodeDown => write!(f, "node is down"),
             InfeasibleReason::Cordoned => write!(f, "node is cordoned"),
-            InfeasibleReason::Cpu { asked, free } => write!(f, "cpu: asks for {asked} cores, {free} free"),
-            InfeasibleReason::Memory { asked, free } => write!(f, "memory: asks for {}, {} free", asked.human(), free.human()),
-            InfeasibleReason::PortReserved { port } => write!(f, "port {port} is reserved by another copy"),
+            InfeasibleReason::Cpu { asked, free } => write!(f, "insufficient CPU: requested {asked} cores, {free} free"),
+            InfeasibleReason::Memory { asked, free } => {
+                write!(f, "insufficient memory: requested {}, {} free", asked.human(), free.human())
+            }
+            InfeasibleReason::PortReserved { port } => write!(f, "port {port} is reserved by another replica"),
             InfeasibleReason::NoFreePort => write!(f, "no free port in the node's dynamic range"),
             InfeasibleReason::DriverMissing { driver } => write!(f, "node has no {driver} driver"),
-            InfeasibleReason::Constraint { rule, found: Some(found) } => write!(f, "wants {rule}; it is {found}"),
-            InfeasibleReason::Constraint { rule, found: None } => write!(f, "wants {rule}; the node does not have it"),
+            InfeasibleReason::Constraint { rule, found: Some(found) } => {
+                write!(f, "constraint {rule} not met: the node's value is {found}")
+            }
+            InfeasibleReason::Constraint { rule, found: None } => write!(f, "constraint {rule} not met: the node has no such attribute"),
             InfeasibleReason::Architecture { wanted, found } => write!(f, "built for {wanted}; the node is {found}"),
-            InfeasibleReason::Pool { wanted, found } => write!(f, "wants pool {wanted}; the node is in {found}"),
-            InfeasibleReason::Disk { asked, free } => write!(f, "disk: asks for {}, {} free", asked.human(), free.human()),
-            InfeasibleReason::Devices { kind, asked, free } => write!(f, "devices: asks for {asked} {kind}, {free} free"),
+            InfeasibleReason::Pool { wanted, found } => write!(f, "requires pool {wanted}; the node is in {found}"),
+            InfeasibleReason::Disk { asked, free } => write!(f, "insufficient disk: requested {}, {} free", asked.human(), free.human()),
+            InfeasibleReason::Devices { kind, asked, free } => write!(f, "insufficient devices: requested {asked} {kind}, {free} free"),
             InfeasibleReason::VolumeMissing { volume } => write!(f, "there is no volume {volume}"),
             InfeasibleReason::VolumeElsewhere { volume, node } => write!(f, "volume {volume} is on {node}"),
-            InfeasibleReason::VolumeInUse { volume, by } => write!(f, "volume {volume} is used by {by}, and not shared"),
-            InfeasibleReason::DistinctHosts => write!(f, "a copy of the workload is there, and it asks for distinct hosts"),
+            InfeasibleReason::VolumeInUse { volume, by } => write!(f, "volume {volume} is in use by {by} and is not shared"),
+            InfeasibleReason::DistinctHosts => write!(f, "the workload requires distinct hosts and already has a replica on this node"),
             InfeasibleReason::Quota { scope, what, asked, left } => {
                 let shown = |n: &u64| match what.as_str() {
                     "cpu" => format!("{} cores", Millicores(u32::try_from(*n).unwrap_or(u32::MAX))),
                     "memory" | "disk" => Bytes(*n).human(),
                     _ => n.to_string(),
                 };
-                write!(f, "quota of {scope}: asks for {} {what}, {} left", shown(asked), shown(left))
+                write!(f, "quota of {scope} exceeded: requested {} {what}, {} left", shown(asked), shown(left))
             }
         }
     }
@@ -520,12 +524,12 @@ impl fmt::Display for Reason {
         match self {
             NoNodes => write!(f, "no node has joined the cluster"),
             NoNodeFits { nodes, counts } => {
-                write!(f, "no node can take it")?;
+                write!(f, "unschedulable")?;
                 for (i, InfeasibleNodeCount { nodes, nearest: InfeasibleNode { node, refusal } }) in counts.iter().enumerate() {
                     let lead = if i == 0 { ":" } else { ";" };
                     match nodes {
                         1 => write!(f, "{lead} {node}: {refusal}")?,
-                        _ => write!(f, "{lead} {nodes} nodes: {refusal} (the nearest, {node})")?,
+                        _ => write!(f, "{lead} {nodes} nodes: {refusal} (closest fit: {node})")?,
                     }
                 }
                 for (i, InfeasibleNode { node, refusal }) in nodes.iter().enumerate() {
@@ -538,27 +542,27 @@ impl fmt::Display for Reason {
                 write!(f, "{refusal}")
             }
             WaitingForNode { node } => write!(f, "waiting for {node} to report"),
-            NodeDown { node, since } => write!(f, "node {node} has not answered since {since}"),
+            NodeDown { node, since } => write!(f, "node {node} has not responded since {since}"),
             CommandNotFound { command } => write!(f, "command `{command}` not found on the node"),
-            NotExecutable { command } => write!(f, "`{command}` may not be executed by the workload's user"),
-            DirMissing { dir } => write!(f, "directory {dir} is missing on the node or may not be entered"),
+            NotExecutable { command } => write!(f, "`{command}` is not executable by the workload's user"),
+            DirMissing { dir } => write!(f, "directory {dir} does not exist on the node or is not accessible"),
             UserUnknown { user } => write!(f, "user `{user}` does not exist on the node"),
-            PortTaken { port, holder: Some(holder) } => write!(f, "port {port} is taken by {holder}"),
-            PortTaken { port, holder: None } => write!(f, "port {port} is taken by another process"),
+            PortTaken { port, holder: Some(holder) } => write!(f, "port {port} is in use by {holder}"),
+            PortTaken { port, holder: None } => write!(f, "port {port} is in use by another process"),
             LimitNotEnforceable { what, why } => write!(f, "cannot enforce {what}: {why}"),
             StartFailed { step, error } => write!(f, "failed to {step}: {error}"),
             LogDiskFull { path, dropped_lines } => write!(f, "log disk at {path} is full; {dropped_lines} lines dropped"),
             Starting => write!(f, "starting"),
-            Fetching { total: Bytes(0), .. } => write!(f, "fetching what it runs from"),
-            Fetching { done, total } => write!(f, "fetching what it runs from: {done} of {total}"),
+            Fetching { total: Bytes(0), .. } => write!(f, "downloading the image or artifact"),
+            Fetching { done, total } => write!(f, "downloading the image or artifact: {done} of {total}"),
             NotReady { probe, last, listening, port } => {
                 write!(f, "{probe} not passing: {last}")?;
                 match port {
                     Some(port) if !listening.contains(port) => match listening.as_slice() {
-                        [] => write!(f, "; it listens on no port, PORT is {port}"),
+                        [] => write!(f, "; the process is not listening on any port, PORT is {port}"),
                         ports => {
                             let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
-                            write!(f, "; it listens on {}, PORT is {port}", ports.join(", "))
+                            write!(f, "; the process is listening on {}, PORT is {port}", ports.join(", "))
                         }
                     },
                     _ => Ok(()),
@@ -576,13 +580,13 @@ impl fmt::Display for Reason {
             CrashLoop { restarts, next_start, last } => {
                 write!(f, "crash loop: {restarts} restarts, next start at {next_start}; {last}")
             }
-            ExitUnknown { what } => write!(f, "ended without an exit record: {what}"),
+            ExitUnknown { what } => write!(f, "exit status unknown: {what}"),
             LeaseEnded { exit } => {
-                write!(f, "its lease ended: no server was heard, so it was killed after {}", rounded(exit.ran_for))
+                write!(f, "lease expired: no server was reachable, so the replica was killed after {}", rounded(exit.ran_for))
             }
             StopRequested => write!(f, "stopped on request"),
-            Preempted { by } => write!(f, "displaced by {by}, which has a higher priority"),
-            AfterStopRuns { last } => write!(f, "its `after_stop` runs; {last}"),
+            Preempted { by } => write!(f, "preempted by higher-priority workload {by}"),
+            AfterStopRuns { last } => write!(f, "running `after_stop`; {last}"),
             Replaced { release } => write!(f, "replaced by release {release}"),
             DeadlinePassed { deadline, copy, last } => {
                 write!(f, "no progress for {deadline}")?;
@@ -600,35 +604,35 @@ impl fmt::Display for Reason {
             AwaitingPromotion => write!(f, "waiting for promotion"),
             Paused { since, why: None } => write!(f, "paused since {since}"),
             Paused { since, why: Some(why) } => write!(f, "paused since {since}: {why}"),
-            Baking { until } => write!(f, "has to go on well until {until}"),
+            Baking { until } => write!(f, "baking: must stay healthy until {until}"),
             AnalysisFailed { what } => write!(f, "{what}"),
             NothingToGoBackTo { release, last } => {
-                write!(f, "{last}; release {release} before it has the same spec, so there is nothing to go back to")
+                write!(f, "{last}; the previous release {release} has the same spec, so there is nothing to roll back to")
             }
-            CalledOff { why: None } => write!(f, "called off"),
-            CalledOff { why: Some(why) } => write!(f, "called off: {why}"),
+            CalledOff { why: None } => write!(f, "aborted"),
+            CalledOff { why: Some(why) } => write!(f, "aborted: {why}"),
             AwaitingApproval { until } => write!(f, "waiting for approval until {until}"),
             Frozen { until, why: None } => write!(f, "the environment is frozen until {until}"),
             Frozen { until, why: Some(why) } => write!(f, "the environment is frozen until {until}: {why}"),
-            NotApproved { within } => write!(f, "nobody approved it within {within}"),
+            NotApproved { within } => write!(f, "not approved within {within}"),
             ReleaseCommand { why } => write!(f, "the release command failed: {why}"),
             Missing { what } => write!(f, "{what}"),
-            TimedOut { after } => write!(f, "took longer than its timeout of {after}"),
+            TimedOut { after } => write!(f, "timed out after {after}"),
             RunActive { run } => write!(f, "run {run} is active"),
             Drained { node } => write!(f, "node {node} is being drained"),
-            NotForNode { node, why } => write!(f, "not for node {node}: {why}"),
-            FilesChanged { files } => write!(f, "another {files} was made for it"),
+            NotForNode { node, why } => write!(f, "does not match node {node}: {why}"),
+            FilesChanged { files } => write!(f, "restarted because {files} changed"),
             Backups { what } => write!(f, "backups: {what}"),
-            VolumeFull { volume, used, size } => write!(f, "volume {volume} holds {} of its {}", used.human(), size.human()),
-            OverDisk { used, limit } => write!(f, "uses {} of its {} of disk", used.human(), limit.human()),
-            EngineDown { error } => write!(f, "the node's container engine does not answer: {error}"),
-            ReleaseCommandRuns { node, release } => write!(f, "the release command of release {release} runs on {node}"),
-            Building { node: None, .. } => write!(f, "waiting for a node that has time to build it"),
-            Building { node: Some(node), step: 0, .. } => write!(f, "building on {node}: getting ready"),
+            VolumeFull { volume, used, size } => write!(f, "volume {volume} is using {} of {}", used.human(), size.human()),
+            OverDisk { used, limit } => write!(f, "using {} of its {} disk limit", used.human(), limit.human()),
+            EngineDown { error } => write!(f, "the node's container engine is not responding: {error}"),
+            ReleaseCommandRuns { node, release } => write!(f, "the release command for release {release} is running on {node}"),
+            Building { node: None, .. } => write!(f, "waiting for a node with free build capacity"),
+            Building { node: Some(node), step: 0, .. } => write!(f, "building on {node}: preparing"),
             Building { node: Some(node), step, of, what } if step <= of => write!(f, "building on {node}: step {step} of {of}: {what}"),
-            Building { node: Some(node), .. } => write!(f, "building on {node}: packing what was made"),
+            Building { node: Some(node), .. } => write!(f, "building on {node}: packing the output"),
             BuildFailed { why, last_lines: _ } => write!(f, "the build failed: {why}"),
-            LastLine { reason, line } => write!(f, "{reason}; its last line: {line}"),
+            LastLine { reason, line } => write!(f, "{reason}; last log line: {line}"),
         }
     }
 }

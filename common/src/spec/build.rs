@@ -282,30 +282,30 @@ impl BuildPlan {
             ("path", dirs.len()),
         ];
         for (field, count) in counts {
-            require(count <= ITEMS_MAX, field, &|| format!("`build.{field}` holds {count}; at most {ITEMS_MAX} are possible"));
+            require(count <= ITEMS_MAX, field, &|| format!("`build.{field}` has {count} entries; the limit is {ITEMS_MAX}"));
         }
         for tool in tools {
             let plain = !tool.name.is_empty() && tool.name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
-            require(plain, "tools", &|| format!("`{}` is not the name of a tool", tool.name.escape_debug()));
+            require(plain, "tools", &|| format!("`{}` is not a valid tool name", tool.name.escape_debug()));
             let version = tool.version.as_deref().unwrap_or_default();
             require(!plain || tool.constraint().is_some(), "tools", &|| {
-                format!("`{}` of {} is no range of versions, such as `>= 3.11, < 3.13`", version.escape_debug(), tool.name)
+                format!("invalid version range `{}` for {}; expected a range such as `>= 3.11, < 3.13`", version.escape_debug(), tool.name)
             });
         }
         for step in steps {
-            require(!step.run.argv().iter().any(|word| word.contains('\0')), "steps", &|| "a step holds a NUL".into());
+            require(!step.run.argv().iter().any(|word| word.contains('\0')), "steps", &|| "a step contains a NUL byte".into());
             require(step.run.argv().first().is_some_and(|program| !program.is_empty()), "steps", &|| {
-                format!("the step `{}` names no program", step.name.escape_debug())
+                format!("step `{}` has no command", step.name.escape_debug())
             });
             let fills = step.fills.as_deref();
             require(fills.is_none_or(|name| caches.iter().any(|c| c.name == name && !c.key.is_empty())), "steps", &|| {
-                format!("the step `{}` fills `{}`, which is no cache with a key", step.name.escape_debug(), fills.unwrap_or(""))
+                format!("step `{}` fills `{}`, which is not a cache with a key", step.name.escape_debug(), fills.unwrap_or(""))
             });
         }
         require(dockerfile.is_none() || steps.is_empty(), "dockerfile", &|| "a build has steps or a Dockerfile, not both".into());
         for (name, value) in env {
             require(super::is_variable_name(name) && !value.contains('\0'), "env", &|| {
-                format!("`{}` cannot be a variable of the build", name.escape_debug())
+                format!("`{}` is not a valid build environment variable", name.escape_debug())
             });
         }
         for (n, cache) in caches.iter().enumerate() {
@@ -319,7 +319,9 @@ impl BuildPlan {
         });
         let paths = leave_out.iter().map(|path| ("leave_out", path)).chain(dockerfile.iter().map(|path| ("dockerfile", path)));
         for (field, path) in paths.chain(cached).chain(dirs.iter().map(|path| ("path", path))) {
-            require(is_safe_relative_path(path), field, &|| format!("`{}` is no path that stays below its directory", path.escape_debug()));
+            require(is_safe_relative_path(path), field, &|| {
+                format!("`{}` must be a relative path that stays inside its directory", path.escape_debug())
+            });
         }
         require((Span::secs(1)..=Span::secs(24 * 3600)).contains(timeout), "timeout", &|| "`build.timeout` must be from 1s to 24h".into());
         require((Millicores(10)..=Millicores(4_096_000)).contains(cpu), "cpu", &|| "`build.cpu` must be from 0.01 to 4096 cores".into());

@@ -34,7 +34,7 @@ pub fn check(project: &ProjectSpec) -> Vec<FieldError> {
                 name,
                 spec,
                 &["files".into(), file.clone()],
-                "its template was not read; only `optimus` can do that".into(),
+                "the template file was not loaded; only the `optimus` CLI can read template files".into(),
             ));
         }
         if let Some(message) = dependency_cycle_error(&project.workloads, name) {
@@ -49,7 +49,7 @@ pub fn check(project: &ProjectSpec) -> Vec<FieldError> {
 pub(super) fn dependency_cycle_error(workloads: &BTreeMap<Name, WorkloadSpec>, name: &Name) -> Option<String> {
     let path = super::update::find_after_cycle(|name| workloads.get(name).map_or(&[], |spec| spec.update.after.as_slice()), name)?;
     let path: Vec<&str> = path.iter().map(Name::as_str).collect();
-    Some(format!("`after` goes in a circle: {}", path.join(" after ")))
+    Some(format!("`after` has a dependency cycle: {}", path.join(" after ")))
 }
 
 fn to_field_error(workload: &Name, spec: &WorkloadSpec, field: &[String], message: String) -> FieldError {
@@ -118,12 +118,14 @@ const PLACEMENT_KEYS: [&str; 12] = [
 pub(super) fn warnings(name: &Name, spec: &WorkloadSpec) -> Vec<String> {
     let mut notes = Vec::new();
     if let Some(port) = spec.ports.iter().find_map(|p| p.fixed).filter(|_| spec.copies.unwrap_or(1) > 1) {
-        notes.push(format!("{name}: port {port} is fixed, so each copy needs a node of its own; `port = \"auto\"` has no such limit"));
+        notes.push(format!("{name}: port {port} is fixed, so each replica needs its own node; `port = \"auto\"` has no such limit"));
     }
     let place = &spec.placement;
     let alone = place.volumes.iter().find(|name| !place.shared.contains(name)).filter(|_| spec.kind == Kind::Service);
     if let Some(volume) = alone.filter(|_| spec.copies.unwrap_or(1) > 1) {
-        notes.push(format!("{name}: volume {volume} takes one copy at a time; `volumes = [\"shared {volume}\"]` lets all of them use it"));
+        notes.push(format!(
+            "{name}: volume {volume} can be used by only one replica at a time; set `volumes = [\"shared {volume}\"]` to share it"
+        ));
     }
     if spec.update.deadline < spec.update.min_ready {
         notes.push(format!("{name}: `update.deadline` is shorter than `update.min_ready`, so no deployment can succeed"));
@@ -177,7 +179,7 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
     rules.dir(dir.as_deref(), artifact.is_some(), in_container);
     rules.user(user.as_deref(), in_container);
     rules.env(env);
-    rules.require(copies.unwrap_or(0) <= 10_000, "copies", || "`copies` must be from 0 to 10000".into());
+    rules.require(copies.unwrap_or(0) <= 10_000, "copies", || "`replicas` must be from 0 to 10000".into());
     rules.ports(ports);
     rules.resources(resources);
     for (field, probe) in [("health", &health.readiness), ("liveness", &health.liveness)] {
@@ -190,7 +192,7 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
     super::update::check(&mut rules, spec);
     rules.update_percent(update, *kind);
     rules.logs(logs);
-    rules.require(secret_values.is_empty(), "secret_values", || "`secret_values` are told to agents; name `secrets`".into());
+    rules.require(secret_values.is_empty(), "secret_values", || "`secret_values` is set by Optimus; use `secrets` instead".into());
     rules.secrets(secrets, env);
     super::runtime::check(&mut rules, spec);
     rules.labels(labels);
@@ -210,9 +212,9 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
         rules.require(*timeout >= Span(100), "timeout", || "`timeout` must be at least 100ms".into());
     }
     if *kind == Kind::Job {
-        rules.require(copies.unwrap_or(1) >= 1, "copies", || "a run has at least one copy".into());
+        rules.require(copies.unwrap_or(1) >= 1, "copies", || "a job needs at least one replica".into());
         rules.require(health.liveness.is_none() && health.readiness.is_none(), "health", || {
-            "a job is done when it ends: it has no health check".into()
+            "a job runs to completion and cannot have a health check".into()
         });
     }
     rules.0
@@ -245,7 +247,7 @@ impl Validator {
 
     pub(super) fn text(&mut self, path: &str, text: &str) {
         self.require(text.len() <= TEXT_MAX, path, || format!("`{path}` is longer than {TEXT_MAX} bytes"));
-        self.require(!text.contains('\0'), path, || format!("`{path}` holds a NUL"));
+        self.require(!text.contains('\0'), path, || format!("`{path}` contains a NUL byte"));
     }
 
     pub(super) fn spans(&mut self, table: &str, spans: &[(&str, Span)]) {
@@ -265,8 +267,8 @@ impl Validator {
     pub(super) fn command(&mut self, path: &str, run: &CommandLine) {
         match run {
             CommandLine::Argv(argv) => {
-                self.require(argv.first().is_some_and(|p| !p.is_empty()), path, || format!("`{path}` names no program"));
-                self.require(argv.len() <= LIST_MAX, path, || format!("`{path}` has more than {LIST_MAX} words"));
+                self.require(argv.first().is_some_and(|p| !p.is_empty()), path, || format!("`{path}` must specify a program"));
+                self.require(argv.len() <= LIST_MAX, path, || format!("`{path}` has more than {LIST_MAX} arguments"));
                 for word in argv {
                     self.text(path, word);
                 }
@@ -308,7 +310,7 @@ impl Validator {
         if let Some(user) = user {
             let plain = |c: char| c.is_ascii_alphanumeric() || "_.-$".contains(c) || (in_container && c == ':');
             let good = !user.is_empty() && user.len() <= 64 && user.chars().all(plain) && user.split(':').count() <= 2;
-            self.require(good && !user.starts_with(':'), "user", || "`user` must be the name of a user".into());
+            self.require(good && !user.starts_with(':'), "user", || "`user` must be a valid user name".into());
         }
     }
 
@@ -331,7 +333,7 @@ impl Validator {
 
     fn update_percent(&mut self, update: &UpdatePolicy, kind: Kind) {
         self.require(update.percent.is_none() || kind == Kind::Daemon, "update.percent", || {
-            "`update.percent` is for a daemon; use `parallel`".into()
+            "`update.percent` is only valid for a daemon; use `parallel`".into()
         });
         self.require((1..=100).contains(&update.percent.unwrap_or(1)), "update.percent", || {
             "`update.percent` must be from 1 to 100".into()
@@ -347,7 +349,7 @@ impl Validator {
     }
 
     fn secrets(&mut self, secrets: &[String], env: &BTreeMap<String, String>) {
-        self.require(secrets.len() <= LIST_MAX, "secrets", || format!("at most {LIST_MAX} secrets"));
+        self.require(secrets.len() <= LIST_MAX, "secrets", || format!("at most {LIST_MAX} secrets are allowed"));
         for (n, secret) in secrets.iter().enumerate().take(LIST_MAX) {
             let at = n.to_string();
             self.require_entry(is_variable_name(secret), "secrets", &at, || format!("`{}` {NOT_A_VARIABLE}", printable(secret)));
@@ -355,23 +357,23 @@ impl Validator {
                 format!("`{secret}` is set by Optimus and cannot be a secret")
             });
             self.require_entry(!secrets[..n].contains(secret), "secrets", &at, || {
-                format!("the secret `{}` is there twice", printable(secret))
+                format!("secret `{}` is listed twice", printable(secret))
             });
             self.require_entry(!env.contains_key(secret), "secrets", &at, || {
-                format!("`{}` is a variable in `env` and a secret; it can be only one", printable(secret))
+                format!("`{}` is both a variable in `env` and a secret; remove one of them", printable(secret))
             });
         }
     }
 
     fn labels(&mut self, labels: &BTreeMap<String, String>) {
-        self.require(labels.len() <= LIST_MAX, "labels", || format!("at most {LIST_MAX} labels"));
+        self.require(labels.len() <= LIST_MAX, "labels", || format!("at most {LIST_MAX} labels are allowed"));
         for (key, value) in labels {
             let good = !key.is_empty() && key.len() <= 63 && key.chars().all(|c| c.is_ascii_alphanumeric() || "_.-/".contains(c));
             self.require_key(good, "labels", key, || {
-                format!("`{}` cannot be a label: letters, digits and _ . - / only, 1 to 63 of them", printable(key))
+                format!("`{}` is not a valid label key: use 1 to 63 letters, digits or _ . - /", printable(key))
             });
             self.require_entry(value.len() <= 255 && !value.contains(char::is_control), "labels", key, || {
-                format!("the label `{}` is longer than 255 bytes or holds control characters", printable(key))
+                format!("the value of label `{}` is longer than 255 bytes or contains control characters", printable(key))
             });
         }
     }
@@ -379,39 +381,42 @@ impl Validator {
     fn unshared_volumes(&mut self, placement: &Placement, update: &UpdatePolicy) {
         let alone = placement.volumes.iter().find(|name| !placement.shared.contains(name));
         self.require(alone.is_none() || update.strategy == super::Strategy::Rolling, "update.strategy", || {
-        let volume = alone.map_or("", Name::as_str);
-        format!("volume `{volume}` takes one copy at a time, so no two releases can run beside each other: update by `rolling`, or write \"shared {volume}\"")
-    });
+            let volume = alone.map_or("", Name::as_str);
+            format!(
+                "volume `{volume}` can be used by only one replica at a time, so two releases cannot run side by side; use the \
+         `rolling` strategy, or write \"shared {volume}\""
+            )
+        });
     }
 
     fn fields_of_kind(&mut self, spec: &WorkloadSpec) {
         let WorkloadSpec { kind, copies, schedule, timeout, .. } = spec;
-        self.require(schedule.is_none() || *kind == Kind::Job, "schedule", || "`schedule` is a field of a job: [job.NAME]".into());
-        self.require(timeout.is_none() || *kind == Kind::Job, "timeout", || "`timeout` is a field of a job: [job.NAME]".into());
+        self.require(schedule.is_none() || *kind == Kind::Job, "schedule", || "`schedule` is only valid for a job: [job.NAME]".into());
+        self.require(timeout.is_none() || *kind == Kind::Job, "timeout", || "`timeout` is only valid for a job: [job.NAME]".into());
         self.require(copies.is_none() || *kind != Kind::Daemon, "copies", || {
-            "`copies` is no field of a daemon: it runs once on every matching node".into()
+            "`replicas` is not valid for a daemon, which runs once on every matching node".into()
         });
     }
 
     fn env(&mut self, env: &BTreeMap<String, String>) {
-        self.require(env.len() <= LIST_MAX, "env", || format!("at most {LIST_MAX} variables"));
+        self.require(env.len() <= LIST_MAX, "env", || format!("at most {LIST_MAX} environment variables are allowed"));
         for (key, value) in env {
             self.require_key(is_variable_name(key), "env", key, || format!("`{}` {NOT_A_VARIABLE}", printable(key)));
             self.require_key(!is_reserved_variable(key), "env", key, || format!("`{}` is set by Optimus", printable(key)));
             self.require_entry(value.len() <= TEXT_MAX, "env", key, || format!("`{}` is longer than {TEXT_MAX} bytes", printable(key)));
-            self.require_entry(!value.contains('\0'), "env", key, || format!("`{}` holds a NUL", printable(key)));
+            self.require_entry(!value.contains('\0'), "env", key, || format!("`{}` contains a NUL byte", printable(key)));
         }
     }
 
     fn ports(&mut self, ports: &[Port]) {
-        self.require(ports.len() <= PORTS_MAX, "ports", || format!("at most {PORTS_MAX} ports"));
+        self.require(ports.len() <= PORTS_MAX, "ports", || format!("at most {PORTS_MAX} ports are allowed"));
         for (n, port) in ports.iter().enumerate().take(PORTS_MAX) {
             let (name, before) = (port.name.as_str(), &ports[..n]);
-            self.require_entry(port.fixed != Some(0), "ports", name, || "a port is from 1 to 65535".into());
+            self.require_entry(port.fixed != Some(0), "ports", name, || "a port must be from 1 to 65535".into());
             self.require_entry(!before.iter().any(|p| p.name == port.name), "ports", name, || format!("two ports are named `{name}`"));
             let twice = before.iter().find(|p| p.fixed.is_some() && p.fixed == port.fixed);
             self.require_entry(twice.is_none(), "ports", name, || {
-                format!("port {} is given twice, to `{}` and `{name}`", port.fixed.unwrap_or(0), twice.map_or("", |p| p.name.as_str()))
+                format!("port {} is assigned to both `{}` and `{name}`", port.fixed.unwrap_or(0), twice.map_or("", |p| p.name.as_str()))
             });
         }
     }
@@ -444,48 +449,52 @@ impl Validator {
             ("volumes", volumes.len()),
             ("arch", arch.len()),
         ] {
-            self.require(count <= RULES_MAX, what, || format!("`{what}` holds {count}; at most {RULES_MAX} are possible"));
+            self.require(count <= RULES_MAX, what, || format!("`{what}` has {count} entries; at most {RULES_MAX} are allowed"));
         }
         for (n, name) in volumes.iter().enumerate() {
-            self.require_entry(!volumes[..n].contains(name), "volumes", &n.to_string(), || format!("volume `{name}` is named twice"));
+            self.require_entry(!volumes[..n].contains(name), "volumes", &n.to_string(), || format!("volume `{name}` is listed twice"));
         }
         let unknown = shared.iter().find(|name| !volumes.contains(name));
         self.require(unknown.is_none(), "volumes", || {
-            format!("`shared` names volume `{}`, which is not in `volumes`", unknown.map_or("", Name::as_str))
+            format!("`shared` refers to volume `{}`, which is not in `volumes`", unknown.map_or("", Name::as_str))
         });
         for (name, size) in sizes {
-            self.require(volumes.contains(name), "volumes", || format!("`sizes` names volume `{name}`, which is not in `volumes`"));
-            self.require(*size >= Bytes::mib(1), "volumes", || format!("volume {name} must have room for at least 1M"));
+            self.require(volumes.contains(name), "volumes", || format!("`sizes` refers to volume `{name}`, which is not in `volumes`"));
+            self.require(*size >= Bytes::mib(1), "volumes", || format!("the size of volume {name} must be at least 1M"));
         }
         for (n, mount) in mounts.iter().enumerate() {
             let at = volumes.iter().position(|name| *name == mount.volume);
-            self.require(at.is_some(), "volumes", || format!("`mounts` names volume `{}`, which is not in `volumes`", mount.volume));
+            self.require(at.is_some(), "volumes", || format!("`mounts` refers to volume `{}`, which is not in `volumes`", mount.volume));
             let bad = mount_path_error(&mount.path);
             let at = at.unwrap_or(0).to_string();
             self.require_entry(bad.is_none(), "volumes", &at, || {
-                format!("volume `{}` cannot be seen at `{}`: {}", mount.volume, printable(&mount.path), bad.unwrap_or_default())
+                format!("volume `{}` cannot be mounted at `{}`: {}", mount.volume, printable(&mount.path), bad.unwrap_or_default())
             });
             let inside =
                 |one: &str, other: &str| other.strip_prefix(one.trim_end_matches('/')).is_some_and(|r| r.is_empty() || r.starts_with('/'));
             let twice = mounts[..n].iter().any(|other| inside(&other.path, &mount.path) || inside(&mount.path, &other.path));
-            self.require_entry(!twice, "volumes", &at, || format!("two volumes would be seen at `{}`", printable(&mount.path)));
+            self.require_entry(!twice, "volumes", &at, || {
+                format!("the mount paths of two volumes overlap at `{}`", printable(&mount.path))
+            });
         }
-        self.require(given.is_empty(), "given", || "`given` is told to agents; ask with `devices`".into());
+        self.require(given.is_empty(), "given", || "`given` is set by Optimus; request devices with `devices`".into());
         self.require(*priority <= 100, "priority", || "`priority` must be from 0 to 100".into());
-        self.require(disk.0 <= 1 << 60, "disk", || "`disk` is more than any host has".into());
+        self.require(disk.0 <= 1 << 60, "disk", || "`disk` is larger than any node can provide".into());
         for (n, one) in spread.iter().enumerate() {
             let twice = spread[..n].iter().any(|other| other.attribute == one.attribute);
-            self.require_entry(!twice, "spread", &n.to_string(), || format!("the copies are spread over `{}` twice", one.attribute));
+            self.require_entry(!twice, "spread", &n.to_string(), || format!("`spread` lists `{}` twice", one.attribute));
         }
         for (n, ask) in devices.iter().enumerate() {
             let twice = devices[..n].iter().any(|other| other.kind == ask.kind && other.rules == ask.rules);
-            self.require_entry(!twice, "devices", &n.to_string(), || format!("`{}` is asked for twice; add up the counts", ask.kind));
+            self.require_entry(!twice, "devices", &n.to_string(), || {
+                format!("device `{}` is requested twice; combine the counts in one entry", ask.kind)
+            });
         }
         self.require(kind != Kind::Daemon || !distinct_hosts, "distinct_hosts", || {
-            "`distinct_hosts` says nothing of a daemon: it runs once on every matching node".into()
+            "`distinct_hosts` is not valid for a daemon, which runs once on every matching node".into()
         });
         self.require(kind != Kind::Daemon || spread.is_empty(), "spread", || {
-            "`spread` says nothing of a daemon: it runs once on every matching node".into()
+            "`spread` is not valid for a daemon, which runs once on every matching node".into()
         });
     }
 
@@ -494,10 +503,12 @@ impl Validator {
         let at = "exclusive";
         self.require(spec.kind == Kind::Service, at, || "only a service can be `exclusive`".into());
         self.require(spec.update.strategy == super::Strategy::Rolling, at, || {
-            "an `exclusive` workload is updated by `rolling` only: the others run two releases beside each other".into()
+            "an `exclusive` workload requires the `rolling` strategy: the others run two releases side by side".into()
         });
         self.require(spec.disconnect.is_none(), at, || {
-            "an `exclusive` copy on a silent node has ended before it is replaced; `disconnect` says otherwise".into()
+            "`exclusive` cannot be combined with `disconnect`: an exclusive replica on an unreachable node is killed before it is \
+             replaced"
+                .into()
         });
     }
 
@@ -505,9 +516,9 @@ impl Validator {
         let Resources { cpu, memory_request, memory_limit, pids, io } = resources;
         self.require((Millicores(1)..=Millicores(4_096_000)).contains(cpu), "cpu", || "`cpu` must be from 0.001 to 4096 cores".into());
         self.require(*memory_limit >= MEMORY_MIN, "memory", || format!("`memory` must be at least {MEMORY_MIN}"));
-        self.require(memory_limit.0 <= 1 << 50, "memory", || "`memory` is more than any host has".into());
+        self.require(memory_limit.0 <= 1 << 50, "memory", || "`memory` is larger than any node can provide".into());
         self.require(memory_request <= memory_limit, "memory", || {
-            format!("`memory` reserves {memory_request}, more than its limit of {memory_limit}; a range is written smaller..larger")
+            format!("the `memory` request of {memory_request} exceeds the limit of {memory_limit}; write the range as request..limit")
         });
         self.require((1..=4_194_304).contains(pids), "pids", || "`pids` must be from 1 to 4194304".into());
         self.io("io", io);
@@ -517,7 +528,7 @@ impl Validator {
         for (field, bytes) in [("read", read), ("write", write)] {
             let field = format!("{table}.{field}");
             self.require(bytes.is_none_or(|bytes| (IO_MIN.0..=1 << 50).contains(&bytes.0)), &field, || {
-                format!("`{field}` must be at least {IO_MIN} a second")
+                format!("`{field}` must be at least {IO_MIN} per second")
             });
         }
         for (field, ops) in [("read_ops", read_ops), ("write_ops", write_ops)] {
@@ -534,7 +545,7 @@ impl Validator {
                 let key = if matches!(check, Check::Https { .. }) { "https" } else { "http" };
                 self.require(good, &format!("{field}.{key}"), || {
                     format!(
-                        "the path of `{field}` must start with / and hold no space, at most {PATH_MAX} bytes; it is `{}`",
+                        "the path of `{field}` must start with /, contain no spaces and be at most {PATH_MAX} bytes; got `{}`",
                         printable(path)
                     )
                 });
@@ -547,8 +558,8 @@ impl Validator {
             }
             Check::Command { argv } => {
                 let at = format!("{field}.command");
-                self.require(argv.first().is_some_and(|p| !p.is_empty()), &at, || format!("`{at}` names no program"));
-                self.require(argv.len() <= LIST_MAX, &at, || format!("`{at}` has more than {LIST_MAX} words"));
+                self.require(argv.first().is_some_and(|p| !p.is_empty()), &at, || format!("`{at}` must specify a program"));
+                self.require(argv.len() <= LIST_MAX, &at, || format!("`{at}` has more than {LIST_MAX} arguments"));
                 argv.iter().for_each(|word| self.text(&at, word));
                 false
             }
@@ -557,18 +568,23 @@ impl Validator {
             let at = format!("{field}.host");
             let plain = |c: char| c.is_ascii_alphanumeric() || "-._:[]".contains(c);
             self.require((1..=253).contains(&host.len()) && host.chars().all(plain), &at, || {
-                format!("`{at}` must be a name such as shop.example, not `{}`", printable(host))
+                format!("`{at}` must be a host name such as shop.example, not `{}`", printable(host))
             });
-            self.require(matches!(check, Check::Http { .. } | Check::Https { .. }), &at, || format!("`{at}` goes with `http` and `https`"));
+            self.require(matches!(check, Check::Http { .. } | Check::Https { .. }), &at, || {
+                format!("`{at}` is only valid with `http` or `https`")
+            });
         }
         if let Some(name) = port {
             self.require(ports.iter().any(|p| p.name == *name), &format!("{field}.port"), || {
                 let names: Vec<String> = ports.iter().map(|p| format!("`{}`", p.name)).collect();
-                let known = if names.is_empty() { "the workload has none".to_owned() } else { format!("known are {}", names.join(", ")) };
-                format!("`{field}.port`: there is no port `{name}`; {known}")
+                let known =
+                    if names.is_empty() { "the workload has no ports".to_owned() } else { format!("defined ports: {}", names.join(", ")) };
+                format!("`{field}.port`: unknown port `{name}`; {known}")
             });
         } else if asks_a_port {
-            self.require(!ports.is_empty(), field, || format!("`{field}` asks a port, but the workload has none; add `port = \"auto\"`"));
+            self.require(!ports.is_empty(), field, || {
+                format!("`{field}` needs a port to check, but the workload has none; add `port = \"auto\"`")
+            });
         }
         self.spans(field, &[("grace", *grace)]);
         let hour = Span::secs(3600);
@@ -587,12 +603,15 @@ impl Validator {
     }
 }
 
-const NOT_A_VARIABLE: &str = "cannot be the name of a variable: letters, digits and _ only, not a digit first";
+const NOT_A_VARIABLE: &str = "is not a valid variable name: use only letters, digits and _, and do not start with a digit";
 
 /// Returns the reason why `name` is not a valid secret name, if any.
 pub fn secret_name_error(name: &str) -> Option<String> {
     if !is_variable_name(name) || name.len() > 128 {
-        return Some(format!("`{}` cannot be a secret: letters, digits and _, no digit first, at most 128 of them", printable(name)));
+        return Some(format!(
+            "`{}` is not a valid secret name: use at most 128 letters, digits or _, and do not start with a digit",
+            printable(name)
+        ));
     }
     is_reserved_variable(name).then(|| format!("`{name}` is set by Optimus and cannot be a secret"))
 }

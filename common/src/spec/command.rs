@@ -38,12 +38,12 @@ fn uses_shell(line: &str) -> Result<bool, &'static str> {
     while let Some(c) = chars.next() {
         let at_start = std::mem::replace(&mut word_start, c.is_whitespace());
         match c {
-            '\\' => _ = chars.next().ok_or("the command ends in a lone `\\`")?,
+            '\\' => _ = chars.next().ok_or("the command ends with a trailing `\\`")?,
             '\'' => loop {
                 match chars.next() {
                     Some('\'') => break,
                     Some(_) => {}
-                    None => return Err("a `'` in the command is not closed"),
+                    None => return Err("the command has an unclosed `'`"),
                 }
             },
             '"' => loop {
@@ -52,7 +52,7 @@ fn uses_shell(line: &str) -> Result<bool, &'static str> {
                     Some('\\') => _ = chars.next(),
                     Some('$' | '`') => shell = true,
                     Some(_) => {}
-                    None => return Err("a `\"` in the command is not closed"),
+                    None => return Err("the command has an unclosed `\"`"),
                 }
             },
             '$' | '|' | ';' | '&' | '<' | '>' | '*' | '?' | '(' | ')' | '[' | '`' | '\n' => shell = true,

@@ -119,14 +119,16 @@ pub fn find_references(template: &str) -> Result<TemplateReferences, String> {
         match (root, below) {
             ("secret", Some(name)) => drop(named.secrets.insert(name.to_owned())),
             ("services", Some(name)) => {
-                let name = name.replace('_', "-").parse().map_err(|_| format!("`services.{name}` cannot be a workload"))?;
+                let name = name.replace('_', "-").parse().map_err(|_| format!("`services.{name}` is not a valid workload name"))?;
                 named.services.insert(name);
             }
             ("secret" | "services", None) => {
-                return Err(format!("after `{root}` stands a dot and a name, so that it is known beforehand what it needs"));
+                return Err(format!(
+                    "`{root}` must be followed by a dot and a name, so that the template's dependencies are known in advance"
+                ));
             }
             (root, _) if KNOWN_VARIABLES.contains(&root) || FUNCTIONS.contains(&root) => {}
-            (other, _) => return Err(format!("there is no `{other}`; known are {}", KNOWN_VARIABLES.join(", "))),
+            (other, _) => return Err(format!("unknown variable `{other}`; available variables: {}", KNOWN_VARIABLES.join(", "))),
         }
     }
     Ok(named)
@@ -143,7 +145,7 @@ pub fn render(template: &str, view: &TemplateContext) -> Result<Zeroizing<Vec<u8
     let mut out = BoundedBuffer(Zeroizing::new(Vec::with_capacity(template.len())));
     match compiled.render_captured_to(Value::from(Serde(view)), &mut out) {
         Ok(_) => Ok(out.0),
-        Err(_) if out.0.len() >= FILE_MAX => Err(format!("the file would be longer than {FILE_MAX} bytes")),
+        Err(_) if out.0.len() >= FILE_MAX => Err(format!("the rendered file would exceed {FILE_MAX} bytes")),
         Err(error) => Err(failed(error)),
     }
 }
@@ -154,7 +156,7 @@ fn environment() -> Environment<'static> {
     env.set_auto_escape_callback(|_| AutoEscape::None);
     env.set_fuel(Some(FUEL));
     let syntax = SyntaxConfig::builder().trim_blocks(true).lstrip_blocks(true).keep_trailing_newline(true).build();
-    env.set_syntax(syntax.expect("the delimiters are the usual ones"));
+    env.set_syntax(syntax.expect("the default delimiters are valid"));
     env
 }
 
@@ -164,10 +166,10 @@ fn environment() -> Environment<'static> {
 /// # Errors
 /// Reports the number of the invalid line, without its value.
 pub fn parse_env_file(bytes: &[u8]) -> Result<Vec<(String, Zeroizing<String>)>, String> {
-    let text = std::str::from_utf8(bytes).map_err(|_| "it is not text".to_owned())?;
+    let text = std::str::from_utf8(bytes).map_err(|_| "not valid UTF-8".to_owned())?;
     let mut found = Vec::new();
     for (n, line) in text.lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
-        let none = || format!("line {}: write NAME=value", n + 1);
+        let none = || format!("line {}: expected NAME=value", n + 1);
         let (name, value) = line.strip_prefix("export ").unwrap_or(line).split_once('=').ok_or_else(none)?;
         if let Some(why) = super::variable_name_error(name) {
             return Err(format!("line {}: {why}", n + 1));
@@ -193,7 +195,7 @@ fn describe_error(template: &str, error: &Error) -> String {
     let part = part.map(|part| part.lines().next().unwrap_or_default().chars().take(SHOWN_MAX).collect::<String>());
     let line = error.line().map_or_else(String::new, |line| format!("line {line}: "));
     match (error.kind(), error.detail(), part) {
-        (minijinja::ErrorKind::UndefinedError, _, Some(part)) => format!("{line}`{part}` has no value"),
+        (minijinja::ErrorKind::UndefinedError, _, Some(part)) => format!("{line}`{part}` is undefined"),
         (minijinja::ErrorKind::SyntaxError, Some(detail), _) => format!("{line}{detail}"),
         (kind, Some(detail), _) => format!("{line}{kind}: {detail}"),
         (kind, None, _) => format!("{line}{kind}"),

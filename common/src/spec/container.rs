@@ -154,8 +154,7 @@ impl SpecReader<'_> {
     /// Reports a `container` table in a workload that has no image.
     fn no_image(&mut self, f: &Fields<'_>) -> Option<Container> {
         let node = f.get("container")?;
-        self.error(&node.span, Some("container"), "`container` says how a container is made, but there is no `image`").hint =
-            Some("add `image = \"registry/app:1.2\"`".into());
+        self.error(&node.span, Some("container"), "`container` requires `image`").hint = Some("add `image = \"registry/app:1.2\"`".into());
         None
     }
 
@@ -206,7 +205,7 @@ impl SpecReader<'_> {
                     mounts.push(Mount { source, target: target.to_owned(), read_only });
                 }
                 None => self.within("mounts", |r| {
-                    let message = format!("a mount is written SOURCE:TARGET or SOURCE:TARGET:ro, not `{}`", printable(text));
+                    let message = format!("a mount must have the form SOURCE:TARGET or SOURCE:TARGET:ro, not `{}`", printable(text));
                     r.error(&item.span, Some(&n.to_string()), message).hint = Some("for example \"/srv/data:/data:ro\"".into());
                 }),
             }
@@ -223,7 +222,7 @@ impl Validator {
         self.text("image", image);
         self.require(!image.is_empty(), "image", || "`image` is empty".into());
         self.require(image.is_empty() || (image.len() <= IMAGE_MAX && image.chars().all(plain)), "image", || {
-            format!("`image` is not a reference of an image: `{}`", printable(image))
+            format!("`image` is not a valid image reference: `{}`", printable(image))
         });
         let hour = Span::secs(3600);
         self.require((Span::secs(1)..=hour).contains(pull_timeout), "container.pull_timeout", || {
@@ -236,12 +235,13 @@ impl Validator {
         }
         if let Some(entrypoint) = entrypoint {
             self.require(entrypoint.first().is_some_and(|p| !p.is_empty()), "container.entrypoint", || {
-                "`container.entrypoint` names no program".into()
+                "`container.entrypoint` must specify a program".into()
             });
-            self.require(entrypoint.len() <= 1000, "container.entrypoint", || "`container.entrypoint` has more than 1000 words".into());
+            self.require(entrypoint.len() <= 1000, "container.entrypoint", || "`container.entrypoint` has more than 1000 arguments".into());
             entrypoint.iter().for_each(|word| self.text("container.entrypoint", word));
             self.require(matches!(run, CommandLine::Argv(_)), "container.entrypoint", || {
-                "`run` uses shell syntax, so it is the entrypoint itself; write it as a list of words, or leave `container.entrypoint` out"
+                "`run` uses shell syntax, so it replaces the entrypoint; write it as a list of strings, or remove \
+                 `container.entrypoint`"
                     .into()
             });
         }
@@ -250,27 +250,28 @@ impl Validator {
                 format!("`container.network` must be bridge, host, none or the name of a network, not `{}`", printable(name))
             }),
             ContainerNetwork::None => self.require(ports.is_empty(), "container.network", || {
-                "the workload has ports, but `container.network` is \"none\": nobody could reach them".into()
+                "the workload has ports, but they are unreachable because `container.network` is \"none\"".into()
             }),
             ContainerNetwork::Host => self.require(inner.is_empty(), "container.ports", || {
-                "`container.ports` maps ports into the container, but `container.network` is \"host\": there is no other network".into()
+                "`container.ports` cannot map ports when `container.network` is \"host\"".into()
             }),
             ContainerNetwork::Bridge => {}
         }
         for (name, port) in inner {
             let known: Vec<&str> = ports.iter().map(|p| p.name.as_str()).collect();
-            self.require(*port != 0, "container.ports", || "a port is from 1 to 65535".into());
+            self.require(*port != 0, "container.ports", || "a port must be from 1 to 65535".into());
             self.require(known.contains(&name.as_str()), "container.ports", || {
-                let known = if known.is_empty() { "the workload has none".to_owned() } else { format!("known are {}", known.join(", ")) };
-                format!("`container.ports`: there is no port `{}`; {known}", printable(name))
+                let known =
+                    if known.is_empty() { "the workload has no ports".to_owned() } else { format!("defined ports: {}", known.join(", ")) };
+                format!("`container.ports`: unknown port `{}`; {known}", printable(name))
             });
         }
         let mut seen = std::collections::BTreeSet::new();
         let twice = inner.values().find(|port| !seen.insert(**port));
         self.require(twice.is_none(), "container.ports", || {
-            format!("`container.ports` gives port {} of the container twice", twice.copied().unwrap_or(0))
+            format!("`container.ports` maps container port {} twice", twice.copied().unwrap_or(0))
         });
-        self.require(mounts.len() <= MOUNTS_MAX, "container.mounts", || format!("at most {MOUNTS_MAX} mounts"));
+        self.require(mounts.len() <= MOUNTS_MAX, "container.mounts", || format!("at most {MOUNTS_MAX} mounts are allowed"));
         for (n, mount) in mounts.iter().enumerate().take(MOUNTS_MAX) {
             self.mount(mount, &mounts[..n]);
         }
@@ -287,14 +288,14 @@ impl Validator {
                 });
             }
             MountSource::Volume(name) => self.require(is_file_name(name), at, || {
-                format!("`{}` cannot be the name of a volume: letters, digits and _ . - only, 1 to 63 of them", printable(name))
+                format!("`{}` is not a valid volume name: use 1 to 63 letters, digits or _ . -", printable(name))
             }),
         }
         self.text(at, target);
         let inside = target.starts_with('/') && !target.split('/').any(|part| part == "..") && !target.trim_matches('/').is_empty();
         self.require(inside, at, || {
             format!(
-                "the target of a mount must be an absolute path in the container, not its root and without `..`: `{}`",
+                "the target of a mount must be an absolute path in the container, other than / and without `..`: `{}`",
                 printable(target)
             )
         });

@@ -36,7 +36,8 @@ pub fn parse_edited<'r>(
         } else if spec.dir.as_deref().is_some_and(|dir| dir.starts_with(PLACEHOLDER_BASE_DIR)) {
             spec.dir = None;
             parsed.warnings.push(format!(
-                "{workload} is new and comes without files: what it runs must be on its nodes; `optimus deploy` in its directory brings them"
+                "{workload} is new and has no source files, so its program must already be on the nodes; to upload the files, run \
+                 `optimus deploy` in its directory"
             ));
         }
     }

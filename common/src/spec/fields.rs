@@ -26,243 +26,325 @@ macro_rules! fields {
 }
 
 fields! {
-    "project", "a name", "the directory's name", "project = \"shop\"", true,
-        "The project the workloads belong to. At the top of the file.";
+    "project", "a name", "the directory name", "project = \"shop\"", true,
+        "The project that the workloads belong to. Set it at the top of the file.";
     "name", "a name", "required in a flat file", "name = \"web\"", true,
-        "The workload's name in a file that holds one. Several workloads are sections instead: [service.NAME], [job.NAME], [daemon.NAME].";
+        "The workload name in a file with a single workload. For several workloads, use sections instead: [service.NAME], \
+         [job.NAME], [daemon.NAME].";
     "run", "a command line, or a list of strings", "required", "run = \"python3 app.py\"", true,
-        "What to start. A line is split into words and started directly; if it uses shell syntax ($ | ; & < > * ? ` ( ) and so on) it is given to `sh -c` as it is. A list of strings is always started directly. Programs are found through the workload's PATH.";
+        "The command to run. A command line is split into arguments and executed directly; if it uses shell syntax ($ | ; & < > * ? \
+         ` ( ) and so on), it is passed unchanged to `sh -c`. A list of strings is always executed directly. Programs are looked up \
+         in the workload's PATH.";
     "image", "an image reference", "none: a plain process", "image = \"registry/app:1.2\"", true,
-        "Runs a container of this image instead of a process of the host. `run` is then the image's command (arguments of its entrypoint) and may be left out; a line with shell syntax is run by the container's /bin/sh instead of its entrypoint.";
+        "Runs a container from this image instead of a process on the node. `run` is then optional and overrides the image's command \
+         (the arguments of its entrypoint). A command line with shell syntax is run by the container's /bin/sh instead of the \
+         entrypoint.";
     "container", "a table", "see its fields", "container = { pull = \"always\", mounts = [\"/srv/data:/data:ro\"] }", true,
-        "How the container of `image` is made.";
+        "Container settings for a workload with an `image`.";
     "container.pull", "missing, always or never", "missing", "container = { pull = \"always\" }", true,
-        "When the image is fetched: if the node does not have it, before each start, or never.";
-    "container.pull_timeout", "a duration, 1s to 1h", "5m", "container = { pull_timeout = \"10m\" }", true, "Longest time for fetching the image.";
+        "The image pull policy: pull if the node does not have the image, before every start, or never.";
+    "container.pull_timeout", "a duration, 1s to 1h", "5m", "container = { pull_timeout = \"10m\" }", true, "The timeout for pulling the image.";
     "container.auth", "the name of a registry login", "none", "container = { auth = \"company\" }", true,
-        "The login the image is fetched with: the file registry-auth/NAME.json in the agent's data directory, readable by its owner alone, with `username` and `password` or `identity_token`.";
-    "container.entrypoint", "a list of strings", "the image's own", "container = { entrypoint = [\"/bin/app\"] }", true, "Replaces the image's entrypoint.";
+        "The registry credentials for pulling the image. They are read from registry-auth/NAME.json in the agent's data directory. \
+         The file must be readable only by its owner and contain `username` and `password`, or `identity_token`.";
+    "container.entrypoint", "a list of strings", "the image's entrypoint", "container = { entrypoint = [\"/bin/app\"] }", true, "Overrides the image's entrypoint.";
     "container.network", "bridge, host, none or a name", "bridge", "container = { network = \"host\" }", true,
-        "The container's network. With bridge, or a network of that name on the node, ports are published on the host.";
-    "container.ports", "a table of ports", "the same as on the host", "container = { ports = { http = 80 } }", true,
-        "Where the program listens inside, by name of the port, for an image that does not look at $PORT.";
+        "The container's network. With bridge or a named network on the node, ports are published on the node.";
+    "container.ports", "a table of ports", "the same as on the node", "container = { ports = { http = 80 } }", true,
+        "The container port for each named port. Use it for images that ignore $PORT.";
     "container.mounts", "a list of SOURCE:TARGET[:ro]", "none", "container = { mounts = [\"/srv/data:/data:ro\", \"cache:/cache\"] }", true,
-        "Paths of the node, or volumes by name, seen inside. A path must exist; a volume is made when first used, belongs to the project's environment, and is never deleted by itself.";
-    "build", "\"auto\", false, a command line, a list of them, or a table", "none: the source runs as it is", "build = \"auto\"", true,
-        "Builds the source on a node, and what comes out runs. \"auto\" does what is found in `dir` (`optimus init --explain` shows it); command lines are run instead of that; false is no build, for an overlay. In the table, a field left out is as found.";
-    "build.language", "go, rust, java, dotnet, python, node, docker, static or shell", "what is found", "build = { language = \"node\" }", true, "What the source is, where it could be several things.";
-    "build.steps", "a command line, or a list of them", "what is found", "build = { steps = [\"npm ci\", \"npm run build\"] }", true, "The commands of the build, one after the other, in the directory of the source.";
-    "build.dockerfile", "a path below the source", "none", "build = { dockerfile = \"Dockerfile\" }", true, "Builds an image of it and runs that.";
-    "build.tools", "a list of programs with versions", "what is found", "build = { tools = [\"python >= 3.12\"] }", true, "What a node must have to build it, and the versions that will do. `optimus nodes` shows what they have (toolchain.NAME).";
-    "build.env", "a table of values", "what is found", "build = { env = { NODE_OPTIONS = \"--max-old-space-size=4096\" } }", true, "Environment of the steps.";
-    "build.leave_out", "a list of paths", "what is found", "build = { leave_out = [\"tests\", \"target\"] }", true, "Files and directories that are needed to build, but not to run.";
-    "build.network", "internet or none", "internet", "build = { network = \"none\" }", true, "What the steps reach. Never the node's own services.";
+        "Node paths or named volumes to mount in the container. A path must exist. A volume is created on first use, belongs to the \
+         project's environment, and is never deleted automatically.";
+    "build", "\"auto\", false, a command line, a list of them, or a table", "none: the source runs without a build", "build = \"auto\"", true,
+        "Builds the source on a node and runs the result. \"auto\" detects the build from `dir` (see `optimus init --explain`). \
+         Command lines replace the detected steps. false disables the build, for use in an overlay. In a table, omitted fields keep \
+         their detected values.";
+    "build.language", "go, rust, java, dotnet, python, node, docker, static or shell", "detected", "build = { language = \"node\" }", true, "The language of the source. Set it when detection is ambiguous.";
+    "build.steps", "a command line, or a list of them", "detected", "build = { steps = [\"npm ci\", \"npm run build\"] }", true, "The build commands. They run in order in the source directory.";
+    "build.dockerfile", "a path inside the source directory", "none", "build = { dockerfile = \"Dockerfile\" }", true, "Builds an image from this Dockerfile and runs it.";
+    "build.tools", "a list of programs with versions", "detected", "build = { tools = [\"python >= 3.12\"] }", true, "The tools and versions that a node needs for the build. `optimus nodes` shows the tools of each node (toolchain.NAME).";
+    "build.env", "a table of values", "detected", "build = { env = { NODE_OPTIONS = \"--max-old-space-size=4096\" } }", true, "Environment variables for the build steps.";
+    "build.leave_out", "a list of paths", "detected", "build = { leave_out = [\"tests\", \"target\"] }", true, "Files and directories to exclude from the build output because they are not needed at runtime.";
+    "build.network", "internet or none", "internet", "build = { network = \"none\" }", true, "Network access for the build steps. The node's own services are never reachable.";
     "build.caches", "false", "kept", "build = { caches = false }", true,
-        "Each build finds what earlier ones on its node fetched, installed and compiled; false: it begins with nothing.";
-    "build.timeout", "a duration, 1s to 24h", "15m", "build = { timeout = \"30m\" }", true, "Longest time for all steps together.";
-    "build.cpu", "cores, 0.01 to 4096", "2", "build = { cpu = 4 }", true, "CPU the build may use.";
-    "build.memory", "a size, at least 16M", "2G", "build = { memory = \"4G\" }", true, "Memory the build may use.";
-    "dir", "a path on the node", "the directory of the file", "dir = \"/srv/web\"", true,
-        "Working directory. A relative path starts at the directory of the file. In a container: an absolute path inside; left out, the image's own. With `build`: where the source is.";
+        "By default, a build reuses what earlier builds on the same node downloaded, installed and compiled. false disables these \
+         caches.";
+    "build.timeout", "a duration, 1s to 24h", "15m", "build = { timeout = \"30m\" }", true, "The timeout for all build steps together.";
+    "build.cpu", "cores, 0.01 to 4096", "2", "build = { cpu = 4 }", true, "The CPU limit of the build.";
+    "build.memory", "a size, at least 16M", "2G", "build = { memory = \"4G\" }", true, "The memory limit of the build.";
+    "dir", "a path on the node", "the directory of the project file", "dir = \"/srv/web\"", true,
+        "The working directory. A relative path is resolved from the directory of the project file. For a container, it is an \
+         absolute path in the container and defaults to the image's working directory. With `build`, it is the source directory.";
     "env", "a table of values", "empty", "env.LOG_LEVEL = \"info\"\nenv.WORKERS = 4", true,
-        "Environment of the process. It starts clean: PATH, HOME, USER, LANG, TMPDIR and, with a port, WEB_CONCURRENCY, then these, then PORT, PORT_<NAME> and OPTIMUS_*.";
-    "user", "a user of the node", "the agent's default for workloads", "user = \"www-data\"", true,
-        "Who the process runs as. In a container: one of its users, or UID:GID; left out, the image's own.";
-    "copies", "0 to 10000", "what the server holds; 1 at first", "copies = 3", true,
-        "How many copies run. Left out, a deploy keeps the number set by `optimus scale`.";
+        "Environment variables of the process. Nothing is inherited. They are set in this order: PATH, HOME, USER, LANG, TMPDIR and \
+         (with a port) WEB_CONCURRENCY; then these variables; then PORT, PORT_<NAME> and OPTIMUS_*.";
+    "user", "a user on the node", "the agent's default for workloads", "user = \"www-data\"", true,
+        "The user that the process runs as. For a container, it is a user in the image or UID:GID, and defaults to the image's user.";
+    "copies", "0 to 10000", "the current count; initially 1", "copies = 3", true,
+        "The number of replicas. If omitted, a deploy keeps the count set by `optimus scale`.";
     "port", "\"auto\" or 1 to 65535", "none", "port = \"auto\"", true,
-        "The port the process listens on. \"auto\" takes a free one of the node; the process finds it in $PORT. A number is fixed, so only one copy fits on a node.";
+        "The port that the process listens on. \"auto\" assigns a free port on the node and passes it in $PORT. A number is a fixed \
+         port, so only one replica fits on a node.";
     "ports", "a table of ports", "none", "ports = { http = \"auto\", admin = 9000 }", true,
-        "Several ports by name, instead of `port`. The first is $PORT; each is $PORT_<NAME>.";
+        "Several named ports, instead of `port`. Each is passed in $PORT_<NAME>, and the first also in $PORT.";
     "health", "\"/path\", \"tcp\", \"none\" or a table", "\"tcp\" with a port, else \"none\"", "health = \"/healthz\"", true,
-        "When a copy is ready. A path is asked by HTTP GET and must answer 200 to 399; redirects are not followed. Only ready copies count in a deployment.";
-    "health.http", "a path", "none", "health = { http = \"/healthz\" }", true, "The path to ask by HTTP GET.";
-    "health.https", "a path", "none", "health = { https = \"/healthz\" }", true, "The same over TLS. Its certificate may be for any name and from anybody: the request does not leave the node.";
-    "health.host", "a name", "127.0.0.1 and the port", "health = { http = \"/\", host = \"shop.example\" }", true, "The name the request is for (`Host`), for programs that answer to their own only.";
+        "The readiness check. A path is requested with HTTP GET and must return a status from 200 to 399; redirects are not \
+         followed. Only ready replicas count in a deployment.";
+    "health.http", "a path", "none", "health = { http = \"/healthz\" }", true, "The path to request with HTTP GET.";
+    "health.https", "a path", "none", "health = { https = \"/healthz\" }", true, "The path to request with HTTP GET over TLS. The certificate is not verified, because the request does not leave the node.";
+    "health.host", "a host name", "127.0.0.1 and the port", "health = { http = \"/\", host = \"shop.example\" }", true, "The `Host` header of the request, for programs that only respond to their own host name.";
     "health.tcp", "true", "none", "health = { tcp = true }", true, "Ready when the port accepts a connection.";
-    "health.grpc", "a service name", "none", "health = { grpc = \"\" }", true, "Ready when the standard gRPC health protocol answers SERVING for this service; empty: for the server as a whole.";
-    "health.command", "a command line, or a list of strings", "none", "health = { command = [\"./check\"] }", true, "Ready when the command exits 0 inside the copy.";
-    "health.port", "the name of a port", "the first port", "health = { http = \"/healthz\", port = \"admin\" }", true, "Which port to ask.";
+    "health.grpc", "a service name", "none", "health = { grpc = \"\" }", true, "Ready when the standard gRPC health check returns SERVING for this service. An empty name checks the whole server.";
+    "health.command", "a command line, or a list of strings", "none", "health = { command = [\"./check\"] }", true, "Ready when the command exits with code 0 inside the replica.";
+    "health.port", "the name of a port", "the first port", "health = { http = \"/healthz\", port = \"admin\" }", true, "The port to check.";
     "health.interval", "a duration", "2s", "health = { http = \"/\", interval = \"5s\" }", true,
-        "Time between two checks. Until the first success a new copy is asked more often.";
-    "health.timeout", "a duration", "1s", "health = { http = \"/\", timeout = \"3s\" }", true, "Longest time for one answer.";
-    "health.grace", "a duration", "10s", "health = { http = \"/\", grace = \"30s\" }", true, "Failures so soon after the start do not count.";
-    "health.healthy_after", "1 to 100", "1", "health = { http = \"/\", healthy_after = 2 }", true, "Successes in a row that make it good.";
-    "health.unhealthy_after", "1 to 100", "3", "health = { http = \"/\", unhealthy_after = 5 }", true, "Failures in a row that make it bad.";
+        "The time between checks. A new replica is checked more often until its first success.";
+    "health.timeout", "a duration", "1s", "health = { http = \"/\", timeout = \"3s\" }", true, "The timeout for one check.";
+    "health.grace", "a duration", "10s", "health = { http = \"/\", grace = \"30s\" }", true, "The grace period after the start, during which failures are ignored.";
+    "health.healthy_after", "1 to 100", "1", "health = { http = \"/\", healthy_after = 2 }", true, "The number of consecutive successes after which the replica is healthy.";
+    "health.unhealthy_after", "1 to 100", "3", "health = { http = \"/\", unhealthy_after = 5 }", true, "The number of consecutive failures after which the replica is unhealthy.";
     "liveness", "\"/path\", \"tcp\" or a table like `health`", "none", "liveness = \"/livez\"", true,
-        "When a running copy is stuck: it is restarted after `unhealthy_after` failures in a row. Takes the same table as `health`.";
-    "cpu", "cores, 0.001 to 4096", "0.25", "cpu = 0.5", true, "CPU in cores: reserved when placing, and a hard limit while running, which is 0.01 at least.";
+        "The liveness check, which detects a stuck replica. The replica is restarted after `unhealthy_after` consecutive failures. \
+         Takes the same table as `health`.";
+    "cpu", "cores, 0.001 to 4096", "0.25", "cpu = 0.5", true, "CPU in cores. It is reserved during scheduling and enforced as a hard limit at runtime. The enforced limit is at least 0.01.";
     "memory", "a size, or a range of sizes", "\"128M\"", "memory = \"128M..256M\"", true,
-        "Memory: reserved .. limit. Above the limit the kernel kills the process (out of memory). One size is both.";
-    "pids", "1 to 4194304", "512", "pids = 64", true, "Most processes and threads at a time.";
+        "Memory, as request..limit. Above the limit, the kernel kills the process (out of memory). A single size sets both.";
+    "pids", "1 to 4194304", "512", "pids = 64", true, "The maximum number of processes and threads.";
     "io", "a table", "no limits", "io = { read = \"100M\", write = \"50M\" }", true,
-        "How fast it may read from and write to the disk of the node, each second. What it writes into the cache and the kernel brings to the disk later counts only on nodes with cgroup v2.";
-    "io.read", "a size, at least 64K", "no limit", "io = { read = \"100M\" }", true, "Bytes read in a second.";
-    "io.write", "a size, at least 64K", "no limit", "io = { write = \"50M\" }", true, "Bytes written in a second.";
-    "io.read_ops", "a number", "no limit", "io = { read_ops = 1000 }", true, "Operations that read in a second.";
-    "io.write_ops", "a number", "no limit", "io = { write_ops = 500 }", true, "Operations that write in a second.";
+        "Per-second limits for reading from and writing to the node's disk. Buffered writes, which the kernel flushes from the page \
+         cache later, count only on nodes with cgroup v2.";
+    "io.read", "a size, at least 64K", "no limit", "io = { read = \"100M\" }", true, "The maximum bytes read per second.";
+    "io.write", "a size, at least 64K", "no limit", "io = { write = \"50M\" }", true, "The maximum bytes written per second.";
+    "io.read_ops", "a number", "no limit", "io = { read_ops = 1000 }", true, "The maximum read operations per second (IOPS).";
+    "io.write_ops", "a number", "no limit", "io = { write_ops = 500 }", true, "The maximum write operations per second (IOPS).";
     "restart", "a table", "see its fields", "restart = { delay = \"1s\", delay_max = \"1m\" }", true,
-        "What happens after an end. A service is always started again: at once the first time, then with a growing pause.";
-    "restart.delay", "a duration", "1s", "restart = { delay = \"500ms\" }", true, "Pause before the second restart in a row; it doubles each time.";
+        "The restart policy. A service is always restarted: immediately the first time, then with exponential backoff.";
+    "restart.delay", "a duration", "1s", "restart = { delay = \"500ms\" }", true, "The delay before the second consecutive restart. It doubles with each further restart.";
     "restart.delay_max", "a duration", "1m", "restart = { delay_max = \"5m\" }", true,
-        "Longest pause. From the twentieth restart in a row on, a pause is at least 5 s.";
+        "The maximum restart delay. From the 20th consecutive restart, the delay is at least 5s.";
     "restart.reset_after", "a duration", "1m", "restart = { reset_after = \"10m\" }", true,
-        "Having run so long, and at least 5 s, the pauses start afresh.";
-    "stop", "a table", "see its fields", "stop = { signal = \"INT\", grace = \"30s\" }", true, "How a copy is stopped.";
-    "stop.signal", "TERM, INT, QUIT, HUP, USR1 or USR2", "TERM", "stop = { signal = \"QUIT\" }", true, "The signal that asks the process to stop.";
-    "stop.grace", "a duration, at most 1h", "10s", "stop = { grace = \"30s\" }", true, "Time from the signal until everything is killed.";
+        "The backoff is reset after the process has run for this long, and for at least 5s.";
+    "stop", "a table", "see its fields", "stop = { signal = \"INT\", grace = \"30s\" }", true, "How a replica is stopped.";
+    "stop.signal", "TERM, INT, QUIT, HUP, USR1 or USR2", "TERM", "stop = { signal = \"QUIT\" }", true, "The signal sent to stop the process.";
+    "stop.grace", "a duration, at most 1h", "10s", "stop = { grace = \"30s\" }", true, "The grace period between the stop signal and killing all processes.";
     "update", "\"rolling\", \"canary\", \"blue-green\" or a table", "\"rolling\"", "update = { parallel = 2, deadline = \"5m\" }", true,
-        "How a new release takes over. Copies are replaced a few at a time; the new one starts first, unless a fixed port forbids it. Without progress before the deadline the release that ran before comes back.";
+        "How a new release is rolled out. Replicas are replaced a few at a time. The new replica starts first, unless a fixed port \
+         prevents it. If there is no progress before the deadline, the previous release is restored.";
     "update.strategy", "rolling, canary or blue-green", "rolling", "update = { strategy = \"canary\" }", true,
-        "`rolling` replaces copies a few at a time. `canary` tries the release on a few copies with a share of the traffic first. `blue-green` starts a whole second set, switches all traffic at once and keeps the old set for a while.";
-    "update.parallel", "1 to 1000", "1", "update = { parallel = 5 }", true, "How many copies move at a time.";
-    "update.percent", "1 to 100", "none", "update = { percent = 20 }", true, "How many nodes of a daemon move at a time, in percent of those that match, rounded up; instead of `parallel`.";
-    "update.deadline", "a duration", "2m", "update = { deadline = \"10m\" }", true, "Longest time without another copy becoming ready. What a node takes to get an image or an artifact does not count.";
-    "update.min_ready", "a duration", "0s; 1s without a health check", "update = { min_ready = \"10s\" }", true, "How long a new copy must stay ready before it counts.";
-    "update.max_surge", "a number of copies or a share", "as `parallel`", "update = { max_surge = \"25%\" }", true, "How many copies there may be beyond the wanted number while they move.";
-    "update.max_unavailable", "a number of copies or a share", "0; as `parallel` where a new copy cannot start beside the old", "update = { max_unavailable = 1 }", true, "How many copies may be missing while they move.";
-    "update.canary", "a number of copies or a share", "1", "update = { strategy = \"canary\", canary = \"10%\" }", true, "How many copies try the release first.";
-    "update.steps", "a list of tables of weight and bake", "one step of 10 % for 1m", "update = { strategy = \"canary\", steps = [{ weight = 5, bake = \"1m\" }, { weight = 50, bake = \"5m\" }] }", true, "What canaries go through: `weight` percent of the traffic, for as long as `bake`. A canary that fails meanwhile brings the old release back.";
-    "update.hold", "a duration", "1m", "update = { strategy = \"blue-green\", hold = \"10m\" }", true, "How long the old set stays beside the new one after the switch, so that going back takes an instant.";
-    "update.auto_promote", "true or false", "true", "update = { strategy = \"canary\", auto_promote = false }", true, "Whether a release that proved itself takes over without being asked. Otherwise it waits for `optimus promote`.";
-    "update.auto_rollback", "true or false", "true", "update = { auto_rollback = false }", true, "Whether the release that ran before comes back when the new one fails. Otherwise everything stays as it is, to be looked at.";
+        "`rolling` replaces replicas a few at a time. `canary` first tests the release on a few replicas with a share of the \
+         traffic. `blue-green` starts a full set of new replicas, switches all traffic at once and keeps the old set for a while.";
+    "update.parallel", "1 to 1000", "1", "update = { parallel = 5 }", true, "The number of replicas to update at a time.";
+    "update.percent", "1 to 100", "none", "update = { percent = 20 }", true, "The percentage of a daemon's matching nodes to update at a time, rounded up. Use it instead of `parallel`.";
+    "update.deadline", "a duration", "2m", "update = { deadline = \"10m\" }", true, "The progress deadline: the maximum time without another replica becoming ready. Time spent downloading an image or artifact \
+     does not count.";
+    "update.min_ready", "a duration", "0s; 1s without a health check", "update = { min_ready = \"10s\" }", true, "How long a new replica must stay ready before it counts as available.";
+    "update.max_surge", "a replica count or a percentage", "same as `parallel`", "update = { max_surge = \"25%\" }", true, "The maximum number of replicas above the desired count during an update.";
+    "update.max_unavailable", "a replica count or a percentage", "0; same as `parallel` if a new replica cannot run alongside the old one", "update = { max_unavailable = 1 }", true, "The maximum number of unavailable replicas during an update.";
+    "update.canary", "a replica count or a percentage", "1", "update = { strategy = \"canary\", canary = \"10%\" }", true, "The number of canary replicas, which run the new release first.";
+    "update.steps", "a list of tables with weight and bake", "one step of 10% for 1m", "update = { strategy = \"canary\", steps = [{ weight = 5, bake = \"1m\" }, { weight = 50, bake = \"5m\" }] }", true, "The canary steps. Each sends `weight` percent of the traffic to the canaries for the `bake` time. If a canary fails during a \
+     step, the deployment is rolled back.";
+    "update.hold", "a duration", "1m", "update = { strategy = \"blue-green\", hold = \"10m\" }", true, "How long the old replicas keep running after a blue-green switch, so that a rollback is instant.";
+    "update.auto_promote", "true or false", "true", "update = { strategy = \"canary\", auto_promote = false }", true, "Whether a healthy release is promoted automatically. If false, the deployment waits for `optimus promote`.";
+    "update.auto_rollback", "true or false", "true", "update = { auto_rollback = false }", true, "Whether a failed release is rolled back automatically. If false, everything is left as it is for inspection.";
     "after", "a list of workloads", "none", "after = [\"db\"]", true,
-        "A deployment begins only when these workloads of the same environment are ready: all copies of a service, a daemon on each of its nodes, a job once the run of its release has ended well.";
-    "release_command", "a command line, or a table of `run` and `timeout`", "none", "release_command = \"python3 manage.py migrate\"", true,
-        "Runs once per deployment, on one node, before the first copy of the new release starts. If it fails, so does the deployment, and nothing else was touched.";
-    "release_command.run", "a command line, or a list of strings", "none", "release_command = { run = \"./migrate\", timeout = \"1h\" }", true, "What to run.";
-    "release_command.timeout", "a duration, at most 24h", "10m", "release_command = { run = \"./migrate\", timeout = \"1h\" }", true, "Longest time it may take.";
-    "disconnect", "a table", "none: copies of a silent node are lost at once", "disconnect = { lost_after = \"10m\" }", true,
-        "What happens to copies on a node that does not answer. They are replaced at once; so long they may take up their place again.";
-    "disconnect.lost_after", "a duration", "required", "disconnect = { lost_after = \"10m\" }", true, "From then on such a copy is lost: it stops when its node is back.";
-    "disconnect.keep", "\"original\" or \"newest\"", "original", "disconnect = { lost_after = \"10m\", keep = \"newest\" }", true, "Which of two copies stays when the node is back. An original of an older release, or one that is not well, always gives way.";
-    "logs", "a table", "see its fields", "logs = { size = \"64M\" }", true, "What is kept of a copy's output on its node.";
-    "logs.size", "a size, at least 64K", "32M", "logs = { size = \"64M\" }", true, "Budget of one copy; the oldest goes first. What is no longer written to is compressed.";
-    "logs.age", "a duration, 1m to a year", "whatever fits", "logs = { age = \"14d\" }", true,
-        "What is older is deleted, up to a quarter of this later.";
+        "Dependencies: a deployment starts only when these workloads in the same environment are ready. A service needs all its \
+         replicas ready, a daemon must be ready on each of its nodes, and a job needs a successful run of its release.";
+    "release_command", "a command line, or a table with `run` and `timeout`", "none", "release_command = \"python3 manage.py migrate\"", true,
+        "A command that runs once per deployment, on one node, before the first replica of the new release starts. If it fails, the \
+         deployment fails and nothing else is changed.";
+    "release_command.run", "a command line, or a list of strings", "none", "release_command = { run = \"./migrate\", timeout = \"1h\" }", true, "The command to run.";
+    "release_command.timeout", "a duration, at most 24h", "10m", "release_command = { run = \"./migrate\", timeout = \"1h\" }", true, "The timeout for the command.";
+    "disconnect", "a table", "none: replicas on an unreachable node are marked lost immediately", "disconnect = { lost_after = \"10m\" }", true,
+        "How replicas on an unreachable node are handled. They are replaced immediately, but can resume if the node reconnects \
+         within `lost_after`.";
+    "disconnect.lost_after", "a duration", "required", "disconnect = { lost_after = \"10m\" }", true, "The time after which a disconnected replica is marked lost. A lost replica is stopped when its node reconnects.";
+    "disconnect.keep", "\"original\" or \"newest\"", "original", "disconnect = { lost_after = \"10m\", keep = \"newest\" }", true, "Which replica to keep when the node reconnects: the original or its replacement. An original that is unhealthy or from an older \
+     release is never kept.";
+    "logs", "a table", "see its fields", "logs = { size = \"64M\" }", true, "Log retention for each replica on its node.";
+    "logs.size", "a size, at least 64K", "32M", "logs = { size = \"64M\" }", true, "The maximum log size per replica. The oldest logs are deleted first, and rotated logs are compressed.";
+    "logs.age", "a duration, 1m to a year", "no age limit", "logs = { age = \"14d\" }", true,
+        "The maximum age of logs. Deletion may lag by up to a quarter of this duration.";
     "secrets", "a list of names, or \"all\"", "none", "secrets = [\"DATABASE_URL\"]", true,
-        "Secrets of the environment, given to the process as variables of these names. A deploy is refused until all exist (`optimus secret set DATABASE_URL`). A release keeps the versions it was deployed with. \"all\" stands for those that the environment has when it is deployed.";
+        "Secrets of the environment, passed to the process as variables with the same names. A deploy is rejected until all of them \
+         exist (`optimus secret set DATABASE_URL`). A release keeps the secret versions it was deployed with. \"all\" means all \
+         secrets that the environment has at deploy time.";
     "files", "a table of files", "none", "files = { \"greeting.txt\" = \"hello from {{ node.name }}\\n\" }", true,
-        "Files made for each copy, in memory, readable by its user alone; OPTIMUS_FILES is their directory. Text is a template (Jinja): it sees `env`, `secret.NAME`, `port`, `ports`, `copy`, `node`, `project`, `environment`, `workload`, and `services.NAME`, the copies of another workload of the environment that serve now, each with `address` and `port`. What has no value is an error. `optimus config` shows what comes out.";
-    "files.template", "a path below the project file", "none", "files.\"app.conf\" = { text = \"port = {{ port }}\" }", true, "The file with the template. It is read when you deploy.";
-    "files.text", "text", "none", "files.\"app.conf\" = { text = \"port = {{ port }}\" }", true, "The template itself.";
-    "files.secret", "the name of a secret", "none", "files.\"tls.key\" = { secret = \"TLS_KEY\" }", true, "The file holds this secret. Unlike those of `secrets` it is in no variable.";
-    "files.at", "a whole path", "none", "files.\"app.conf\" = { text = \"port = {{ port }}\", at = \"/etc/app.conf\" }", true, "Where the copy sees the file too, for programs that look nowhere else.";
+        "Config files rendered for each replica, kept in memory and readable only by its user. OPTIMUS_FILES is their directory. \
+         Text is a Jinja template with the variables `env`, `secret.NAME`, `port`, `ports`, `copy`, `node`, `project`, \
+         `environment`, `workload` and `services.NAME`. `services.NAME` lists the serving replicas of another workload in the \
+         environment, each with `address` and `port`. An undefined value is an error. `optimus config` shows the rendered files.";
+    "files.template", "a path inside the project directory", "none", "files.\"app.conf\" = { text = \"port = {{ port }}\" }", true, "The template file. It is read at deploy time.";
+    "files.text", "text", "none", "files.\"app.conf\" = { text = \"port = {{ port }}\" }", true, "The inline template.";
+    "files.secret", "the name of a secret", "none", "files.\"tls.key\" = { secret = \"TLS_KEY\" }", true, "The secret to use as the file's content. Unlike with `secrets`, it is not set as an environment variable.";
+    "files.at", "an absolute path", "none", "files.\"app.conf\" = { text = \"port = {{ port }}\", at = \"/etc/app.conf\" }", true, "An additional path where the file is mounted in the replica, for programs that need a fixed location.";
     "files.variables", "true or false", "false", "files.database = { text = \"DATABASE_URL=postgres://app:{{ secret.DB_PASSWORD }}@{{ services.db[0].address }}:{{ services.db[0].port }}/shop\", variables = true }", true,
-        "Each line of the file, NAME=value, is a variable of the process as well. So a variable can hold where another workload is, or a secret among other text.";
+        "Also sets each NAME=value line of the file as an environment variable. Use it for a variable that contains another \
+         workload's address, or a secret within other text.";
     "files.on_change", "restart, nothing, HUP, USR1 or USR2", "restart", "files.\"tls.key\" = { secret = \"TLS_KEY\", on_change = \"HUP\" }", true,
-        "What happens when the file would come out otherwise while the copy runs, because a secret or the copies of a service are others: the copy is restarted, or the file is written anew and the copy gets the signal, or nothing more.";
-    "arch", "an architecture, or a list of them", "any", "arch = \"amd64\"", true, "Architectures it was built for: amd64, arm64, ... A copy runs only on nodes of one of them.";
+        "What to do when the file's content changes while the replica runs, because a secret or the replicas of a service changed: \
+         restart the replica, rewrite the file and send the signal, or only rewrite the file.";
+    "arch", "an architecture, or a list of them", "any", "arch = \"amd64\"", true, "The CPU architectures that the workload supports, such as amd64 or arm64. Replicas run only on matching nodes.";
     "constraints", "a list of rules", "none", "constraints = [\"label.zone in a, b\", \"kernel.version >= 5.10\"]", true,
-        "Rules a node must meet, all of them: ATTRIBUTE OPERATOR VALUE. Attributes are `label.NAME`, `node.NAME` (arch, name, pool, cpu, memory, disk, ...) and what agents find out (`kernel.version`, `os.name`, `driver.NAME`, `attr.NAME`; see `optimus nodes`). Operators: = != < <= > >= (compared as versions; 16G is a size), ~ !~ (pattern), in, not in, contains (a list parted by commas), version (a range: `version >= 1.2, < 2`), exists, not exists.";
-    "affinity", "a list of weights with rules", "none", "affinity = [\"+50 label.disk = ssd\", \"-20 label.zone = c\"]", true,
-        "Rules that make a node better or worse, each after its weight from -100 to 100. A node that meets none is still taken when there is no better one.";
+        "Rules that a node must all satisfy, each written as ATTRIBUTE OPERATOR VALUE. Attributes are `label.NAME`, `node.NAME` \
+         (arch, name, pool, cpu, memory, disk, ...) and those that agents detect (`kernel.version`, `os.name`, `driver.NAME`, \
+         `attr.NAME`; see `optimus nodes`). Operators: = != < <= > >= (compared as versions; 16G is a size), ~ !~ (regular \
+         expression), in, not in, contains (a comma-separated list), version (a range: `version >= 1.2, < 2`), exists, not exists.";
+    "affinity", "a list of weighted rules", "none", "affinity = [\"+50 label.disk = ssd\", \"-20 label.zone = c\"]", true,
+        "Node preferences, each written as a weight from -100 to 100 followed by a rule. A node that matches no rule is still used \
+         if there is no better one.";
     "anti_affinity", "a list of workloads", "none", "anti_affinity = [\"batch\"]", true,
-        "Workloads of the same project and environment whose copies are kept on other nodes, where there is a choice. Copies of one workload keep apart anyway.";
+        "Workloads in the same project and environment whose nodes are avoided where possible. Replicas of the same workload are \
+         spread across nodes by default.";
     "spread", "a list of attributes", "none", "spread = [\"label.zone\", \"label.rack r1 70%, r2 30%\"]", true,
-        "Attributes over whose values the copies are spread: evenly, or by the percentages given. What they leave goes to all other values.";
-    "distinct_hosts", "true or false", "false", "distinct_hosts = true", true, "At most one copy on a node.";
+        "Node attributes to spread the replicas across, evenly or by the given percentages. Any remaining percentage goes to all \
+         other values.";
+    "distinct_hosts", "true or false", "false", "distinct_hosts = true", true, "Places at most one replica on each node.";
     "exclusive", "true or false", "false", "exclusive = true", true,
-        "Never two live copies of one place, whatever happens to nodes and networks: for what must not run twice. The old copy ends before the new one starts, also in a deployment. A copy whose node has no word of any server for 8 s is killed there; it starts elsewhere 15 s after its node was last heard.";
-    "pool", "a name", "default", "pool = \"gpu\"", true, "The pool of nodes to run in; `optimus nodes pool` puts a node into one.";
+        "Guarantees that a replica and its replacement never run at the same time, even during node or network failures. The old \
+         replica stops before the new one starts, including in a deployment. A replica is killed if its node cannot reach any server \
+         for 8s. Its replacement starts on another node 15s after the last contact with the old node.";
+    "pool", "a name", "default", "pool = \"gpu\"", true, "The node pool to run in. Use `optimus nodes pool` to assign a node to a pool.";
     "priority", "0 to 100", "50", "priority = 80", true,
-        "Higher ones are placed first. One that finds no room may displace copies at least 10 points below it: as few and as low ones as will do.";
-    "disk", "a size", "none", "disk = \"10G\"", true, "Disk reserved on the node when placing. A process may fill its private tmp so far: from 90 % on it is told, beyond it the copy is restarted with an empty one.";
-    "devices", "a list of kinds of devices", "none", "devices = [\"2 nvidia/gpu where memory >= 16G\"]", true,
-        "Devices of the node that each copy gets for itself: [COUNT] KIND [where ATTRIBUTE OPERATOR VALUE and ...]. A kind is `gpu`, `nvidia/gpu` or `nvidia/gpu/NAME`.";
-    "volume", "a volume: a line, or a table", "none", "volume = { name = \"data\", path = \"/var/lib/shop\", size = \"10G\" }", true,
-        "The one volume the copies use. Several stand in `volumes`, which says more of them; each is a line or such a table.";
-    "volume.name", "a name", "required", "volume = { name = \"data\" }", true, "What it is called in its environment.";
-    "volume.path", "a whole path", "where the node keeps it", "volume = { name = \"data\", path = \"/var/lib/shop\" }", true, "Where the copies see it.";
-    "volume.size", "a size, at least 1M", "no bound", "volume = { name = \"data\", size = \"10G\" }", true, "How large it may grow.";
-    "volume.shared", "true or false", "false", "volume = { name = \"data\", shared = true }", true, "Whether several copies use it at a time.";
+        "The scheduling priority: higher values are placed first. If there is no capacity, the workload may preempt replicas whose \
+         priority is at least 10 lower. As few as possible are preempted, lowest priority first.";
+    "disk", "a size", "none", "disk = \"10G\"", true, "Disk space reserved on the node during scheduling. It also limits a process's \
+     private tmp directory: a warning is reported at 90%, and above the limit the replica is restarted with an empty directory.";
+    "devices", "a list of device requests", "none", "devices = [\"2 nvidia/gpu where memory >= 16G\"]", true,
+        "Node devices assigned exclusively to each replica: [COUNT] KIND [where ATTRIBUTE OPERATOR VALUE and ...]. A kind is `gpu`, \
+         `nvidia/gpu` or `nvidia/gpu/NAME`.";
+    "volume", "a volume, as a string or a table", "none", "volume = { name = \"data\", path = \"/var/lib/shop\", size = \"10G\" }", true,
+        "A single volume for the replicas. For several volumes and more details, see `volumes`, where each entry is a string or a \
+         table like this one.";
+    "volume.name", "a name", "required", "volume = { name = \"data\" }", true, "The name of the volume within its environment.";
+    "volume.path", "an absolute path", "the volume's directory on the node", "volume = { name = \"data\", path = \"/var/lib/shop\" }", true, "The mount path in the replicas.";
+    "volume.size", "a size, at least 1M", "no limit", "volume = { name = \"data\", size = \"10G\" }", true, "The size limit of the volume.";
+    "volume.shared", "true or false", "false", "volume = { name = \"data\", shared = true }", true, "Whether several replicas can use the volume at the same time.";
     "volumes", "a list of volumes", "none", "volumes = [\"data at /var/lib/shop\"]", true,
-        "Volumes the copies use, and where they see them: NAME or NAME at /PATH; `data 10G at /PATH` says how large it may grow: from nine tenths on it is told, and a file system with project quotas refuses what is beyond. They run on the node that holds them; OPTIMUS_VOLUME_NAME says where it is seen. One copy of a service has a volume at a time, so that in an update the old one ends first; `shared NAME` lets several use it. Jobs may use it beside them.";
+        "The volumes that the replicas use, with optional mount paths: NAME or NAME at /PATH. `data 10G at /PATH` sets a size limit: \
+         a warning is reported at 90%, and a file system with project quotas rejects writes above the limit. Replicas run on the \
+         node that has the volumes, and OPTIMUS_VOLUME_NAME contains each volume's path. Only one replica of a service can use a \
+         volume at a time, so an update stops the old replica first; `shared NAME` allows several. Jobs can use a volume at the same \
+         time as a service.";
     "actions", "a table of command lines", "none", "actions = { migrate = \"./manage.py migrate\" }", true,
-        "Commands that can be run in a copy by their name: `optimus action web-0 migrate`. Who may run these need not be allowed to run anything else.";
-    "sidecars", "a table of command lines, or of tables of run and ready", "none", "sidecars = { proxy = { run = \"./proxy\", ready = \"./check-proxy\" } }", true,
-        "Programs that run beside the workload's own in each copy: same user, limits, environment and output. They begin before it and end after it; one that ends is begun again. With `ready`, a command that is repeated until it exits 0, the workload's own program waits for it. An image needs /bin/sh for them; there they are killed with it.";
+        "Named commands that can be run in a replica: `optimus action web-0 migrate`. Users can be allowed to run actions without \
+         permission to run arbitrary commands.";
+    "sidecars", "a table of command lines, or of tables with run and ready", "none", "sidecars = { proxy = { run = \"./proxy\", ready = \"./check-proxy\" } }", true,
+        "Programs that run alongside the main process in each replica, with the same user, limits, environment and logs. They start \
+         before the main process, stop after it, and are restarted if they exit. With `ready`, the main process waits until that \
+         command exits with code 0; the command is retried until then. In a container, sidecars require /bin/sh and are killed \
+         together with the main process.";
     "before", "a command line, or a list of them", "none", "before = [\"./wait-for-db\", \"./migrate\"]", true,
-        "Commands that run in each copy before its own, one after the other, in the same place and with the same limits. If one fails, so does the start of the copy. An image needs /bin/sh for it. What must run once for a whole deployment belongs into `release_command`.";
+        "Init commands that run in order in each replica before the main process, in the same directory and with the same limits. If \
+         one fails, the replica fails to start. In a container, they require /bin/sh. Use `release_command` for commands that must \
+         run once per deployment.";
     "before_stop", "a command line, or a list of strings", "none", "before_stop = \"./drain\"", true,
-        "Runs in a copy that is to stop, before it gets the signal. Its time is part of `stop.grace`.";
+        "A pre-stop hook that runs in the replica before the stop signal is sent. Its run time counts toward `stop.grace`.";
     "after_stop", "a command line, or a list of strings", "none", "after_stop = \"./clean-up\"", true,
-        "Runs once where a copy was, when all of it has ended and is not started again there: it was stopped or moved, or is a job that has run, well or not. It runs as the copy did, with its files and volumes, for at most 10 minutes; the copy counts as stopping until then.";
+        "A post-stop hook that runs once on the replica's node, after all its processes have exited and it will not restart there. \
+         This happens when the replica is stopped or moved, or when a job succeeds or fails. The hook runs like the replica, with \
+         its files and volumes, for at most 10 minutes. The replica counts as stopping until the hook ends.";
     "sandbox", "default, strict or none", "default", "sandbox = \"strict\"", true,
-        "What the processes of a copy are kept from. `default`: system calls that administer a host, and namespaces of their own; a root user keeps few of its powers. `strict`: also writing anywhere but in their private tmp and volumes, all powers of root, and looking into other processes. `none`: nothing more than their user and limits; 32-bit programs and io_uring need it. In a container `default` is the engine's own, and `strict` leaves it /tmp and its volumes to write to.";
+        "The sandbox profile for a replica's processes. `default` blocks system administration calls and creating namespaces, and \
+         drops most of root's capabilities. `strict` also blocks writes outside the private tmp directory and volumes, drops all \
+         capabilities, and prevents inspecting other processes. `none` applies only the user and resource limits; 32-bit programs \
+         and io_uring need it. In a container, `default` is the engine's default profile, and `strict` allows writes only to /tmp \
+         and volumes.";
     "identity", "a table of audiences", "none", "identity = { vault = \"https://vault.example.com\" }", true,
-        "Whom a copy can prove to who it is. For each of them a signed token is in the file that $OPTIMUS_IDENTITY_NAME names, good for an hour and replaced every quarter: read it anew each time.";
-    "backup", "a cron line or a table", "none", "volumes = [\"data\"]\nbackup = \"0 3 * * *\"", true,
-        "Backs up the workload's volumes: encrypted, each part stored once, readable with plain restic. `optimus backup` lists and restores them.";
-    "backup.schedule", "a cron line of five fields", "none: on request", "volumes = [\"data\"]\nbackup = { schedule = \"0 */6 * * *\" }", true,
+        "Workload identity: the audiences that a replica can authenticate to. For each audience, $OPTIMUS_IDENTITY_NAME is the path \
+         of a file with a signed token. The token is valid for an hour and is rotated every 15 minutes, so read the file on each use.";
+    "backup", "a cron expression or a table", "none", "volumes = [\"data\"]\nbackup = \"0 3 * * *\"", true,
+        "Backs up the workload's volumes. Backups are encrypted, deduplicated and readable with plain restic. Use `optimus backup` \
+         to list and restore them.";
+    "backup.schedule", "a five-field cron expression", "none: manual backups only", "volumes = [\"data\"]\nbackup = { schedule = \"0 */6 * * *\" }", true,
         "When.";
     "backup.missed", "skip or run_once", "run_once", "volumes = [\"data\"]\nbackup = { schedule = \"0 3 * * *\", missed = \"skip\" }", true,
-        "What happens to a backup that could not begin in its minute, as no server led: it is left out, or made up for, of several the newest.";
-    "backup.window", "a part of the day, FROM-UNTIL", "all day", "volumes = [\"data\"]\nbackup = { schedule = \"0 * * * *\", window = \"22:00-06:00\" }", true,
-        "Outside of it nothing begins by itself: no backup, copy, check, trial or removal. What is due waits until it opens, of several backups the newest. What has begun goes on, and what somebody asks for begins at once.";
-    "backup.timezone", "an IANA name", "UTC", "volumes = [\"data\"]\nbackup = { schedule = \"0 3 * * *\", timezone = \"Europe/Berlin\" }", true, "The zone the schedule is read in.";
+        "What to do with backups that missed their scheduled minute because the cluster had no leader: skip them, or run only the \
+         latest one.";
+    "backup.window", "a time range, FROM-UNTIL", "all day", "volumes = [\"data\"]\nbackup = { schedule = \"0 * * * *\", window = \"22:00-06:00\" }", true,
+        "The daily window in which automatic tasks may start: backups, copies, verification, restore tests and pruning. Tasks that \
+         become due outside it wait until it opens; of several waiting backups, only the latest runs. Running tasks continue, and \
+         manual tasks start immediately.";
+    "backup.timezone", "an IANA name", "UTC", "volumes = [\"data\"]\nbackup = { schedule = \"0 3 * * *\", timezone = \"Europe/Berlin\" }", true, "The time zone of the schedule.";
     "backup.jitter", "a duration", "none", "volumes = [\"data\"]\nbackup = { schedule = \"0 3 * * *\", jitter = \"1h\" }", true,
-        "Each backup begins up to so much later, so that not all workloads begin theirs at the same moment.";
-    "backup.volumes", "a list of volumes", "all of the workload", "volumes = [\"data\"]\nbackup = { volumes = [\"data\"] }", true, "Which volumes.";
-    "backup.directories", "a list of whole paths", "none", "backup = { directories = [\"/srv/uploads\"] }", true,
-        "Directories of the node that are backed up besides the volumes, if there are any. The node's operator says in `node.toml` which ones a project may have.";
+        "The maximum delay added to each backup, so that workloads do not all start their backups at the same time.";
+    "backup.volumes", "a list of volumes", "all volumes of the workload", "volumes = [\"data\"]\nbackup = { volumes = [\"data\"] }", true, "The volumes to back up.";
+    "backup.directories", "a list of absolute paths", "none", "backup = { directories = [\"/srv/uploads\"] }", true,
+        "Directories on the node to back up in addition to any volumes. The node's operator must allow them for the project in \
+         `node.toml`.";
     "backup.tolerate", "a list of paths in a backup", "none", "volumes = [\"data\"]\nbackup = { tolerate = [\"/data/cache\"] }", true,
-        "Below these paths files that cannot be read may be missing; `optimus status` says of the newest backup that it is partial. Elsewhere one such file is enough for there to be no backup.";
+        "Paths under which unreadable files are skipped. `optimus status` then reports the latest backup as partial. An unreadable \
+         file anywhere else fails the backup.";
     "backup.exclude", "a list of paths in a backup", "none", "volumes = [\"data\"]\nbackup = { exclude = [\"/data/cache\"] }", true,
-        "What is left out. Of a directory all that is in it: after a restore it is there, and empty.";
-    "backup.keep", "a table of last, hourly, daily, weekly, monthly, yearly and within", "the last 3, 7 daily, 4 weekly, 6 monthly", "volumes = [\"data\"]\nbackup = { keep = { last = 3, daily = 14 } }", true,
-        "How many backups stay: the newest, and the last one of each of so many hours, days and so on that have one. `within` is a time for which all of them stay. The newest is never removed.";
+        "Paths to exclude from backups. For a directory, its contents are excluded, so it is restored empty.";
+    "backup.keep", "a table with last, hourly, daily, weekly, monthly, yearly and within", "the last 3, 7 daily, 4 weekly, 6 monthly", "volumes = [\"data\"]\nbackup = { keep = { last = 3, daily = 14 } }", true,
+        "The retention policy. `last` keeps that many of the latest backups. `hourly`, `daily` and so on keep the last backup of \
+         that many periods that have one. `within` keeps all backups newer than a duration. The latest backup is never removed.";
     "backup.consistency", "frozen, stopped or live", "frozen", "volumes = [\"data\"]\nbackup = { consistency = \"live\" }", true,
-        "`frozen`: everything is read, then the copies stand still for a moment while what changed meanwhile is read again, so that all of it is of one moment. `stopped`: the workload is stopped first and started afterwards, for databases that write into mapped files (LMDB). `live`: each file as it is when its turn comes, which a database does not survive.";
+        "`frozen` reads everything, then briefly freezes the replicas and rereads what changed, so that the backup is \
+         crash-consistent. `stopped` stops the workload first and starts it afterwards, for databases that write to memory-mapped \
+         files (LMDB). `live` reads each file while the workload runs, which is not safe for databases.";
     "backup.pre", "a command line, or a list of strings", "none", "volumes = [\"data\"]\nbackup = { pre = \"pg_dumpall -f /data/dump.sql\" }", true,
-        "Runs inside a copy before its data is read, for at most 10 minutes. If it fails there is no backup.";
+        "A command that runs in a replica before the backup, for at most 10 minutes. If it fails, the backup fails.";
     "backup.post", "a command line, or a list of strings", "none", "volumes = [\"data\"]\nbackup = { post = \"rm /data/dump.sql\" }", true,
-        "Runs inside a copy afterwards, also when the backup has failed.";
-    "backup.to", "a whole path on the node, node:NAME, or s3://BUCKET/PREFIX", "beside the volumes", "volumes = [\"data\"]\nbackup = { to = \"node:backup-1\" }", true,
-        "Where backups go: a directory, as of another disk or a network drive; another node; or a bucket (`?endpoint=URL&region=NAME`), with the secrets AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY of the environment.";
-    "backup.copies_to", "a list of places like `backup.to`", "none", "volumes = [\"data\"]\nbackup = { copies_to = [\"s3://acme-backups/optimus\"] }", true,
-        "Each backup is copied there after it was made. `optimus backup` shows what is still missing.";
+        "A command that runs in a replica after the backup, even if the backup failed.";
+    "backup.to", "an absolute path on the node, node:NAME, or s3://BUCKET/PREFIX", "next to the volumes", "volumes = [\"data\"]\nbackup = { to = \"node:backup-1\" }", true,
+        "The backup destination: a directory (for example on another disk or a network drive), another node, or an S3 bucket \
+         (`?endpoint=URL&region=NAME`). A bucket uses the environment's secrets AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.";
+    "backup.copies_to", "a list of destinations like `backup.to`", "none", "volumes = [\"data\"]\nbackup = { copies_to = [\"s3://acme-backups/optimus\"] }", true,
+        "Secondary destinations that each completed backup is copied to. `optimus backup` shows which copies are still missing.";
     "backup.continuous", "postgres or sqlite", "none", "volumes = [\"data\"]\nbackup = { schedule = \"0 3 * * *\", continuous = \"postgres\" }", true,
-        "Also keeps what the database changes between two backups, so that it can be restored as it was at any moment. PostgreSQL hands its log over itself: archive_command = 'optimus wal push %p'; in a container it puts it down in $OPTIMUS_WAL. The logs of SQLite databases in the volumes are read as they are written; they need journal_mode = wal.";
+        "Archives the database's write-ahead log (WAL) between backups, for point-in-time recovery. PostgreSQL must push its WAL \
+         with archive_command = 'optimus wal push %p'; in a container, it must write the files to $OPTIMUS_WAL. The WAL of SQLite \
+         databases in the volumes is read as it is written, which requires journal_mode = wal.";
     "backup.dump", "a command line, or a list of strings", "none", "backup = { schedule = \"0 3 * * *\", dump = \"pg_dumpall --clean\" }", true,
-        "Backs up what this command prints in a copy, instead of volumes. If it fails there is no backup.";
+        "Runs this command in a replica and backs up its standard output instead of volumes. If it fails, the backup fails.";
     "backup.load", "a command line, or a list of strings", "none", "backup = { dump = \"pg_dumpall --clean\", load = \"psql -f - postgres\" }", true,
-        "Takes back what `dump` printed, from its standard input, in a copy that runs.";
-    "backup.drill", "a duration, or a table of every, check and within", "none", "volumes = [\"data\"]\nbackup = { drill = { every = \"7d\", check = \"./check-data\" } }", true,
-        "How often a backup is restored on trial, where nothing else is: the newest, and now and then an older one. `check` then looks at it, for at most `within` (30m): a command that runs as a copy of the workload does, without its ports, and finds the restored volumes where a copy finds its own.";
+        "The command that restores a dump. It runs in a running replica and reads the output of `dump` from standard input.";
+    "backup.drill", "a duration, or a table with every, check and within", "none", "volumes = [\"data\"]\nbackup = { drill = { every = \"7d\", check = \"./check-data\" } }", true,
+        "How often to run a restore test, which restores a backup to a scratch directory. It uses the latest backup, and \
+         occasionally an older one. The `check` command then verifies the data, with the timeout `within` (30m). It runs like a \
+         replica of the workload, without its ports, and with the restored volumes at their usual paths.";
     "backup.rate", "a size", "none", "volumes = [\"data\"]\nbackup = { to = \"node:backup-1\", rate = \"5M\" }", true,
-        "How many bytes a second are sent to another node or a bucket at most.";
+        "The maximum bytes per second sent to another node or a bucket.";
     "backup.cpu", "a number of cores", "no limit", "volumes = [\"data\"]\nbackup = { schedule = \"0 3 * * *\", cpu = 0.5 }", true,
-        "How much of the node's CPU work on the backups may take. It does not hold while copies stand still, nor for restores, trials and following SQLite databases.";
+        "The CPU limit for backup tasks. It does not apply while replicas are frozen, or to restores, restore tests and SQLite WAL \
+         archiving.";
     "backup.io", "a table like `io`", "no limits", "volumes = [\"data\"]\nbackup = { schedule = \"0 3 * * *\", io = { read = \"50M\" } }", true,
-        "How fast work on the backups may use the disk with the volumes, where the kernel can limit that. It does not hold while copies stand still, nor for restores, trials and following SQLite databases.";
+        "The I/O limits for backup tasks on the disk that has the volumes, if the kernel supports them. They do not apply while \
+         replicas are frozen, or to restores, restore tests and SQLite WAL archiving.";
     "backup.rpo", "a duration", "none", "volumes = [\"data\"]\nbackup = { schedule = \"0 3 * * *\", rpo = \"25h\" }", true,
-        "How much may be lost at most: once the newest backup is older, `optimus status` and an event say so.";
+        "The recovery point objective (RPO): the maximum acceptable data loss. If the latest backup is older, `optimus status` and \
+         an event report it.";
     "backup.rto", "a duration", "none", "volumes = [\"data\"]\nbackup = { drill = \"7d\", rto = \"15m\" }", true,
-        "How long a restore may take: once a drill takes longer, `optimus status` and an event say so.";
-    "labels", "a table of text", "empty", "labels = { team = \"shop\" }", true, "Free labels, shown with the workload.";
-    "schedule", "a cron line or a table", "none", "schedule = { cron = \"0 3 * * *\", timezone = \"Europe/Berlin\" }", true,
-        "When a job runs by itself. Each run is known by the job and the instant it was due at, so none happens twice.";
-    "schedule.cron", "a cron line of five fields", "required", "schedule = { cron = \"*/15 * * * *\" }", true,
-        "Minute, hour, day of the month, month, day of the week. A fixed time that a clock change skips runs right after it; one that it repeats runs once.";
-    "schedule.timezone", "an IANA name", "UTC", "schedule = { cron = \"0 3 * * *\", timezone = \"Europe/Berlin\" }", true, "The zone the fields are read in.";
+        "The recovery time objective (RTO): the maximum acceptable restore time. If a restore test takes longer, `optimus status` \
+         and an event report it.";
+    "labels", "a table of strings", "empty", "labels = { team = \"shop\" }", true, "Arbitrary labels, shown with the workload.";
+    "schedule", "a cron expression or a table", "none", "schedule = { cron = \"0 3 * * *\", timezone = \"Europe/Berlin\" }", true,
+        "The cron schedule of a job. Each run is identified by the job and its scheduled time, so it never runs twice.";
+    "schedule.cron", "a five-field cron expression", "required", "schedule = { cron = \"*/15 * * * *\" }", true,
+        "Minute, hour, day of month, month, day of week. A fixed time that a daylight saving change skips runs right after the \
+         change; one that the change repeats runs once.";
+    "schedule.timezone", "an IANA name", "UTC", "schedule = { cron = \"0 3 * * *\", timezone = \"Europe/Berlin\" }", true, "The time zone of the cron expression.";
     "schedule.overlap", "forbid, replace or allow", "forbid", "schedule = { cron = \"* * * * *\", overlap = \"replace\" }", true,
-        "What happens to a run that is due while another is active: it is skipped, takes the other's place, or runs beside it.";
+        "What to do when a run is due while another is active: skip it, replace the active run, or run both concurrently.";
     "schedule.missed", "skip, run_once or run_all", "run_once", "schedule = { cron = \"0 * * * *\", missed = \"run_all\" }", true,
-        "What happens to runs that were due while nobody could start them: none, the newest or all of them (at most 50) run as soon as possible.";
-    "schedule.jitter", "a duration, at most 1h", "0s", "schedule = { cron = \"0 * * * *\", jitter = \"2m\" }", true, "Each run starts up to so much later, so that jobs due at one time do not start together.";
-    "timeout", "a duration", "none", "timeout = \"1h\"", true, "Longest time one try of a job's run may take; then it is stopped and has failed.";
-    "runs", "a table", "see its fields", "runs = { active = 2, retries = 3 }", true, "How the runs of a job are admitted, retried and remembered.";
-    "runs.active", "1 to 1000", "1 with a schedule that forbids overlap, else 10", "runs = { active = 4 }", true, "How many runs may be active at the same time.";
-    "runs.waiting", "0 to 1000", "100", "runs = { waiting = 0 }", true, "How many runs may wait for their turn; a further one is refused.";
-    "runs.retries", "0 to 100", "0", "runs = { retries = 3 }", true, "How often a run is tried again after a copy of it failed, with the pauses of `restart`.";
-    "runs.keep", "1 to 200", "20", "runs = { keep = 50 }", true, "How many ended runs are remembered.";
-    "runs.on", "deploy or request", "deploy; request with a schedule or parameters", "runs = { on = \"request\" }", true, "`deploy`: each new release runs once. `request`: only `optimus run` and the schedule start it.";
-    "runs.params", "a list of names", "empty", "runs = { params = [\"CUSTOMER\"] }", true, "Parameters each run must be given: `optimus run JOB -p CUSTOMER=7`. The process finds them as OPTIMUS_PARAM_<NAME>.";
-    "runs.payload", "optional, required or forbidden", "optional", "runs = { payload = \"required\" }", true, "Whether a run takes a payload: `optimus run JOB --payload FILE`, at most 16 KiB. The process finds it in the file OPTIMUS_PAYLOAD_FILE.";
-    "runs.start_within", "a duration", "1h", "runs = { start_within = \"10m\" }", true, "Longest time a run may wait for room on a node before it has failed.";
+        "What to do with runs that were missed because no server could start them: skip them, run the latest, or run all of them (at \
+         most 50) as soon as possible.";
+    "schedule.jitter", "a duration, at most 1h", "0s", "schedule = { cron = \"0 * * * *\", jitter = \"2m\" }", true, "The maximum delay added to each run, so that jobs with the same schedule do not start together.";
+    "timeout", "a duration", "none", "timeout = \"1h\"", true, "The timeout for one attempt of a job run. After it, the attempt is stopped and fails.";
+    "runs", "a table", "see its fields", "runs = { active = 2, retries = 3 }", true, "Concurrency, retries and history for the runs of a job.";
+    "runs.active", "1 to 1000", "1 with a schedule that forbids overlap, else 10", "runs = { active = 4 }", true, "The maximum number of concurrent runs.";
+    "runs.waiting", "0 to 1000", "100", "runs = { waiting = 0 }", true, "The maximum number of queued runs. Further runs are rejected.";
+    "runs.retries", "0 to 100", "0", "runs = { retries = 3 }", true, "How many times a run is retried after one of its replicas fails. Retries use the backoff set in `restart`.";
+    "runs.keep", "1 to 200", "20", "runs = { keep = 50 }", true, "The number of finished runs to keep in the history.";
+    "runs.on", "deploy or request", "deploy; request with a schedule or parameters", "runs = { on = \"request\" }", true, "What triggers a run. With `deploy`, each new release runs once. With `request`, only `optimus run` and the schedule start a run.";
+    "runs.params", "a list of names", "empty", "runs = { params = [\"CUSTOMER\"] }", true, "The parameters that each run requires: `optimus run JOB -p CUSTOMER=7`. They are passed to the process as OPTIMUS_PARAM_<NAME>.";
+    "runs.payload", "optional, required or forbidden", "optional", "runs = { payload = \"required\" }", true, "Whether a run takes a payload of at most 16 KiB: `optimus run JOB --payload FILE`. OPTIMUS_PAYLOAD_FILE contains the path of \
+     the payload file.";
+    "runs.start_within", "a duration", "1h", "runs = { start_within = \"10m\" }", true, "How long a run may wait for capacity on a node before it fails.";
     "env.NAME", "a section", "none", "[env.prod]\ncopies = 5", true,
-        "Overlay of an environment: [env.prod] in a flat file, [env.prod.service.web] otherwise. Its fields replace those of the workload; the tables `env`, `labels` and `files` are merged.";
+        "Overrides for one environment: [env.prod] in a flat file, otherwise [env.prod.service.web]. Its fields replace those of the \
+         workload, except that the `env`, `labels` and `files` tables are merged.";
 }
 
 const ALL: &[Kind] = &[Kind::Service, Kind::Job, Kind::Daemon];
@@ -314,7 +396,7 @@ pub fn explain_field(name: &str) -> Option<String> {
         let _ = writeln!(text, "only for {}", kinds.join(", "));
     }
     if !field.available {
-        text.push_str("\nNot available yet: a deploy with it is refused.\n");
+        text.push_str("\nNot available yet: a deploy that uses this field is rejected.\n");
     }
     let _ = write!(text, "\nexample\n");
     for line in field.example.lines() {

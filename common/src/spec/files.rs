@@ -149,7 +149,7 @@ impl SpecReader<'_> {
             Value::Text(text) => return self.inline_template(name, node, text.clone()),
             Value::Table(entries) => entries,
             other => {
-                let message = format!("the file `{}` must be text or a table, not {}", printable(name), other.kind());
+                let message = format!("the file `{}` must be a string or a table, not {}", printable(name), other.kind());
                 self.error(&node.span, Some(name), message).hint = Some("for example { template = \"app.conf\" }".into());
                 return None;
             }
@@ -159,9 +159,9 @@ impl SpecReader<'_> {
             let f = Fields { entries };
             let given = ["text", "template", "secret"].into_iter().filter(|key| f.get(key).is_some()).count();
             if given != 1 {
-                let what = if given == 0 { "says nothing of what is in it" } else { "has more than one content" };
+                let what = if given == 0 { "has no content" } else { "has more than one content source" };
                 r.error(&node.span, None, format!("the file `{}` {what}", printable(name))).hint =
-                    Some("give one of text, template, secret".into());
+                    Some("set exactly one of text, template, secret".into());
                 return None;
             }
             let file = if let Some(node) = f.get("text") {
@@ -179,7 +179,7 @@ impl SpecReader<'_> {
                 let path = r.text("template", node)?;
                 let below = !path.is_empty() && !path.starts_with('/') && !path.split('/').any(|part| part == "..");
                 if !below {
-                    let message = format!("`template` must be a path below the project file, not `{}`", printable(&path));
+                    let message = format!("`template` must be a relative path inside the project directory, not `{}`", printable(&path));
                     r.error(&node.span, Some("template"), message);
                     return None;
                 }
@@ -196,7 +196,7 @@ impl SpecReader<'_> {
         match ConfigFile::from_template(template) {
             Ok(file) => Some(file),
             Err(why) => {
-                self.error(&node.span, Some(key), format!("not a template: {why}"));
+                self.error(&node.span, Some(key), format!("invalid template: {why}"));
                 None
             }
         }
@@ -218,32 +218,32 @@ impl SpecReader<'_> {
 
 pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     let files = &spec.inside.files;
-    rules.require(files.len() <= FILES_MAX, "files", || format!("at most {FILES_MAX} files"));
+    rules.require(files.len() <= FILES_MAX, "files", || format!("at most {FILES_MAX} files are allowed"));
     let size: usize = files.values().map(|file| file.template.len()).sum();
-    rules.require(size <= TEMPLATES_MAX, "files", || format!("the templates have {size} bytes; at most {TEMPLATES_MAX} are possible"));
+    rules.require(size <= TEMPLATES_MAX, "files", || format!("the templates total {size} bytes; at most {TEMPLATES_MAX} are allowed"));
     rules.require(spec.referenced_services().len() <= SERVICES_MAX, "files", || {
-        format!("the templates name more than {SERVICES_MAX} workloads")
+        format!("the templates refer to more than {SERVICES_MAX} workloads")
     });
     let mut seen = BTreeSet::new();
     for (name, file) in files.iter().take(FILES_MAX) {
         let ConfigFile { template, source: _, at, variables, on_change, secrets, services } = file;
         rules.require_entry(!variables || *on_change == OnChange::Restart, "files", name, || {
-            "variables are given to a process when it starts: `on_change` is `restart`".into()
+            "`variables` requires `on_change = \"restart\"`, because variables are only set when a process starts".into()
         });
         let plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
         let good = (1..=128).contains(&name.len()) && !name.starts_with('.') && name.chars().all(plain);
         rules.require_key(good, "files", name, || {
             format!(
-                "`{}` cannot be the name of a file: letters, digits and . _ -, no dot first; `at` says where it is seen",
+                "`{}` is not a valid file name: use letters, digits and . _ -, and do not start with a dot; use `at` to set its path",
                 printable(name)
             )
         });
-        rules.require_entry(template.len() <= TEMPLATE_MAX, "files", name, || format!("a template has at most {TEMPLATE_MAX} bytes"));
+        rules.require_entry(template.len() <= TEMPLATE_MAX, "files", name, || format!("a template must be at most {TEMPLATE_MAX} bytes"));
         if let Some(at) = at {
             let whole =
                 at.starts_with('/') && at.len() <= 4096 && !at.contains('\0') && at[1..].split('/').all(|p| !matches!(p, "" | "." | ".."));
-            rules.require_entry(whole, "files", name, || format!("`at` must be the whole path of a file, not `{}`", printable(at)));
-            rules.require_entry(seen.insert(at), "files", name, || format!("two files would be seen at `{}`", printable(at)));
+            rules.require_entry(whole, "files", name, || format!("`at` must be an absolute file path, not `{}`", printable(at)));
+            rules.require_entry(seen.insert(at), "files", name, || format!("two files are mounted at `{}`", printable(at)));
         }
         if file.is_unread() || template.len() > TEMPLATE_MAX {
             continue;
@@ -254,10 +254,14 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
                 rules.require_entry(matches_template, "files", name, || {
                     let services: Vec<&str> = named.services.iter().map(Name::as_str).collect();
                     let secrets: Vec<&str> = named.secrets.iter().map(String::as_str).collect();
-                    format!("its template names the secrets [{}] and the services [{}]", secrets.join(", "), services.join(", "))
+                    format!(
+                        "the file's secrets and services must match those that its template uses: secrets [{}], services [{}]",
+                        secrets.join(", "),
+                        services.join(", ")
+                    )
                 });
             }
-            Err(why) => rules.require_entry(false, "files", name, || format!("not a template: {why}")),
+            Err(why) => rules.require_entry(false, "files", name, || format!("invalid template: {why}")),
         }
         for secret in secrets {
             let bad = super::secret_name_error(secret);

@@ -96,7 +96,7 @@ impl<'de> Deserialize<'de> for Schedule {
         impl<'de> de::Visitor<'de> for ScheduleVisitor {
             type Value = Schedule;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a cron line or a table with `cron`")
+                f.write_str("a cron expression or a table with `cron`")
             }
             fn visit_str<E: de::Error>(self, cron: &str) -> Result<Schedule, E> {
                 Ok(Schedule::from_cron(cron))

@@ -84,7 +84,7 @@ impl SpecReader<'_> {
         text.parse().ok().or_else(|| {
             let near = nearest(&text.replace('-', "_"), known).map(|k| format!("did you mean \"{k}\"?"));
             self.error(&node.span, Some(key), format!("`{label}` cannot be \"{}\"", printable(&text))).hint =
-                near.or_else(|| Some(format!("known are {}", known.join(", "))));
+                near.or_else(|| Some(format!("valid values: {}", known.join(", "))));
             None
         })
     }
@@ -102,7 +102,7 @@ impl Validator {
         }
         let Some(runs) = runs else { return };
         let RunPolicy { active, waiting, retries, keep, on, params, payload: _, start_within, input } = runs;
-        self.require(kind == Kind::Job, "runs", || "`runs` is a field of a job: [job.NAME]".into());
+        self.require(kind == Kind::Job, "runs", || "`runs` is only valid for a job: [job.NAME]".into());
         self.require((1..=ACTIVE_MAX).contains(active), "runs.active", || format!("`runs.active` must be from 1 to {ACTIVE_MAX}"));
         self.require(*waiting <= WAITING_MAX, "runs.waiting", || format!("`runs.waiting` must be at most {WAITING_MAX}"));
         self.require(*retries <= RETRIES_MAX, "runs.retries", || format!("`runs.retries` must be at most {RETRIES_MAX}"));
@@ -110,15 +110,18 @@ impl Validator {
         self.require((Span::secs(1)..=SPAN_MAX).contains(start_within), "runs.start_within", || {
             "`runs.start_within` must be from 1s to a year".into()
         });
-        self.require(params.len() <= PARAMS_MAX, "runs.params", || format!("at most {PARAMS_MAX} parameters"));
+        self.require(params.len() <= PARAMS_MAX, "runs.params", || format!("at most {PARAMS_MAX} parameters are allowed"));
         for name in params.iter().take(PARAMS_MAX) {
             self.require(is_variable_name(name) && name.len() <= 64, "runs.params", || {
-                format!("`{}` cannot be a parameter: letters, digits and _ only, not a digit first, at most 64", printable(name))
+                format!(
+                    "`{}` is not a valid parameter name: use at most 64 letters, digits or _, and do not start with a digit",
+                    printable(name)
+                )
             });
         }
         let by_itself = schedule.is_some() || *on == RunOn::Deploy;
         self.require(!(by_itself && runs.is_parameterised()), "runs", || {
-            "a run that needs parameters or a payload can only be started by a request: no `schedule`, and on = \"request\"".into()
+            "a job that requires parameters or a payload can only be started on request; remove `schedule` and set on = \"request\"".into()
         });
         self.require(input.is_none(), "runs.input", || "`runs.input` is set by Optimus".into());
     }

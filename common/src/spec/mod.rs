@@ -97,7 +97,7 @@ pub struct ParsedProject {
 pub fn parse_toml(file_name: &str, text: &str, context: &ParseContext) -> Result<ParsedProject, SpecErrors> {
     let failed = |errors| SpecErrors::new(file_name, text, errors);
     if text.len() > FILE_MAX {
-        return Err(failed(vec![SpecError::new(None, format!("the file is {} bytes long; at most {FILE_MAX} are read", text.len()))]));
+        return Err(failed(vec![SpecError::new(None, format!("the file is {} bytes long; the limit is {FILE_MAX}", text.len()))]));
     }
     let root = node::from_toml(text).map_err(failed)?;
     read::project(&root, context).map_err(failed)

@@ -55,7 +55,7 @@ impl Value {
             Value::Text(_) => "text",
             Value::Integer(_) => "an integer",
             Value::Float(..) => "a decimal number",
-            Value::Bool(_) => "true or false",
+            Value::Bool(_) => "a boolean",
             Value::List(_) => "a list",
             Value::Table(_) => "a table",
             Value::Other(what) => what,
@@ -67,7 +67,7 @@ impl Value {
 /// into the wrong table.
 pub fn from_toml(text: &str) -> Result<Node, Vec<SpecError>> {
     if let Some(at) = find_excess_nesting(text) {
-        return Err(vec![SpecError::new(Some(at..at + 1), format!("nested more than {DEPTH_MAX} deep"))]);
+        return Err(vec![SpecError::new(Some(at..at + 1), format!("values are nested more than {DEPTH_MAX} levels deep"))]);
     }
     let (table, errors) = DeTable::parse_recoverable(text);
     if !errors.is_empty() {
@@ -94,9 +94,9 @@ impl Builder {
         self.values = self.values.saturating_add(len);
         let fault = |message: String| Err(SpecError::new(span.cloned(), message));
         match () {
-            () if depth > DEPTH_MAX => fault(format!("nested more than {DEPTH_MAX} deep")),
-            () if is_table && len > KEYS_MAX => fault(format!("a table of {len} keys; at most {KEYS_MAX} are read")),
-            () if self.values > VALUES_MAX => fault(format!("the document holds more than {VALUES_MAX} values")),
+            () if depth > DEPTH_MAX => fault(format!("values are nested more than {DEPTH_MAX} levels deep")),
+            () if is_table && len > KEYS_MAX => fault(format!("the table has {len} keys; at most {KEYS_MAX} are allowed")),
+            () if self.values > VALUES_MAX => fault(format!("the document has more than {VALUES_MAX} values")),
             () => Ok(()),
         }
     }
@@ -117,10 +117,10 @@ impl Builder {
         Ok(match value.get_ref() {
             DeValue::String(text) => Value::Text(text.to_string()),
             DeValue::Integer(n) => {
-                i64::from_str_radix(n.as_str(), n.radix()).map_or(Value::Other("a number beyond 64 bits"), Value::Integer)
+                i64::from_str_radix(n.as_str(), n.radix()).map_or(Value::Other("a number that exceeds 64 bits"), Value::Integer)
             }
             DeValue::Float(n) => {
-                n.as_str().parse().map_or(Value::Other("a number we cannot hold"), |f| Value::Float(f, n.as_str().to_owned()))
+                n.as_str().parse().map_or(Value::Other("an out-of-range number"), |f| Value::Float(f, n.as_str().to_owned()))
             }
             DeValue::Boolean(b) => Value::Bool(*b),
             DeValue::Datetime(_) => Value::Other("a date"),
@@ -192,7 +192,7 @@ fn syntax_error(text: &str, span: Range<usize>, message: &str) -> SpecError {
         return match here.trim() {
             "" => error("a value is missing after `=`"),
             word if word.starts_with(['\u{201c}', '\u{201d}', '\u{2018}', '\u{2019}']) => {
-                error("these are typographic quotes").hint("write straight ones: \"...\"")
+                error("typographic quotes are not allowed").hint("use straight quotes: \"...\"")
             }
             word if word.len() < 80 => {
                 error("text must be in quotes").hint(format!("write \"{}\"", super::error::printable(word).replace('"', "")))
@@ -202,30 +202,30 @@ fn syntax_error(text: &str, span: Range<usize>, message: &str) -> SpecError {
     }
     match message {
         m if m.contains("string, expected `\"`") || m.contains("string, expected `'`") => {
-            error("the string is not closed").hint("add the quote that ends it")
+            error("the string is not closed").hint("add the closing quote")
         }
         m if m.starts_with("invalid basic string, expected non") => {
-            error("a string must not hold control characters").hint("write them as \\uXXXX")
+            error("a string must not contain control characters").hint("escape them as \\uXXXX")
         }
-        "duplicate key" => error(&format!("`{}` is given twice", super::error::printable(here.trim_matches(['"', '\''])))),
+        "duplicate key" => error(&format!("duplicate key `{}`", super::error::printable(here.trim_matches(['"', '\''])))),
         m if m.starts_with("key with no value") => error("a key must be followed by `=` and a value"),
         m if m.starts_with("unclosed array") => error("the list is not closed").hint("add `]`"),
-        m if m.starts_with("unclosed table") => error("the header is not closed").hint("add `]`"),
+        m if m.starts_with("unclosed table") => error("the table header is not closed").hint("add `]`"),
         m if m.starts_with("missing comma between key-value pairs") => {
             error("the inline table { ... } is not closed, or a comma is missing")
         }
         m if m.starts_with("missing escaped value") => {
-            error("`\\` starts an escape, and this is none").hint("double it, or write the text in '...'")
+            error("invalid escape sequence after `\\`").hint("double the backslash, or use single quotes: '...'")
         }
         m if m.starts_with("unexpected leading zero") => error("a number must not start with 0"),
-        m if m.starts_with("extra `=`") => error("one `=` is too many"),
+        m if m.starts_with("extra `=`") => error("unexpected extra `=`"),
         m if m.contains("cannot extend") => {
             let key = super::error::printable(here);
-            let hint = format!("a table written as {{ ... }} ends there; write its values as `{key}.NAME = ...`");
-            let found = error(&format!("`{key}` has its value already"));
+            let hint = format!("an inline table {{ ... }} cannot be extended; write its values as `{key}.NAME = ...`");
+            let found = error(&format!("`{key}` is already defined"));
             if m.contains("inline table") { found.hint(hint) } else { found }
         }
-        "recursion limit" => error(&format!("nested more than {DEPTH_MAX} deep")),
+        "recursion limit" => error(&format!("values are nested more than {DEPTH_MAX} levels deep")),
         // The parser's message may span several lines.
         m => {
             let message = m.lines().map(str::trim).filter(|l| !l.is_empty()).collect::<Vec<_>>().join("; ");

@@ -137,7 +137,7 @@ fn fill_templates(spec: &mut WorkloadSpec, release: &WorkloadSpec) -> Vec<SpecEr
             let path = file.source.clone().unwrap_or_default();
             missing.push(SpecError::new(
                 None,
-                format!("the release does not hold the template {path} of the file `{name}`; deploy it instead"),
+                format!("the release does not contain the template {path} for file `{name}`; deploy instead of promoting"),
             ));
         }
     }

@@ -36,7 +36,7 @@ pub fn project(root: &Node, context: &ParseContext) -> Result<ParsedProject, Vec
         Some(parsed) if reader.errors.is_empty() => Ok(parsed),
         _ => {
             if reader.errors.is_empty() {
-                reader.errors.push(SpecError::new(root.span.clone(), "the file holds no workload"));
+                reader.errors.push(SpecError::new(root.span.clone(), "the file defines no workload"));
             }
             Err(reader.errors)
         }
@@ -106,7 +106,7 @@ impl SpecReader<'_> {
 
     fn project(&mut self, root: &Node) -> Option<ParsedProject> {
         let Value::Table(entries) = &root.value else {
-            self.error(&root.span, None, format!("a project file is a table, not {}", root.value.kind()));
+            self.error(&root.span, None, format!("a project file must be a table, not {}", root.value.kind()));
             return None;
         };
         let top = Fields { entries };
@@ -118,8 +118,8 @@ impl SpecReader<'_> {
         let project = match top.get("project") {
             Some(node) => self.name("project", node),
             None => self.context.default_project.clone().or_else(|| {
-                self.error(&Some(0..0), Some("project"), "the project has no name, and its directory's name cannot be one").hint =
-                    Some("add `project = \"NAME\"`".into());
+                self.error(&Some(0..0), Some("project"), "the project has no name, and the directory name is not a valid project name")
+                    .hint = Some("add `project = \"NAME\"`".into());
                 None
             }),
         };
@@ -158,7 +158,7 @@ impl SpecReader<'_> {
         }
         if sectioned && workloads.is_empty() && self.errors.is_empty() {
             let section = entries.iter().find(|e| KINDS.iter().any(|(kind, _)| e.key == *kind));
-            self.error(&section.and_then(|e| e.key_span.clone()), None, "the file holds no workload").hint =
+            self.error(&section.and_then(|e| e.key_span.clone()), None, "the file defines no workload").hint =
                 Some("add one: [service.NAME] with `run = \"COMMAND\"`".into());
         }
         // Check the other overlays too, so that a mistake is found before that environment is deployed.
@@ -181,7 +181,7 @@ impl SpecReader<'_> {
             return Vec::new();
         }
         let near = nearest(asked.as_str(), &names).map(|n| format!("; did you mean `{n}`?")).unwrap_or_default();
-        vec![format!("the file says nothing of the environment `{asked}`, so its base applies{near}")]
+        vec![format!("the file has no overlay for environment `{asked}`, so the base settings apply{near}")]
     }
 
     /// Returns the overlay tables under `env`, by environment.
@@ -192,13 +192,17 @@ impl SpecReader<'_> {
             let Value::Table(below) = &entry.node.value else { continue };
             match parse::<Name>(&entry.key) {
                 Ok(_) if found.len() >= ENVIRONMENTS_MAX => {
-                    self.error(&entry.key_span, Some("env"), format!("overlays for more than {ENVIRONMENTS_MAX} environments"));
+                    self.error(
+                        &entry.key_span,
+                        Some("env"),
+                        format!("the file has overlays for more than {ENVIRONMENTS_MAX} environments"),
+                    );
                     break;
                 }
                 Ok(name) => found.push((name, below.as_slice())),
                 Err(error) => self.within("env", |r| {
-                    r.error(&entry.key_span, Some(&entry.key), format!("not the name of an environment: {error}")).hint =
-                        Some("a table below `env` is an overlay; the value of a variable is text".into());
+                    r.error(&entry.key_span, Some(&entry.key), format!("invalid environment name: {error}")).hint =
+                        Some("a table under `env` is an environment overlay; a variable's value must be a string".into());
                 }),
             }
         }
@@ -211,11 +215,11 @@ impl SpecReader<'_> {
             let top = Some(0..0);
             if entries.is_empty() {
                 self.error(&root.span.clone().and(top), None, "the file is empty").hint =
-                    Some("`optimus init` writes one to start from".into());
+                    Some("run `optimus init` to create a starter file".into());
                 return Vec::new();
             }
             if entries.iter().all(|e| e.key == "project" || e.key == "env") {
-                self.error(&entries[0].key_span, None, "the file holds no workload").hint =
+                self.error(&entries[0].key_span, None, "the file defines no workload").hint =
                     Some("add `name = \"NAME\"` and `run = \"COMMAND\"`, or [service.NAME] sections".into());
                 return Vec::new();
             }
@@ -237,8 +241,12 @@ impl SpecReader<'_> {
         let over = overlay.map_or(&[][..], |(_, entries)| entries);
         if let Some((env, entry)) = overlay.and_then(|(env, o)| Some((env, o.iter().find(|e| KINDS.iter().any(|(k, _)| e.key == *k))?))) {
             self.path = vec!["env".into(), env.to_string()];
-            self.error(&entry.key_span, Some(&entry.key), "the file holds one workload at its top; its overlay has no sections").hint =
-                Some(format!("write the fields directly below [env.{env}]"));
+            self.error(
+                &entry.key_span,
+                Some(&entry.key),
+                "the file defines a single top-level workload, so its overlay cannot have sections",
+            )
+            .hint = Some(format!("put the fields directly under [env.{env}]"));
             self.path.clear();
         }
         let over: Vec<Entry> = over.iter().filter(|e| !KINDS.iter().any(|(k, _)| e.key == *k)).cloned().collect();
@@ -256,18 +264,17 @@ impl SpecReader<'_> {
         self.reject_unknown_keys(&rest, &known, "");
         for entry in stray {
             let hint = match entry.key.as_str() {
-                "name" => "a section is named by its header: [service.NAME]".to_owned(),
-                key => format!("move `{key}` below its [service.NAME]"),
+                "name" => "the section header sets the name: [service.NAME]".to_owned(),
+                key => format!("move `{key}` into its [service.NAME] section"),
             };
-            self.error(&entry.key_span, Some(&entry.key), format!("`{}` stands outside the sections of this file", entry.key)).hint =
-                Some(hint);
+            self.error(&entry.key_span, Some(&entry.key), format!("`{}` must be inside a workload section", entry.key)).hint = Some(hint);
         }
         if let Some(entry) = entries.iter().find(|e| e.key == "env") {
             self.within("env", |r| {
                 if let Some(below) = r.table("env", &entry.node) {
                     for entry in below.iter().filter(|e| !matches!(e.node.value, Value::Table(_))) {
-                        r.error(&entry.key_span, Some(&entry.key), "variables belong to a workload").hint =
-                            Some("write them below [service.NAME.env]".into());
+                        r.error(&entry.key_span, Some(&entry.key), "environment variables must belong to a workload").hint =
+                            Some("put them under [service.NAME.env]".into());
                     }
                 }
             });
@@ -297,7 +304,7 @@ impl SpecReader<'_> {
             for entry in over {
                 if !named.contains(&entry.key.as_str()) {
                     let hint = nearest(&entry.key, &named).map(|n| format!("did you mean `{n}`?"));
-                    let message = format!("there is no [{word}.{}] to lay this over", printable(&entry.key));
+                    let message = format!("the overlay refers to [{word}.{}], which is not defined", printable(&entry.key));
                     self.error(&entry.key_span, Some(&entry.key), message).hint = hint;
                 } else if !matches!(entry.node.value, Value::Table(_)) {
                     let message = format!("`{}` must be a table, not {}", printable(&entry.key), entry.node.value.kind());
@@ -328,7 +335,7 @@ impl SpecReader<'_> {
                 let Some(fields) = self.within(word, |r| r.table(&workload.key, &workload.node)) else { continue };
                 if found.iter().any(|other| other.name == name) {
                     self.within(word, |r| {
-                        let message = format!("`{name}` is the name of another workload of this file");
+                        let message = format!("another workload in this file is already named `{name}`");
                         r.error(&workload.key_span, Some(&workload.key), message);
                     });
                     continue;
@@ -358,7 +365,7 @@ impl SpecReader<'_> {
             let hint = near.or_else(|| misplaced_key_hint(&entry.key, inside));
             let place = if inside.is_empty() { String::new() } else { format!(" in `{inside}`") };
             let error = self.error(&entry.key_span, Some(&entry.key), format!("unknown key `{}`{place}", printable(&entry.key)));
-            error.hint = hint.or_else(|| (known.len() <= 8).then(|| format!("known are {}", known.join(", "))));
+            error.hint = hint.or_else(|| (known.len() <= 8).then(|| format!("valid keys: {}", known.join(", "))));
         }
     }
 
@@ -376,7 +383,7 @@ impl SpecReader<'_> {
             Some(node) => self.run(node),
             None if in_container => Some(CommandLine::Argv(vec![])),
             None => {
-                self.error(span, Some("run"), "the workload says nothing to run").hint = Some("add `run = \"COMMAND\"`".into());
+                self.error(span, Some("run"), "the workload has no command to run").hint = Some("add `run = \"COMMAND\"`".into());
                 None
             }
         };

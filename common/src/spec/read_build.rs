@@ -31,8 +31,8 @@ impl SpecReader<'_> {
     pub(super) fn build(&mut self, f: &Fields<'_>) -> Option<(BuildPlan, BuildSource)> {
         let node = f.get("build")?;
         if f.get("image").is_some() {
-            self.error(&node.span, Some("build"), "a workload is built, or has an `image`, not both").hint =
-                Some("an image is built with `build = { dockerfile = \"Dockerfile\" }`".into());
+            self.error(&node.span, Some("build"), "`build` and `image` cannot be used together").hint =
+                Some("to build an image, use `build = { dockerfile = \"Dockerfile\" }`".into());
             return None;
         }
         let mut plan = BuildPlan::default();
@@ -52,7 +52,7 @@ impl SpecReader<'_> {
             }
             other => {
                 let message = format!("`build` must be \"auto\", false, a command line, a list of them or a table, not {}", other.kind());
-                self.error(&node.span, Some("build"), message).hint = Some("write \"auto\" to build what is found".into());
+                self.error(&node.span, Some("build"), message).hint = Some("use \"auto\" to detect the build automatically".into());
             }
         }
         Some((plan, source))
@@ -66,7 +66,8 @@ impl SpecReader<'_> {
         plan.env = f.get("env").map(|n| self.string_table("env", n)).unwrap_or_default();
         // Only detection defines caches. The file can only disable them.
         if let Some(node) = f.get("caches").filter(|node| !matches!(node.value, Value::Bool(false))) {
-            self.error(&node.span, Some("caches"), "`build.caches` can only be false").hint = Some("leave it out to keep them".into());
+            self.error(&node.span, Some("caches"), "`build.caches` can only be false").hint =
+                Some("remove it to keep caching enabled".into());
         }
         plan.leave_out = f.get("leave_out").map(|n| self.list("leave_out", n)).unwrap_or_default();
         plan.network = f.get("network").and_then(|n| self.build_network(n)).unwrap_or_default();
@@ -101,8 +102,8 @@ impl SpecReader<'_> {
             if end == 0 || tool.constraint().is_none() {
                 let span = if let Value::List(items) = &node.value { items.get(n).and_then(|item| item.span.clone()) } else { None };
                 self.within("tools", |r| {
-                    let message = format!("`{}` is no tool with a range of versions", printable(text));
-                    r.error(&span, Some(&n.to_string()), message).hint = Some("write for example \"python >= 3.11, < 3.13\"".into());
+                    let message = format!("`{}` is not a valid tool requirement", printable(text));
+                    r.error(&span, Some(&n.to_string()), message).hint = Some("for example \"python >= 3.11, < 3.13\"".into());
                 });
                 continue;
             }

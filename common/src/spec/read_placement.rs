@@ -42,7 +42,7 @@ impl SpecReader<'_> {
     fn volumes(&mut self, f: &Fields<'_>) -> Vec<VolumeEntry> {
         match (f.get("volume"), f.get("volumes")) {
             (Some(_), Some(node)) => {
-                self.error(&node.span, Some("volumes"), "`volume` and `volumes` say the same thing; use one of them");
+                self.error(&node.span, Some("volumes"), "`volume` and `volumes` cannot be used together; use one of them");
                 vec![]
             }
             (Some(node), None) => self.volume("volume", node).into_iter().collect(),
@@ -61,7 +61,7 @@ impl SpecReader<'_> {
             return match text.parse::<VolumeEntry>() {
                 Ok(used) => Some(used),
                 Err(RuleError { message, hint }) => {
-                    self.error(&node.span, Some(key), format!("a volume: {message}")).hint = hint;
+                    self.error(&node.span, Some(key), format!("invalid volume: {message}")).hint = hint;
                     None
                 }
             };
@@ -98,7 +98,7 @@ impl SpecReader<'_> {
             Value::List(items) => items.iter().enumerate().map(|(n, item)| (n.to_string(), item)).collect(),
             Value::Text(_) => vec![("0".into(), node)],
             other => {
-                let message = format!("`{key}` must be a list of text, not {}", other.kind());
+                let message = format!("`{key}` must be a list of strings, not {}", other.kind());
                 self.error(&node.span, Some(key), message).hint = example(key);
                 return vec![];
             }
@@ -108,7 +108,7 @@ impl SpecReader<'_> {
             match &item.value {
                 Value::Text(text) => found.push((item, at, text.clone())),
                 other => {
-                    let message = format!("`{key}` holds {} where text is wanted", other.kind());
+                    let message = format!("each item of `{key}` must be a string, not {}", other.kind());
                     let hint = example(key);
                     self.within(key, |r| r.error(&item.span, Some(&at), message).hint = hint);
                 }
@@ -157,12 +157,12 @@ impl SpecReader<'_> {
             }
             let hint = nearest(name, &ARCHITECTURES)
                 .map_or_else(|| known_values_hint(ARCHITECTURES.join(", ")), |near| format!("did you mean \"{near}\"?"));
-            self.item_error("arch", &at, node, format!("there is no architecture \"{}\"", printable(&text))).hint = Some(hint);
+            self.item_error("arch", &at, node, format!("unknown architecture \"{}\"", printable(&text))).hint = Some(hint);
         }
         found
     }
 }
 
 fn known_values_hint(known: impl Display) -> String {
-    format!("known are {known}")
+    format!("valid values: {known}")
 }

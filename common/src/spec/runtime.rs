@@ -153,7 +153,7 @@ impl SpecReader<'_> {
         let name = match parse::<Name>(&entry.key) {
             Ok(name) => name,
             Err(error) => {
-                self.error(&entry.key_span, Some(&entry.key), format!("not the name of a sidecar: {error}"));
+                self.error(&entry.key_span, Some(&entry.key), format!("invalid sidecar name: {error}"));
                 return None;
             }
         };
@@ -165,7 +165,7 @@ impl SpecReader<'_> {
             let find = |key: &str| fields.iter().find(|field| field.key == key);
             let ready = find("ready").and_then(|field| r.command_line("ready", &field.node));
             let Some(run) = find("run") else {
-                let error = r.error(&entry.key_span, None, format!("the sidecar `{name}` says no `run`"));
+                let error = r.error(&entry.key_span, None, format!("sidecar `{name}` has no `run`"));
                 error.hint = Some("for example { run = \"./proxy\" }".into());
                 return None;
             };
@@ -204,7 +204,7 @@ impl SpecReader<'_> {
                 match parse::<Name>(&entry.key) {
                     Ok(name) => actions.extend(r.command_line(&entry.key, &entry.node).map(|run| (name, run))),
                     Err(error) => {
-                        r.error(&entry.key_span, Some(&entry.key), format!("not the name of an action: {error}"));
+                        r.error(&entry.key_span, Some(&entry.key), format!("invalid action name: {error}"));
                     }
                 }
             }
@@ -215,22 +215,25 @@ impl SpecReader<'_> {
 
 pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     let RuntimeSpec { actions, sidecars, before, before_stop, after_stop, sandbox: _, identity, identity_tokens, files: _ } = &spec.inside;
-    rules.require(identity_tokens.is_empty(), "identity", || "`identity_tokens` are told to agents; name audiences in `identity`".into());
-    rules.require(identity.len() <= IDENTITIES_MAX, "identity", || format!("at most {IDENTITIES_MAX} audiences"));
+    rules.require(identity_tokens.is_empty(), "identity", || {
+        "`identity_tokens` is set by Optimus; list audiences in `identity` instead".into()
+    });
+    rules.require(identity.len() <= IDENTITIES_MAX, "identity", || format!("at most {IDENTITIES_MAX} audiences are allowed"));
     for (name, audience) in identity.iter().take(IDENTITIES_MAX) {
         let good = (1..=AUDIENCE_MAX).contains(&audience.len()) && !audience.contains(char::is_control) && audience != RESERVED_AUDIENCE;
         rules.require_entry(good, "identity", name.as_str(), || {
             format!(
-                "`identity.{name}` must be what the other side calls itself, 1 to {AUDIENCE_MAX} characters, and not `{RESERVED_AUDIENCE}`"
+                "`identity.{name}` must be the audience that the receiving service expects: 1 to {AUDIENCE_MAX} characters, and not \
+                 `{RESERVED_AUDIENCE}`"
             )
         });
     }
-    rules.require(sidecars.len() <= SIDECARS_MAX, "sidecars", || format!("at most {SIDECARS_MAX} sidecars"));
+    rules.require(sidecars.len() <= SIDECARS_MAX, "sidecars", || format!("at most {SIDECARS_MAX} sidecars are allowed"));
     for Sidecar { name, run, ready } in sidecars.iter().take(SIDECARS_MAX) {
         [run].into_iter().chain(ready).for_each(|run| rules.command(&format!("sidecars.{name}"), run));
     }
     files::check(rules, spec);
-    rules.require(before.len() <= BEFORE_MAX, "before", || format!("at most {BEFORE_MAX} commands"));
+    rules.require(before.len() <= BEFORE_MAX, "before", || format!("at most {BEFORE_MAX} commands are allowed"));
     before.iter().take(BEFORE_MAX).for_each(|run| rules.command("before", run));
     before_stop.iter().for_each(|run| rules.command("before_stop", run));
     after_stop.iter().for_each(|run| rules.command("after_stop", run));
@@ -239,9 +242,9 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     let unseen = spec.kind != Kind::Job && spec.health.readiness.is_none();
     let waits = sidecars.iter().any(|sidecar| sidecar.ready.is_some());
     for (field, waits) in [("before", !before.is_empty()), ("sidecars", waits)] {
-        rules.require(!waits || !unseen, field, || format!("with `{field}`, a copy needs a health check that says when it is ready"));
+        rules.require(!waits || !unseen, field, || format!("`{field}` requires a health check to determine when a replica is ready"));
     }
-    rules.require(actions.len() <= ACTIONS_MAX, "actions", || format!("at most {ACTIONS_MAX} actions"));
+    rules.require(actions.len() <= ACTIONS_MAX, "actions", || format!("at most {ACTIONS_MAX} actions are allowed"));
     for (name, run) in actions.iter().take(ACTIONS_MAX) {
         rules.command(&format!("actions.{name}"), run);
     }

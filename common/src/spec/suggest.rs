@@ -70,8 +70,10 @@ pub(super) fn suggest_key<'k>(entry: &Entry, known: &[&'k str]) -> Option<&'k st
 /// Returns a hint for a key that is valid in another part of the file.
 pub(super) fn misplaced_key_hint(key: &str, inside: &str) -> Option<String> {
     match key {
-        "name" if inside.is_empty() => return Some("a section is named by its header; only a flat file has `name`, at its top".into()),
-        "project" => return Some("`project` stands at the top of the file".into()),
+        "name" if inside.is_empty() => {
+            return Some("the section header sets the name; `name` is only valid at the top of a flat file".into());
+        }
+        "project" => return Some("`project` belongs at the top of the file".into()),
         _ => {}
     }
     let plain = key.replace('-', "_");

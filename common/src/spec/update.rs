@@ -294,9 +294,9 @@ impl SpecReader<'_> {
             "canary" => Some(Strategy::Canary),
             "blue-green" => Some(Strategy::BlueGreen),
             other => {
-                let hint =
-                    nearest(other, &known).map_or_else(|| format!("known are {}", known.join(", ")), |k| format!("did you mean \"{k}\"?"));
-                self.error(&node.span, Some(key), format!("`{label}`: there is no strategy \"{}\"", printable(other))).hint = Some(hint);
+                let hint = nearest(other, &known)
+                    .map_or_else(|| format!("valid values: {}", known.join(", ")), |k| format!("did you mean \"{k}\"?"));
+                self.error(&node.span, Some(key), format!("`{label}`: unknown strategy \"{}\"", printable(other))).hint = Some(hint);
                 None
             }
         }
@@ -324,7 +324,7 @@ impl SpecReader<'_> {
                     Value::Integer(n) => n.to_string(),
                     other => other.kind().to_owned(),
                 };
-                let message = format!("`{}` must be a number of copies or a share such as \"25%\", not {shown}", self.label(key));
+                let message = format!("`{}` must be a replica count or a percentage such as \"25%\", not {shown}", self.label(key));
                 self.error(&node.span, Some(key), message);
                 None
             }
@@ -348,7 +348,7 @@ impl SpecReader<'_> {
                 let weight = get("weight").and_then(|n| r.integer("weight", n, 0, 100));
                 let bake = get("bake").and_then(|n| r.span("bake", n));
                 if get("weight").is_none() {
-                    r.error(&item.span, None, format!("a step of `{label}` says no weight")).hint =
+                    r.error(&item.span, None, format!("a step of `{label}` has no `weight`")).hint =
                         Some("for example { weight = 10, bake = \"5m\" }".into());
                 }
                 if let Some(weight) = weight {
@@ -380,7 +380,7 @@ impl SpecReader<'_> {
             match f.get("run") {
                 Some(n) => r.command_line("run", n).map(|run| ReleaseStep { run, timeout }),
                 None => {
-                    r.error(&node.span, None, "`release_command` says nothing to run");
+                    r.error(&node.span, None, "`release_command` has no `run`");
                     None
                 }
             }
@@ -395,7 +395,7 @@ impl SpecReader<'_> {
                 Some((_, text)) if text == "original" => ReconnectKeep::Original,
                 Some((_, text)) if text == "newest" => ReconnectKeep::Newest,
                 Some((n, text)) => {
-                    let message = format!("`disconnect.keep` is \"original\" or \"newest\", not \"{}\"", printable(&text));
+                    let message = format!("`disconnect.keep` must be \"original\" or \"newest\", not \"{}\"", printable(&text));
                     r.error(&n.span, Some("keep"), message);
                     ReconnectKeep::default()
                 }
@@ -403,7 +403,7 @@ impl SpecReader<'_> {
             match f.get("lost_after") {
                 Some(n) => r.span("lost_after", n).map(|lost_after| DisconnectPolicy { lost_after, keep }),
                 None => {
-                    r.error(&node.span, None, "`disconnect` says no `lost_after`").hint = Some("for example lost_after = \"10m\"".into());
+                    r.error(&node.span, None, "`disconnect` has no `lost_after`").hint = Some("for example lost_after = \"10m\"".into());
                     None
                 }
             }
@@ -435,11 +435,11 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     let percent_fits = |amount: &CountOrPercent| !matches!(amount, CountOrPercent::Percent(n) if *n > 100);
     for (field, amount) in [("max_surge", max_surge), ("max_unavailable", max_unavailable), ("canary", &Some(*canary))] {
         let path = format!("update.{field}");
-        rules.require(amount.as_ref().is_none_or(percent_fits), &path, || format!("`{path}` is more than 100%"));
+        rules.require(amount.as_ref().is_none_or(percent_fits), &path, || format!("`{path}` must be at most 100%"));
     }
     let none = |amount: &Option<CountOrPercent>| amount.is_some_and(|a| a.resolve_floor(spec.copies.unwrap_or(100).max(1)) == 0);
     rules.require(!(none(max_surge) && none(max_unavailable)), "update.max_surge", || {
-        "`update.max_surge` and `update.max_unavailable` both come to 0, so no copy could ever move".into()
+        "`update.max_surge` and `update.max_unavailable` both resolve to 0, so no replica could be updated".into()
     });
     rules.require(*strategy == Strategy::Rolling || spec.kind != Kind::Daemon, "update.strategy", || {
         "a daemon is updated node by node: `update.strategy` can only be \"rolling\"".into()
@@ -447,30 +447,32 @@ pub(super) fn check(rules: &mut Validator, spec: &WorkloadSpec) {
     if *strategy == Strategy::Canary {
         rules.require(canary.resolve_ceil(100) > 0, "update.canary", || "`update.canary` must be at least 1".into());
         rules.require(spec.copies.is_none_or(|copies| copies == 0 || canary.resolve_ceil(copies) <= copies), "update.canary", || {
-            format!("`update.canary` is more than the {} copies of the workload", spec.copies.unwrap_or(0))
+            format!("`update.canary` exceeds the workload's replica count of {}", spec.copies.unwrap_or(0))
         });
     }
-    rules.require(steps.len() <= STEPS_MAX, "update.steps", || format!("at most {STEPS_MAX} steps"));
-    rules.require(steps.iter().all(|s| s.weight <= 100), "update.steps", || "a step's weight is at most 100".into());
+    rules.require(steps.len() <= STEPS_MAX, "update.steps", || format!("at most {STEPS_MAX} steps are allowed"));
+    rules.require(steps.iter().all(|s| s.weight <= 100), "update.steps", || "a step's `weight` must be at most 100".into());
     rules.require(steps.is_sorted_by_key(|s| s.weight), "update.steps", || {
-        "the weight of a step must not be below that of the one before".into()
+        "a step's `weight` must not be lower than that of the previous step".into()
     });
-    rules.require(steps.iter().all(|s| s.bake <= WAIT_MAX), "update.steps", || "a step bakes at most a week".into());
-    rules.require(*hold <= WAIT_MAX, "update.hold", || "`update.hold` is at most a week".into());
-    rules.require(after.len() <= AFTER_MAX, "after", || format!("at most {AFTER_MAX} workloads in `after`"));
+    rules.require(steps.iter().all(|s| s.bake <= WAIT_MAX), "update.steps", || "a step's `bake` must be at most a week".into());
+    rules.require(*hold <= WAIT_MAX, "update.hold", || "`update.hold` must be at most a week".into());
+    rules.require(after.len() <= AFTER_MAX, "after", || format!("`after` can list at most {AFTER_MAX} workloads"));
     if let Some(ReleaseStep { run, timeout }) = release {
         let names_it = match run {
             CommandLine::Argv(argv) => argv.first().is_some_and(|p| !p.is_empty()),
             CommandLine::Shell(line) => !line.trim().is_empty(),
         };
-        rules.require(names_it, "release_command", || "`release_command` names no program".into());
+        rules.require(names_it, "release_command", || "`release_command` must specify a program".into());
         rules.require((Span::secs(1)..=DAY).contains(timeout), "release_command", || {
             "the timeout of `release_command` must be from 1s to 24h".into()
         });
-        rules.require(spec.kind == super::types::Kind::Service, "release_command", || "only a service has a `release_command`".into());
+        rules.require(spec.kind == super::types::Kind::Service, "release_command", || {
+            "`release_command` is only valid for a service".into()
+        });
     }
     if let Some(DisconnectPolicy { lost_after, keep: _ }) = &spec.disconnect {
-        rules.require(*lost_after <= WAIT_MAX, "disconnect.lost_after", || "`disconnect.lost_after` is at most a week".into());
+        rules.require(*lost_after <= WAIT_MAX, "disconnect.lost_after", || "`disconnect.lost_after` must be at most a week".into());
     }
 }
 

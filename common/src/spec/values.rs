@@ -42,7 +42,7 @@ impl SpecReader<'_> {
     fn text_of(&mut self, key: &str, label: &str, node: &Node) -> Option<String> {
         match &node.value {
             Value::Text(text) if text.contains('\0') => {
-                self.error(&node.span, Some(key), format!("{label} holds a NUL"));
+                self.error(&node.span, Some(key), format!("{label} contains a NUL byte"));
                 None
             }
             Value::Text(text) => Some(text.clone()),
@@ -53,7 +53,7 @@ impl SpecReader<'_> {
                     Value::Other("a date") => Some("put it in quotes".into()),
                     _ => None,
                 };
-                self.error(&node.span, Some(key), format!("{label} must be text, not {}", other.kind())).hint = hint;
+                self.error(&node.span, Some(key), format!("{label} must be a string, not {}", other.kind())).hint = hint;
                 None
             }
         }
@@ -110,15 +110,15 @@ impl SpecReader<'_> {
             && let Some((low, high)) = text.split_once("..")
         {
             if low.trim().is_empty() || high.trim().is_empty() {
-                self.error(&node.span, Some("memory"), "`memory`: a range has two sizes").hint =
-                    Some("write \"128M..256M\", or one size for both".into());
+                self.error(&node.span, Some("memory"), "`memory`: a range needs two sizes").hint =
+                    Some("write \"128M..256M\", or a single size for both request and limit".into());
                 return None;
             }
             return match (parse(low), parse(high)) {
                 (Ok(low), Ok(high)) => Some((low, high)),
                 (Err(error), _) | (_, Err(error)) => {
                     self.error(&node.span, Some("memory"), format!("`memory`: {error}")).hint =
-                        Some("a range is written \"128M..256M\"".into());
+                        Some("write a range as \"128M..256M\"".into());
                     None
                 }
             };
@@ -128,7 +128,7 @@ impl SpecReader<'_> {
             && text.trim_start_matches('-').contains('-')
             && let Some(error) = self.errors.last_mut()
         {
-            error.hint = Some("a range is written \"128M..256M\"".into());
+            error.hint = Some("write a range as \"128M..256M\"".into());
         }
         read
     }
@@ -227,7 +227,7 @@ impl SpecReader<'_> {
         let base = &self.context.base_dir;
         let given = node.and_then(|n| self.text("dir", n)).filter(|d| !d.is_empty());
         if let (Some(node), Some(_)) = (node, given.as_ref().filter(|dir| dir.starts_with('~'))) {
-            self.error(&node.span, Some("dir"), "`dir`: `~` is not expanded").hint = Some("write the whole path".into());
+            self.error(&node.span, Some("dir"), "`dir`: `~` is not expanded").hint = Some("use an absolute path".into());
         }
         let dir = given.map_or(base.clone(), |dir| base.join(dir));
         dir.components().collect::<std::path::PathBuf>().display().to_string()
@@ -236,7 +236,7 @@ impl SpecReader<'_> {
     pub fn ports(&mut self, f: &Fields<'_>) -> Vec<Port> {
         match (f.get("port"), f.get("ports")) {
             (Some(_), Some(node)) => {
-                self.error(&node.span, Some("ports"), "`port` and `ports` say the same thing; use one of them");
+                self.error(&node.span, Some("ports"), "`port` and `ports` cannot be used together; use one of them");
                 Vec::new()
             }
             (Some(node), None) => {
@@ -251,7 +251,8 @@ impl SpecReader<'_> {
                         .filter_map(|entry| match parse::<Name>(&entry.key) {
                             Ok(name) => r.port(&entry.key, &entry.node).map(|fixed| Port { name, fixed }),
                             Err(error) => {
-                                r.error(&entry.key_span, Some(&entry.key), format!("a port's name: {error}")).hint = name_hint(&entry.key);
+                                r.error(&entry.key_span, Some(&entry.key), format!("invalid port name: {error}")).hint =
+                                    name_hint(&entry.key);
                                 None
                             }
                         })
@@ -268,7 +269,7 @@ impl SpecReader<'_> {
             Value::Integer(n) if (1..=65535).contains(n) => Some(Some(*n as u16)),
             Value::Integer(n) => {
                 let label = self.label(key);
-                self.error(&node.span, Some(key), format!("`{label}` is {n}; a port is from 1 to 65535"));
+                self.error(&node.span, Some(key), format!("`{label}` is {n}; a port must be from 1 to 65535"));
                 None
             }
             other => {
@@ -301,7 +302,7 @@ impl SpecReader<'_> {
                     let address = other.split_once("://").and_then(|(_, rest)| rest.find('/').map(|at| &rest[at..]));
                     error.hint = match (nearest(other, &["tcp", "none"]), address) {
                         (Some(known), _) => Some(format!("did you mean \"{known}\"?")),
-                        (None, Some(path)) => Some(format!("write the path alone: \"{}\"", printable(path))),
+                        (None, Some(path)) => Some(format!("use only the path: \"{}\"", printable(path))),
                         (None, None) if other == "grpc" => Some("write { grpc = \"\" }".into()),
                         (None, None) => Some(format!("did you mean \"/{}\"?", printable(other))),
                     };
@@ -349,8 +350,8 @@ impl SpecReader<'_> {
             return None; // the unknown key was probably the check
         }
         if asked != 1 {
-            let what = if asked == 0 { "says nothing to check" } else { "has more than one check" };
-            self.error(span, None, format!("`{key}` {what}")).hint = Some("give one of http, https, tcp, grpc, command".into());
+            let what = if asked == 0 { "defines no check" } else { "defines more than one check" };
+            self.error(span, None, format!("`{key}` {what}")).hint = Some("set exactly one of http, https, tcp, grpc, command".into());
             return None;
         }
         let default = default_probe(checks.pop()?);
@@ -444,7 +445,7 @@ fn foreign_unit_hint(text: &str) -> Option<String> {
         && let Some(digits) = rest.strip_suffix(['K', 'M', 'G', 'T'])
         && number(digits)
     {
-        return Some(format!("write \"{rest}\"; it counts in 1024s"));
+        return Some(format!("write \"{rest}\"; sizes are already in powers of 1024"));
     }
     let millis = text.strip_suffix('m').filter(|digits| number(digits))?.parse::<u32>().ok()?;
     Some(format!("write {}, in cores", f64::from(millis) / 1000.0))

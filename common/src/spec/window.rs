@@ -28,7 +28,7 @@ struct MinuteRange {
 
 /// An error from parsing a [`DailyWindow`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no part of a day; write for example `22:00-06:00`")]
+#[error("`{0}` is not a valid time window; use a range such as `22:00-06:00`")]
 pub struct WindowError(String);
 
 fn local(at: Timestamp, zone: &TimeZone) -> Option<Zoned> {

@@ -27,9 +27,9 @@ const NOT_PAGES: [&str; 5] = ["v1", "metrics", "federate", "healthz", "readyz"];
 /// Content Security Policy: same-origin resources only, no inline code, no framing.
 const POLICY: &str = "default-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'; object-src 'none'";
 
-const NOT_BUILT: &str = "<!doctype html><html lang=en><meta charset=utf-8><title>Optimus</title>\
-<h1>The console is not in this binary</h1>\
-<p>It was built without it. Build the console with <code>scripts/web build</code>, then the binary again. The API and the command line work without it.";
+const NOT_BUILT: &str = "<!doctype html><html lang=en><meta charset=utf-8><title>Optimus</title><h1>Console not included</h1><p>This \
+ binary was built without the console. Run <code>scripts/web build</code>, then rebuild the binary. The API and the CLI work without \
+ the console.";
 
 /// Returns the response for a console file or page, or `None` for any other request.
 pub(super) fn try_serve<B>(request: &Request<B>) -> Option<Response> {

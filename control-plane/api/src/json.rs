@@ -21,7 +21,7 @@ pub const BODY_MAX: usize = 1024 * 1024;
 pub const DEPTH_MAX: usize = 64;
 const UNKNOWN: &str = "not a known field";
 /// serde also deserializes a struct from an array: fields in order, and all defaults from an empty array.
-const LIST: &str = "a list where an object is wanted";
+const LIST: &str = "an array, but an object is expected";
 /// Total number of bytes that may be re-parsed to distinguish fields set to their default from unknown fields. Fields
 /// beyond this budget are treated as unknown.
 const PROBED_BYTES_MAX: usize = 16 * BODY_MAX;
@@ -39,7 +39,7 @@ pub(crate) async fn body_bytes(headers: &HeaderMap, body: Body, optional: bool) 
     let bytes = match Limited::new(body, BODY_MAX).collect().await {
         Ok(collected) => collected.to_bytes().to_vec(),
         Err(error) if error.downcast_ref::<LengthLimitError>().is_some() => return Err(ApiError::too_large(BODY_MAX)),
-        Err(error) => return Err(ApiError::bad_request(format!("the body could not be read: {error}"))),
+        Err(error) => return Err(ApiError::bad_request(format!("failed to read the request body: {error}"))),
     };
     if optional && !bytes.is_empty() && !is_json {
         return Err(ApiError::unsupported_media(kind));
@@ -50,10 +50,11 @@ pub(crate) async fn body_bytes(headers: &HeaderMap, body: Body, optional: bool) 
 /// Deserializes a body, rejecting unknown fields.
 pub(crate) fn parse<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result<T, ApiError> {
     if depth_exceeds(bytes, DEPTH_MAX) {
-        return Err(ApiError::bad_request(format!("the body is nested deeper than {DEPTH_MAX} levels")));
+        return Err(ApiError::bad_request(format!("the request body is nested more than {DEPTH_MAX} levels deep")));
     }
-    let given: Value = serde_json::from_slice(bytes).map_err(|error| ApiError::bad_request(format!("the body is not JSON: {error}")))?;
-    let value: T = serde_json::from_slice(bytes).map_err(|error| ApiError::bad_request(format!("the body: {error}")))?;
+    let given: Value =
+        serde_json::from_slice(bytes).map_err(|error| ApiError::bad_request(format!("the request body is not valid JSON: {error}")))?;
+    let value: T = serde_json::from_slice(bytes).map_err(|error| ApiError::bad_request(format!("invalid request body: {error}")))?;
     let known = serde_json::to_value(&value).map_err(ApiError::internal)?;
     let mut unknown = Vec::new();
     unknown_keys(&given, &known, &mut String::new(), &mut unknown);
@@ -80,9 +81,9 @@ pub(crate) fn parse<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result<T, 
         return Ok(value);
     }
     let detail = match unknown.as_slice() {
-        [one] if one.pointer.is_empty() => format!("the body is {}", one.message),
+        [one] if one.pointer.is_empty() => format!("the request body is {}", one.message),
         [one] => format!("`{}` is {}", one.pointer, one.message),
-        more => format!("{} fields are not as they must be", more.len()),
+        more => format!("{} fields are invalid", more.len()),
     };
     Err(ApiError::invalid(code::INVALID_SPEC, detail, unknown))
 }

@@ -73,22 +73,22 @@ impl ApiError {
     }
     pub fn method_not_allowed(method: &http::Method, allow: String) -> Self {
         let mut error =
-            ApiError::new(StatusCode::METHOD_NOT_ALLOWED, code::METHOD_NOT_ALLOWED, format!("{method} is not possible here; {allow} is"));
+            ApiError::new(StatusCode::METHOD_NOT_ALLOWED, code::METHOD_NOT_ALLOWED, format!("method {method} is not allowed; use {allow}"));
         error.allow = Some(allow);
         error
     }
     pub fn unsupported_media(found: Option<&str>) -> Self {
         let detail = match found {
-            Some(found) => format!("the body is `{found}`; only application/json is read"),
-            None => "the body has no Content-Type; only application/json is read".into(),
+            Some(found) => format!("unsupported Content-Type `{found}`; use application/json"),
+            None => "the request has no Content-Type; use application/json".into(),
         };
         ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, code::UNSUPPORTED_MEDIA, detail)
     }
     pub fn too_large(limit: usize) -> Self {
-        ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, code::TOO_LARGE, format!("the body is larger than {limit} bytes"))
+        ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, code::TOO_LARGE, format!("the request body is larger than {limit} bytes"))
     }
     pub fn timed_out(limit: Duration) -> Self {
-        ApiError::new(StatusCode::GATEWAY_TIMEOUT, code::TIMED_OUT, format!("no answer within {}", Span::from(limit)))
+        ApiError::new(StatusCode::GATEWAY_TIMEOUT, code::TIMED_OUT, format!("the request timed out after {}", Span::from(limit)))
     }
     pub fn conflict(detail: impl Into<String>) -> Self {
         ApiError::new(StatusCode::CONFLICT, code::CONFLICT, detail)
@@ -100,7 +100,7 @@ impl ApiError {
     pub fn invalid(code: Code, detail: impl Into<String>, mut errors: Vec<FieldError>) -> Self {
         let mut error = ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code, detail);
         if errors.len() > FIELD_ERRORS_MAX {
-            let counted = format!("{} ({} faults, the first {FIELD_ERRORS_MAX} are listed)", error.detail, errors.len());
+            let counted = format!("{} ({} errors, the first {FIELD_ERRORS_MAX} are listed)", error.detail, errors.len());
             error.detail = counted;
             errors.truncate(FIELD_ERRORS_MAX);
         }
@@ -119,7 +119,7 @@ impl ApiError {
     /// 500: an internal error. The cause is logged and not sent to the client.
     pub fn internal(cause: impl std::fmt::Display) -> Self {
         tracing::error!(error = %cause, "request failed");
-        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, code::INTERNAL, "the server failed to answer")
+        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, code::INTERNAL, "internal server error")
     }
     pub fn retry(mut self, after: Duration) -> Self {
         self.retry_after = Some(after);
@@ -154,7 +154,7 @@ impl ApiError {
     pub(crate) fn into_response(self, request_id: &str, path: &str, trace_id: Option<&str>) -> Response {
         let (instance, trace_id) = (Some(path.to_owned()), trace_id.map(str::to_owned));
         let problem = Problem { instance, trace_id, ..self.problem(request_id) };
-        let body = serde_json::to_vec(&problem).expect("a problem holds only strings and numbers");
+        let body = serde_json::to_vec(&problem).expect("a problem always serializes to JSON");
         let mut response = Response::new(Body::from(body));
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
@@ -198,11 +198,11 @@ impl From<ProposeError> for ApiError {
             ProposeError::Overloaded { retry_after } => ApiError::overloaded(detail).retry(retry_after.as_duration()),
             ProposeError::Unknown { retry_after } => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NO_LEADER, detail)
                 .retry(retry_after.as_duration())
-                .hint("repeat the request with the same Idempotency-Key, or read before you repeat it without one"),
+                .hint("retry with the same Idempotency-Key; without a key, check whether the change took effect before you retry"),
             ProposeError::TimedOut(_) => ApiError::new(StatusCode::GATEWAY_TIMEOUT, code::TIMED_OUT, detail),
             ProposeError::TooLarge { .. } => ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, code::TOO_LARGE, detail)
-                .hint("deploy fewer workloads at once; each release keeps the text of the whole project file"),
-            ProposeError::Stopping => ApiError::overloaded(detail).hint("ask another server, or this one once it is up again"),
+                .hint("deploy fewer workloads at once; each release stores the whole project file"),
+            ProposeError::Stopping => ApiError::overloaded(detail).hint("try another server, or retry after this one has restarted"),
         }
     }
 }
@@ -211,10 +211,11 @@ impl From<ProposeError> for ApiError {
 fn permission_hint(permission: Permission) -> String {
     match permission.rank() {
         Some(rank) => format!(
-            "it takes a role with `{permission}` that covers this, such as {}: whoever manages access can give it; an API key may also be limited to less than its user may",
+            "this requires a role with `{permission}` in this scope, such as {}; ask an administrator to grant it. An API key may \
+             also have fewer permissions than its user",
             rank.as_str()
         ),
-        None => "an API key that is limited cannot do it: log in as its user".to_owned(),
+        None => "a restricted API key cannot do this; log in as the key's user".to_owned(),
     }
 }
 
@@ -224,31 +225,30 @@ impl From<AuthError> for ApiError {
         match error {
             AuthError::Missing => ApiError::unauthenticated(
                 detail,
-                "send `Authorization: Bearer` with an API key or an access token; the command line does after `optimus login`",
+                "send `Authorization: Bearer` with an API key or an access token; for the CLI, run `optimus login`",
             ),
             AuthError::Invalid => {
-                ApiError::unauthenticated(detail, "log in again, or take another API key: this one is mistyped, expired or revoked")
+                ApiError::unauthenticated(detail, "log in again or use another API key; this credential is mistyped, expired or revoked")
             }
             AuthError::AddressNotAllowed(_) => ApiError::forbidden(
                 detail,
-                "`optimus access keys` shows where it is taken from; behind a proxy, servers must know it: --trust-proxy",
+                "`optimus access keys` shows the key's allowed networks; behind a proxy, start the servers with --trust-proxy",
             ),
             AuthError::Forbidden(permission) | AuthError::ForbiddenIn(permission, _) => {
                 ApiError::forbidden(detail, permission_hint(permission))
             }
             AuthError::MissingOrigin => ApiError::forbidden(
                 detail,
-                "browsers say by themselves from which page a request comes (Origin); a program sends an API key and no cookie",
+                "browsers send the Origin header automatically; other clients should send an API key instead of a cookie",
             ),
-            AuthError::Hidden(_) => ApiError::not_found(detail).hint("`optimus whoami` tells what you may do and where"),
+            AuthError::Hidden(_) => ApiError::not_found(detail).hint("`optimus whoami` shows your permissions and their scopes"),
             AuthError::Throttled { retry_after } => {
-                let hint =
-                    "a session, token or API key that is good is taken all the same; logging in has to wait as long as `Retry-After` says";
+                let hint = "valid sessions, tokens and API keys are still accepted; to log in, wait for the time in `Retry-After`";
                 ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::UNAUTHENTICATED, detail).retry(retry_after).hint(hint)
             }
             AuthError::StaleState { retry_after } => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NO_LEADER, detail)
                 .retry(retry_after)
-                .hint("ask another server; on a server's own host `optimus` still works for root"),
+                .hint("try another server; root can still use `optimus` on the server's own host"),
         }
     }
 }
@@ -259,9 +259,9 @@ impl From<LoginError> for ApiError {
         match error {
             LoginError::WrongCredentials => ApiError::unauthenticated(
                 detail,
-                "whoever manages access sees with `optimus access users` whether there is such a user, and sets another password",
+                "an administrator can check that the user exists with `optimus access users` and reset the password",
             ),
-            LoginError::InvalidRefreshToken => ApiError::unauthenticated(detail, "`optimus login`"),
+            LoginError::InvalidRefreshToken => ApiError::unauthenticated(detail, "run `optimus login`"),
             LoginError::Busy => ApiError::overloaded(detail),
             LoginError::NotAdmitted => ApiError::not_found(detail),
             LoginError::Provider(error) => error.into(),
@@ -278,14 +278,14 @@ impl From<ProviderError> for ApiError {
     fn from(error: ProviderError) -> Self {
         let detail = error.to_string();
         match error {
-            ProviderError::Unknown(_) => ApiError::not_found(detail).hint("`optimus access providers` lists them"),
+            ProviderError::Unknown(_) => ApiError::not_found(detail).hint("`optimus access providers` lists the identity providers"),
             ProviderError::NotStarted => ApiError::unauthenticated(detail, "log in again"),
             ProviderError::Refused(_) | ProviderError::InvalidToken(_) => ApiError::unauthenticated(
                 detail,
-                "log in again; if that does not help, `optimus access providers` shows how the provider is set up",
+                "log in again; if the problem persists, check the provider's configuration with `optimus access providers`",
             ),
             ProviderError::ClaimsRejected(_) => {
-                ApiError::forbidden(detail, "whoever manages access sets with `optimus access providers` what is asked for")
+                ApiError::forbidden(detail, "an administrator can change the required claims with `optimus access providers`")
             }
             ProviderError::Unavailable(_) => {
                 ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::PROVIDER_AWAY, detail).retry(RETRY_DEFAULT)
@@ -327,10 +327,10 @@ impl From<CommandError> for ApiError {
             CommandError::Access(refusal) if refusal.is_not_found() => ApiError::not_found(detail),
             CommandError::Access(_) => ApiError::conflict(detail),
             CommandError::RequestReused => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::CONFLICT, detail)
-                .hint("an Idempotency-Key belongs to one request; take a new key for another"),
+                .hint("use a new Idempotency-Key for each distinct request"),
             CommandError::KeysUsedUp => ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::RATE_LIMITED, detail)
                 .retry(Duration::from_secs(600))
-                .hint("the answer to each is kept for 24 hours; leave the key out where a change does no harm if it is made twice"),
+                .hint("the response for each key is stored for 24 hours; omit the key for changes that are safe to repeat"),
             CommandError::TokenUnknown | CommandError::TokenExpired | CommandError::TokenUsedUp => {
                 ApiError::new(StatusCode::FORBIDDEN, code::TOKEN_REFUSED, detail)
             }

@@ -46,7 +46,9 @@ fn method(methods: &[HttpMethod]) -> Method {
         [HttpMethod::Delete] => Method::DELETE,
         [HttpMethod::Put] => Method::PUT,
         [HttpMethod::Patch] => Method::PATCH,
-        other => unreachable!("a handler is annotated with one method of GET, POST, PUT, PATCH and DELETE, not {}", other.len()),
+        other => {
+            unreachable!("a handler must be annotated with exactly one of GET, POST, PUT, PATCH and DELETE, found {} methods", other.len())
+        }
     }
 }
 
@@ -60,7 +62,7 @@ fn patch_routes(routes: &[Route]) -> Vec<Route> {
     let patch = |whole: &Route| {
         let mut operation = whole.operation.clone();
         operation.operation_id = operation.operation_id.map(|id| id.replacen("set_", "patch_", 1));
-        operation.summary = operation.summary.map(|summary| format!("In part: {summary}"));
+        operation.summary = operation.summary.map(|summary| format!("Partial update: {summary}"));
         Route {
             method: Method::PATCH,
             path: whole.path,

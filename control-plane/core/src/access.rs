@@ -39,10 +39,10 @@ impl BuiltinRole {
 
     pub fn description(self) -> &'static str {
         match self {
-            BuiltinRole::Viewer => "looks at everything but what workloads print and hold",
-            BuiltinRole::Developer => "deploys and runs workloads, reads their output, goes into copies, sets secrets",
-            BuiltinRole::Operator => "also runs the hosts: nodes, pools, quotas, volumes; approves protected deployments",
-            BuiltinRole::Admin => "may do everything",
+            BuiltinRole::Viewer => "can view everything except workload logs and data",
+            BuiltinRole::Developer => "can deploy and run workloads, read logs, exec into replicas and set secrets",
+            BuiltinRole::Operator => "can also manage nodes, pools, quotas and volumes, and approve protected deployments",
+            BuiltinRole::Admin => "has all permissions",
         }
     }
 
@@ -159,7 +159,7 @@ impl fmt::Display for Permission {
 
 /// Error for an unknown permission name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("there is no permission `{0}`")]
+#[error("unknown permission `{0}`")]
 pub struct NoSuchPermission(pub String);
 
 impl FromStr for Permission {

@@ -76,9 +76,9 @@ pub fn decide(state: &State, now: Timestamp) -> BuildDecision {
 fn check_running_build(state: &State, build: &Arc<Build>, node: NodeId, now: Timestamp, decision: &mut BuildDecision) {
     let until = wait_ends_at(build.since, Span(build.plan.timeout.0.saturating_add(TIMEOUT_MARGIN.0)), now);
     let why = match state.nodes.get(&node) {
-        None => Some("the node it was built on was removed".to_owned()),
-        Some(row) if !row.up => Some(format!("{}, where it was built, does not answer", row.facts.name)),
-        Some(row) if now >= until => Some(format!("{} did not say in time how the build went", row.facts.name)),
+        None => Some("the build node was removed".to_owned()),
+        Some(row) if !row.up => Some(format!("build node {} is not responding", row.facts.name)),
+        Some(row) if now >= until => Some(format!("build node {} did not report a result in time", row.facts.name)),
         Some(_) => None,
     };
     match why {
@@ -100,7 +100,7 @@ fn schedule_waiting_build(
     let mut steps = |step| decision.steps.push((build.id, step));
     if build.lost.len() >= TRIES_MAX {
         let why = build.reason.as_ref().map(ToString::to_string).unwrap_or_default();
-        let why = format!("it came to nothing {TRIES_MAX} times; the last time: {why}");
+        let why = format!("gave up after {TRIES_MAX} attempts; last error: {why}");
         return steps(BuildStep::Fail { reason: Reason::BuildFailed { why, last_lines: vec![] } });
     }
     let (reason, timeout) = match select_node(state, build, busy) {
@@ -114,7 +114,7 @@ fn schedule_waiting_build(
     let until = wait_ends_at(build.since, timeout, now);
     if now >= until {
         let why = match (reason, missing_tools(state, build)) {
-            (None, _) => "no node had time for it".to_owned(),
+            (None, _) => "timed out waiting for a node with free build capacity".to_owned(),
             (Some(reason), Some(tools)) => format!("{reason}; install {tools} on a node"),
             (Some(reason), None) => reason.to_string(),
         };

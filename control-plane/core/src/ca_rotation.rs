@@ -74,7 +74,7 @@ pub fn rotation_waits_for(state: &State) -> Vec<String> {
 
 fn describe_pending(state: &State, phase: RotationPhase, left: &PendingMembers) -> Vec<String> {
     let what = match phase {
-        RotationPhase::Announce => ("has not taken the new CA", "have not taken the new CA"),
+        RotationPhase::Announce => ("does not trust the new CA yet", "do not trust the new CA yet"),
         RotationPhase::Sign => ("still holds a certificate of the old CA", "still hold certificates of the old CA"),
     };
     let mut out = Vec::new();
@@ -98,12 +98,15 @@ pub fn explain_rotation(state: &State) -> Option<String> {
         Span(left) => Some(Span(left.div_ceil(60_000) * 60_000)),
     };
     let (phase, until) = match (rotation.phase, left) {
-        (RotationPhase::Announce, Some(left)) => ("the new CA is announced, the old one signs", format!("given up in {left}")),
-        (RotationPhase::Announce, None) => ("the new CA is announced, the old one signs", "given up now".to_owned()),
-        (RotationPhase::Sign, Some(left)) => {
-            ("the new CA signs, the old one is still trusted", format!("in {left} dropped without those who are away"))
+        (RotationPhase::Announce, Some(left)) => ("distributing the new CA, the old CA is still signing", format!("aborts in {left}")),
+        (RotationPhase::Announce, None) => ("distributing the new CA, the old CA is still signing", "aborting now".to_owned()),
+        (RotationPhase::Sign, Some(left)) => (
+            "the new CA is signing, the old CA is still trusted",
+            format!("the old CA is retired in {left}, without waiting for offline nodes"),
+        ),
+        (RotationPhase::Sign, None) => {
+            ("the new CA is signing, the old CA is still trusted", format!("overdue after {}", rotation.limit()))
         }
-        (RotationPhase::Sign, None) => ("the new CA signs, the old one is still trusted", format!("overdue after {}", rotation.limit())),
     };
     let why = rotation_waits_for(state);
     Some(match why.is_empty() {

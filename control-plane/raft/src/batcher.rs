@@ -123,7 +123,7 @@ impl<M: Machine> Batcher<M> {
             // The state machine returns one response per command. Anything else is a bug that would give one client
             // another's response.
             _ => {
-                let reason = format!("log entry {} of {expected} commands came back with other answers", response.log_id.index);
+                let reason = format!("the responses for log entry {} do not match its {expected} commands", response.log_id.index);
                 self.fatal.raise(reason.clone());
                 fail_all(batch, &ProposeError::Fatal(reason));
             }

@@ -24,7 +24,7 @@ impl DedicatedRuntime {
 
     /// Returns a handle for spawning tasks on this runtime.
     pub fn handle(&self) -> &Handle {
-        self.0.as_ref().expect("it is taken out only when dropped").handle()
+        self.0.as_ref().expect("the runtime is only taken on drop").handle()
     }
 
     /// Enters the runtime. Sockets, timers and tasks created while the guard is alive belong to it.
@@ -59,7 +59,7 @@ pub async fn run_on<T: Send + 'static>(runtime: &Handle, task: impl Future<Outpu
         Ok(done) => done,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            Err(error) => panic!("the runtime has ended: {error}"),
+            Err(error) => panic!("the runtime has shut down: {error}"),
         },
     }
 }

@@ -7,8 +7,8 @@ use crate::record::Damage;
 
 /// Recovery instructions for a damaged record. They are part of the message because its reader has no time to search
 /// the docs.
-const ADVICE: &str = "do not delete the file: replace this server (remove it from the cluster, wipe its directory, join it under a new id), \
-                      or restore a single server from its newest backup";
+const ADVICE: &str = "do not delete the file: replace this server (remove it from the cluster, wipe its directory, join it under a \
+ new ID), or, in a single-server cluster, restore the latest backup";
 
 /// Free space to ask for after the disk filled up, in bytes. It lets the log grow by a few snapshots' worth.
 const RECOMMENDED_FREE_SPACE: u64 = 256 << 20;
@@ -17,7 +17,7 @@ const RECOMMENDED_FREE_SPACE: u64 = 256 << 20;
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StoreError {
     /// A record is corrupt.
-    #[error("damaged record in file {file}, table {table}, key {key}: {reason}; {ADVICE}")]
+    #[error("corrupt record in file {file}, table {table}, key {key}: {reason}; {ADVICE}")]
     Damaged {
         /// Path relative to the data directory.
         file: String,
@@ -41,7 +41,8 @@ pub enum StoreError {
     },
     /// The disk is full.
     #[error(
-        "no space left on the disk to {operation} {file}: nothing acknowledged is lost; free at least {} MiB on the file system of the data directory, then start this server again",
+        "no space left on the disk to {operation} {file}: no acknowledged writes were lost; free at least {} MiB on the file system \
+         of the data directory, then restart this server",
         RECOMMENDED_FREE_SPACE >> 20
     )]
     Full {
@@ -62,7 +63,8 @@ pub enum StoreError {
     },
     /// There are snapshots or a journal but no log. Without its stored vote, this server could vote twice in one term.
     #[error(
-        "{file} is missing although there are snapshots or a journal beside it: without its vote this server could vote twice; {ADVICE}"
+        "{file} is missing, but its directory contains snapshots or a journal: without its stored vote this server could vote twice; \
+         {ADVICE}"
     )]
     Missing {
         /// Path relative to the data directory.
@@ -75,7 +77,7 @@ pub enum StoreError {
         file: String,
     },
     /// A store cannot be created because one already exists.
-    #[error("there is a store already: {file} exists")]
+    #[error("a raft store already exists: found {file}")]
     NotEmpty {
         /// The file that was found.
         file: String,
@@ -140,7 +142,8 @@ pub enum StartError {
     Store(#[from] StoreError),
     /// The log is purged beyond the newest snapshot, so the state in between is lost.
     #[error(
-        "the log is purged up to {purged}, the newest snapshot reaches {snapshot}: snapshot files are missing; restore them, or replace this server"
+        "the log is purged up to {purged}, but the latest snapshot ends at {snapshot}: snapshot files are missing; restore them, or \
+         replace this server"
     )]
     SnapshotMissing {
         /// Last purged index.
@@ -149,7 +152,7 @@ pub enum StartError {
         snapshot: u64,
     },
     /// The state machine refused the newest snapshot.
-    #[error("the state refuses snapshot {id}: {reason}")]
+    #[error("the state machine rejected snapshot {id}: {reason}")]
     Restore {
         /// Name of the snapshot.
         id: String,
@@ -168,7 +171,7 @@ pub enum ProposeError {
     #[error("too many proposals are waiting")]
     Overloaded,
     /// The command does not fit one log entry; nothing was appended.
-    #[error("proposal of {commands} commands and {bytes} bytes is too large, at most {max_commands} commands and {max_bytes} bytes fit")]
+    #[error("proposal of {commands} commands and {bytes} bytes exceeds the limit of {max_commands} commands and {max_bytes} bytes")]
     TooLarge {
         /// Commands in the proposal.
         commands: usize,
@@ -180,7 +183,7 @@ pub enum ProposeError {
         max_bytes: usize,
     },
     /// The command could not be encoded; nothing was appended.
-    #[error("command does not encode: {0}")]
+    #[error("failed to encode the command: {0}")]
     Encode(String),
     /// No leader accepted the command: none is known, or the contacted server is not the leader. Nothing was appended.
     #[error("this server is not the leader (leader: {leader:?})")]
@@ -192,13 +195,13 @@ pub enum ProposeError {
     #[error("no quorum confirmed the proposal in time, its outcome is unknown")]
     Timeout,
     /// The leader was lost while the proposal was in flight. The outcome is unknown: retry under the same request id.
-    #[error("the leader was lost while the proposal was under way, its outcome is unknown")]
+    #[error("the leader was lost while the proposal was in flight; its outcome is unknown")]
     Unknown,
     /// The leader does not understand or allow the command; nothing was appended.
     #[error("the leader refused the proposal: {0}")]
     Refused(String),
     /// The command was committed at `index`, but its response does not decode, because the leader runs a newer version.
-    #[error("the proposal was committed as entry {index}, its answer does not decode: {reason}")]
+    #[error("the proposal was committed as entry {index}, but its response could not be decoded: {reason}")]
     Answer {
         /// Log index of the committed entry.
         index: u64,
@@ -217,7 +220,7 @@ pub enum ProposeError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// This server is not the leader, or cannot reach a quorum to prove it.
-    #[error("this server cannot confirm that it leads (leader: {leader:?})")]
+    #[error("this server cannot confirm that it is the leader (leader: {leader:?})")]
     NoLeader {
         /// The leader, when known.
         leader: Option<u64>,
@@ -249,7 +252,7 @@ pub enum AdminError {
     #[error("refused: {0}")]
     Refused(String),
     /// The request timed out, but may still take effect.
-    #[error("not done in time, it may still happen")]
+    #[error("the request timed out; it may still take effect")]
     Timeout,
     /// The node must stop; see the reason.
     #[error("the raft node failed: {0}")]
@@ -266,16 +269,16 @@ pub enum TransferError {
         leader: Option<u64>,
     },
     /// Another transfer or a membership change is in progress.
-    #[error("another hand-over or a membership change is under way")]
+    #[error("another leadership transfer or a membership change is in progress")]
     Busy,
     /// The target is not a voter.
-    #[error("server {0} has no vote, so it cannot lead")]
+    #[error("server {0} is not a voter, so it cannot become leader")]
     NotVoter(u64),
     /// There is no other voter.
-    #[error("there is no other server with a vote")]
+    #[error("there is no other voting server")]
     NoOther,
     /// The target did not catch up with the log in time.
-    #[error("server {target} holds the log up to {held} of {last}, too far behind to lead")]
+    #[error("server {target} is too far behind to become leader: it has the log up to entry {held} of {last}")]
     Behind {
         /// The intended new leader.
         target: u64,
@@ -285,7 +288,7 @@ pub enum TransferError {
         last: u64,
     },
     /// The target, or too many other voters, refused.
-    #[error("server {target} cannot take over: {reason}")]
+    #[error("server {target} cannot become leader: {reason}")]
     Refused {
         /// The intended new leader.
         target: u64,
@@ -293,7 +296,7 @@ pub enum TransferError {
         reason: String,
     },
     /// The target did not win in time. Another election may be in progress, and its winner accepts proposals again.
-    #[error("server {target} did not take over in time")]
+    #[error("server {target} did not become leader in time")]
     Timeout {
         /// The intended new leader.
         target: u64,

@@ -26,7 +26,7 @@ impl FatalSignal {
             if held.is_some() {
                 return false;
             }
-            tracing::error!(%reason, "this server must stop");
+            tracing::error!(%reason, "fatal error; this server must stop");
             *held = Some(reason);
             true
         });
@@ -39,7 +39,7 @@ impl FatalSignal {
     /// Runs a task that cannot be restarted, and raises the signal if it panics.
     pub(crate) async fn guard(self, name: &'static str, task: impl Future<Output = ()>) {
         if AssertUnwindSafe(Box::pin(task)).catch_unwind().await.is_err() {
-            self.raise(format!("its {name} panicked"));
+            self.raise(format!("the {name} task panicked"));
         }
     }
 

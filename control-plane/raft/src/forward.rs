@@ -138,7 +138,7 @@ impl<M: Machine> Proposer<M> {
         // A command in the log that this binary cannot decode would stop every server.
         for command in &commands {
             if let Err(e) = M::decode_command(&command.0) {
-                return Err(ForwardOutcome::Refused(format!("the command does not decode here: {e}")));
+                return Err(ForwardOutcome::Refused(format!("failed to decode the forwarded command: {e}")));
             }
         }
         let (reply, answer) = oneshot::channel();
@@ -157,7 +157,7 @@ impl<M: Machine> Proposer<M> {
                 match answers {
                     Ok(answers) => ForwardOutcome::Done { index, answers },
                     Err(e) => {
-                        tracing::error!(index, error = %e, "the answer to a forwarded proposal does not encode");
+                        tracing::error!(index, error = %e, "failed to encode the response to a forwarded proposal");
                         ForwardOutcome::Unknown
                     }
                 }
@@ -174,11 +174,12 @@ fn check_bounds(groups: &[Vec<Blob>]) -> Result<(), String> {
     let bytes: usize = groups.iter().flatten().map(|c| c.0.len()).sum();
     if commands > MAX_BATCH_COMMANDS || bytes > MAX_BATCH_BYTES {
         return Err(format!(
-            "{commands} commands and {bytes} bytes are more than the {MAX_BATCH_COMMANDS} and {MAX_BATCH_BYTES} of one request"
+            "{commands} commands and {bytes} bytes exceed the per-request limit of {MAX_BATCH_COMMANDS} commands and \
+             {MAX_BATCH_BYTES} bytes"
         ));
     }
     match groups.iter().any(Vec::is_empty) {
-        true => Err("a proposal without commands".to_owned()),
+        true => Err("the proposal has no commands".to_owned()),
         false => Ok(()),
     }
 }
@@ -269,7 +270,7 @@ impl ForwardClient {
                     return;
                 }
                 None => {
-                    tracing::warn!(peer = asked, "the answer to forwarded proposals is not one");
+                    tracing::warn!(peer = asked, "invalid response to forwarded proposals");
                     ProposeError::Unknown
                 }
             },
@@ -278,7 +279,7 @@ impl ForwardClient {
             // A refusal is ambiguous too, because it may only mean that the response could not be sent.
             Err(PeerError::Unreachable(_) | PeerError::Stopped(_) | PeerError::Refused(_)) => ProposeError::Unknown,
         };
-        tracing::debug!(peer = asked, %error, "proposals were not forwarded");
+        tracing::debug!(peer = asked, %error, "failed to forward proposals");
         batcher::fail_all(batch, &error);
     }
 }
@@ -294,7 +295,7 @@ fn decode_outcome<M: Machine>(taken: ForwardOutcome, expected: usize) -> Outcome
         ForwardOutcome::Done { index, answers } => {
             let wrong = |reason: String| ProposeError::Answer { index, reason };
             if answers.len() != expected {
-                return Err(wrong(format!("{} answers to {expected} commands", answers.len())));
+                return Err(wrong(format!("received {} responses for {expected} commands", answers.len())));
             }
             let answers = answers.iter().map(|a| M::decode_response(&a.0)).collect::<Result<_, _>>();
             answers.map(|answers| (index, answers)).map_err(|e| wrong(e.to_string()))

@@ -91,7 +91,7 @@ impl PeerTransport for MemoryTransport {
             let is_cut = |a, b| network.lock().cut.contains(&(a, b));
             let not_sent = |why: String| Err(PeerError::NotSent(why));
             if is_cut(from, to.id) {
-                return not_sent(format!("the wire from {from} to {} is cut", to.id));
+                return not_sent(format!("the link from {from} to {} is cut", to.id));
             }
             let Some(handler) = network.lock().nodes.get(&to.id).cloned() else {
                 return not_sent(format!("server {} is down", to.id));
@@ -102,7 +102,7 @@ impl PeerTransport for MemoryTransport {
             let answer = handler(from, kind, body).await?;
             // The reverse link may be cut even though the request arrived.
             if is_cut(to.id, from) {
-                return Err(PeerError::Unreachable(format!("the wire from {} to {from} is cut", to.id)));
+                return Err(PeerError::Unreachable(format!("the link from {} to {from} is cut", to.id)));
             }
             Ok(answer)
         })

@@ -309,7 +309,7 @@ impl<M: Machine> RaftNode<M> {
         let (index, answers, elsewhere) = self.inner.proposer.propose(encoded, retry_safe).await?;
         // Wait for the local apply, so that the caller can read its own write here. The entry is committed either way.
         if elsewhere && let Err(error) = self.wait_applied(index).await {
-            tracing::warn!(index, %error, "answering a proposal before this server has applied it");
+            tracing::warn!(index, %error, "responding to a proposal before this server has applied it");
         }
         Ok((index, answers))
     }
@@ -430,7 +430,7 @@ impl<M: Machine> RaftNode<M> {
     pub async fn run_essential(&self, name: &'static str, end: CancellationToken, part: impl Future<Output = ()>) {
         self.inner.fatal.clone().guard(name, part).await;
         if !end.is_cancelled() {
-            self.inner.fatal.raise(format!("its {name} has ended"));
+            self.inner.fatal.raise(format!("the {name} task exited unexpectedly"));
         }
     }
 
@@ -529,7 +529,7 @@ impl<M: Machine> RaftNode<M> {
     /// [`PeerError::NotSent`] if no leader is known or this server is the leader.
     pub async fn call_leader(&self, kind: PeerRpc, body: Bytes, ttl: std::time::Duration) -> Result<Bytes, PeerError> {
         let leader = self.inner.reader.locator.leader();
-        let leader = leader.ok_or_else(|| PeerError::NotSent("no other server is known to lead".to_owned()))?;
+        let leader = leader.ok_or_else(|| PeerError::NotSent("no other server is known to be the leader".to_owned()))?;
         self.call_peer(leader, kind, body, ttl).await
     }
 
@@ -539,7 +539,7 @@ impl<M: Machine> RaftNode<M> {
     /// [`PeerError::NotSent`] if `server` is not another member.
     pub async fn call_peer(&self, server: u64, kind: PeerRpc, body: Bytes, ttl: std::time::Duration) -> Result<Bytes, PeerError> {
         let peer = self.inner.reader.locator.peer(server);
-        let peer = peer.ok_or_else(|| PeerError::NotSent(format!("server {server} is not known here")))?;
+        let peer = peer.ok_or_else(|| PeerError::NotSent(format!("unknown server {server}")))?;
         let call = self.inner.transport.call(peer, kind, body, ttl);
         Runtime::timeout(ttl, call).await.map_err(|_| PeerError::Timeout)?
     }
@@ -584,7 +584,7 @@ impl<M: Machine> RaftNode<M> {
             }
             Request::Snapshot { vote, part } => {
                 let receiver = self.inner.receiver.lock().unwrap_or_else(PoisonError::into_inner).clone();
-                let receiver = receiver.ok_or_else(|| stopped("it is shutting down".to_owned()))?;
+                let receiver = receiver.ok_or_else(|| stopped("the server is shutting down".to_owned()))?;
                 receiver.receive_chunk(raft, vote, part).await
             }
         }
@@ -620,18 +620,18 @@ impl<M: Machine> RaftNode<M> {
             return self.join_all(parts).await;
         }
         if Runtime::timeout(FAILED_SHUTDOWN_TIMEOUT, self.join_all(parts)).await.is_err() {
-            tracing::error!("a part of raft that has failed does not end, and is left behind");
+            tracing::error!("timed out waiting for raft tasks to stop after a failure; abandoning them");
         }
     }
 
     async fn join_all(&self, BackgroundTasks { tasks, writer }: BackgroundTasks) {
         for (name, task) in tasks {
             if let Err(e) = task.await {
-                tracing::error!(task = name, error = %e, "a raft task did not end well");
+                tracing::error!(task = name, error = %e, "raft task failed");
             }
         }
         if let Err(e) = self.inner.raft.shutdown().await {
-            tracing::error!(error = %e, "openraft did not end well");
+            tracing::error!(error = %e, "openraft did not shut down cleanly");
         }
         self.inner.receiver.lock().unwrap_or_else(PoisonError::into_inner).take();
         writer.stop().await;
@@ -641,7 +641,7 @@ impl<M: Machine> RaftNode<M> {
 fn single<A>((index, mut answers): (u64, Vec<A>)) -> Result<(u64, A), ProposeError> {
     match answers.pop() {
         Some(answer) => Ok((index, answer)),
-        None => Err(ProposeError::Fatal("a command came back without an answer".to_owned())),
+        None => Err(ProposeError::Fatal("a command returned no response".to_owned())),
     }
 }
 
@@ -704,7 +704,7 @@ async fn watch_metrics(
             changed = server.changed() => if changed.is_err() {
                 // This was not a requested shutdown, and openraft does not recover.
                 let failed = metrics.borrow().running_state.as_ref().err().map(|e| format!("openraft has failed: {e}"));
-                fatal.raise(failed.unwrap_or_else(|| "openraft has ended".to_owned()));
+                fatal.raise(failed.unwrap_or_else(|| "openraft has stopped".to_owned()));
                 break;
             },
             () = Runtime::sleep(clock.tick() * 2), if elected => {}

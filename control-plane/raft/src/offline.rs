@@ -136,7 +136,7 @@ pub enum SalvageError {
     #[error("failed to read the raft store")]
     Store(#[from] StoreError),
     /// Entries between the snapshot and the log are missing.
-    #[error("the log begins after {purged}, the newest snapshot reaches {snapshot}: the entries between are missing")]
+    #[error("the log begins after {purged}, but the latest snapshot ends at {snapshot}: the entries in between are missing")]
     Gap {
         /// Last purged index.
         purged: u64,
@@ -144,7 +144,7 @@ pub enum SalvageError {
         snapshot: u64,
     },
     /// The machine refused the snapshot.
-    #[error("the state refuses snapshot {id}: {reason}")]
+    #[error("the state machine rejected snapshot {id}: {reason}")]
     Snapshot {
         /// Name of the snapshot.
         id: String,
@@ -152,7 +152,7 @@ pub enum SalvageError {
         reason: String,
     },
     /// A command cannot be read.
-    #[error("command {n} of log entry {index} does not decode: {reason}; use the version of optimus the servers ran")]
+    #[error("failed to decode command {n} of log entry {index}: {reason}; use the version of optimus that the servers ran")]
     Command {
         /// Index of the entry.
         index: u64,

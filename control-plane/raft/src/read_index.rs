@@ -85,7 +85,7 @@ impl Reader {
         let at = match self.local_index().await {
             Ok(index) => ReadIndexResponse::Index(index),
             Err(ReadError::NoLeader { leader }) => ReadIndexResponse::NotLeader { leader },
-            Err(ReadError::Stopped | ReadError::Fatal(_)) => return Err(PeerError::Stopped("it is stopping".to_owned())),
+            Err(ReadError::Stopped | ReadError::Fatal(_)) => return Err(PeerError::Stopped("the server is stopping".to_owned())),
             Err(ReadError::Overloaded | ReadError::Timeout) => ReadIndexResponse::NotLeader { leader: None },
         };
         Ok(forwarded::encode_read_index_response(at))

@@ -39,15 +39,15 @@ pub(crate) enum Damage {
     Magic,
     #[error("envelope format {0} is unknown to this version of optimus")]
     Format(u8),
-    #[error("holds kind {found}, expected {expected}")]
+    #[error("has kind {found}, expected {expected}")]
     Kind { found: u8, expected: u8 },
-    #[error("says it has {said} bytes of content, has {has}")]
+    #[error("declares {said} bytes of content, but has {has}")]
     Length { said: usize, has: usize },
     #[error("checksum does not match")]
     Checksum,
     #[error("version {0} is unknown to this version of optimus")]
     Version(u16),
-    #[error("content does not decode: {0}")]
+    #[error("invalid content: {0}")]
     Content(String),
 }
 

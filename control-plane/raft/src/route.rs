@@ -148,7 +148,7 @@ impl LeaderLocator {
         tokio::select! {
             biased;
             answer = Runtime::timeout(ttl, call) => answer.map_err(|_| PeerError::Timeout)?,
-            () = moved => Err(PeerError::Unreachable("it leads no more".to_owned())),
+            () = moved => Err(PeerError::Unreachable("the server is no longer the leader".to_owned())),
         }
     }
 }

@@ -80,8 +80,8 @@ impl<M: Machine> StateMachine<M> {
                 // Skipping the command would make this server's history diverge from its peers'.
                 Err(e) => {
                     let reason = format!(
-                        "command {n} of log entry {} does not decode: {e}; this binary is older than the command or the \
-                         command is damaged: install the version the other servers run",
+                        "failed to decode command {n} of log entry {}: {e}; this binary is older than the command, or the command is \
+                         corrupt: install the version that the other servers run",
                         id.index
                     );
                     return Err(self.fail(ErrorSubject::Apply(id), ErrorVerb::Write, reason));
@@ -109,7 +109,7 @@ impl<M: Machine> StateMachine<M> {
 fn catch_panic<T>(what: &str, work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         let message = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-        Err(format!("the state machine panicked while asked to {what}: {}", message.unwrap_or("no message")))
+        Err(format!("the state machine panicked while trying to {what}: {}", message.unwrap_or("no message")))
     })
 }
 
@@ -183,7 +183,7 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
         let loaded = self.io.run(move || held.load()).await.map_err(|e| snapshot_error(&self.fatal, ErrorVerb::Read, &e))?;
         // Restore before saving, so that a snapshot the machine refuses never becomes the one that a restart loads.
         if let Err(reason) = catch_panic("restore a snapshot", || self.machine.restore(&loaded.content)) {
-            let reason = format!("the state refuses snapshot {}: {reason}", meta.snapshot_id);
+            let reason = format!("the state machine rejected snapshot {}: {reason}", meta.snapshot_id);
             return Err(self.fail(ErrorSubject::Snapshot(None), ErrorVerb::Write, reason));
         }
         let (snapshots, copy) = (self.snapshots.clone(), meta.clone());

@@ -30,7 +30,7 @@ pub(crate) fn to_msgpack_named<T: Serialize>(value: &T) -> Result<Vec<u8>, Msgpa
 
 /// Encodes into a sealed record.
 pub(crate) fn encode<T: Serialize>(kind: Kind, position: u64, value: &T) -> Vec<u8> {
-    let payload = to_msgpack_named(value).expect("our own shapes have no map key or type MessagePack refuses");
+    let payload = to_msgpack_named(value).expect("raft records always serialize to MessagePack");
     record::seal(kind, V1, position, &payload)
 }
 

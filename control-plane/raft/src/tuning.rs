@@ -32,7 +32,7 @@ impl IoMode {
             }
             Self::Threads => {
                 let done = tokio::task::spawn_blocking(work).await;
-                done.unwrap_or_else(|e| Err(StoreError::Stopped(format!("disk work did not finish: {e}"))))
+                done.unwrap_or_else(|e| Err(StoreError::Stopped(format!("disk I/O task did not finish: {e}"))))
             }
         }
     }

@@ -51,7 +51,7 @@ impl From<EntryV1> for Entry {
 pub(crate) fn decode_entry(index: u64, bytes: &[u8]) -> Result<Entry, Damage> {
     let entry: EntryV1 = decode(Kind::Entry, index, bytes)?;
     if entry.id.index != index {
-        return Err(Damage::Content(format!("entry says it has index {}", entry.id.index)));
+        return Err(Damage::Content(format!("entry has mismatched index {}", entry.id.index)));
     }
     Ok(entry.into())
 }

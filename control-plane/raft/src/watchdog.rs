@@ -58,23 +58,21 @@ pub(crate) async fn watch<A, E>(
             waited += 1;
             silent = if busy() { 0 } else { silent + 1 };
             if silent == STUCK_CORE_TICKS {
-                return fatal
-                    .raise(format!("the raft core has not answered for {STUCK_CORE_TICKS} s although it does not wait for the disk"));
+                return fatal.raise(format!("the raft core has not responded for {STUCK_CORE_TICKS} s and is not waiting for the disk"));
             }
             if waited == DEAD_DISK_TICKS {
-                return fatal
-                    .raise(format!("the raft core has not answered for {DEAD_DISK_TICKS} s: the disk does not finish a write or a flush"));
+                return fatal.raise(format!("the raft core has not responded for {DEAD_DISK_TICKS} s: a disk write or flush is stuck"));
             }
         };
         let at = *applied.borrow();
         match committed {
-            Err(reason) => return fatal.raise(format!("the raft core has ended: {reason}")),
+            Err(reason) => return fatal.raise(format!("the raft core has stopped: {reason}")),
             Ok(committed) if committed > at && at == seen => unapplied += 1,
             Ok(_) => unapplied = 0,
         }
         seen = at;
         if unapplied == STALLED_APPLY_TICKS {
-            return fatal.raise(format!("the state machine has applied nothing for {STALLED_APPLY_TICKS} s and stands at log entry {at}"));
+            return fatal.raise(format!("the state machine has been stuck at log entry {at} for {STALLED_APPLY_TICKS} s"));
         }
     }
 }

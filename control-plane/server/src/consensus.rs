@@ -45,7 +45,7 @@ impl RunningConsensus {
         let record = record.filter(|r| owner.is_none_or(|id| id == r.server));
         let (machine, consensus) = RaftConsensus::machine();
         let peers = Arc::new(PeerLink::default());
-        let runtime = DedicatedRuntime::new("consensus").map_err(step("start the thread of consensus"))?;
+        let runtime = DedicatedRuntime::new("consensus").map_err(step("start the consensus thread"))?;
         let starting = RaftNode::start(RaftConfig {
             node_id: owner.or(record.as_ref().map(|r| r.server)).unwrap_or(BOOTSTRAP_SERVER_ID),
             disk,
@@ -74,7 +74,7 @@ impl RunningConsensus {
 
 async fn load_record_or_join(config: &ServerConfig, env: &Env) -> Result<Option<IdentityRecord>, StartError> {
     let dir = &config.data_dir;
-    match (IdentityRecord::load(dir).map_err(step("read who this server is"))?, &config.join) {
+    match (IdentityRecord::load(dir).map_err(step("read this server's identity"))?, &config.join) {
         (None, Some(token)) => {
             Ok(Some(joining::join(token, &server_facts(config, None), dir, env).await.map_err(step("join the cluster"))?))
         }
@@ -88,14 +88,14 @@ async fn wait_for_leadership(raft: &RaftNode<CoreMachine>) -> Result<(), StartEr
     let wait = async {
         while !*leading.borrow_and_update() {
             if leading.changed().await.is_err() {
-                return Err("consensus ended");
+                return Err("consensus stopped");
             }
         }
         Ok(())
     };
     match tokio::time::timeout(ELECTION_TIMEOUT, wait).await {
         Ok(result) => result.map_err(step("become leader"))?,
-        Err(_) => return Err(step("become leader")("no vote was stored in time")),
+        Err(_) => return Err(step("become leader")("timed out waiting for the vote to be stored")),
     }
     // Everything committed earlier must be applied before anything reads the state.
     raft.linearizable().await.map_err(step("become leader"))?;

@@ -30,14 +30,14 @@ impl HttpEndpoint {
         let certificate = match &config.http.certificate {
             Some((certificate, key)) => {
                 let opened = CustomCertificate::open(certificate, key, identity.api_certificate());
-                Some(Arc::new(opened.map_err(step("use the certificate given for the API"))?))
+                Some(Arc::new(opened.map_err(step("load the custom API certificate"))?))
             }
             None => None,
         };
         let resolver = certificate.clone().map_or_else(|| identity.api_certificate(), |own| own as Arc<dyn ResolvesServerCert>);
         // A full disk, or a file system without socket support, must not keep the server from starting.
         let root = RootSocket::bind(&config.data_dir, name)
-            .inspect_err(|error| tracing::warn!(%error, "there is no socket for root of this host in the data directory"));
+            .inspect_err(|error| tracing::warn!(%error, "failed to create the local root socket in the data directory"));
         let config = ApiConfig {
             listeners: vec![listener],
             root: root.ok(),
@@ -67,14 +67,14 @@ async fn reload_certificate(certificate: Arc<CustomCertificate>, shutdown: Cance
         }
         match certificate.refresh() {
             Ok(false) => {}
-            Ok(true) => tracing::info!("the API shows its new certificate"),
-            Err(error) => tracing::error!(error = %ErrorChain(&error), "the API's new certificate cannot be used; the old one stays"),
+            Ok(true) => tracing::info!("reloaded the API certificate"),
+            Err(error) => tracing::error!(error = %ErrorChain(&error), "failed to reload the API certificate; keeping the old one"),
         }
     }
 }
 
 async fn serve(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken) {
     if let Err(error) = optimus_api::serve(config, deps, shutdown).await {
-        tracing::error!(%error, "the API ended");
+        tracing::error!(%error, "the API server failed");
     }
 }

@@ -48,7 +48,7 @@ impl PeerHandler for PeerDispatcher {
                     }
                 })
             }
-            other => Box::pin(async move { Err(PeerError::Refused(format!("{other:?} requests are not served here"))) }),
+            other => Box::pin(async move { Err(PeerError::Refused(format!("{other:?} requests are not supported by this server"))) }),
         }
     }
 }

@@ -77,7 +77,7 @@ impl Services {
         let (raft, store, dir) = (consensus.raft.clone(), consensus.store.clone(), &config.data_dir);
         let identity = open_identity(config, consensus).await?;
         let admin_token =
-            admin_token::load_or_create(&dir.join(admin_token::TOKEN_FILE), &*store.env.entropy).map_err(step("open the admin token"))?;
+            admin_token::load_or_create(&dir.join(admin_token::TOKEN_FILE), &*store.env.entropy).map_err(step("load the admin token"))?;
         let metrics = Arc::new(Metrics::new());
         let recovery = Recovery::open(config, consensus, &metrics)?;
         let network = Network::bind(config, consensus, &identity, &admin_token)?;
@@ -218,11 +218,11 @@ async fn open_identity(config: &ServerConfig, consensus: &mut RunningConsensus) 
         Some(record) => Identity::open(&config.data_dir, record, &names, &consensus.store.env),
         None => Identity::bootstrap(&config.data_dir, &consensus.store, &names).await,
     }
-    .map_err(step("open the cluster's identity"))
+    .map_err(step("load the cluster's identity"))
 }
 
 fn open_artifacts(data_dir: &Path, consensus: &RunningConsensus, gateway: &Gateway) -> Result<Arc<Artifacts>, StartError> {
-    let files = ArtifactFiles::open(&data_dir.join(ARTIFACTS_DIR)).map_err(step("open the directory of artifacts"))?;
+    let files = ArtifactFiles::open(&data_dir.join(ARTIFACTS_DIR)).map_err(step("open the artifact directory"))?;
     let artifacts = Artifacts::new(files, consensus.store.clone());
     artifacts.set_peers(Arc::new(consensus.raft.clone()));
     gateway.set_artifacts(artifacts.clone());

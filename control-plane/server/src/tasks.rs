@@ -52,7 +52,7 @@ impl Tasks {
         self.shutdown.cancel();
         while let Some((name, task)) = self.tasks.pop() {
             if let Err(error) = task.await {
-                tracing::error!(task = name, %error, "task ended badly");
+                tracing::error!(task = name, %error, "task failed");
             }
         }
     }

@@ -26,15 +26,18 @@ const UNREGISTERED_TTL: Duration = Duration::from_secs(3600);
 /// Error from receiving part of an artifact.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    #[error("artifact {0} is being received already")]
+    #[error("artifact {0} is already being uploaded")]
     Busy(Digest),
-    #[error("an artifact has from 1 byte to {ARTIFACT_MAX}, not {0}")]
+    #[error("the artifact size must be between 1 byte and {ARTIFACT_MAX}, found {0}")]
     Size(Bytes),
-    #[error("the next byte wanted is {wanted}, not {given}")]
+    #[error("expected upload offset {wanted}, found {given}")]
     Offset { wanted: u64, given: u64 },
-    #[error("this server's disk has {free} left, and {} are kept for its log; {wanted} more do not fit", Bytes(RESERVED_SPACE))]
+    #[error(
+        "not enough disk space on this server for {wanted} more: {free} is free and {} is reserved for the Raft log",
+        Bytes(RESERVED_SPACE)
+    )]
     NoSpace { free: Bytes, wanted: Bytes },
-    #[error("what was sent is not artifact {0}; send it again from the start")]
+    #[error("the uploaded data does not match digest {0}; upload the artifact again from the start")]
     Corrupt(Digest),
     #[error("failed to write the artifact")]
     Io(#[from] io::Error),

@@ -61,9 +61,9 @@ pub enum RegisterError {
 /// Error from [`Artifacts::obtain`].
 #[derive(Debug, thiserror::Error)]
 pub enum ObtainError {
-    #[error("there is no artifact {0}")]
+    #[error("artifact {0} not found")]
     Unknown(Digest),
-    #[error("no server that can be reached has artifact {digest} whole: {why}")]
+    #[error("no reachable server has a complete copy of artifact {digest}: {why}")]
     Nowhere { digest: Digest, why: String },
     #[error("failed to read artifact {digest}")]
     Read {

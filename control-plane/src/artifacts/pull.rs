@@ -33,9 +33,9 @@ fn encode_request(digest: Digest, offset: u64, length: u32) -> Body {
 /// Serves another server's request for a chunk.
 pub fn serve_chunk(files: &ArtifactFiles, body: &[u8]) -> Result<Body, PeerError> {
     let refuse = |why: &str| PeerError::Refused(why.to_owned());
-    let (digest, rest) = body.split_first_chunk::<32>().ok_or_else(|| refuse("a digest is missing"))?;
-    let (offset, rest) = rest.split_first_chunk::<8>().ok_or_else(|| refuse("an offset is missing"))?;
-    let length = <[u8; 4]>::try_from(rest).map_err(|_| refuse("a length is missing"))?;
+    let (digest, rest) = body.split_first_chunk::<32>().ok_or_else(|| refuse("the request has no digest"))?;
+    let (offset, rest) = rest.split_first_chunk::<8>().ok_or_else(|| refuse("the request has no offset"))?;
+    let length = <[u8; 4]>::try_from(rest).map_err(|_| refuse("the request has no length"))?;
     let (digest, offset, length) = (Digest(*digest), u64::from_le_bytes(*offset), u32::from_le_bytes(length).min(CHUNK_SIZE));
     let read = || {
         let mut file = files.read(digest)?;
@@ -59,7 +59,7 @@ impl Artifacts {
                     return Ok(());
                 }
                 Err(error) => {
-                    tracing::info!(artifact = %digest, server, error, "an artifact was not fetched from a server");
+                    tracing::info!(artifact = %digest, server, error, "failed to fetch an artifact from a server");
                     why = format!("server {server}: {error}");
                 }
             }
@@ -68,7 +68,7 @@ impl Artifacts {
     }
 
     async fn pull_from(&self, server: u64, digest: Digest, row: &Artifact) -> Result<(), String> {
-        let peers = self.peers.get().ok_or("the way to it is not open yet")?;
+        let peers = self.peers.get().ok_or("the peer transport is not ready yet")?;
         peers.request(server, encode_request(digest, 0, 1), FIRST_BYTE_TIMEOUT).await.map_err(|error| error.to_string())?;
         let mut receiving = loop {
             if self.files.complete_size(digest) == Some(row.size) {
@@ -89,13 +89,13 @@ impl Artifacts {
             let part = part.map_err(|error| error.to_string())?;
             let expected = (row.size.0 - offset).min(u64::from(CHUNK_SIZE));
             if part.len() as u64 != expected {
-                return Err(format!("it sent {} bytes of {expected}", part.len()));
+                return Err(format!("received {} bytes, expected {expected}", part.len()));
             }
             receiving.write(&part).await.map_err(|error| ErrorChain(&error).to_string())?;
         }
         match receiving.finish().await {
             Ok(true) => Ok(()),
-            Ok(false) => Err("it was not whole".into()),
+            Ok(false) => Err("the artifact is incomplete".into()),
             Err(error) => Err(ErrorChain(&error).to_string()),
         }
     }

@@ -105,7 +105,7 @@ async fn reconcile(artifacts: &Arc<Artifacts>, state: &State) -> bool {
         let reported = match step {
             Step::ReportHeld(digest, size) => artifacts.register_held(digest, size, None).await,
             Step::ReportLost(digest) => {
-                tracing::warn!(artifact = %digest, "an artifact this server held is gone; fetching it again");
+                tracing::warn!(artifact = %digest, "an artifact is missing from this server's disk; fetching it again");
                 let change = ArtifactChange::Lost { digest, server: me };
                 artifacts.store.propose(Command::Artifact(change)).await.map(drop).map_err(Into::into)
             }
@@ -121,7 +121,7 @@ async fn reconcile(artifacts: &Arc<Artifacts>, state: &State) -> bool {
             }
         };
         if let Err(error) = reported {
-            tracing::debug!(%error, "the cluster was not told of an artifact; trying again");
+            tracing::debug!(%error, "failed to report an artifact to the cluster; retrying");
             done = false;
         }
     }
@@ -133,16 +133,16 @@ async fn sweep(artifacts: &Arc<Artifacts>) {
     if store.status().is_leader {
         let digests = collectable_artifacts(&store.state(), store.env.clock.now());
         if !digests.is_empty() {
-            tracing::info!(artifacts = digests.len(), "dropping artifacts that nothing needs");
+            tracing::info!(artifacts = digests.len(), "removing unused artifacts");
             if let Err(error) = store.propose_as_leader(Command::Artifact(ArtifactChange::Drop { digests })).await {
-                tracing::debug!(%error, "they are dropped next time");
+                tracing::debug!(%error, "failed to remove unused artifacts; retrying on the next sweep");
             }
         }
     }
     let (files, state) = (artifacts.files.clone(), store.state());
     let swept = tokio::task::spawn_blocking(move || files.sweep(|digest| state.artifacts.contains_key(&digest))).await;
     if let Ok(Err(error)) = swept {
-        tracing::warn!(%error, "failed to delete artifacts that nothing needs");
+        tracing::warn!(%error, "failed to delete unused artifact files");
     }
 }
 

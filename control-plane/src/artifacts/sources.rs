@@ -53,7 +53,7 @@ impl Sources {
         let reader = self.reader.clone();
         let read = tokio::task::spawn_blocking(move || reader.read(bundle, &request, containers)).await;
         read.unwrap_or_else(|error| {
-            Err(SourceAnalysisError { detail: format!("reading it broke off: {error}"), ..SourceAnalysisError::default() })
+            Err(SourceAnalysisError { detail: format!("folder analysis was interrupted: {error}"), ..SourceAnalysisError::default() })
         })
     }
 }

@@ -61,9 +61,8 @@ pub struct Breakers {
 
 impl Breakers {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        let open =
-            IntGaugeVec::new(Opts::new("optimus_breakers_open", "Circuit breakers that are not closed, by what they guard."), &["of"]);
-        Breakers { clock, held: Mutex::default(), open: open.expect("the name and the label are constants that a test has checked") }
+        let open = IntGaugeVec::new(Opts::new("optimus_breakers_open", "Circuit breakers that are not closed, by downstream."), &["of"]);
+        Breakers { clock, held: Mutex::default(), open: open.expect("the metric name and label are valid constants") }
     }
 
     /// # Errors
@@ -108,7 +107,7 @@ impl Breakers {
         breaker.record(answered, self.clock.monotonic());
         let after = breaker.state();
         if before != after {
-            tracing::info!(of = %of, from = before.as_str(), to = after.as_str(), "a circuit breaker changed");
+            tracing::info!(of = %of, from = before.as_str(), to = after.as_str(), "circuit breaker changed state");
         }
         if breaker.is_healthy() {
             held.remove(of);

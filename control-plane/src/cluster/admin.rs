@@ -31,7 +31,7 @@ pub const ALIVE_WINDOW: Duration = Duration::from_secs(3);
 /// Error from a cluster administration request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdminError {
-    #[error("no server leads at the moment: {0}")]
+    #[error("the cluster has no leader: {0}")]
     NoLeader(String),
     #[error("{0}")]
     Refused(String),
@@ -51,7 +51,7 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     }
     /// Generates a new root key, distributes it to every server and returns the command that activates it.
     fn next_root_key(&self) -> AdminFuture<'_, Rewrap> {
-        Box::pin(async { Err(AdminError::Refused("this server holds no root key".into())) })
+        Box::pin(async { Err(AdminError::Refused("this server has no root key".into())) })
     }
 }
 
@@ -145,7 +145,8 @@ impl<M: Machine> ServerAdmin<M> {
             let who = format!("server {} ({})", row.id, row.name);
             let without = |why: String| {
                 AdminError::Refused(format!(
-                    "{who} did not take the new root key, so the old one stays: {why}; bring it back, or remove it"
+                    "{who} did not accept the new root key, so the old key remains in use: {why}; bring the server back online or \
+                     remove it"
                 ))
             };
             let answer =
@@ -153,7 +154,7 @@ impl<M: Machine> ServerAdmin<M> {
             match codec::from_msgpack(&answer) {
                 Ok(Reply::Held(fingerprint)) if fingerprint == rewrap.root_key => rewrap.holders.push(row.id),
                 Ok(Reply::Refused(why)) => return Err(without(why)),
-                _ => return Err(without("it answered something else".into())),
+                _ => return Err(without("unexpected response".into())),
             }
         }
         Ok(rewrap)
@@ -182,7 +183,7 @@ impl<M: Machine> ClusterAdmin for ServerAdmin<M> {
             let answer = self.raft.0.call_leader(PeerRpc::Admin, body, REPORT_TIMEOUT).await;
             match codec::from_msgpack(&answer.map_err(|e| AdminError::NoLeader(e.to_string()))?) {
                 Ok(Reply::Rates(others)) => Ok(others),
-                _ => Err(AdminError::Refused("the leader counts no requests of others".into())),
+                _ => Err(AdminError::Refused("the leader does not support shared rate limits".into())),
             }
         })
     }
@@ -203,7 +204,9 @@ impl<M: Machine> RaftAdmin<M> {
         }
         let body = Bytes::from(codec::to_msgpack(&request));
         match self.0.call_leader(PeerRpc::Admin, body, within).await {
-            Ok(bytes) => codec::from_msgpack(&bytes).map_err(|e| AdminError::Refused(format!("the leader's answer does not decode: {e}"))),
+            Ok(bytes) => {
+                codec::from_msgpack(&bytes).map_err(|e| AdminError::Refused(format!("failed to decode the leader's response: {e}")))
+            }
             Err(error) => Err(AdminError::NoLeader(error.to_string())),
         }
     }
@@ -229,7 +232,7 @@ impl<M: Machine> RaftAdmin<M> {
         let bytes = self.0.call_leader(PeerRpc::Admin, body, within).await.map_err(|e| AdminError::NoLeader(e.to_string()))?;
         match codec::from_msgpack(&bytes) {
             Ok(Reply::Clock(at)) => Ok(at),
-            _ => Err(AdminError::Refused("the leader did not tell its clock".into())),
+            _ => Err(AdminError::Refused("the leader did not report its time".into())),
         }
     }
 
@@ -279,10 +282,10 @@ impl<M: Machine> ClusterAdmin for RaftAdmin<M> {
 
 fn unexpected(reply: Reply) -> AdminError {
     match reply {
-        Reply::NotLeader => AdminError::NoLeader("the server asked does not lead any more".into()),
+        Reply::NotLeader => AdminError::NoLeader("the contacted server is no longer the leader".into()),
         Reply::Refused(why) => AdminError::Refused(why),
         Reply::Report(_) | Reply::Leader(_) | Reply::Clock(_) | Reply::Held(_) | Reply::Rates(_) => {
-            AdminError::Refused("the leader answered another question".into())
+            AdminError::Refused("unexpected response from the leader".into())
         }
     }
 }
@@ -361,11 +364,12 @@ fn recovery_hold_warning(state: &State) -> Option<String> {
     let name = |id: &NodeId| state.nodes.get(id).map_or_else(|| id.to_string(), |node| node.facts.name.clone());
     let there: Vec<String> = nodes.iter().take(MAX_NODES_LISTED).map(|(node, count)| format!("{count} on {}", name(node))).collect();
     let strangers = match rest.strangers.len() {
-        0 => "no copy runs that it does not know".to_owned(),
-        count => format!("it does not know {count} of the copies that run, and will stop them: {}", there.join(", ")),
+        0 => "no unknown replicas are running".to_owned(),
+        count => format!("resuming will stop unknown replicas ({count} in total): {}", there.join(", ")),
     };
     Some(format!(
-        "restored at {}, the cluster changes nothing until `optimus cluster resume`; of the nodes that are back, {strangers}",
+        "the cluster was restored at {} and is paused until you run `optimus cluster resume`; on the nodes that have reconnected, \
+         {strangers}",
         rest.since
     ))
 }
@@ -374,7 +378,9 @@ fn recovery_hold_warning(state: &State) -> Option<String> {
 fn recovery_key_warning(state: &State) -> Option<String> {
     let lost = state.recovery_key.is_none() && state.backups.values().any(|row| !row.points.is_empty());
     lost.then(|| {
-        "there is no recovery key: without these servers nobody could read the backups; `optimus backup keys create` makes one".into()
+        "there is no recovery key, so backups cannot be decrypted if these servers are lost; create one with `optimus backup keys \
+         create`"
+            .into()
     })
 }
 
@@ -410,7 +416,7 @@ fn clock_skew_warnings(state: &State) -> Vec<String> {
     let mut out: Vec<String> =
         off.iter().take(MAX_CLOCKS_LISTED).map(|(who, skew)| format!("the clock of {who} is {}", clock_skew::format_skew(*skew))).collect();
     if more > 0 {
-        out.push(format!("the clocks of {more} more are off; `optimus nodes` tells whose"));
+        out.push(format!("{more} more clocks are skewed; run `optimus nodes` for details"));
     }
     out
 }
@@ -423,30 +429,30 @@ fn membership_warnings(version: u32, servers: &[ServerView], report: &ClusterRep
     let (with_vote, answer) = (voters.len(), voters.len() - dead.len().min(voters.len()));
     if answer < needed {
         out.push(format!(
-            "no quorum: {answer} of {with_vote} servers with a vote can be reached and {needed} are needed, so nothing can be changed; \
-             bring one back, or if they are lost for good: `optimus cluster recover`"
+            "no quorum: {answer} of {with_vote} voting servers are reachable and {needed} are required, so no changes can be made; \
+             bring a server back online, or run `optimus cluster recover` if they are permanently lost"
         ));
     } else if report.leader == 0 {
-        out.push("no server leads at the moment; an election takes seconds".to_owned());
+        out.push("the cluster has no leader; an election takes a few seconds".to_owned());
     }
     match voters.len() {
-        2 => out.push("2 servers have a vote: the loss of either stops all changes; join a third".to_owned()),
-        4 => out.push("4 servers have a vote and bear the loss of one, as 3 do; join a fifth or remove one".to_owned()),
+        2 => out.push("the cluster has 2 voting servers: losing either blocks all changes; add a third".to_owned()),
+        4 => out.push("4 voting servers tolerate only one failure, the same as 3; add a fifth or remove one".to_owned()),
         _ => {}
     }
     for server in &dead {
-        out.push(format!("server {} ({}) does not answer", server.id, server.name));
+        out.push(format!("server {} ({}) is not responding", server.id, server.name));
     }
     if !dead.is_empty() && answer >= needed && dead.len() >= spare {
         let more = spare.saturating_sub(dead.len());
         out.push(match more {
-            0 => "the loss of one more server stops all changes".to_owned(),
-            n => format!("{n} more servers may be lost"),
+            0 => "losing one more server will block all changes".to_owned(),
+            n => format!("the cluster can tolerate {n} more server failures"),
         });
     }
     for server in servers.iter().filter(|s| s.level > version) {
         out.push(format!(
-            "server {} ({}) understands version {}, the cluster is held at {version} by older servers",
+            "server {} ({}) supports version {}, but older servers keep the cluster at version {version}",
             server.id, server.name, server.level
         ));
     }

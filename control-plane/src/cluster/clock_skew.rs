@@ -52,10 +52,10 @@ async fn measure<M: Machine>(store: &Store, admin: &RaftAdmin<M>, me: u64, skew:
         return;
     }
     match skew_ms {
-        Some(ms) => tracing::warn!(leader, "this server's clock is {} of the leader's", format_skew(ms)),
-        None => tracing::info!(leader, "this server's clock agrees with the leader's again"),
+        Some(ms) => tracing::warn!(leader, "clock skew against the leader: this server's clock is {}", format_skew(ms)),
+        None => tracing::info!(leader, "this server's clock is in sync with the leader's again"),
     }
     if let Err(error) = store.propose(command).await {
-        tracing::debug!(%error, "not told yet how this server's clock stands");
+        tracing::debug!(%error, "failed to report this server's clock skew");
     }
 }

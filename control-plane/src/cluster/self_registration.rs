@@ -54,12 +54,12 @@ pub async fn run(store: Store, own: ServerRegistration, shutdown: CancellationTo
             None => Duration::MAX,
             Some(command) => match store.propose(command).await {
                 Ok(ApplyResult::Refused(refusal)) => {
-                    tracing::warn!(%refusal, "the cluster did not take what this server says of itself");
+                    tracing::warn!(%refusal, "this server's registration was rejected");
                     RETRY
                 }
                 Ok(_) => Duration::MAX,
                 Err(error) => {
-                    tracing::debug!(%error, "not announced yet");
+                    tracing::debug!(%error, "failed to register this server; retrying");
                     RETRY
                 }
             },
@@ -91,8 +91,8 @@ async fn wait_until_voteless(store: &Store, shutdown: &CancellationToken) -> boo
             // A server that was unreachable during its removal receives no more entries, so only the others know about
             // the removal.
             tracing::warn!(
-                "this server is to leave and hears no leader: as far as it knows it has NOT left, and its data must stay; \
-                 once `optimus cluster members` does not list it any more, stop it and remove its data"
+                "this server is leaving the cluster but has no contact with a leader: it may NOT have left yet, so keep its data; \
+                 once `optimus cluster members` no longer lists it, stop it and remove its data"
             );
             explained = true;
         }

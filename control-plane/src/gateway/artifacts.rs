@@ -41,7 +41,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: &Connection, node: N
                 Err(_) => return std::future::pending().await, // the session's reader reports the cause
             },
             Some(ended) = open.join_next() => if ended.is_err_and(|e| e.is_panic()) {
-                tracing::error!(%node, "serving an agent's request panicked");
+                tracing::error!(%node, "agent request handler panicked");
             },
         }
     }
@@ -62,7 +62,7 @@ async fn serve_stream(shared: Arc<Shared>, artifacts: Arc<Artifacts>, node: Node
             let _ = sent.and_then(|()| writer.finish()); // if the agent has disconnected, it repeats the offer
             return;
         }
-        Ok(Ok(Some(_))) => Err((&code::BAD_REQUEST, "this server does not know the request".to_owned())),
+        Ok(Ok(Some(_))) => Err((&code::BAD_REQUEST, "this server does not support the request".to_owned())),
         _ => return, // the agent disconnected
     };
     let (file, offset) = match download {
@@ -74,7 +74,7 @@ async fn serve_stream(shared: Arc<Shared>, artifacts: Arc<Artifacts>, node: Node
         }
     };
     if let Err(error) = send_file(file, offset, writer.into_stream()).await {
-        tracing::debug!(%node, %error, "an artifact was not sent to its end");
+        tracing::debug!(%node, %error, "artifact download was interrupted");
     }
 }
 
@@ -91,11 +91,11 @@ async fn start_download(
 ) -> Result<(File, u64), Rejection> {
     let ArtifactRequest { digest, offset } = request;
     if !Artifacts::is_needed_by(&shared.store.state(), node, digest) {
-        return Err((&code::NOT_FOUND, format!("no copy on this node runs from artifact {digest}")));
+        return Err((&code::NOT_FOUND, format!("no replica on this node uses artifact {digest}")));
     }
     let (file, row) = artifacts.obtain(digest).await.map_err(|error| (&code::BEHIND, ErrorChain(&error).to_string()))?;
     if offset > row.size.0 {
-        return Err((&code::BAD_REQUEST, format!("artifact {digest} ends at {}", row.size.0)));
+        return Err((&code::BAD_REQUEST, format!("the offset is beyond the end of artifact {digest} ({} bytes)", row.size.0)));
     }
     let head = ArtifactHead { size: row.size, built: row.made_of.is_some() };
     writer.send(head).await.map_err(|error| (&code::INTERNAL, error.to_string()))?;
@@ -127,20 +127,21 @@ async fn receive_upload(
     let ArtifactOffer { build, digest, size } = offer;
     let text = |error: &(dyn std::error::Error + 'static)| ErrorChain(error).to_string();
     let state = shared.store.state();
-    let build = state.builds.get(&build).filter(|row| is_building_on(row, node)).ok_or("this node is not carrying out that build")?;
+    let build = state.builds.get(&build).filter(|row| is_building_on(row, node)).ok_or("the build is not running on this node")?;
     if artifacts.files.complete_size(digest) != Some(size) {
         let offset = artifacts.files.received(digest).0.min(size.0);
         let mut receiving = artifacts.files.receive(digest, size, offset).await.map_err(|e| text(&e))?;
         writer.send(ArtifactAccept { offset }).await.map_err(|e| text(&e))?;
         let mut stream = reader.into_stream();
         loop {
-            let chunk =
-                tokio::time::timeout(STALL_TIMEOUT, stream.read_chunk(CHUNK_SIZE, true)).await.map_err(|_| "the agent fell silent")?;
+            let chunk = tokio::time::timeout(STALL_TIMEOUT, stream.read_chunk(CHUNK_SIZE, true))
+                .await
+                .map_err(|_| "the upload from the agent stalled")?;
             let Some(chunk) = chunk.map_err(|e| text(&e))? else { break };
             receiving.write(&chunk.bytes).await.map_err(|e| text(&e))?;
         }
         if !receiving.finish().await.map_err(|e| text(&e))? {
-            return Err("it did not come whole".into());
+            return Err("the upload is incomplete".into());
         }
     } else {
         writer.send(ArtifactAccept { offset: size.0 }).await.map_err(|e| text(&e))?;
@@ -148,5 +149,5 @@ async fn receive_upload(
     let made_of = ArtifactProvenance { source: build.source, plan: build.digest, tools: Default::default() };
     artifacts.register_held(digest, size, Some(made_of)).await.map_err(|e| text(&e))?;
     let stored = tokio::time::timeout(REPLICATION_TIMEOUT, artifacts.wait_until_stored(digest)).await;
-    stored.map_err(|_| "most servers do not have it yet")?.map_err(|e| text(&e))
+    stored.map_err(|_| "the artifact is not yet replicated to a majority of servers")?.map_err(|e| text(&e))
 }

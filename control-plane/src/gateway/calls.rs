@@ -124,7 +124,7 @@ impl Gateway {
             Ok(Some(Message::LogChunk(chunk))) => Some(chunk),
             Ok(None) => None,
             Ok(Some(Message::PeerRejection(refused))) => return Err(AgentCallError::Refused(refused.message)),
-            Ok(Some(_)) => return Err(AgentCallError::Refused("the agent sent another message than a log chunk".into())),
+            Ok(Some(_)) => return Err(AgentCallError::Refused("unexpected message from the agent; expected a log chunk".into())),
             Err(FrameError::Read(_)) => return Err(AgentCallError::NotConnected),
             Err(error) => return Err(AgentCallError::Refused(ErrorChain(&error).to_string())),
         };
@@ -151,12 +151,12 @@ impl Gateway {
                     }
                     Ok(None) => return,
                     Ok(Some(Message::PeerRejection(refused))) => {
-                        tracing::warn!(%node, reason = refused.message, "the agent broke off a log");
+                        tracing::warn!(%node, reason = refused.message, "the agent aborted a log stream");
                         return;
                     }
                     Ok(Some(_)) => return reader.stop(),
                     Err(error) => {
-                        tracing::info!(%node, error = %ErrorChain(&error), "a log ended early");
+                        tracing::info!(%node, error = %ErrorChain(&error), "log stream ended early");
                         return;
                     }
                 }
@@ -203,7 +203,7 @@ impl AgentCalls for Gateway {
             match first {
                 Ok(Some(Message::HistoryResponse(answer))) => Ok(answer),
                 Ok(Some(Message::PeerRejection(refused))) => Err(AgentCallError::Refused(refused.message)),
-                Ok(_) => Err(AgentCallError::Refused("the agent sent something else than a history".into())),
+                Ok(_) => Err(AgentCallError::Refused("unexpected message from the agent; expected metrics history".into())),
                 Err(FrameError::Read(_)) => Err(AgentCallError::NotConnected),
                 Err(error) => Err(AgentCallError::Refused(ErrorChain(&error).to_string())),
             }

@@ -50,7 +50,7 @@ pub fn negotiate(ours: (u16, u16), theirs: (u16, u16)) -> Option<u16> {
 }
 
 pub fn version_mismatch_message(theirs: (u16, u16)) -> String {
-    format!("the agent speaks protocol versions {} to {}, this server {} to {}", theirs.0, theirs.1, PROTOCOL.0, PROTOCOL.1)
+    format!("the agent supports protocol versions {} to {}, but this server supports {} to {}", theirs.0, theirs.1, PROTOCOL.0, PROTOCOL.1)
 }
 
 /// An agent that has authenticated with its certificate.
@@ -74,11 +74,11 @@ pub(super) fn identify(shared: &Shared, connection: &Connection) -> Result<Agent
     if identity.cluster != shared.identity.cluster() {
         return Err(Rejection::new(
             &code::NODE_REFUSED,
-            format!("the certificate is of cluster {}, this is {}", identity.cluster, shared.identity.cluster()),
+            format!("the certificate belongs to cluster {}, but this is cluster {}", identity.cluster, shared.identity.cluster()),
         ));
     }
     let Role::Agent(node) = identity.role else {
-        return Err(Rejection::new(&code::NODE_REFUSED, format!("the certificate is that of {}, not of an agent", identity.role)));
+        return Err(Rejection::new(&code::NODE_REFUSED, format!("the certificate belongs to {}, not to an agent", identity.role)));
     };
     let only_renew = if shared.store.env.clock.now() > identity.not_after {
         Some(format!("the node's certificate expired at {}", identity.not_after))
@@ -100,7 +100,10 @@ pub(super) fn registered_node<'a>(state: &'a State, peer: &AgentPeer) -> Result<
         ));
     };
     if node.key_fingerprint != peer.key_fingerprint {
-        return Err(Rejection::new(&code::NODE_REFUSED, format!("the certificate's key is not the one on record for node {}", peer.node)));
+        return Err(Rejection::new(
+            &code::NODE_REFUSED,
+            format!("the certificate's key does not match the key registered for node {}", peer.node),
+        ));
     }
     Ok(node)
 }
@@ -139,12 +142,15 @@ pub(super) async fn welcome(shared: &Shared, peer: &AgentPeer, hello: Hello) -> 
     let version =
         negotiate(PROTOCOL, versions).ok_or_else(|| Rejection::new(&code::PROTOCOL_MISMATCH, version_mismatch_message(versions)))?;
     if node != peer.node {
-        return Err(Rejection::new(&code::NODE_REFUSED, format!("the agent calls itself node {node}, its certificate says {}", peer.node)));
+        return Err(Rejection::new(
+            &code::NODE_REFUSED,
+            format!("the agent claims to be node {node}, but its certificate is for node {}", peer.node),
+        ));
     }
     ensure_serving(shared)?;
     wait_for_generation(shared, generation).await?;
     let said: NodeFingerprint =
-        facts.decode().map_err(|e| Rejection::new(&code::BAD_REQUEST, format!("the node's facts cannot be read: {e}")))?;
+        facts.decode().map_err(|e| Rejection::new(&code::BAD_REQUEST, format!("failed to decode the node's facts: {e}")))?;
     check_facts(&said).map_err(|what| Rejection::new(&code::BAD_REQUEST, what))?;
     let state = ensure_registered(shared, peer).await?;
     let row = registered_node(&state, peer)?;
@@ -181,9 +187,9 @@ async fn reject_duplicate(shared: &Shared, row: &Node, version: u32, reported: N
         && command.level() <= version
         && let Err(error) = shared.store.propose(command).await
     {
-        tracing::debug!(node = %id, %error, "no event tells of the second host");
+        tracing::debug!(node = %id, %error, "failed to record the duplicate node event");
     }
-    Rejection::new(&code::NODE_TWICE, format!("{} at {} is this node already, and answers", first.name, first.address))
+    Rejection::new(&code::NODE_TWICE, format!("{} at {} is already connected with this node's identity", first.name, first.address))
 }
 
 /// Refuses sessions while this server has no contact with a leader, because its agents' reports could not be delivered.
@@ -191,9 +197,10 @@ pub(super) fn ensure_serving(shared: &Shared) -> Result<(), Rejection> {
     let now = shared.store.env.clock.monotonic();
     match shared.leases.serving_since(now, &shared.store.status()) {
         Some(_) => Ok(()),
-        None => {
-            Err(Rejection::new(&code::NO_LEADER, format!("this server has heard no leader for {} s", LEADER_CONTACT_TIMEOUT.as_secs())))
-        }
+        None => Err(Rejection::new(
+            &code::NO_LEADER,
+            format!("this server has had no contact with a leader for {} s", LEADER_CONTACT_TIMEOUT.as_secs()),
+        )),
     }
 }
 
@@ -213,7 +220,7 @@ async fn wait_for_generation(shared: &Shared, generation: u64) -> Result<(), Rej
         () = reached => Ok(()),
         () = shared.store.env.clock.sleep(CATCH_UP_TIMEOUT) => match shared.store.status().is_leader {
             true => Ok(()),
-            false => Err(Rejection::new(&code::NO_LEADER, "this server is behind the desired set the agent holds")),
+            false => Err(Rejection::new(&code::NO_LEADER, "this server's state is older than the agent's desired set")),
         },
     }
 }
@@ -257,25 +264,27 @@ pub(super) fn check_facts(facts: &NodeFingerprint) -> Result<(), String> {
         .chain(devices.iter().flat_map(|d| d.attributes.keys().chain(d.attributes.values())));
     for text in texts {
         if text.len() > FACT_TEXT_MAX || text.chars().any(char::is_control) {
-            return Err(format!("a text in the node's facts is longer than {FACT_TEXT_MAX} bytes or not printable"));
+            return Err(format!("a value in the node's facts is longer than {FACT_TEXT_MAX} bytes or contains control characters"));
         }
     }
     for (what, count) in [
-        ("limits not enforced", unenforced.len()),
+        ("unenforced limits", unenforced.len()),
         ("drivers", drivers.len()),
         ("labels", labels.len()),
         ("attributes", attributes.len()),
         ("conditions", conditions.len()),
-        ("kinds of devices", devices.len()),
+        ("device types", devices.len()),
     ] {
         if count > FACT_ENTRIES_MAX {
-            return Err(format!("the node's facts list {count} {what}; {FACT_ENTRIES_MAX} are possible"));
+            return Err(format!("the node's facts list {count} {what}; the limit is {FACT_ENTRIES_MAX}"));
         }
     }
     for group in devices {
         let (ids, more) = (group.ids.len(), group.attributes.len().max(group.paths.values().map(Vec::len).sum()));
         if ids > FACT_ENTRIES_MAX || more > FACT_ENTRIES_MAX {
-            return Err(format!("the node's facts list {ids} devices of one kind; {FACT_ENTRIES_MAX} are possible"));
+            return Err(format!(
+                "the node's facts list a device type ({ids} devices) with more than {FACT_ENTRIES_MAX} devices, attributes or paths"
+            ));
         }
     }
     if ports.0 > ports.1 {
@@ -290,11 +299,11 @@ pub(super) async fn renew(shared: &Shared, peer: &AgentPeer, request: &RenewRequ
     ensure_registered(shared, peer).await?;
     let key = VerifiedCsr::parse(&request.csr).map_err(|e| Rejection::new(&code::BAD_REQUEST, ErrorChain(&e).to_string()))?;
     if key.key_fingerprint != peer.key_fingerprint {
-        return Err(Rejection::new(&code::NODE_REFUSED, "a certificate is renewed with its own key only"));
+        return Err(Rejection::new(&code::NODE_REFUSED, "a certificate can only be renewed with the same key"));
     }
     let issued = shared.identity.issue_agent(&key, peer.node).map_err(|e| {
         tracing::error!(node = %peer.node, error = %ErrorChain(&e), "failed to issue a certificate");
-        Rejection::new(&code::INTERNAL, "the server failed to issue a certificate; its log says why")
+        Rejection::new(&code::INTERNAL, "the server failed to issue a certificate; see the server's log")
     })?;
     let command =
         Command::NodeCertificate { node: peer.node, key_fingerprint: key.key_fingerprint.to_vec(), expires_at: issued.expires_at };

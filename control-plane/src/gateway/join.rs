@@ -56,10 +56,10 @@ impl JoinTokens for Gateway {
 
 async fn create(shared: &Shared, role: Role, ttl: Span, uses: u32) -> Result<JoinTokenResponse, JoinTokenError> {
     if ttl.0 == 0 || ttl > TTL_MAX {
-        return Err(JoinTokenError::Refused(format!("a join token lives longer than nothing and at most {TTL_MAX}")));
+        return Err(JoinTokenError::Refused(format!("the join token TTL must be greater than zero and at most {TTL_MAX}")));
     }
     if uses == 0 || uses > USES_MAX {
-        return Err(JoinTokenError::Refused(format!("a join token has 1 to {USES_MAX} uses")));
+        return Err(JoinTokenError::Refused(format!("a join token must allow 1 to {USES_MAX} uses")));
     }
     let env = &shared.store.env;
     let mut random = [0u8; SECRET_BYTES];
@@ -72,7 +72,7 @@ async fn create(shared: &Shared, role: Role, ttl: Span, uses: u32) -> Result<Joi
     }
     let servers = super::servers::addresses(shared);
     let token = JoinToken { servers, ca_sha256: shared.identity.ca_fingerprint(), role, id, secret, expires_at };
-    tracing::info!(token = %id, %expires_at, uses, "join token made");
+    tracing::info!(token = %id, %expires_at, uses, "join token created");
     Ok(JoinTokenResponse { token: token.encode(), id: id.to_string(), expires_at, uses })
 }
 
@@ -101,10 +101,10 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, _permit:
         Ok(Ok((writer, Ok(Some(Message::ServerJoinRequest(request)))))) => (writer, Joiner::Server(request)),
         Ok(Ok((_, other))) => {
             let got = match &other {
-                Ok(_) => "another message".to_owned(),
+                Ok(_) => "unexpected message".to_owned(),
                 Err(error) => ErrorChain(error).to_string(),
             };
-            tracing::warn!(%address, got, "a joiner did not send a join request");
+            tracing::warn!(%address, got, "the joining client did not send a join request");
             return connection.close(VarInt::from_u32(close::PROTOCOL), b"a join request was expected");
         }
         Ok(Err(_)) | Err(_) => return connection.close(VarInt::from_u32(close::PROTOCOL), b"no join request in time"),
@@ -137,7 +137,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, _permit:
                 Ok::<_, transport::FrameError>(())
             };
             if !matches!(tokio::time::timeout(RESPONSE_TIMEOUT, sent).await, Ok(Ok(()))) {
-                tracing::warn!(%address, "the answer to a join may not have arrived; the joiner can ask again with the same key");
+                tracing::warn!(%address, "the join response may not have been delivered; the client can retry with the same key");
             }
             connection.close(VarInt::from_u32(close::DONE), b"");
         }
@@ -192,7 +192,7 @@ async fn validate_token(
     // was lost.
     let state = shared.store.read().await.map_err(unavailable)?;
     let Some(row) = verify_secret(&state, id, secret) else {
-        return Err(Rejection::token("the join token is not known: wrong, revoked, or of another cluster"));
+        return Err(Rejection::token("unknown join token: it is incorrect, revoked, or belongs to another cluster"));
     };
     if row.role != wanted {
         return Err(Rejection::token(CommandError::TokenRole { is: row.role, wanted }.to_string()));
@@ -229,7 +229,7 @@ async fn redeem_agent(shared: &Shared, request: &JoinRequest) -> Result<JoinResp
     // Sign before committing, so that a failed signature does not consume the token.
     let issued = shared.identity.issue_agent(&key, node).map_err(|e| {
         tracing::error!(error = %ErrorChain(&e), "failed to issue a certificate");
-        Rejection { code: &code::INTERNAL, message: "the server failed to issue a certificate; its log says why".into() }
+        Rejection { code: &code::INTERNAL, message: "the server failed to issue a certificate; see the server's log".into() }
     })?;
     match shared.store.propose(command).await.map_err(unavailable)? {
         // Another host used the token first, or it has just expired.
@@ -247,7 +247,7 @@ async fn redeem_server(shared: &Shared, request: &ServerJoinRequest) -> Result<S
     let ServerJoinRequest { versions, token_id, secret, csr, server } = request;
     let (state, row) = validate_token(shared, *versions, token_id, secret, Role::Server).await?;
     let bad = |message: String| Rejection { code: &code::BAD_REQUEST, message };
-    let server: ServerFacts = server.decode().map_err(|_| bad("what the server says of itself does not decode".into()))?;
+    let server: ServerFacts = server.decode().map_err(|_| bad("failed to decode the joining server's facts".into()))?;
     let printable = |text: &str| !text.is_empty() && text.len() <= NAME_MAX && !text.chars().any(char::is_control);
     if !printable(&server.name) || !printable(&server.version) {
         return Err(bad(format!("the host name and the version must have 1 to {NAME_MAX} printable characters")));
@@ -277,10 +277,10 @@ async fn redeem_server(shared: &Shared, request: &ServerJoinRequest) -> Result<S
         state = shared.store.read().await.map_err(unavailable)?;
     }
     let internal = |message: &str| Rejection { code: &code::INTERNAL, message: message.into() };
-    let id = known(&state).ok_or_else(|| internal("the server was admitted and is not in the state"))?;
+    let id = known(&state).ok_or_else(|| internal("the server was admitted but is missing from the state"))?;
     let cluster = state.cluster.as_ref().ok_or_else(|| internal("the cluster has not been created yet"))?;
     let servers: Vec<&ServerRow> = state.servers.values().map(|row| &**row).collect();
-    let replaced = || Rejection { code: &code::NO_LEADER, message: "the root key is being replaced at this moment; try again".into() };
+    let replaced = || Rejection { code: &code::NO_LEADER, message: "the root key is being rotated; try again".into() };
     let root_key = shared.identity.root_key_text(cluster).ok_or_else(replaced)?;
     Ok(ServerJoinResponse {
         server: id,

@@ -257,7 +257,7 @@ impl Gateway {
         self.endpoint.close(VarInt::from_u32(close::GOING_AWAY), b"the server is stopping");
         shared.tasks.close();
         if tokio::time::timeout(CLOSE_TIMEOUT, shared.tasks.wait()).await.is_err() {
-            tracing::warn!(tasks = shared.tasks.len(), "some sessions did not end in time");
+            tracing::warn!(tasks = shared.tasks.len(), "timed out waiting for agent sessions to close");
         }
         // Lets the close frames go out; connections linger briefly to answer late packets.
         let _ = tokio::time::timeout(Duration::from_millis(200), self.endpoint.wait_idle()).await;
@@ -315,7 +315,7 @@ async fn serve(shared: Arc<Shared>, connecting: quinn::Connecting, address: Sock
             return;
         }
         Err(_) => {
-            tracing::debug!(%address, "handshake not finished in time");
+            tracing::debug!(%address, "handshake timed out");
             return;
         }
     };
@@ -340,7 +340,7 @@ async fn serve(shared: Arc<Shared>, connecting: quinn::Connecting, address: Sock
 fn log_disconnect(address: SocketAddr, node: NodeId, error: &transport::FrameError) {
     match error.connection() {
         Some(lost) => tracing::info!(%node, %address, reason = %transport::describe_connection_error(lost), "agent disconnected"),
-        None if error.is_violation() => tracing::warn!(%node, %address, error = %ErrorChain(error), "agent broke the protocol"),
+        None if error.is_violation() => tracing::warn!(%node, %address, error = %ErrorChain(error), "agent violated the protocol"),
         None => tracing::info!(%node, %address, error = %ErrorChain(error), "agent disconnected"),
     }
 }

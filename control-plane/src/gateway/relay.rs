@@ -70,7 +70,7 @@ pub async fn open(shared: &Shared, endpoint: &Endpoint, node: NodeId) -> Result<
         match answer {
             Ok(Some(streams)) => return Ok(streams),
             Ok(None) => {}
-            Err(why) => tracing::debug!(%node, why, "a server cannot be asked for a node"),
+            Err(why) => tracing::debug!(%node, why, "failed to reach the node through another server"),
         }
     }
     Err(AgentCallError::NotConnected)
@@ -116,9 +116,9 @@ async fn query_all<T>(shared: &Shared, endpoint: &Endpoint, query: NodeId, read:
                 let bytes = receive.read_to_end(USAGES_MAX).await.map_err(|e| e.to_string())?;
                 read(&bytes, shared.store.env.clock.monotonic()).map(Some).map_err(|e| e.to_string())
             };
-            let response = tokio::time::timeout(USAGES_TIMEOUT, response).await.unwrap_or_else(|_| Err("no answer in time".to_owned()));
+            let response = tokio::time::timeout(USAGES_TIMEOUT, response).await.unwrap_or_else(|_| Err("timed out".to_owned()));
             response.unwrap_or_else(|why| {
-                tracing::debug!(server, why, "a server does not say what its nodes use");
+                tracing::debug!(server, why, "failed to get node metrics from a server");
                 None
             })
         })
@@ -148,7 +148,7 @@ async fn get_or_dial(shared: &Shared, endpoint: &Endpoint, server: u64) -> Resul
         let connecting = endpoint.connect_with(config, target, SERVER_NAME).map_err(|e| e.to_string())?;
         connecting.await.map_err(|e| transport::describe_connection_error(&e))
     };
-    let connection = tokio::time::timeout(DIAL_TIMEOUT, dial).await.map_err(|_| format!("server {server} does not answer"))??;
+    let connection = tokio::time::timeout(DIAL_TIMEOUT, dial).await.map_err(|_| format!("timed out connecting to server {server}"))??;
     let mut held = shared.relays.lock();
     held.retain(|id, connection| connection.close_reason().is_none() && members.address(*id).is_some());
     // If two tasks dial at once, each uses its own connection. The one that is not stored closes when idle.

@@ -94,7 +94,7 @@ impl ReportQueue {
             tracing::warn!(%node, count = foreign, "an agent reported on allocations of other nodes; ignored");
         }
         if malformed > 0 {
-            tracing::warn!(%node, count = malformed, "an agent sent statuses that cannot be read; ignored");
+            tracing::warn!(%node, count = malformed, "an agent sent malformed statuses; ignored");
         }
         if updates.is_empty() && ended.is_empty() {
             return;

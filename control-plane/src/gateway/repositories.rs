@@ -22,7 +22,7 @@ pub(super) async fn open(shared: &Shared, asker: NodeId, request: RepositoryOpen
     let (to_keeper, from_keeper) = match authorize_and_connect(shared, asker, &request).await {
         Ok(streams) => streams,
         Err(refused) => {
-            tracing::info!(node = %asker, workload = %request.workload, why = refused.message, "an agent was not let into a repository");
+            tracing::info!(node = %asker, workload = %request.workload, why = refused.message, "failed to connect an agent to a backup repository");
             let _ = writer.send(refused).await.and_then(|()| writer.finish()); // the requester may have disconnected
             return;
         }

@@ -67,7 +67,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, permit: 
             return connection.close(VarInt::from_u32(close::PROTOCOL), b"a greeting was expected");
         }
         Ok(Ok((_, _, Ok(None))) | Err(_)) | Err(_) => {
-            tracing::info!(%node, %address, "agent sent no greeting");
+            tracing::info!(%node, %address, "agent did not send a hello message");
             return connection.close(VarInt::from_u32(close::PROTOCOL), b"no greeting in time");
         }
     };
@@ -75,7 +75,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, permit: 
         // Allowed even with a valid certificate, because the agent's clock may be ahead of this server's.
         Message::RenewRequest(request) => match renew(shared, &peer, &request).await {
             Ok((answer, _)) => {
-                tracing::info!(%node, %address, because = peer.renew_only, "an agent renewed its certificate before it greeted");
+                tracing::info!(%node, %address, because = peer.renew_only, "agent renewed its certificate before starting a session");
                 let _ = writer.send(answer).await; // the agent retries if the response is lost
                 let _ = writer.finish();
                 let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, writer.stopped()).await;
@@ -84,11 +84,11 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, permit: 
             Err(rejection) => Err(rejection),
         },
         Message::Hello(_) if let Some(why) = &peer.renew_only => {
-            Err(Rejection::new(&code::CERTIFICATE_EXPIRED, format!("{why}; only renewing it is possible")))
+            Err(Rejection::new(&code::CERTIFICATE_EXPIRED, format!("{why}; only certificate renewal is allowed")))
         }
         Message::Hello(hello) => welcome(shared, &peer, hello).await,
         _ => {
-            tracing::warn!(%node, %address, "agent did not greet first");
+            tracing::warn!(%node, %address, "agent's first message was not a hello");
             return connection.close(VarInt::from_u32(close::PROTOCOL), b"a greeting was expected");
         }
     };
@@ -97,7 +97,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, connection: Connection, permit: 
         Err(rejection) => {
             // A missing leader is transient; the other refusals need an operator.
             if rejection.code.code == code::NO_LEADER.code {
-                tracing::debug!(%node, %address, reason = rejection.message, "agent sent on");
+                tracing::debug!(%node, %address, reason = rejection.message, "agent told to try another server");
             } else {
                 tracing::warn!(%node, %address, code = rejection.code.code, reason = rejection.message, "agent refused");
             }
@@ -220,18 +220,18 @@ impl ActiveSession<'_> {
                 }
                 Message::RenewRequest(request) => {
                     if renewals.try_send(request).is_err() {
-                        tracing::warn!(node = %self.peer.node, "agent asks for certificates faster than they are made; ignored");
+                        tracing::warn!(node = %self.peer.node, "agent requests certificate renewals too quickly; request ignored");
                     }
                 }
                 Message::FingerprintUpdate(FingerprintUpdate { facts: now }) => {
-                    let read = now.decode().map_err(|e| format!("the node's facts cannot be read: {e}"));
+                    let read = now.decode().map_err(|e| format!("failed to decode the node's facts: {e}"));
                     match read.and_then(|now: NodeFingerprint| check_facts(&now).map(|()| now)) {
                         Ok(now) => drop(facts.send_replace(Some(now))),
-                        Err(what) => tracing::warn!(node = %self.peer.node, what, "the node's facts were not taken"),
+                        Err(what) => tracing::warn!(node = %self.peer.node, what, "the node's facts were rejected"),
                     }
                 }
                 other => {
-                    let kind = u16::from_le_bytes(other.encode()[4..6].try_into().expect("a frame has a head of eight bytes"));
+                    let kind = u16::from_le_bytes(other.encode()[4..6].try_into().expect("a frame has an eight-byte header"));
                     return Err(optimus_common::codec::DecodeError::Unknown { kind, version: 0 }.into());
                 }
             }
@@ -262,12 +262,12 @@ impl ActiveSession<'_> {
             }
             match store.propose(Command::NodeUp { node: self.peer.node, facts: facts.clone() }).await {
                 Ok(ApplyResult::Refused(refusal)) => {
-                    tracing::warn!(node = %self.peer.node, %refusal, "the node's facts were not taken");
+                    tracing::warn!(node = %self.peer.node, %refusal, "the node's facts were rejected");
                     last_sent = facts;
                 }
                 Ok(_) => last_sent = facts,
                 Err(error) => {
-                    tracing::debug!(node = %self.peer.node, %error, "the node's facts are told again");
+                    tracing::debug!(node = %self.peer.node, %error, "failed to commit the node's facts; retrying");
                     store.env.clock.sleep(HEARTBEAT).await;
                 }
             }
@@ -431,7 +431,7 @@ impl ActiveSession<'_> {
             let updates = desired_allocs(&state, self.peer.node).filter(|alloc| before.is_none_or(|before| !before.is_current(alloc)));
             let open = |key: &SecretKey, version: &SecretVersion| {
                 let opened = self.shared.identity.open(&state, key, version);
-                opened.inspect_err(|error| tracing::error!(secret = %key, error = %ErrorChain(error), "a secret cannot be opened")).ok()
+                opened.inspect_err(|error| tracing::error!(secret = %key, error = %ErrorChain(error), "failed to decrypt a secret")).ok()
             };
             // If a secret cannot be opened, the node keeps its current set. The next change retries.
             let Some(mut allocs) = encode_desired(&state, updates, &open) else { return Ok(()) };
@@ -466,14 +466,14 @@ impl ActiveSession<'_> {
         let env = &self.shared.store.env;
         let silent = env.clock.monotonic().saturating_sub(self.session.heard.at());
         if silent > LEASE {
-            let message = format!("not heard for {} s", silent.as_secs());
+            let message = format!("no heartbeat for {} s", silent.as_secs());
             return Err(WriteError::Rejected(close::SILENT, Rejection::new(&code::TIMED_OUT, message)));
         }
         ensure_serving(self.shared).map_err(|rejection| WriteError::Rejected(close::GOING_AWAY, rejection))?;
         let now = env.clock.now();
         let expires_at = Timestamp(self.expires_at.load(Ordering::Relaxed));
         if now > expires_at {
-            let message = format!("the node's certificate expired at {expires_at}; only renewing it is possible");
+            let message = format!("the node's certificate expired at {expires_at}; only certificate renewal is allowed");
             return Err(WriteError::Rejected(close::REFUSED, Rejection::new(&code::CERTIFICATE_EXPIRED, message)));
         }
         let state = self.shared.store.state();
@@ -483,8 +483,8 @@ impl ActiveSession<'_> {
             let command = Command::NodeUp { node: row.id, facts: row.facts.clone() };
             match tokio::time::timeout(Duration::from_secs(1), self.shared.store.propose(command)).await {
                 Ok(Ok(_)) => {}
-                Ok(Err(error)) => tracing::debug!(node = %row.id, %error, "node not brought up; trying again"),
-                Err(_) => tracing::debug!(node = %row.id, "node not brought up yet; trying again"),
+                Ok(Err(error)) => tracing::debug!(node = %row.id, %error, "failed to mark the node up; retrying"),
+                Err(_) => tracing::debug!(node = %row.id, "timed out marking the node up; retrying"),
             }
         }
         self.trust.propose_changes(self.shared, &state, row).await;

@@ -96,7 +96,8 @@ impl<L: AgentConnection> Sessions<L> {
             if silent_for < super::LEASE && !older.connection.is_closed() {
                 tracing::warn!(
                     %node, older = %from, newer = %to, silent_ms = silent_for.as_millis() as u64,
-                    "second session of a node whose first was alive: the newer one is kept; if this repeats, two hosts use one identity"
+                    "node opened a second session while its first was active; keeping the newer one. If this repeats, two hosts \
+                     share one node identity"
                 );
             }
             older.connection.disconnect(close::REPLACED, "replaced by a newer session of this node");
@@ -141,7 +142,7 @@ impl<L: AgentConnection> Sessions<L> {
     /// Closes a node's session if it is older than the node's session on another server, which started at `newer`.
     pub fn close_if_older(&self, node: NodeId, newer: Duration) {
         let Some(session) = self.get(node).filter(|s| s.began < newer) else { return };
-        tracing::info!(%node, address = %session.connection.address(), "the node has a younger session at another server: this one ends");
+        tracing::info!(%node, address = %session.connection.address(), "closing the session: the node has a newer session on another server");
         session.connection.disconnect(close::REPLACED, "replaced by a newer session of this node at another server");
     }
 
@@ -149,7 +150,7 @@ impl<L: AgentConnection> Sessions<L> {
     pub fn close_all(&self) -> usize {
         let inner = self.inner();
         for session in inner.sessions.values().filter(|s| !s.connection.is_closed()) {
-            session.connection.disconnect(close::GOING_AWAY, "this server has heard no leader for a while");
+            session.connection.disconnect(close::GOING_AWAY, "this server has lost contact with the leader");
         }
         inner.sessions.len()
     }
@@ -162,7 +163,7 @@ impl<L: AgentConnection> Sessions<L> {
     pub fn prune(&self, state: &State) {
         let mut inner = self.inner();
         for (node, session) in inner.sessions.iter().filter(|(node, _)| !state.nodes.contains_key(*node)) {
-            tracing::warn!(%node, "the node was removed: its session ends");
+            tracing::warn!(%node, "closing the session: the node was removed");
             session.connection.disconnect(close::REFUSED, "OPT-1202 the node was removed from the cluster");
         }
         if inner.heard.len() > state.nodes.len() {

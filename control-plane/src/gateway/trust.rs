@@ -63,13 +63,13 @@ impl TrustTracker {
             if let Command::MemberClock { skew_ms, .. } = &command {
                 match skew_ms {
                     Some(ms) => tracing::warn!(node = row.facts.name, "the node's clock is {}", format_skew(*ms)),
-                    None => tracing::info!(node = row.facts.name, "the node's clock agrees with this server's again"),
+                    None => tracing::info!(node = row.facts.name, "the node's clock is in sync with this server's again"),
                 }
             }
             match tokio::time::timeout(PROPOSE_TIMEOUT, shared.store.propose(command)).await {
                 Ok(Ok(_)) => {}
-                Ok(Err(error)) => tracing::debug!(node = %row.id, %error, "not told yet what the node trusts"),
-                Err(_) => tracing::debug!(node = %row.id, "not told yet what the node trusts"),
+                Ok(Err(error)) => tracing::debug!(node = %row.id, %error, "failed to record the node's trusted CAs or clock skew"),
+                Err(_) => tracing::debug!(node = %row.id, "timed out recording the node's trusted CAs or clock skew"),
             }
         }
     }

@@ -137,7 +137,7 @@ pub(super) async fn read(shared: &Shared, connection: &Connection, node: NodeId,
         let mut known = NodeUsage::default(); // a new stream starts with a full report
         while let Some(message) = reader.next().await? {
             let Message::UsageReport(usage) = message else {
-                return Err(optimus_common::codec::DecodeError::Payload("another message than usage on its stream".into()).into());
+                return Err(optimus_common::codec::DecodeError::Payload("unexpected message on the usage stream".into()).into());
             };
             if !known.apply(usage, shared.store.env.clock.monotonic()) {
                 return Err(FrameError::TooLong { length: known.allocs.len(), limit: 2 * ALLOCS_PER_NODE_MAX });

@@ -52,7 +52,7 @@ impl TokenIssuer {
             None => match tokio::time::timeout(KEY_TIMEOUT, workload_identity::ensure_signer(tokens, store)).await {
                 Ok(Ok(made)) => made,
                 _ => {
-                    tracing::warn!(%node, "there is no key to sign with: copies get no tokens to prove themselves with for now");
+                    tracing::warn!(%node, "no signing key is available; replicas will not get workload identity tokens for now");
                     return None;
                 }
             },

@@ -85,9 +85,9 @@ pub enum TokenFileError {
         #[source]
         source: io::Error,
     },
-    #[error("the token file {} may be read by others (mode {mode:o}); set it to 600 and replace the token", path.display())]
+    #[error("the token file {} is accessible to other users (mode {mode:o}); set its mode to 600 and replace the token", path.display())]
     Exposed { path: PathBuf, mode: u32 },
-    #[error("the token file {} holds no admin token; remove it and a new one is made", path.display())]
+    #[error("the token file {} does not contain a valid admin token; remove the file to generate a new token", path.display())]
     Damaged { path: PathBuf },
 }
 

@@ -38,7 +38,7 @@ pub enum IssueError {
     Name(String),
     #[error("failed to sign the certificate")]
     Sign(#[source] rcgen::Error),
-    #[error("failed to make a key")]
+    #[error("failed to generate a key")]
     Key(#[from] TlsError),
 }
 

@@ -33,6 +33,6 @@ pub trait JoinTokens: Send + Sync + 'static {
 
     /// Builds the command that announces a new CA. Both CAs are trusted for at most `overlap`.
     fn next_ca(&self, _overlap: Span) -> Result<Command, JoinTokenError> {
-        Err(JoinTokenError::Refused("this server holds no CA".into()))
+        Err(JoinTokenError::Refused("this server has no CA".into()))
     }
 }

@@ -33,9 +33,9 @@ const RETRY: Duration = Duration::from_millis(500);
 pub enum JoinError {
     #[error(transparent)]
     Token(#[from] JoinTokenError),
-    #[error("the join token admits an {is}; make one with `optimus cluster join-token`")]
+    #[error("the join token is for an {is}; create a server token with `optimus cluster join-token`")]
     Role { is: Role },
-    #[error("{} holds the log of a server already; a server that joins starts with an empty data directory", path.display())]
+    #[error("{} already contains a server's Raft log; a joining server needs an empty data directory", path.display())]
     Occupied { path: PathBuf },
     #[error(transparent)]
     Record(#[from] RecordError),
@@ -45,13 +45,13 @@ pub enum JoinError {
     Tls(#[from] TlsError),
     #[error("failed to set up QUIC")]
     Quic(#[from] SetupError),
-    #[error("no server of the join token can be reached: {}", tried.join("; "))]
+    #[error("none of the servers in the join token is reachable: {}", tried.join("; "))]
     Unreachable { tried: Vec<String> },
     #[error("{server}: {PIN_MISMATCH} (its CA has another fingerprint)")]
     WrongCluster { server: String },
     #[error("{code} {message}")]
     Refused { code: String, message: String },
-    #[error("{server} answered what cannot be understood: {what}")]
+    #[error("invalid response from {server}: {what}")]
     Answer { server: String, what: String },
     #[error("failed to write {}", path.display())]
     Write {
@@ -83,13 +83,13 @@ pub async fn join(token: &str, facts: &ServerFacts, data_dir: &Path, env: &Env) 
     };
     let (server, answer) = request_with_retries(&token, &request, env).await?;
     let malformed = |what: &str| JoinError::Answer { server: server.clone(), what: what.to_owned() };
-    let cluster: Cluster = answer.cluster.decode().map_err(|_| malformed("a cluster that does not decode"))?;
-    let servers: Vec<ServerRow> = answer.servers.decode().map_err(|_| malformed("servers that do not decode"))?;
+    let cluster: Cluster = answer.cluster.decode().map_err(|_| malformed("failed to decode the cluster record"))?;
+    let servers: Vec<ServerRow> = answer.servers.decode().map_err(|_| malformed("failed to decode the server list"))?;
     // The pinned handshake has authenticated the server, but a faulty response must still not be stored.
     if !cluster.roots().iter().any(|root| tls::sha256(root) == token.ca_sha256) {
-        return Err(malformed("a CA other than the pinned one"));
+        return Err(malformed("the CA does not match the pinned fingerprint"));
     }
-    let admin = AdminToken::parse(&answer.admin_token).ok_or_else(|| malformed("a malformed administrator's token"))?;
+    let admin = AdminToken::parse(&answer.admin_token).ok_or_else(|| malformed("malformed admin token"))?;
     let root = RootKey::adopt(data_dir, &answer.root_key)?;
     let path = data_dir.join(crate::identity::admin_token::TOKEN_FILE);
     files::write_private(&path, format!("{}\n", admin.expose()).as_bytes()).map_err(|source| JoinError::Write { path, source })?;
@@ -133,7 +133,7 @@ async fn request_with_retries(
                     tried.push(format!("{server}: {message}"));
                 }
                 Ok(Ok(Message::PeerRejection(PeerRejection { code, message }))) => return Err(JoinError::Refused { code, message }),
-                Ok(Ok(_)) => return Err(JoinError::Answer { server: server.clone(), what: "another message than an answer".into() }),
+                Ok(Ok(_)) => return Err(JoinError::Answer { server: server.clone(), what: "unexpected message type".into() }),
                 Ok(Err(error)) if error.is_violation() => {
                     return Err(JoinError::Answer { server: server.clone(), what: ErrorChain(&error).to_string() });
                 }
@@ -141,7 +141,7 @@ async fn request_with_retries(
                     let why = error.connection().map_or_else(|| ErrorChain(&error).to_string(), transport::describe_connection_error);
                     tried.push(format!("{server}: {why}"));
                 }
-                Err(_) => tried.push(format!("{server}: no answer for {} s", RESPONSE_TIMEOUT.as_secs())),
+                Err(_) => tried.push(format!("{server}: timed out after {} s", RESPONSE_TIMEOUT.as_secs())),
             }
         }
         match wrong {
@@ -150,7 +150,7 @@ async fn request_with_retries(
             Some(server) if tried.is_empty() => return Err(JoinError::WrongCluster { server }),
             _ if env.clock.monotonic() >= deadline => return Err(JoinError::Unreachable { tried }),
             _ => {
-                tracing::info!(tried = tried.join("; "), "no server of the cluster answers yet; trying again");
+                tracing::info!(tried = tried.join("; "), "no server in the cluster has responded yet; retrying");
                 env.clock.sleep(RETRY).await;
             }
         }

@@ -110,7 +110,7 @@ impl Signer {
 }
 
 fn encode(part: &impl Serialize) -> String {
-    URL_SAFE_NO_PAD.encode(serde_json::to_vec(part).expect("strings and numbers are JSON"))
+    URL_SAFE_NO_PAD.encode(serde_json::to_vec(part).expect("token parts always serialize to JSON"))
 }
 
 fn decode<T: for<'de> Deserialize<'de>>(part: &str) -> Option<T> {

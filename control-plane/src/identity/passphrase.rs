@@ -44,7 +44,7 @@ static LOCK: OnceLock<PassphraseLock> = OnceLock::new();
 /// Fails if the passphrase is too short or too long.
 pub fn set(passphrase: Zeroizing<String>) -> Result<(), String> {
     if !(PASSPHRASE_MIN..=PASSPHRASE_MAX).contains(&passphrase.len()) {
-        return Err(format!("a passphrase has {PASSPHRASE_MIN} to {PASSPHRASE_MAX} bytes, not {}", passphrase.len()));
+        return Err(format!("the passphrase must be {PASSPHRASE_MIN} to {PASSPHRASE_MAX} bytes, found {}", passphrase.len()));
     }
     let _ = LOCK.set(PassphraseLock::new(passphrase)); // only the first call has an effect
     Ok(())
@@ -105,7 +105,7 @@ impl PassphraseLock {
             env.entropy.fill(&mut salt);
             salt
         });
-        let lock = self.derive_key(salt).expect("the parameters are constants, and right");
+        let lock = self.derive_key(salt).expect("the key derivation parameters are valid constants");
         let sealed = lock.seal(key.bytes(), SEAL_PURPOSE, &salt, env);
         let mut text = TEXT_PREFIX.to_owned();
         for byte in salt.iter().chain(&sealed) {

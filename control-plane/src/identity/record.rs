@@ -37,7 +37,8 @@ pub enum RecordError {
         source: io::Error,
     },
     #[error(
-        "{} is damaged; remove this server (`optimus cluster leave --server ID` elsewhere), move its data directory away and join anew",
+        "{} is corrupt; remove this server (run `optimus cluster leave --server ID` on another server), move its data directory away \
+         and join again",
         path.display()
     )]
     Damaged {

@@ -44,17 +44,18 @@ pub enum RootKeyError {
         #[source]
         source: io::Error,
     },
-    #[error("the root key {} is locked; say what opens it with --root-key-command or --root-key-passphrase-file (or OPTIMUS_ROOT_KEY_COMMAND, OPTIMUS_ROOT_KEY_PASSPHRASE_FILE)", path.display())]
+    #[error("the root key {} is encrypted; provide its passphrase with --root-key-command or --root-key-passphrase-file (or \
+     OPTIMUS_ROOT_KEY_COMMAND, OPTIMUS_ROOT_KEY_PASSPHRASE_FILE)", path.display())]
     Locked { path: PathBuf },
-    #[error("the passphrase does not open the root key {}", path.display())]
+    #[error("incorrect passphrase for the root key {}", path.display())]
     WrongPassphrase { path: PathBuf },
     #[error("the root key {} is malformed; restore it from your backup", path.display())]
     Malformed { path: PathBuf },
-    #[error("the root key {} is missing, but the cluster has data sealed with it; restore it from your backup", path.display())]
+    #[error("the root key {} is missing, but the cluster has data encrypted with it; restore it from your backup", path.display())]
     Missing { path: PathBuf },
-    #[error("the root key {} is another cluster's; a server that joins starts with an empty data directory", path.display())]
+    #[error("the root key {} belongs to another cluster; a joining server needs an empty data directory", path.display())]
     Another { path: PathBuf },
-    #[error("the root key does not open the {what}: it is another cluster's key, or the data is damaged")]
+    #[error("the root key cannot decrypt the {what}: the key belongs to another cluster, or the data is corrupt")]
     Wrong { what: &'static str },
 }
 
@@ -83,7 +84,7 @@ impl RootKey {
         if passphrase::is_set() && !passphrase::is_locked(&text) {
             key.store(data_dir)?;
             Self::lock_retired(data_dir)?;
-            tracing::info!(path = %path.display(), "the root key is locked with the passphrase from now on");
+            tracing::info!(path = %path.display(), "the root key is now encrypted with the passphrase");
         }
         Ok(Some(key))
     }

@@ -61,7 +61,7 @@ impl Identity {
         }
         let Some(cluster) = state.cluster.as_ref().filter(|_| !state.servers.is_empty()) else { return true };
         if let Err(error) = self.adopt(cluster) {
-            tracing::error!(error = %ErrorChain(&error), "failed to take up the cluster's CAs; trying again");
+            tracing::error!(error = %ErrorChain(&error), "failed to load the cluster's CAs; retrying");
             return false;
         }
         self.report_ca_numbers(store, state).await
@@ -108,7 +108,7 @@ impl Identity {
         self.members.reseal(&self.key, &next, &self.env)?;
         next.replace(&self.data_dir)?;
         *self.root.write().unwrap_or_else(|e| e.into_inner()) = next.clone();
-        tracing::info!("another root key is in use; the one before is kept as {}", super::root_key::RETIRED);
+        tracing::info!("root key rotated; the previous key is kept as {}", super::root_key::RETIRED);
         Ok(next)
     }
 
@@ -159,12 +159,12 @@ impl Identity {
         };
         match proposed {
             Ok(ApplyResult::Refused(refusal)) => {
-                tracing::warn!(%refusal, "the cluster did not take which CA this server trusts");
+                tracing::warn!(%refusal, "the report of this server's trusted CAs was rejected");
                 false
             }
             Ok(_) => true,
             Err(error) => {
-                tracing::debug!(%error, "not told yet which CA this server trusts");
+                tracing::debug!(%error, "failed to report this server's trusted CAs");
                 false
             }
         }

@@ -74,7 +74,7 @@ pub struct WorkloadTokenSigner {
 }
 
 fn encode(part: &impl Serialize) -> String {
-    URL_SAFE_NO_PAD.encode(serde_json::to_vec(part).expect("strings and numbers are JSON"))
+    URL_SAFE_NO_PAD.encode(serde_json::to_vec(part).expect("token parts always serialize to JSON"))
 }
 
 impl WorkloadTokenSigner {

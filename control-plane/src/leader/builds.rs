@@ -48,7 +48,7 @@ impl LeaderTask for BuildTask {
         let decision = builds::decide(&store.state(), store.env.clock.now());
         for (id, step) in decision.steps {
             if let Err(error) = store.propose_as_leader(Command::Build { id, step }).await {
-                tracing::warn!(build = %id, %error, "a step of a build was not committed");
+                tracing::warn!(build = %id, %error, "failed to commit a build step");
             }
         }
         for (node, build) in decision.work {
@@ -74,7 +74,7 @@ impl LeaderTask for BuildTask {
         match ended {
             Ok(ended) => drop(self.requested.remove(&ended)),
             Err(error) if error.is_panic() => {
-                tracing::error!(%error, "following a build broke down");
+                tracing::error!(%error, "build tracking task panicked");
                 self.requested.clear(); // the failed job is unknown, so request all again; agents ignore duplicates
                 store.env.clock.sleep(RETRY_INTERVAL).await;
             }
@@ -119,9 +119,9 @@ async fn request_until_done(store: &Store, agents: &dyn AgentCalls, node: NodeId
             }
         };
         match store.propose_as_leader(Command::Build { id: build.id, step }).await {
-            Ok(ApplyResult::Refused(refusal)) => tracing::info!(build = %build.id, %refusal, "the end of a build is told again"),
+            Ok(ApplyResult::Refused(refusal)) => tracing::info!(build = %build.id, %refusal, "the build result was rejected; retrying"),
             Ok(_) => return,
-            Err(error) => tracing::info!(build = %build.id, %error, "the end of a build is told again"),
+            Err(error) => tracing::info!(build = %build.id, %error, "failed to commit the build result; retrying"),
         }
         store.env.clock.sleep(RETRY_INTERVAL).await;
     }
@@ -140,7 +140,7 @@ async fn stream_updates(store: &Store, agents: &dyn AgentCalls, node: NodeId, bu
         {
             // Nothing depends on progress updates, so a failed commit is not retried.
             if let Err(error) = store.propose_as_leader(Command::Build { id: *id, step: BuildStep::Reach { node, step } }).await {
-                tracing::debug!(build = %id, %error, "a step of a build was not noted");
+                tracing::debug!(build = %id, %error, "failed to record build progress");
             }
         }
         last = update;

@@ -79,9 +79,9 @@ async fn step(store: &Store, progress: &mut CaRotationTask) -> bool {
 async fn propose(store: &Store, command: Command) {
     let step = matches!(command, Command::StepRotation { .. });
     match store.propose(command).await {
-        Ok(applied) if step => tracing::info!(?applied, "the CA rotation moves on"),
+        Ok(applied) if step => tracing::info!(?applied, "CA rotation advanced"),
         Ok(_) => {}
-        Err(error) => tracing::warn!(%error, "step of the CA rotation not committed; trying again"),
+        Err(error) => tracing::warn!(%error, "failed to commit a CA rotation step; retrying"),
     }
 }
 

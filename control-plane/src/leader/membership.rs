@@ -46,7 +46,7 @@ impl<M: Machine> LeaderTask for MembershipTask<M> {
             return NextPass::within(Self::PERIOD);
         };
         match execute_step(store, &self.node, &state, &step).await {
-            Ok(()) => tracing::info!(?step, "cluster membership"),
+            Ok(()) => tracing::info!(?step, "cluster membership changed"),
             Err(error) if self.last_error.as_ref() != Some(&error) => {
                 tracing::warn!(?step, error, "cluster membership not changed yet");
                 self.last_error = Some(error);
@@ -65,7 +65,7 @@ async fn execute_step<M: Machine>(store: &Store, node: &RaftNode<M>, state: &Sta
     let text = |e: optimus_raft::AdminError| e.to_string();
     match step {
         Step::AddLearner(id) => {
-            let row = state.servers.get(id).ok_or("the server is gone")?;
+            let row = state.servers.get(id).ok_or("the server was removed")?;
             node.start_learner(*id, &row.address).await.map(drop).map_err(text)
         }
         Step::RemoveLearner(id) => node.remove_learner(*id).await.map(drop).map_err(text),

@@ -64,7 +64,7 @@ impl LeaderTask for ReconcileTask {
                 if self.ineffective_plans < MAX_INEFFECTIVE_PLANS {
                     return NextPass::NOW; // the state changed meanwhile
                 }
-                tracing::error!(plans = self.ineffective_plans, "plans have no effect when they are applied; pausing");
+                tracing::error!(plans = self.ineffective_plans, "committed plans have no effect; pausing the reconcile loop");
                 NextPass::after(MAX_POLL_INTERVAL)
             }
             Err(error) => {
@@ -164,7 +164,7 @@ async fn reconcile_pass(store: &Store, prefetcher: &mut Prefetcher, progress: &m
         Err(panic) if cfg!(debug_assertions) => resume_unwind(panic),
         Err(_) => {
             let about = progress.workloads.quarantine_current().map_or_else(|| "the nodes".to_owned(), |key| key.to_string());
-            tracing::error!(about, "a decision panicked: this is a fault of ours; all others go on");
+            tracing::error!(about, "a reconcile decision panicked (this is a bug); continuing with the others");
             return Ok(PassOutcome::Ineffective);
         }
     };

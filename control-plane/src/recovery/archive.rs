@@ -116,7 +116,10 @@ pub fn read_segment(path: &Path, key: &DecryptionKey) -> Result<(ArchiveSegmentH
     let stored: Vec<StoredEntry> = codec::from_msgpack(&content).map_err(ReadError::Entries)?;
     let indexes = stored.iter().map(|e| e.index);
     if head.to < head.from || !indexes.eq(head.from..=head.to) {
-        return Err(ReadError::Contradiction(format!("its head says entries {} to {}, it holds others", head.from, head.to)));
+        return Err(ReadError::Contradiction(format!(
+            "the header declares entries {} to {}, but the file contains different entries",
+            head.from, head.to
+        )));
     }
     let entry =
         |e: StoredEntry| LogEntry { term: e.term, index: e.index, commands: e.commands.into_iter().map(|p| Bytes::from(p.0)).collect() };
@@ -169,9 +172,9 @@ pub enum ArchiveError {
         #[source]
         source: io::Error,
     },
-    #[error("the archive {} holds no segment", path.display())]
+    #[error("the archive {} contains no segments", path.display())]
     Empty { path: PathBuf },
-    #[error("the archive {} holds more than {FILES_MAX} files", path.display())]
+    #[error("the archive {} contains more than {FILES_MAX} files", path.display())]
     TooMany { path: PathBuf },
     #[error("failed to read {}", path.display())]
     Segment {
@@ -179,15 +182,15 @@ pub enum ArchiveError {
         #[source]
         source: ReadError,
     },
-    #[error("{} says it holds entries {from} to {to} of server {server}, which is not its name", path.display())]
+    #[error("the header of {} declares entries {from} to {to} of server {server}, which does not match the file name", path.display())]
     Name { path: PathBuf, from: u64, to: u64, server: u64 },
-    #[error("{} is of cluster {found}, not of {expected}", path.display())]
+    #[error("{} belongs to cluster {found}, expected {expected}", path.display())]
     Cluster { path: PathBuf, found: ClusterId, expected: ClusterId },
-    #[error("the archive has a gap: entries {from} to {to} are missing; without them index {} is the newest that can be restored", from - 1)]
+    #[error("the archive has a gap: entries {from} to {to} are missing; the latest index that can be restored without them is {}", from - 1)]
     Gap { from: u64, to: u64 },
-    #[error("a file before {} is missing or was replaced: it is not the one the segment was written after", path.display())]
+    #[error("the archive's hash chain is broken: the file before {} is missing or was replaced", path.display())]
     Chain { path: PathBuf },
-    #[error("{} holds another entry {index} than the file of another server; one of the two is not of this history", path.display())]
+    #[error("{} and another server's file disagree on entry {index}; one of them belongs to a different timeline", path.display())]
     Differs { path: PathBuf, index: u64 },
 }
 

@@ -52,13 +52,13 @@ pub struct ArchiveOptions {
 pub enum ArchiverError {
     #[error("failed to read the archive")]
     Read(#[source] std::io::Error),
-    #[error("the archive is of another cluster ({found}): give each cluster a directory of its own")]
+    #[error("the archive belongs to another cluster ({found}); use a separate directory for each cluster")]
     Foreign { found: String },
     #[error(transparent)]
     Put(#[from] WriteFileError),
     #[error("failed to read the log")]
     Log(#[from] StoreError),
-    #[error("the disk work of the archive did not finish")]
+    #[error("the archive's disk I/O task did not finish")]
     Lost,
 }
 
@@ -155,7 +155,7 @@ impl Archiver {
                 Ok(due) => due,
                 Err(error) => {
                     self.metrics.record_failure();
-                    tracing::error!(error = %ErrorChain(&error), "the archive could not be written; it goes on when it can");
+                    tracing::error!(error = %ErrorChain(&error), "failed to write the archive; retrying");
                     self.reset();
                     Some(RETRY)
                 }
@@ -168,7 +168,7 @@ impl Archiver {
         }
         if let Err(error) = self.step(true).await {
             self.metrics.record_failure();
-            tracing::error!(error = %ErrorChain(&error), "the end of the archive could not be written; it is written at the next start");
+            tracing::error!(error = %ErrorChain(&error), "failed to write the last archive entries; they will be written at the next start");
         }
     }
 
@@ -187,7 +187,7 @@ impl Archiver {
         }
         while self.chain.is_none() || !self.read(u64::MAX).await? {
             if let Some(link) = self.chain {
-                tracing::warn!(after = link.end, "the log was purged before it was archived; the archive begins anew");
+                tracing::warn!(after = link.end, "the log was purged before it was archived; starting a new archive chain");
             }
             self.write_base(cluster).await?;
         }

@@ -25,33 +25,33 @@ const AGE_MAGIC: &[u8] = b"age-encryption.org/";
 /// Error from parsing a key, encrypting or decrypting.
 #[derive(Debug, thiserror::Error)]
 pub enum CryptError {
-    #[error("neither a recipient nor a passphrase was given: an export holds the cluster's keys in sealed form and all configuration")]
+    #[error("a recipient or a passphrase is required: an export contains the cluster's encrypted keys and all configuration")]
     NoLock,
-    #[error("give recipients or a passphrase, not both")]
+    #[error("specify recipients or a passphrase, not both")]
     TwoLocks,
-    #[error("`{recipient}` is no age recipient (age1...): {reason}")]
+    #[error("`{recipient}` is not a valid age recipient (age1...): {reason}")]
     Recipient { recipient: String, reason: &'static str },
-    #[error("{0} recipients are more than {RECIPIENTS_MAX}")]
+    #[error("{0} recipients exceed the limit of {RECIPIENTS_MAX}")]
     TooManyRecipients(usize),
-    #[error("a passphrase has {PASSPHRASE_MIN} to {PASSPHRASE_MAX} bytes, this one has {0}")]
+    #[error("the passphrase must be {PASSPHRASE_MIN} to {PASSPHRASE_MAX} bytes, found {0}")]
     Passphrase(usize),
     #[error("failed to read the age identities")]
     Identities(#[source] io::Error),
     #[error("there is no age identity (AGE-SECRET-KEY-1...) in the file")]
     NoIdentity,
-    #[error("this is no age file, or its head is damaged")]
+    #[error("the file is not an age file, or its header is corrupt")]
     NotAge,
-    #[error("the passphrase is wrong, or the head of the file is damaged")]
+    #[error("the passphrase is incorrect, or the file header is corrupt")]
     WrongPassphrase,
-    #[error("none of the given age identities opens the file, or its head is damaged")]
+    #[error("none of the given age identities can decrypt the file, or its header is corrupt")]
     WrongIdentity,
-    #[error("the file is encrypted with a passphrase, and an age identity was given")]
+    #[error("the file is encrypted with a passphrase, but an age identity was given")]
     NeedsPassphrase,
-    #[error("the file is encrypted to age recipients, and a passphrase was given")]
+    #[error("the file is encrypted to age recipients, but a passphrase was given")]
     NeedsIdentity,
-    #[error("the file asks for 2^{0} units of work to open, more than anything of ours does")]
+    #[error("the file's scrypt work factor of 2^{0} exceeds the supported maximum")]
     TooMuchWork(u8),
-    #[error("failed to read the head of the file")]
+    #[error("failed to read the file header")]
     Read(#[source] io::Error),
     #[error("failed to encrypt")]
     Encrypt(#[source] Box<age::EncryptError>),
@@ -215,7 +215,7 @@ pub fn decrypt(key: &DecryptionKey, sealed: &[u8], max: usize) -> Result<zeroize
     let mut plain = zeroize::Zeroizing::new(Vec::with_capacity(max + 1));
     key.open(sealed)?.take(max as u64 + 1).read_to_end(&mut plain).map_err(CryptError::Read)?;
     if plain.len() > max {
-        return Err(CryptError::Read(io::Error::new(io::ErrorKind::InvalidData, format!("it holds more than {max} bytes"))));
+        return Err(CryptError::Read(io::Error::new(io::ErrorKind::InvalidData, format!("the content is larger than {max} bytes"))));
     }
     Ok(plain)
 }

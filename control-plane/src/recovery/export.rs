@@ -75,7 +75,7 @@ pub fn read(input: impl BufRead, key: &DecryptionKey) -> Result<Export, ReadErro
     if cluster != Some(head.cluster) || state.index != head.index || head.covers < head.index {
         let found = cluster.map_or("no cluster".to_owned(), |c| format!("cluster {c}"));
         return Err(ReadError::Contradiction(format!(
-            "its head says cluster {} at index {}, its state is of {found} at index {}",
+            "the header declares cluster {} at index {}, but the state has {found} at index {}",
             head.cluster, head.index, state.index
         )));
     }

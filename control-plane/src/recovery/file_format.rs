@@ -46,29 +46,29 @@ pub enum ReadError {
     Open(#[source] io::Error),
     #[error(transparent)]
     Crypt(#[from] CryptError),
-    #[error("the file is damaged or cut short: what it holds from byte {at} of its content on is not what was written")]
+    #[error("the file is corrupt or truncated from byte {at} of its content")]
     Damaged {
         at: u64,
         #[source]
         source: io::Error,
     },
-    #[error("the file is not {0} of optimus")]
+    #[error("the file is not {0} written by optimus")]
     Magic(&'static str),
-    #[error("the head of the file does not decode")]
+    #[error("failed to decode the file header")]
     Head(#[source] DecodeError),
     #[error("the file was written by a newer version of optimus ({kind} version {version})")]
     Version { kind: &'static str, version: u16 },
-    #[error("the head says {said} bytes of content, more than the {CONTENT_MAX} we accept")]
+    #[error("the header declares {said} bytes of content, which exceeds the limit of {CONTENT_MAX}")]
     TooLong { said: u64 },
-    #[error("the content is not what the head says it is (BLAKE3)")]
+    #[error("the content does not match the BLAKE3 checksum in the header")]
     Hash,
-    #[error("there are bytes after the end of the content")]
+    #[error("unexpected data after the end of the content")]
     Trailing,
-    #[error("the state in it does not decode")]
+    #[error("failed to decode the state in the file")]
     State(#[source] DecodeError),
-    #[error("the entries in it do not decode")]
+    #[error("failed to decode the log entries in the file")]
     Entries(#[source] DecodeError),
-    #[error("the file contradicts itself: {0}")]
+    #[error("the file is inconsistent: {0}")]
     Contradiction(String),
 }
 

@@ -15,7 +15,7 @@ const INDEX_MAX: u64 = 1 << 53;
 
 /// The log index is too high to start another timeline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("index {0} leaves no room for a new line of history")]
+#[error("log index {0} is too high to start a new timeline")]
 pub struct IndexExhausted(u64);
 
 /// The start of a new timeline.

@@ -54,11 +54,11 @@ pub enum RestoreError {
     },
     #[error(transparent)]
     Archive(#[from] ArchiveError),
-    #[error("command {n} of archived entry {index} does not decode: {reason}; use the version of optimus the servers ran")]
+    #[error("failed to decode command {n} of archived entry {index}: {reason}; use the version of optimus that the servers ran")]
     Command { index: u64, n: usize, reason: String },
-    #[error("the export holds index {has}, which is later than index {asked}: take an earlier export")]
+    #[error("the export is at index {has}, which is later than index {asked}; use an earlier export")]
     LaterIndex { has: u64, asked: u64 },
-    #[error("the export was taken at {has}, which is later than {asked}: take an earlier export")]
+    #[error("the export was taken at {has}, which is later than {asked}; use an earlier export")]
     LaterTime { has: Timestamp, asked: Timestamp },
     #[error("without an archive only the export itself can be restored: index {has}, taken at {at}")]
     NoArchive { has: u64, at: Timestamp },
@@ -66,11 +66,11 @@ pub enum RestoreError {
     TooShort { end: u64, asked: u64 },
     #[error(transparent)]
     TooNew(#[from] ClusterVersionTooNew),
-    #[error("the root key does not fit")]
+    #[error("cannot use the root key")]
     RootKey(#[from] RootKeyError),
     #[error(transparent)]
     NoRoom(#[from] IndexExhausted),
-    #[error("the data directory {} is not empty: it holds {found}", dir.display())]
+    #[error("the data directory {} is not empty: it contains {found}", dir.display())]
     NotEmpty { dir: PathBuf, found: String },
     #[error("failed to prepare the data directory {}", dir.display())]
     DataDir {
@@ -80,7 +80,7 @@ pub enum RestoreError {
     },
     #[error(transparent)]
     Lock(#[from] LockError),
-    #[error("failed to write the new store; what is there refuses to start: remove the directory and restore again")]
+    #[error("failed to write the new store, and a server cannot start from the incomplete one; remove the directory and restore again")]
     Store(#[from] StoreError),
 }
 

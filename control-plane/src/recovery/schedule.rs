@@ -45,15 +45,15 @@ impl RecoveryMetrics {
     /// Registers the metrics, and returns the handles for exports and for the archive.
     pub fn register(registry: &Registry) -> (Self, Self) {
         let gauge = |name: &str, help: &str| IntGaugeVec::new(Opts::new(name, help), &["what"]).expect("the name is well-formed");
-        let at = gauge("optimus_rescue_written_seconds", "When a file was last written (Unix time), by what it is.");
-        let index = gauge("optimus_rescue_index", "Log index up to which files were written, by what they are.");
-        let failures = Opts::new("optimus_rescue_failures_total", "Files that could not be written, by what they are.");
+        let at = gauge("optimus_rescue_written_seconds", "When a file was last written (Unix time), by file type.");
+        let index = gauge("optimus_rescue_index", "Log index up to which files were written, by file type.");
+        let failures = Opts::new("optimus_rescue_failures_total", "Failed file writes, by file type.");
         let failures = IntCounterVec::new(failures, &["what"]).expect("the name is well-formed");
         for collector in [Box::new(at.clone()) as Box<dyn prometheus::core::Collector>, Box::new(index.clone()), Box::new(failures.clone())]
         {
             // Each server has its own registry, so a second server in the same process does not conflict.
             if let Err(error) = registry.register(collector) {
-                tracing::error!(%error, "figures of exports are not shown");
+                tracing::error!(%error, "failed to register the export metrics");
             }
         }
         let of = |what| RecoveryMetrics { what, at: at.clone(), index: index.clone(), failures: failures.clone() };
@@ -85,11 +85,11 @@ pub(crate) fn is_due(newest: Option<Timestamp>, every: Span, now: Timestamp) -> 
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ScheduleError {
-    #[error("failed to read the directory of exports")]
+    #[error("failed to read the export directory")]
     Disk(#[source] std::io::Error),
     #[error(transparent)]
     Put(#[from] file_format::WriteFileError),
-    #[error("the disk work of the export did not finish")]
+    #[error("the export's disk I/O task did not finish")]
     Lost,
 }
 

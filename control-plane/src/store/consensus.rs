@@ -206,7 +206,7 @@ impl Consensus for RaftConsensus {
                 Err(optimus_raft::ReadError::Overloaded) => Err(ProposeError::Overloaded { retry_after: RETRY_AFTER }),
                 Err(optimus_raft::ReadError::Stopped) => Err(ProposeError::Stopping),
                 Err(error) => {
-                    tracing::debug!(%error, "no linearizable read");
+                    tracing::debug!(%error, "linearizable read failed");
                     Err(ProposeError::NoLeader { retry_after: RETRY_AFTER })
                 }
             }

@@ -61,9 +61,9 @@ pub enum ProposeError {
     #[error("the command was not committed within {0}; it may still take effect")]
     TimedOut(Span),
     /// The leader or its quorum was lost while the command was in flight.
-    #[error("the control plane lost its leader while the command was under way; it may still take effect")]
+    #[error("the control plane lost its leader while the command was in flight; it may still take effect")]
     Unknown { retry_after: Span },
-    #[error("the change takes {size} in the log, and at most {most} can be made at once")]
+    #[error("the change needs {size} in the Raft log, which exceeds the limit of {most}")]
     TooLarge { size: Bytes, most: Bytes },
     #[error("the server is stopping")]
     Stopping,

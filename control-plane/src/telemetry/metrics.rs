@@ -50,17 +50,17 @@ impl BackupMetrics {
     fn new(registry: &Registry) -> Self {
         let gauge = |name, help| register(registry, gauges(name, help, "workload"));
         BackupMetrics {
-            newest: gauge("optimus_backup_newest_timestamp_seconds", "When the data of the newest backup was so; 0: there is none."),
-            bytes: gauge("optimus_backup_newest_bytes", "Size of the newest backup, restored."),
-            count: gauge("optimus_backups", "Backups that can be restored."),
-            failed: gauge(
-                "optimus_backup_failed",
-                "1 while the last try to back up, to check backups or to restore one on trial has failed.",
+            newest: gauge(
+                "optimus_backup_newest_timestamp_seconds",
+                "Recovery point of the latest backup (Unix time); 0 if there is none.",
             ),
+            bytes: gauge("optimus_backup_newest_bytes", "Restored size of the latest backup."),
+            count: gauge("optimus_backups", "Backups that can be restored."),
+            failed: gauge("optimus_backup_failed", "1 if the last backup, verification or restore test failed."),
             uncopied: register(
                 registry,
                 IntGaugeVec::new(
-                    Opts::new("optimus_backup_copies_missing", "Backups that are not yet in a further place of their policy."),
+                    Opts::new("optimus_backup_copies_missing", "Backups not yet copied to a secondary destination in their policy."),
                     &["workload", "to"],
                 ),
             ),
@@ -69,22 +69,22 @@ impl BackupMetrics {
                 IntGaugeVec::new(
                     Opts::new(
                         "optimus_backup_repository_bytes",
-                        "Of a repository: `stored`, `unique` before it is compressed, and `restored`, all its backups together.",
+                        "Repository size: `stored`, `unique` (before compression) and `restored` (the total of all its backups).",
                     ),
                     &["environment", "place", "what"],
                 ),
             ),
             late: gauge(
                 "optimus_backup_late",
-                "1 while more would be lost than the policy allows (`rpo`): the newest backup is too old, or the log of changes.",
+                "1 if the policy's RPO (`rpo`) is exceeded: the latest backup or the archived WAL is too old.",
             ),
             proved: gauge(
                 "optimus_backup_proved_timestamp_seconds",
-                "When the data of the newest backup that was restored on trial was so.",
+                "Recovery point of the latest backup that passed a restore test (Unix time).",
             ),
-            restore: gauge("optimus_backup_restore_milliseconds", "How long the last trial took to restore."),
-            frozen: gauge("optimus_backup_frozen_milliseconds", "How long the workload stood still for the newest backup."),
-            missed: gauge("optimus_backup_missed_files", "Files that the newest backup lacks, as its policy tolerates."),
+            restore: gauge("optimus_backup_restore_milliseconds", "Restore duration of the last restore test."),
+            frozen: gauge("optimus_backup_frozen_milliseconds", "How long the workload was paused for the latest backup."),
+            missed: gauge("optimus_backup_missed_files", "Files missing from the latest backup, as tolerated by its policy."),
         }
     }
 
@@ -136,49 +136,49 @@ impl Metrics {
     pub fn new() -> Self {
         let registry = Registry::new();
         let requests = IntCounterVec::new(
-            Opts::new("optimus_api_requests_total", "Requests answered, by route and status."),
+            Opts::new("optimus_api_requests_total", "API requests, by route and status."),
             &["method", "route", "status"],
         );
         let latency = HistogramVec::new(
-            HistogramOpts::new("optimus_api_request_seconds", "Time from a request's head to its answer's head.")
+            HistogramOpts::new("optimus_api_request_seconds", "Time from receiving the request headers to sending the response headers.")
                 .buckets(LATENCY_BUCKETS.to_vec()),
             &["method", "route"],
         );
         let metrics = Metrics {
             requests: register(&registry, requests),
             latency: register(&registry, latency),
-            raft: register(&registry, gauges("optimus_raft", "Where consensus stands on this server.", "what")),
+            raft: register(&registry, gauges("optimus_raft", "Raft state of this server.", "what")),
             traffic: register(
                 &registry,
                 IntCounterVec::new(
-                    Opts::new("optimus_raft_traffic_total", "What went between this server and the leader, by kind."),
+                    Opts::new("optimus_raft_traffic_total", "Traffic between this server and the leader, by kind."),
                     &["what"],
                 ),
             ),
-            nodes: register(&registry, gauges("optimus_nodes", "Nodes, by whether they answer.", "phase")),
+            nodes: register(&registry, gauges("optimus_nodes", "Nodes, by phase.", "phase")),
             server_clocks: register(
                 &registry,
                 gauges(
                     "optimus_server_clock_skew_milliseconds",
-                    "How far a server's clock is ahead of the leader's; 0 while it is off by less than 1 s.",
+                    "How far a server's clock is ahead of the leader's; 0 if the skew is less than 1 s.",
                     "server",
                 ),
             ),
             clocks_off: register(&registry, IntGauge::new("optimus_clocks_off", "Servers and nodes whose clock is off by more than 1 s.")),
             workloads: register(&registry, IntGauge::new("optimus_workloads", "Workloads.")),
-            replicas: register(&registry, gauges("optimus_copies", "Copies, by phase.", "phase")),
-            deployments_running: register(&registry, IntGauge::new("optimus_deployments_running", "Deployments under way.")),
+            replicas: register(&registry, gauges("optimus_copies", "Replicas, by phase.", "phase")),
+            deployments_running: register(&registry, IntGauge::new("optimus_deployments_running", "Deployments in progress.")),
             backups: BackupMetrics::new(&registry),
             process: register(
                 &registry,
                 GaugeVec::new(
-                    Opts::new("optimus_process", "The server's process: memory in bytes, CPU in seconds since its start."),
+                    Opts::new("optimus_process", "Server process usage: memory in bytes, and CPU time in seconds since start."),
                     &["what"],
                 ),
             ),
             panics: register(
                 &registry,
-                IntCounter::new("optimus_panics_total", "Panics of background tasks, each a fault of ours. Loops began again."),
+                IntCounter::new("optimus_panics_total", "Panics in background tasks. Each is a bug; loops are restarted."),
             ),
             registry: registry.clone(),
         };
@@ -295,8 +295,8 @@ fn gauges(name: &str, help: &str, label: &str) -> prometheus::Result<IntGaugeVec
 }
 
 fn register<C: prometheus::core::Collector + Clone + 'static>(registry: &Registry, collector: prometheus::Result<C>) -> C {
-    let collector = collector.expect("names and labels are constants that a test has checked");
-    registry.register(Box::new(collector.clone())).expect("every name is registered once, which a test has checked");
+    let collector = collector.expect("metric names and labels are valid constants");
+    registry.register(Box::new(collector.clone())).expect("each metric name is registered only once");
     collector
 }
 

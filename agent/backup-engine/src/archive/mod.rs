@@ -172,7 +172,7 @@ impl PassContext<'_> {
         if (self.should_continue)() {
             Ok(())
         } else {
-            Err(BackupFailure::new(FailureKind::Incomplete, "the time was up before all was read"))
+            Err(BackupFailure::new(FailureKind::Incomplete, "timed out before all files were read"))
         }
     }
 }
@@ -439,7 +439,7 @@ impl Archiver {
             work.check(&self.counters)?;
         }
         if left > 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it became shorter while it was read").into());
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file was truncated while it was being read").into());
         }
         node.content = Some(content);
         Ok(node)

@@ -157,7 +157,7 @@ impl Pack {
     }
 
     fn add(&mut self, sum: &Checksum, blob: &SealedBlob) -> Result<(), BackupFailure> {
-        let too_large = |_| BackupFailure::new(FailureKind::Refused, "a directory has too many files for a backup");
+        let too_large = |_| BackupFailure::new(FailureKind::Refused, "a directory has too many files to back up");
         let (offset, length) = (self.memory.content.len(), u32::try_from(blob.bytes.len()).map_err(too_large)?);
         let offset = u32::try_from(offset + blob.bytes.len()).map_err(too_large)? - length;
         let kind = match self.kind {
@@ -181,7 +181,7 @@ impl Pack {
     fn close(self, cipher: &Cipher) -> FinishedPack {
         let Pack { mut memory, mut hash, header: head, entries, .. } = self;
         let mut end = cipher.seal(&head);
-        let length = u32::try_from(end.len()).expect("it has a bounded number of parts");
+        let length = u32::try_from(end.len()).expect("a pack has a bounded number of blobs");
         end.extend_from_slice(&length.to_le_bytes());
         hash.update(&end);
         memory.content.extend_from_slice(&end);
@@ -210,11 +210,11 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 fn thread_failure() -> BackupFailure {
-    BackupFailure::new(FailureKind::Storage, "a part of the backup broke down")
+    BackupFailure::new(FailureKind::Storage, "a backup thread failed")
 }
 
 fn storage_failed(error: io::Error) -> BackupFailure {
-    BackupFailure::new(FailureKind::Storage, format!("the storage of the repository failed: {error}"))
+    BackupFailure::new(FailureKind::Storage, format!("repository storage error: {error}"))
 }
 
 /// Compresses, encrypts and writes a file other than a pack: an index or a snapshot.
@@ -451,7 +451,7 @@ impl Packer {
 
 impl Drop for Packer {
     fn drop(&mut self) {
-        self.shared.fail(BackupFailure::new(FailureKind::Cancelled, "given up"));
+        self.shared.fail(BackupFailure::new(FailureKind::Cancelled, "the backup was aborted"));
         self.join();
     }
 }

@@ -38,7 +38,7 @@ impl BlobOpener {
 
     /// Decodes a sealed blob into `plain`, replacing its contents.
     pub fn open(&mut self, bytes: &[u8], unpacked: Option<NonZeroU32>, plain: &mut Vec<u8>) -> io::Result<()> {
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "a part of the repository is not as it was written");
+        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "a blob in the repository is corrupt");
         let Some(length) = unpacked else { return self.cipher.open_into(bytes, plain).ok_or_else(damaged) };
         self.cipher.open_into(bytes, &mut self.packed).ok_or_else(damaged)?;
         plain.clear();
@@ -76,7 +76,7 @@ impl Sealer {
         self.opener.cipher.seal_into(content, &mut bytes);
         self.opener.open(&bytes, unpacked, &mut self.verify_buffer)?;
         if self.verify_buffer != plain {
-            return Err(io::Error::other("what was compressed and encrypted does not come back: is the memory of this host sound?"));
+            return Err(io::Error::other("verification failed after compressing and encrypting a blob; this node's memory may be faulty"));
         }
         Ok(SealedBlob { bytes, unpacked })
     }

@@ -56,7 +56,7 @@ impl BlobStore {
     ) -> Result<Self, BackupFailure> {
         if config.version != 2 {
             let message =
-                format!("the repository has version {} of restic's format; `restic migrate upgrade_repo_v2` helps", config.version);
+                format!("the repository uses restic format version {}; upgrade it with `restic migrate upgrade_repo_v2`", config.version);
             return Err(BackupFailure::new(FailureKind::Refused, message));
         }
         let secret = config.poly().map_err(|error| BackupFailure::new(FailureKind::Damaged, error.display_log()))?;
@@ -165,7 +165,7 @@ impl BlobStore {
             None => {
                 let location = self.trees.get(&id).copied().flatten();
                 let Some(BlobLocation { pack, offset, length, unpacked }) = location else {
-                    return Err(io::Error::new(io::ErrorKind::NotFound, "a directory is not in the index of the repository"));
+                    return Err(io::Error::new(io::ErrorKind::NotFound, "a directory is missing from the repository index"));
                 };
                 if self.is_unreachable {
                     return Err(io::ErrorKind::TimedOut.into());
@@ -179,7 +179,7 @@ impl BlobStore {
         self.opener.open(&sealed.bytes, sealed.unpacked, &mut self.plain)?;
         // The storage host cannot forge a tree, but could return a different tree of the same repository.
         if id_of(&self.plain) != id {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the repository has another directory where one should be"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "a directory in the repository does not match its hash"));
         }
         let tree: Tree = serde_json::from_slice(&self.plain)?;
         self.cache_tree(id, sealed);

@@ -76,11 +76,11 @@ impl Restic {
         } else if create {
             init_repository(at, &storage, &counters)?
         } else {
-            let message = format!("there is no repository in {}; is its disk mounted?", storage.location());
+            let message = format!("no repository found in {}; check that its disk is mounted", storage.location());
             return Err(BackupFailure::new(FailureKind::NoRepository, message));
         };
         let cipher =
-            Cipher::from_master_key(&master).ok_or_else(|| BackupFailure::new(FailureKind::Damaged, "the repository's key is damaged"))?;
+            Cipher::from_master_key(&master).ok_or_else(|| BackupFailure::new(FailureKind::Damaged, "the repository key is corrupt"))?;
         let lost = at.lost.iter().map(ToString::to_string).collect();
         let opened = Restic { storage, master, cipher: Arc::new(cipher), counters, former_passwords: at.former.clone(), lost_labels: lost };
         if let Some(access) = &at.recovery {
@@ -154,8 +154,11 @@ impl Restic {
         let mut found = self.snapshot_files(guard)?.into_iter().filter(|s| !id.is_empty() && s.id.to_hex().starts_with(id));
         match (found.next(), found.next()) {
             (Some(one), None) => Ok(one),
-            (None, _) => Err(BackupFailure::new(FailureKind::NoSuchSnapshot, format!("there is no snapshot {id} in the repository"))),
-            _ => Err(BackupFailure::new(FailureKind::NoSuchSnapshot, format!("more than one snapshot begins with {id}"))),
+            (None, _) => Err(BackupFailure::new(FailureKind::NoSuchSnapshot, format!("snapshot {id} not found in the repository"))),
+            _ => Err(BackupFailure::new(
+                FailureKind::NoSuchSnapshot,
+                format!("snapshot ID {id} is ambiguous: it matches more than one snapshot"),
+            )),
         }
     }
 
@@ -206,7 +209,7 @@ impl Restic {
                 let problems = bad.iter().take(optimus_common::backup::PROBLEMS_MAX);
                 let problems =
                     problems.map(|error| optimus_common::backup::FileProblem { path: String::new(), error: error.clone() }).collect();
-                let message = format!("the repository is damaged in {} places: {first}", bad.len());
+                let message = format!("the repository is corrupt (errors: {}); first error: {first}", bad.len());
                 Err(BackupFailure { kind: FailureKind::Damaged, message, problems })
             }
         }
@@ -230,7 +233,7 @@ fn open_by_password(at: &At, storage: &dyn Storage) -> Result<MasterKey, BackupF
             return Ok(master);
         }
     }
-    Err(BackupFailure::new(FailureKind::WrongKey, format!("the key does not open the repository {}", storage.location())))
+    Err(BackupFailure::new(FailureKind::WrongKey, format!("wrong key for repository {}", storage.location())))
 }
 
 /// Initializes a repository. The `config` file is written last and marks it as complete.
@@ -300,7 +303,7 @@ impl Engine for Restic {
             // Do this before reading, so that the WAL has every change made after this backup.
             let key = self.wal_key(&known, true)?;
             wal::set_recipient(dir, &key.recipient()).map_err(|error| {
-                BackupFailure::new(FailureKind::Storage, format!("the log of the database cannot be kept in {}: {error}", dir.display()))
+                BackupFailure::new(FailureKind::Storage, format!("failed to set up the WAL archive in {}: {error}", dir.display()))
             })?;
         }
         let before = known.iter().filter(|s| s.tags.contains(&request.workload)).max_by(|a, b| a.time.cmp(&b.time));
@@ -499,7 +502,7 @@ impl Engine for Restic {
             let name = request.workload.rsplit('/').next().unwrap_or_default();
             let done = storage::wal_files::copy(&*self.storage, &*target.storage, name, newest, &self.counters.cancelled);
             self.check_cancelled()?;
-            let why = |error| BackupFailure::new(FailureKind::Storage, format!("the log of its databases cannot be copied: {error}"));
+            let why = |error| BackupFailure::new(FailureKind::Storage, format!("failed to copy the WAL archive: {error}"));
             done.map_err(why)?;
         }
         Ok(BackupTaskOutput::Copied { snapshots: copied, usage: target.usage()? })

@@ -62,7 +62,10 @@ impl SnapshotData {
         let pass = archive.read(Some(self.pass.tree), &mut packer, &|| !frozen.is_expired());
         self.frozen = frozen.end().map(Span::from);
         if self.frozen.is_none() {
-            return Err(BackupFailure::new(FailureKind::Incomplete, "the workload had to go on before all was read"));
+            return Err(BackupFailure::new(
+                FailureKind::Incomplete,
+                "the freeze timed out and the workload was resumed before all files were read",
+            ));
         }
         self.add(pass?, &archive.store.finish(packer)?)
     }
@@ -107,7 +110,7 @@ pub fn run_passes(request: &BackupParams, archive: &mut Archiver, before: Option
             data.read(archive, before)?;
         }
     }
-    mem::take(&mut data.pass.left_out.changed).failure("changed at each reading").map_or(Ok(data), Err)
+    mem::take(&mut data.pass.left_out.changed).failure("changed during every read attempt").map_or(Ok(data), Err)
 }
 
 /// Flushes dirty pages, so that later changes update file timestamps. Returns the time of the flush, minus the

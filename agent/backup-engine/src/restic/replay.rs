@@ -28,15 +28,12 @@ impl Restic {
         request: &RestoreParams,
         replay: &ReplayParams,
     ) -> Result<WalReplayEnd, BackupFailure> {
-        let failed = |error| BackupFailure::new(FailureKind::Incomplete, format!("the database cannot go on by its log: {error}"));
+        let failed = |error| BackupFailure::new(FailureKind::Incomplete, format!("point-in-time recovery failed: {error}"));
         let (backup_time, until): (Timestamp, Timestamp) = (to_timestamp(&snapshot.time), replay.until);
         // If the target time is not after the backup, restore the backup even if no database is recognized by name.
         let found = detect_database(repository, snapshot.tree)?.or((until <= backup_time).then_some(DatabaseKind::Sqlite));
         let Some(found) = found else {
-            return Err(BackupFailure::new(
-                FailureKind::Incomplete,
-                "there is no data directory of PostgreSQL in the backup, and no SQLite database",
-            ));
+            return Err(BackupFailure::new(FailureKind::Incomplete, "the backup contains no PostgreSQL data directory or SQLite database"));
         };
         let key = self.wal_key(&self.snapshot_files(&self.new_guard())?, false)?;
         let remote = replay.far.clone().map(|name| (self.storage.clone(), name));

@@ -23,7 +23,7 @@ pub(super) fn is_key_snapshot(snapshot: &SnapshotFile) -> bool {
 impl Restic {
     /// Loads the WAL key, creating it if there is none and `make` is set. `known` lists all snapshots.
     pub(super) fn wal_key(&self, known: &[SnapshotFile], make: bool) -> Result<WalKey, BackupFailure> {
-        let damaged = || BackupFailure::new(FailureKind::Damaged, "the key of the log in the repository is damaged");
+        let damaged = || BackupFailure::new(FailureKind::Damaged, "the repository's WAL key is corrupt");
         let mut keys: Vec<&SnapshotFile> = known.iter().filter(|snapshot| is_key_snapshot(snapshot)).collect();
         keys.sort_by(|a, b| a.time.cmp(&b.time));
         let guard = self.new_guard();
@@ -33,7 +33,7 @@ impl Restic {
             }
             return Err(BackupFailure::new(
                 FailureKind::NoSuchSnapshot,
-                "the repository has no key of a log; backups with `continuous` make one",
+                "the repository has no WAL key; a backup with `continuous` creates one",
             ));
         }
         let repository = self.open_repository(&guard)?.to_indexed().map_err(self.classify_error(&guard, FailureKind::Damaged))?;

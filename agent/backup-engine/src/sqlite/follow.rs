@@ -226,7 +226,7 @@ impl Database {
                     self.state = State::Open(OpenDatabase { index, log, at, inconsistent_since: None });
                 }
                 (None, Some(log)) if log.metadata()?.len() > 0 => {
-                    return Err(io::Error::other("one connection has it for itself (locking_mode), so that nobody can follow it"));
+                    return Err(io::Error::other("a connection holds an exclusive lock (locking_mode), so the WAL cannot be archived"));
                 }
                 _ if is_same => return Ok(()),
                 _ => self.state = State::New,
@@ -364,7 +364,7 @@ impl Follower<'_> {
                     }
                     Some(true) if self.databases.contains_key(&name) => {}
                     Some(true) if self.databases.len() >= DATABASES_MAX => {
-                        return Err(io::Error::other(format!("there are more than {DATABASES_MAX} databases")));
+                        return Err(io::Error::other(format!("found more than {DATABASES_MAX} databases")));
                     }
                     Some(true) => {
                         let (left, newest) = (self.saved.remove(&name), newest(&self.order.log, &name));
@@ -410,7 +410,7 @@ impl Follower<'_> {
                 Ok(recipient) => database.archive(&self.order.log, recipient.as_deref(), at).map_err(|error| error.to_string()),
                 Err(error) => Err(error.to_string()),
             };
-            database.problem = kept.err().map(|why| format!("they cannot be kept in {}: {why}", self.order.log.display()));
+            database.problem = kept.err().map(|why| format!("cannot write to {}: {why}", self.order.log.display()));
         }
         let left: BTreeMap<&String, _> = self.databases.iter().filter_map(|(name, known)| Some((name, known.saved.as_ref()?))).collect();
         // Without the progress file, the next follower would start a new chain. It is rewritten only if it differs, so
@@ -430,11 +430,11 @@ impl Follower<'_> {
     /// Returns the oldest condition that puts changes at risk.
     fn unsaved(&self) -> Option<UnarchivedChanges> {
         let failed = self.databases.values().filter_map(|database| {
-            let why = format!("the changes of {}: {}", database.name, database.problem.as_ref()?);
+            let why = format!("failed to archive the changes of {}: {}", database.name, database.problem.as_ref()?);
             Some(UnarchivedChanges { since: database.archived_until, why })
         });
         let unlogged = self.unlogged.iter().filter_map(|(name, (_, changed))| {
-            let why = format!("{name} writes no log that could be kept; `pragma journal_mode = wal` lets it");
+            let why = format!("{name} is not in WAL mode; enable it with `pragma journal_mode = wal`");
             Some(UnarchivedChanges { since: (*changed)?, why })
         });
         let unfound = self.problem.iter().map(|why| UnarchivedChanges { since: now(), why: why.clone() });
@@ -465,7 +465,7 @@ pub fn follow(request: &WalWatchParams, stop: &AtomicBool, clock: &dyn Clock, re
         let is_stopping = stop.load(Ordering::Relaxed);
         let began = clock.now();
         if began >= search_at {
-            follower.problem = follower.search().err().map(|error| format!("not all of its databases are found: {error}"));
+            follower.problem = follower.search().err().map(|error| format!("failed to find all databases: {error}"));
             let ended = clock.now();
             search_at = ended + SEARCH_EVERY.max(ended.saturating_sub(began) * SEARCH_PAUSE);
         }

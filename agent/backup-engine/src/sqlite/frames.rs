@@ -207,7 +207,7 @@ impl WalPosition {
                 frames += 1;
                 transaction.insert(page, content.to_vec());
                 if transaction.len() * content.len() > TRANSACTION_MAX {
-                    return Err(io::Error::other(format!("a transaction of more than {} MiB", TRANSACTION_MAX >> 20)));
+                    return Err(io::Error::other(format!("a transaction is larger than {} MiB", TRANSACTION_MAX >> 20)));
                 }
                 if database > 0 {
                     pages.add(self.page, database, std::mem::take(&mut transaction));

@@ -30,7 +30,7 @@ fn chain(files: &[ArchivedFile], from: Timestamp, until: Timestamp) -> Chain<'_>
     let (mut chain, mut end) = (Chain::default(), from);
     for (stretch, file) in known {
         if stretch.from > end && end < until {
-            chain.reached.missing = Some(format!("what changed between {end} and {}", stretch.from));
+            chain.reached.missing = Some(format!("the period from {end} to {}", stretch.from));
             break;
         }
         if stretch.until > until {
@@ -66,7 +66,8 @@ fn check_no_restore_between(log: &WalArchive, from: Timestamp, until: Timestamp)
     match log.restores().into_iter().filter(|at| (from..=until).contains(at)).max() {
         None => Ok(()),
         Some(at) => Err(io::Error::other(format!(
-            "at {at} an earlier state was restored, and there is no backup from after that yet; choose a moment before it, or back up first"
+            "an earlier state was restored at {at}, and there is no backup since then; choose a time before that restore, or create \
+             a backup first"
         ))),
     }
 }
@@ -120,7 +121,7 @@ fn roll_forward(root: &SourceRoot, path: &Path, log: &WalArchive, key: &WalKey, 
         let mut content = Vec::new();
         log.open(key, file)?.take(FILE_MAX).read_to_end(&mut content)?;
         if apply_wal(&database, &content)? == 0 {
-            return Err(io::Error::other(format!("{} is damaged", file.name)));
+            return Err(io::Error::other(format!("{} is corrupt", file.name)));
         }
     }
     database.sync_all()?;

@@ -55,16 +55,16 @@ fn handle_request(storage: &LocalStorage, directory: &Path, request: StorageRequ
         StorageRequest::Read { kind, id, part: None } => return storage.read(kind, &id),
         StorageRequest::Read { kind, id, part: Some((offset, length)) } => {
             if length > wire::CONTENT_MAX {
-                return refuse("so much is not read at once");
+                return refuse("the read request is too large");
             }
             return storage.read_part(kind, &id, offset, length as usize);
         }
         StorageRequest::Write { kind, id, .. } => {
             if kind != Kind::Config && id_of(&content) != id {
-                return refuse("the content is not what its name says: it was changed on its way, or is no part of a repository");
+                return refuse("the content does not match its hash: it was corrupted in transit or is not repository data");
             }
             match kind {
-                Kind::Lock if content.len() > LOCK_MAX => return refuse("that is no lock"),
+                Kind::Lock if content.len() > LOCK_MAX => return refuse("the lock file is too large"),
                 Kind::Lock => {} // always allowed, because pruning needs a lock
                 _ => check_free_space(directory, content.len() as u64)?,
             }
@@ -75,14 +75,14 @@ fn handle_request(storage: &LocalStorage, directory: &Path, request: StorageRequ
             }
         }
         StorageRequest::Remove { kind: Kind::Lock, id } => storage.remove(Kind::Lock, &id)?,
-        StorageRequest::Remove { .. } => return refuse("only the node that keeps a repository removes something from it"),
+        StorageRequest::Remove { .. } => return refuse("the repository is append-only: only the node that hosts it can delete data"),
         StorageRequest::Log { name } | StorageRequest::ReadLog { name, .. } | StorageRequest::WriteLog { name, .. }
             if !wal::is_valid_name(&name) =>
         {
-            return refuse("that is no log");
+            return refuse("invalid WAL archive name");
         }
         StorageRequest::ReadLog { file, .. } | StorageRequest::WriteLog { file, .. } if !wal::is_valid_path(&file.path) => {
-            return refuse("that is no file of a log");
+            return refuse("invalid WAL file path");
         }
         StorageRequest::Log { name } => return Ok(codec::to_msgpack(&storage.list_wal(&name)?).into()),
         StorageRequest::ReadLog { name, file } => return storage.read_wal(&name, &file),
@@ -99,7 +99,7 @@ fn check_free_space(directory: &Path, more: u64) -> io::Result<()> {
     let (free, all) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
     let reserved = RESERVED_MAX.min(all / 50);
     if free < more + reserved {
-        let message = format!("its disk is full: {} MiB are free, {} MiB are kept to remove old backups with", free >> 20, reserved >> 20);
+        let message = format!("the disk is full: {} MiB free, {} MiB reserved for pruning old backups", free >> 20, reserved >> 20);
         return Err(io::Error::new(io::ErrorKind::StorageFull, message));
     }
     Ok(())

@@ -91,7 +91,7 @@ impl LocalStorage {
         };
         match written {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => match kind {
-                Kind::Config => Err(io::Error::new(io::ErrorKind::AlreadyExists, "there is a repository already")),
+                Kind::Config => Err(io::Error::new(io::ErrorKind::AlreadyExists, "a repository already exists")),
                 _ => Ok(()),
             },
             Err(error) => Err(error),
@@ -204,7 +204,7 @@ impl Storage for LocalStorage {
             let file = File::open(&path)?;
             // The length comes from an index, which may be damaged.
             if file.metadata()?.len() < offset.saturating_add(length as u64) {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file is shorter than it was"));
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file is truncated"));
             }
             let mut part = vec![0; length];
             file.read_exact_at(&mut part, offset)?;

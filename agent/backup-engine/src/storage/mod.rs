@@ -133,5 +133,5 @@ fn retry_delays() -> impl Iterator<Item = Duration> {
 
 /// Converts a storage error to the failure that is reported to the requester.
 pub(crate) fn storage_failed(error: impl std::fmt::Display) -> BackupFailure {
-    BackupFailure::new(FailureKind::Storage, format!("the storage of the repository failed: {error}"))
+    BackupFailure::new(FailureKind::Storage, format!("repository storage error: {error}"))
 }

@@ -123,7 +123,10 @@ impl NodeStorage {
     }
 
     fn removal_denied(&self) -> io::Result<()> {
-        Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("only {} itself removes something there", self.location())))
+        Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            format!("only {} can delete data from the repository that it hosts", self.location()),
+        ))
     }
 
     fn with_location(&self, error: &io::Error) -> io::Error {
@@ -142,7 +145,8 @@ impl Storage for NodeStorage {
 
     fn list(&self, kind: Kind) -> io::Result<Vec<(Id, u64)>> {
         let listing = self.request(&StorageRequest::List { kind }, &[])?;
-        wire::entries(&listing).ok_or_else(|| self.with_location(&io::Error::new(io::ErrorKind::InvalidData, "it answers with no listing")))
+        wire::entries(&listing)
+            .ok_or_else(|| self.with_location(&io::Error::new(io::ErrorKind::InvalidData, "invalid response to a list request")))
     }
 
     fn read(&self, kind: Kind, id: &Id) -> io::Result<Bytes> {
@@ -170,7 +174,7 @@ impl Storage for NodeStorage {
     fn list_wal(&self, name: &str) -> io::Result<Vec<WalFile>> {
         let listing = self.request(&StorageRequest::Log { name: name.to_owned() }, &[])?;
         codec::from_msgpack(&listing)
-            .map_err(|_| self.with_location(&io::Error::new(io::ErrorKind::InvalidData, "it answers with no listing")))
+            .map_err(|_| self.with_location(&io::Error::new(io::ErrorKind::InvalidData, "invalid response to a list request")))
     }
 
     fn read_wal(&self, name: &str, file: &WalFile) -> io::Result<Bytes> {

@@ -151,8 +151,12 @@ impl S3Storage {
         };
         let text = String::from_utf8_lossy(body);
         let message = element(&text, "Message").chars().take(200).collect::<String>();
-        let hint = if kind == io::ErrorKind::PermissionDenied { "; are the keys right, and good for this bucket?" } else { "" };
-        io::Error::new(kind, self.error_message(what, format!("the server says {status} {code} {message}{hint}")))
+        let hint = if kind == io::ErrorKind::PermissionDenied {
+            "; check that the access keys are correct and have access to this bucket"
+        } else {
+            ""
+        };
+        io::Error::new(kind, self.error_message(what, format!("the server returned {status} {code} {message}{hint}")))
     }
 
     fn request<'a>(&self, method: Method, action: &impl S3Action<'a>) -> RequestBuilder {
@@ -177,7 +181,7 @@ impl S3Storage {
                 Ok(response.body.slice(from as usize..to as usize))
             }
             Some((from, to)) if response.body.len() as u64 != to - from => {
-                Err(io::Error::new(io::ErrorKind::UnexpectedEof, self.error_message(path, "the file is shorter than it was")))
+                Err(io::Error::new(io::ErrorKind::UnexpectedEof, self.error_message(path, "the file is truncated")))
             }
             _ => Ok(response.body),
         }
@@ -212,9 +216,10 @@ impl S3Storage {
             status if status.is_success() => Ok(()),
             // An earlier attempt may have succeeded, with its response lost.
             StatusCode::PRECONDITION_FAILED if self.get(path, None)? == content.concat() => Ok(()),
-            StatusCode::PRECONDITION_FAILED => {
-                Err(io::Error::new(io::ErrorKind::AlreadyExists, self.error_message(path, "there is another one already")))
-            }
+            StatusCode::PRECONDITION_FAILED => Err(io::Error::new(
+                io::ErrorKind::AlreadyExists,
+                self.error_message(path, "the object already exists with different content"),
+            )),
             _ => Err(self.status_error(path, &response)),
         }
     }
@@ -246,7 +251,8 @@ impl S3Storage {
             let page = page.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, self.error_message(path, error)))?;
             for object in page.contents {
                 let Some(rest) = object.key.strip_prefix(&below) else { continue };
-                let size = object.size.ok_or_else(|| io::Error::other(self.error_message(path, "the server tells no sizes")))?;
+                let size =
+                    object.size.ok_or_else(|| io::Error::other(self.error_message(path, "the server's listing has no object sizes")))?;
                 found.push((rest.to_owned(), size));
             }
             next = page.next_continuation_token;

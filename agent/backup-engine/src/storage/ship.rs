@@ -68,7 +68,7 @@ impl<'a> Shipper<'a> {
             return None;
         }
         self.listing = None;
-        Some(listed.unwrap_or_else(|_| Err(io::Error::other("what is there cannot be listed"))))
+        Some(listed.unwrap_or_else(|_| Err(io::Error::other("failed to list the files at the destination"))))
     }
 
     /// Ships new files, oldest first, so that an interruption leaves no gap at the destination.
@@ -80,7 +80,7 @@ impl<'a> Shipper<'a> {
         };
         // Writing to the mount point of an unmounted disk would fill the wrong disk.
         if matches!(site, RepositoryStorage::Directory(_) | RepositoryStorage::Kept(_)) && storage.list(Kind::Config)?.is_empty() {
-            return Err(io::Error::other(format!("there is no repository in {}; is its disk mounted?", storage.location())));
+            return Err(io::Error::other(format!("no repository found in {}; check that its disk is mounted", storage.location())));
         }
         if let Some(there) = self.poll_listing(&storage, now) {
             // Files shipped since the listing began are shipped again, which is harmless.
@@ -135,7 +135,7 @@ pub fn ship(request: &WalShippingParams, stop: &AtomicBool, clock: &dyn Clock, r
             }
             Err(error) => {
                 seen = None;
-                Some(UnarchivedChanges { since: complete, why: format!("they cannot be brought to their place: {error}") })
+                Some(UnarchivedChanges { since: complete, why: format!("failed to ship the WAL to its destination: {error}") })
             }
         };
         if reported != Some(missing.is_some()) {

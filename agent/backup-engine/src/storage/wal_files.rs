@@ -96,7 +96,7 @@ pub fn put(dir: &Path, file: &WalFile, content: &[u8]) -> io::Result<()> {
     match written {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             let same = fs::read(&path)? == content;
-            if same { Ok(()) } else { Err(io::Error::new(error.kind(), format!("{} is there already, with other content", file.path))) }
+            if same { Ok(()) } else { Err(io::Error::new(error.kind(), format!("{} already exists with different content", file.path))) }
         }
         written => written.and_then(|()| File::open(above)?.sync_all()),
     }

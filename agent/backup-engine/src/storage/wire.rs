@@ -135,7 +135,7 @@ pub fn read_header<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<Opti
     }
     let length = u32::from_le_bytes(length) as usize;
     if length > HEADER_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a head of {length} bytes is too long")));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a header of {length} bytes is too long")));
     }
     let mut head = vec![0; length];
     from.read_exact(&mut head)?;
@@ -145,7 +145,7 @@ pub fn read_header<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<Opti
 /// Reads `length` bytes. Memory is allocated as they arrive, not for the announced length.
 pub fn read_content(from: &mut impl Read, length: u64) -> io::Result<Bytes> {
     if length > CONTENT_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("{length} bytes are more than {CONTENT_MAX}, the most at once")));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("content of {length} bytes exceeds the limit of {CONTENT_MAX}")));
     }
     let mut content = Vec::new();
     from.take(length).read_to_end(&mut content)?;

@@ -80,7 +80,7 @@ impl SegmentCapture {
         file.read_exact(&mut head)?;
         let Some(head) = SegmentHeader::read(&head) else { return Ok(()) };
         if head.page as usize != PAGE {
-            return Err(io::Error::other(format!("its log has pages of {} bytes, which is not known here", head.page)));
+            return Err(io::Error::other(format!("unsupported WAL page size of {} bytes", head.page)));
         }
         let path = format!("{}/{name}", head.system);
         if log.join(format!("{path}{ENCRYPTED_SUFFIX}")).exists() {
@@ -167,7 +167,7 @@ pub fn follow(request: &WalWatchParams, stop: &AtomicBool, clock: &dyn Clock, re
             }
             Err(error) => {
                 server = None; // the data directory may have moved
-                Some(UnarchivedChanges { since: kept, why: format!("what its database writes cannot be kept: {error}") })
+                Some(UnarchivedChanges { since: kept, why: format!("failed to archive the current WAL segment: {error}") })
             }
         };
         if is_due {

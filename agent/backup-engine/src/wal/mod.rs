@@ -35,7 +35,7 @@ const LEVEL: i32 = 3;
 /// # Errors
 /// Fails on an I/O error or an invalid recipient.
 pub fn seal(recipient: &str, content: &mut dyn Read, out: &mut dyn Write) -> io::Result<()> {
-    let recipient: Recipient = recipient.trim().parse().map_err(|why| io::Error::other(format!("no recipient of age: {why}")))?;
+    let recipient: Recipient = recipient.trim().parse().map_err(|why| io::Error::other(format!("invalid age recipient: {why}")))?;
     let to = age::Encryptor::with_recipients(std::iter::once(&recipient as &dyn age::Recipient)).map_err(io::Error::other)?;
     let mut packer = zstd::Encoder::new(to.wrap_output(out)?, LEVEL)?;
     packer.include_checksum(true)?;

@@ -31,7 +31,7 @@ pub fn push(socket: &Path, path: &Path) -> io::Result<WalResponse> {
     let bytes = io::copy(&mut file, &mut hash)?;
     let sha256 = hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
     let agent = UnixStream::connect(socket)
-        .map_err(|error| io::Error::new(error.kind(), format!("the agent does not listen on {}: {error}", socket.display())))?;
+        .map_err(|error| io::Error::new(error.kind(), format!("cannot connect to the agent at {}: {error}", socket.display())))?;
     agent.set_read_timeout(Some(IO_TIMEOUT))?;
     agent.set_write_timeout(Some(IO_TIMEOUT))?;
     let mut answers = BufReader::new(agent.try_clone()?);
@@ -53,7 +53,7 @@ fn read_reply(answers: &mut BufReader<UnixStream>) -> io::Result<WalResponse> {
     let mut line = String::new();
     answers.by_ref().take(LINE_MAX as u64).read_line(&mut line)?;
     if line.is_empty() {
-        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the agent left in the middle"));
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the agent closed the connection unexpectedly"));
     }
     Ok(serde_json::from_str(&line)?)
 }

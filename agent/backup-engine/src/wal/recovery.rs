@@ -239,7 +239,7 @@ pub(super) fn find_data_dirs(dir: &Path, depth: usize) -> io::Result<Vec<PathBuf
 fn newest_segment(data: &Path) -> io::Result<(Segment, u32)> {
     let dir = data.join("pg_wal");
     if !fs::symlink_metadata(&dir)?.is_dir() {
-        return Err(io::Error::other("its pg_wal is a link to elsewhere, which is no part of the backup"));
+        return Err(io::Error::other("pg_wal is a symlink, and its target is not part of the backup"));
     }
     let mut newest = None;
     for entry in fs::read_dir(&dir)? {
@@ -251,13 +251,13 @@ fn newest_segment(data: &Path) -> io::Result<(Segment, u32)> {
         let Some(head) = SegmentHeader::read(&head) else { continue };
         let Some(segment) = name.to_str().and_then(|name| Segment::parse_if_written(name, head)) else { continue };
         if head.page as usize != PAGE {
-            return Err(io::Error::other(format!("its log has pages of {} bytes, which is not known here", head.page)));
+            return Err(io::Error::other(format!("unsupported WAL page size of {} bytes", head.page)));
         }
         if newest.is_none_or(|(known, _)| segment > known) {
             newest = Some((segment, head.size));
         }
     }
-    newest.ok_or_else(|| io::Error::other("there is no log in its pg_wal"))
+    newest.ok_or_else(|| io::Error::other("no WAL segments found in pg_wal"))
 }
 
 /// Prepares the data restored below `target` to recover up to `until` on its next start. `from` is the time of the
@@ -269,11 +269,11 @@ pub fn prepare(target: &Path, log: &WalArchive, key: &WalKey, from: Timestamp, u
     let data = match <[PathBuf; 1]>::try_from(find_data_dirs(target, 0)?) {
         Ok([data]) => data,
         Err(found) => {
-            return Err(io::Error::other(format!("there are {} data directories of PostgreSQL in the backup, not one", found.len())));
+            return Err(io::Error::other(format!("expected one PostgreSQL data directory in the backup, found {}", found.len())));
         }
     };
     let (start, size) = newest_segment(&data)?;
-    let number = system_identifier(&fs::read(data.join(CONTROL))?).ok_or_else(|| io::Error::other("its pg_control is empty"))?;
+    let number = system_identifier(&fs::read(data.join(CONTROL))?).ok_or_else(|| io::Error::other("pg_control is empty"))?;
     let files = log.files(number);
     let timeline = timeline_at(&files, &log.restores(), &log.undone(), start.timeline, until);
     let (root, mut histories) = (SourceRoot::new(&data)?, BTreeMap::new());
@@ -345,7 +345,7 @@ pub fn prepare(target: &Path, log: &WalArchive, key: &WalKey, from: Timestamp, u
     for dir in [data.join("pg_wal"), status.clone()] {
         if fs::symlink_metadata(&dir).is_ok_and(|meta| meta.is_symlink()) {
             // This process writes as root, and the workload controls the data.
-            return Err(io::Error::other(format!("{} is a link", dir.display())));
+            return Err(io::Error::other(format!("{} is a symlink", dir.display())));
         }
     }
     for name in files.iter().map(|file| &file.name).filter(|name| data.join("pg_wal").join(name).exists()) {

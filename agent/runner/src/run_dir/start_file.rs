@@ -203,7 +203,7 @@ impl StartFile {
                 "umask" => start.umask = record::number(key, value)?,
                 "seccomp" => {
                     let words = value.split(' ').map(|word| u64::from_str_radix(word, 16)).collect::<Result<_, _>>();
-                    start.seccomp.push(words.map_err(|_| record::invalid_data("not a filter"))?);
+                    start.seccomp.push(words.map_err(|_| record::invalid_data("invalid seccomp filter"))?);
                 }
                 "writes_only" => start.restrict_writes = true,
                 "writable" => start.writable.push(value.into()),

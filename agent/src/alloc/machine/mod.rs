@@ -158,7 +158,7 @@ pub enum Action {
 
 /// An event that is invalid in the current state. The machine is unchanged.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
-#[error("event {event:?} does not fit state {state:?}")]
+#[error("event {event:?} is invalid in state {state:?}")]
 pub struct IllegalTransition {
     pub state: Box<State>,
     pub event: Box<Event>,
@@ -243,10 +243,8 @@ impl Machine {
                 (Starting { attempt, deadline: deadline.min(now.mono + START_DEADLINE), stop: true }, vec![])
             }
             (Starting { attempt, deadline, stop }, Event::Tick) if now.mono >= deadline => {
-                let stuck = Reason::StartFailed {
-                    step: "start the process".into(),
-                    error: format!("no answer within {:?}", self.policy.start_max),
-                };
+                let stuck =
+                    Reason::StartFailed { step: "start the process".into(), error: format!("timed out after {:?}", self.policy.start_max) };
                 let goal = if stop { Goal::Stop } else { self.goal_after_failure(stuck) };
                 (Ending { attempt, since: None, deadline: now.mono + KILL_RETRY_INTERVAL, goal }, vec![Action::Kill { attempt }])
             }

@@ -13,14 +13,14 @@ impl Worker {
         }
         match next.spec() {
             Ok(spec) if self.spec.must_restart_for(&spec) => {
-                tracing::error!(alloc = %self.alloc.id, workload = %self.alloc.key, "its spec changed under the same id: what runs is kept as it was started");
+                tracing::error!(alloc = %self.alloc.id, workload = %self.alloc.key, "the spec changed for the same allocation ID; the replica keeps running with its original spec");
             }
             Ok(spec) => {
                 (self.alloc, self.spec) = (next, Arc::new(spec));
                 self.apply_limits().await;
                 self.refresh_files().await;
             }
-            Err(error) => tracing::error!(alloc = %self.alloc.id, workload = %self.alloc.key, %error, "cannot read its new spec"),
+            Err(error) => tracing::error!(alloc = %self.alloc.id, workload = %self.alloc.key, %error, "failed to read the new spec"),
         }
     }
 
@@ -34,11 +34,11 @@ impl Worker {
         let Some(run) = self.run.clone() else { return }; // the next start applies them
         match self.driver.resize(self.alloc.id, run.attempt(), wanted).await {
             Ok(()) => {
-                tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, limits = ?wanted, "resized as it runs");
+                tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, limits = ?wanted, "updated resource limits in place");
                 (self.status.limits, self.resize_error) = (Some(wanted), None);
             }
             Err(reason) => {
-                tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "keeps the limits it has");
+                tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "failed to update resource limits; keeping the current ones");
                 self.resize_error = Some(reason);
             }
         }

@@ -66,7 +66,7 @@ impl Worker {
             (_, None) => self.alloc.ports.first().map(|p| p.1),
         };
         let Some(port) = port else {
-            tracing::error!(alloc = %self.alloc.id, workload = %self.alloc.key, port = ?probe.port, "a health check asks a port the workload does not have");
+            tracing::error!(alloc = %self.alloc.id, workload = %self.alloc.key, port = ?probe.port, "a health check refers to a port that the workload does not have");
             return None;
         };
         let by_engine = matches!(&self.spec.driver, Driver::Container(container) if container.network != ContainerNetwork::Host);
@@ -125,7 +125,7 @@ impl Worker {
         match outcome {
             Some(ProbeOutcome::Bad { probe, last }) => {
                 let reason = Reason::LivenessFailed { probe, last };
-                tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting it");
+                tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting the replica");
                 self.status.last_lines = self.last_lines(self.attempt).await;
                 self.feed(Event::LivenessFailed { attempt: self.attempt, reason }).await;
             }

@@ -48,22 +48,22 @@ impl Worker {
         self.files.services.borrow_and_update();
         let (rendered, render_error) = self.ctx.files.render(&self.alloc, &self.spec, run.attempt());
         if let Some(reason) = &render_error {
-            tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "it keeps the file it has");
+            tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "failed to render a config file; keeping the current version");
         }
         self.files.render_error = render_error;
         let Some(rendered) = rendered else { return };
         let changed = match run_blocking(move || rendered.refresh()).await {
             Some(Ok(changed)) => changed,
             Some(Err(error)) => {
-                self.files.render_error = Some(Reason::StartFailed { step: "write its files".to_owned(), error: error.to_string() });
-                return tracing::error!(alloc = %self.alloc.id, workload = %self.alloc.key, %error, "failed to write its files");
+                self.files.render_error = Some(Reason::StartFailed { step: "write the config files".to_owned(), error: error.to_string() });
+                return tracing::error!(alloc = %self.alloc.id, workload = %self.alloc.key, %error, "failed to write the config files");
             }
             None => return,
         };
         let mut signals = BTreeSet::new();
         let mut restart_files = Vec::new();
         for (name, on_change) in changed {
-            tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, file = name, ?on_change, "one of its files is another now");
+            tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, file = name, ?on_change, "config file changed");
             match on_change {
                 OnChange::Restart if self.spec.kind == Kind::Job => {} // the job's next run gets the new file
                 OnChange::Restart => restart_files.push(name),
@@ -75,7 +75,7 @@ impl Worker {
         }
         for signal in signals {
             if let Err(error) = run.signal(signal).await {
-                tracing::warn!(alloc = %self.alloc.id, signal, error = %crate::ledger::error_chain(&error), "failed to signal it");
+                tracing::warn!(alloc = %self.alloc.id, signal, error = %crate::ledger::error_chain(&error), "failed to signal the replica");
             }
         }
         let at = || self.ctx.runtime.env.clock.monotonic() + RESTART_WINDOW.mul_f64(self.ctx.runtime.env.random_fraction());
@@ -90,7 +90,7 @@ impl Worker {
     pub(super) async fn restart_for_changed_files(&mut self) {
         let Some((_, files)) = self.files.pending_restart.take() else { return };
         let reason = Reason::FilesChanged { files };
-        tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting it");
+        tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting the replica");
         self.feed(Event::LivenessFailed { attempt: self.attempt, reason }).await;
     }
 }

@@ -27,7 +27,7 @@ impl Worker {
         let Some((lease, run)) = self.lease.as_mut().zip(self.run.clone()) else { return };
         let until = *lease.renewals.borrow_and_update();
         if let Err(error) = run.extend_lease(until).await {
-            tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, error = %crate::ledger::error_chain(&error), "failed to pass its lease on");
+            tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, error = %crate::ledger::error_chain(&error), "failed to extend the replica's lease");
         }
     }
 }

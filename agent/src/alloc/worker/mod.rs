@@ -256,7 +256,7 @@ impl Worker {
             Some(RecoveredRun::Alive(run)) => {
                 let (attempt, up) = (run.attempt(), run.uptime());
                 let ready = now_ready && attempt == self.attempt;
-                tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, attempt, pid = run.pid(), "found its run alive");
+                tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, attempt, pid = run.pid(), "recovered a running replica");
                 self.feed(Event::Recovered { attempt, up }).await;
                 self.adopt_run(run, ready);
                 self.apply_limits().await;
@@ -280,7 +280,7 @@ impl Worker {
                 && self.final_state.is_none()
                 && matches!(self.status.phase, Phase::Running | Phase::Stopping) =>
             {
-                let reason = Reason::ExitUnknown { what: "nothing of its run is left".to_owned() };
+                let reason = Reason::ExitUnknown { what: "no trace of the run was found".to_owned() };
                 self.feed(Event::Ended { attempt: self.attempt, reason, jitter: 0.0 }).await;
             }
             None => {
@@ -314,7 +314,7 @@ impl Worker {
             events.extend(self.begin_after_stop());
         }
         if let State::Backoff { reason, .. } = self.machine.state() {
-            tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "waits for its next start");
+            tracing::info!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "backing off before the next start");
         }
     }
 
@@ -326,7 +326,7 @@ impl Worker {
     fn fetch_status(&self, phase: Phase) -> Option<Reason> {
         let (artifacts, digest) = self.ctx.artifacts.as_ref().zip(self.spec.artifact).filter(|_| phase == Phase::Starting)?;
         if let Some(why) = artifacts.fetch_error(digest) {
-            return Some(StartError::step("get what it runs from", why).reason);
+            return Some(StartError::step("fetch the artifact", why).reason);
         }
         let (done, total) = artifacts.progress(digest)?;
         Some(Reason::Fetching { done, total })

@@ -69,16 +69,16 @@ impl Worker {
         let found = Arc::clone(&run);
         if self.polling.count.is_multiple_of(POLLS_PER_LIMIT_CHECK) && run_blocking(move || is_outside_cgroup(&*found)).await == Some(true)
         {
-            let why = "somebody moved it out of its control group".to_owned();
-            let reason = Reason::LimitNotEnforceable { what: "its limits".to_owned(), why };
-            tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting it");
+            let why = "the process was moved out of its cgroup".to_owned();
+            let reason = Reason::LimitNotEnforceable { what: "resource limits".to_owned(), why };
+            tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting the replica");
             return self.feed(Event::LivenessFailed { attempt: run.attempt(), reason }).await;
         }
         if self.polling.count.is_multiple_of(POLLS_PER_LIMIT_CHECK)
             && let Some(limits) = self.status.limits.filter(|_| self.resize_error.is_none())
             && self.driver.has_drifted(self.alloc.id, run.attempt(), limits).await
         {
-            tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, "somebody changed its limits: setting them again");
+            tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, "resource limits were changed externally; reapplying them");
             self.resize_error = self.driver.resize(self.alloc.id, run.attempt(), limits).await.err();
         }
         if self.spec.placement.disk.0 > 0 && self.polling.count.is_multiple_of(POLLS_PER_DISK_CHECK) {
@@ -125,7 +125,7 @@ impl Worker {
         let budget = Bytes(logs::retention::attempt_budget(logs.size).0 / 2);
         let age = logs.age.map(Span::as_duration);
         if let Some(Err(error)) = run_blocking(move || logs::compress::compact(&run_dir, budget, age)).await {
-            tracing::warn!(%alloc, %error, "failed to pack its output");
+            tracing::warn!(%alloc, %error, "failed to compress logs");
         }
     }
 
@@ -137,7 +137,7 @@ impl Worker {
         let reason = Reason::OverDisk { used, limit };
         let reported = matches!(self.health.running_reason, Some(Reason::OverDisk { .. }));
         if used > limit {
-            tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting it");
+            tracing::warn!(alloc = %self.alloc.id, workload = %self.alloc.key, %reason, "restarting the replica");
             self.feed(Event::LivenessFailed { attempt, reason }).await;
         } else if used.0 / 9 >= limit.0 / 10 {
             if self.health.running_reason.is_none() || reported {

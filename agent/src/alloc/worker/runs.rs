@@ -55,8 +55,8 @@ impl Worker {
                             };
                             match done {
                                 Ok(ExecOutput { code: 0, .. }) => {}
-                                Ok(ExecOutput { code, .. }) => tracing::warn!(%alloc, code, "the command before its stop failed"),
-                                Err(why) => tracing::warn!(%alloc, why, "the command before its stop did not come to an end"),
+                                Ok(ExecOutput { code, .. }) => tracing::warn!(%alloc, code, "the `before_stop` command failed"),
+                                Err(why) => tracing::warn!(%alloc, why, "the `before_stop` command did not complete"),
                             }
                             let left = grace.as_duration().saturating_sub(clock.monotonic().saturating_sub(began));
                             stop_or_kill(alloc, &*run, signal, left.into()).await;
@@ -66,7 +66,7 @@ impl Worker {
             }
             Action::Kill { attempt } => match self.run.clone().filter(|r| r.attempt() == attempt) {
                 Some(run) => {
-                    tracing::warn!(alloc = %self.alloc.id, attempt, "a run does not end: killing all of it");
+                    tracing::warn!(alloc = %self.alloc.id, attempt, "the run did not stop in time; killing all its processes");
                     if let Err(error) = run.kill().await {
                         tracing::warn!(alloc = %self.alloc.id, error = %crate::ledger::error_chain(&error), "failed to kill a run");
                     }
@@ -76,7 +76,7 @@ impl Worker {
                     self.starting = None;
                     self.driver.reap(self.alloc.id, attempt).await;
                     self.remove_files(attempt);
-                    let reason = Reason::ExitUnknown { what: "its start was given up".to_owned() };
+                    let reason = Reason::ExitUnknown { what: "the start was aborted".to_owned() };
                     events.push_back(Event::Ended { attempt, reason, jitter: self.ctx.runtime.env.random_fraction() });
                 }
             },
@@ -217,7 +217,7 @@ impl Worker {
             match run_blocking(move || logs::last_lines(&dir, attempt)).await {
                 Some(Ok(lines)) => lines,
                 Some(Err(error)) => {
-                    tracing::warn!(%alloc, %error, "failed to read its last lines");
+                    tracing::warn!(%alloc, %error, "failed to read the last log lines");
                     vec![]
                 }
                 None => vec![],
@@ -229,7 +229,7 @@ impl Worker {
 /// Sends the stop signal to a run, and kills the run if that fails. The machine's deadline also kills it later.
 async fn stop_or_kill(alloc: AllocId, run: &dyn Run, signal: i32, grace: Span) {
     if let Err(error) = run.stop(signal, grace).await {
-        tracing::warn!(%alloc, error = %crate::ledger::error_chain(&error), "failed to ask a run to stop");
+        tracing::warn!(%alloc, error = %crate::ledger::error_chain(&error), "failed to send the stop signal");
         if let Err(error) = run.kill().await {
             tracing::warn!(%alloc, error = %crate::ledger::error_chain(&error), "failed to kill a run");
         }

@@ -70,7 +70,7 @@ pub async fn build_image(
             error => BuildError::Engine(error),
         })?;
         if let Some(error) = error_detail {
-            return Err(BuildError::Failed(error.message.unwrap_or_else(|| "the engine does not say why".into())));
+            return Err(BuildError::Failed(error.message.unwrap_or_else(|| "the container engine reported no error message".into())));
         }
         if let Some(text) = stream.or(status) {
             // Strip the red color that the engine adds to stderr.
@@ -90,7 +90,7 @@ pub async fn save_image(engine: &Engine, image: &str, to: &Path, size_max: Bytes
         let part = part.map_err(|error| engine.classify_error(error))?;
         size += part.len() as u64;
         if size > size_max.0 {
-            return Err(BuildError::Failed(format!("the image takes more than {size_max}")));
+            return Err(BuildError::Failed(format!("the image is larger than {size_max}")));
         }
         file.write_all(&part).await?;
     }
@@ -147,7 +147,7 @@ pub async fn start_network_holder(engine: &Engine, resolver: &str, hosts: Vec<St
     let state = engine.inspect(NETWORK_HOLDER).await?.state;
     match state.and_then(|state| u32::try_from(state.pid?).ok()).filter(|pid| *pid > 0) {
         Some(pid) => Ok((NETWORK_HOLDER, pid)),
-        None => Err(io::Error::other("the container of its network ended at once").into()),
+        None => Err(io::Error::other("the container that holds the build network exited immediately").into()),
     }
 }
 
@@ -157,7 +157,8 @@ impl ContainerDriver {
         let (engine, images) = (&self.shared.engine, &self.shared.images);
         let up = engine.connection()?;
         images.ensure(&Container::from_image(image)).await.map_err(|error| BuildError::Failed(error.reason.to_string()))?;
-        let id = images.id_of(image).await?.ok_or_else(|| BuildError::Failed(format!("the image {image} is gone again")))?;
+        let id =
+            images.id_of(image).await?.ok_or_else(|| BuildError::Failed(format!("image {image} was removed before it could be used")))?;
         let imported = format!("{IMPORTED_REPOSITORY}:{}", id.trim_start_matches("sha256:"));
         let wanted = imported.clone();
         match to.call(CALL_TIMEOUT, |docker| async move { docker.inspect_image(&wanted).await }).await {

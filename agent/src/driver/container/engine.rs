@@ -70,9 +70,9 @@ pub enum EngineState {
 /// Failure of an engine call.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EngineError {
-    #[error("the container engine does not answer: {0}")]
+    #[error("the container engine is not responding: {0}")]
     Down(String),
-    #[error("the container engine gave no answer within {0:?}")]
+    #[error("the container engine did not respond within {0:?}")]
     Late(Duration),
     /// The engine responded with an error.
     #[error("{message}")]
@@ -101,7 +101,7 @@ pub struct Engine {
 impl Engine {
     /// Creates the handle and probes once, so that the initial state is known.
     pub async fn open(socket: Option<PathBuf>, env: Env) -> Self {
-        let state = watch::Sender::new(EngineState::Down("not asked yet".to_owned()));
+        let state = watch::Sender::new(EngineState::Down("not checked yet".to_owned()));
         let engine = Engine { socket, state, probe_now: Notify::new(), env };
         engine.probe(STARTUP_CONNECT_TIMEOUT).await;
         engine
@@ -224,14 +224,14 @@ impl Engine {
             EngineState::Up(up) => match self.with_timeout(PROBE_TIMEOUT, up.docker.ping()).await {
                 Some(Ok(_)) => return,
                 Some(Err(error)) => Err(shorten(&error_chain(&error))),
-                None => Err(format!("no answer within {PROBE_TIMEOUT:?}")),
+                None => Err(format!("timed out after {PROBE_TIMEOUT:?}")),
             },
             EngineState::Down(_) => match self.socket() {
-                None => Err("no container engine is installed: none of its usual sockets is there".to_owned()),
+                None => Err("no container engine found at any of the default socket paths".to_owned()),
                 Some(socket) => match self.with_timeout(connect_max, connect(&socket)).await {
                     Some(Ok(up)) => Ok(up),
                     Some(Err(error)) => Err(format!("{}: {}", socket.display(), shorten(&error_chain(&error)))),
-                    None => Err(format!("{}: no answer within {connect_max:?}", socket.display())),
+                    None => Err(format!("{}: timed out after {connect_max:?}", socket.display())),
                 },
             },
         };
@@ -241,7 +241,7 @@ impl Engine {
                     version = up.facts.version,
                     api = up.facts.api,
                     cgroupfs = up.facts.cgroupfs,
-                    "the container engine answers"
+                    "connected to the container engine"
                 );
                 *state = EngineState::Up(up);
                 true
@@ -251,7 +251,7 @@ impl Engine {
                 false
             }
             (state, Err(why)) => {
-                tracing::warn!(why, "the container engine does not answer");
+                tracing::warn!(why, "the container engine is not responding");
                 *state = EngineState::Down(why);
                 true
             }
@@ -275,7 +275,7 @@ async fn connect(socket: &Path) -> Result<EngineConnection, Error> {
         unenforced: limits
             .iter()
             .filter(|(_, can)| *can == Some(false))
-            .map(|(what, _)| format!("{what}: the engine cannot limit it"))
+            .map(|(what, _)| format!("{what}: the container engine does not support this limit"))
             .collect(),
     };
     Ok(EngineConnection { docker, facts: Arc::new(facts) })

@@ -84,7 +84,7 @@ impl Exec {
             if found.running != Some(true) {
                 self.ended = true;
                 let code = found.exit_code.and_then(|code| i32::try_from(code).ok());
-                return code.map(CommandExit::Code).ok_or_else(|| "the engine does not say how the command ended".to_owned());
+                return code.map(CommandExit::Code).ok_or_else(|| "the container engine did not report the command's exit code".to_owned());
             }
             self.run.env.clock.sleep(pause).await;
             pause = (2 * pause).min(POLL_INTERVAL_MAX);
@@ -117,11 +117,11 @@ pub(super) async fn run_command(run: &Arc<ContainerRun>, command: Command) -> Re
     }
     tokio::select! {
         () = forward_output(chunks, output) => {}
-        () = exec.feed(to_command, &mut input, terminal.is_some()) => return Err("nobody waits for it any more".to_owned()),
+        () = exec.feed(to_command, &mut input, terminal.is_some()) => return Err("the client disconnected".to_owned()),
     }
     tokio::select! {
         left = exec.wait_for_exit() => left,
-        () = async { while input.recv().await.is_some() {} } => Err("nobody waits for it any more".to_owned()),
+        () = async { while input.recv().await.is_some() {} } => Err("the client disconnected".to_owned()),
     }
 }
 

@@ -18,10 +18,12 @@ pub fn exit_reason(found: &ContainerInspectResponse, group: Option<&ControlGroup
 }
 
 fn classify_exit(found: &ContainerInspectResponse, kills: Option<u64>, peak: Option<Bytes>, limit: Bytes) -> Option<Reason> {
-    let Some(state) = &found.state else { return Some(Reason::ExitUnknown { what: "the engine says nothing of it".to_owned() }) };
+    let Some(state) = &found.state else {
+        return Some(Reason::ExitUnknown { what: "the container engine reported no state for the container".to_owned() });
+    };
     match state.status {
         Some(Status::EXITED | Status::DEAD | Status::REMOVING) => {}
-        Some(Status::CREATED) => return Some(Reason::ExitUnknown { what: "its container was never started".to_owned() }),
+        Some(Status::CREATED) => return Some(Reason::ExitUnknown { what: "the container was never started".to_owned() }),
         _ => return None,
     }
     let at = parse_time(state.finished_at.as_deref()).unwrap_or(Timestamp(0));

@@ -81,7 +81,7 @@ impl Images {
         let ledger = match record::read(data_dir, LEDGER_FILE) {
             Ok(ledger) => ledger.unwrap_or_default(),
             Err(error) => {
-                tracing::warn!(%error, "the list of fetched images cannot be read: none of them will be deleted");
+                tracing::warn!(%error, "failed to read the list of pulled images; they will not be garbage collected");
                 Ledger::default()
             }
         };
@@ -109,21 +109,21 @@ impl Images {
             Arc::clone(all.entry(image.clone()).or_default())
         };
         let _one = lock.lock().await;
-        let before = self.id_of(image).await.map_err(|e| StartError::step(&format!("look for the image {image}"), e))?;
+        let before = self.id_of(image).await.map_err(|e| StartError::step(&format!("look up image {image}"), e))?;
         match (container.pull, &before) {
             (PullPolicy::Missing | PullPolicy::Never, Some(id)) => {
                 self.record_use(image, id);
                 Ok(())
             }
             (PullPolicy::Never, None) => {
-                let why = "the node does not have it, and `container.pull` is \"never\"";
-                Err(StartError::step(&format!("find the image {image}"), why))
+                let why = "the image is not on the node, and `container.pull` is \"never\"";
+                Err(StartError::step(&format!("find image {image}"), why))
             }
             (PullPolicy::Always, _) | (PullPolicy::Missing, None) => {
-                let step = format!("fetch the image {image}");
+                let step = format!("pull image {image}");
                 self.pull(container).await.map_err(|why| StartError::step(&step, why))?;
                 let id = self.id_of(image).await.map_err(|e| StartError::step(&step, e))?;
-                let id = id.ok_or_else(|| StartError::step(&step, "the engine does not have it after fetching it"))?;
+                let id = id.ok_or_else(|| StartError::step(&step, "the image is missing after the pull"))?;
                 self.record_pulled(image, before.as_deref(), id);
                 Ok(())
             }
@@ -161,10 +161,10 @@ impl Images {
         let options = CreateImageOptionsBuilder::default().from_image(repository).tag(tag).build();
         let up = self.engine.connection().map_err(|e| e.to_string())?;
         let timeout = pull_timeout.as_duration();
-        let progress = Mutex::new(String::from("nothing yet"));
+        let progress = Mutex::new(String::from("no data received yet"));
         let work = async {
             let _permit = self.pulls.acquire().await;
-            tracing::info!(image, "fetching an image");
+            tracing::info!(image, "pulling image");
             let mut steps = std::pin::pin!(up.docker.create_image(Some(options), None, credentials));
             let mut layers: BTreeMap<String, (i64, i64)> = BTreeMap::new();
             let mut logged_at = self.env.clock.monotonic();
@@ -181,7 +181,7 @@ impl Images {
                 let now = format!("{} of {} MB in {} layers", got >> 20, of >> 20, layers.len());
                 if self.env.clock.monotonic().saturating_sub(logged_at) >= PROGRESS_LOG_INTERVAL {
                     logged_at = self.env.clock.monotonic();
-                    tracing::info!(image, progress = now, "still fetching an image");
+                    tracing::info!(image, progress = now, "still pulling image");
                 }
                 *progress.lock().unwrap_or_else(PoisonError::into_inner) = now;
             }
@@ -192,7 +192,7 @@ impl Images {
             Some(done) => done,
             None => {
                 let so_far = progress.lock().unwrap_or_else(PoisonError::into_inner).clone();
-                Err(format!("not done within {pull_timeout} (`container.pull_timeout`); {so_far}"))
+                Err(format!("timed out after {pull_timeout} (`container.pull_timeout`); {so_far}"))
             }
         }
     }
@@ -235,7 +235,7 @@ impl Images {
     /// that an image is never deleted.
     fn save(&self, ledger: &Ledger) {
         if let Err(error) = record::write(&self.dir, LEDGER_FILE, ledger) {
-            tracing::warn!(%error, "failed to write the list of fetched images");
+            tracing::warn!(%error, "failed to write the list of pulled images");
         }
     }
 
@@ -296,7 +296,7 @@ impl Images {
             self.engine.call(4 * CALL_TIMEOUT, |docker| async move { docker.remove_image(&name, None::<RemoveImageOptions>, None).await });
         match deleted.await {
             Ok(_) => {
-                tracing::info!(image = image.reference, id = shorten(&image.id), "deleted an image: the disk is short");
+                tracing::info!(image = image.reference, id = shorten(&image.id), "deleted an image to free disk space");
                 Ok(true)
             }
             Err(error) if error.is_not_found() => Ok(false),

@@ -21,7 +21,7 @@ use crate::driver::{Run, RunEnd, StartError, StartRequest, process};
 /// The watchdog's directory, inside the run directory.
 const DIR: &str = "lease";
 /// Name of the start step that fails if the watchdog cannot start.
-pub(super) const STEP: &str = "have its lease kept";
+pub(super) const STEP: &str = "start the lease watchdog";
 /// Exit status that engines report for SIGKILL.
 const KILLED: i32 = 128 + libc::SIGKILL;
 /// Maximum time for the engine to notice that a container has exited, and the polling interval meanwhile.
@@ -50,7 +50,7 @@ impl LeaseWatchdog {
         if let LeaseWatchdog::Running(run) = self
             && let Err(error) = run.kill().await
         {
-            tracing::warn!(error = %crate::ledger::error_chain(&error), "the keeper of a lease was not told to leave");
+            tracing::warn!(error = %crate::ledger::error_chain(&error), "failed to stop the lease watchdog");
         }
         self.wait().await
     }
@@ -85,7 +85,7 @@ impl Shared {
     pub(super) async fn start_watchdog(&self, request: &StartRequest, id: &str) -> Result<Option<LeaseWatchdog>, StartError> {
         let Some(lease) = request.lease.clone() else { return Ok(None) };
         if !rustix::process::geteuid().is_root() {
-            return Err(StartError::step(STEP, "only root can end a container without its engine"));
+            return Err(StartError::step(STEP, "the agent must run as root to kill a container without the container engine"));
         }
         let (alloc, attempt) = (request.alloc.id, request.attempt);
         let start = StartFile { alloc: alloc.to_string(), attempt, container: Some(id.to_owned()), ..StartFile::default() };
@@ -109,7 +109,7 @@ impl Shared {
             let until_ms = supervisor::since_boot(*renewals.borrow_and_update(), &*self.env.clock);
             let dir = dir.clone();
             if let Err(error) = run_blocking(move || supervisor::send_request(&dir, Request::Lease { until_ms })).await {
-                tracing::warn!(alloc = %request.alloc.id, %error, "failed to pass a lease on");
+                tracing::warn!(alloc = %request.alloc.id, %error, "failed to forward a lease renewal");
             }
         }
         pending().await
@@ -146,7 +146,7 @@ impl Shared {
             },
             Ok(Some(RunDirState::Ended(exit))) => LeaseWatchdog::Exited(supervisor::exit_reason(exit)),
             Ok(Some(RunDirState::Lost(what))) => lost(what),
-            Ok(Some(RunDirState::Nothing)) => lost("it never began".to_owned()),
+            Ok(Some(RunDirState::Nothing)) => lost("the lease watchdog never started".to_owned()),
             Err(error) => lost(error.to_string()),
         })
     }

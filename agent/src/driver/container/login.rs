@@ -26,20 +26,22 @@ pub fn read(dir: &Path, name: &str, image: &str) -> Result<DockerCredentials, St
     let path = dir.join(format!("{name}.json"));
     let display_path = path.display();
     let opened = fs::OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW).open(&path);
-    let file = opened.map_err(|e| format!("the registry login {display_path}: {e}"))?;
-    let meta = file.metadata().map_err(|e| format!("the registry login {display_path}: {e}"))?;
+    let file = opened.map_err(|e| format!("cannot read registry credentials {display_path}: {e}"))?;
+    let meta = file.metadata().map_err(|e| format!("cannot read registry credentials {display_path}: {e}"))?;
     let own = rustix::process::geteuid().as_raw();
     if meta.mode() & 0o077 != 0 || (meta.uid() != own && meta.uid() != 0) {
-        return Err(format!("the registry login {display_path} is readable by others than its owner (chmod 600)"));
+        return Err(format!(
+            "registry credentials {display_path} must be owned by the agent's user or root, and accessible only to the owner (chmod 600)"
+        ));
     }
     let mut bytes = Vec::new();
-    file.take(FILE_MAX).read_to_end(&mut bytes).map_err(|e| format!("the registry login {display_path}: {e}"))?;
+    file.take(FILE_MAX).read_to_end(&mut bytes).map_err(|e| format!("cannot read registry credentials {display_path}: {e}"))?;
     // Do not include the parser's error, which would quote the file.
     let login: Login = serde_json::from_slice(&bytes).map_err(|e| {
-        format!("the registry login {display_path} is not what is expected (username and password, or identity_token) at line {}", e.line())
+        format!("registry credentials {display_path} are invalid at line {}: expected username and password, or identity_token", e.line())
     })?;
     if login.identity_token.is_none() && (login.username.is_none() || login.password.is_none()) {
-        return Err(format!("the registry login {display_path} has neither username and password nor identity_token"));
+        return Err(format!("registry credentials {display_path} must contain username and password, or identity_token"));
     }
     let Login { username, password, identity_token } = login;
     let serveraddress = Some(registry_of(image).to_owned());

@@ -172,7 +172,7 @@ impl ContainerDriver {
         self.shared.tasks.close();
         tokio::select! {
             () = self.shared.tasks.wait() => {}
-            () = self.shared.env.clock.sleep(CLOSE_TIMEOUT) => tracing::warn!("tasks of the container driver did not end in time"),
+            () = self.shared.env.clock.sleep(CLOSE_TIMEOUT) => tracing::warn!("timed out waiting for container driver tasks to stop"),
         }
     }
 
@@ -186,7 +186,7 @@ impl ContainerDriver {
             Ok(())
         });
         if let Err(error) = removed.await {
-            tracing::error!(%error, "failed to remove the cgroups of containers");
+            tracing::error!(%error, "failed to remove container cgroups");
         }
     }
 }
@@ -201,7 +201,7 @@ fn owner_id(data_dir: &Path, env: &Env) -> io::Result<String> {
     match record::read::<String>(data_dir, FILE) {
         Ok(Some(owner)) => return Ok(owner),
         Ok(None) => {}
-        Err(error) => tracing::error!(%error, "this agent's id on containers is damaged: those made under it are not found again"),
+        Err(error) => tracing::error!(%error, "this agent's container owner ID is corrupt; containers created with it cannot be recovered"),
     }
     let owner = env.new_id().to_string();
     record::write(data_dir, FILE, &owner)?;
@@ -298,7 +298,7 @@ impl Shared {
             Ok(Some(record)) => record,
             Ok(None) => return AttemptRecovery::Nothing,
             Err(error) => {
-                tracing::warn!(%alloc, attempt, %error, "the record of a container is damaged");
+                tracing::warn!(%alloc, attempt, %error, "a container record is corrupt");
                 let (pid, started_at) = (0, self.env.clock.now());
                 let (name, memory_limit, logs) = (container_name(alloc, attempt), Bytes(0), Bytes::mib(32));
                 ContainerRecord { name, started: true, pid, started_at, memory_limit, logs, unenforced: vec![], alone: vec![] }
@@ -308,18 +308,18 @@ impl Shared {
         match self.inspect(&record.name).await {
             Ok(found) if self.is_ours(&found) => self.recover_container(alloc, attempt, record, found).await,
             Ok(_) => {
-                tracing::error!(%alloc, container = record.name, "a container has the name of ours and not our label: it is left alone");
-                AttemptRecovery::Ended(Reason::ExitUnknown { what: "another container has taken its name".to_owned() })
+                tracing::error!(%alloc, container = record.name, "ignoring a container that has the expected name but not this agent's label");
+                AttemptRecovery::Ended(Reason::ExitUnknown { what: "another container is using the container's name".to_owned() })
             }
             // Interrupted before the engine created the container. Had it run, an exit record or the container would
             // exist.
             Err(error) if error.is_not_found() && !record.started => AttemptRecovery::Nothing,
             Err(error) if error.is_not_found() => {
-                AttemptRecovery::Ended(Reason::ExitUnknown { what: "its container was removed, and not by Optimus".to_owned() })
+                AttemptRecovery::Ended(Reason::ExitUnknown { what: "the container was removed outside Optimus".to_owned() })
             }
             // The state is unknown. Assume the container is running, because starting a second one would be worse.
             Err(error) => {
-                tracing::warn!(%alloc, attempt, %error, "the engine cannot be asked for a container; it counts as running until it can");
+                tracing::warn!(%alloc, attempt, %error, "failed to inspect a container; assuming it is running until the engine responds");
                 self.assume_alive(alloc, attempt, record).await
             }
         }
@@ -360,7 +360,7 @@ impl Shared {
             }
             // The container is running regardless of who holds the locks.
             let held = held.unwrap_or_else(|error| {
-                tracing::error!(%alloc, %error, "a container does not have its volumes alone");
+                tracing::error!(%alloc, %error, "failed to lock a container's volumes for exclusive use");
                 vec![]
             });
             Ok((OutputStore::open(&run_dir, logs)?, held))
@@ -368,9 +368,11 @@ impl Shared {
         let (store, held) = match opened.await {
             Ok(opened) => opened,
             Err(error) => {
-                tracing::error!(%alloc, %error, "the output of a container cannot be taken up");
+                tracing::error!(%alloc, %error, "failed to resume collecting a container's logs");
                 self.remove_attempt(alloc, attempt).await;
-                return AttemptRecovery::Ended(Reason::ExitUnknown { what: format!("its output could not be taken up: {error}") });
+                return AttemptRecovery::Ended(Reason::ExitUnknown {
+                    what: format!("failed to resume collecting the container's logs: {error}"),
+                });
             }
         };
         let (group, memory_limit) = (self.group(alloc, attempt, record.pid), record.memory_limit);

@@ -97,7 +97,7 @@ impl ContainerRun {
                     break ended;
                 }
                 Ok(None) => {}
-                Err(error) => tracing::debug!(alloc = %self.alloc, %error, "failed to look at a container"),
+                Err(error) => tracing::debug!(alloc = %self.alloc, %error, "failed to inspect a container"),
             }
             if let EngineState::Down(why) = self.engine.state() {
                 self.set_degraded(Some(Reason::EngineDown { error: why }));
@@ -114,7 +114,7 @@ impl ContainerRun {
         let (run_dir, end) = (self.run_dir.clone(), EndRecord { reason: ended.reason.clone() });
         let written = run_blocking(move || record::write(&run_dir, END_FILE, &end)).await;
         if let Err(error) = written {
-            tracing::warn!(alloc = %self.alloc, %error, "failed to record the end of a container");
+            tracing::warn!(alloc = %self.alloc, %error, "failed to record a container's exit");
         }
         self.volume_locks.lock().unwrap_or_else(PoisonError::into_inner).clear();
         self.ended.send_replace(Some(ended));
@@ -129,9 +129,9 @@ impl ContainerRun {
             if matches!(self.check_exit().await, Ok(Some(_))) {
                 return; // both have ended, for example in a host reboot
             }
-            tracing::error!(alloc = %self.alloc, what, "nobody keeps the lease of a container any more: ending it");
+            tracing::error!(alloc = %self.alloc, what, "a container's lease watchdog died; killing the container");
             while let Err(error) = self.kill_all().await {
-                tracing::warn!(alloc = %self.alloc, error = %crate::ledger::error_chain(&error), "failed to end it");
+                tracing::warn!(alloc = %self.alloc, error = %crate::ledger::error_chain(&error), "failed to kill the container");
                 self.env.clock.sleep(GONE_POLL_INTERVAL).await;
             }
         };
@@ -216,7 +216,7 @@ impl ContainerRun {
                     Ok(message) if !broken => store.push(&message),
                     Ok(_) => {}
                     Err(error) => {
-                        tracing::debug!(alloc = %self.alloc, %error, "the output of a container broke off");
+                        tracing::debug!(alloc = %self.alloc, %error, "a container's log stream was interrupted");
                         broken = true;
                     }
                 }
@@ -240,13 +240,13 @@ impl ContainerRun {
             store = back;
             let Err(error) = result else {
                 if full {
-                    tracing::info!(alloc = %self.alloc, "output of a container is written again");
+                    tracing::info!(alloc = %self.alloc, "resumed writing container logs");
                 }
                 return Some(store);
             };
             if !full {
                 full = true;
-                tracing::warn!(alloc = %self.alloc, %error, "failed to write the output of a container; trying again");
+                tracing::warn!(alloc = %self.alloc, %error, "failed to write container logs; retrying");
             }
             tokio::select! {
                 () = self.env.clock.sleep(DISK_FULL_RETRY_DELAY) => {}
@@ -263,7 +263,7 @@ impl ContainerRun {
         match self.engine.inspect(&self.name).await {
             Ok(found) => Ok(exit_status::exit_reason(&found, self.group.as_deref(), self.memory_limit).map(|reason| RunEnd { reason })),
             Err(error) if error.is_not_found() => {
-                let what = "its container was removed, and not by Optimus".to_owned();
+                let what = "the container was removed outside Optimus".to_owned();
                 Ok(Some(RunEnd { reason: Reason::ExitUnknown { what } }))
             }
             Err(error) => Err(error),
@@ -321,12 +321,12 @@ impl ContainerRun {
 
     /// Kills the container through the engine, or through its cgroup if that fails.
     async fn kill_all(&self) -> Result<(), RunError> {
-        let failed = |source| RunError { step: "kill its container", source };
+        let failed = |source| RunError { step: "kill the container", source };
         match (self.signal(libc::SIGKILL).await, self.group.clone()) {
             (Ok(()), _) => Ok(()),
             (Err(_), Some(group)) => match run_blocking(move || Ok(group.kill_all())).await.map_err(failed)? {
                 true => Ok(()),
-                false => Err(failed(io::Error::other("some of its processes outlive SIGKILL"))),
+                false => Err(failed(io::Error::other("some processes are still running after SIGKILL"))),
             },
             (Err(error), None) => Err(failed(io::Error::other(error))),
         }
@@ -373,7 +373,7 @@ impl Run for ContainerHandle {
     fn stop(&self, signal: i32, grace: Span) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async move {
             let asked = self.0.signal(signal).await;
-            asked.map_err(|e| RunError { step: "ask the container to stop", source: io::Error::other(e) })?;
+            asked.map_err(|e| RunError { step: "stop the container", source: io::Error::other(e) })?;
             let (run, mut ended) = (Arc::clone(&self.0), self.0.ended.subscribe());
             let env = self.0.env.clone();
             env.spawn.spawn(
@@ -385,7 +385,7 @@ impl Run for ContainerHandle {
                         () = run.env.clock.sleep(grace.as_duration()) => {}
                     }
                     if let Err(error) = run.kill_all().await {
-                        tracing::warn!(alloc = %run.alloc, error = %crate::ledger::error_chain(&error), "failed to kill a container after its grace");
+                        tracing::warn!(alloc = %run.alloc, error = %crate::ledger::error_chain(&error), "failed to kill a container after its grace period");
                     }
                 }),
             );
@@ -399,7 +399,7 @@ impl Run for ContainerHandle {
         self.0.group.as_ref().map_or_else(|| vec![self.0.pid], |g| g.pids())
     }
     fn stats(&self) -> Result<Stats, RunError> {
-        let failed = |source| RunError { step: "read its use of resources", source };
+        let failed = |source| RunError { step: "read resource usage", source };
         let group = self.0.group.as_ref().ok_or_else(|| failed(io::ErrorKind::Unsupported.into()))?;
         let usage = group.usage().map_err(failed)?;
         Ok(Stats {
@@ -424,7 +424,7 @@ impl Run for ContainerHandle {
     fn signal(&self, signal: i32) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async move {
             let sent = self.0.signal(signal).await;
-            sent.map_err(|e| RunError { step: "send the container a signal", source: io::Error::other(e) })
+            sent.map_err(|e| RunError { step: "signal the container", source: io::Error::other(e) })
         })
     }
     fn exec(&self, command: Command) -> BoxFuture<'_, Result<CommandExit, String>> {

@@ -36,7 +36,7 @@ impl Shared {
     /// Starts a container. On failure, nothing is left behind.
     pub(super) async fn start(self: Arc<Self>, request: StartRequest) -> Result<Arc<dyn Run>, StartError> {
         let SpecDriver::Container(container) = request.spec.driver.clone() else {
-            return Err(StartError::step("read the spec", "it is not of a container"));
+            return Err(StartError::step("read the spec", "not a container spec"));
         };
         if self.engine.with_timeout(ENGINE_WAIT, self.engine.until_up()).await.is_none()
             && let EngineState::Down(error) = self.engine.state()
@@ -71,8 +71,7 @@ impl Shared {
 
     /// Loads an image that a node built into the engine, unless it is already present.
     pub(super) async fn load_built_image(&self, image: &str, artifact: Digest) -> Result<(), StartError> {
-        let failed =
-            |error: &dyn std::fmt::Display| StartError::step(&format!("get the image {image}, which was built"), error.to_string());
+        let failed = |error: &dyn std::fmt::Display| StartError::step(&format!("load built image {image}"), error.to_string());
         let _permit = self.starts.acquire().await;
         if self.images.has(image).await.map_err(|e| failed(&e))? {
             return Ok(());
@@ -96,7 +95,7 @@ impl Shared {
         let (alloc, attempt, spec) = (request.alloc.id, request.attempt, &request.spec);
         let facts = self.engine.connection().map_err(engine_start_error)?.facts;
         let share = self.config.devices.access_for(&spec.placement.given);
-        let share = share.map_err(|why| StartError::step("give it its devices", why))?;
+        let share = share.map_err(|why| StartError::step("assign devices", why))?;
         if let (Some(first), false) = (facts.unenforced.first(), self.config.allow_unenforced) {
             let (what, why) = first.split_once(": ").unwrap_or(("limits", first));
             return Err(StartError::retryable(Reason::LimitNotEnforceable { what: what.to_owned(), why: why.to_owned() }));
@@ -125,16 +124,16 @@ impl Shared {
             }
             if let Some(files) = &start_request.files {
                 let reader = owner.map_or(FileReader::Container, |(uid, gid)| FileReader::User { uid, gid });
-                files.write(reader).map_err(|e| StartError::step("write its files", e))?;
+                files.write(reader).map_err(|e| StartError::step("write the config files", e))?;
             }
             let continuous =
                 start_request.spec.backup.as_ref().is_some_and(|policy| policy.continuous == Some(ContinuousDatabase::Postgres));
             let inbox = continuous.then(|| create_wal_inbox(&this.config.data_dir, &start_request.alloc.key)).transpose();
-            let inbox = inbox.map_err(|e| StartError::step("make a place for its log", e))?;
+            let inbox = inbox.map_err(|e| StartError::step("create the WAL directory", e))?;
             let (record, enforced, store) = this.prepare(&start_request, in_our_group)?;
             match optimus_runner::acquire_locks(&record.alone) {
                 Ok(held) => Ok((record, enforced, store, held, inbox)),
-                Err(error) => Err(StartError::step("mount its volumes", error)),
+                Err(error) => Err(StartError::step("mount volumes", error)),
             }
         });
         let (record, enforced, store, held, inbox) = match prepared.await {
@@ -155,7 +154,7 @@ impl Shared {
         let name = record.name.clone();
         let started = self.engine.call(2 * CALL_TIMEOUT, |docker| async move { docker.start_container(&name, None).await }).await;
         started.map_err(|error| match &around.gate {
-            Some(gate) if !gate.exists() => StartError::step("start the container", "its lease was over before it ran"),
+            Some(gate) if !gate.exists() => StartError::step("start the container", "the lease expired before the container started"),
             _ => classify_start_error(error, request, container),
         })?;
         let found = self.inspect(&record.name).await.map_err(engine_start_error)?;
@@ -163,7 +162,7 @@ impl Shared {
         let now = self.env.clock.now();
         let pid = state.pid.and_then(|p| u32::try_from(p).ok()).unwrap_or(0);
         if keeper.is_some() && !self.watchdog_can_reach(&record.name, &id, pid).await {
-            return Err(StartError::step(lease::STEP, "its engine runs it where its processes cannot be seen from here"));
+            return Err(StartError::step(lease::STEP, "the container's processes are not visible to the agent"));
         }
         let mut unenforced = record.unenforced.clone();
         if !spec.resources.io.is_unlimited()
@@ -197,14 +196,14 @@ impl Shared {
         let dir = alloc_dir(&self.config.allocs_dir, alloc.id);
         make_dir(&dir).map_err(|e| StartError::step("create the run directory", e))?;
         if let Err(error) = retention::trim_attempts(&dir, *attempt, spec.logs.size) {
-            tracing::warn!(alloc = %alloc.id, %error, "failed to delete the output of earlier attempts");
+            tracing::warn!(alloc = %alloc.id, %error, "failed to delete the logs of earlier attempts");
         }
         let run_dir = self.run_dir(alloc.id, *attempt);
         make_dir(&run_dir).map_err(|e| StartError::step("create the run directory", e))?;
         if let Some(payload) = environment::payload(spec) {
             // Readable by any user the image runs as. No other user can reach the directory.
             let written = fs::write(run_dir.join(environment::PAYLOAD), payload);
-            written.map_err(|e| StartError::step("write the payload of the run", e))?;
+            written.map_err(|e| StartError::step("write the run's payload", e))?;
         }
         if lease.is_some() {
             lease::make_gate(&run_dir).map_err(|e| StartError::step(lease::STEP, e))?;
@@ -240,11 +239,11 @@ impl Shared {
         let real = fs::canonicalize(path).map_err(|e| e.to_string())?;
         let data_dir = fs::canonicalize(&self.config.data_dir).map_err(|e| e.to_string())?;
         if real.starts_with(&data_dir) || data_dir.starts_with(&real) {
-            return Err("it holds the agent's own data".to_owned());
+            return Err("the path overlaps the agent's data directory".to_owned());
         }
         let socket = self.engine.socket().and_then(|s| fs::canonicalize(s).ok());
         if socket.is_some_and(|socket| socket.starts_with(&real)) {
-            return Err("it holds the container engine's socket, which is as good as root on the node".to_owned());
+            return Err("the path contains the container engine's socket, which grants root access to the node".to_owned());
         }
         Ok(())
     }
@@ -261,7 +260,7 @@ impl Shared {
             match made {
                 Ok(made) => {
                     for warning in made.warnings {
-                        tracing::warn!(container = name, warning, "the engine says of a new container");
+                        tracing::warn!(container = name, warning, "the container engine returned a warning for a new container");
                     }
                     return Ok(made.id);
                 }
@@ -273,7 +272,7 @@ impl Shared {
                 Err(error) => return Err(StartError::step("create the container", error)),
             }
         }
-        Err(StartError::step("create the container", "its name is taken")) // unreachable: the last iteration returns
+        Err(StartError::step("create the container", "the container name is already in use")) // unreachable: the last iteration returns
     }
 }
 
@@ -281,7 +280,7 @@ fn engine_start_error(error: EngineError) -> StartError {
     match error {
         EngineError::Down(error) => StartError::retryable(Reason::EngineDown { error }),
         EngineError::Late(_) => StartError::retryable(Reason::EngineDown { error: error.to_string() }),
-        other => StartError::step("ask the container engine", other),
+        other => StartError::step("call the container engine", other),
     }
 }
 

@@ -78,7 +78,9 @@ impl Shared {
     pub(super) async fn remove(&self, name: &str) -> Result<(), EngineError> {
         match self.inspect(name).await {
             Ok(found) if self.is_ours(&found) => {}
-            Ok(_) => return Err(EngineError::Refused { status: NOT_OURS, message: format!("the container {name} is not ours") }),
+            Ok(_) => {
+                return Err(EngineError::Refused { status: NOT_OURS, message: format!("container {name} is not managed by this agent") });
+            }
             Err(error) if error.is_not_found() => return Ok(()),
             Err(error) => return Err(error),
         }
@@ -108,14 +110,14 @@ impl Shared {
             Ok(())
         });
         if let Err(error) = ended.await {
-            tracing::error!(%alloc, %error, "failed to end a container's group");
+            tracing::error!(%alloc, %error, "failed to destroy a container's cgroup");
         }
         let now = self.env.clock.monotonic();
         match removed {
             Ok(()) => self.leftovers().removed(&name, now),
             Err(EngineError::Refused { status: NOT_OURS, message }) => tracing::warn!(%alloc, message, "a container was not removed"),
             Err(error) => {
-                tracing::warn!(%alloc, %error, "failed to remove a container; tried again later");
+                tracing::warn!(%alloc, %error, "failed to remove a container; will retry later");
                 self.leftovers().remove_later(&name, now);
             }
         }
@@ -183,7 +185,7 @@ impl Shared {
             Ok(())
         });
         if let Err(error) = swept.await {
-            tracing::error!(%error, "failed to look for leaked groups of containers");
+            tracing::error!(%error, "failed to look for leaked container cgroups");
         }
     }
 
@@ -232,7 +234,7 @@ fn remove_tree(dir: &Path, depth: u32) {
         below.for_each(|e| remove_tree(&e.path(), depth - 1));
     }
     if let Err(error) = fs::remove_dir(dir) {
-        tracing::debug!(dir = %dir.display(), %error, "a directory of a container's group stays");
+        tracing::debug!(dir = %dir.display(), %error, "failed to remove a container's cgroup directory");
     }
 }
 

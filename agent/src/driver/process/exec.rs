@@ -78,7 +78,7 @@ fn start(run_dir: &Path, request: &ExecSpec, terminal: Option<&Terminal>) -> io:
     control.push(SendAncillaryMessage::ScmRights(&files));
     rustix::net::sendmsg(&socket, &[IoSlice::new(Request::Exec.encode().as_bytes())], &mut control, SendFlags::NOSIGNAL)?;
     let mut line = Vec::new();
-    #[expect(clippy::unbuffered_bytes, reason = "what follows the line is read by somebody else")]
+    #[expect(clippy::unbuffered_bytes, reason = "the bytes after the line belong to another reader")]
     for byte in (&socket).take(LINE_MAX).bytes() {
         match byte? {
             b'\n' => break,
@@ -89,10 +89,10 @@ fn start(run_dir: &Path, request: &ExecSpec, terminal: Option<&Terminal>) -> io:
     match line.split_once(' ') {
         Some(("ok", _)) => Ok((ends, socket)),
         Some(("error", "not a request")) => {
-            Err(io::Error::other("it was started by an older agent; it can be entered once it was restarted"))
+            Err(io::Error::other("the replica was started by an older agent; restart it to run commands in it"))
         }
         Some(("error", why)) => Err(io::Error::other(why.to_owned())),
-        _ => Err(io::Error::other("it is ending")),
+        _ => Err(io::Error::other("the replica is stopping")),
     }
 }
 
@@ -131,7 +131,7 @@ async fn relay_io(
                 None => {} // acknowledgement of a signal
             }
         }
-        Err(io::Error::other("the copy has ended, and the command with it"))
+        Err(io::Error::other("the command ended because the replica stopped"))
     };
     let feed = async {
         let mut to_command = Some(to_command);
@@ -146,7 +146,7 @@ async fn relay_io(
                 _ => {}
             }
         }
-        Err::<CommandExit, _>(io::Error::other("nobody waits for it any more"))
+        Err::<CommandExit, _>(io::Error::other("the client disconnected"))
     };
     let read = async {
         let errors = async {

@@ -34,10 +34,10 @@ pub struct Enforcement {
 }
 
 /// Label for device isolation in messages about unenforced limits.
-const DEVICES: &str = "who may open which device";
+const DEVICES: &str = "device isolation";
 
 /// Label for disk I/O limits in messages about unenforced limits.
-pub const IO: &str = "how fast it may use the disk";
+pub const IO: &str = "disk I/O limits";
 
 /// Smallest CPU limit in millicores: the kernel's minimum quota is 1 ms per 100 ms period.
 const CPU_LIMIT_MIN: u32 = 10;
@@ -50,8 +50,8 @@ impl Enforcer {
         let root = CgroupRoot::open(owner).map_err(|error| error_chain(&error));
         match &root {
             Ok(root) if root.missing().is_empty() => {}
-            Ok(root) => tracing::warn!(missing = ?root.missing(), allow_unenforced, "this host cannot enforce every limit"),
-            Err(why) => tracing::warn!(why, allow_unenforced, "this host has no cgroups for us: no limit can be enforced"),
+            Ok(root) => tracing::warn!(missing = ?root.missing(), allow_unenforced, "this node cannot enforce all resource limits"),
+            Err(why) => tracing::warn!(why, allow_unenforced, "cgroups are not available on this node; no resource limits can be enforced"),
         }
         Enforcer { root, allow_unenforced, shared_limit: Default::default(), disk: Disk::from_path(disk) }
     }
@@ -63,11 +63,11 @@ impl Enforcer {
                 Ok(enter) => (enter, None),
                 // No reservation was configured.
                 Err(error) if reserved.is_none() => {
-                    tracing::debug!(%error, "no limit for all workloads together");
+                    tracing::debug!(%error, "no combined limit is set for all workloads");
                     (vec![], None)
                 }
                 Err(error) => {
-                    tracing::warn!(error = error_chain(&error), "this host cannot keep for itself what it was told to");
+                    tracing::warn!(error = error_chain(&error), "failed to reserve the configured resources for the system");
                     (vec![], Some(format!("{KEPT_FOR_HOST}: {}", error_chain(&error))))
                 }
             };
@@ -204,7 +204,7 @@ impl Enforcer {
         let Ok(root) = &self.root else { return };
         let newest = |id: &AllocId| Some(group_name(*id, *segments::attempts(&alloc_dir(allocs_dir, *id)).ok()?.last()?));
         for name in root.sweep(&keep.iter().filter_map(newest).collect()) {
-            tracing::warn!(cgroup = name, "removed a leaked cgroup and what was in it");
+            tracing::warn!(cgroup = name, "removed a leaked cgroup and killed its processes");
         }
     }
 
@@ -239,9 +239,9 @@ fn group_name(alloc: AllocId, attempt: u32) -> String {
 /// Kills the processes of a cgroup and removes it. Blocking.
 pub fn destroy(group: &ControlGroup) {
     if !group.kill_all() {
-        tracing::error!("processes of a cgroup outlive SIGKILL");
+        tracing::error!("processes in a cgroup are still running after SIGKILL");
     }
     if let Err(error) = group.delete() {
-        tracing::warn!(%error, "failed to remove a cgroup; it is swept at the next start");
+        tracing::warn!(%error, "failed to remove a cgroup; it will be removed at the next start");
     }
 }

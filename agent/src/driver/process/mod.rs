@@ -105,7 +105,7 @@ impl ProcessDriver {
 
     async fn blocking(&self, work: impl FnOnce() + Send + 'static) {
         if let Err(error) = tokio::task::spawn_blocking(work).await {
-            tracing::error!(%error, "a step of the process driver failed");
+            tracing::error!(%error, "a process driver task failed");
         }
     }
 
@@ -122,7 +122,7 @@ impl ProcessDriver {
     async fn start_run(self, request: StartRequest) -> Result<Arc<dyn Run>, StartError> {
         let (this, alloc, attempt) = (self.clone(), request.alloc.id, request.attempt);
         let tree = match request.spec.artifact {
-            Some(digest) => Some(self.config.artifacts.tree(digest).await.map_err(|e| StartError::step("get what it runs from", e))?),
+            Some(digest) => Some(self.config.artifacts.tree(digest).await.map_err(|e| StartError::step("fetch the artifact", e))?),
             None => None,
         };
         let cancel = request.cancel.clone();
@@ -133,7 +133,7 @@ impl ProcessDriver {
             if cancel.is_cancelled() {
                 supervisor::kill_and_reap_runner(supervised.pidfd.as_fd());
                 enforced.group.iter().for_each(|group| limits::destroy(group));
-                return Err(StartError::step("start the process", "it was given up"));
+                return Err(StartError::step("start the process", "the start was aborted"));
             }
             Ok((supervised, enforced))
         });
@@ -215,7 +215,7 @@ impl ProcessDriver {
         let (attempt, newest, found) = match found {
             Ok(found) => found?,
             Err(error) => {
-                tracing::error!(%alloc, %error, "failed to look for its runs");
+                tracing::error!(%alloc, %error, "failed to look for the allocation's runs");
                 return None;
             }
         };
@@ -227,7 +227,7 @@ impl ProcessDriver {
                     Ok(run) => return Some(RecoveredRun::Alive(run)),
                     Err(error) => {
                         self.reap_run(alloc, attempt).await;
-                        Reason::ExitUnknown { what: format!("it could not be watched any more: {error}") }
+                        Reason::ExitUnknown { what: format!("failed to resume monitoring the process: {error}") }
                     }
                 }
             }
@@ -332,7 +332,7 @@ impl Driver for ProcessDriver {
         let artifacts = self.config.artifacts.clone();
         Box::pin(async move {
             let Some(digest) = spec.artifact else { return Ok(()) };
-            artifacts.tree(digest).await.map(drop).map_err(|e| StartError::step("get what it runs from", e))
+            artifacts.tree(digest).await.map(drop).map_err(|e| StartError::step("fetch the artifact", e))
         })
     }
     fn recover(&self, alloc: AllocId) -> BoxFuture<'static, Option<RecoveredRun>> {

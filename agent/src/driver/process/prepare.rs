@@ -62,7 +62,7 @@ pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Pat
     let StartRequest { alloc, spec, attempt, files, lease: _, cancel: _ } = request;
     check_ports_free(alloc, spec)?;
     let ChosenUser { user, switch_user: change, is_dynamic: own } = choose_user(request, config)?;
-    let share = config.devices.access_for(&spec.placement.given).map_err(|why| StartError::step("give it its devices", why))?;
+    let share = config.devices.access_for(&spec.placement.given).map_err(|why| StartError::step("assign devices", why))?;
     check_device_permissions(&share.paths, &user)?;
     let dir = match tree {
         None => PathBuf::from(spec.dir.as_deref().unwrap_or("/")),
@@ -89,14 +89,14 @@ pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Pat
     let alloc_dir = alloc_dir(&config.allocs_dir, alloc.id);
     make_dir(&alloc_dir).map_err(|e| StartError::step("create the run directory", e))?;
     if let Err(error) = retention::trim_attempts(&alloc_dir, *attempt, spec.logs.size) {
-        tracing::warn!(alloc = %alloc.id, %error, "failed to delete the output of earlier attempts");
+        tracing::warn!(alloc = %alloc.id, %error, "failed to delete the logs of earlier attempts");
     }
     let run_dir = alloc_dir.join(attempt.to_string());
     make_dir(&run_dir).map_err(|e| StartError::step("create the run directory", e))?;
     let tmp = make_tmp(&run_dir, &user, change)?;
     if let Some(payload) = environment::payload(spec) {
         write_payload(&tmp.join(environment::PAYLOAD), payload, change.then_some(&user))
-            .map_err(|e| StartError::step("write the payload of the run", e))?;
+            .map_err(|e| StartError::step("write the run's payload", e))?;
     }
     let host = ["LANG", "TZ"].into_iter().filter_map(|key| Some((key.to_owned(), std::env::var(key).ok()?))).collect();
     let PreparedVolumes { mut binds, mut unmounted, env: volumes } = prepare_volumes(request, config, &user, change)?;
@@ -121,11 +121,11 @@ pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Pat
             unmounted.push(format!("sandbox: {why}"));
             SandboxPolicy::default()
         }
-        Err(why) => return Err(StartError::retryable(Reason::LimitNotEnforceable { what: "its sandbox".to_owned(), why })),
+        Err(why) => return Err(StartError::retryable(Reason::LimitNotEnforceable { what: "the sandbox".to_owned(), why })),
     };
     if own {
-        let lists =
-            dynamic_user::write_user_databases(&run_dir.join(ETC), &user).map_err(|e| StartError::step("write its lists of users", e))?;
+        let lists = dynamic_user::write_user_databases(&run_dir.join(ETC), &user)
+            .map_err(|e| StartError::step("write the passwd and group files", e))?;
         binds.extend(lists);
     }
     let continuous = spec.backup.as_ref().is_some_and(|policy| policy.continuous == Some(ContinuousDatabase::Postgres));
@@ -134,7 +134,7 @@ pub fn prepare(request: &StartRequest, config: &ProcessConfig, tree: Option<&Pat
     let mut extra_env: BTreeMap<String, String> = share.env.into_iter().chain(volumes).chain(agent).collect();
     if let Some(rendered) = files {
         let reader = if change { FileReader::User { uid: user.uid, gid: user.gid } } else { FileReader::Agent };
-        rendered.write(reader).map_err(|e| StartError::step("write its files", e))?;
+        rendered.write(reader).map_err(|e| StartError::step("write the config files", e))?;
         extra_env.extend(rendered.variables(&rendered.dir));
         bind_config_files(rendered, config, &mut binds, &mut unmounted)?;
     }
@@ -166,14 +166,14 @@ fn bind_config_files(
     for file in &rendered.files {
         let Some(at) = &file.at else { continue };
         if users::current().uid != 0 {
-            let why = format!("file {}: not at {}, as the agent does not run as root", file.name, at.display());
+            let why = format!("file {}: cannot be mounted at {} because the agent is not running as root", file.name, at.display());
             if !config.allow_unenforced {
-                return Err(StartError::step("mount its files", why));
+                return Err(StartError::step("mount the config files", why));
             }
             unmounted.push(why);
             continue;
         }
-        volumes::create_mount_file(at).map_err(|e| StartError::step(&format!("make {}", at.display()), e))?;
+        volumes::create_mount_file(at).map_err(|e| StartError::step(&format!("create {}", at.display()), e))?;
         binds.push((rendered.dir.join(&file.name), at.clone()));
     }
     Ok(())
@@ -181,7 +181,7 @@ fn bind_config_files(
 
 /// Copies the artifact into the run directory, replacing any remains of an interrupted start.
 fn copy_artifact(request: &StartRequest, config: &ProcessConfig, tree: &Path, owner: Option<Owner>) -> Result<PathBuf, StartError> {
-    let failed = |error: io::Error| StartError::step("copy what it runs from", error);
+    let failed = |error: io::Error| StartError::step("copy the artifact", error);
     let alloc_dir = alloc_dir(&config.allocs_dir, request.alloc.id);
     let run_dir = alloc_dir.join(request.attempt.to_string());
     let app = run_dir.join(APP);
@@ -211,22 +211,22 @@ fn prepare_volumes(request: &StartRequest, config: &ProcessConfig, user: &User, 
         if users::current().uid != 0
             && let Some(target) = used.target.take()
         {
-            let why = format!("volume {}: not at {}, as the agent does not run as root", used.name, target.display());
+            let why = format!("volume {}: cannot be mounted at {} because the agent is not running as root", used.name, target.display());
             if !config.allow_unenforced {
-                return Err(StartError::step("mount its volumes", why));
+                return Err(StartError::step("mount volumes", why));
             }
             found.unmounted.push(why);
         }
         match &used.target {
             Some(target) => {
-                volumes::create_mount_dir(target).map_err(|e| StartError::step(&format!("make {}", target.display()), e))?;
+                volumes::create_mount_dir(target).map_err(|e| StartError::step(&format!("create {}", target.display()), e))?;
                 found.binds.push((used.dir.clone(), target.clone()));
             }
             // The volume is used at its host path, so the user must be able to traverse to it.
             None => {
                 for above in used.dir.ancestors().filter(|_| switch_user) {
                     if !may_enter(&fs::metadata(above).map_err(failed)?, user) {
-                        let why = format!("user {} may not pass through {}; set its mode to 711", user.name, above.display());
+                        let why = format!("user {} has no permission to traverse {}; set its mode to 711", user.name, above.display());
                         return Err(StartError::step(&format!("prepare volume {}", used.name), why));
                     }
                 }
@@ -240,11 +240,12 @@ fn prepare_volumes(request: &StartRequest, config: &ProcessConfig, user: &User, 
 /// Checks that the user can access the device files. Assigning a device does not change its owner or mode.
 fn check_device_permissions(paths: &[String], user: &User) -> Result<(), StartError> {
     for path in paths.iter().filter(|_| user.uid != 0) {
-        let meta = fs::metadata(path).map_err(|error| StartError::step(&format!("look at device file {path}"), error))?;
+        let meta = fs::metadata(path).map_err(|error| StartError::step(&format!("inspect device file {path}"), error))?;
         // Read or write access is enough, since the spec does not say which is needed.
         if meta.mode() & (execute_bit(&meta, user) * 6) == 0 {
-            let why = format!("user {} may neither read nor write {path}; set `user` to one that may, or the file's mode", user.name);
-            return Err(StartError::step("give it its devices", why));
+            let why =
+                format!("user {} cannot read or write {path}; set `user` to a user with access, or change the file's mode", user.name);
+            return Err(StartError::step("assign devices", why));
         }
     }
     Ok(())
@@ -286,7 +287,7 @@ fn choose_user(request: &StartRequest, config: &ProcessConfig) -> Result<ChosenU
             }
             let home = alloc_dir(&config.allocs_dir, request.alloc.id).join(request.attempt.to_string()).join(TMP);
             let user = dynamic_user::for_alloc(&config.allocs_dir.with_file_name(USERS), &request.alloc, spec, &home);
-            let user = user.map_err(|e| StartError::step("find a user of its own", e))?;
+            let user = user.map_err(|e| StartError::step("allocate a dedicated user", e))?;
             return Ok(ChosenUser { is_dynamic: true, switch_user: true, user });
         }
         (None, _) => return Ok(ChosenUser { user: current, switch_user: false, is_dynamic: false }),
@@ -297,8 +298,8 @@ fn choose_user(request: &StartRequest, config: &ProcessConfig) -> Result<ChosenU
         return Ok(ChosenUser { user, switch_user: false, is_dynamic: false });
     }
     if current.uid != 0 {
-        let why = format!("the agent runs as {}, only root may start processes of other users", current.name);
-        return Err(StartError::step(&format!("become user {name}"), why));
+        let why = format!("the agent runs as {}, and only root can start processes as another user", current.name);
+        return Err(StartError::step(&format!("switch to user {name}"), why));
     }
     Ok(ChosenUser { user, switch_user: true, is_dynamic: false })
 }
@@ -339,7 +340,7 @@ fn find_program(command: &str, dir: &Path, path: &str, user: &User) -> Result<Pa
 
 /// Creates the private tmp directory, which is removed with the attempt.
 fn make_tmp(run_dir: &Path, user: &User, switch_user: bool) -> Result<PathBuf, StartError> {
-    let failed = |error: io::Error| StartError::step("create the private tmp", error);
+    let failed = |error: io::Error| StartError::step("create the private tmp directory", error);
     let tmp = run_dir.join(TMP);
     match fs::DirBuilder::new().mode(0o700).create(&tmp) {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
@@ -351,8 +352,8 @@ fn make_tmp(run_dir: &Path, user: &User, switch_user: bool) -> Result<PathBuf, S
         for above in run_dir.ancestors() {
             let meta = fs::metadata(above).map_err(failed)?;
             if !may_enter(&meta, user) {
-                let why = format!("user {} may not pass through {}; set its mode to 711", user.name, above.display());
-                return Err(StartError::step("create the private tmp", why));
+                let why = format!("user {} has no permission to traverse {}; set its mode to 711", user.name, above.display());
+                return Err(StartError::step("create the private tmp directory", why));
             }
         }
     }

@@ -124,21 +124,21 @@ impl Run for ProcessRun {
     fn stop(&self, signal: i32, grace: Span) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async move {
             let result = self.send_request(Request::Stop { signal, grace_ms: grace.0 }).await;
-            result.map_err(|source| RunError { step: "ask the runner to stop it", source })
+            result.map_err(|source| RunError { step: "send a stop request to the runner", source })
         })
     }
     fn kill(&self) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async {
             // Prefer killing through the runner, which still writes an exit record.
             if let Err(error) = self.send_request(Request::Kill).await {
-                tracing::warn!(%error, run_dir = %self.run_dir.display(), "the runner does not answer: killing it too");
+                tracing::warn!(%error, run_dir = %self.run_dir.display(), "the runner is not responding; killing it too");
                 supervisor::kill_runner(self.pidfd.as_fd());
             }
             let Some(group) = self.group.clone() else { return Ok(()) };
-            let failed = |source| RunError { step: "kill its processes", source };
+            let failed = |source| RunError { step: "kill the run's processes", source };
             match run_blocking(move || Ok(group.kill_all())).await.map_err(failed)? {
                 true => Ok(()),
-                false => Err(failed(io::Error::other("some outlive SIGKILL"))),
+                false => Err(failed(io::Error::other("some processes are still running after SIGKILL"))),
             }
         })
     }
@@ -146,7 +146,7 @@ impl Run for ProcessRun {
         self.group.as_ref().map_or_else(|| vec![self.pid], |g| g.pids())
     }
     fn stats(&self) -> Result<Stats, RunError> {
-        let failed = |source| RunError { step: "read its use of resources", source };
+        let failed = |source| RunError { step: "read resource usage", source };
         let usage = self.group.as_ref().ok_or_else(|| failed(io::ErrorKind::Unsupported.into()))?.usage().map_err(failed)?;
         Ok(Stats {
             cpu: Duration::from_micros(usage.cpu_usec),
@@ -162,13 +162,13 @@ impl Run for ProcessRun {
         Box::pin(async move {
             let until_ms = supervisor::since_boot(until, &*self.env.clock);
             let result = self.send_request(Request::Lease { until_ms }).await;
-            result.map_err(|source| RunError { step: "tell the runner of its lease", source })
+            result.map_err(|source| RunError { step: "send the lease renewal to the runner", source })
         })
     }
     fn signal(&self, signal: i32) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(async move {
             let result = self.send_request(Request::Signal { signal }).await;
-            result.map_err(|source| RunError { step: "ask the runner to send it a signal", source })
+            result.map_err(|source| RunError { step: "send a signal through the runner", source })
         })
     }
     fn exec(&self, command: Command) -> BoxFuture<'_, Result<CommandExit, String>> {

@@ -89,10 +89,12 @@ pub fn build_policy(sandbox: SandboxProfile, own: impl IntoIterator<Item = PathB
         (no_seccomp, libc::syscall(libc::SYS_landlock_create_ruleset, std::ptr::null::<u8>(), 0usize, 1u32))
     };
     if no_seccomp {
-        return Err("this kernel has no seccomp filters".to_owned());
+        return Err("this kernel does not support seccomp filters".to_owned());
     }
     if strict && landlock < 1 {
-        return Err("this kernel has no Landlock, which `strict` needs (5.13 or later, with `lsm=...,landlock`)".to_owned());
+        return Err(
+            "this kernel does not support Landlock, which `strict` requires (Linux 5.13 or later, with `lsm=...,landlock`)".to_owned()
+        );
     }
     static PLAIN: OnceLock<Result<Vec<Vec<u64>>, String>> = OnceLock::new();
     static STRICT: OnceLock<Result<Vec<Vec<u64>>, String>> = OnceLock::new();

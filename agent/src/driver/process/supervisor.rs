@@ -102,10 +102,10 @@ pub fn launch(runner: &Path, run_dir: &Path, start: &StartFile) -> Result<Runner
             let _ = child.kill();
             let _ = child.wait();
             let message = match broken {
-                Ok(other) => format!("the runner said {other:?}"),
+                Ok(other) => format!("unexpected output from the runner: {other:?}"),
                 Err(error) => error.to_string(),
             };
-            Err(StartError::step("run the runner", message))
+            Err(StartError::step("start the runner", message))
         }
     }
 }
@@ -127,7 +127,7 @@ fn read_status_line(child: &mut Child) -> io::Result<String> {
     let mut status_line = Vec::new();
     while !status_line.ends_with(b"\n") {
         if !readable(out.as_fd(), deadline)? {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, format!("no word within {LAUNCH_TIMEOUT:?}")));
+            return Err(io::Error::new(io::ErrorKind::TimedOut, format!("no response within {LAUNCH_TIMEOUT:?}")));
         }
         let mut buffer = [0; 32];
         match out.read(&mut buffer)? {
@@ -137,7 +137,7 @@ fn read_status_line(child: &mut Child) -> io::Result<String> {
                     err.take(STDERR_MAX).read_to_string(&mut message)?;
                 }
                 let message = message.trim().trim_start_matches("optimus-runner: ");
-                return Err(io::Error::other(if message.is_empty() { "it left without a word" } else { message }.to_owned()));
+                return Err(io::Error::other(if message.is_empty() { "the runner exited without output" } else { message }.to_owned()));
             }
             n => status_line.extend_from_slice(&buffer[..n]),
         }
@@ -169,9 +169,9 @@ fn start_failure_reason(start: &StartFile, step: Step, errno: i32, detail: Strin
                 Step::Prepare => "prepare the process",
                 Step::Cgroup => "enter the cgroup",
                 Step::Limits => "set resource limits",
-                Step::User => "become the workload's user",
-                Step::Mount => "mount its volumes",
-                Step::Sandbox => "set its sandbox",
+                Step::User => "switch to the workload's user",
+                Step::Mount => "mount volumes",
+                Step::Sandbox => "apply the sandbox",
                 Step::Directory | Step::Exec => "execute the command",
             };
             let cause = if errno == 0 { String::new() } else { io::Error::from_raw_os_error(errno).to_string() };
@@ -219,7 +219,7 @@ pub fn find(run_dir: &Path) -> RunDirState {
         match inspect_run_dir(run_dir) {
             Ok(Some(found)) => return found,
             Ok(None) if Instant::now() < deadline => std::thread::sleep(SETTLE_POLL_INTERVAL),
-            Ok(None) => return RunDirState::Lost(format!("its runner did not come up within {SETTLE_TIMEOUT:?}")),
+            Ok(None) => return RunDirState::Lost(format!("the runner did not start within {SETTLE_TIMEOUT:?}")),
             Err(error) => return RunDirState::Lost(format!("its run directory cannot be read: {error}")),
         }
     }
@@ -247,7 +247,7 @@ fn inspect_run_dir(run_dir: &Path) -> io::Result<Option<RunDirState>> {
                 return Ok(Some(RunDirState::Ended(exit))); // the runner exited between the two reads
             }
             Ok(Some(match RunRecord::read(run_dir)? {
-                Some(run) if run.boot_id != boot_id() => RunDirState::Lost("the host was restarted".to_owned()),
+                Some(run) if run.boot_id != boot_id() => RunDirState::Lost("the node was rebooted".to_owned()),
                 Some(_) => RunDirState::Lost("its supervisor was killed".to_owned()),
                 None => RunDirState::Nothing,
             }))
@@ -299,7 +299,7 @@ fn round_trip(run_dir: &Path, request: Request) -> io::Result<String> {
 /// Kills an unresponsive runner. The workload's main process dies with it.
 pub fn kill_runner(pidfd: BorrowedFd<'_>) {
     if let Err(error) = rustix::process::pidfd_send_signal(pidfd, Signal::KILL) {
-        tracing::debug!(%error, "the runner had gone");
+        tracing::debug!(%error, "the runner had already exited");
     }
 }
 

@@ -43,7 +43,7 @@ impl Artifacts {
                         return built;
                     }
                     Err(error) => {
-                        tracing::debug!(artifact = %digest, error, "an artifact was not fetched; trying again");
+                        tracing::debug!(artifact = %digest, error, "failed to fetch an artifact; retrying");
                         self.set_fetch_error(digest, Some(error.clone()));
                         last_error = error;
                     }
@@ -55,15 +55,15 @@ impl Artifacts {
             built = fetched => return Ok(built),
             () = clock.sleep(FETCH_TIMEOUT) => {}
         }
-        Err(format!("artifact {digest} was not here within {} minutes: {last_error}", FETCH_TIMEOUT.as_secs() / 60))
+        Err(format!("artifact {digest} was not downloaded within {} minutes: {last_error}", FETCH_TIMEOUT.as_secs() / 60))
     }
 
     async fn fetch_from(&self, server: &ServerLink, digest: Digest) -> Result<bool, String> {
         if server.version < VERSION_ARTIFACTS {
-            return Err("the server is too old to give artifacts".into());
+            return Err("the server is too old to serve artifacts".into());
         }
         let text = |error: &(dyn std::error::Error + 'static)| ErrorChain(error).to_string();
-        let unwritten = |error: io::Error| format!("it cannot be written on this node: {error}");
+        let unwritten = |error: io::Error| format!("failed to write the artifact on this node: {error}");
         let path = self.partial_path(digest);
         let offset = fs::metadata(&path).map_or(0, |meta| meta.len());
         let (send, receive) = server.connection.open_bi().await.map_err(|e| text(&e))?;
@@ -74,10 +74,10 @@ impl Artifacts {
             reader.next().await
         };
         // The server may have to fetch the artifact first.
-        let head = match tokio::time::timeout(FETCH_TIMEOUT, response).await.map_err(|_| "the server does not answer")? {
+        let head = match tokio::time::timeout(FETCH_TIMEOUT, response).await.map_err(|_| "timed out waiting for the server")? {
             Ok(Some(Message::ArtifactHead(head))) => head,
             Ok(Some(Message::PeerRejection(PeerRejection { message, .. }))) => return Err(message),
-            Ok(_) => return Err("the server answered with something else".into()),
+            Ok(_) => return Err("unexpected response from the server".into()),
             Err(error) => return Err(text(&error)),
         };
         let ArtifactHead { size, built } = head;
@@ -86,8 +86,9 @@ impl Artifacts {
         let mut have = offset;
         self.set_progress(digest, Some((Bytes(have), size)));
         loop {
-            let chunk =
-                tokio::time::timeout(IDLE_TIMEOUT, stream.read_chunk(CHUNK_SIZE, true)).await.map_err(|_| "the server fell silent")?;
+            let chunk = tokio::time::timeout(IDLE_TIMEOUT, stream.read_chunk(CHUNK_SIZE, true))
+                .await
+                .map_err(|_| "the server stopped responding")?;
             let Some(chunk) = chunk.map_err(|e| text(&e))? else { break };
             file.write_all(&chunk.bytes).await.map_err(unwritten)?;
             have += chunk.bytes.len() as u64;
@@ -104,10 +105,10 @@ impl Artifacts {
         });
         match checked.await.map_err(|e| text(&e))? {
             Ok(found) if found == (digest, size) => Ok(built),
-            Ok((_, found)) if found < size => Err(format!("{found} of {size} came")),
+            Ok((_, found)) if found < size => Err(format!("incomplete download: received {found} of {size}")),
             Ok(_) => {
                 fs::remove_file(&path).map_err(|e| text(&e))?;
-                Err("what came is not what was asked for".into())
+                Err("the downloaded artifact does not match its digest".into())
             }
             Err(error) => Err(text(&error)),
         }

@@ -152,7 +152,7 @@ impl Artifacts {
         let used = tree.path();
         let touched = File::open(&used).and_then(|dir| dir.set_modified(SystemTime::now()));
         if let Err(error) = touched {
-            tracing::debug!(path = %used.display(), %error, "its last use was not noted");
+            tracing::debug!(path = %used.display(), %error, "failed to record the artifact's last use");
         }
         Ok(tree)
     }
@@ -186,7 +186,7 @@ impl Artifacts {
         unpack(&file, &fresh, limits).map_err(|e| failed(&e))?;
         fs::rename(&fresh, &path).map_err(|e| failed(&e))?;
         if let Err(error) = fs::remove_file(&partial) {
-            tracing::warn!(path = %partial.display(), %error, "failed to delete an unpacked artifact");
+            tracing::warn!(path = %partial.display(), %error, "failed to delete an artifact's archive after unpacking it");
         }
         Ok(())
     }
@@ -253,7 +253,7 @@ impl ArtifactFile {
 impl Drop for ArtifactFile {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_file(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "failed to delete the file of an artifact");
+            tracing::warn!(path = %self.path.display(), %error, "failed to delete an artifact file");
         }
     }
 }

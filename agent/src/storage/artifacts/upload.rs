@@ -32,7 +32,7 @@ impl Artifacts {
                 match upload_to(&server, offer, file).await {
                     Ok(()) => return,
                     Err(error) => {
-                        tracing::debug!(artifact = %offer.digest, error, "an artifact was not taken; trying again");
+                        tracing::debug!(artifact = %offer.digest, error, "failed to upload an artifact; retrying");
                         last_error = error;
                     }
                 }
@@ -43,7 +43,7 @@ impl Artifacts {
             () = taken => return Ok(()),
             () = clock.sleep(UPLOAD_TIMEOUT) => {}
         }
-        Err(format!("the servers did not take what was made within {} minutes: {last_error}", UPLOAD_TIMEOUT.as_secs() / 60))
+        Err(format!("the build artifact was not uploaded to the servers within {} minutes: {last_error}", UPLOAD_TIMEOUT.as_secs() / 60))
     }
 }
 
@@ -54,7 +54,7 @@ async fn upload_to(server: &ServerLink, offer: &ArtifactOffer, file: &Path) -> R
     writer.send(offer.clone()).await.map_err(|e| text(&e))?;
     let offset = match read_response(&mut reader).await? {
         Message::ArtifactAccept(ArtifactAccept { offset }) => offset,
-        _ => return Err("the server answered with something else".into()),
+        _ => return Err("unexpected response from the server".into()),
     };
     let mut file = tokio::fs::File::open(file).await.map_err(|e| text(&e))?;
     file.seek(std::io::SeekFrom::Start(offset)).await.map_err(|e| text(&e))?;
@@ -66,20 +66,20 @@ async fn upload_to(server: &ServerLink, offer: &ArtifactOffer, file: &Path) -> R
             break;
         }
         let written = tokio::time::timeout(IDLE_TIMEOUT, stream.write_all(&buffer[..n])).await;
-        written.map_err(|_| "the server takes nothing")?.map_err(|e| text(&e))?;
+        written.map_err(|_| "timed out sending data to the server")?.map_err(|e| text(&e))?;
     }
     stream.finish().map_err(|e| text(&e))?;
     match read_response(&mut reader).await? {
         Message::ArtifactAck(_) => Ok(()),
-        _ => Err("the server answered with something else".into()),
+        _ => Err("unexpected response from the server".into()),
     }
 }
 
 async fn read_response(reader: &mut FrameReader) -> Result<Message, String> {
-    match tokio::time::timeout(IDLE_TIMEOUT, reader.next()).await.map_err(|_| "the server fell silent")? {
+    match tokio::time::timeout(IDLE_TIMEOUT, reader.next()).await.map_err(|_| "the server stopped responding")? {
         Ok(Some(Message::PeerRejection(PeerRejection { message, .. }))) => Err(message),
         Ok(Some(message)) => Ok(message),
-        Ok(None) => Err("the server left".into()),
+        Ok(None) => Err("the server closed the stream".into()),
         Err(error) => Err(ErrorChain(&error).to_string()),
     }
 }

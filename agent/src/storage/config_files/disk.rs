@@ -74,7 +74,7 @@ impl TmpfsRoot {
             matches!(kind, Ok(TMPFS | RAMFS)) && writable
         };
         let found = CANDIDATES.iter().find(is_memory).map(|path| Path::new(path).join(format!("{owner}.files")));
-        TmpfsRoot(found.ok_or_else(|| format!("neither {} is a tmpfs the agent may write to", CANDIDATES.join(" nor "))))
+        TmpfsRoot(found.ok_or_else(|| format!("neither {} is a tmpfs that the agent can write to", CANDIDATES.join(" nor "))))
     }
 
     /// Returns the directory for the files of a run.
@@ -122,7 +122,7 @@ impl TmpfsRoot {
 fn remove(dir: &Path) {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(dir = %dir.display(), %error, "failed to remove the files of a copy");
+            tracing::warn!(dir = %dir.display(), %error, "failed to remove a replica's config files");
         }
         _ => {}
     }
@@ -137,7 +137,7 @@ fn make_dir(dir: &Path, mode: u32) -> io::Result<()> {
     // `/dev/shm` is world-writable, so another user may have created the path first.
     let meta = fs::symlink_metadata(dir)?;
     if !meta.is_dir() || meta.uid() != rustix::process::geteuid().as_raw() {
-        return Err(io::Error::other(format!("{} belongs to somebody else", dir.display())));
+        return Err(io::Error::other(format!("{} is not a directory owned by the agent", dir.display())));
     }
     fs::set_permissions(dir, Permissions::from_mode(mode)) // the umask may have cleared bits
 }

@@ -96,7 +96,7 @@ impl ConfigFileRenderer {
     pub fn update_services(&self, services: &Blob) {
         let told: Vec<Service> = match services.decode() {
             Ok(told) => told,
-            Err(error) => return tracing::error!(%error, "cannot read where services are"),
+            Err(error) => return tracing::error!(%error, "failed to decode service endpoints"),
         };
         self.services.send_if_modified(|known| {
             let next = Arc::new(merge_services(known, told));
@@ -114,7 +114,7 @@ impl ConfigFileRenderer {
             self.services.borrow().iter().map(|(key, copies)| Service { key: key.clone(), copies: copies.clone() }).collect();
         let sealed = sealer.seal(KIND_SERVICES, AllocId(Uuid::nil()), &services);
         if let Err(error) = files::write_private(path, &sealed) {
-            tracing::warn!(path = %path.display(), %error, "failed to keep where services are");
+            tracing::warn!(path = %path.display(), %error, "failed to cache service endpoints");
         }
     }
 
@@ -184,18 +184,18 @@ impl ConfigFileRenderer {
         }
         let dir = match self.root.dir(alloc.id, attempt) {
             Ok(dir) => dir,
-            Err(error) => return (None, Some(Reason::StartFailed { step: "make its files".to_owned(), error })),
+            Err(error) => return (None, Some(Reason::StartFailed { step: "create the config files".to_owned(), error })),
         };
         let view = self.template_context(alloc, spec);
         // A missing token may arrive with the next desired set.
         let missing_token = spec.inside.identity.keys().find(|name| !spec.inside.identity_tokens.contains_key(*name));
         let mut failed =
-            missing_token.map(|name| Reason::Missing { what: format!("the control plane gave no token for identity {name} yet") });
+            missing_token.map(|name| Reason::Missing { what: format!("the control plane has not issued a token for identity {name} yet") });
         let mut rendered = RenderedFiles { dir, files: token_files(spec).collect() };
         for (name, file) in &spec.inside.files {
             match render_file(name, file, &view) {
                 Ok(file) => rendered.files.push(file),
-                Err(error) => failed = failed.or(Some(Reason::StartFailed { step: format!("make its file {name}"), error })),
+                Err(error) => failed = failed.or(Some(Reason::StartFailed { step: format!("render config file {name}"), error })),
             }
         }
         (Some(rendered), failed)
@@ -226,7 +226,7 @@ fn read_cache(path: &std::path::Path, sealer: &Sealer) -> Option<Services> {
     match opened {
         Ok(services) => Some(merge_services(&Services::new(), services)),
         Err(error) => {
-            tracing::warn!(path = %path.display(), error, "forgot where services are: a server tells it again");
+            tracing::warn!(path = %path.display(), error, "failed to read cached service endpoints; a server will resend them");
             None
         }
     }

@@ -116,7 +116,7 @@ pub fn measure(allocs_dir: &Path, alloc: &DesiredAlloc, spec: &WorkloadSpec) -> 
     for (name, used) in spec.placement.volumes.iter().zip(for_alloc(&allocs_dir.with_file_name(VOLUMES), alloc, spec)) {
         let size = spec.placement.sizes.get(name).copied();
         let counted = quota::apply(&used.dir, size).unwrap_or_else(|error| {
-            tracing::warn!(volume = %name, %error, "failed to bound a volume");
+            tracing::warn!(volume = %name, %error, "failed to apply a volume's size limit");
             None
         });
         let Some(bytes) = counted.or_else(|| ConfinedDir::open(&used.dir).and_then(|dir| dir.disk_usage(Path::new("."))).ok().map(Bytes))
@@ -142,7 +142,7 @@ fn round_usage(Bytes(bytes): Bytes) -> Bytes {
 pub fn create_mount_dir(target: &Path) -> io::Result<()> {
     match fs::metadata(target) {
         Ok(meta) if meta.is_dir() => Ok(()),
-        Ok(_) => Err(io::Error::new(io::ErrorKind::NotADirectory, "it is no directory")),
+        Ok(_) => Err(io::Error::new(io::ErrorKind::NotADirectory, "not a directory")),
         Err(_) => fs::DirBuilder::new().recursive(true).mode(0o755).create(target),
     }
 }
@@ -151,7 +151,7 @@ pub fn create_mount_dir(target: &Path) -> io::Result<()> {
 pub fn create_mount_file(target: &Path) -> io::Result<()> {
     match fs::metadata(target) {
         Ok(meta) if meta.is_file() => Ok(()),
-        Ok(_) => Err(io::Error::new(io::ErrorKind::IsADirectory, "it is no file")),
+        Ok(_) => Err(io::Error::new(io::ErrorKind::IsADirectory, "not a regular file")),
         Err(_) => {
             if let Some(above) = target.parent() {
                 create_mount_dir(above)?;

@@ -11,7 +11,7 @@ use crate::tree::SourceTree;
 use crate::{DetectError, Draft, Health, MORE_MEMORY, Port, port_of};
 
 fn pattern(text: &str) -> Regex {
-    Regex::new(text).expect("a pattern of ours, used by the corpus")
+    Regex::new(text).expect("the built-in regex is valid")
 }
 
 /// `app = FastAPI(`, `api: Starlette = Starlette(`
@@ -118,7 +118,7 @@ pub(super) fn start(tree: &SourceTree<'_>, project: &Table, all: &Dependencies, 
     // Scripts exist only if the package itself is installed.
     let installed = draft.build.steps.iter().any(|step| step.name == "package" || step.run.argv().last().is_some_and(|word| word == "."));
     if let (Some(script), true) = (script, installed) {
-        return draft.starts(script.as_str(), "[project.scripts] in pyproject.toml", Port::None, "nothing says that it listens");
+        return draft.starts(script.as_str(), "[project.scripts] in pyproject.toml", Port::None, "no listening port detected");
     }
     let package = tree.dirs("").into_iter().find(|dir| tree.has(&format!("{dir}/__main__.py")));
     let python = if draft.build.path.is_empty() { "python3" } else { "python" };
@@ -133,10 +133,10 @@ pub(super) fn start(tree: &SourceTree<'_>, project: &Table, all: &Dependencies, 
         let mut files = tree.files("");
         files.retain(|name| name.ends_with(".py") && name != "setup.py");
         draft.no_start = Some(match files.as_slice() {
-            [] => DetectError::new("this is a Python project, but there is no program in it", crate::START_HINT),
+            [] => DetectError::new("detected a Python project, but found no entry point", crate::START_HINT),
             [one, ..] => DetectError::new(
-                format!("this is a Python project, but which file starts it? There is {}", files.join(", ")),
-                format!("call it main.py, or add a Procfile with a line `web: python {one}`"),
+                format!("detected a Python project, but cannot determine its entry point; candidates: {}", files.join(", ")),
+                format!("rename the entry point to main.py, or add a Procfile with a line `web: python {one}`"),
             ),
         });
     }
@@ -150,9 +150,9 @@ fn serve(app: &App, all: &Dependencies, draft: &mut Draft) {
         draft.run_env(&[("PYTHONPATH", dir)]);
     }
     let what = if *factory {
-        format!("has `{object}`, which makes a {class} application")
+        format!("defines the {class} application factory `{object}`")
     } else {
-        format!("makes the {class} application `{object}`")
+        format!("defines the {class} application `{object}`")
     };
     let because = format!("{file} {what}; {}", all.from);
     let target = format!("{module}:{object}");
@@ -162,16 +162,16 @@ fn serve(app: &App, all: &Dependencies, draft: &mut Draft) {
         match all.first(&["uvicorn", "hypercorn", "granian"]) {
             Some("uvicorn") => {
                 let run = format!("uvicorn {kind}{target} --host 0.0.0.0 --port $PORT");
-                draft.serves(run, format!("{because} has uvicorn"));
+                draft.serves(run, format!("{because} lists uvicorn"));
             }
-            Some("hypercorn") => draft.serves(format!("hypercorn --bind 0.0.0.0:$PORT {call}"), format!("{because} has hypercorn")),
+            Some("hypercorn") => draft.serves(format!("hypercorn --bind 0.0.0.0:$PORT {call}"), format!("{because} lists hypercorn")),
             Some(_) => {
                 let run = format!("granian {kind}--interface asgi --host 0.0.0.0 --port $PORT {target}");
-                draft.serves(run, format!("{because} has granian"));
+                draft.serves(run, format!("{because} lists granian"));
             }
             None => {
                 draft.no_start = Some(DetectError::new(
-                    format!("{file} makes a {class} application, but there is no server to run it among the dependencies"),
+                    format!("{file} defines a {class} application, but the dependencies include no ASGI server"),
                     format!("add `uvicorn` to {}", all.from),
                 ));
             }
@@ -180,19 +180,19 @@ fn serve(app: &App, all: &Dependencies, draft: &mut Draft) {
     }
     match all.first(&["gunicorn", "waitress"]) {
         // gunicorn reads $PORT itself.
-        Some("gunicorn") => draft.serves(format!("gunicorn {call}"), format!("{because} has gunicorn")),
+        Some("gunicorn") => draft.serves(format!("gunicorn {call}"), format!("{because} lists gunicorn")),
         Some(_) => {
             let kind = if *factory { "--call " } else { "" };
-            draft.serves(format!("waitress-serve --port=$PORT {kind}{target}"), format!("{because} has waitress"));
+            draft.serves(format!("waitress-serve --port=$PORT {kind}{target}"), format!("{because} lists waitress"));
         }
         None if class == "Flask" => {
             let target = if *factory { module } else { &target };
-            draft.serves(format!("flask --app {target} run --host 0.0.0.0 --port $PORT"), format!("{because} has no server"));
-            draft.notes.push(format!("Flask's own server is for development: add `gunicorn` to {}", all.from));
+            draft.serves(format!("flask --app {target} run --host 0.0.0.0 --port $PORT"), format!("{because} lists no server"));
+            draft.notes.push(format!("Flask's built-in server is for development only: add `gunicorn` to {}", all.from));
         }
         None => {
             draft.no_start = Some(DetectError::new(
-                format!("{file} makes a {class} application, but there is no server to run it among the dependencies"),
+                format!("{file} defines a {class} application, but the dependencies include no WSGI server"),
                 format!("add `gunicorn` to {}", all.from),
             ));
         }
@@ -206,7 +206,7 @@ fn serve_dashboard(tree: &SourceTree<'_>, framework: &str, draft: &mut Draft) {
     files.sort_by_key(|name| MAINS.iter().position(|main| main == name).unwrap_or(MAINS.len()));
     let Some(file) = files.into_iter().find(imports) else {
         draft.no_start =
-            Some(DetectError::new(format!("{framework} is among the dependencies, but no file at the root imports it"), crate::START_HINT));
+            Some(DetectError::new(format!("{framework} is a dependency, but no file at the root imports it"), crate::START_HINT));
         return;
     };
     if framework == "streamlit" {
@@ -254,16 +254,16 @@ fn django(tree: &SourceTree<'_>, manage: &str, all: &Dependencies, draft: &mut D
         let target = format!("{module}:{object}");
         let within = if dir.is_empty() { String::new() } else { format!("--app-dir {dir} ") };
         match all.first(&["uvicorn", "daphne", "hypercorn"]) {
-            Some("daphne") => draft.serves(format!("daphne -b 0.0.0.0 -p $PORT {target}"), format!("{because} has daphne")),
-            Some("hypercorn") => draft.serves(format!("hypercorn --bind 0.0.0.0:$PORT {target}"), format!("{because} has hypercorn")),
-            _ => draft.serves(format!("uvicorn {within}{target} --host 0.0.0.0 --port $PORT"), format!("{because} has uvicorn")),
+            Some("daphne") => draft.serves(format!("daphne -b 0.0.0.0 -p $PORT {target}"), format!("{because} lists daphne")),
+            Some("hypercorn") => draft.serves(format!("hypercorn --bind 0.0.0.0:$PORT {target}"), format!("{because} lists hypercorn")),
+            _ => draft.serves(format!("uvicorn {within}{target} --host 0.0.0.0 --port $PORT"), format!("{because} lists uvicorn")),
         }
     } else if all.has("gunicorn") {
         let (module, object) = named(&WSGI_APPLICATION).unwrap_or((format!("{project}.wsgi"), "application".into()));
-        draft.serves(format!("gunicorn {chdir}{module}:{object}"), format!("{manage}, {} has gunicorn", all.from));
+        draft.serves(format!("gunicorn {chdir}{module}:{object}"), format!("{manage}, {} lists gunicorn", all.from));
     } else {
-        draft.serves(format!("python {manage} runserver --noreload 0.0.0.0:$PORT"), format!("{manage}, {} has no server", all.from));
-        draft.notes.push(format!("Django's own server is for development: add `gunicorn` to {}", all.from));
+        draft.serves(format!("python {manage} runserver --noreload 0.0.0.0:$PORT"), format!("{manage}, {} lists no server", all.from));
+        draft.notes.push(format!("Django's built-in server is for development only: add `gunicorn` to {}", all.from));
     }
     // Migrations change state that all replicas share, so they run once per deployment, before the first replica.
     draft.release = Some((format!("python {manage} migrate --noinput"), manage.to_owned()));
@@ -271,6 +271,6 @@ fn django(tree: &SourceTree<'_>, manage: &str, all: &Dependencies, draft: &mut D
         draft.step("static files", "STATIC_ROOT in the settings", &["python", manage, "collectstatic", "--noinput"]);
     }
     if text.contains("django.db.backends.sqlite3") {
-        draft.notes.push("the settings name SQLite: its file is lost with each new release unless it is on a volume".into());
+        draft.notes.push("the settings use SQLite: the database file is lost with each new release unless it is on a volume".into());
     }
 }

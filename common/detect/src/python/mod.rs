@@ -29,7 +29,7 @@ const MANIFESTS: [&str; 10] = [
 /// Maximum number of requirements files that are followed through includes.
 const INCLUDES_MAX: usize = 20;
 
-static NAME: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"^[A-Za-z0-9][A-Za-z0-9._-]*").expect("a pattern of ours, used by the corpus"));
+static NAME: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"^[A-Za-z0-9][A-Za-z0-9._-]*").expect("the built-in regex is valid"));
 
 /// The project's dependencies by normalized name, and the files that declare them.
 #[derive(Default)]
@@ -128,7 +128,7 @@ pub(super) fn misspelt(tree: &SourceTree<'_>) -> Option<DetectError> {
     let name = tree.files("").into_iter().find(near)?;
     let quoted = if name.contains(' ') { format!("\"{name}\"") } else { name.clone() };
     Some(DetectError::new(
-        format!("`{name}` is not read; the file is called requirements.txt"),
+        format!("`{name}` is ignored; the file must be named requirements.txt"),
         format!("rename it: mv {quoted} requirements.txt"),
     ))
 }
@@ -138,7 +138,7 @@ fn table(tree: &SourceTree<'_>, path: &str) -> Result<Table, DetectError> {
     text.parse::<Table>().map_err(|error| {
         let line = error.span().map_or(1, |span| text[..span.start.min(text.len())].lines().count().max(1));
         let why = error.message().lines().next().unwrap_or("").to_owned();
-        DetectError::new(format!("{path} cannot be read, line {line}: {why}"), "correct it; it must be TOML")
+        DetectError::new(format!("cannot parse {path}, line {line}: {why}"), "fix the file; it must be valid TOML")
     })
 }
 
@@ -181,7 +181,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     let locks: Vec<&(&str, Manager)> = LOCKS.iter().filter(|(lock, _)| tree.has(lock)).collect();
     if let [(one, _), (other, _), ..] = locks.as_slice() {
         return Err(DetectError::new(
-            format!("{one} and {other} are lock files of two package managers, and only one of them can be right"),
+            format!("{one} and {other} are lock files of different package managers"),
             format!("delete the one you do not use: rm {other}"),
         ));
     }
@@ -221,7 +221,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
         all.from = if tree.has("Pipfile") && manager == Manager::Pipenv { "Pipfile" } else { "pyproject.toml" }.into();
     }
     if requirements && manager != Manager::Pip {
-        draft.notes.push(format!("requirements.txt is not used: {because} says more"));
+        draft.notes.push(format!("requirements.txt is not used: {because} takes precedence"));
     }
 
     draft.title = "Python".into();
@@ -238,7 +238,7 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) -> Result<(), Detec
     let packaged = project.contains_key("build-system");
     install(tree, draft, manager, &because, &all, &listed, packaged);
     if locks.is_empty() && manager != Manager::Pip {
-        draft.notes.push("there is no lock file, so each build may take other versions".into());
+        draft.notes.push("no lock file found, so dependency versions may change between builds".into());
     }
     app::start(tree, &project, &all, draft);
     Ok(())

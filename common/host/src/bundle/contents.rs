@@ -29,7 +29,7 @@ pub fn read_contents(bundle: impl Read, bytes_max: Bytes, files_max: usize) -> R
                 let mut bytes = Vec::new();
                 (&mut from).take(size).read_to_end(&mut bytes).map_err(malformed)?;
                 if bytes.len() as u64 != size {
-                    return Err(UnpackError::Malformed("it is cut off inside a file".into()));
+                    return Err(UnpackError::Malformed("truncated in the middle of a file".into()));
                 }
                 tar::skip_padding(&mut from, size).map_err(malformed)?;
                 found.insert(path, Some(bytes));

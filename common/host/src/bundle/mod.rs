@@ -46,28 +46,28 @@ pub enum PackError {
     Write(#[source] io::Error),
     #[error("failed to list the directory: {0}")]
     Walk(String),
-    #[error("{path} is a link that leads out of the directory, to {target}")]
+    #[error("{path} is a symlink to {target}, which is outside the directory")]
     LinkOut { path: String, target: String },
     #[error("{path} is {what}; only files, directories and links can be packed")]
     Special { path: String, what: &'static str },
-    #[error("{} is no UTF-8 text, as names of files must be", .0.display())]
+    #[error("file name {} is not valid UTF-8", .0.display())]
     Name(PathBuf),
-    #[error("{what}, more than the {most} possible; the largest: {}", largest.join(", "))]
+    #[error("{what}, which exceeds the limit of {most}; largest: {}", largest.join(", "))]
     TooLarge { what: String, most: String, largest: Vec<String> },
-    #[error("{} belongs to another user than the build's", .0.display())]
+    #[error("{} is not owned by the build user", .0.display())]
     Foreign(PathBuf),
-    #[error("{} changed while it was packed", .0.display())]
+    #[error("{} changed while it was being packed", .0.display())]
     Changed(PathBuf),
 }
 
 /// An error from unpacking a bundle. A failed unpack leaves no files behind.
 #[derive(Debug, thiserror::Error)]
 pub enum UnpackError {
-    #[error("it is no bundle: {0}")]
+    #[error("invalid bundle: {0}")]
     Malformed(String),
     #[error("{path:?} {why}")]
     Refused { path: String, why: &'static str },
-    #[error("it holds more than {0}")]
+    #[error("the bundle contains more than {0}")]
     TooLarge(String),
     #[error("failed to {step}")]
     Io {

@@ -93,12 +93,12 @@ pub fn pack(dir: &Path, out: &mut File, options: &PackOptions) -> Result<PackedB
     let HashingWriter { out, hash, size } = packer.finish().map_err(PackError::Write)?;
     out.flush().map_err(PackError::Write)?;
     if size > ARTIFACT_MAX.0 {
-        let what = format!("the packed directory takes {}", Bytes(size).human());
-        return Err(PackError::TooLarge { what, most: ARTIFACT_MAX.human(), largest: vec!["compressed, all of it together".into()] });
+        let what = format!("the packed directory is {}", Bytes(size).human());
+        return Err(PackError::TooLarge { what, most: ARTIFACT_MAX.human(), largest: vec!["the compressed bundle as a whole".into()] });
     }
     // Unpacking would reject this bundle as a decompression bomb.
     if content.0 > content_max(size) {
-        let what = format!("the files take {}, {} times what is packed of them", content.human(), content.0 / size.max(1));
+        let what = format!("the files total {}, {} times their compressed size", content.human(), content.0 / size.max(1));
         return Err(PackError::TooLarge { what, most: format!("{RATIO_MAX} times"), largest: largest_files(&found) });
     }
     Ok(PackedBundle { digest: Digest(hash.finalize().into()), size: Bytes(size), files: found.len(), content })
@@ -186,7 +186,7 @@ fn largest_files(found: &[ListedEntry]) -> Vec<String> {
 fn check_size(found: &[ListedEntry], options: &PackOptions) -> Result<Bytes, PackError> {
     let total = Bytes(file_sizes(found).map(|(size, _)| size).sum());
     if total > options.bytes_max {
-        let what = format!("the files take {}", total.human());
+        let what = format!("the files total {}", total.human());
         return Err(PackError::TooLarge { what, most: options.bytes_max.human(), largest: largest_files(found) });
     }
     if found.len() > options.files_max {

@@ -105,14 +105,14 @@ pub fn read_header(from: &mut impl Read) -> io::Result<Option<Entry>> {
     let (mut path, mut target) = (None, None);
     loop {
         let mut block = [0u8; BLOCK];
-        from.read_exact(&mut block).map_err(|e| eof_as_malformed(e, "the archive ends without an end"))?;
+        from.read_exact(&mut block).map_err(|e| eof_as_malformed(e, "the end-of-archive marker is missing"))?;
         if block == [0; BLOCK] {
             let mut rest = Vec::new();
             from.take(2 * BLOCK as u64).read_to_end(&mut rest)?;
-            return if path.is_none() && rest == [0; BLOCK] { Ok(None) } else { Err(malformed("something follows its end")) };
+            return if path.is_none() && rest == [0; BLOCK] { Ok(None) } else { Err(malformed("invalid data at the end of the archive")) };
         }
         if parse_octal(&block[148..154])? != u64::from(checksum(&block)) || &block[257..262] != b"ustar" {
-            return Err(malformed("the header of an entry is damaged"));
+            return Err(malformed("corrupt entry header"));
         }
         let (size, mode) = (parse_octal(&block[124..135])?, parse_octal(&block[100..107])?);
         let kind = match block[156] {
@@ -121,7 +121,7 @@ pub fn read_header(from: &mut impl Read) -> io::Result<Option<Entry>> {
                     return Err(malformed("the path of an entry is too long"));
                 }
                 let mut records = vec![0; size as usize];
-                from.read_exact(&mut records).map_err(|e| eof_as_malformed(e, "cut off in a path"))?;
+                from.read_exact(&mut records).map_err(|e| eof_as_malformed(e, "truncated in the middle of a path"))?;
                 skip_padding(from, size)?;
                 (path, target) = parse_pax_records(&records)?;
                 continue;
@@ -129,8 +129,8 @@ pub fn read_header(from: &mut impl Read) -> io::Result<Option<Entry>> {
             b'0' if matches!(mode, 0o644 | 0o755) => Kind::File { size, executable: mode == 0o755 },
             b'5' if size == 0 => Kind::Directory,
             b'2' if size == 0 => Kind::Link,
-            b'0' => return Err(malformed(format!("a file has the mode {mode:o}: only 644 and 755 are possible"))),
-            other => return Err(malformed(format!("an entry is no file, directory or link (type {:?})", char::from(other)))),
+            b'0' => return Err(malformed(format!("unsupported file mode {mode:o}: only 644 and 755 are allowed"))),
+            other => return Err(malformed(format!("an entry is not a file, directory or symlink (type {:?})", char::from(other)))),
         };
         let path = path.map_or_else(|| parse_text_field(&block[..100]), Ok)?;
         let target = target.map_or_else(|| parse_text_field(&block[157..257]), Ok)?;
@@ -140,7 +140,7 @@ pub fn read_header(from: &mut impl Read) -> io::Result<Option<Entry>> {
 
 pub fn skip_padding(from: &mut impl Read, size: u64) -> io::Result<()> {
     let mut rest = [0u8; BLOCK];
-    from.read_exact(&mut rest[..padding(size)]).map_err(|e| eof_as_malformed(e, "cut off after a file"))
+    from.read_exact(&mut rest[..padding(size)]).map_err(|e| eof_as_malformed(e, "truncated after a file"))
 }
 
 fn eof_as_malformed(error: io::Error, what: &str) -> io::Error {
@@ -149,9 +149,9 @@ fn eof_as_malformed(error: io::Error, what: &str) -> io::Error {
 
 fn parse_pax_records(bytes: &[u8]) -> io::Result<(Option<String>, Option<String>)> {
     let (mut path, mut target) = (None, None);
-    let mut rest = std::str::from_utf8(bytes).map_err(|_| malformed("a path is no UTF-8 text"))?;
+    let mut rest = std::str::from_utf8(bytes).map_err(|_| malformed("a path is not valid UTF-8"))?;
     while !rest.is_empty() {
-        let bad = || malformed("a long path is written wrongly");
+        let bad = || malformed("malformed pax record for a long path");
         let (length, _) = rest.split_once(' ').ok_or_else(bad)?;
         let digits = length.len();
         let length: usize = length.parse().map_err(|_| bad())?;
@@ -173,11 +173,11 @@ fn parse_pax_records(bytes: &[u8]) -> io::Result<(Option<String>, Option<String>
 fn parse_octal(field: &[u8]) -> io::Result<u64> {
     let digits = field.iter().all(|c| matches!(c, b'0'..=b'7'));
     let text = std::str::from_utf8(field).ok().filter(|_| digits);
-    text.and_then(|t| u64::from_str_radix(t, 8).ok()).ok_or_else(|| malformed("a number of a header is written wrongly"))
+    text.and_then(|t| u64::from_str_radix(t, 8).ok()).ok_or_else(|| malformed("invalid number in an entry header"))
 }
 
 fn parse_text_field(field: &[u8]) -> io::Result<String> {
     let end = field.iter().position(|byte| *byte == 0).unwrap_or(field.len());
-    let text = std::str::from_utf8(&field[..end]).map_err(|_| malformed("a path is no UTF-8 text"))?;
+    let text = std::str::from_utf8(&field[..end]).map_err(|_| malformed("a path is not valid UTF-8"))?;
     Ok(text.to_owned())
 }

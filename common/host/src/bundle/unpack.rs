@@ -86,21 +86,21 @@ fn unpack_entries(bundle: &File, packed: u64, root: OwnedFd, limits: UnpackLimit
         check_path(&path).map_err(refuse)?;
         let (above, name) = path.rsplit_once('/').unwrap_or(("", &path));
         let parent = parents.open(above).map_err(|error| match error {
-            Errno::NOENT | Errno::NOTDIR | Errno::LOOP => refuse("is in a directory that the bundle does not hold"),
+            Errno::NOENT | Errno::NOTDIR | Errno::LOOP => refuse("is in a directory that is not in the bundle"),
             error => UnpackError::Io { step: "open a directory", source: error.into() },
         })?;
         let made = |error: Errno| match error {
-            Errno::EXIST => refuse("comes twice"),
+            Errno::EXIST => refuse("appears twice"),
             error => UnpackError::Io { step: "create a file", source: error.into() },
         };
         match kind {
             Kind::Directory => rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o755)).map_err(made)?,
             Kind::Link => {
                 if limits.links == LinkPolicy::Inside && !link_stays_inside(&path, &target) {
-                    return Err(refuse("is a link that leads out of the bundle"));
+                    return Err(refuse("is a symlink that points outside the bundle"));
                 }
                 if target.is_empty() || target.len() > PATH_MAX || target.contains('\0') {
-                    return Err(refuse("is a link to nowhere"));
+                    return Err(refuse("is a symlink with an invalid target"));
                 }
                 rustix::fs::symlinkat(target.as_str(), parent, name).map_err(made)?;
             }
@@ -110,7 +110,7 @@ fn unpack_entries(bundle: &File, packed: u64, root: OwnedFd, limits: UnpackLimit
                     return Err(UnpackError::TooLarge(limits.bytes_max.to_string()));
                 }
                 if total > ratio_max {
-                    return Err(UnpackError::TooLarge(format!("{RATIO_MAX} times its own size")));
+                    return Err(UnpackError::TooLarge(format!("{RATIO_MAX} times its compressed size")));
                 }
                 let mode = Mode::from_raw_mode(if executable { 0o755 } else { 0o644 });
                 let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -129,7 +129,7 @@ fn copy(from: &mut impl Read, to: &mut File, size: u64, read: impl Fn(io::Error)
     while left > 0 {
         let most = left.min(buffer.len() as u64) as usize;
         match from.read(&mut buffer[..most]) {
-            Ok(0) => return Err(UnpackError::Malformed("it is cut off inside a file".into())),
+            Ok(0) => return Err(UnpackError::Malformed("truncated in the middle of a file".into())),
             Ok(n) => {
                 to.write_all(&buffer[..n]).map_err(|source| UnpackError::Io { step: "write a file", source })?;
                 left -= n as u64;
@@ -147,14 +147,14 @@ fn check_path(path: &str) -> Result<(), &'static str> {
         return Err("is an absolute path");
     }
     if path.len() > PATH_MAX || path.contains('\0') {
-        return Err("is no path");
+        return Err("is not a valid path");
     }
     if path.split('/').count() > DEPTH_MAX {
-        return Err("is too deep");
+        return Err("is nested too deeply");
     }
     match path.split('/').find(|part| matches!(*part, "" | "." | "..")) {
-        Some("..") => Err("leads out of the bundle"),
-        Some(_) => Err("is no plain path"),
+        Some("..") => Err("points outside the bundle"),
+        Some(_) => Err("is not a normalized path"),
         None => Ok(()),
     }
 }

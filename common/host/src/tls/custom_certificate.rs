@@ -24,7 +24,7 @@ pub enum CustomCertificateError {
         #[source]
         source: rustls_pki_types::pem::Error,
     },
-    #[error("{} holds no certificate", .0.display())]
+    #[error("{} contains no certificate", .0.display())]
     Empty(PathBuf),
     #[error("the certificate in {} and the key in {} cannot be used together", certificate.display(), key.display())]
     Unfit {

@@ -74,9 +74,9 @@ impl TimeProvider for ClockTimeProvider {
 pub enum TlsError {
     #[error("malformed certificate: {0}")]
     Certificate(String),
-    #[error("the certificate names no Optimus identity")]
+    #[error("the certificate contains no Optimus identity")]
     NoIdentity,
-    #[error("failed to make a key or certificate request")]
+    #[error("failed to generate a key or certificate request")]
     Generate(#[source] rcgen::Error),
     #[error("failed to set up TLS")]
     Setup(#[source] rustls::Error),
@@ -120,7 +120,7 @@ impl PeerIdentity {
     /// Parses the identity from a DER certificate.
     pub fn from_certificate(certificate: &[u8]) -> Result<Self, TlsError> {
         if certificate.len() > DER_MAX {
-            return Err(TlsError::Certificate(format!("{} bytes are more than {DER_MAX}", certificate.len())));
+            return Err(TlsError::Certificate(format!("{} bytes exceeds the limit of {DER_MAX}", certificate.len())));
         }
         let malformed = |e: &dyn fmt::Display| TlsError::Certificate(e.to_string());
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|e| malformed(&e))?;
@@ -241,7 +241,7 @@ pub fn pinned_client(ca_sha256: [u8; 32], alpn: &[u8], clock: &Arc<dyn Clock>) -
 }
 
 /// The rustls error message from a [`pinned_client`] when the server belongs to a different cluster.
-pub const PIN_MISMATCH: &str = "the server is of another cluster than expected";
+pub const PIN_MISMATCH: &str = "the server belongs to a different cluster";
 
 /// Finds the CA with the pinned hash in the server's chain, then verifies the chain, name and validity against it as
 /// usual.

@@ -119,7 +119,7 @@ pub(super) fn last_valid_time(identity: &PeerIdentity) -> UnixTime {
 /// Checks a server certificate against the table in the module docs, given webpki's result in `checked`. Returns
 /// whether the certificate must be verified again as of its [`last_valid_time`].
 pub(super) fn check_membership(identity: &PeerIdentity, pins: &dyn PinnedKeys, checked: Result<(), Error>) -> Result<bool, Error> {
-    let Role::Server(server) = identity.role else { return Err(Error::General("the certificate is not that of a server".into())) };
+    let Role::Server(server) = identity.role else { return Err(Error::General("not a server certificate".into())) };
     let expired = match &checked {
         Ok(()) => false,
         Err(error) if is_validity_period_error(error) => true,
@@ -165,7 +165,7 @@ impl ServerCertVerifier for ServerVerifier {
         if identity.cluster != cluster || identity.role != Role::Server(server) {
             let (found, of) = (identity.role, identity.cluster);
             return Err(Error::General(format!(
-                "the certificate is that of {found} in cluster {of}, expected server/{server} in {cluster}"
+                "the certificate belongs to {found} in cluster {of}, expected server/{server} in {cluster}"
             )));
         }
         if check_membership(&identity, &*self.pins, checked)? {

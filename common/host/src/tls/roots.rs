@@ -35,7 +35,7 @@ impl TrustRoots {
 
 fn build_store<T: AsRef<[u8]>>(certificates: &[T]) -> Result<Arc<RootCertStore>, TlsError> {
     if certificates.is_empty() || certificates.len() > ROOTS_MAX {
-        return Err(TlsError::Verifier(format!("{} CA certificates given, 1 to {ROOTS_MAX} can be trusted at once", certificates.len())));
+        return Err(TlsError::Verifier(format!("got {} CA certificates, expected 1 to {ROOTS_MAX}", certificates.len())));
     }
     let mut roots = RootCertStore::empty();
     for certificate in certificates {

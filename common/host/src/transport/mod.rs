@@ -94,7 +94,7 @@ const UNI_STREAMS_TO_SERVER: u32 = 2;
 /// An error from setting up QUIC.
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
-    #[error("TLS settings do not fit QUIC")]
+    #[error("the TLS configuration is not compatible with QUIC")]
     Tls(#[source] quinn::crypto::rustls::NoInitialCipherSuite),
     #[error("failed to open UDP {address}")]
     Bind {
@@ -122,7 +122,7 @@ pub fn transport_config(side: Side) -> Arc<TransportConfig> {
         .datagram_receive_buffer_size(None)
         .initial_rtt(INITIAL_RTT)
         .keep_alive_interval(Some(KEEP_ALIVE))
-        .max_idle_timeout(Some(IDLE_TIMEOUT.try_into().expect("ten seconds fit a QUIC timeout")));
+        .max_idle_timeout(Some(IDLE_TIMEOUT.try_into().expect("10 s is a valid QUIC idle timeout")));
     Arc::new(config)
 }
 
@@ -171,7 +171,7 @@ fn inter_server_config(tls: rustls::ClientConfig, stream_window: u32, window: u3
         .datagram_receive_buffer_size(None)
         .initial_rtt(PEER_INITIAL_RTT)
         .keep_alive_interval(Some(PEER_KEEP_ALIVE))
-        .max_idle_timeout(Some(PEER_IDLE_TIMEOUT.try_into().expect("three seconds fit a QUIC timeout")));
+        .max_idle_timeout(Some(PEER_IDLE_TIMEOUT.try_into().expect("3 s is a valid QUIC idle timeout")));
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
     config.transport_config(Arc::new(transport));
     Ok(config)
@@ -197,13 +197,13 @@ fn bind_dual_stack() -> std::io::Result<UdpSocket> {
 pub enum FrameError {
     #[error("the stream ended inside a frame")]
     CutOff,
-    #[error("frame of {length} bytes is longer than the {limit} taken here")]
+    #[error("frame of {length} bytes exceeds the limit of {limit}")]
     TooLong { length: usize, limit: usize },
-    #[error("the other side sent what is no frame")]
+    #[error("the peer sent an invalid frame")]
     Decode(#[from] DecodeError),
-    #[error("the stream broke")]
+    #[error("failed to read from the stream")]
     Read(#[from] ReadError),
-    #[error("the stream broke")]
+    #[error("failed to write to the stream")]
     Write(#[from] WriteError),
     #[error("the stream was closed")]
     Closed(#[from] ClosedStream),
@@ -344,14 +344,14 @@ pub fn describe_connection_error(error: &ConnectionError) -> String {
     match error {
         ConnectionError::ApplicationClosed(frame) => {
             let text: String = String::from_utf8_lossy(&frame.reason).chars().filter(|c| !c.is_control()).take(512).collect();
-            if text.is_empty() { format!("closed by the other side, code {}", frame.error_code) } else { text }
+            if text.is_empty() { format!("closed by the peer, code {}", frame.error_code) } else { text }
         }
         ConnectionError::ConnectionClosed(frame) => match describe_tls_alert(u64::from(frame.error_code)) {
-            Some(text) => format!("the other side refused the handshake: {text}"),
-            None => format!("refused by the other side: {frame}"),
+            Some(text) => format!("the peer refused the handshake: {text}"),
+            None => format!("refused by the peer: {frame}"),
         },
         ConnectionError::TransportError(e) => e.reason.clone(),
-        ConnectionError::TimedOut => "nothing heard for too long".to_owned(),
+        ConnectionError::TimedOut => "connection timed out".to_owned(),
         other => other.to_string(),
     }
 }
@@ -364,9 +364,9 @@ fn describe_tls_alert(code: u64) -> Option<&'static str> {
         44 => "certificate revoked",
         45 => "certificate expired or not yet valid (check both clocks)",
         46 => "certificate not acceptable",
-        48 => "certificate of another cluster (its CA is not known here)",
-        51 => "certificate with a wrong signature (of another cluster)",
-        112 => "server name not known",
+        48 => "certificate from a different cluster (unknown CA)",
+        51 => "invalid certificate signature (from a different cluster)",
+        112 => "unrecognized server name",
         116 => "certificate required",
         120 => "no common protocol (is it an Optimus server of this version?)",
         _ => return None,

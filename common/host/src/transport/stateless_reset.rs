@@ -19,7 +19,7 @@ pub fn server_endpoint(config: quinn::ServerConfig, address: SocketAddr, secret:
     let key = blake3::derive_key("optimus QUIC stateless reset 1", secret);
     // Connection IDs carry a check value so that junk packets get no response. Its key must also survive restarts.
     let ids = blake3::derive_key("optimus QUIC connection id 1", secret);
-    let ids = u64::from_le_bytes(*ids.first_chunk().expect("32 bytes hold 8"));
+    let ids = u64::from_le_bytes(*ids.first_chunk().expect("a 32-byte key has at least 8 bytes"));
     let mut endpoint = EndpointConfig::new(Arc::new(ResetKey(key)));
     endpoint.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids)));
     let socket = std::net::UdpSocket::bind(address)?;
@@ -37,7 +37,7 @@ fn set_receive_buffer(socket: &std::net::UdpSocket) {
     use rustix::net::sockopt::{set_socket_recv_buffer_size, set_socket_recv_buffer_size_force};
     let set = set_socket_recv_buffer_size_force(socket, RECEIVE_BUFFER).or_else(|_| set_socket_recv_buffer_size(socket, RECEIVE_BUFFER));
     if let Err(error) = set {
-        tracing::warn!(%error, "the receive buffer stays as small as it is: with many agents packets are lost");
+        tracing::warn!(%error, "failed to increase the UDP receive buffer; packets may be dropped when many agents are connected");
     }
 }
 

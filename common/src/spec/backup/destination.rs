@@ -50,14 +50,14 @@ impl BackupDestination {
     /// Parses a destination. The error is a message for the user.
     pub fn parse(text: &str) -> Result<BackupDestination, String> {
         if text.len() > DESTINATION_MAX || text.chars().any(char::is_control) {
-            return Err(format!("a place for backups is a line of at most {DESTINATION_MAX} bytes"));
+            return Err(format!("a backup destination must be a single line of at most {DESTINATION_MAX} bytes"));
         }
         if let Some(name) = text.strip_prefix("node:") {
             let good = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
             return if good {
                 Ok(BackupDestination::Node(name.to_owned()))
             } else {
-                Err("write node:NAME, as `optimus nodes` shows it".into())
+                Err("expected node:NAME, with a name from `optimus nodes`".into())
             };
         }
         if let Some(bucket) = text.strip_prefix("s3://") {
@@ -66,7 +66,7 @@ impl BackupDestination {
         if text.starts_with('/') && !text.split('/').any(|part| part == "..") {
             return Ok(BackupDestination::Directory(text.to_owned()));
         }
-        Err("write a whole path without `..`, s3://BUCKET/PREFIX or node:NAME".into())
+        Err("expected an absolute path without `..`, s3://BUCKET/PREFIX or node:NAME".into())
     }
 
     /// Returns whether the destination is on the same node as the data. `None` means the default directory next to the
@@ -82,10 +82,10 @@ fn parse_bucket(text: &str) -> Result<Bucket, String> {
     let prefix = prefix.trim_matches('/');
     let plain = |text: &str, more: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || more.contains(c));
     if !(3..=63).contains(&name.len()) || !plain(name, "-.") {
-        return Err(format!("`{name}` cannot be the name of a bucket"));
+        return Err(format!("`{name}` is not a valid bucket name"));
     }
     if !plain(prefix, "-_./") || prefix.split('/').any(|part| part == ".." || part == "." || (part.is_empty() && !prefix.is_empty())) {
-        return Err(format!("`{prefix}` cannot be a prefix: letters, digits and -_. between slashes"));
+        return Err(format!("`{prefix}` is not a valid prefix: use letters, digits and -_. between slashes"));
     }
     let mut bucket = Bucket {
         name: name.to_owned(),
@@ -99,13 +99,13 @@ fn parse_bucket(text: &str) -> Result<Bucket, String> {
             Some(("endpoint", url)) => {
                 let host = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://")).map(|host| host.trim_end_matches('/'));
                 if host.is_none_or(|host| host.is_empty() || !plain(host, "-.:[]")) {
-                    return Err(format!("`{url}` cannot be an endpoint: write https://HOST:PORT"));
+                    return Err(format!("`{url}` is not a valid endpoint: expected https://HOST:PORT"));
                 }
                 bucket.endpoint = Some(url.trim_end_matches('/').to_owned());
             }
             Some(("region", region)) if !region.is_empty() && plain(region, "-_") => bucket.region = region.to_owned(),
             Some(("credentials", name)) if !name.is_empty() && plain(name, "_") => bucket.credentials = name.to_owned(),
-            _ => return Err(format!("`{option}` is no option of a bucket: known are endpoint, region and credentials")),
+            _ => return Err(format!("`{option}` is not a valid bucket option: expected endpoint, region or credentials")),
         }
     }
     Ok(bucket)

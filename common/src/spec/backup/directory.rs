@@ -14,7 +14,8 @@ const VOLUME_NAME_MAX: usize = 40;
 pub fn check(path: &str) -> Result<(), String> {
     let parts = || path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(|part| !matches!(part, "" | "." | "..")));
     let good = path.len() <= PATH_MAX && parts() && !path.chars().any(|c| c == '@' || c.is_control());
-    good.then_some(()).ok_or_else(|| format!("write a whole path of at most {PATH_MAX} bytes, such as /srv/uploads, without `..` and `@`"))
+    good.then_some(())
+        .ok_or_else(|| format!("expected an absolute path of at most {PATH_MAX} bytes without `..` or `@`, such as /srv/uploads"))
 }
 
 /// Returns the top-level snapshot entry name for a directory.
@@ -33,7 +34,7 @@ pub fn to_volume_name(path: &str) -> Name {
     let text: String = path.chars().map(plain).collect();
     let end = text.get(text.len().saturating_sub(VOLUME_NAME_MAX)..).unwrap_or_default();
     let name = end.trim_start_matches(|c: char| !c.is_ascii_lowercase()).trim_end_matches('-');
-    Name::new(name).unwrap_or_else(|_| Name::new("directory").expect("a word"))
+    Name::new(name).unwrap_or_else(|_| Name::new("directory").expect("the literal is a valid name"))
 }
 
 #[cfg(test)]

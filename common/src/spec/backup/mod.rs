@@ -217,7 +217,7 @@ impl SpecReader<'_> {
             let names = f.get("volumes").map(|n| r.list("volumes", n)).unwrap_or_default();
             policy.volumes = names.iter().filter_map(|name| Name::new(name.as_str()).ok()).collect();
             if let Some(node) = f.get("volumes").filter(|_| policy.volumes.len() < names.len()) {
-                r.error(&node.span, Some("volumes"), "`backup.volumes` holds what is no name of a volume");
+                r.error(&node.span, Some("volumes"), "`backup.volumes` contains an invalid volume name");
             }
             policy.directories = f.get("directories").map(|n| r.list("directories", n)).unwrap_or_default();
             policy.tolerate = f.get("tolerate").map(|n| r.list("tolerate", n)).unwrap_or_default();
@@ -243,7 +243,7 @@ impl SpecReader<'_> {
                     "sqlite" => policy.continuous = Some(ContinuousDatabase::Sqlite),
                     other => {
                         r.error(&node.span, Some("continuous"), format!("`backup.continuous` cannot be \"{}\"", printable(other))).hint =
-                            Some("known are postgres, sqlite".into());
+                            Some("valid values: postgres, sqlite".into());
                     }
                 }
             }
@@ -257,7 +257,7 @@ impl SpecReader<'_> {
                     other => {
                         let near = nearest(other, &CONSISTENCY).map(|k| format!("did you mean \"{k}\"?"));
                         r.error(&node.span, Some("consistency"), format!("`backup.consistency` cannot be \"{}\"", printable(other))).hint =
-                            near.or_else(|| Some("known are frozen, stopped, live".into()));
+                            near.or_else(|| Some("valid values: frozen, stopped, live".into()));
                     }
                 }
             }
@@ -337,13 +337,13 @@ impl Validator {
             });
         }
         self.require(!placement.volumes.is_empty() || !directories.is_empty() || dump.is_some(), "backup", || {
-            "`backup` saves volumes, and the workload has none: volumes = [\"data\"]".into()
+            "`backup` has nothing to back up: the workload has no volumes; add volumes = [\"data\"]".into()
         });
         self.require(dump.is_none() || (volumes.is_empty() && directories.is_empty() && continuous.is_none()), "backup.dump", || {
-            "`backup.dump` takes the place of volumes: leave out `volumes`, `directories` and `continuous`".into()
+            "`backup.dump` cannot be combined with `volumes`, `directories` or `continuous`; remove them from `backup`".into()
         });
         self.require(continuous.is_none() || !placement.volumes.is_empty(), "backup.continuous", || {
-            "`backup.continuous` is for databases in volumes, and the workload has none".into()
+            "`backup.continuous` requires a database in a volume, but the workload has no volumes".into()
         });
         for path in directories {
             if let Err(why) = directory::check(path) {
@@ -351,52 +351,56 @@ impl Validator {
             }
             let inside = |to: &&String| Path::new(to).starts_with(path);
             if let Some(to) = to.iter().chain(copies_to).find(inside) {
-                self.require(false, "backup.directories", || format!("`backup.directories`: {path} holds {to}, where its backups go"));
+                self.require(false, "backup.directories", || format!("`backup.directories`: {path} contains the backup destination {to}"));
             }
         }
         for (field, paths) in [("backup.tolerate", tolerate), ("backup.exclude", exclude)] {
             for path in paths {
                 let inside = path.strip_prefix('/').and_then(|path| path.split_once('/')).is_some_and(|(_, rest)| !rest.is_empty());
                 self.require(inside && !path.split('/').any(|part| part == ".."), field, || {
-                    format!("`{field}`: write what is called {} in a backup with its volume: /data/cache", printable(path))
+                    format!(
+                        "`{field}`: invalid path {}; use an absolute path inside a volume, starting with the volume name, such \
+                     as /data/cache",
+                        printable(path)
+                    )
                 });
             }
-            self.require(paths.len() <= PATHS_MAX, field, || format!("`{field}` names at most {PATHS_MAX} paths"));
+            self.require(paths.len() <= PATHS_MAX, field, || format!("`{field}` can list at most {PATHS_MAX} paths"));
         }
         self.require(directories.len() <= DIRECTORIES_MAX, "backup.directories", || {
-            format!("`backup.directories` names at most {DIRECTORIES_MAX}")
+            format!("`backup.directories` can list at most {DIRECTORIES_MAX} directories")
         });
         self.require(load.is_none() || dump.is_some(), "backup.load", || {
-            "`backup.load` takes back what `backup.dump` printed: say both".into()
+            "`backup.load` requires `backup.dump`, whose output it restores".into()
         });
         self.require(continuous.is_none() || *consistency == Consistency::Frozen, "backup.continuous", || {
-            "`backup.continuous` goes on from backups of one moment: leave out `consistency`".into()
+            "`backup.continuous` requires frozen (crash-consistent) backups; remove `consistency`".into()
         });
         let commands = pre.is_some() || post.is_some() || dump.is_some();
         self.require(*consistency != Consistency::Stopped || !commands, "backup.consistency", || {
-            "`backup.consistency` is stopped, and a command needs a copy that runs: leave out `pre`, `post` and `dump`".into()
+            "`backup.consistency` is \"stopped\", but commands need a running replica; remove `pre`, `post` and `dump`".into()
         });
         let times = [("backup.drill", drill.as_ref().map(|d| d.every)), ("backup.rpo", *rpo)];
         for (field, span) in times {
             self.require(span.is_none_or(|span| (EVERY_MIN..=SPAN_MAX).contains(&span)), field, || {
-                format!("`{field}` must be a time of {EVERY_MIN} to {SPAN_MAX}")
+                format!("`{field}` must be a duration from {EVERY_MIN} to {SPAN_MAX}")
             });
         }
         let jitter = schedule.as_ref().map(|schedule| schedule.jitter).filter(|jitter| *jitter > Span(0));
         let longest = [("backup.drill", drill.as_ref().map(|d| d.within)), ("backup.rto", *rto), ("backup.jitter", jitter)];
         for (field, span) in longest {
             self.require(span.is_none_or(|span| span > Span(0) && span <= SPAN_MAX), field, || {
-                format!("`{field}` must be at most {SPAN_MAX}")
+                format!("`{field}` must be greater than 0 and at most {SPAN_MAX}")
             });
         }
         self.require(rate.is_none_or(|rate| rate >= RATE_MIN), "backup.rate", || {
-            format!("`backup.rate` is bytes a second, at least {}", RATE_MIN.human())
+            format!("`backup.rate` must be at least {} per second", RATE_MIN.human())
         });
         self.require(window.is_none() || schedule.is_some(), "backup.window", || {
-            "`backup.window` is for what begins by itself, by the clocks of its schedule: say `schedule`".into()
+            "`backup.window` requires `schedule`: it restricts automatic tasks and uses the schedule's time zone".into()
         });
         self.require(schedule.as_ref().is_none_or(|schedule| schedule.missed != MissedRunPolicy::RunAll), "backup.missed", || {
-            "`backup.missed` is skip or run_once: of several that were missed one backup is as good as all".into()
+            "`backup.missed` must be skip or run_once: one backup makes up for all missed ones".into()
         });
         self.require(cpu.is_none_or(|cpu| (Millicores(10)..=Millicores(4_096_000)).contains(&cpu)), "backup.cpu", || {
             "`backup.cpu` must be from 0.01 to 4096 cores".into()
@@ -409,9 +413,9 @@ impl Validator {
             self.require(false, "backup.schedule", || format!("`backup.schedule`: {error}"));
         }
         let RetentionPolicy { last, hourly, daily, weekly, monthly, yearly, within } = *keep;
-        self.require(last >= 1, "backup.keep", || "`backup.keep.last` must be at least 1: the newest backup always stays".into());
+        self.require(last >= 1, "backup.keep", || "`backup.keep.last` must be at least 1: the latest backup is always kept".into());
         self.require([last, hourly, daily, weekly, monthly, yearly].iter().all(|n| *n <= KEEP_MAX), "backup.keep", || {
-            format!("each number of `backup.keep` must be at most {KEEP_MAX}")
+            format!("each count in `backup.keep` must be at most {KEEP_MAX}")
         });
         self.require(within.is_none_or(|within| within <= KEEP_WITHIN_MAX), "backup.keep", || {
             format!("`backup.keep.within` must be at most {KEEP_WITHIN_MAX}")
@@ -422,7 +426,9 @@ impl Validator {
             }
         }
         let again = copies_to.iter().enumerate().any(|(n, place)| copies_to[..n].contains(place) || to.as_ref() == Some(place));
-        self.require(!again, "backup.copies_to", || "`backup.copies_to`: each place once, and another one than `backup.to`".into());
-        self.require(copies_to.len() <= COPIES_MAX, "backup.copies_to", || format!("`backup.copies_to` names at most {COPIES_MAX} places"));
+        self.require(!again, "backup.copies_to", || "`backup.copies_to`: destinations must be unique and differ from `backup.to`".into());
+        self.require(copies_to.len() <= COPIES_MAX, "backup.copies_to", || {
+            format!("`backup.copies_to` can list at most {COPIES_MAX} destinations")
+        });
     }
 }

@@ -47,10 +47,10 @@ impl CronSchedule {
     pub fn parse(schedule: &Schedule) -> Result<Self, CronError> {
         let line = schedule.cron.trim();
         if line.len() > LINE_MAX {
-            return Err(CronError::Line(format!("a cron line has at most {LINE_MAX} bytes")));
+            return Err(CronError::Line(format!("a cron expression must be at most {LINE_MAX} bytes")));
         }
         if !line.starts_with('@') && line.split_whitespace().count() != 5 {
-            return Err(CronError::Line("a cron line has five fields: minute, hour, day of the month, month, day of the week".into()));
+            return Err(CronError::Line("a cron expression must have five fields: minute, hour, day of month, month, day of week".into()));
         }
         let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
         let cron = parser.parse(line).map_err(|error| CronError::Line(error.to_string().to_lowercase()))?;
@@ -58,7 +58,7 @@ impl CronSchedule {
         let table = CronSchedule { cron, zone };
         // An expression such as `0 0 30 2 *` is well formed but never matches.
         if table.after(Timestamp(0)).is_none() {
-            return Err(CronError::Line(format!("`{line}` names no time at all")));
+            return Err(CronError::Line(format!("`{line}` never matches any date")));
         }
         Ok(table)
     }
@@ -120,7 +120,7 @@ fn zone(name: &str) -> Result<TimeZone, CronError> {
     }
     // Use the bundled data, so that all servers agree regardless of what their hosts have installed.
     TimeZoneDatabase::bundled().get(name).map_err(|_| {
-        CronError::Zone(format!("there is no time zone `{}`; write an IANA name such as Europe/Berlin", super::error::printable(name)))
+        CronError::Zone(format!("unknown time zone `{}`; use an IANA name such as Europe/Berlin", super::error::printable(name)))
     })
 }
 

@@ -189,14 +189,16 @@ impl FromStr for Attribute {
         let shown = printable(text);
         let (root, rest) = text.split_once('.').unwrap_or((text, ""));
         match (root, rest) {
-            ("label" | "attr" | "node", "") => Err(RuleError::new(format!("`{shown}` names nothing")).hint(format!("write `{root}.NAME`"))),
+            ("label" | "attr" | "node", "") => {
+                Err(RuleError::new(format!("`{shown}` is an incomplete attribute")).hint(format!("write `{root}.NAME`")))
+            }
             ("label", name) => Ok(Attribute::Label(name.into())),
             ("attr", name) => Ok(Attribute::Attr(name.into())),
             ("node", name) => NODE_FIELDS.iter().find(|(known, _)| *known == name).map(|(_, f)| Attribute::Node(*f)).ok_or_else(|| {
                 let known: Vec<&str> = NODE_FIELDS.iter().map(|(name, _)| *name).collect();
                 let near = nearest(name, &known)
-                    .map_or_else(|| format!("known are {}", known.join(", ")), |k| format!("did you mean `node.{k}`?"));
-                RuleError::new(format!("a node has no `{}`", printable(name))).hint(near)
+                    .map_or_else(|| format!("valid fields: {}", known.join(", ")), |k| format!("did you mean `node.{k}`?"));
+                RuleError::new(format!("unknown node field `{}`", printable(name))).hint(near)
             }),
             ("arch", "") => Ok(Attribute::Node(NodeField::Arch)),
             ("hostname", "") => Ok(Attribute::Attr("hostname".into())),
@@ -205,9 +207,9 @@ impl FromStr for Attribute {
                 let hint = if rest.is_empty() && nearest(root, &["arch"]).is_some() {
                     "did you mean `arch`?".to_owned()
                 } else {
-                    format!("write `label.{shown}` for a label, `attr.{shown}` for what the agent found out")
+                    format!("write `label.{shown}` for a label, or `attr.{shown}` for an attribute that the agent detects")
                 };
-                Err(RuleError::new(format!("`{shown}` is no attribute of a node")).hint(hint))
+                Err(RuleError::new(format!("unknown node attribute `{shown}`")).hint(hint))
             }
         }
     }
@@ -426,11 +428,11 @@ pub(super) fn mount_path_error(path: &str) -> Option<&'static str> {
     let parts: Vec<&str> = path.trim_end_matches('/').split('/').skip(1).collect();
     let below = |root: &str| path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
     match path {
-        path if !path.starts_with('/') => Some("it must begin with /"),
-        path if path.len() > RULE_MAX || path.contains(char::is_control) => Some("it is too long or holds control characters"),
-        _ if parts.is_empty() => Some("the whole root cannot be covered"),
-        _ if parts.iter().any(|part| matches!(*part, "" | "." | "..")) => Some("it must be written without `.`, `..` and doubled slashes"),
-        _ if SYSTEM_DIRS.iter().any(|root| below(root)) => Some("/proc, /sys, /dev and /run are the system's"),
+        path if !path.starts_with('/') => Some("the path must start with /"),
+        path if path.len() > RULE_MAX || path.contains(char::is_control) => Some("the path is too long or contains control characters"),
+        _ if parts.is_empty() => Some("the root directory cannot be a mount point"),
+        _ if parts.iter().any(|part| matches!(*part, "" | "." | "..")) => Some("the path must not contain `.`, `..` or double slashes"),
+        _ if SYSTEM_DIRS.iter().any(|root| below(root)) => Some("/proc, /sys, /dev and /run are reserved for the system"),
         _ => None,
     }
 }
@@ -464,7 +466,7 @@ fn check_rule_text(text: &str) -> Result<&str, RuleError> {
     match text {
         "" => Err(RuleError::new("the rule is empty")),
         long if long.len() > RULE_MAX => Err(RuleError::new(format!("the rule is longer than {RULE_MAX} bytes"))),
-        text if text.chars().any(char::is_control) => Err(RuleError::new("the rule holds control characters")),
+        text if text.chars().any(char::is_control) => Err(RuleError::new("the rule contains control characters")),
         text => Ok(text),
     }
 }
@@ -472,7 +474,7 @@ fn check_rule_text(text: &str) -> Result<&str, RuleError> {
 fn split_list(text: &str) -> Result<Vec<String>, RuleError> {
     let list: Vec<String> = text.split(',').map(|part| part.trim().to_owned()).collect();
     match list.iter().any(String::is_empty) {
-        true => Err(RuleError::new("the list has an empty place").hint("write the values with a comma between: a, b")),
+        true => Err(RuleError::new("the list has an empty item").hint("separate the values with commas: a, b")),
         false => Ok(list),
     }
 }
@@ -483,22 +485,25 @@ const OPERATORS: &str = "=, !=, <, <=, >, >=, ~, !~, in, not in, contains, versi
 fn parse_predicate(of: &str, text: &str) -> Result<ValuePredicate, RuleError> {
     let shown = printable(of);
     let wanted = |value: &str, sign: &str| match value.trim() {
-        "" => Err(RuleError::new(format!("nothing follows `{shown} {sign}`")).hint(format!("write `{shown} {sign} VALUE`"))),
+        "" => Err(RuleError::new(format!("missing value after `{shown} {sign}`")).hint(format!("write `{shown} {sign} VALUE`"))),
         value => Ok(value.to_owned()),
     };
     let number = |value: &str, sign: &str| {
         let value = wanted(value, sign)?;
         match quantity(&value) {
             Some(_) => Ok(value),
-            None => Err(RuleError::new(format!("`{}` is no number, version or size, so nothing is {sign} it", printable(&value)))
-                .hint("write for example `5.10` or `16G`")),
+            None => Err(RuleError::new(format!(
+                "`{}` is not a number, version or size, so it cannot be compared with {sign}",
+                printable(&value)
+            ))
+            .hint("for example `5.10` or `16G`")),
         }
     };
     let matcher = |value: &str, sign: &str| {
         let value = wanted(value, sign)?;
         match pattern(&value) {
             Ok(_) => Ok(value),
-            Err(why) => Err(RuleError::new(format!("`{}` is no pattern: {why}", printable(&value)))),
+            Err(why) => Err(RuleError::new(format!("`{}` is not a valid regular expression: {why}", printable(&value)))),
         }
     };
     let words: Vec<&str> = text.splitn(3, char::is_whitespace).collect();
@@ -507,7 +512,7 @@ fn parse_predicate(of: &str, text: &str) -> Result<ValuePredicate, RuleError> {
         ["exists"] => return Ok(ValuePredicate::Exists),
         ["not", "exists"] => return Ok(ValuePredicate::NotExists),
         ["exists", ..] | ["not", "exists", ..] => {
-            return Err(RuleError::new(format!("nothing may follow `{shown} exists`")));
+            return Err(RuleError::new(format!("`{shown} exists` does not take a value")));
         }
         ["in", ..] => return Ok(ValuePredicate::In(split_list(&wanted(after("in"), "in")?)?)),
         ["not", "in", ..] => {
@@ -529,10 +534,10 @@ fn parse_predicate(of: &str, text: &str) -> Result<ValuePredicate, RuleError> {
     let Some(sign) = signs.into_iter().find(|sign| text.starts_with(sign)) else {
         let first = words.first().copied().unwrap_or("");
         let message = match first {
-            "" => format!("`{shown}` is not compared with anything"),
-            word => format!("`{}` is no operator", printable(word)),
+            "" => format!("missing operator after `{shown}`"),
+            word => format!("unknown operator `{}`", printable(word)),
         };
-        return Err(RuleError::new(message).hint(format!("known are {OPERATORS}")));
+        return Err(RuleError::new(message).hint(format!("valid operators: {OPERATORS}")));
     };
     let value = &text[sign.len()..];
     Ok(match sign {
@@ -575,8 +580,9 @@ impl FromStr for Constraint {
         let text = check_rule_text(text)?;
         let (name, rest) = split_name(text);
         if name.is_empty() {
-            return Err(RuleError::new(format!("`{}` does not begin with an attribute", printable(text)))
-                .hint("write for example \"label.zone = a\""));
+            return Err(
+                RuleError::new(format!("`{}` does not begin with an attribute", printable(text))).hint("for example \"label.zone = a\"")
+            );
         }
         Ok(Constraint { attribute: name.parse()?, test: parse_predicate(name, rest)? })
     }
@@ -598,8 +604,8 @@ impl FromStr for Affinity {
                 .hint(format!("write \"+50 {}\"; the weight is from -100 to 100", printable(text)))
         })?;
         if weight == 0 || !(-100..=100).contains(&weight) {
-            let message = format!("the weight {weight} is not from -100 to 100, or 0, which says nothing");
-            return Err(RuleError::new(message).hint("100 for a strong wish, -100 for a strong dislike"));
+            let message = format!("the weight must be from -100 to 100 and not 0; got {weight}");
+            return Err(RuleError::new(message).hint("use 100 to strongly prefer matching nodes, or -100 to strongly avoid them"));
         }
         Ok(Affinity { weight: weight as i8, rule: rest.parse()? })
     }
@@ -624,17 +630,17 @@ impl FromStr for Spread {
                 Some((value.trim().to_owned(), share))
             });
             let Some(target) = target else {
-                return Err(RuleError::new(format!("`{}` is no share of the copies", printable(&part)))
-                    .hint(format!("write `{name} VALUE 70%, OTHER 30%`, or `{name}` alone for equal shares")));
+                return Err(RuleError::new(format!("`{}` is not a valid spread target", printable(&part)))
+                    .hint(format!("write `{name} VALUE 70%, OTHER 30%`, or only `{name}` for an even spread")));
             };
             if targets.iter().any(|(value, _)| *value == target.0) {
-                return Err(RuleError::new(format!("`{}` has two shares", printable(&target.0))));
+                return Err(RuleError::new(format!("`{}` has more than one percentage", printable(&target.0))));
             }
             targets.push(target);
         }
         let sum: u32 = targets.iter().map(|(_, share)| u32::from(*share)).sum();
         if sum > 100 {
-            return Err(RuleError::new(format!("the shares of `{name}` make {sum}%, more than all copies")));
+            return Err(RuleError::new(format!("the percentages for `{name}` add up to {sum}%, which is more than 100%")));
         }
         Ok(Spread { attribute, targets })
     }
@@ -661,16 +667,16 @@ impl FromStr for DeviceRequest {
         };
         let (kind, rest) = split_name(named);
         if !(1..=64).contains(&count) {
-            return Err(RuleError::new(format!("a copy can have 1 to 64 devices of a kind, not {count}")));
+            return Err(RuleError::new(format!("a replica can request 1 to 64 devices of a kind, not {count}")));
         }
         if kind.is_empty() || kind.split('/').count() > 3 || kind.split('/').any(str::is_empty) {
-            return Err(RuleError::new(format!("`{}` names no kind of device", printable(text)))
+            return Err(RuleError::new(format!("`{}` does not specify a valid device kind", printable(text)))
                 .hint("write \"gpu\", \"nvidia/gpu\" or \"2 nvidia/gpu/a100\""));
         }
         let mut rules = Vec::new();
         if !rest.is_empty() {
             let Some(conditions) = rest.strip_prefix("where ") else {
-                return Err(RuleError::new(format!("`{}` after the kind of device is not understood", printable(rest)))
+                return Err(RuleError::new(format!("unexpected `{}` after the device kind", printable(rest)))
                     .hint(format!("write \"{kind} where memory >= 16G and model ~ A100\"")));
             };
             for condition in conditions.split(" and ") {

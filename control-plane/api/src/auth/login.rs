@@ -33,13 +33,13 @@ const ACCOUNT_MAX: usize = 128;
 /// The reason a login failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LoginError {
-    #[error("the name or the password is wrong")]
+    #[error("incorrect username or password")]
     WrongCredentials,
-    #[error("the refresh token is not valid, or no longer; log in again")]
+    #[error("the refresh token is invalid or has expired; log in again")]
     InvalidRefreshToken,
-    #[error("nobody has let this program in yet")]
+    #[error("the device login has not been approved yet")]
     NotAdmitted,
-    #[error("too many log-ins at once")]
+    #[error("too many concurrent logins")]
     Busy,
     #[error(transparent)]
     Provider(#[from] ProviderError),
@@ -51,7 +51,7 @@ pub enum LoginError {
     Propose(#[from] ProposeError),
     #[error(transparent)]
     Refused(#[from] CommandError),
-    #[error("no key to sign with could be made")]
+    #[error("failed to create a token signing key")]
     NoSigner,
 }
 

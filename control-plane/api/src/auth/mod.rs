@@ -208,27 +208,30 @@ fn key_allows(key: &ApiKey, permission: Permission, at: &Scope) -> bool {
 /// The reason a request failed authentication or authorization.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AuthError {
-    #[error("the request carries no credential")]
+    #[error("the request has no credential")]
     Missing,
-    #[error("the credential is not valid, or no longer")]
+    #[error("the credential is invalid or has expired")]
     Invalid,
-    #[error("`{0}` is not allowed with this credential")]
+    #[error("permission denied: this credential does not have `{0}`")]
     Forbidden(Permission),
-    #[error("`{0}` is not allowed with this credential in {1}")]
+    #[error("permission denied: this credential does not have `{0}` in {1}")]
     ForbiddenIn(Permission, Scope),
     /// The API key was used from outside its allowed networks, and may have been stolen.
-    #[error("this API key is not taken from {0}")]
+    #[error("this API key is not allowed from address {0}")]
     AddressNotAllowed(IpAddr),
     /// The principal may not know whether this scope exists.
-    #[error("there is no {0}, or you may not know of it")]
+    #[error("{0} not found, or you do not have access to it")]
     Hidden(Scope),
-    #[error("a change with a browser's session must come from a page of this server")]
+    #[error("a write with a session cookie must come from this server's origin")]
     MissingOrigin,
     /// Too many wrong credentials came from one address. A correct one is still accepted.
-    #[error("too many wrong credentials from this address")]
+    #[error("too many failed authentication attempts from this address")]
     Throttled { retry_after: Duration },
     /// This server's state may be stale, so a role or session may have been revoked without its knowledge.
-    #[error("this server has not heard of the leader for too long to know who may do what; only its own host is served")]
+    #[error(
+        "this server has been out of contact with the leader for too long to verify permissions; it only serves requests from \
+     its own host"
+    )]
     StaleState { retry_after: Duration },
 }
 

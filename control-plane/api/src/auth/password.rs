@@ -28,11 +28,11 @@ pub const PASSWORD_MAX: usize = 1024;
 /// The reason a new password was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadPassword {
-    #[error("a password has at least {PASSWORD_MIN} characters")]
+    #[error("the password must be at least {PASSWORD_MIN} characters")]
     Short,
-    #[error("a password has at most {PASSWORD_MAX} bytes")]
+    #[error("the password must be at most {PASSWORD_MAX} bytes")]
     Long,
-    #[error("a password is not made of one or two characters alone")]
+    #[error("the password must contain at least three different characters")]
     TooSimple,
 }
 

@@ -23,7 +23,7 @@ impl ItemSchema {
         collect(&mut schemas);
         // Deduplicate: a schema appears once for every reference to it.
         let schemas: BTreeMap<_, _> = schemas.into_iter().collect();
-        let value = |schema| serde_json::to_value(schema).expect("a schema holds strings and numbers only");
+        let value = |schema| serde_json::to_value(schema).expect("a schema always serializes to JSON");
         let schemas: BTreeMap<String, Value> = schemas.into_iter().map(|(name, schema)| (name, value(schema))).collect();
         let item = schemas.get(page)?.pointer("/properties/items/items")?.clone();
         Some(ItemSchema { item, schemas })

@@ -59,7 +59,7 @@ impl ListOptions {
                 if items.has_field(path) {
                     return Ok(());
                 }
-                Err(bad(format!("there is no field `{}`", field.chars().take(60).collect::<String>()))
+                Err(bad(format!("unknown field `{}`", field.chars().take(60).collect::<String>()))
                     .hint("GET /v1/openapi.json lists the fields of every object"))
             };
             match &*name {
@@ -72,13 +72,16 @@ impl ListOptions {
                     for part in text.split(',') {
                         let mut words = part.split_whitespace();
                         let (Some(field), direction, None) = (words.next(), words.next(), words.next()) else {
-                            return Err(bad("say `field` or `field desc`, with commas between".into()));
+                            return Err(bad("expected a comma-separated list of `field` or `field desc`".into()));
                         };
                         let descending = match direction {
                             None | Some("asc") => false,
                             Some("desc") => true,
                             Some(other) => {
-                                return Err(bad(format!("`{}` is neither asc nor desc", other.chars().take(20).collect::<String>())));
+                                return Err(bad(format!(
+                                    "invalid sort direction `{}`; use asc or desc",
+                                    other.chars().take(20).collect::<String>()
+                                )));
                             }
                         };
                         let path = filter::parse_path(field).map_err(bad)?;
@@ -86,7 +89,7 @@ impl ListOptions {
                         options.order.push((path, descending));
                     }
                     if options.order.len() > ORDER_MAX {
-                        return Err(bad(format!("at most {ORDER_MAX} fields")));
+                        return Err(bad(format!("at most {ORDER_MAX} fields are allowed")));
                     }
                 }
                 "fields" if !text.trim().is_empty() => {
@@ -96,10 +99,12 @@ impl ListOptions {
                         options.fields.push(path);
                     }
                     if options.fields.len() > FIELDS_MAX {
-                        return Err(bad(format!("at most {FIELDS_MAX} fields")));
+                        return Err(bad(format!("at most {FIELDS_MAX} fields are allowed")));
                     }
                 }
-                "index" if waits => options.index = Some(text.parse().map_err(|_| bad("it is the index of a page before".into()))?),
+                "index" if waits => {
+                    options.index = Some(text.parse().map_err(|_| bad("expected the index from a previous response".into()))?)
+                }
                 "wait" if waits => options.wait = Some(text.parse().map_err(|error: SpanError| bad(error.to_string()))?),
                 "filter" | "order_by" | "fields" => {}
                 _ => {
@@ -108,7 +113,7 @@ impl ListOptions {
                 }
             }
             if seen.contains(&name) {
-                return Err(bad("it is given twice".into()));
+                return Err(bad("specified more than once".into()));
             }
             if ["filter", "order_by"].contains(&&*name) {
                 options.scope.push_str(&format!(" {name}={text}"));
@@ -118,7 +123,7 @@ impl ListOptions {
         if !seen.is_empty() {
             let path = uri.path();
             let target = if rest.is_empty() { path.to_owned() } else { format!("{path}?{}", rest.join("&")) };
-            *uri = target.parse().map_err(|_| ApiError::bad_request("the request's target is malformed"))?;
+            *uri = target.parse().map_err(|_| ApiError::bad_request("malformed request target"))?;
         }
         Ok(options)
     }
@@ -217,7 +222,7 @@ impl ListOptions {
     /// Parses the cursor stored in a page token.
     fn parse_cursor(&self, text: &str) -> Result<(Vec<DirectedSortKey>, String), ApiError> {
         let read: Option<(Vec<SortKey>, String)> = serde_json::from_str(text).ok();
-        let (values, key) = read.ok_or_else(|| ApiError::bad_request("query: page_token is not one of ours"))?;
+        let (values, key) = read.ok_or_else(|| ApiError::bad_request("query: invalid page_token"))?;
         Ok((values.into_iter().zip(&self.order).map(|(value, (_, descending))| DirectedSortKey::new(value, *descending)).collect(), key))
     }
 

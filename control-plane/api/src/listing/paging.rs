@@ -83,7 +83,7 @@ impl PageRequest {
             Some(token) => {
                 let bytes = Some(token).filter(|token| token.len() <= TOKEN_MAX).and_then(|token| URL_SAFE_NO_PAD.decode(token).ok());
                 let token: Option<PageToken> = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-                let token = token.ok_or_else(|| ApiError::bad_request("query: page_token is not one of ours"))?;
+                let token = token.ok_or_else(|| ApiError::bad_request("query: invalid page_token"))?;
                 if token.scope != scope {
                     return Err(ApiError::bad_request("query: page_token belongs to another list or filter"));
                 }
@@ -185,12 +185,12 @@ impl PageRequest {
 
     fn token(&self, after: &str, total: u64) -> String {
         let token = PageToken { scope: self.scope.clone(), after: after.to_owned(), total };
-        URL_SAFE_NO_PAD.encode(serde_json::to_vec(&token).expect("two strings are JSON"))
+        URL_SAFE_NO_PAD.encode(serde_json::to_vec(&token).expect("a page token always serializes to JSON"))
     }
 
     /// Parses the key of the previous page's last item.
     pub fn after<K: std::str::FromStr>(&self) -> Result<Option<K>, ApiError> {
-        let parse = |text: &String| text.parse().map_err(|_| ApiError::bad_request("query: page_token is not one of ours"));
+        let parse = |text: &String| text.parse().map_err(|_| ApiError::bad_request("query: invalid page_token"));
         self.after.as_ref().map(parse).transpose()
     }
 }

@@ -34,13 +34,13 @@ impl AllowedHosts {
     pub fn check(&self, uri: &Uri, headers: &HeaderMap) -> Result<(), ApiError> {
         let authority = authority(uri, headers)?;
         if !self.is_allowed_host(&authority) {
-            return Err(ApiError::host_not_allowed(format!("the host `{authority}` is not one this server answers to")));
+            return Err(ApiError::host_not_allowed(format!("host `{authority}` is not allowed by this server")));
         }
         let mut origins = headers.get_all(ORIGIN).iter();
         match (origins.next(), origins.next()) {
             (None, _) => Ok(()),
             (Some(origin), None) if self.is_allowed_origin(origin.to_str().unwrap_or_default(), &authority) => Ok(()),
-            (Some(origin), _) => Err(ApiError::host_not_allowed(format!("the origin {origin:?} is not one this server answers to"))),
+            (Some(origin), _) => Err(ApiError::host_not_allowed(format!("origin {origin:?} is not allowed by this server"))),
         }
     }
 
@@ -78,18 +78,18 @@ fn authority(uri: &Uri, headers: &HeaderMap) -> Result<Authority, ApiError> {
             Authority::try_from(host.as_bytes())
                 .ok()
                 .filter(|authority| !authority.as_str().contains('@'))
-                .ok_or_else(|| ApiError::bad_request("the Host header is not a host"))?,
+                .ok_or_else(|| ApiError::bad_request("invalid Host header"))?,
         ),
         (None, _) => None,
     };
     match (uri.authority(), from_header) {
         (Some(target), Some(host)) if normalize(target.as_str()) != normalize(host.as_str()) => {
-            Err(ApiError::bad_request("the Host header and the request's target name different hosts"))
+            Err(ApiError::bad_request("the Host header does not match the host in the request target"))
         }
-        (Some(target), _) if target.as_str().contains('@') => Err(ApiError::bad_request("the request's target is not a host")),
+        (Some(target), _) if target.as_str().contains('@') => Err(ApiError::bad_request("invalid host in the request target")),
         (Some(target), _) => Ok(target.clone()),
         (None, Some(host)) => Ok(host),
-        (None, None) => Err(ApiError::bad_request("the request names no host")),
+        (None, None) => Err(ApiError::bad_request("the request has no Host header")),
     }
 }
 

@@ -47,13 +47,13 @@ impl ConcurrencyLimiter {
     /// 503 if no permit is available.
     pub fn try_acquire(&self) -> Result<Permit, ApiError> {
         let all = self.semaphore.clone().try_acquire_owned();
-        let all = all.map_err(|_| ApiError::overloaded(format!("the server has its fill of {}", self.resource)))?;
+        let all = all.map_err(|_| ApiError::overloaded(format!("the server has reached its limit of concurrent {}", self.resource)))?;
         Ok(Permit { _global: all, user: None })
     }
 
     /// Waits for a permit for a caller who is not yet identified.
     pub async fn acquire(&self) -> Permit {
-        let all = self.semaphore.clone().acquire_owned().await.expect("nobody closes it");
+        let all = self.semaphore.clone().acquire_owned().await.expect("the semaphore is never closed");
         Permit { _global: all, user: None }
     }
 
@@ -75,7 +75,7 @@ impl ConcurrencyLimiter {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         let count = held.get(user).copied().unwrap_or_default();
         if count >= self.per_user {
-            let detail = format!("{count} {} are open with this credential already, as many as may", self.resource);
+            let detail = format!("this credential has reached its limit of {count} concurrent {}", self.resource);
             return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::OVERLOADED, detail).retry(RETRY_DEFAULT));
         }
         held.insert(user.clone(), count + 1);

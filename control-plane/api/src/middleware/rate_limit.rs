@@ -59,7 +59,7 @@ impl RateLimitKey {
             RateLimitKey::Key(id) => blake3::hash(format!("key {id}").as_bytes()),
             RateLimitKey::Address(address) => blake3::hash(format!("address {address}").as_bytes()),
         };
-        u64::from_le_bytes(hash.as_bytes()[..8].try_into().expect("eight bytes"))
+        u64::from_le_bytes(hash.as_bytes()[..8].try_into().expect("the slice is eight bytes long"))
     }
 }
 
@@ -122,7 +122,7 @@ impl RateLimiter {
         match counter.window.try_acquire(quota, elsewhere, now) {
             RateDecision::Allow { left, reset } => Ok(Some(RateLimitStatus { policy, quota, left, reset })),
             RateDecision::Deny { retry_after } => {
-                let detail = format!("more than {} requests in {} s", quota.limit, quota.window.as_secs());
+                let detail = format!("rate limit exceeded: more than {} requests in {} s", quota.limit, quota.window.as_secs());
                 let mut error = ApiError::new(StatusCode::TOO_MANY_REQUESTS, code::RATE_LIMITED, detail).retry(retry_after);
                 error.violated_policy = Some(policy);
                 Err((error, RateLimitStatus { policy, quota, left: 0, reset: retry_after }))
@@ -177,7 +177,7 @@ impl RateLimitStatus {
             (RATE_LIMIT, format!(r#""{policy}";r={left};t={reset}"#)),
         ];
         for (name, text) in texts {
-            headers.insert(name, HeaderValue::try_from(text).expect("letters, digits and quotes fit a header"));
+            headers.insert(name, HeaderValue::try_from(text).expect("letters, digits and quotes are a valid header value"));
         }
     }
 

@@ -120,14 +120,14 @@ fn api_is_compatible_with_recorded_contract() {
         let broken = breaking_changes(&recorded, &now);
         assert!(
             broken.is_empty(),
-            "clients of /v{version} would break:\n{}\nadd beside what is there, or change the next version",
+            "clients of /v{version} would break:\n{}\nmake the change additive, or make it in the next API version",
             broken.join("\n")
         );
         if std::env::var_os("UPDATE_EXPECT").is_some() {
             let text: String = now.iter().flat_map(|line| [line, "\n"]).collect();
-            assert!(std::fs::write(&path, text).is_ok(), "{path} cannot be written");
+            assert!(std::fs::write(&path, text).is_ok(), "failed to write {path}");
         } else {
-            assert!(recorded == now, "promises-v{version}.txt lacks what is new; rewrite it with UPDATE_EXPECT=1");
+            assert!(recorded == now, "promises-v{version}.txt is out of date; regenerate it with UPDATE_EXPECT=1");
         }
     }
 }

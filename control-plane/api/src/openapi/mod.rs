@@ -50,8 +50,9 @@ pub fn document(version: u8) -> OpenApi {
         .title("Optimus")
         .version(format!("v{version}"))
         .description(Some(
-            "Runs a team's software on the team's own hosts. Additive within a version: clients ignore fields and values they do not know. \
-             Times are RFC 3339, spans such as `30s`, sizes integer bytes, cpu in cores. Every error is `application/problem+json` with a stable code.",
+            "Optimus runs a team's workloads on its own hosts. Changes within an API version are additive: clients must ignore \
+             unknown fields and values. Timestamps are RFC 3339, durations are strings such as `30s`, sizes are integers in bytes, \
+             and CPU is in cores. Every error is `application/problem+json` with a stable code.",
         ))
         .license(None)
         .build();
@@ -62,9 +63,9 @@ pub fn document(version: u8) -> OpenApi {
 
 /// Serializes the document in the form that is served and checked in.
 pub fn document_json(version: u8) -> Bytes {
-    let mut document = serde_json::to_value(document(version)).expect("the document holds strings and numbers only");
+    let mut document = serde_json::to_value(document(version)).expect("the OpenAPI document always serializes to JSON");
     add_unsigned_bounds(&mut document);
-    let mut text = serde_json::to_string_pretty(&document).expect("the document holds strings and numbers only");
+    let mut text = serde_json::to_string_pretty(&document).expect("the OpenAPI document always serializes to JSON");
     text.push('\n');
     text.into()
 }
@@ -135,14 +136,14 @@ fn complete_operation(route: &Route, version: u8) -> Operation {
         }
     }
     if route.method == http::Method::PATCH {
-        let about = "What shall be otherwise (RFC 7396): null takes a field away, what is left out stays.";
+        let about = "A JSON merge patch (RFC 7396): null removes a field, and omitted fields are unchanged.";
         let object = ObjectBuilder::new().schema_type(Type::Object).description(Some(about));
         let content = ContentBuilder::new().schema(Some(object)).build();
         let body = RequestBodyBuilder::new().content(MERGE_PATCH, content).required(Some(Required::True)).build();
         operation.request_body = Some(RefOr::T(body));
     }
     if modifies_existing(route) && (route.path.ends_with('}') || find(&http::Method::GET, route.path).is_some_and(|read| !is_list(read))) {
-        let about = "The ETag of the object as you saw it, or `*`: the change is refused (412) if it is another one now.";
+        let about = "The object's ETag from an earlier read, or `*`. The request fails with 412 if the object has changed.";
         let text = ObjectBuilder::new().schema_type(Type::String);
         let parameter = ParameterBuilder::new().name("If-Match").parameter_in(ParameterIn::Header).required(Required::False);
         parameters.push(RefOr::T(parameter.description(Some(about)).schema(Some(text)).build()));
@@ -152,7 +153,7 @@ fn complete_operation(route: &Route, version: u8) -> Operation {
             .name("Idempotency-Key")
             .parameter_in(ParameterIn::Header)
             .required(Required::False)
-            .description(Some("A retry with the same key and body has one effect and gets the same answer."))
+            .description(Some("A retry with the same key and body takes effect only once and returns the same response."))
             .schema(Some(ObjectBuilder::new().schema_type(Type::String).max_length(Some(255))))
             .build();
         parameters.push(RefOr::T(key));
@@ -167,7 +168,7 @@ fn complete_operation(route: &Route, version: u8) -> Operation {
         if let RefOr::T(response) = response {
             let id = HeaderBuilder::new()
                 .schema(Some(ObjectBuilder::new().schema_type(Type::String)))
-                .description(Some("Found in the server's log."));
+                .description(Some("The request ID, which also appears in the server's log."));
             response.headers.insert("X-Request-Id".into(), RefOr::T(id.build()));
         }
     }
@@ -176,15 +177,15 @@ fn complete_operation(route: &Route, version: u8) -> Operation {
 
 /// Parameters that every list accepts.
 const LIST_PARAMETERS: [(&str, &str); 3] = [
-    ("filter", "Only items of which this is so (AIP-160): `phase = \"degraded\" AND spec.labels.team = \"web\"`."),
-    ("order_by", "`field` or `field desc`, with commas between. Default: the order told above."),
-    ("fields", "Only these fields of each item, with commas between: `workload,phase,deployment.phase`."),
+    ("filter", "Return only items that match this expression (AIP-160): `phase = \"degraded\" AND spec.labels.team = \"web\"`."),
+    ("order_by", "Comma-separated list of `field` or `field desc`. Default: the order described above."),
+    ("fields", "Comma-separated list of the fields to return for each item: `workload,phase,deployment.phase`."),
 ];
 
 /// Long-poll parameters for lists that do not declare their own.
 const LONG_POLL_PARAMETERS: [(&str, &str); 2] = [
-    ("index", "Answer when the page is another than it was at this state index; or send `If-None-Match`."),
-    ("wait", "How long to wait for it: default 30 s, at most 60 s."),
+    ("index", "Long poll: respond once the page has changed since this state index. Alternatively, send `If-None-Match`."),
+    ("wait", "How long to wait for a change: default 30 s, at most 60 s."),
 ];
 
 /// Routes that produce a new result on every call, so an idempotency key has no effect.
@@ -217,35 +218,35 @@ fn path_parameters(path: &str) -> Vec<&str> {
 fn error_responses(route: &Route, version: u8) -> Vec<(&'static str, Response)> {
     let mut errors = vec![
         ("400", "The request is malformed."),
-        ("403", "The host, the origin or the credential does not allow it."),
-        ("405", "The method is not possible here; `Allow` lists those that are."),
-        ("500", "A fault of the server."),
-        ("503", "No leader, or too busy; `Retry-After` says when to try again."),
-        ("504", "No answer in time. A write may have taken effect."),
+        ("403", "The host or origin is not allowed, or the credential lacks permission."),
+        ("405", "The method is not allowed; `Allow` lists the supported methods."),
+        ("500", "Internal server error."),
+        ("503", "There is no leader, or the server is overloaded; `Retry-After` indicates when to retry."),
+        ("504", "The request timed out. A write may have taken effect."),
     ];
-    errors.push(("429", "Too many requests, or too many wrong credentials; `Retry-After` says when to try again."));
+    errors.push(("429", "Too many requests or failed authentication attempts; `Retry-After` indicates when to retry."));
     if route.permission != Permission::Public
         || ["/v1/sessions", "/v1/tokens", "/v1/identity-providers/{provider}:begin", "/.well-known/openid-configuration"]
             .contains(&route.path)
     {
-        errors.push(("401", "No valid credential."));
-        errors.push(("404", "There is no such object."));
+        errors.push(("401", "The credential is missing or invalid."));
+        errors.push(("404", "The object was not found."));
     }
     if route.method == http::Method::GET && route.permission != Permission::Public {
         errors.push(("304", ""));
     }
     if route.path == "/v1/events" {
-        errors.push(("410", "Events after `since` are no longer kept."));
+        errors.push(("410", "Events after `since` are no longer retained."));
     }
     if route.method != http::Method::GET {
-        errors.push(("409", "The state does not allow it."));
-        errors.push(("412", "The object is not as `If-Match` says."));
+        errors.push(("409", "The request conflicts with the current state."));
+        errors.push(("412", "The object does not match `If-Match`."));
         if version >= 2 && modifies_existing(route) {
-            errors.push(("428", "The request says neither `If-Match` nor `If-None-Match`."));
+            errors.push(("428", "An `If-Match` or `If-None-Match` header is required."));
         }
         errors.push(("413", "The body is too large."));
         errors.push(("415", "The body is not JSON."));
-        errors.push(("422", "The body breaks a rule, or the Idempotency-Key was used for another request."));
+        errors.push(("422", "The body failed validation, or the Idempotency-Key was used for another request."));
     }
     errors
         .into_iter()
@@ -254,7 +255,7 @@ fn error_responses(route: &Route, version: u8) -> Vec<(&'static str, Response)> 
 }
 
 fn not_modified_response() -> Response {
-    ResponseBuilder::new().description("As `If-None-Match` says you have it.").build()
+    ResponseBuilder::new().description("Not modified: the ETag matches `If-None-Match`.").build()
 }
 
 fn problem_response(what: &str) -> Response {

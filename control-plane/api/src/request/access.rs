@@ -56,7 +56,7 @@ fn scope_from_path(params: &[(String, String)]) -> Result<Scope, ApiError> {
         found.map(|(_, value)| Name::new(value).map_err(|e| ApiError::bad_request(format!("{wanted}: {e}")))).transpose()
     };
     let (project, environment) = (name("project")?, name("env")?);
-    Scope::new(project, environment).ok_or_else(|| ApiError::internal("a route names an environment without its project"))
+    Scope::new(project, environment).ok_or_else(|| ApiError::internal("the route has an environment parameter but no project parameter"))
 }
 
 /// Builds the error for a denied request, without revealing scopes that the principal may not know about.
@@ -103,7 +103,7 @@ pub(crate) async fn authorize(
             "access",
             Box::pin(async move {
                 if let Err(error) = store.propose(Command::Access(change)).await {
-                    tracing::debug!(%error, "when keys were last used is not noted this time");
+                    tracing::debug!(%error, "failed to record when API keys were last used");
                 }
             }),
         );
@@ -202,7 +202,7 @@ pub(crate) fn while_allowed(
         let (mut pieces, mut revoked) = remaining?;
         tokio::select! {
             biased;
-            () = &mut revoked => Some((Err(io::Error::other("its reader may no longer have it")), None)),
+            () = &mut revoked => Some((Err(io::Error::other("access was revoked during the transfer")), None)),
             piece = pieces.next() => piece.map(|piece| (piece, Some((pieces, revoked)))),
         }
     })
@@ -241,7 +241,7 @@ impl AuditBuffer {
         let full = pending.entries.len() >= AUDIT_BUFFER_MAX;
         match pending.entries.get_mut(&key) {
             Some(entry) => entry.times = entry.times.saturating_add(1),
-            None if full => tracing::warn!(who = actor.who, verb = actor.verb, %result, "not in the audit log: too much to note"),
+            None if full => tracing::warn!(who = actor.who, verb = actor.verb, %result, "audit buffer is full; entry dropped"),
             None => drop(pending.entries.insert(key, AuditEntry { at, actor, named: None, result, change: None, times: 1 })),
         }
         if !std::mem::replace(&mut pending.flushing, true) {
@@ -278,7 +278,7 @@ async fn flush_audit_buffer(buffer: Arc<Mutex<PendingEntries>>, store: Store) {
                     held.times > 0
                 });
             }
-            Err(error) => tracing::warn!(%error, "the audit log does not have the latest denials yet"),
+            Err(error) => tracing::warn!(%error, "failed to write recent denials to the audit log; retrying"),
         }
         pause = FLUSH_INTERVAL;
     }

@@ -71,7 +71,7 @@ impl Committed {
     pub fn with_operation_location(&self, ctx: &Ctx, mut response: Response, work: Option<OperationRow<'_>>) -> Response {
         if let Some(work) = work.filter(|_| !self.is_dry_run) {
             let location = format!("/v{}/operations/{}", ctx.version, work.id());
-            response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).expect("letters and digits fit a header"));
+            response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).expect("an operation path is a valid header value"));
         }
         response
     }
@@ -166,7 +166,7 @@ async fn state_at_index(ctx: &Ctx, index: u64) -> Arc<State> {
         }
     };
     if tokio::time::timeout(CATCH_UP_MAX, caught_up).await.is_err() {
-        tracing::warn!(index, "answering a write before this server has applied it");
+        tracing::warn!(index, "responding to a write before this server has applied it");
     }
     // Leave out later changes by others: an ETag that covers them would let the client overwrite them unseen.
     let left = ctx.store().states_after(index.saturating_sub(1)).into_iter().next();

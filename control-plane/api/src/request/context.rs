@@ -227,8 +227,8 @@ impl Ctx {
         if fresh.consistency == Some(Consistency::Stale) {
             let age = self.store().status().leader_age.map(Span::from);
             if let Some(most) = fresh.max_staleness.filter(|most| age.is_none_or(|age| age > *most)) {
-                let age = age.map_or_else(|| "of an unknown age".to_owned(), |age| format!("{age} old"));
-                return Err(ApiError::behind(format!("what this server knows is {age}, at most {most} was asked for")));
+                let age = age.map_or_else(|| "of unknown age".to_owned(), |age| format!("{age} old"));
+                return Err(ApiError::behind(format!("this server's state is {age}, but the requested maximum staleness is {most}")));
             }
             let _ = self.staleness.set(age); // a request normally reads once; with two reads, the first is the older
         }
@@ -244,7 +244,7 @@ impl Ctx {
             Ok(Err(_)) => Err(optimus_control_plane::store::ProposeError::Stopping.into()),
             Err(_) => {
                 let at = *self.store().applied().borrow();
-                Err(ApiError::behind(format!("this server's state is of index {at}, index {index} was asked for")))
+                Err(ApiError::behind(format!("this server is at index {at}, behind the requested index {index}")))
             }
         }
     }
@@ -335,7 +335,7 @@ impl Ctx {
         headers.insert(OPTIMUS_INDEX, HeaderValue::from(index));
         if let Some(age) = self.staleness.get() {
             let age = age.map_or_else(|| "unknown".to_owned(), |age| age.to_string());
-            headers.insert(OPTIMUS_STALENESS, HeaderValue::try_from(age).expect("a span is digits and letters"));
+            headers.insert(OPTIMUS_STALENESS, HeaderValue::try_from(age).expect("a formatted duration is a valid header value"));
         }
         if let Some(leader) = self.store().leader() {
             headers.insert(OPTIMUS_LEADER, HeaderValue::from(leader));
@@ -349,7 +349,7 @@ pub(crate) fn etag(body: &[u8]) -> String {
 }
 
 fn with_tag(mut response: Response, tag: String) -> Response {
-    response.headers_mut().insert(ETAG, HeaderValue::try_from(tag).expect("a quoted hex string is a header value"));
+    response.headers_mut().insert(ETAG, HeaderValue::try_from(tag).expect("a quoted hex string is a valid header value"));
     response
 }
 

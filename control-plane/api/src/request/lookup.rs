@@ -14,7 +14,7 @@ pub(crate) fn find_node(state: &State, wanted: &str) -> Result<Arc<state::Node>,
     let by_name = || state.nodes.values().filter(|node| node.facts.name == wanted).max_by_key(|node| (node.up, node.id));
     by_id.or_else(by_name).cloned().ok_or_else(|| {
         let shown: String = wanted.chars().take(80).collect();
-        ApiError::not_found(format!("there is no node `{shown}`")).hint("`optimus nodes` lists the nodes")
+        ApiError::not_found(format!("node `{shown}` not found")).hint("`optimus nodes` lists the nodes")
     })
 }
 

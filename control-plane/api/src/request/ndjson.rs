@@ -42,7 +42,7 @@ impl NdjsonWriter {
         let mut piece = Vec::new();
         for value in values {
             if let Err(error) = serde_json::to_writer(&mut piece, value) {
-                tracing::error!(%error, "failed to write a line of a stream");
+                tracing::error!(%error, "failed to serialize an NDJSON line");
                 return false;
             }
             piece.push(b'\n');

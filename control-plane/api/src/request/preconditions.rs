@@ -76,33 +76,35 @@ pub(crate) fn check(ctx: &Ctx, state: &State) -> Result<Option<(ObjectRef, Optio
         // API keys and sessions are immutable, so `If-Match: *` always refers to the version that the client saw.
         let is_any = matches.is_some_and(|tags| tags.trim() == "*") && none.is_none();
         if has_precondition && !(is_any && ctx.parts.method == Method::DELETE) {
-            return Err(ApiError::bad_request("there is no revision here that If-Match or If-None-Match could name"));
+            return Err(ApiError::bad_request("If-Match and If-None-Match are not supported here: the resource has no revision"));
         }
         return Ok(None);
     };
     if !has_precondition {
         // From v2 on, a request that replaces or removes an object must state which version the client saw.
         if ctx.version >= 2 && matches!(ctx.parts.method, Method::PUT | Method::PATCH | Method::DELETE) {
-            let detail = "the request says neither If-Match nor If-None-Match";
+            let detail = "an If-Match or If-None-Match header is required";
             let error = ApiError::new(StatusCode::PRECONDITION_REQUIRED, code::PRECONDITION_REQUIRED, detail);
-            return Err(error.hint("send the ETag of the object as If-Match, `If-Match: *` for any, or `If-None-Match: *` to create it"));
+            return Err(error.hint(
+                "send the object's ETag in If-Match, `If-Match: *` to match any revision, or `If-None-Match: *` to create the object",
+            ));
         }
         return Ok(None);
     }
     let stamp = state.etag(&row);
     let changed = |detail: String| ApiError::new(StatusCode::PRECONDITION_FAILED, code::PRECONDITION_FAILED, detail);
     match none.map(str::trim) {
-        Some("*") if stamp.is_some() => return Err(changed(format!("{row} exists already"))),
+        Some("*") if stamp.is_some() => return Err(changed(format!("{row} already exists"))),
         Some("*") | None => {}
-        Some(_) => return Err(ApiError::bad_request("If-None-Match of a change can only be `*`: create it")),
+        Some(_) => return Err(ApiError::bad_request("If-None-Match on a write must be `*` (create only)")),
     }
     if let Some(tags) = matches {
         let is_any = tags.trim() == "*";
         if stamp.is_none() {
-            return Err(changed(format!("there is no {row}")));
+            return Err(changed(format!("{row} not found")));
         }
         if !is_any && !tags.split(',').any(|tag| parse_stamp(tag).is_some() && parse_stamp(tag) == stamp) {
-            return Err(changed(format!("{row} has changed since")));
+            return Err(changed(format!("{row} has changed since it was read")));
         }
         if is_any {
             return Ok(None);

@@ -48,7 +48,7 @@ pub(crate) fn parse_long_poll(index: Option<u64>, wait: Option<Span>, headers: &
     match (index, wait) {
         (None, None) => Ok(None),
         (None, Some(_)) if !headers.contains_key(http::header::IF_NONE_MATCH) => {
-            Err(ApiError::bad_request("query: wait needs index=N or an If-None-Match header, to know what you have"))
+            Err(ApiError::bad_request("query: wait requires index=N or an If-None-Match header"))
         }
         (index, _) => Ok(Some(LongPoll { index, limit })),
     }
@@ -177,7 +177,7 @@ impl StateChanges {
 }
 
 fn revoked_error() -> ApiError {
-    ApiError::unauthenticated("who you are, or what you may do, has changed while this waited", "ask again")
+    ApiError::unauthenticated("your credential or permissions changed while the request was waiting", "retry the request")
 }
 
 /// Returns whether a matching event occurred after `index`, or may have been evicted since.

@@ -37,7 +37,7 @@ impl LeaderTask for AuditHeadTask {
                     tracing::info!(target: "optimus::audit", number, signed, "the audit log's newest row");
                     self.last_logged = number;
                 }
-                Err(error) => tracing::debug!(%error, "the end of the audit log is not signed this time"),
+                Err(error) => tracing::debug!(%error, "failed to sign the audit log head"),
             }
         }
         NextPass::within(Self::PERIOD)

@@ -59,7 +59,7 @@ pub(crate) fn router(shared: Arc<ApiState>) -> Router {
             let _ = trace.route.set("console");
             return page;
         }
-        let error = ApiError::not_found(format!("there is no {}", truncate_path(request.uri().path())));
+        let error = ApiError::not_found(format!("path {} not found", truncate_path(request.uri().path())));
         trace.error_response(error.hint("GET /v1/openapi.json lists every path"))
     });
     router.layer(compress::layer())
@@ -119,7 +119,7 @@ async fn dispatch(shared: Arc<ApiState>, routes: &PathRoutes, mut request: Reque
         let headers = answer.headers_mut();
         headers.insert("deprecation", HeaderValue::from_static(DEPRECATED_SINCE));
         headers.insert("sunset", HeaderValue::from_static(SUNSET));
-        let link = HeaderValue::try_from(format!("<{successor}>; rel=\"successor-version\"")).expect("a path fits a header");
+        let link = HeaderValue::try_from(format!("<{successor}>; rel=\"successor-version\"")).expect("a path is a valid header value");
         headers.insert("link", link);
     }
     Ok(answer)
@@ -158,8 +158,8 @@ impl PathRoutes {
         let mut allow = candidates().map(|route| route.method.as_str()).collect::<Vec<_>>().join(", ");
         if allow.is_empty() {
             return Err(ApiError::not_found(match asked {
-                Some(verb) => format!("there is no action `:{}` here", truncate_path(verb)),
-                None => "there is only an action here, no object".into(),
+                Some(verb) => format!("unknown action `:{}` for this path", truncate_path(verb)),
+                None => "this path requires an `:action` suffix".into(),
             }));
         }
         if allow.contains("GET") {

@@ -154,7 +154,7 @@ async fn run(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken) -> i
         loops.spawn(accept_loop(listener, limiter.clone(), shared.clone(), router.clone(), shutdown.clone()));
     }
     if let Some(root) = root {
-        let limiter = Arc::new(ConcurrencyLimiter::new("connections of root", ROOT_CONNECTIONS_MAX, ROOT_CONNECTIONS_MAX));
+        let limiter = Arc::new(ConcurrencyLimiter::new("root connections", ROOT_CONNECTIONS_MAX, ROOT_CONNECTIONS_MAX));
         loops.spawn(accept_loop(Listener::Root(root), limiter, shared.clone(), router.clone(), shutdown.clone()));
     }
     while let Some(ended) = loops.join_next().await {
@@ -163,7 +163,7 @@ async fn run(config: ApiConfig, deps: ApiDeps, shutdown: CancellationToken) -> i
     // Upgraded WebSockets are detached from their connections and send their own close frames.
     shared.streams.tasks.close();
     if tokio::time::timeout(GRACE, shared.streams.tasks.wait()).await.is_err() {
-        tracing::warn!(streams = shared.streams.tasks.len(), "leaving streams that did not end by themselves");
+        tracing::warn!(streams = shared.streams.tasks.len(), "abandoning streams still open after the shutdown grace period");
     }
     Ok(())
 }
@@ -225,7 +225,7 @@ async fn accept_loop(
                     && !shared.proxies.iter().any(|proxy| proxy.contains(peer.ip()))
                     && limiter.assign(&mut permit, &client_prefix(peer.ip()).to_string().into()).is_err()
                 {
-                    tracing::debug!(%peer, "connection closed: its address has as many as it may");
+                    tracing::debug!(%peer, "connection closed: per-address connection limit reached");
                     continue;
                 }
                 let connection = handle_connection(accepted, shared.clone(), router.clone(), shutdown.clone());
@@ -247,7 +247,7 @@ async fn accept_loop(
         }
     };
     if tokio::time::timeout(GRACE, drained).await.is_err() {
-        tracing::warn!(connections = connections.len(), "ending connections that did not end by themselves");
+        tracing::warn!(connections = connections.len(), "closing connections still open after the shutdown grace period");
         connections.shutdown().await;
     }
 }
@@ -256,7 +256,7 @@ fn log_panic(ended: Result<(), tokio::task::JoinError>) {
     if let Err(error) = ended
         && error.is_panic()
     {
-        tracing::error!(%error, "a connection's task panicked");
+        tracing::error!(%error, "connection task panicked");
     }
 }
 
@@ -266,7 +266,7 @@ async fn handle_connection(accepted: Accepted, shared: Arc<ApiState>, router: Ro
         Accepted::Root(stream, root) if is_root_or_same_user(&stream) => {
             return serve_http(stream, false, Peer::Root(root), shared, router, shutdown).await;
         }
-        Accepted::Root(..) => return tracing::warn!("somebody who is not root was refused at the socket in the data directory"),
+        Accepted::Root(..) => return tracing::warn!("rejected a non-root connection to the socket in the data directory"),
     };
     let unacknowledged = UNACKNOWLEDGED_MAX.as_millis() as u32;
     if let Err(error) = stream.set_nodelay(true).and_then(|()| Ok(rustix::net::sockopt::set_tcp_user_timeout(&stream, unacknowledged)?)) {
@@ -278,7 +278,7 @@ async fn handle_connection(accepted: Accepted, shared: Arc<ApiState>, router: Ro
         handshake = handshake => match handshake {
             Ok(Ok(tls)) => tls,
             Ok(Err(error)) => return tracing::debug!(%error, %peer, "TLS handshake failed"),
-            Err(_) => return tracing::debug!(%peer, "TLS handshake took too long"),
+            Err(_) => return tracing::debug!(%peer, "TLS handshake timed out"),
         },
     };
     // Use the protocol negotiated by ALPN. Detecting it from the first bytes would wait for them without a timeout.

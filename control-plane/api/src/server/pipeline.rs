@@ -83,7 +83,7 @@ pub(crate) async fn handle_request(shared: Arc<ApiState>, router: Router, peer: 
     }
     if let Some(id) = &trace.trace_id {
         let span = shared.deps.store.env.new_id().as_u64_pair().1;
-        let value = HeaderValue::try_from(format!("00-{id}-{span:016x}-01")).expect("hex digits fit a header");
+        let value = HeaderValue::try_from(format!("00-{id}-{span:016x}-01")).expect("hex digits are a valid header value");
         response.headers_mut().insert(TRACEPARENT, value);
     }
     let route = trace.route.get().copied().unwrap_or("unmatched");

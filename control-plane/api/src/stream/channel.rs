@@ -119,7 +119,7 @@ impl FromStr for Channel {
     fn from_str(text: &str) -> Result<Self, ApiError> {
         let unknown = || {
             let shown: String = text.chars().take(80).collect();
-            ApiError::not_found(format!("there is no channel `{shown}`")).hint(
+            ApiError::not_found(format!("unknown channel `{shown}`")).hint(
                 "channels are fleet, services, services/PROJECT, services/PROJECT/ENV, service/PROJECT/ENV/NAME, deployment/ID, \
                  nodes, events, metrics/nodes, metrics/PROJECT/ENV/NAME and logs/PROJECT/ENV/NAME",
             )

@@ -63,9 +63,9 @@ pub(crate) struct StreamMetrics {
 
 impl StreamMetrics {
     fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
-        let open = IntGauge::new("optimus_streams", "WebSockets open.")?;
+        let open = IntGauge::new("optimus_streams", "Open WebSocket connections.")?;
         let frames = IntCounter::new("optimus_stream_frames_total", "Frames sent to WebSockets.")?;
-        let ended = IntCounterVec::new(Opts::new("optimus_streams_ended_total", "WebSockets ended, by why."), &["why"])?;
+        let ended = IntCounterVec::new(Opts::new("optimus_streams_ended_total", "Closed WebSocket connections, by reason."), &["why"])?;
         registry.register(Box::new(open.clone()))?;
         registry.register(Box::new(frames.clone()))?;
         registry.register(Box::new(ended.clone()))?;
@@ -271,7 +271,7 @@ impl Hub {
         };
         started.ok_or_else(|| {
             self.unsubscribe(&feed, reader);
-            ApiError::not_found(format!("there is nothing of the name `{channel}`"))
+            ApiError::not_found(format!("the resource for channel `{channel}` was not found"))
         })
     }
 

@@ -32,7 +32,7 @@ pub(crate) struct RenderContext<'a> {
 /// Encodes one item as JSON. `data` is `None` for a deleted object.
 pub(crate) fn item<T: Serialize>(key: impl ToString, data: Option<T>) -> String {
     let item = Item { key: key.to_string(), data };
-    serde_json::to_string(&item).expect("views hold strings, numbers and lists, and text keys")
+    serde_json::to_string(&item).expect("views always serialize to JSON")
 }
 
 impl RenderContext<'_> {

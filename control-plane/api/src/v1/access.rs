@@ -38,7 +38,7 @@ pub(crate) fn scope_to_api(scope: &Scope) -> AccessScope {
 }
 
 pub(crate) fn parse_scope(project: Option<Name>, environment: Option<Name>) -> Result<Scope, ApiError> {
-    Scope::new(project, environment).ok_or_else(|| ApiError::bad_request("an environment is one of a project; name that, too"))
+    Scope::new(project, environment).ok_or_else(|| ApiError::bad_request("an environment requires a project"))
 }
 
 fn grant_to_api(grant: &Grant) -> RoleGrant {
@@ -88,8 +88,8 @@ fn require_all_permissions(principal: &Principal, may: Permissions, at: &Scope) 
     match may.iter().find(|permission| !principal.may(*permission, at)) {
         None => Ok(()),
         Some(more) => {
-            let detail = format!("that takes `{more}` in {at}, which you may not do yourself");
-            Err(ApiError::forbidden(detail, "nobody gives or takes over more than they have; somebody who may do all of it can"))
+            let detail = format!("this requires `{more}` in {at}, which you do not have");
+            Err(ApiError::forbidden(detail, "you cannot grant or manage permissions that you do not have; ask a user who has all of them"))
         }
     }
 }
@@ -131,8 +131,8 @@ pub(crate) async fn change_password(mut ctx: Ctx) -> Result<Response, ApiError> 
     let (bytes, PasswordRequest { present, new }) = read_body(&mut ctx).await?;
     let PrincipalKind::User(name, AuthMethod::Session(session)) = ctx.principal().kind().clone() else {
         return Err(ApiError::forbidden(
-            "only a user who has logged in has a password to change",
-            "`optimus login` first; `optimus access users passwd` sets that of somebody else",
+            "only a logged-in user can change their own password",
+            "run `optimus login` first; `optimus access users passwd` sets another user's password",
         ));
     };
     let auth = ctx.shared.deps.auth.clone();
@@ -158,7 +158,7 @@ fn user_to_api(state: &State, name: &UserName, row: &state::access::User) -> Use
 
 fn find_user(state: &State, name: &UserName) -> Result<User, ApiError> {
     let missing =
-        || ApiError::from(CommandError::Access(AccessChangeError::NoSuchUser(name.clone()))).hint("`optimus access users` lists them");
+        || ApiError::from(CommandError::Access(AccessChangeError::NoSuchUser(name.clone()))).hint("`optimus access users` lists the users");
     let row = state.access.users.get(name).ok_or_else(missing)?;
     Ok(user_to_api(state, name, row))
 }
@@ -227,7 +227,7 @@ pub(crate) async fn remove_user(mut ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 fn builtin_role_to_api(rank: BuiltinRole) -> access::Role {
-    let name = Name::new(rank.as_str()).expect("the names of built-in roles are names");
+    let name = Name::new(rank.as_str()).expect("built-in role names are valid");
     let permissions = rank.permissions().iter().map(|p| p.as_str().to_owned()).collect();
     access::Role { name, built_in: true, about: Some(rank.description().to_owned()), permissions }
 }
@@ -264,7 +264,7 @@ pub(crate) async fn get_role(ctx: Ctx) -> Result<Response, ApiError> {
 pub(super) fn find_role(state: &State, name: &Name) -> Result<access::Role, ApiError> {
     let own = || state.access.roles.get_key_value(name).map(custom_role_to_api);
     let missing =
-        || ApiError::from(CommandError::Access(AccessChangeError::NoSuchRole(name.clone()))).hint("`optimus access roles` lists them");
+        || ApiError::from(CommandError::Access(AccessChangeError::NoSuchRole(name.clone()))).hint("`optimus access roles` lists the roles");
     BuiltinRole::from_name(name.as_str()).map(builtin_role_to_api).or_else(own).ok_or_else(missing)
 }
 
@@ -277,7 +277,7 @@ pub(crate) async fn set_role(mut ctx: Ctx) -> Result<Response, ApiError> {
     let parsed: Result<Permissions, _> = permissions.iter().map(|name| name.parse::<Permission>()).collect();
     let may = parsed.map_err(|error| {
         let known: Vec<_> = Permission::ALL.iter().filter(|p| p.rank().is_some()).map(|p| p.as_str()).collect();
-        ApiError::bad_request(error.to_string()).hint(format!("there are {}", known.join(", ")))
+        ApiError::bad_request(error.to_string()).hint(format!("valid permissions: {}", known.join(", ")))
     })?;
     let held = ctx.read(Freshness::default()).await?.access.permissions(&name);
     require_all_permissions(ctx.principal(), may, &Scope::Everything)?;
@@ -317,13 +317,13 @@ pub(crate) async fn list_bindings(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(query.fresh()).await?;
     // The cursor is the whole binding, so it stays valid even if that binding has been removed.
     let after = request.after.as_deref().map(serde_json::from_str::<state::Binding>).transpose();
-    let after = after.map_err(|_| ApiError::bad_request("query: page_token is not one of ours"))?;
+    let after = after.map_err(|_| ApiError::bad_request("query: invalid page_token"))?;
     let rows = state.access.bindings.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
     let rows = rows.filter(|(binding, _)| ctx.principal().may(Permission::Access, &binding.scope));
     ctx.page(&request.list(
         state.index,
         rows,
-        |(binding, _)| serde_json::to_string(binding).expect("names and texts are JSON"),
+        |(binding, _)| serde_json::to_string(binding).expect("a role binding always serializes to JSON"),
         |(binding, since)| Some(binding_to_api(binding, *since)),
     )?)
 }
@@ -336,7 +336,7 @@ pub(crate) async fn bind_role(mut ctx: Ctx) -> Result<Response, ApiError> {
     let subject = match (user, group) {
         (Some(user), None) => Subject::User(user),
         (None, Some(group)) if (1..=state::access::TEXT_MAX).contains(&group.len()) => Subject::Group(group),
-        _ => return Err(ApiError::bad_request("name a user or a group, and only one of them")),
+        _ => return Err(ApiError::bad_request("specify exactly one of `user` and `group`")),
     };
     let scope = parse_scope(project, environment)?;
     ctx.require(Permission::Access, &scope)?;
@@ -357,7 +357,8 @@ pub(crate) async fn unbind_role(mut ctx: Ctx) -> Result<Response, ApiError> {
     let unbind = |state: &State| {
         let mut rows = state.access.bindings.keys().filter(|binding| ctx.principal().may(Permission::Access, &binding.scope));
         let found = rows.find(|binding| binding_id(binding) == wanted).cloned();
-        let binding = found.ok_or_else(|| ApiError::not_found("there is no such binding").hint("`optimus access ls` lists them"))?;
+        let binding =
+            found.ok_or_else(|| ApiError::not_found("role binding not found").hint("`optimus access ls` lists the role bindings"))?;
         require_all_permissions(ctx.principal(), state.access.permissions(&binding.role), &binding.scope)?;
         Ok(AccessChange::Unbind(binding))
     };
@@ -386,7 +387,7 @@ pub(crate) async fn check_access(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(Freshness::default()).await?;
     let another = user.filter(|user| ctx.principal().user() != Some(user));
     let Some(user) = another.or_else(|| ctx.principal().user().cloned()) else {
-        let reason = "who has the admin token, or is root on a server, may do everything".to_owned();
+        let reason = "the admin token and root on a server have all permissions".to_owned();
         return ctx.json(state.index, &AccessCheck { allowed: true, reason, by: None });
     };
     if ctx.principal().user() != Some(&user) {
@@ -398,7 +399,7 @@ pub(crate) async fn check_access(ctx: Ctx) -> Result<Response, ApiError> {
 fn evaluate_access(state: &State, user: &UserName, permission: Permission, at: &Scope) -> AccessCheck {
     let refused = |reason: String| AccessCheck { allowed: false, reason, by: None };
     match state.access.users.get(user) {
-        None => return refused(format!("there is no user {user}")),
+        None => return refused(format!("user {user} not found")),
         Some(row) if row.disabled => return refused(format!("{user} is disabled")),
         Some(_) => {}
     }
@@ -406,15 +407,15 @@ fn evaluate_access(state: &State, user: &UserName, permission: Permission, at: &
     if let Some(grant) = grants.find(permission, at) {
         return AccessCheck {
             allowed: true,
-            reason: format!("{}, which has `{permission}`", grant.binding),
+            reason: format!("{}, which grants `{permission}`", grant.binding),
             by: Some(grant_to_api(grant)),
         };
     }
     let elsewhere: Vec<String> =
         grants.0.iter().filter(|grant| grant.permissions.contains(permission)).map(|grant| grant.binding.scope.to_string()).collect();
     refused(match (grants.0.is_empty(), elsewhere.is_empty()) {
-        (true, _) => format!("{user} has no role anywhere"),
-        (_, true) => format!("no role of {user} has `{permission}`"),
-        (_, false) => format!("{user} may `{permission}` in {}, which is not {at}", elsewhere.join(", ")),
+        (true, _) => format!("{user} has no roles"),
+        (_, true) => format!("none of the roles of {user} grants `{permission}`"),
+        (_, false) => format!("{user} has `{permission}` in {}, but not in {at}", elsewhere.join(", ")),
     })
 }

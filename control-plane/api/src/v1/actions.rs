@@ -23,8 +23,8 @@ pub(crate) async fn scale_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
     let ScaleRequest { copies, cpu, memory_request, memory_limit } = json::parse(&bytes)?;
     if let Some(copies) = copies.filter(|copies| *copies > REPLICAS_MAX) {
-        let error = FieldError { pointer: "/copies".into(), message: format!("at most {REPLICAS_MAX}") };
-        return Err(ApiError::invalid(code::INVALID_SPEC, format!("{copies} copies are more than {REPLICAS_MAX}"), vec![error]));
+        let error = FieldError { pointer: "/copies".into(), message: format!("must be at most {REPLICAS_MAX}") };
+        return Err(ApiError::invalid(code::INVALID_SPEC, format!("{copies} replicas exceed the limit of {REPLICAS_MAX}"), vec![error]));
     }
     let deployment = DeploymentId(ctx.store().env.new_id());
     let limits = NewLimits { cpu, memory_request, memory_limit };
@@ -33,8 +33,8 @@ pub(crate) async fn scale_workload(mut ctx: Ctx) -> Result<Response, ApiError> {
         return commit_workload_change(ctx, &bytes, follows, |state| validate_resize(state, command)).await;
     }
     let Some(copies) = copies else {
-        let error = FieldError { pointer: "/copies".into(), message: "say copies, cpu or memory".into() };
-        return Err(ApiError::invalid(code::INVALID_SPEC, "nothing to change was given", vec![error]));
+        let error = FieldError { pointer: "/copies".into(), message: "specify replicas, cpu or memory".into() };
+        return Err(ApiError::invalid(code::INVALID_SPEC, "no changes specified", vec![error]));
     };
     commit_action(ctx, &bytes, Command::Scale { key, copies, deployment }).await
 }
@@ -87,7 +87,7 @@ pub(crate) async fn read_empty_body(ctx: &mut Ctx) -> Result<Vec<u8>, ApiError> 
     if !bytes.is_empty() {
         let given: serde_json::Map<String, serde_json::Value> = json::parse(&bytes)?;
         if let Some(field) = given.keys().next() {
-            return Err(ApiError::bad_request(format!("this takes no parameters, found `{field}`")));
+            return Err(ApiError::bad_request(format!("this action takes no parameters, found `{field}`")));
         }
     }
     Ok(bytes)

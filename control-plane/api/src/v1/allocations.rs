@@ -66,7 +66,7 @@ pub(crate) async fn list_workload_allocations(ctx: Ctx) -> Result<Response, ApiE
 
 fn parse_cursor(text: &str) -> Result<(u32, AllocId), ApiError> {
     let parsed = text.split_once('/').and_then(|(index, id)| Some((index.parse().ok()?, id.parse().ok()?)));
-    parsed.ok_or_else(|| ApiError::bad_request("query: page_token is not one of ours"))
+    parsed.ok_or_else(|| ApiError::bad_request("query: invalid page_token"))
 }
 
 /// List the replicas of all workloads, oldest first.
@@ -110,8 +110,8 @@ pub(crate) fn find(state: &State, key: &WorkloadKey, wanted: &str) -> Result<Arc
     let in_slot = state.allocs_of(key).filter(|alloc| Some(alloc.index) == index);
     let best = in_slot.max_by_key(|alloc| (alloc.run, !alloc.has_ended(), alloc.release, alloc.id));
     best.cloned().ok_or_else(|| {
-        ApiError::not_found(format!("workload {key} has no copy `{wanted}`"))
-            .hint(format!("its copies are named {}-0, {0}-1, ...", key.workload))
+        ApiError::not_found(format!("workload {key} has no replica `{wanted}`"))
+            .hint(format!("its replicas are named {}-0, {0}-1, ...", key.workload))
     })
 }
 

@@ -86,7 +86,7 @@ pub(crate) async fn put_artifact(mut ctx: Ctx) -> Result<Response, ApiError> {
         let mut receiving = artifacts.files.receive(digest, size, offset).await.map_err(upload_error)?;
         let mut taken = 0;
         while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|error| ApiError::bad_request(format!("the body could not be read: {error}")))?;
+            let frame = frame.map_err(|error| ApiError::bad_request(format!("failed to read the request body: {error}")))?;
             let Ok(bytes) = frame.into_data() else { continue };
             taken += bytes.len();
             if taken > UPLOAD_PART_MAX {
@@ -109,8 +109,10 @@ pub(crate) async fn put_artifact(mut ctx: Ctx) -> Result<Response, ApiError> {
 fn upload_error(error: ReceiveError) -> ApiError {
     let detail = error.to_string();
     match error {
-        ReceiveError::Busy(_) => ApiError::conflict(detail).hint("wait for the other upload; what it sends counts for yours too"),
-        ReceiveError::Offset { .. } => ApiError::conflict(detail).hint("GET the artifact: an upload goes on at `received`"),
+        ReceiveError::Busy(_) => {
+            ApiError::conflict(detail).hint("wait for the other upload of this artifact; its data does not need to be sent again")
+        }
+        ReceiveError::Offset { .. } => ApiError::conflict(detail).hint("GET the artifact and resume the upload at offset `received`"),
         ReceiveError::Corrupt(_) => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::BAD_REQUEST, detail),
         ReceiveError::Size(_) => ApiError::bad_request(detail),
         ReceiveError::NoSpace { .. } => ApiError::new(StatusCode::INSUFFICIENT_STORAGE, code::NO_ROOM, detail),

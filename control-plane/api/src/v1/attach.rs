@@ -93,7 +93,7 @@ fn terminal(columns: Option<u16>, rows: Option<u16>, name: Option<String>) -> Re
     let name = name.unwrap_or_else(|| "xterm".to_owned());
     let plain = |c: char| c.is_ascii_alphanumeric() || "-+._".contains(c);
     if name.is_empty() || name.len() > 64 || !name.chars().all(plain) {
-        return Err(ApiError::bad_request("query: term is no name of a terminal"));
+        return Err(ApiError::bad_request("query: term is not a valid terminal name"));
     }
     Ok(columns.zip(rows).map(|(columns, rows)| Terminal { size: TerminalSize { columns, rows }, name }))
 }
@@ -117,14 +117,16 @@ fn format_command(argv: &[String]) -> String {
 /// Run a command in a replica, with the replica's user, limits, environment, files and working directory. Opens a
 /// WebSocket of binary messages whose first byte is the channel; see `docs/reference/runtime.md`.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations/{allocation}:exec", tag = "inside",
-    operation_id = "exec", params(ExecQuery), responses((status = 101, description = "A WebSocket.")))]
+    operation_id = "exec", params(ExecQuery), responses((status = 101, description = "The connection was upgraded to a WebSocket.")))]
 pub(crate) async fn exec(ctx: Ctx) -> Result<Response, ApiError> {
     let ExecQuery { command, columns, rows, term } = ctx.query()?;
     let argv: Vec<String> =
         serde_json::from_str(&command).map_err(|_| ApiError::bad_request("query: command must be a JSON list of strings"))?;
     let length: usize = argv.iter().map(String::len).sum();
     if argv.first().is_none_or(String::is_empty) || argv.len() > ARGS_MAX || length > COMMAND_MAX || command.contains("\\u0000") {
-        return Err(ApiError::bad_request(format!("query: command must have 1 to {ARGS_MAX} words, {COMMAND_MAX} bytes at most, no NUL")));
+        return Err(ApiError::bad_request(format!(
+            "query: command must have 1 to {ARGS_MAX} arguments, at most {COMMAND_MAX} bytes and no NUL characters"
+        )));
     }
     let terminal = terminal(columns, rows, term)?;
     open_session(ctx, |_, _| Ok((format!("ran `{}`", format_command(&argv)), AttachRequest::Exec { argv, terminal }))).await
@@ -132,7 +134,7 @@ pub(crate) async fn exec(ctx: Ctx) -> Result<Response, ApiError> {
 
 /// Run a named action from the workload's spec in a replica. Works like `:exec`, with the command taken from the spec.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations/{allocation}:action", tag = "inside",
-    operation_id = "run_action", params(ActionQuery), responses((status = 101, description = "A WebSocket.")))]
+    operation_id = "run_action", params(ActionQuery), responses((status = 101, description = "The connection was upgraded to a WebSocket.")))]
 pub(crate) async fn run_action(ctx: Ctx) -> Result<Response, ApiError> {
     let ActionQuery { name, columns, rows, term } = ctx.query()?;
     let terminal = terminal(columns, rows, term)?;
@@ -140,9 +142,9 @@ pub(crate) async fn run_action(ctx: Ctx) -> Result<Response, ApiError> {
         let Some(run) = spec.inside.actions.get(&name) else {
             let known: Vec<&str> = spec.inside.actions.keys().map(Name::as_str).collect();
             let hint = if known.is_empty() {
-                "its spec has none: `optimus explain actions`".to_owned()
+                "the workload defines no actions; see `optimus explain actions`".to_owned()
             } else {
-                format!("known are {}", known.join(", "))
+                format!("available actions: {}", known.join(", "))
             };
             return Err(ApiError::not_found(format!("{} has no action `{name}`", alloc.key)).hint(hint));
         };
@@ -153,7 +155,7 @@ pub(crate) async fn run_action(ctx: Ctx) -> Result<Response, ApiError> {
 
 /// Connect to a port that a replica listens on. Opens a WebSocket like `:exec`; each one carries one connection.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations/{allocation}:forward", tag = "inside",
-    operation_id = "forward", params(ForwardQuery), responses((status = 101, description = "A WebSocket.")))]
+    operation_id = "forward", params(ForwardQuery), responses((status = 101, description = "The connection was upgraded to a WebSocket.")))]
 pub(crate) async fn forward(ctx: Ctx) -> Result<Response, ApiError> {
     let ForwardQuery { port } = ctx.query()?;
     open_session(ctx, |alloc, spec| {
@@ -171,7 +173,7 @@ fn inner_port(alloc: &Alloc, spec: &WorkloadSpec, port: Option<&str>) -> Result<
     let found = alloc.ports.iter().find(|(name, _)| port.is_none_or(|port| port == name));
     let (name, host) = found.ok_or_else(|| match port {
         Some(port) => ApiError::not_found(format!("{} has no port `{port}`", alloc.key)),
-        None => ApiError::bad_request(format!("{} has no port of its own; say which one", alloc.key)),
+        None => ApiError::bad_request(format!("{} declares no ports; specify a port number", alloc.key)),
     })?;
     Ok(match &spec.driver {
         Driver::Container(container) => container.inner_port(name, *host),
@@ -181,7 +183,7 @@ fn inner_port(alloc: &Alloc, spec: &WorkloadSpec, port: Option<&str>) -> Result<
 
 /// Download a file or directory from a replica as a tar archive. Opens a WebSocket like `:exec`.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations/{allocation}:download", tag = "inside",
-    operation_id = "download", params(FilesQuery), responses((status = 101, description = "A WebSocket.")))]
+    operation_id = "download", params(FilesQuery), responses((status = 101, description = "The connection was upgraded to a WebSocket.")))]
 pub(crate) async fn download(ctx: Ctx) -> Result<Response, ApiError> {
     let FilesQuery { path } = validate_path(ctx.query()?)?;
     open_session(ctx, |_, _| Ok((format!("read {path}"), AttachRequest::Download { path }))).await
@@ -189,7 +191,7 @@ pub(crate) async fn download(ctx: Ctx) -> Result<Response, ApiError> {
 
 /// Upload a tar archive and unpack it in a replica. Opens a WebSocket like `:exec`.
 #[utoipa::path(get, path = "/v1/projects/{project}/envs/{env}/workloads/{workload}/allocations/{allocation}:upload", tag = "inside",
-    operation_id = "upload", params(FilesQuery), responses((status = 101, description = "A WebSocket.")))]
+    operation_id = "upload", params(FilesQuery), responses((status = 101, description = "The connection was upgraded to a WebSocket.")))]
 pub(crate) async fn upload(ctx: Ctx) -> Result<Response, ApiError> {
     let FilesQuery { path } = validate_path(ctx.query()?)?;
     open_session(ctx, |_, _| Ok((format!("wrote {path}"), AttachRequest::Upload { path }))).await
@@ -217,7 +219,7 @@ pub(crate) async fn signal(mut ctx: Ctx) -> Result<Response, ApiError> {
     if !committed.replayed && !query.dry_run {
         let (end, _) = call_agent(&ctx, &alloc, &AttachRequest::Signal { signal }).await?;
         if let AttachExit::Error(why) = end {
-            return Err(ApiError::conflict(format!("the node refused: {why}")));
+            return Err(ApiError::conflict(format!("the node rejected the request: {why}")));
         }
     }
     committed.respond(&ctx, &ActionResponse { index: committed.index(), deployment: None, changed: true })
@@ -231,7 +233,7 @@ pub(crate) async fn list_checks(ctx: Ctx) -> Result<Response, ApiError> {
     let alloc = allocations::find(&state, &ctx.workload_key()?, ctx.param("allocation")?)?;
     let (end, bytes) = call_agent(&ctx, &alloc, &AttachRequest::Checks).await?;
     match (end, serde_json::from_slice::<CheckResults>(&bytes)) {
-        (AttachExit::Error(why), _) => Err(ApiError::conflict(format!("the node refused: {why}"))),
+        (AttachExit::Error(why), _) => Err(ApiError::conflict(format!("the node rejected the request: {why}"))),
         (_, Ok(results)) => ctx.json(state.index, &results),
         (_, Err(error)) => Err(ApiError::internal(error)),
     }
@@ -253,7 +255,7 @@ async fn call_agent(ctx: &Ctx, alloc: &Alloc, ask: &AttachRequest) -> Result<(At
     };
     match tokio::time::timeout(AGENT_TIMEOUT, answer).await {
         Ok(Some(end)) => Ok((end, output)),
-        Ok(None) => Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NODE_DOWN, "the connection to the node broke")),
+        Ok(None) => Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::NODE_DOWN, "the connection to the node was lost")),
         Err(_) => Err(ApiError::timed_out(AGENT_TIMEOUT)),
     }
 }
@@ -263,10 +265,10 @@ fn find_running(ctx: &Ctx, state: &State) -> Result<(std::sync::Arc<Alloc>, std:
     let key = ctx.workload_key()?;
     let alloc = allocations::find(state, &key, ctx.param("allocation")?)?;
     if !matches!(alloc.phase(), Phase::Running | Phase::Stopping) {
-        let hint = format!("why: `optimus explain {}`", alloc.name());
+        let hint = format!("run `optimus explain {}` to see why", alloc.name());
         return Err(ApiError::conflict(format!("{} is not running", alloc.name())).hint(hint));
     }
-    let release = state.release(&key, alloc.release).ok_or_else(|| ApiError::internal("a running copy has no release"))?;
+    let release = state.release(&key, alloc.release).ok_or_else(|| ApiError::internal("a running replica has no release"))?;
     Ok((alloc, release.spec.clone()))
 }
 
@@ -284,7 +286,7 @@ async fn open_session(
         ApiError::new(
             StatusCode::UPGRADE_REQUIRED,
             code::BAD_REQUEST,
-            "this is a WebSocket; connect with HTTP/1.1 and `Upgrade: websocket`",
+            "this endpoint requires a WebSocket; connect with HTTP/1.1 and `Upgrade: websocket`",
         )
     })?;
     let permit = ctx.begin_wait()?;
@@ -328,7 +330,7 @@ async fn relay(socket: WebSocket, stream: AttachStream, shutdown: CancellationTo
             let piece = match from_agent.next().await {
                 Ok(Some(Frame::StreamChunk(piece))) => piece,
                 Ok(Some(Frame::PeerRejection(refused))) => broken(&refused.message),
-                _ => broken("the connection to the node broke"),
+                _ => broken("the connection to the node was lost"),
             };
             let last = piece.channel == channel::END;
             if give.send(piece).await.is_err() || last {

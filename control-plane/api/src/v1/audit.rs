@@ -107,7 +107,7 @@ pub struct AuditChainVerifier {
 pub enum AuditChainError {
     #[error("rows {from} to {to} are missing")]
     Missing { from: u64, to: u64 },
-    #[error("row {0} is not what it was when it was written")]
+    #[error("row {0} was modified after it was written")]
     Changed(u64),
 }
 

@@ -48,7 +48,7 @@ pub(crate) async fn get_recovery_key(ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 fn recovery_key_to_api(ctx: &Ctx, state: &State) -> Result<RecoveryKey, ApiError> {
-    let none = || ApiError::not_found("there is no recovery key yet").hint("`optimus backup keys create` makes one and prints it once");
+    let none = || ApiError::not_found("there is no recovery key yet").hint("`optimus backup keys create` creates one and prints it once");
     let created_at = state.recovery_key.as_ref().ok_or_else(none)?.created_at;
     let access = BackupKeys(ctx.shared.deps.secrets.clone()).recovery_access(state).map_err(ApiError::conflict)?.ok_or_else(none)?;
     let check = Sha256::digest(access.derived.reveal()).iter().map(|byte| format!("{byte:02x}")).collect();
@@ -63,8 +63,8 @@ pub(crate) async fn set_recovery_key(mut ctx: Ctx) -> Result<Response, ApiError>
     let query: ChangeQuery = ctx.query()?;
     let body = ctx.take_body();
     let bytes = zeroize::Zeroizing::new(json::body_bytes(&ctx.parts.headers, body, false).await?.to_vec());
-    let RecoveryKeyRequest { salt, derived } =
-        serde_json::from_slice(&bytes).map_err(|_| ApiError::bad_request("the body is {\"salt\": BASE64, \"derived\": BASE64}"))?;
+    let RecoveryKeyRequest { salt, derived } = serde_json::from_slice(&bytes)
+        .map_err(|_| ApiError::bad_request("the request body must be {\"salt\": BASE64, \"derived\": BASE64}"))?;
     let secrets = ctx.shared.deps.secrets.clone();
     let fingerprint = RequestFingerprint::from_request(&ctx, &secrets.keyed_digest(&bytes))?;
     let access = DerivedRecoveryKey { salt, derived };

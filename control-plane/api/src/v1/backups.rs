@@ -50,8 +50,8 @@ fn backup_row<'a>(state: &'a State, key: &WorkloadKey) -> Result<&'a Arc<BackupR
 fn find_point<'a>(row: &'a BackupRow, key: &WorkloadKey, id: &str) -> Result<&'a Arc<state::RecoveryPoint>, ApiError> {
     let shown: String = id.chars().take(64).collect();
     row.point_by_prefix(id).ok_or_else(|| {
-        ApiError::not_found(format!("{key} has no backup {shown}, or more than one that begins so"))
-            .hint(format!("`optimus backup ls {key}` lists them; six characters of an id are enough where they are unique"))
+        ApiError::not_found(format!("backup {shown} of {key} not found, or the ID prefix is ambiguous"))
+            .hint(format!("`optimus backup ls {key}` lists the backups; a unique ID prefix of six characters is enough"))
     })
 }
 
@@ -104,7 +104,7 @@ pub(crate) async fn list_recovery_points(ctx: Ctx) -> Result<Response, ApiError>
 
 fn find_run(state: &State, key: &WorkloadKey, number: u64) -> Result<BackupRun, ApiError> {
     let run = backup_row(state, key)?.run(number).map(|run| view::backup_run(state, key, run));
-    run.ok_or_else(|| ApiError::not_found(format!("{key} has no run {number} of its backups; ended ones are kept for a while only")))
+    run.ok_or_else(|| ApiError::not_found(format!("backup run {number} of {key} not found; finished runs are retained for a limited time")))
 }
 
 /// Get a running or finished backup operation of a workload. To wait for a change, pass `wait` with `index` or
@@ -114,7 +114,7 @@ fn find_run(state: &State, key: &WorkloadKey, number: u64) -> Result<BackupRun, 
 pub(crate) async fn get_backup_run(ctx: Ctx) -> Result<Response, ApiError> {
     let query: WatchQuery = ctx.query()?;
     let key = ctx.workload_key()?;
-    let number = ctx.param("number")?.parse().map_err(|_| ApiError::bad_request("a run is named by its number, such as 12"))?;
+    let number = ctx.param("number")?.parse().map_err(|_| ApiError::bad_request("the run must be a number, such as 12"))?;
     let mut state = ctx.read(query.fresh()).await?;
     if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {
         let render = |state: &State| to_json(&find_run(state, &key, number)?);
@@ -129,10 +129,10 @@ pub(crate) async fn get_backup_run(ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn get_backup_progress(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let key = ctx.workload_key()?;
-    let number = ctx.param("number")?.parse().map_err(|_| ApiError::bad_request("a run is named by its number, such as 12"))?;
+    let number = ctx.param("number")?.parse().map_err(|_| ApiError::bad_request("the run must be a number, such as 12"))?;
     let state = ctx.read(query.fresh()).await?;
     let row = backup_row(&state, &key)?;
-    let run = row.run(number).ok_or_else(|| ApiError::not_found(format!("{key} has no run {number} of its backups")))?;
+    let run = row.run(number).ok_or_else(|| ApiError::not_found(format!("backup run {number} of {key} not found")))?;
     let Some(node) = run.node.filter(|_| run.phase == state::BackupPhase::Working) else {
         return ctx.json(state.index, &BackupProgress::default());
     };
@@ -168,7 +168,7 @@ async fn request_run(
     let state = &committed.state;
     let row = backup_row(state, key)?;
     let run = row.runs.iter().find(|run| run.id == id);
-    let run = run.ok_or_else(|| ApiError::not_found(format!("the run this request asked for of {key} is no longer kept")))?;
+    let run = run.ok_or_else(|| ApiError::not_found(format!("the backup run of {key} that this request started is no longer retained")))?;
     let backup = match &run.task {
         BackupTask::Restore { snapshot, .. } => row.points.iter().find(|point| point.snapshot == *snapshot),
         _ => None,
@@ -188,23 +188,25 @@ pub(crate) async fn start_backup(mut ctx: Ctx) -> Result<Response, ApiError> {
     let bytes = json::body_bytes(&ctx.parts.headers, body, true).await?;
     let CreateBackupRequest { directories, on } = if bytes.is_empty() { CreateBackupRequest::default() } else { json::parse(&bytes)? };
     if on.is_some() == directories.is_empty() {
-        return Err(ApiError::bad_request("`directories` and `on`, the node that has them, belong together"));
+        return Err(ApiError::bad_request("`directories` and `on` (the node that has them) must be specified together"));
     }
     if directories.len() > DIRECTORIES_MAX {
-        return Err(ApiError::bad_request(format!("`directories` names at most {DIRECTORIES_MAX}")));
+        return Err(ApiError::bad_request(format!("`directories` can have at most {DIRECTORIES_MAX} entries")));
     }
     directories.iter().try_for_each(|path| directory::check(path)).map_err(|why| ApiError::bad_request(format!("`directories`: {why}")))?;
     request_run(&ctx, &bytes, &key, |state| match &on {
         Some(_) if state.workload(&key).is_some() => {
-            Err(ApiError::conflict(format!("{key} is a workload; its project file says what is backed up"))
-                .hint("backup = { directories = [\"/srv/uploads\"] }, or another name for this"))
+            Err(ApiError::conflict(format!("{key} is a workload; its project file defines what is backed up"))
+                .hint("set backup = { directories = [\"/srv/uploads\"] } in the project file, or use another name for this backup"))
         }
         Some(node) => Ok(BackupTask::Save { node: find_node(state, node)?.id, directories: directories.clone() }),
         None if state.workload(&key).is_none() => Err(CommandError::NoSuchWorkload(key.clone()).into()),
         None => {
             let (volumes, directories) = optimus_core::backups::backup_sources(state, &key, &BackupTask::Backup);
             if volumes.is_empty() && directories.is_empty() && !optimus_core::backups::uses_dump_command(state, &key) {
-                return Err(ApiError::conflict(format!("{key} has no volumes to back up")).hint("volumes = [\"data\"] in its project file"));
+                return Err(
+                    ApiError::conflict(format!("{key} has no volumes to back up")).hint("add volumes = [\"data\"] to its project file")
+                );
             }
             Ok(BackupTask::Backup)
         }
@@ -225,11 +227,12 @@ fn select_point<'a>(state: &'a State, key: &WorkloadKey, request: &RestoreReques
         if is_available(&point) { point } else { copy().unwrap_or(point) }
     };
     match (&request.backup, request.at) {
-        (Some(_), Some(_)) => Err(ApiError::bad_request("`backup` names one, and so does `at`: give one of them")),
+        (Some(_), Some(_)) => Err(ApiError::bad_request("specify either `backup` or `at`, not both")),
         (Some(id), None) => find_point(row, key, id),
         (None, Some(at)) => row.point_before(at).map(or_copy).ok_or_else(|| {
-            let oldest = row.points.first().map_or_else(|| "there is none".to_owned(), |point| format!("the oldest is of {}", point.at));
-            ApiError::not_found(format!("{key} has no backup of before {at}; {oldest}"))
+            let oldest =
+                row.points.first().map_or_else(|| "it has no backups".to_owned(), |point| format!("the oldest is from {}", point.at));
+            ApiError::not_found(format!("{key} has no backup from before {at}; {oldest}"))
         }),
         (None, None) => row.points.last().map(or_copy).ok_or_else(|| CommandError::NoBackups(key.clone()).into()),
     }
@@ -250,10 +253,10 @@ pub(crate) async fn restore(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let (bytes, request) = read_restore_request(&mut ctx).await?;
     if !request.beside && !request.paths.is_empty() {
-        return Err(ApiError::bad_request("single paths are restored beside what is there: add `beside`"));
+        return Err(ApiError::bad_request("individual paths cannot be restored in place; set `beside`"));
     }
     if !request.beside && (request.into.is_some() || request.on.is_some()) {
-        return Err(ApiError::bad_request("in place means: where the workload is; elsewhere is beside it: add `beside`"));
+        return Err(ApiError::bad_request("an in-place restore cannot target another environment or node; set `beside`"));
     }
     if let Some(environment) = &request.into {
         ctx.require(Permission::Backup, &Scope::Environment(key.project.clone(), environment.clone()))?;
@@ -311,7 +314,7 @@ pub(crate) async fn remove_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
     let RemoveBackupsRequest { backups, all, anyway } = json::parse(&bytes)?;
     if all != backups.is_empty() || backups.len() > POINTS_MAX {
-        return Err(ApiError::bad_request(format!("`backups` names at most {POINTS_MAX}, or `all` says that all are meant")));
+        return Err(ApiError::bad_request(format!("specify either `backups` (at most {POINTS_MAX}) or `all`")));
     }
     let query: ChangeQuery = ctx.query()?;
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
@@ -321,7 +324,7 @@ pub(crate) async fn remove_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
         named = if all { row.points.iter().map(|point| point.original().to_owned()).collect() } else { original_ids(row, &key, &backups)? };
         loses = optimus_core::backups::deletion_warnings(state, &key, row, &named);
         if !loses.is_empty() && !anyway && !query.dry_run {
-            return Err(ApiError::conflict(loses.join("; ")).hint("say `anyway` if they shall go all the same"));
+            return Err(ApiError::conflict(loses.join("; ")).hint("set `anyway` to delete the backups regardless"));
         }
         let snapshots = named.iter().cloned().collect();
         Ok(Command::Backup { key: key.clone(), step: BackupStep::LetGo { snapshots } })
@@ -355,7 +358,8 @@ fn newest_in<'a>(state: &'a State, key: &WorkloadKey, copies_in: Option<&str>) -
     let short = |to: &str| BackupPlace::parse(to).is_ok_and(|to| to.to_string() == place);
     let is_there = |point: &&Arc<state::RecoveryPoint>| point.copy_destination().is_some_and(|to| to == place || short(to));
     row.points.iter().rev().find(is_there).ok_or_else(|| {
-        ApiError::not_found(format!("there is no copy of a backup of {key} in that place")).hint("`optimus backup` shows where copies are")
+        ApiError::not_found(format!("that destination has no copy of a backup of {key}"))
+            .hint("`optimus backup` shows the destinations that have copies")
     })
 }
 
@@ -376,7 +380,7 @@ async fn call_agent(
         BackupEvent::Done(answer) => Ok(answer),
         BackupEvent::Failed(failure) if failure.kind == FailureKind::Refused => Err(ApiError::bad_request(failure.message)),
         BackupEvent::Failed(failure) => Err(ApiError::conflict(failure.message)),
-        BackupEvent::Progress(_) | BackupEvent::Piece(_) => Err(ApiError::internal("an agent's last word was no answer")),
+        BackupEvent::Progress(_) | BackupEvent::Piece(_) => Err(ApiError::internal("the agent's last message was not a result")),
     }
 }
 
@@ -405,7 +409,7 @@ pub(crate) async fn preview_restore(mut ctx: Ctx) -> Result<Response, ApiError> 
             let backup = view::recovery_point(&state, &point);
             ctx.json(state.index, &RestorePreview { backup, files: would.files, bytes: would.bytes, reached: would.reached })
         }
-        _ => Err(ApiError::internal("an agent answered something else")),
+        _ => Err(ApiError::internal("unexpected response from the agent")),
     }
 }
 
@@ -428,7 +432,7 @@ pub(crate) async fn list_backup_files(ctx: Ctx) -> Result<Response, ApiError> {
     let operation = BackupOperation::List { snapshot: point.snapshot.clone(), path: path.unwrap_or_else(|| "/".into()) };
     match call_agent(&ctx, &state, &key, &point, operation).await? {
         BackupTaskOutput::Entries { entries, more } => ctx.json(state.index, &BackupFiles { entries, more }),
-        _ => Err(ApiError::internal("an agent answered something else")),
+        _ => Err(ApiError::internal("unexpected response from the agent")),
     }
 }
 
@@ -460,7 +464,7 @@ pub(crate) async fn download_backup(mut ctx: Ctx) -> Result<Response, ApiError> 
                 Some(BackupEvent::Progress(_)) => {}
                 Some(BackupEvent::Failed(failure)) => return Err(ApiError::conflict(failure.message)),
                 Some(line) => break Some(line),
-                None => return Err(ApiError::conflict("the agent broke off")),
+                None => return Err(ApiError::conflict("the agent closed the stream unexpectedly")),
             },
             () = &mut deadline => break None,
         }
@@ -487,7 +491,7 @@ async fn next_chunk(pieces: DownloadState) -> Option<(io::Result<Bytes>, Downloa
             Some(BackupEvent::Progress(_)) => {}
             Some(BackupEvent::Done(_)) => return None,
             Some(BackupEvent::Failed(failure)) => return Some((Err(io::Error::other(failure.message)), None)),
-            None => return Some((Err(io::Error::other("the agent broke off")), None)),
+            None => return Some((Err(io::Error::other("the agent closed the stream unexpectedly")), None)),
         }
     }
 }
@@ -505,7 +509,7 @@ pub(crate) async fn get_backup_usage(ctx: Ctx) -> Result<Response, ApiError> {
             let optimus_common::backup::RepositoryUsage { stored_bytes, snapshots, restored_bytes, unique_bytes } = usage;
             ctx.json(state.index, &BackupUsage { stored_bytes, backups: snapshots, restored_bytes, unique_bytes })
         }
-        _ => Err(ApiError::internal("an agent answered something else")),
+        _ => Err(ApiError::internal("unexpected response from the agent")),
     }
 }
 

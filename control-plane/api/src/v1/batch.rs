@@ -36,13 +36,13 @@ const NUMBERED_KEY_MAX: usize = 250;
 pub(crate) async fn batch(mut ctx: Ctx) -> Result<Response, ApiError> {
     let (_, BatchRequest { changes, stop_at_error }) = read_body(&mut ctx).await?;
     if !(1..=BATCH_MAX).contains(&changes.len()) {
-        return Err(ApiError::bad_request(format!("a batch has 1 to {BATCH_MAX} changes, this one {}", changes.len())));
+        return Err(ApiError::bad_request(format!("a batch must have 1 to {BATCH_MAX} changes, found {}", changes.len())));
     }
     // Only top-level requests carry the router, which rules out nested batches.
-    let router = ctx.parts.extensions.get::<Router>().cloned().ok_or_else(|| ApiError::bad_request("a batch holds no other batch"))?;
+    let router = ctx.parts.extensions.get::<Router>().cloned().ok_or_else(|| ApiError::bad_request("batches cannot be nested"))?;
     let key = ctx.parts.headers.get(IDEMPOTENCY_KEY).map(parse_key).transpose()?.map(str::to_owned);
     if key.as_ref().is_some_and(|key| key.len() > NUMBERED_KEY_MAX) {
-        return Err(ApiError::bad_request(format!("the Idempotency-Key of a batch has at most {NUMBERED_KEY_MAX} characters")));
+        return Err(ApiError::bad_request(format!("the Idempotency-Key of a batch must be at most {NUMBERED_KEY_MAX} characters")));
     }
     let mut results = Vec::with_capacity(changes.len());
     for (n, change) in changes.into_iter().enumerate() {
@@ -63,7 +63,7 @@ pub(crate) async fn batch(mut ctx: Ctx) -> Result<Response, ApiError> {
 fn build_subrequest(ctx: &Ctx, n: usize, change: BatchChange, key: Option<&str>) -> Result<Request<Body>, ApiError> {
     let BatchChange { method, path, body, if_match } = change;
     let path = Some(&path).filter(|path| path.starts_with('/')).and_then(|path| path.parse::<PathAndQuery>().ok());
-    let path = path.ok_or_else(|| ApiError::bad_request("`path` is not that of an operation, such as /v1/deploy"))?;
+    let path = path.ok_or_else(|| ApiError::bad_request("`path` must be an API path, such as /v1/deploy"))?;
     let mut request = Request::new(Body::empty());
     *request.method_mut() = match method {
         BatchMethod::Post => Method::POST,
@@ -79,7 +79,7 @@ fn build_subrequest(ctx: &Ctx, n: usize, change: BatchChange, key: Option<&str>)
             headers.append(name.clone(), value.clone());
         }
     }
-    let text = |text: String| HeaderValue::try_from(text).map_err(|_| ApiError::bad_request("`if_match` is no ETag"));
+    let text = |text: String| HeaderValue::try_from(text).map_err(|_| ApiError::bad_request("`if_match` is not a valid ETag"));
     if let Some(tag) = if_match {
         headers.insert(IF_MATCH, text(tag)?);
     }

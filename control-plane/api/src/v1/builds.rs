@@ -56,12 +56,12 @@ pub(crate) async fn list_builds(ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 fn build_id_param(ctx: &Ctx) -> Result<BuildId, ApiError> {
-    ctx.param("id")?.parse().map_err(|_| ApiError::bad_request("a build's id is a UUID, such as those of GET /v1/builds"))
+    ctx.param("id")?.parse().map_err(|_| ApiError::bad_request("the build ID must be a UUID; GET /v1/builds lists the builds"))
 }
 
 fn find_build<'a>(ctx: &Ctx, state: &'a State, id: BuildId) -> Result<&'a Arc<state::Build>, ApiError> {
     let row = state.builds.get(&id).filter(|row| ctx.can_see(&row.key));
-    row.ok_or_else(|| ApiError::not_found(format!("there is no build {id}; ended ones are kept for a while only")))
+    row.ok_or_else(|| ApiError::not_found(format!("build {id} not found; finished builds are retained for a limited time")))
 }
 
 /// Get a build. To wait for a change, pass `wait` with `index` or `If-None-Match`.
@@ -102,14 +102,14 @@ pub(crate) async fn cancel_build(mut ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn build_logs(ctx: Ctx) -> Result<Response, ApiError> {
     let BuildLogQuery { follow, tail } = ctx.query()?;
     if tail.is_some_and(|tail| tail > TAIL_MAX) {
-        return Err(ApiError::bad_request(format!("query: tail is at most {TAIL_MAX}")));
+        return Err(ApiError::bad_request(format!("query: tail must be at most {TAIL_MAX}")));
     }
     let id = build_id_param(&ctx)?;
     let state = ctx.read(Freshness::default()).await?;
     let build = find_build(&ctx, &state, id)?;
     ctx.require(Permission::Logs, &Scope::Environment(build.key.project.clone(), build.key.environment.clone()))?;
     let Some(node) = build.node else {
-        return Err(ApiError::conflict("no node has begun with the build yet").hint("GET the build with `wait`"));
+        return Err(ApiError::conflict("the build has not started on a node yet").hint("GET the build with `wait`"));
     };
     let permit = ctx.begin_wait()?;
     let asked = ctx.shared.deps.agents.build_log(node, BuildLogRequest { build: id, tail, follow });

@@ -32,7 +32,7 @@ pub(crate) async fn get_cluster(ctx: Ctx) -> Result<Response, ApiError> {
     let view = admin::view(&state, &report);
     let view = view.ok_or_else(|| match report.leader {
         // A server that has only started joining does not know the cluster yet, but other servers do.
-        0 => AdminError::NoLeader("this server has not heard of the cluster yet".into()).into(),
+        0 => AdminError::NoLeader("this server has not received the cluster state yet".into()).into(),
         _ => ApiError::not_found("the cluster has not been created yet").retry(RETRY_DEFAULT),
     })?;
     ctx.json(state.index, &view)
@@ -46,7 +46,7 @@ pub(crate) async fn get_state_digest(ctx: Ctx) -> Result<Response, ApiError> {
     let index = state.index;
     // Use a blocking thread, because hashing a large state is slow.
     let digest = tokio::task::spawn_blocking(move || state.without_event_messages().digest()).await;
-    let digest = digest.map_err(|_| ApiError::internal("the digest was not finished"))?;
+    let digest = digest.map_err(|_| ApiError::internal("failed to compute the state digest"))?;
     let digest = digest.iter().map(|byte| format!("{byte:02x}")).collect();
     ctx.json(index, &StateDigest { server, index, digest })
 }
@@ -73,11 +73,12 @@ pub(crate) async fn rotate_ca(mut ctx: Ctx) -> Result<Response, ApiError> {
     let request: RotateCaRequest = if bytes.is_empty() { RotateCaRequest::default() } else { json::parse(&bytes)? };
     let RotateCaRequest { force, abort, overlap } = request;
     if u8::from(force) + u8::from(abort) + u8::from(overlap.is_some()) > 1 {
-        return Err(ApiError::bad_request("`force`, `abort` and `overlap` exclude each other"));
+        return Err(ApiError::bad_request("`force`, `abort` and `overlap` are mutually exclusive"));
     }
     if let Some(overlap) = overlap.filter(|span| *span < OVERLAP_BOUNDS.0 || *span > OVERLAP_BOUNDS.1) {
-        let error = FieldError { pointer: "/overlap".into(), message: format!("{} to {}", OVERLAP_BOUNDS.0, OVERLAP_BOUNDS.1) };
-        return Err(ApiError::invalid(code::BAD_REQUEST, format!("an overlap of {overlap} is not possible"), vec![error]));
+        let error =
+            FieldError { pointer: "/overlap".into(), message: format!("must be between {} and {}", OVERLAP_BOUNDS.0, OVERLAP_BOUNDS.1) };
+        return Err(ApiError::invalid(code::BAD_REQUEST, format!("overlap {overlap} is out of range"), vec![error]));
     }
     let joins = ctx.shared.deps.joins.clone();
     // Runs on the latest state and is skipped for a retry, so that a new CA is generated only once.
@@ -86,8 +87,8 @@ pub(crate) async fn rotate_ca(mut ctx: Ctx) -> Result<Response, ApiError> {
         match (under_way, explain_rotation(state)) {
             (Some(_), _) if force => Ok(Command::ForceRotation),
             (Some(rotation), _) if abort => Ok(Command::AbortRotation { number: rotation.number }),
-            (_, Some(how_far)) => Err(ApiError::conflict(format!("one is under way already: {how_far}"))),
-            _ if force || abort => Err(ApiError::conflict("no CA rotation is under way")),
+            (_, Some(how_far)) => Err(ApiError::conflict(format!("a CA rotation is already in progress: {how_far}"))),
+            _ if force || abort => Err(ApiError::conflict("no CA rotation is in progress")),
             _ => joins.next_ca(overlap.unwrap_or(OVERLAP_DEFAULT)).map_err(|e| ApiError::conflict(e.to_string())),
         }
     };
@@ -111,7 +112,7 @@ pub(crate) async fn rotate_root_key(mut ctx: Ctx) -> Result<Response, ApiError> 
     let state = ctx.read(Freshness::default()).await?;
     let is_known = RequestFingerprint::from_request(&ctx, &bytes)?.has_stored_result(&state);
     let rewrap = if is_known { None } else { Some(ctx.shared.deps.cluster.next_root_key().await?) };
-    let forgotten = || ApiError::internal("the answer was forgotten while it was looked up");
+    let forgotten = || ApiError::internal("the stored response for this Idempotency-Key expired during the request");
     actions::commit_action_with(ctx, &bytes, move |_| rewrap.map(Command::Rewrap).ok_or_else(forgotten)).await
 }
 
@@ -120,7 +121,7 @@ pub(crate) async fn rotate_root_key(mut ctx: Ctx) -> Result<Response, ApiError> 
 #[utoipa::path(delete, path = "/v1/cluster/servers/{server}", tag = "cluster", operation_id = "remove_server",
     params(("server" = u64, Path, description = "Raft id."), ChangeQuery), responses((status = 200, body = ActionResponse)))]
 pub(crate) async fn remove_server(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let id: u64 = ctx.param("server")?.parse().map_err(|_| ApiError::bad_request("the server's id must be a number"))?;
+    let id: u64 = ctx.param("server")?.parse().map_err(|_| ApiError::bad_request("the server ID must be a number"))?;
     let bytes = actions::read_empty_body(&mut ctx).await?;
     actions::commit_action(ctx, &bytes, Command::RemoveServer { id }).await
 }

@@ -71,7 +71,7 @@ pub(crate) async fn deploy(mut ctx: Ctx) -> Result<Response, ApiError> {
     })
     .await?;
     let ApplyResult::Deployed { index, deployments, unchanged } = committed.applied.clone() else {
-        return Err(ApiError::internal("a deploy was answered with something else"));
+        return Err(ApiError::internal("unexpected result for a deploy command"));
     };
     // For a retry, the deployments may have progressed or been removed. Return each in its current state.
     let state = &committed.state;
@@ -140,7 +140,7 @@ pub(crate) fn validate_request(request: &DeployRequest) -> Result<(), ApiError> 
 
 /// Validates a spec, regardless of where it came from.
 pub(crate) fn check_spec(spec: &ProjectSpec) -> Result<(), ApiError> {
-    reject_field_errors(code::INVALID_SPEC, "breaks a rule", spec::check(spec))
+    reject_field_errors(code::INVALID_SPEC, "validation failed", spec::check(spec))
 }
 
 /// Rejects a deploy that refers to a missing secret or volume. Otherwise the failure would only show after a build and
@@ -157,7 +157,7 @@ pub(crate) fn check_dependencies(state: &State, spec: &ProjectSpec) -> Result<()
     let volumes =
         workloads.values().flat_map(|workload| &workload.placement.volumes).filter(|name| !state.volumes.contains_key(&volume(name)));
     reject_missing("volume", &volumes.map(Name::as_str).collect(), &vault, |name| {
-        format!("say first where it is to be: `optimus volume create {project}/{environment}/{name} --node HOST`")
+        format!("create the volume first: `optimus volume create {project}/{environment}/{name} --node NODE`")
     })
 }
 
@@ -165,8 +165,8 @@ fn reject_missing(what: &str, missing: &BTreeSet<&str>, at: &SecretScope, hint: 
     let Some(first) = missing.first() else { return Ok(()) };
     let names: Vec<&str> = missing.iter().copied().collect();
     let detail = match names.as_slice() {
-        [one] => format!("there is no {what} {one} in {at}"),
-        several => format!("there are no {what}s {} in {at}", several.join(", ")),
+        [one] => format!("{what} {one} not found in {at}"),
+        several => format!("{what}s {} not found in {at}", several.join(", ")),
     };
     Err(ApiError::new(StatusCode::CONFLICT, code::MISSING, detail).hint(hint(first)))
 }

@@ -77,11 +77,11 @@ async fn commit_deployment_action(mut ctx: Ctx, how: impl FnOnce(&mut Option<u64
         ApiError::invalid(code::INVALID_SPEC, message, vec![error])
     };
     if why.as_ref().is_some_and(|why| why.len() > REASON_MAX || why.contains(char::is_control)) {
-        return Err(refuse("/reason", format!("a reason is one line of at most {REASON_MAX} bytes")));
+        return Err(refuse("/reason", format!("the reason must be a single line of at most {REASON_MAX} bytes")));
     }
     let steering = how(&mut to);
     if to.is_some() {
-        return Err(refuse("/to", "only a rollback goes to a release".into()));
+        return Err(refuse("/to", "a target release is only valid for a rollback".into()));
     }
     let deployment = DeploymentId(ctx.store().env.new_id());
     commit_action(ctx, &bytes, Command::Steer { key, act: steering, why, deployment }).await

@@ -101,10 +101,10 @@ pub(crate) async fn get_deployment(ctx: Ctx) -> Result<Response, ApiError> {
     let query: WatchQuery = ctx.query()?;
     let wanted = ctx.param("id")?;
     let id: DeploymentId =
-        wanted.parse().map_err(|_| ApiError::bad_request("a deployment's id is a UUID, such as those of GET /v1/deployments"))?;
+        wanted.parse().map_err(|_| ApiError::bad_request("the deployment ID must be a UUID; GET /v1/deployments lists the deployments"))?;
     let row = |state: &State| {
         let row = state.deployments.get(&id).filter(|row| ctx.can_see(&row.key)).cloned();
-        row.ok_or_else(|| ApiError::not_found(format!("there is no deployment {id}; ended ones are kept for a while only")))
+        row.ok_or_else(|| ApiError::not_found(format!("deployment {id} not found; finished deployments are retained for a limited time")))
     };
     let mut state = ctx.read(query.fresh()).await?;
     if let Some(wait) = watch::parse_long_poll(query.index, query.wait, &ctx.parts.headers)? {

@@ -64,12 +64,15 @@ pub(crate) async fn ack_endpoints(mut ctx: Ctx) -> Result<Response, ApiError> {
     let bytes = json::body_bytes(&ctx.parts.headers, body, false).await?;
     let EndpointAck { router, generation, traffic } = json::parse(&bytes)?;
     if router.is_empty() || router.len() > ROUTER_NAME_MAX || router.contains(char::is_control) {
-        let message = format!("a router's name has 1 to {ROUTER_NAME_MAX} bytes and no control characters");
+        let message = format!("the router name must have 1 to {ROUTER_NAME_MAX} bytes and no control characters");
         let error = FieldError { pointer: "/router".into(), message: message.clone() };
         return Err(ApiError::invalid(code::INVALID_SPEC, message, vec![error]));
     }
     if traffic.len() > TRAFFIC_REPLICAS_MAX || traffic.iter().any(|copy| copy.latency.len() > LATENCY_BUCKETS) {
-        let message = format!("at most {TRAFFIC_REPLICAS_MAX} copies are counted at once, with {LATENCY_BUCKETS} numbers each");
+        let message = format!(
+            "traffic can be reported for at most {TRAFFIC_REPLICAS_MAX} replicas at once, with up to \
+         {LATENCY_BUCKETS} latency buckets each"
+        );
         let error = FieldError { pointer: "/traffic".into(), message: message.clone() };
         return Err(ApiError::invalid(code::INVALID_SPEC, message, vec![error]));
     }

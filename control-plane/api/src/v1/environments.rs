@@ -35,7 +35,8 @@ fn environment_scope(key: &EnvironmentKey) -> Scope {
 }
 
 fn not_found_error(key: &EnvironmentKey) -> ApiError {
-    ApiError::from(CommandError::NoSuchEnvironment(key.clone())).hint("`optimus env ls` lists them; one is made by its first deployment")
+    ApiError::from(CommandError::NoSuchEnvironment(key.clone()))
+        .hint("`optimus env ls` lists the environments; an environment is created by its first deployment")
 }
 
 fn to_api(ctx: &Ctx, state: &State, key: &EnvironmentKey) -> Result<Environment, ApiError> {
@@ -52,7 +53,7 @@ pub(crate) async fn list_environments(ctx: Ctx) -> Result<Response, ApiError> {
     let parse = |text: &str| {
         let name = |text: &str| Name::new(text).ok();
         let key = text.split_once('/').and_then(|(p, e)| Some(EnvironmentKey { project: name(p)?, environment: name(e)? }));
-        key.ok_or_else(|| ApiError::bad_request("query: page_token is not one of ours"))
+        key.ok_or_else(|| ApiError::bad_request("query: invalid page_token"))
     };
     let after = request.after.as_deref().map(parse).transpose()?;
     let state = ctx.read(query.fresh()).await?;
@@ -243,7 +244,7 @@ pub(crate) async fn promote_releases(mut ctx: Ctx) -> Result<Response, ApiError>
     })
     .await?;
     let ApplyResult::Deployed { index, deployments, unchanged } = committed.applied.clone() else {
-        return Err(ApiError::internal("a promotion was answered with something else"));
+        return Err(ApiError::internal("unexpected result for a promote command"));
     };
     let state = &committed.state;
     let deployments = deployments.iter().filter_map(|id| state.deployments.get(id)).map(|row| view::deployment(state, row)).collect();
@@ -258,7 +259,7 @@ fn origins_to_api(origins: &BTreeMap<Name, ReleaseOriginRecord>) -> BTreeMap<Nam
 fn prepare_promotion(state: &State, to: &EnvironmentKey, request: &PromoteRequest) -> Result<Promotion, ApiError> {
     let PromoteRequest { from, workloads, release: wanted, if_plan: _ } = request;
     if *from == to.environment {
-        return Err(ApiError::bad_request(format!("{from} is where it would go to")));
+        return Err(ApiError::bad_request(format!("cannot promote from {from} to the same environment")));
     }
     let names: BTreeSet<Name> = match workloads.as_slice() {
         [] => {
@@ -267,14 +268,14 @@ fn prepare_promotion(state: &State, to: &EnvironmentKey, request: &PromoteReques
         named => named.iter().cloned().collect(),
     };
     if names.is_empty() {
-        return Err(ApiError::not_found(format!("nothing runs in {}/{from}", to.project)));
+        return Err(ApiError::not_found(format!("no workloads are running in {}/{from}", to.project)));
     }
     if names.len() > deploy::WORKLOADS_PER_DEPLOY_MAX {
         let detail = format!("{} workloads; at most {} can be promoted at once", names.len(), deploy::WORKLOADS_PER_DEPLOY_MAX);
         return Err(ApiError::bad_request(detail));
     }
     if wanted.is_some() && names.len() != 1 {
-        return Err(ApiError::bad_request("a release is one of one workload; name it"));
+        return Err(ApiError::bad_request("`release` requires exactly one workload; specify the workload"));
     }
     let spec = ProjectSpec { project: to.project.clone(), environment: to.environment.clone(), workloads: BTreeMap::new() };
     let mut promotion = Promotion { spec, sources: BTreeMap::new(), origins: BTreeMap::new(), warnings: vec![] };
@@ -283,14 +284,14 @@ fn prepare_promotion(state: &State, to: &EnvironmentKey, request: &PromoteReques
         let row = state.workload(&key).ok_or_else(|| ApiError::from(CommandError::NoSuchWorkload(key.clone())))?;
         // Default to the stable release, so that an unproven one is never promoted by accident.
         let Some(number) = wanted.or(row.stable) else {
-            let detail = format!("no release of {key} was deployed with success yet");
-            return Err(ApiError::conflict(detail).hint("wait for its deployment, or name the release: `--release N`"));
+            let detail = format!("{key} has no successfully deployed release yet");
+            return Err(ApiError::conflict(detail).hint("wait for its deployment to finish, or specify a release with `--release N`"));
         };
         let release =
             state.release(&key, number).ok_or_else(|| ApiError::from(CommandError::NoSuchRelease { key: key.clone(), release: number }))?;
         let carried = spec::promote_spec(&release.spec, &key, release.source.as_deref(), &to.environment).map_err(|errors| {
-            ApiError::conflict(format!("the project file of {key} cannot be read for {}: {errors}", to.environment))
-                .hint("deploy it from its directory")
+            ApiError::conflict(format!("failed to evaluate the project file of {key} for environment {}: {errors}", to.environment))
+                .hint("deploy the workload from its project directory")
         })?;
         let mut spec = carried.spec;
         deploy::apply_defaults_to_workload(state, to, &mut spec, carried.inherited);

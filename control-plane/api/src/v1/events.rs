@@ -72,7 +72,7 @@ pub(crate) async fn list_events(ctx: Ctx) -> Result<Response, ApiError> {
         return ctx.page(&page);
     }
     let filter =
-        request.only_filter().ok_or_else(|| ApiError::bad_request("query: order_by and fields are for pages, not for a stream"))?;
+        request.only_filter().ok_or_else(|| ApiError::bad_request("query: order_by and fields are not supported when streaming"))?;
     let filter = filter.cloned();
     let place = ctx.begin_wait()?;
     let store = ctx.store().clone();
@@ -87,12 +87,12 @@ fn is_evicted_after(state: &State, place: EventPosition) -> bool {
 
 fn events_gone_error(state: &State, since: u64) -> ApiError {
     let first = state.events.get_min().map_or(state.index, |((index, _), _)| *index);
-    ApiError::gone(format!("events after index {since} are no longer all kept; the oldest kept is of index {first}"))
+    ApiError::gone(format!("some events after index {since} are no longer retained; the oldest retained event is at index {first}"))
 }
 
 fn parse_position(text: &str) -> Result<EventPosition, ApiError> {
     let parsed = text.split_once('/').and_then(|(index, n)| Some((index.parse().ok()?, n.parse().ok()?)));
-    parsed.ok_or_else(|| ApiError::bad_request("query: page_token is not one of ours"))
+    parsed.ok_or_else(|| ApiError::bad_request("query: invalid page_token"))
 }
 
 fn is_visible(event: &state::Event, reader: &Principal) -> bool {

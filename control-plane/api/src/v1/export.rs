@@ -33,9 +33,9 @@ pub(crate) async fn snapshot(mut ctx: Ctx) -> Result<Response, ApiError> {
     let SnapshotRequest { recipients, passphrase } = json::parse(&bytes)?;
     let lock = EncryptionKey::new(&recipients, passphrase).map_err(|e| ApiError::bad_request(e.to_string()))?;
     let permit = ctx.shared.exports.clone().try_acquire_owned();
-    let permit = permit.map_err(|_| ApiError::overloaded("another export is under way"))?;
+    let permit = permit.map_err(|_| ApiError::overloaded("another export is in progress"))?;
     ctx.read(Freshness::default()).await?;
-    let (head, state) = ExportHeader::capture(ctx.store()).ok_or_else(|| ApiError::conflict("there is no cluster yet"))?;
+    let (head, state) = ExportHeader::capture(ctx.store()).ok_or_else(|| ApiError::conflict("the cluster has not been created yet"))?;
     tracing::info!(index = head.index, recipients = recipients.len(), "exporting the state");
 
     let index = head.index;
@@ -83,7 +83,7 @@ struct ChunkWriter(mpsc::Sender<Bytes>);
 impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let sent = self.0.blocking_send(Bytes::copy_from_slice(bytes));
-        sent.map(|()| bytes.len()).map_err(|_| io::Error::new(io::ErrorKind::BrokenPipe, "the reader has gone"))
+        sent.map(|()| bytes.len()).map_err(|_| io::Error::new(io::ErrorKind::BrokenPipe, "the client disconnected"))
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -37,9 +37,9 @@ pub(crate) async fn list_jobs(ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 fn find_job<'a>(state: &'a State, key: &WorkloadKey) -> Result<&'a Arc<state::Workload>, ApiError> {
-    let row = state.workload(key).ok_or_else(|| ApiError::not_found(format!("there is no workload {key}")))?;
+    let row = state.workload(key).ok_or_else(|| ApiError::not_found(format!("workload {key} not found")))?;
     let is_job = state.release(key, row.release).is_some_and(|r| r.spec.kind == optimus_common::spec::Kind::Job);
-    if is_job { Ok(row) } else { Err(ApiError::conflict(format!("{key} is no job")).hint("`optimus jobs` lists the jobs")) }
+    if is_job { Ok(row) } else { Err(ApiError::conflict(format!("{key} is not a job")).hint("`optimus jobs` lists the jobs")) }
 }
 
 /// List a job's retained runs, newest first.
@@ -60,14 +60,14 @@ pub(crate) async fn list_runs(ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 fn run_number_param(ctx: &Ctx) -> Result<u64, ApiError> {
-    ctx.param("number")?.parse().map_err(|_| ApiError::bad_request("a run is named by its number, such as 12"))
+    ctx.param("number")?.parse().map_err(|_| ApiError::bad_request("the run must be a number, such as 12"))
 }
 
 fn find_run<'a>(state: &'a State, key: &WorkloadKey, number: u64) -> Result<&'a Arc<state::JobRun>, ApiError> {
     find_job(state, key)?;
     state.run(key, number).ok_or_else(|| {
-        ApiError::not_found(format!("there is no run {number} of {key}; ended ones are kept for a while only"))
-            .hint(format!("`optimus runs {key}` lists those that are kept"))
+        ApiError::not_found(format!("run {number} of {key} not found; finished runs are retained for a limited time"))
+            .hint(format!("`optimus runs {key}` lists the retained runs"))
     })
 }
 
@@ -110,7 +110,7 @@ pub(crate) async fn start_run(mut ctx: Ctx) -> Result<Response, ApiError> {
     let committed = commit(&ctx, fingerprint, &query, |_| Ok(Command::StartRun(order))).await?;
     let state = &committed.state;
     let Some(run) = state.runs_of(&key).rev().find(|run| run.id == id) else {
-        return Err(ApiError::not_found(format!("the run of {key} this request started is no longer kept")));
+        return Err(ApiError::not_found(format!("the run of {key} that this request started is no longer retained")));
     };
     let answer = run_response(&ctx, &committed, run)?;
     Ok(committed.with_operation_location(&ctx, answer, Some(view::OperationRow::Run(run))))
@@ -142,5 +142,5 @@ pub(crate) async fn get_job(ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let state = ctx.read(query.fresh()).await?;
     let job = view::job(&state, find_job(&state, &key)?, ctx.store().env.clock.now());
-    ctx.object(&state, &job.ok_or_else(|| ApiError::conflict(format!("{key} is no job")))?)
+    ctx.object(&state, &job.ok_or_else(|| ApiError::conflict(format!("{key} is not a job")))?)
 }

@@ -59,13 +59,14 @@ pub(crate) async fn get_key(ctx: Ctx) -> Result<Response, ApiError> {
 }
 
 fn key_id_param(ctx: &Ctx) -> Result<KeyId, ApiError> {
-    ctx.param("key")?.parse().map_err(|_| ApiError::bad_request("a key is named by its id, a UUID"))
+    ctx.param("key")?.parse().map_err(|_| ApiError::bad_request("the API key ID must be a UUID"))
 }
 
 fn find<'s>(ctx: &Ctx, state: &'s State, id: KeyId) -> Result<&'s Row, ApiError> {
     let all = ctx.principal().may(Permission::Access, &Scope::Everything);
     let row = state.access.keys.get(&id).filter(|row| all || ctx.principal().user() == Some(&row.user));
-    row.map(|row| &**row).ok_or_else(|| ApiError::not_found(format!("there is no API key {id}")).hint("`optimus access keys` lists them"))
+    row.map(|row| &**row)
+        .ok_or_else(|| ApiError::not_found(format!("API key {id} not found")).hint("`optimus access keys` lists the API keys"))
 }
 
 /// Create an API key. The key acts as its user and never has more permissions than that user. The secret appears only
@@ -77,13 +78,13 @@ fn find<'s>(ctx: &Ctx, state: &'s State, id: KeyId) -> Result<&'s Row, ApiError>
 pub(crate) async fn create_key(mut ctx: Ctx) -> Result<Response, ApiError> {
     let (_, KeyRequest { label, user, permissions, places, networks, ttl }) = read_body(&mut ctx).await?;
     if label.is_empty() || label.len() > TEXT_MAX || label.contains(char::is_control) {
-        return Err(ApiError::bad_request(format!("a key's label has 1 to {TEXT_MAX} bytes and no control characters")));
+        return Err(ApiError::bad_request(format!("the key label must have 1 to {TEXT_MAX} bytes and no control characters")));
     }
     if places.len() > KEY_SCOPES_MAX {
-        return Err(ApiError::bad_request(format!("a key is limited to at most {KEY_SCOPES_MAX} places")));
+        return Err(ApiError::bad_request(format!("an API key can be restricted to at most {KEY_SCOPES_MAX} scopes (`places`)")));
     }
     if networks.len() > KEY_NETWORKS_MAX {
-        return Err(ApiError::bad_request(format!("a key is limited to at most {KEY_NETWORKS_MAX} networks")));
+        return Err(ApiError::bad_request(format!("an API key can be restricted to at most {KEY_NETWORKS_MAX} networks")));
     }
     if let Some(error) = permissions.iter().flatten().find_map(|name| name.parse::<Permission>().err()) {
         return Err(ApiError::bad_request(error.to_string()));
@@ -93,7 +94,7 @@ pub(crate) async fn create_key(mut ctx: Ctx) -> Result<Response, ApiError> {
     let user = match (user, ctx.principal().kind()) {
         // A key that could create keys would survive its own revocation.
         (_, PrincipalKind::User(_, AuthMethod::Key(_))) => {
-            return Err(ApiError::forbidden("an API key makes no others", "log in, and make it then"));
+            return Err(ApiError::forbidden("an API key cannot create other API keys", "log in, then create the key"));
         }
         (None, PrincipalKind::User(name, _)) => name.clone(),
         (Some(user), PrincipalKind::User(name, _)) if user == *name => user,
@@ -103,7 +104,9 @@ pub(crate) async fn create_key(mut ctx: Ctx) -> Result<Response, ApiError> {
             user
         }
         (None, _) => {
-            return Err(ApiError::bad_request("a key acts for a user; name one").hint("`optimus access users add ci --no-password`"));
+            return Err(
+                ApiError::bad_request("an API key must belong to a user; specify one").hint("`optimus access users add ci --no-password`")
+            );
         }
     };
     let env = &ctx.store().env;

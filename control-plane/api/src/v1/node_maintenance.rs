@@ -49,7 +49,7 @@ async fn commit_node_change(ctx: Ctx, bytes: &[u8], change: NodeChange) -> Resul
     let fingerprint = RequestFingerprint::from_request(&ctx, bytes)?;
     let committed = commit(&ctx, fingerprint, &query, |_| Ok(Command::ChangeNode { node, change })).await?;
     let state = &committed.state;
-    let row = state.nodes.get(&node).ok_or_else(|| ApiError::not_found(format!("there is no node {node}")))?;
+    let row = state.nodes.get(&node).ok_or_else(|| ApiError::not_found(format!("node {node} not found")))?;
     committed.respond_with_object(&ctx, &view::node(state, row, ctx.store().env.clock.now()))
 }
 
@@ -82,13 +82,14 @@ fn check_labels<'a>(labels: impl ExactSizeIterator<Item = (&'a String, Option<&'
     let good_key = |k: &str| (1..=63).contains(&k.len()) && k.chars().all(|c| c.is_ascii_alphanumeric() || "_.-/".contains(c));
     let good = |v: &str| v.len() <= LABEL_MAX && !v.contains(char::is_control);
     if labels.len() > NODE_LABELS_MAX {
-        return Err(ApiError::bad_request(format!("at most {NODE_LABELS_MAX} labels")));
+        return Err(ApiError::bad_request(format!("at most {NODE_LABELS_MAX} labels are allowed")));
     }
     for (key, value) in labels {
         if !good_key(key) || !value.is_none_or(|value| good(value)) {
             let key: String = key.chars().take(64).collect();
             let message = format!(
-                "{key:?}: a label is 1 to 63 of a-z A-Z 0-9 _ . - /, its value at most {LABEL_MAX} bytes without control characters"
+                "{key:?}: a label key must be 1 to 63 characters from a-z A-Z 0-9 _ . - /, and its value at most {LABEL_MAX} bytes \
+                 without control characters"
             );
             let error = FieldError { pointer: "/labels".into(), message: message.clone() };
             return Err(ApiError::invalid(code::BAD_REQUEST, message, vec![error]));
@@ -180,8 +181,10 @@ fn rebalance_preview(ctx: &Ctx, state: &State) -> RebalanceResponse {
 pub(crate) async fn set_rebalance(mut ctx: Ctx) -> Result<Response, ApiError> {
     let (bytes, RebalanceSettings { automatic, moves, every }) = read_optional_body(&mut ctx).await?;
     if !(1..=MOVES_MAX).contains(&moves) || every < REBALANCE_INTERVAL_RANGE.0 || every > REBALANCE_INTERVAL_RANGE.1 {
-        let message =
-            format!("`moves` is from 1 to {MOVES_MAX}, `every` from {} to {}", REBALANCE_INTERVAL_RANGE.0, REBALANCE_INTERVAL_RANGE.1);
+        let message = format!(
+            "`moves` must be between 1 and {MOVES_MAX}, and `every` between {} and {}",
+            REBALANCE_INTERVAL_RANGE.0, REBALANCE_INTERVAL_RANGE.1
+        );
         return Err(ApiError::bad_request(message));
     }
     let query: ChangeQuery = ctx.query()?;

@@ -57,8 +57,11 @@ pub(crate) async fn remove_node(mut ctx: Ctx) -> Result<Response, ApiError> {
         if let Some(alloc) =
             state.allocs_on(node.id).find(|alloc| is_exclusive(state, alloc) && (alloc.run || node.up && !alloc.has_ended()))
         {
-            let detail =
-                format!("{} runs on {} and is exclusive: it must have ended before the node is removed", alloc.subject(), node.facts.name);
+            let detail = format!(
+                "{} is exclusive and still runs on {}; it must stop before the node can be removed",
+                alloc.subject(),
+                node.facts.name
+            );
             return Err(ApiError::conflict(detail).hint("drain the node first, or stop the workload"));
         }
         Ok(Command::RemoveNode { node: node.id })

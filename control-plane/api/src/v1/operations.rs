@@ -36,8 +36,7 @@ pub(crate) async fn list_operations(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ScopedQuery = ctx.query()?;
     let request = query.page(&ctx, "operations")?;
     let last = request.after::<String>()?;
-    let last =
-        last.map(|text| parse_cursor(&text).ok_or_else(|| ApiError::bad_request("query: page_token is not one of ours"))).transpose()?;
+    let last = last.map(|text| parse_cursor(&text).ok_or_else(|| ApiError::bad_request("query: invalid page_token"))).transpose()?;
     let state = ctx.read(query.fresh()).await?;
     let wanted =
         |work: &OperationRow<'_>| query.matches_environment(&work.key().project, &work.key().environment) && ctx.can_see(work.key());
@@ -51,7 +50,7 @@ pub(crate) async fn list_operations(ctx: Ctx) -> Result<Response, ApiError> {
 
 fn find_operation<'a>(ctx: &Ctx, state: &'a State, id: &str) -> Result<OperationRow<'a>, ApiError> {
     let work = OperationRow::find(state, id).filter(|work| ctx.can_see(work.key()));
-    work.ok_or_else(|| ApiError::not_found("there is no such operation; ended ones are kept for a while only"))
+    work.ok_or_else(|| ApiError::not_found("operation not found; finished operations are retained for a limited time"))
 }
 
 /// Get an operation. To wait for a change, pass `wait` with `index` or `If-None-Match`.
@@ -90,12 +89,12 @@ pub(crate) async fn cancel_operation(mut ctx: Ctx) -> Result<Response, ApiError>
     let command = |state: &State| {
         let work = find_operation(&ctx, state, &id)?;
         if view::operation(state, work).state > OperationState::Working {
-            return Err(ApiError::conflict("it is over already"));
+            return Err(ApiError::conflict("the operation has already finished"));
         }
         match work {
             // An abort applies to the workload's waiting deployment first, if there is one.
             OperationRow::Deployment(row) if state.workload(&row.key).and_then(|w| w.held).is_some_and(|held| held != row.id) => {
-                Err(ApiError::conflict("a newer deployment of the workload waits; cancel that one first"))
+                Err(ApiError::conflict("a newer deployment of the workload is waiting; cancel that one first"))
             }
             OperationRow::Deployment(row) => {
                 let row_of = ObjectRef::Workload(row.key.clone());
@@ -108,7 +107,8 @@ pub(crate) async fn cancel_operation(mut ctx: Ctx) -> Result<Response, ApiError>
             }
             OperationRow::Run(row) => Ok(Command::CancelRun { key: row.job.clone(), number: row.number }),
             OperationRow::Backup(_, run) if !run.is_cancellable() => {
-                Err(ApiError::conflict("what was restored has its place already").hint("restore the backup of before that"))
+                Err(ApiError::conflict("the restore cannot be cancelled: the restored data is already in place")
+                    .hint("to undo it, restore a backup from before this restore"))
             }
             OperationRow::Backup(key, run) => {
                 Ok(Command::Backup { key: key.clone(), step: BackupStep::Cancel { number: run.number, start: next } })

@@ -30,7 +30,7 @@ use crate::request::preconditions;
 /// Handles a `PATCH` by delegating to the `PUT` handler of the same path.
 pub(crate) async fn patch(mut ctx: Ctx) -> Result<Response, ApiError> {
     let whole = ctx.shared.routes.iter().find(|route| route.method == Method::PUT && route.path == ctx.route.path);
-    let whole = whole.ok_or_else(|| ApiError::internal("what is patched cannot be replaced"))?;
+    let whole = whole.ok_or_else(|| ApiError::internal("the PATCH route has no matching PUT route"))?;
     expand_merge_patch(&mut ctx).await?;
     (whole.handler)(ctx).await
 }
@@ -48,7 +48,7 @@ pub(crate) async fn expand_merge_patch(ctx: &mut Ctx) -> Result<(), ApiError> {
     // Identify retries by the patch as sent, because the underlying settings may differ by then.
     let original = ctx.shared.deps.secrets.keyed_digest(&bytes);
     let state = ctx.read(Freshness::default()).await?;
-    let row = preconditions::target_row(ctx, &state)?.ok_or_else(|| ApiError::internal("what is patched has no revision"))?;
+    let row = preconditions::target_row(ctx, &state)?.ok_or_else(|| ApiError::internal("the patched object has no revision"))?;
     if !RequestFingerprint::from_request(ctx, &original)?.has_stored_result(&state) {
         preconditions::check(ctx, &state)?;
     }
@@ -58,9 +58,8 @@ pub(crate) async fn expand_merge_patch(ctx: &mut Ctx) -> Result<(), ApiError> {
     headers.remove(IF_MATCH);
     headers.remove(IF_NONE_MATCH);
     match state.etag(&row) {
-        Some(stamp) => {
-            headers.insert(IF_MATCH, HeaderValue::try_from(preconditions::etag_for_stamp(stamp)).expect("hex digits fit a header"))
-        }
+        Some(stamp) => headers
+            .insert(IF_MATCH, HeaderValue::try_from(preconditions::etag_for_stamp(stamp)).expect("hex digits are a valid header value")),
         None => headers.insert(IF_NONE_MATCH, HeaderValue::from_static("*")),
     };
     ctx.replace_body(to_json(&settings)?, original);
@@ -119,7 +118,7 @@ fn current_settings(ctx: &Ctx, state: &State, row: &ObjectRef) -> Result<Value, 
             to_json_value(&NodeSettings { labels, pool: node.pool.clone(), cordoned: node.cordoned })
         }),
     };
-    found.ok_or_else(|| ApiError::not_found(format!("there is no {row}")))?
+    found.ok_or_else(|| ApiError::not_found(format!("{row} not found")))?
 }
 
 fn to_json_value(settings: &impl Serialize) -> Result<Value, ApiError> {

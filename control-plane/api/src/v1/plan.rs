@@ -46,11 +46,11 @@ pub(crate) async fn plan(mut ctx: Ctx) -> Result<Response, ApiError> {
 /// Checks that a deploy still matches the plan with this digest, and that the plan was complete.
 pub(crate) fn check_planned(planned: &PlanResponse, digest: &str) -> Result<(), ApiError> {
     if planned.digest != digest {
-        return Err(ApiError::conflict("it would no longer do what was planned").hint("plan again"));
+        return Err(ApiError::conflict("the plan is out of date: the deploy would now make different changes").hint("create a new plan"));
     }
     if planned.cut_short {
         return Err(
-            ApiError::conflict("the plan was too long to be played to its end, so nobody can hold to it").hint("deploy without a plan")
+            ApiError::conflict("the plan was too large to simulate completely, so it cannot be enforced").hint("deploy without a plan")
         );
     }
     Ok(())

@@ -56,10 +56,13 @@ async fn parse_with_files(ctx: &Ctx, asked: ReadFileRequest, files: Digest) -> R
     // Check the permission before reading any files.
     ctx.require(Permission::Deploy, &Scope::Environment(asked.project.clone(), asked.environment.clone()))?;
     let deps = &ctx.shared.deps;
-    let sources = deps.sources.as_ref().ok_or_else(|| ApiError::conflict("this server reads no folders").hint("`optimus deploy` does"))?;
+    let sources = deps
+        .sources
+        .as_ref()
+        .ok_or_else(|| ApiError::conflict("this server does not support folder uploads").hint("use `optimus deploy` instead"))?;
     let (bundle, row) = deps.artifacts.obtain(files).await.map_err(|error| ApiError::bad_request(ErrorChain(&error).to_string()))?;
     if row.size > UPLOADED_MAX {
-        return Err(ApiError::too_large(UPLOADED_MAX.0 as usize).hint("`optimus deploy` in the folder takes larger ones"));
+        return Err(ApiError::too_large(UPLOADED_MAX.0 as usize).hint("for larger folders, run `optimus deploy` in the folder"));
     }
     let containers = builds::cluster_supports_containers(&ctx.store().state());
     sources.read(bundle, asked, containers).await.map_err(|why| {

@@ -30,7 +30,7 @@ pub(crate) async fn get_project(ctx: Ctx) -> Result<Response, ApiError> {
     let name = ctx.name("project")?;
     let state = ctx.read(query.fresh()).await?;
     let of = view::projects(&state, |key| key.project == name && is_visible(&ctx, key)).remove(&name);
-    let missing = || ApiError::not_found(format!("there is no project {name}")).hint("`optimus projects` lists those you may see");
+    let missing = || ApiError::not_found(format!("project {name} not found")).hint("`optimus projects` lists the projects you can access");
     ctx.object(&state, &view::project(&state, &name, &of.ok_or_else(missing)?))
 }
 

@@ -49,7 +49,7 @@ fn redirect_uri(ctx: &Ctx) -> Result<String, ApiError> {
     let from_header = || ctx.parts.headers.get(HOST).and_then(|host| host.to_str().ok());
     let host = ctx.parts.uri.authority().map(|authority| authority.as_str()).or_else(from_header);
     // The middleware has already validated the host.
-    Ok(format!("https://{}/login", host.ok_or_else(|| ApiError::bad_request("the request names no host"))?))
+    Ok(format!("https://{}/login", host.ok_or_else(|| ApiError::bad_request("the request has no Host header"))?))
 }
 
 fn find(state: &State, name: &Name) -> Result<Arc<IdentityProviderRow>, ApiError> {
@@ -66,7 +66,10 @@ pub(super) async fn authenticate_program(ctx: &Ctx, name: &Name, token: &SecretV
     let (state, auth) = (ctx.store().state(), &ctx.shared.deps.auth);
     let provider = find(&state, name)?;
     let user = provider.acts_as.clone().ok_or_else(|| {
-        ApiError::forbidden(format!("{name} lets people in, not programs"), "programs come by a provider that was set with --acts-as")
+        ApiError::forbidden(
+            format!("identity provider {name} is for user logins, not for programs"),
+            "programs need a provider that is configured with --acts-as",
+        )
     })?;
     let verification = auth.providers.verify_program_token((name, &provider), token.reveal(), &*ctx.store().env.clock);
     auth.with_throttle(auth_attempt(ctx), async { Ok::<_, ApiError>(verification.await?) }).await?;
@@ -89,7 +92,7 @@ pub(crate) async fn begin_login(ctx: Ctx) -> Result<Response, ApiError> {
 
 pub(super) fn set_cookie(response: &mut Response, value: &str, max_age: u64) {
     let text = format!("{}={value}; Path=/; Max-Age={max_age}; Secure; HttpOnly; SameSite=Strict", oidc::COOKIE_NAME);
-    response.headers_mut().append(SET_COOKIE, HeaderValue::try_from(text).expect("names, digits and base64url fit a header"));
+    response.headers_mut().append(SET_COOKIE, HeaderValue::try_from(text).expect("names, digits and base64url are a valid header value"));
 }
 
 /// Completes an OIDC login after the browser returns from the provider, and returns the verified identity.
@@ -177,7 +180,7 @@ fn seal(ctx: &Ctx, state: &State, name: &Name, secret: &SecretValue) -> Result<(
 fn validate_issuer(text: &str) -> Result<(), ApiError> {
     let url = reqwest::Url::parse(text).ok().filter(|url| url.scheme() == "https" && url.query().is_none() && url.fragment().is_none());
     if text.len() > TEXT_MAX || url.is_none_or(|url| !url.username().is_empty() || url.password().is_some()) {
-        return Err(ApiError::bad_request(format!("`issuer` is not an https:// URL of at most {TEXT_MAX} bytes without a query")));
+        return Err(ApiError::bad_request(format!("`issuer` must be an https:// URL of at most {TEXT_MAX} bytes without a query")));
     }
     Ok(())
 }
@@ -188,8 +191,9 @@ fn validate_provider(name: &Name, request: IdentityProviderRequest) -> Result<Id
         request;
     if acts_as.is_some() && require.is_empty() {
         // Without required claims, a shared issuer such as GitHub would admit anyone's pipelines.
-        let error =
-            ApiError::bad_request("whoever has a token of this provider could act as that user: say with `require` which are yours");
+        let error = ApiError::bad_request(
+            "anyone with a token from this provider could act as that user; restrict the accepted claims with `require`",
+        );
         return Err(error.hint("--require repository=our-team/shop"));
     }
     validate_issuer(&issuer)?;
@@ -200,19 +204,18 @@ fn validate_provider(name: &Name, request: IdentityProviderRequest) -> Result<Id
     let texts =
         [("label", &label), ("issuer", &issuer), ("client_id", &client_id), ("name_claim", &name_claim), ("groups_claim", &groups_claim)];
     if let Some((field, _)) = texts.into_iter().find(|(_, text)| !is_text(text)) {
-        return Err(ApiError::bad_request(format!("`{field}` has 1 to {TEXT_MAX} bytes and no control characters")));
+        return Err(ApiError::bad_request(format!("`{field}` must have 1 to {TEXT_MAX} bytes and no control characters")));
     }
     let is_scope = |scope: &String| is_text(scope) && !scope.contains(' ');
     if scopes.len() > ITEMS_MAX || !scopes.iter().all(is_scope) {
-        return Err(ApiError::bad_request(format!("`scopes` are at most {ITEMS_MAX} words")));
+        return Err(ApiError::bad_request(format!("`scopes` must have at most {ITEMS_MAX} entries, each a single word")));
     }
     if require.len() > ITEMS_MAX || !require.iter().all(|(claim, value)| is_text(claim) && is_text(value)) {
-        return Err(ApiError::bad_request(format!("`require` holds at most {ITEMS_MAX} claims, each with a value")));
+        return Err(ApiError::bad_request(format!("`require` must have at most {ITEMS_MAX} claims, each with a value")));
     }
     if let Some(pem) = &ca_pem {
-        let read =
-            if pem.len() > CA_MAX { Err(format!("it is longer than {CA_MAX} bytes")) } else { oidc::parse_certificates(pem).map(drop) };
-        read.map_err(|why| ApiError::bad_request(format!("`ca_pem` cannot be used: {why}")))?;
+        let read = if pem.len() > CA_MAX { Err(format!("longer than {CA_MAX} bytes")) } else { oidc::parse_certificates(pem).map(drop) };
+        read.map_err(|why| ApiError::bad_request(format!("invalid `ca_pem`: {why}")))?;
     }
     let scopes: BTreeSet<String> = scopes.into_iter().filter(|scope| scope != "openid").collect();
     let changed_at = optimus_common::Timestamp::default();
@@ -247,15 +250,16 @@ pub(crate) async fn approve_device_login(mut ctx: Ctx) -> Result<Response, ApiEr
     let (bytes, DeviceLogin { code }) = read_body(&mut ctx).await?;
     // An API key that could approve device logins would escape its own limits and survive its revocation.
     let PrincipalKind::User(user, AuthMethod::Session(_)) = ctx.principal().kind().clone() else {
-        return Err(ApiError::forbidden("only a user who has logged in lets a program in", "log in, and open the link then"));
+        return Err(ApiError::forbidden("only a logged-in user can approve a device login", "log in, then open the link again"));
     };
-    let hash = parse_device_code(&code).ok_or_else(|| ApiError::bad_request("`code` is 32 hex digits, as the program shows it"))?;
+    let hash = parse_device_code(&code)
+        .ok_or_else(|| ApiError::bad_request("`code` must be the 32 hex digits shown by the program that is logging in"))?;
     let committed = commit_change(&ctx, &bytes, AccessChange::Admit { hash, user: user.clone() }).await?;
     committed.respond(&ctx, &DeviceLoginApproval { user })
 }
 
 fn issuer_to_api(state: &State) -> Result<IdentityIssuer, ApiError> {
-    let cluster = state.cluster.as_ref().ok_or_else(|| ApiError::internal("there is no cluster"))?.id;
+    let cluster = state.cluster.as_ref().ok_or_else(|| ApiError::internal("the cluster has not been created yet"))?.id;
     Ok(IdentityIssuer { issuer: workload_identity::issuer(&state.access, cluster) })
 }
 

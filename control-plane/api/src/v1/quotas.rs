@@ -22,7 +22,7 @@ fn quota_key(ctx: &Ctx, environment: bool) -> Result<QuotaKey, ApiError> {
 
 /// Parses `shop` or `shop/prod`, as stored in page tokens.
 fn parse_scope(text: &str) -> Result<QuotaKey, ApiError> {
-    let bad = |_| ApiError::bad_request("query: page_token is not one of ours");
+    let bad = |_| ApiError::bad_request("query: invalid page_token");
     let (project, environment) = match text.split_once('/') {
         Some((project, environment)) => (project, Some(Name::new(environment).map_err(bad)?)),
         None => (text, None),
@@ -62,7 +62,8 @@ async fn put_quota(mut ctx: Ctx, environment: bool) -> Result<Response, ApiError
     let (bytes, QuotaLimits { cpu, memory, disk, copies, devices }) = read_body(&mut ctx).await?;
     let quota = state::Quota { cpu, memory, disk, copies, devices };
     if quota == state::Quota::default() {
-        return Err(ApiError::bad_request("the quota limits nothing").hint("give one of cpu, memory, disk, copies, devices, or delete it"));
+        return Err(ApiError::bad_request("the quota sets no limits")
+            .hint("set at least one of cpu, memory, disk, replicas and devices, or delete the quota"));
     }
     let command = Command::SetQuota { key: key.clone(), quota };
     commit_update(ctx, &bytes, command, |state| state.quotas.get(&key).map(|row| view::quota(state, &key, row))).await

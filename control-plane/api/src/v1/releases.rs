@@ -35,12 +35,12 @@ pub(crate) async fn list_releases(ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn get_release(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ReadQuery = ctx.query()?;
     let key = ctx.workload_key()?;
-    let number: u64 = ctx.param("number")?.parse().map_err(|_| ApiError::bad_request("a release has a number, such as 3"))?;
+    let number: u64 = ctx.param("number")?.parse().map_err(|_| ApiError::bad_request("the release must be a number, such as 3"))?;
     let state = ctx.read(query.fresh()).await?;
     workloads::find_workload(&state, &key)?;
-    let row = state
-        .release(&key, number)
-        .ok_or_else(|| ApiError::not_found(format!("{key} has no release {number}; the newest {} are kept", state::RELEASES_KEPT)))?;
+    let row = state.release(&key, number).ok_or_else(|| {
+        ApiError::not_found(format!("{key} has no release {number}; the latest {} releases are retained", state::RELEASES_KEPT))
+    })?;
     ctx.object(&state, &Release { drift: drift(&state, row), ..view::release(&state, row, true) })
 }
 

@@ -37,7 +37,7 @@ fn to_api(state: &State, key: &SecretKey) -> Result<v1::Secret, ApiError> {
 pub(crate) async fn list_secrets(ctx: Ctx) -> Result<Response, ApiError> {
     let query: ScopedQuery = ctx.query()?;
     let request = query.page(&ctx, "secrets")?;
-    let bad = || ApiError::bad_request("query: page_token is not one of ours");
+    let bad = || ApiError::bad_request("query: invalid page_token");
     let parse = |text: &str| {
         let mut parts = text.splitn(3, '/');
         let mut name = || parts.next().and_then(|part| Name::new(part).ok()).ok_or_else(bad);
@@ -76,7 +76,7 @@ fn parse_request(bytes: &[u8]) -> Result<SecretRequest, ApiError> {
         let value = serde_json::from_slice::<serde_json::Value>(bytes).ok().and_then(|body| body.get("value")?.as_str().map(str::to_owned));
         match value.map(SecretValue::new) {
             Some(Err(bad)) => ApiError::bad_request(bad.to_string()),
-            _ => ApiError::bad_request("the body is {\"value\": TEXT} and, if wanted, \"restart\": true"),
+            _ => ApiError::bad_request("the request body must be {\"value\": TEXT}, optionally with \"restart\": true"),
         }
     })
 }

@@ -39,7 +39,10 @@ pub(crate) async fn create_login_code(ctx: Ctx) -> Result<Response, ApiError> {
     // The session has the admin token's privileges, so no role is enough to create one. Root is allowed because it
     // could read the token.
     if !ctx.principal().is_host_admin() {
-        return Err(ApiError::forbidden("a link is made with the admin token", "open the console and log in with name and password"));
+        return Err(ApiError::forbidden(
+            "creating a login link requires the admin token",
+            "open the console and log in with your username and password",
+        ));
     }
     let env = &ctx.store().env;
     let (code, expires_at) = ctx.shared.deps.auth.login_code(env.clock.now(), &*env.entropy);
@@ -108,8 +111,11 @@ pub(crate) async fn log_in(mut ctx: Ctx) -> Result<Response, ApiError> {
             let opened = ctx.shared.deps.auth.log_in(&code, auth_attempt(&ctx), &*ctx.store().env.entropy);
             let (cookie, expires_at) = opened.map_err(|error| match error {
                 AuthError::Invalid => {
-                    let detail = "the link's code is not valid, or no longer";
-                    ApiError::unauthenticated(detail, "a link is good once, for five minutes; `optimus console` makes another")
+                    let detail = "the login link is invalid or has expired";
+                    ApiError::unauthenticated(
+                        detail,
+                        "a link is valid for one use within five minutes; `optimus console` creates a new one",
+                    )
                 }
                 other => other.into(),
             })?;
@@ -123,7 +129,7 @@ pub(crate) async fn log_in(mut ctx: Ctx) -> Result<Response, ApiError> {
             let opened = log_in_with_provider(&ctx, CallbackParams { code: &code, state: &state, issuer: iss.as_deref() }).await?;
             (opened.credential, opened.expires_at)
         }
-        _ => return Err(ApiError::bad_request("give a code, a user and a password, or a code and a state")),
+        _ => return Err(ApiError::bad_request("specify `code`, or `user` and `password`, or `code` and `state`")),
     };
     let mut response = ctx.json(ctx.store().state().index, &SessionResponse { expires_at })?;
     *response.status_mut() = StatusCode::CREATED;
@@ -136,7 +142,7 @@ pub(crate) async fn log_in(mut ctx: Ctx) -> Result<Response, ApiError> {
 
 /// End the current session.
 #[utoipa::path(delete, path = "/v1/sessions", tag = "access", operation_id = "log_out",
-    responses((status = 204, description = "The session is over, and its cookie taken back.")))]
+    responses((status = 204, description = "The session was ended and its cookie cleared.")))]
 pub(crate) async fn log_out(ctx: Ctx) -> Result<Response, ApiError> {
     match ctx.principal().kind() {
         PrincipalKind::User(_, AuthMethod::Session(id)) => {
@@ -153,7 +159,7 @@ pub(crate) async fn log_out(ctx: Ctx) -> Result<Response, ApiError> {
 
 fn set_cookie(response: &mut Response, value: &str, max_age: u64) {
     let text = format!("{COOKIE_NAME}={value}; Path=/; Max-Age={max_age}; Secure; HttpOnly; SameSite=Strict");
-    response.headers_mut().append(SET_COOKIE, HeaderValue::try_from(text).expect("base64url and digits fit a header"));
+    response.headers_mut().append(SET_COOKIE, HeaderValue::try_from(text).expect("base64url and digits are a valid header value"));
 }
 
 /// Log in as a program, or refresh its tokens.
@@ -165,7 +171,7 @@ pub(crate) async fn create_tokens(mut ctx: Ctx) -> Result<Response, ApiError> {
     let vouched = match (provider, identity_token) {
         (None, None) => None,
         (Some(provider), Some(token)) => Some((provider, token)),
-        _ => return Err(ApiError::bad_request("an identity_token comes with the name of its provider")),
+        _ => return Err(ApiError::bad_request("`identity_token` and `provider` must be specified together")),
     };
     let (user, tokens) = match (user, password, refresh_token, device_secret, vouched) {
         (Some(user), Some(password), None, None, None) => {
@@ -195,9 +201,9 @@ pub(crate) async fn create_tokens(mut ctx: Ctx) -> Result<Response, ApiError> {
             }
         },
         _ => {
-            let ways =
-                "a user and a password, a provider and an identity_token, a refresh_token, or a device_secret of 32 characters or more";
-            return Err(ApiError::bad_request(format!("give {ways}")));
+            let ways = "`user` and `password`, `provider` and `identity_token`, `refresh_token`, or a `device_secret` of at least 32 \
+                 characters";
+            return Err(ApiError::bad_request(format!("specify {ways}")));
         }
     };
     let TokenPair { access, access_expires_at, refresh, refresh_expires_at } = tokens;
@@ -241,7 +247,7 @@ pub(crate) async fn jwks(ctx: Ctx) -> Result<Response, ApiError> {
 pub(crate) async fn openid_configuration(ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.store().state();
     let Some(issuer) = &state.access.issuer else {
-        let error = ApiError::not_found("this cluster has no address that others know it by");
+        let error = ApiError::not_found("this cluster has no token issuer URL");
         return Err(error.hint("`optimus access issuer https://...` sets one"));
     };
     let keys = format!("{}/.well-known/jwks.json", issuer.trim_end_matches('/'));
@@ -298,13 +304,13 @@ fn is_visible(ctx: &Ctx, row: &Row) -> bool {
 }
 
 fn session_id_param(ctx: &Ctx) -> Result<SessionId, ApiError> {
-    ctx.param("session")?.parse().map_err(|_| ApiError::bad_request("a session is named by its id, a UUID"))
+    ctx.param("session")?.parse().map_err(|_| ApiError::bad_request("the session ID must be a UUID"))
 }
 
 fn find<'s>(ctx: &Ctx, state: &'s State, id: SessionId) -> Result<&'s Row, ApiError> {
     let row = state.access.sessions.get(&id).filter(|row| is_visible(ctx, row));
     row.map(|row| &**row)
-        .ok_or_else(|| ApiError::not_found(format!("there is no session {id}")).hint("`optimus access sessions` lists them"))
+        .ok_or_else(|| ApiError::not_found(format!("session {id} not found")).hint("`optimus access sessions` lists the sessions"))
 }
 
 /// Revoke a session. All servers reject it within five seconds.

@@ -29,7 +29,7 @@ pub(super) async fn commit_update<T: serde::Serialize>(
     let fingerprint = RequestFingerprint::from_request(&ctx, bytes)?;
     let committed = commit(&ctx, fingerprint, &query, |_| Ok(command)).await?;
     // Another request may have removed the object in the meantime.
-    let shown = show(&committed.state).ok_or_else(|| ApiError::conflict("it was removed by another request meanwhile"))?;
+    let shown = show(&committed.state).ok_or_else(|| ApiError::conflict("the object was removed by a concurrent request"))?;
     committed.respond_with_object(&ctx, &shown)
 }
 

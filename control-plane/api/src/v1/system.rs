@@ -23,7 +23,7 @@ fn text_response(kind: &'static str, body: impl Into<Body>) -> Response {
 
 /// Check that the server process is alive.
 #[utoipa::path(get, path = "/healthz", tag = "server", operation_id = "healthz",
-    responses((status = 200, description = "The process answers.", body = String, content_type = "text/plain")))]
+    responses((status = 200, description = "The server process is alive.", body = String, content_type = "text/plain")))]
 pub(crate) async fn healthz(_ctx: Ctx) -> Result<Response, ApiError> {
     Ok(text_response("text/plain; charset=utf-8", "ok\n"))
 }

@@ -86,12 +86,12 @@ pub(crate) async fn list_join_tokens(ctx: Ctx) -> Result<Response, ApiError> {
 #[utoipa::path(delete, path = "/v1/join-tokens/{token}", tag = "nodes", operation_id = "revoke_join_token", params(ChangeQuery),
     responses((status = 200, body = RemoveResponse)))]
 pub(crate) async fn revoke_join_token(mut ctx: Ctx) -> Result<Response, ApiError> {
-    let id: TokenId = ctx.param("token")?.parse().map_err(|_| ApiError::bad_request("a join token is named by its id, a UUID"))?;
+    let id: TokenId = ctx.param("token")?.parse().map_err(|_| ApiError::bad_request("the join token ID must be a UUID"))?;
     let bytes = actions::read_empty_body(&mut ctx).await?;
     let (query, fingerprint): (ChangeQuery, _) = (ctx.query()?, RequestFingerprint::from_request(&ctx, &bytes)?);
     let revoke = |state: &State| match state.tokens.contains_key(&id) {
         true => Ok(Command::RevokeToken { id }),
-        false => Err(ApiError::not_found(format!("there is no join token {id}")).hint("`optimus nodes join-token ls` lists them")),
+        false => Err(ApiError::not_found(format!("join token {id} not found")).hint("`optimus nodes join-token ls` lists the join tokens")),
     };
     commit(&ctx, fingerprint, &query, revoke).await?.respond_removed(&ctx)
 }

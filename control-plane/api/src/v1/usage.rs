@@ -53,10 +53,10 @@ impl HistoryQuery {
         for name in names.split(',') {
             let metric: Metric = name.trim().parse().map_err(|error| {
                 let known: Vec<_> = Metric::ALL.iter().map(|m| m.as_str()).collect();
-                bad("metrics", format!("{error}")).hint(format!("known are {}", known.join(", ")))
+                bad("metrics", format!("{error}")).hint(format!("valid metrics: {}", known.join(", ")))
             })?;
             if metrics.contains(&metric) {
-                return Err(bad("metrics", format!("`{metric}` is named twice")));
+                return Err(bad("metrics", format!("`{metric}` is specified more than once")));
             }
             metrics.push(metric);
         }
@@ -64,22 +64,21 @@ impl HistoryQuery {
             None => Ok(default),
             Some(text) => match text.parse::<Span>() {
                 Ok(ago) => Ok(now - ago),
-                Err(_) => {
-                    serde_json::from_value(serde_json::Value::String(text)).map_err(|_| bad(what, "neither a time nor a duration".into()))
-                }
+                Err(_) => serde_json::from_value(serde_json::Value::String(text))
+                    .map_err(|_| bad(what, "must be a timestamp or a duration".into())),
             },
         };
         let (from, to) = (time("from", self.from, now - RANGE_DEFAULT)?, time("to", self.to, now)?);
         if from >= to {
-            return Err(bad("from", "it is not before `to`".into()));
+            return Err(bad("from", "must be before `to`".into()));
         }
         let length = to.since(from).0;
         let step = self.step.unwrap_or(Span(length.div_ceil(POINTS_DEFAULT).max(STEP_MIN.0)));
         if step < STEP_MIN {
-            return Err(bad("step", format!("{step} is less than {STEP_MIN}")));
+            return Err(bad("step", format!("{step} is below the minimum of {STEP_MIN}")));
         }
         if length.div_ceil(step.0) > POINTS_MAX {
-            return Err(bad("step", format!("{} points; at most {POINTS_MAX}", length.div_ceil(step.0))));
+            return Err(bad("step", format!("{} points exceed the limit of {POINTS_MAX}", length.div_ceil(step.0))));
         }
         Ok((HistoryRequest { alloc, metrics: metrics.iter().map(|m| *m as u8).collect(), from, to, step }, metrics))
     }
@@ -165,7 +164,7 @@ pub(crate) async fn get_usage(ctx: Ctx) -> Result<Response, ApiError> {
     let query: UsageQuery = ctx.query()?;
     let limit = query.limit.unwrap_or(PAGE_DEFAULT);
     if !(1..=PAGE_MAX).contains(&limit) {
-        return Err(ApiError::bad_request(format!("query: limit is 1 to {PAGE_MAX}")));
+        return Err(ApiError::bad_request(format!("query: limit must be between 1 and {PAGE_MAX}")));
     }
     if query.of == UsageSubject::Nodes {
         ctx.require(Permission::Nodes, &Scope::Everything)?;
@@ -244,7 +243,7 @@ pub(crate) async fn federate(ctx: Ctx) -> Result<Response, ApiError> {
             return Err(ApiError::bad_request(format!("query: unknown parameter `{}`", name.chars().take(40).collect::<String>())));
         }
         if selectors.len() >= SELECTORS_MAX {
-            return Err(ApiError::bad_request(format!("query: at most {SELECTORS_MAX} selectors")));
+            return Err(ApiError::bad_request(format!("query: at most {SELECTORS_MAX} selectors are allowed")));
         }
         selectors.push(Selector::parse(&value).map_err(|error| ApiError::bad_request(format!("query: match[]: {error}")))?);
     }

@@ -34,7 +34,7 @@ fn parse_volume(text: &str) -> Result<VolumeKey, ApiError> {
     let names: Vec<Name> = text.split('/').filter_map(|part| Name::new(part).ok()).collect();
     match <[Name; 3]>::try_from(names) {
         Ok([project, environment, name]) => Ok(VolumeKey { project, environment, name }),
-        Err(_) => Err(ApiError::bad_request("query: page_token is not one of ours")),
+        Err(_) => Err(ApiError::bad_request("query: invalid page_token")),
     }
 }
 
@@ -101,8 +101,8 @@ pub(crate) async fn remove_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
     let state = ctx.read(Freshness::default()).await?;
     let volume = state.volumes.get(&key).filter(|_| files).map(|row| view::volume(&state, row));
     if let Some(volume) = volume.as_ref().filter(|volume| !volume.node_up) {
-        let away = format!("{} does not answer, so the files cannot be deleted", volume.node_name);
-        return Err(ApiError::conflict(away).hint("leave out `files`, and they stay there"));
+        let away = format!("node {} is down, so the volume's files cannot be deleted", volume.node_name);
+        return Err(ApiError::conflict(away).hint("omit `files` to remove the volume and leave its files on the node"));
     }
     let fingerprint = RequestFingerprint::from_request(&ctx, &bytes)?;
     let command = Command::RemoveVolume { key: key.clone() };
@@ -111,14 +111,16 @@ pub(crate) async fn remove_volume(mut ctx: Ctx) -> Result<Response, ApiError> {
         return committed.respond_removed(&ctx);
     }
     // Use a status that clients do not retry: a retry would find no volume and report success.
-    let left = |what: String| ApiError::conflict(what).hint("make the volume again on the same node, and remove it with its files");
+    let left = |what: String| ApiError::conflict(what).hint("create the volume again on the same node, then remove it with its files");
     let Some(volume) = volume.filter(|_| !committed.replayed) else {
-        return Err(left("the volume is removed; only the first try of this request was told whether its files are, too".into()));
+        return Err(left(
+            "the volume was removed, but only the first attempt of this request reported whether its files were deleted".into(),
+        ));
     };
     // Delete the files last, when the volume can no longer be assigned to a replica.
     let VolumeKey { project, environment, name } = key;
     let erased = ctx.shared.deps.agents.erase_volume(volume.node, VolumeDeleteRequest { project, environment, name });
     let erased = tokio::time::timeout(ERASE_TIMEOUT, erased).await.unwrap_or(Err(AgentCallError::TimedOut));
-    erased.map_err(|why| left(format!("the volume is removed, but not all of its files on {}: {why}", volume.node_name)))?;
+    erased.map_err(|why| left(format!("the volume was removed, but some of its files on {} were not deleted: {why}", volume.node_name)))?;
     committed.respond_removed(&ctx)
 }

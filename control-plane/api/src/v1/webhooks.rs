@@ -38,7 +38,7 @@ fn to_api(name: &Name, row: &Row) -> Webhook {
 }
 
 fn find(state: &State, name: &Name) -> Result<Arc<Row>, ApiError> {
-    let missing = || ApiError::not_found(format!("there is no webhook {name}")).hint("`optimus webhooks` lists them");
+    let missing = || ApiError::not_found(format!("webhook {name} not found")).hint("`optimus webhooks` lists the webhooks");
     state.webhooks.get(name).cloned().ok_or_else(missing)
 }
 
@@ -83,8 +83,8 @@ pub(crate) async fn set_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {
     let parsed = Filter::parse(&filter).map_err(|why| ApiError::bad_request(format!("`filter`: {why}")))?;
     let unknown = parsed.fields().into_iter().find(|path| !path.first().is_some_and(|first| FIELDS.contains(&first.as_str())));
     if let Some(path) = unknown {
-        let error = ApiError::bad_request(format!("`filter`: events have no `{}`", path.join(".")));
-        return Err(error.hint(format!("they have {}", FIELDS.join(", "))));
+        let error = ApiError::bad_request(format!("`filter`: unknown event field `{}`", path.join(".")));
+        return Err(error.hint(format!("valid fields: {}", FIELDS.join(", "))));
     }
     let state = ctx.read(Freshness::default()).await?;
     let text =
@@ -130,7 +130,7 @@ pub(crate) async fn test_webhook(mut ctx: Ctx) -> Result<Response, ApiError> {
         at,
         kind: "test".into(),
         subject: format!("webhook/{name}"),
-        message: "this is a test: nothing has happened".into(),
+        message: "this is a test event; no action is needed".into(),
         reason: None,
     };
     let why = ctx.shared.deps.webhooks.send(&state, (&name, &*hook), vec![event], false, at).await.err();

@@ -181,14 +181,14 @@ pub(crate) fn parse_key(text: &str) -> Result<WorkloadKey, ApiError> {
     let mut names = text.split('/').map(|name| Name::new(name).ok());
     match (names.next().flatten(), names.next().flatten(), names.next().flatten(), names.next()) {
         (Some(project), Some(environment), Some(workload), None) => Ok(WorkloadKey { project, environment, workload }),
-        _ => Err(ApiError::bad_request("query: page_token is not one of ours")),
+        _ => Err(ApiError::bad_request("query: invalid page_token")),
     }
 }
 
 /// Returns a workload's row, or 404.
 pub(crate) fn find_workload<'a>(state: &'a State, key: &WorkloadKey) -> Result<&'a Arc<state::Workload>, ApiError> {
     state.workloads.get(key).ok_or_else(|| {
-        ApiError::not_found(format!("there is no workload {key}"))
+        ApiError::not_found(format!("workload {key} not found"))
             .hint("`optimus ps` lists the workloads; names are project/environment/workload")
     })
 }
@@ -202,7 +202,7 @@ fn resolve_key(ctx: &Ctx, state: &State) -> Result<WorkloadKey, ApiError> {
     let Ok(id) = ctx.param("workload")?.parse::<WorkloadId>() else { return key };
     let (project, environment) = (ctx.name("project")?, ctx.name("env")?);
     let found = state.workloads_in(&project, &environment).find(|row| row.id() == id);
-    found.map(|row| row.key.clone()).ok_or_else(|| ApiError::not_found(format!("there is no workload {id} in {project}/{environment}")))
+    found.map(|row| row.key.clone()).ok_or_else(|| ApiError::not_found(format!("workload {id} not found in {project}/{environment}")))
 }
 
 /// Get a workload by name or id. To wait for a change in it or its replicas, pass `wait` with `index` or

@@ -99,7 +99,7 @@ impl Applier<'_> {
             Some(rotation) if rotation.phase != RotationPhase::Announce => return ApplyResult::Refused(CommandError::RotationPastAbort),
             Some(_) => {}
         }
-        self.drop_announced(number, "by a person");
+        self.drop_announced(number, "by a user");
         self.done()
     }
 
@@ -107,7 +107,7 @@ impl Applier<'_> {
         let Some(authorities) = self.state.cluster.as_mut().map(|c| &mut c.authorities) else { return };
         authorities.rotation = None;
         authorities.steps += 1;
-        let message = format!("the rotation to CA {number} was given up {why}; CA {} signs as before", authorities.signing);
+        let message = format!("the rotation to CA {number} was aborted {why}; CA {} is still signing", authorities.signing);
         self.event(EventKind::CaRotation, "cluster", &message, None);
     }
 
@@ -165,7 +165,7 @@ impl Applier<'_> {
                 rotation.phase_at = at;
                 rotation.waited = Span(0);
                 rotation.force = false;
-                format!("CA {number} signs from now on; CA {before} is still trusted")
+                format!("CA {number} is now signing; CA {before} is still trusted")
             }
             RotationPhase::Sign => {
                 *held = None;
@@ -175,9 +175,10 @@ impl Applier<'_> {
         if !left_out.is_empty() {
             let what = match from {
                 RotationPhase::Announce => ("does not trust the new one yet", "do not trust the new one yet"),
-                RotationPhase::Sign => {
-                    ("was left out and has to renew when it is back", "were left out and have to renew when they are back")
-                }
+                RotationPhase::Sign => (
+                    "was skipped and must renew its certificate when it reconnects",
+                    "were skipped and must renew their certificates when they reconnect",
+                ),
             };
             message = format!("{message}; {}", ca_rotation::describe_members("node", what, left_out));
         }

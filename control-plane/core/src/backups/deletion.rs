@@ -51,21 +51,25 @@ pub fn deletion_warnings(state: &State, key: &WorkloadKey, row: &BackupRow, name
     }
     let (gone, stay): (Vec<&Arc<RecoveryPoint>>, Vec<_>) = row.points.iter().partition(|point| named.contains(point.original()));
     if stay.is_empty() && !gone.is_empty() {
-        return vec![format!("until its next backup there is nothing to restore {key} from")];
+        return vec![format!("{key} cannot be restored until its next backup")];
     }
     let log_from = |points: &[&Arc<RecoveryPoint>]| points.iter().filter(|point| point.continuous).map(|point| point.at).min();
     let mut lost = vec![];
     match (log_from(&gone), log_from(&stay)) {
         (Some(_), None) => {
-            lost.push(format!("the log of its database continues no other: until its next backup {key} comes back only as it was at one"));
+            lost.push(format!(
+                "no remaining backup is a base for the WAL: point-in-time recovery of {key} will be unavailable until its next backup"
+            ));
         }
         (Some(from), Some(until)) if from < until => {
-            lost.push(format!("the log of its database begins there: {key} no longer comes back as it was between {from} and {until}"));
+            lost.push(format!(
+                "the WAL starts at this backup: point-in-time recovery of {key} between {from} and {until} will no longer be possible"
+            ));
         }
         _ => {}
     }
     if row.proof.as_ref().is_some_and(|proof| gone.iter().any(|point| point.snapshot == proof.snapshot)) {
-        lost.push("it is the one that was restored on trial last".to_owned());
+        lost.push("this backup was used in the last restore test".to_owned());
     }
     lost
 }

@@ -18,8 +18,8 @@ pub fn node_named(state: &State, name: &str) -> Result<NodeId, String> {
     let mut found = state.nodes.iter().filter(|(_, node)| node.facts.name == name).map(|(id, _)| *id);
     match (found.next(), found.next()) {
         (Some(one), None) => Ok(one),
-        (None, _) => Err(format!("there is no node {name}, which has the backups")),
-        _ => Err(format!("there are several nodes {name}; give them names of their own")),
+        (None, _) => Err(format!("backup destination node {name} not found")),
+        _ => Err(format!("several nodes are named {name}; give each a unique name")),
     }
 }
 
@@ -76,10 +76,11 @@ fn running_replica_node(state: &State, key: &WorkloadKey) -> Option<NodeId> {
 /// Returns the node that has the host directories of a workload without volumes.
 fn directory_node(state: &State, key: &WorkloadKey) -> Result<NodeId, String> {
     let mut nodes = state.allocs_of(key).filter(|alloc| alloc.run && alloc.phase() == Phase::Running).map(|alloc| alloc.node);
-    let first = nodes.next().ok_or_else(|| format!("the directories of {key} are where it runs, and no copy is running"))?;
+    let first = nodes.next().ok_or_else(|| format!("cannot locate the directories of {key}: no replica is running"))?;
     if nodes.any(|node| node != first) {
         return Err(format!(
-            "copies of {key} run on several nodes, each with other directories; name one: constraints = [\"node.name = host-1\"]"
+            "replicas of {key} run on several nodes, each with its own directories; pin the workload to one node: constraints = \
+             [\"node.name = host-1\"]"
         ));
     }
     Ok(first)
@@ -92,7 +93,8 @@ pub(super) fn select_node(state: &State, key: &WorkloadKey, row: &BackupRow, tas
     }
     if *task == BackupTask::Backup {
         if uses_dump_command(state, key) {
-            return running_replica_node(state, key).ok_or_else(|| format!("{key} is dumped by a command in a copy, and none is running"));
+            return running_replica_node(state, key)
+                .ok_or_else(|| format!("the dump command of {key} needs a running replica, and none is running"));
         }
         let (mut node, (volumes, directories)) = (None, backup_sources(state, key, task));
         for name in volumes {
@@ -108,17 +110,19 @@ pub(super) fn select_node(state: &State, key: &WorkloadKey, row: &BackupRow, tas
             None => directory_node(state, key),
         };
     }
-    let point = point_of(row, task).ok_or_else(|| format!("there are no such backups of {key}"))?;
+    let point = point_of(row, task).ok_or_else(|| format!("no matching backups of {key} found"))?;
     let is_local = BackupDestination::is_local(point.to.as_deref());
     match task {
         BackupTask::Restore { on: Some(node), .. } if *node == point.node || point.to.is_some() => Ok(*node),
         BackupTask::Restore { on: Some(_), .. } => {
-            Err("only the node that made the backup has it; `backup.to` can name a place that others reach, too".into())
+            Err("the backup exists only on the node that created it; set `backup.to` to a destination that other nodes can reach".into())
         }
         BackupTask::Restore { in_place: true, .. } if uses_dump_command(state, key) => match running_replica_node(state, key) {
             Some(node) if !is_local || node == point.node => Ok(node),
-            Some(_) => Err(format!("no copy of {key} runs on the node that has the backup; restore beside it")),
-            None => Err(format!("a command in a copy of {key} takes the backup, and none is running")),
+            Some(_) => {
+                Err(format!("no replica of {key} is running on the node that has the backup; restore to a new volume with `--beside`"))
+            }
+            None => Err(format!("the restore command of {key} needs a running replica, and none is running")),
         },
         BackupTask::Restore { in_place, .. } => restore_node(state, key, point, *in_place),
         // A drill's check runs like a replica, so prefer a node that already has one.
@@ -160,17 +164,19 @@ fn restore_node(state: &State, key: &WorkloadKey, point: &Arc<RecoveryPoint>, in
         _ => node_for_repository(state, point)?,
     };
     if in_place && !point.directories.is_empty() && node != point.node {
-        return Err("the directories in it are of another node; restore beside it".into());
+        return Err("the backup's directories belong to another node; restore to a new volume with `--beside`".into());
     }
     for name in point.volumes.iter().filter(|_| in_place) {
         let (at, volume) = locate_volume(state, key, name);
         match at {
             Some(at) if at == node => {}
-            Some(_) => return Err(format!("volume {volume} is not on the node that has its backups; restore beside it")),
-            None => return Err(format!("there is no volume {volume}; create it, or restore beside")),
+            Some(_) => {
+                return Err(format!("volume {volume} is not on the node that has its backups; restore to a new volume with `--beside`"));
+            }
+            None => return Err(format!("volume {volume} does not exist; create it, or restore to a new volume with `--beside`")),
         }
         if let Some(other) = state.volume_holders(&volume).find(|alloc| alloc.key != *key) {
-            return Err(format!("volume {volume} is also used by {}; stop that first", other.subject()));
+            return Err(format!("volume {volume} is also in use by {}; stop it first", other.subject()));
         }
     }
     Ok(node)
@@ -185,13 +191,13 @@ pub fn authorize_repository_access(state: &State, key: &WorkloadKey, run: RunId,
     if let Some((row, run)) = run {
         let copied_to = matches!(&run.task, BackupTask::Copy { to: there } if there == to);
         if destination_of(state, key, row, &run.task).is_none_or(|at| at != to) && !copied_to {
-            return Err(format!("the run of {key} has nothing to do in {to}"));
+            return Err(format!("the backup run of {key} does not use destination {to}"));
         }
     } else {
         let log = row.and_then(|row| wal_archive_config(state, key, row)).filter(|log| log.node == asker);
         if !log.is_some_and(|log| log.destinations.iter().any(|(there, _)| there == to)) {
-            return Err(format!("this node has nothing to do with the backups of {key} now"));
+            return Err(format!("this node is not currently allowed to access the backups of {key}"));
         }
     }
-    repository_host(state, Some(to)).ok_or_else(|| format!("{to} is no other node"))?
+    repository_host(state, Some(to)).ok_or_else(|| format!("{to} is not a destination on another node"))?
 }

@@ -230,7 +230,7 @@ fn advance_run(
         BackupPhase::Waiting => {
             let is_lost = |point: &Arc<RecoveryPoint>| destinations::is_lost(state, point);
             if matches!(run.task, BackupTask::Forget { .. }) && point_of(row, &run.task).is_some_and(is_lost) {
-                let said = "their node was removed from the cluster, and what it has of them is there".into();
+                let said = "their node was removed from the cluster, so the backup data remains on its disk".into();
                 let outcome = Ok(BackupOutcome { said, ..BackupOutcome::default() });
                 return decision.steps.push((key.clone(), BackupStep::End { number, outcome, start: None }));
             }
@@ -242,7 +242,7 @@ fn advance_run(
             if !host.is_some_and(|host| host.up) {
                 if now >= until {
                     let name = host.map_or_else(|| node.to_string(), |host| host.facts.name.clone());
-                    return decision.steps.push(fail(format!("{name}, which has the data, does not answer")));
+                    return decision.steps.push(fail(format!("node {name}, which has the data, is not responding")));
                 }
                 return decision.wake(until);
             }
@@ -259,7 +259,7 @@ fn advance_run(
             if let Some(node) = run.node.filter(|_| state.allocs_of(key).all(|alloc| alloc.has_ended())) {
                 decision.steps.push((key.clone(), BackupStep::Enter { number, phase: BackupPhase::Working, node }));
             } else if now >= until {
-                decision.steps.push(fail("the workload does not stop".into()));
+                decision.steps.push(fail("the workload did not stop in time".into()));
             } else {
                 decision.wake(until);
             }
@@ -271,7 +271,7 @@ fn advance_run(
             }
             (Some(started), _) => {
                 let outcome = started.map(|()| BackupOutcome { said: run.said.clone(), ..BackupOutcome::default() });
-                let outcome = outcome.map_err(|why| format!("{}; but the workload did not start on it: {why}", run.said));
+                let outcome = outcome.map_err(|why| format!("{}; but the workload did not start with the restored data: {why}", run.said));
                 decision.steps.push((key.clone(), BackupStep::End { number, outcome, start: None }));
             }
         },

@@ -113,8 +113,8 @@ pub fn backup_problem(state: &State, key: &WorkloadKey) -> Option<Reason> {
     };
     let late = || {
         let newest = row.points.iter().map(|point| point.at).max();
-        let newest = newest.map_or_else(|| "there is no backup".to_owned(), |at| format!("the newest backup is of {at}"));
-        Some(format!("{newest}; it should never be older than {}", policy.rpo.filter(|_| row.late)?))
+        let newest = newest.map_or_else(|| "there is no backup".to_owned(), |at| format!("the latest backup is from {at}"));
+        Some(format!("{newest}; the RPO is {}", policy.rpo.filter(|_| row.late)?))
     };
     let unsaved = || {
         let UnarchivedChanges { since, why } = row.unsaved.as_ref()?;
@@ -122,15 +122,15 @@ pub fn backup_problem(state: &State, key: &WorkloadKey) -> Option<Reason> {
     };
     let slow = || {
         let (proof, most) = (row.proof.as_ref()?, policy.rto?);
-        (proof.took > most).then(|| format!("a restore takes {}; it should take at most {most}", proof.took))
+        (proof.took > most).then(|| format!("a restore takes {}, which exceeds the RTO of {most}", proof.took))
     };
     let partial = || {
         let newest = row.newest_in(None).filter(|point| point.missed > 0)?;
-        Some(format!("the newest backup is partial: {} files could not be read, which its policy tolerates", newest.missed))
+        Some(format!("the latest backup is partial: {} files could not be read, which the backup policy allows", newest.missed))
     };
     let what = failed("backup", |task| *task == BackupTask::Backup)
-        .or_else(|| failed("check of its backups", |task| matches!(task, BackupTask::Check { .. })))
-        .or_else(|| failed("trial of a backup", |task| matches!(task, BackupTask::Drill { .. })))
+        .or_else(|| failed("backup verification", |task| matches!(task, BackupTask::Check { .. })))
+        .or_else(|| failed("restore test", |task| matches!(task, BackupTask::Drill { .. })))
         .or_else(unsaved)
         .or_else(late)
         .or_else(slow)

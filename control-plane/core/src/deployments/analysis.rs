@@ -29,7 +29,7 @@ pub fn find_regression(traffic: &Traffic) -> Option<String> {
     if share(new) - share(old) > MIN_ERROR_RATE_EFFECT && error_rate_z_score(new, old) > Z_THRESHOLD {
         let percent = |s: &Sample| share(s) * 100.0;
         return Some(format!(
-            "{:.1} % of {} requests to the new copies failed, {:.1} % of {} to the old ones",
+            "{:.1}% of {} requests to the new replicas failed, compared with {:.1}% of {} to the old replicas",
             percent(new),
             new.requests,
             percent(old),
@@ -39,7 +39,7 @@ pub fn find_regression(traffic: &Traffic) -> Option<String> {
     let (slower, deviations) = mann_whitney(&new.latency, &old.latency)?;
     if slower - 0.5 > MIN_LATENCY_EFFECT && deviations > Z_THRESHOLD {
         return Some(format!(
-            "the new copies are slower: of two requests, one to each side, theirs takes longer in {:.0} % of cases",
+            "the new replicas are slower: a request to them takes longer than one to the old replicas in {:.0}% of cases",
             slower * 100.0
         ));
     }
@@ -52,8 +52,8 @@ pub fn summarize(traffic: &Traffic) -> String {
     let (fewest, side) = if new.requests <= old.requests { (new.requests, "new") } else { (old.requests, "old") };
     match find_regression(traffic) {
         Some(against) => against,
-        None if fewest < REQUESTS_MIN => format!("too few to judge: {fewest} of {REQUESTS_MIN} requests to the {side} copies"),
-        None => "nothing speaks against the new copies".into(),
+        None if fewest < REQUESTS_MIN => format!("not enough data: {fewest} of {REQUESTS_MIN} required requests to the {side} replicas"),
+        None => "no regression detected in the new replicas".into(),
     }
 }
 

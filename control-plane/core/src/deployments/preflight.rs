@@ -85,7 +85,7 @@ fn secret_missing(state: &State, release: &Release) -> Option<Reason> {
     let name = release.spec.all_secrets().into_iter().find(|name| state.secret_of(release, name).is_none())?;
     let WorkloadKey { project, environment, .. } = &release.key;
     let command = format!("optimus secret set {name} --project {project} --env {environment}");
-    Some(Reason::Missing { what: format!("there is no secret {name} in {project}/{environment}: {command}") })
+    Some(Reason::Missing { what: format!("secret {name} does not exist in {project}/{environment}; create it: {command}") })
 }
 
 /// Reports the release's first missing volume. A volume has no node until a user creates it on one.
@@ -94,7 +94,7 @@ fn volume_missing(state: &State, release: &Release) -> Option<Reason> {
     let volumes = release.spec.placement.volumes.iter();
     let mut volumes = volumes.map(|name| VolumeKey { project: project.clone(), environment: environment.clone(), name: name.clone() });
     let volume = volumes.find(|volume| !state.volumes.contains_key(volume))?;
-    Some(Reason::Missing { what: format!("there is no volume {volume}: optimus volume create {volume} --node HOST") })
+    Some(Reason::Missing { what: format!("volume {volume} does not exist; create it: optimus volume create {volume} --node NODE") })
 }
 
 /// Returns the unmet precondition that keeps a release's deployment from starting, if any.

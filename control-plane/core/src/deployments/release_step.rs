@@ -66,15 +66,16 @@ pub(crate) fn release_command_gate(state: &State, workload: &Workload, deploymen
     };
     let failed = |why: String| ReleaseCommandGate::Failed(Reason::ReleaseCommand { why });
     let Some(alloc) = state.allocs.get(&id) else {
-        return failed("the node it ran on was removed; how it ended is not known, and it is not run again".into());
+        return failed("its node was removed; the result is unknown and the command will not be retried".into());
     };
     let timeout = timeout(deployment.release);
     match alloc.phase().is_terminal() {
         true if alloc.is_complete() => ReleaseCommandGate::Open,
-        true => failed(alloc.status.as_ref().and_then(|s| s.diagnosis()).map_or_else(|| "it ended".into(), |reason| reason.to_string())),
-        false if now >= until(alloc) => {
-            failed(format!("{} did not say within {timeout} and {RELEASE_STEP_MARGIN} how it ended; it is not run again", on(alloc)))
-        }
+        true => failed(alloc.status.as_ref().and_then(|s| s.diagnosis()).map_or_else(|| "it exited".into(), |reason| reason.to_string())),
+        false if now >= until(alloc) => failed(format!(
+            "{} did not report a result within {timeout} plus {RELEASE_STEP_MARGIN}; the command will not be retried",
+            on(alloc)
+        )),
         false => {
             ReleaseCommandGate::Wait { why: Reason::ReleaseCommandRuns { node: on(alloc), release: alloc.release }, until: until(alloc) }
         }

@@ -149,16 +149,16 @@ pub fn remaining_allocs(state: &State, node: NodeId) -> Vec<(String, String)> {
     let Some((row, drain)) = state.nodes.get(&node).and_then(|n| Some((n, n.drain.as_ref()?))) else { return vec![] };
     let why = |alloc: &Alloc| match kind_of(state, alloc) {
         _ if !alloc.run => "is stopping".to_owned(),
-        Some(Kind::Job) => "is left to finish its run".to_owned(),
-        Some(Kind::Daemon) => "goes last".to_owned(),
+        Some(Kind::Job) => "is finishing its job run".to_owned(),
+        Some(Kind::Daemon) => "is a daemon and stops last".to_owned(),
         _ if alloc.migrate => match state.workload(&alloc.key).and_then(|w| state.release(&w.key, w.release)) {
             Some(release) if replacement(state, alloc).is_none() => {
                 crate::scheduler::unschedulable_reason(state, &alloc.key, &release.spec, row.changed_at)
-                    .map_or("its replacement is placed next".into(), |r| r.to_string())
+                    .map_or("is waiting for its replacement to be scheduled".into(), |r| r.to_string())
             }
-            _ => "waits until its replacement is ready".to_owned(),
+            _ => "is waiting for its replacement to become ready".to_owned(),
         },
-        _ => "waits for its turn: as many copies of its workload as may are moving or not ready".to_owned(),
+        _ => "is queued: the maximum number of its workload's replicas are already migrating or not ready".to_owned(),
     };
     state.allocs_on(node).filter(|a| blocks_drain(state, drain, a)).map(|a| (a.subject(), why(a))).collect()
 }

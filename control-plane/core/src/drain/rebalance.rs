@@ -119,7 +119,7 @@ impl<'a> Simulation<'a> {
                 let better =
                     self.nodes.keys().filter(|to| self.count(alloc, **to) + 1 < self.count(alloc, *from) && self.fits(alloc, **to));
                 if let Some(to) = better.min_by_key(|to| (self.count(alloc, **to), self.utilization(**to, None, None), **to)) {
-                    let why = format!("{} copies of its workload share the node", self.count(alloc, *from));
+                    let why = format!("{} replicas of the workload share the node", self.count(alloc, *from));
                     return Some(self.make_move(alloc, *to, why));
                 }
             }
@@ -151,7 +151,9 @@ impl<'a> Simulation<'a> {
         // Pick the move that minimizes the utilization of the fuller node. It must be lower than before.
         let after = |a: &&&Alloc| self.utilization(from, None, Some(a)).max(self.utilization(to, Some(a), None));
         let best = candidates.min_by_key(|a| (after(a), a.id))?;
-        (after(&best) < high).then(|| self.make_move(best, to, format!("its node is used to {}%, the other to {}%", high / 10, low / 10)))
+        (after(&best) < high).then(|| {
+            self.make_move(best, to, format!("utilization is {}% on the source node and {}% on the target node", high / 10, low / 10))
+        })
     }
 
     fn make_move(&self, alloc: &Alloc, to: NodeId, why: String) -> ProposedMove {

@@ -111,12 +111,7 @@ pub fn reconcile_incremental(
             uncacheable: false,
             outcome: ReconcileOutcome::default(),
         };
-        assert!(
-            pass.reconcile_and_check_idle(workload).is_some(),
-            "{} was left alone and had something to do: {:?}",
-            workload.key,
-            pass.outcome
-        );
+        assert!(pass.reconcile_and_check_idle(workload).is_some(), "{} was skipped but had pending work: {:?}", workload.key, pass.outcome);
     }
     let mut outcome = reconcile_workloads(state, looked_at.into_iter(), findings, now, new_id, Some(&mut *restless));
     outcome.wake_at = outcome.wake_at.into_iter().chain(restless.wake_at()).min();

@@ -372,17 +372,17 @@ pub enum AccessChangeError {
     NoSuchKey(KeyId),
     #[error("there is no session {0}")]
     NoSuchSession(SessionId),
-    #[error("there is a user {0} already")]
+    #[error("user {0} already exists")]
     UserExists(UserName),
-    #[error("the role {0} is built in and stays as it is")]
+    #[error("role {0} is built in and cannot be changed")]
     BuiltIn(Name),
     #[error("the role {0} is in use: {1}")]
     RoleInUse(Name, Binding),
     #[error("there is no identity provider {0}")]
     NoSuchProvider(Name),
-    #[error("nobody has let this program in, or too long ago")]
+    #[error("the login was not approved, or the approval has expired")]
     NotAdmitted,
-    #[error("the user {0} was made by hand, or belongs to somebody else at the identity provider")]
+    #[error("user {0} was created manually, or belongs to a different account at the identity provider")]
     Another(UserName),
 }
 

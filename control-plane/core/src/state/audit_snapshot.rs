@@ -136,7 +136,7 @@ pub struct AuditedProvider {
 impl fmt::Display for AuditSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            AuditSnapshot::Absent => f.write_str("not there"),
+            AuditSnapshot::Absent => f.write_str("does not exist"),
             AuditSnapshot::Workloads(rows) => f.write_str(&joined(rows.iter().map(|(key, row)| Some(format_workload(key, row.as_ref()))))),
             AuditSnapshot::SecretVersion(version) => write!(f, "version {version}"),
             AuditSnapshot::Quota(Quota { cpu, memory, disk, copies, devices }) => f.write_str(&joined([
@@ -163,16 +163,16 @@ impl fmt::Display for AuditSnapshot {
             AuditSnapshot::Role(permissions) => f.write_str(&joined(permissions.iter().cloned().map(Some))),
             AuditSnapshot::Has { role, scope } => write!(f, "has {role} in {scope}"),
             AuditSnapshot::Key(key) => f.write_str(&format_api_key(key)),
-            AuditSnapshot::Session { user, address } => write!(f, "of {user} from {address}"),
+            AuditSnapshot::Session { user, address } => write!(f, "session of {user} from {address}"),
             AuditSnapshot::Provider(row) => f.write_str(&format_provider(row)),
             AuditSnapshot::Issuer(url) => f.write_str(url),
             AuditSnapshot::Environment(row) => f.write_str(&format_rules(row)),
-            AuditSnapshot::Pool(PlacementStrategy::Spread) => f.write_str("copies spread over its nodes"),
-            AuditSnapshot::Pool(PlacementStrategy::BinPack) => f.write_str("one node filled after the other"),
+            AuditSnapshot::Pool(PlacementStrategy::Spread) => f.write_str("spread replicas across nodes"),
+            AuditSnapshot::Pool(PlacementStrategy::BinPack) => f.write_str("bin-pack replicas onto nodes"),
             AuditSnapshot::Volume { node, name: None } => write!(f, "on {node}"),
             AuditSnapshot::Volume { node: _, name: Some(name) } => write!(f, "on {name}"),
             AuditSnapshot::Rebalance { automatic, moves, every } => {
-                write!(f, "{}, {moves} copies each {every}", if *automatic { "by itself" } else { "when asked" })
+                write!(f, "{}, {moves} replicas every {every}", if *automatic { "automatic" } else { "manual" })
             }
             AuditSnapshot::Webhook { host, form, filter, address_set_at } => {
                 let form = match form {
@@ -180,13 +180,13 @@ impl fmt::Display for AuditSnapshot {
                     WebhookFormat::Text => "text",
                 };
                 let filter = labelled("if", Some(filter).filter(|filter| !filter.is_empty()));
-                f.write_str(&joined([Some(format!("{form} to {host}, address of {address_set_at}")), filter]))
+                f.write_str(&joined([Some(format!("{form} to {host}, URL set at {address_set_at}")), filter]))
             }
             AuditSnapshot::JoinToken { role, uses_left, expires_at } => {
-                write!(f, "lets in {uses_left} more, role {role}, until {expires_at}")
+                write!(f, "{uses_left} uses left, role {role}, expires at {expires_at}")
             }
             AuditSnapshot::Server { name, leaving } => write!(f, "{name}{}", if *leaving { ", leaving" } else { "" }),
-            AuditSnapshot::BackupKey(created_at) => write!(f, "made at {created_at}"),
+            AuditSnapshot::BackupKey(created_at) => write!(f, "created at {created_at}"),
         }
     }
 }
@@ -203,10 +203,10 @@ fn joined(parts: impl IntoIterator<Item = Option<String>>) -> String {
 
 fn format_workload(key: &WorkloadKey, row: Option<&AuditedWorkload>) -> String {
     match row {
-        None => format!("{key} not there"),
+        None => format!("{key} does not exist"),
         Some(row) if row.stopped => format!("{key} stopped at release {}", row.release),
         Some(AuditedWorkload { release, copies, stopped: _, cpu, memory }) => {
-            format!("{key} release {release} with {copies} copies of cpu {cpu} and {}", memory.human())
+            format!("{key} release {release} with {copies} replicas, cpu {cpu}, memory {}", memory.human())
         }
     }
 }
@@ -214,7 +214,7 @@ fn format_workload(key: &WorkloadKey, row: Option<&AuditedWorkload>) -> String {
 fn format_api_key(AuditedApiKey { user, label, permissions, places, networks, expires_at }: &AuditedApiKey) -> String {
     joined([
         Some(format!("{label} of {user}")),
-        permissions.as_ref().map(|names| labelled("may", names).unwrap_or_else(|| "may nothing".into())),
+        permissions.as_ref().map(|names| labelled("may", names).unwrap_or_else(|| "no permissions".into())),
         labelled("in", places),
         labelled("from", networks),
         labelled("until", expires_at),
@@ -225,11 +225,11 @@ fn format_provider(row: &AuditedProvider) -> String {
     let AuditedProvider { label, issuer, client_id, secret_set_at, scopes, name_claim, groups_claim, require, ca, acts_as } = row;
     joined([
         Some(format!("{label} at {issuer}")),
-        labelled("as client", [client_id]),
-        labelled("with the secret of", secret_set_at),
+        labelled("client ID", [client_id]),
+        labelled("secret set at", secret_set_at),
         labelled("scopes", scopes),
-        Some(format!("names from {name_claim}, groups from {groups_claim}")),
-        labelled("only if", require.iter().map(|(claim, value)| format!("{claim}={value}"))),
+        Some(format!("name claim {name_claim}, groups claim {groups_claim}")),
+        labelled("required claims", require.iter().map(|(claim, value)| format!("{claim}={value}"))),
         labelled("CA", ca),
         labelled("acting as", acts_as),
     ])
@@ -244,16 +244,16 @@ fn format_rules(rules: &EnvironmentRules) -> String {
         None => what,
     };
     joined([
-        labelled("described as", Some(description).filter(|text| !text.is_empty())),
+        labelled("description", Some(description).filter(|text| !text.is_empty())),
         labelled("default cpu", cpu),
         labelled("default memory request", memory_request.map(Bytes::human)),
         labelled("default memory limit", memory_limit.map(Bytes::human)),
-        labelled("at most cpu", cpu_most),
-        labelled("at most memory", memory.map(Bytes::human)),
-        labelled("at most copies", copies),
+        labelled("max cpu", cpu_most),
+        labelled("max memory", memory.map(Bytes::human)),
+        labelled("max replicas", copies),
         Some(if *protected { "protected" } else { "open" }.to_owned()),
-        labelled("approved within", [approve_within]),
-        labelled("frozen at", windows.iter().map(|window| because(window.to_string(), &window.why))),
+        labelled("approval timeout", [approve_within]),
+        labelled("freeze windows", windows.iter().map(|window| because(window.to_string(), &window.why))),
         labelled("frozen until", frozen.as_ref().map(|frozen| because(frozen.until.to_string(), &frozen.why))),
     ])
 }

@@ -78,7 +78,10 @@ impl State {
 /// The cluster version is too new. This build would read only part of the commands and rows, and diverge from the other
 /// servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the cluster is at version {cluster} and this build understands none above {LEVEL}: install the optimus that its servers run")]
+#[error(
+    "the cluster is at version {cluster}, but this build supports only up to version {LEVEL}; install the optimus version that \
+ the cluster's servers run"
+)]
 pub struct ClusterVersionTooNew {
     cluster: u32,
 }

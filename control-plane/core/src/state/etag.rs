@@ -45,7 +45,7 @@ impl fmt::Display for ObjectRef {
             ObjectRef::Role(name) => write!(f, "role {name}"),
             ObjectRef::IdentityProvider(name) => write!(f, "identity provider {name}"),
             ObjectRef::Webhook(name) => write!(f, "webhook {name}"),
-            ObjectRef::Rebalancing => f.write_str("setting of rebalancing"),
+            ObjectRef::Rebalancing => f.write_str("rebalancing configuration"),
             ObjectRef::IdentityIssuer => f.write_str("identity issuer"),
             ObjectRef::RecoveryKey => f.write_str("recovery key"),
         }

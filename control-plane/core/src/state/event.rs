@@ -282,7 +282,7 @@ impl<S: AsRef<str> + ?Sized> From<&S> for EventDetail {
 impl EventDetail {
     /// Builds the detail for a rejected second host with a node's identity.
     pub fn duplicate_node(name: &str, address: &str) -> Self {
-        EventDetail::Words(format!("another host with its identity was refused: {name} at {address}"))
+        EventDetail::Words(format!("rejected another host with this node's identity: {name} at {address}"))
     }
 }
 
@@ -305,44 +305,46 @@ impl fmt::Display for EventDetail {
         let fixed: &str = match self {
             Words(words) => words,
             ClusterCreated => "cluster created",
-            ClusterResumed => "the restored cluster goes on",
-            ClusterUpgraded(version) => return write!(f, "every server understands version {version} now"),
+            ClusterResumed => "restored cluster resumed",
+            ClusterUpgraded(version) => return write!(f, "cluster upgraded to version {version}"),
             ServerJoined { id, name, address } => return write!(f, "server {id} ({name}) joined at {address}"),
             ServerLeaving(id) => return write!(f, "server {id} is leaving"),
             ServerLeft(id) => return write!(f, "server {id} has left"),
-            CaAnnounced { number, signing } => return write!(f, "CA {number} is announced; CA {signing} signs until all trust it"),
+            CaAnnounced { number, signing } => {
+                return write!(f, "distributing CA {number}; CA {signing} keeps signing until all members trust the new CA");
+            }
             CaForced => "the CA rotation no longer waits for nodes in this phase",
-            RootKeyReplaced => "another root key seals the CA's key from now on",
-            Clock(Some(ms)) => return write!(f, "its clock is {}", clock_skew::format_skew(*ms)),
-            Clock(None) => "its clock agrees with the others' again",
+            RootKeyReplaced => "root key rotated",
+            Clock(Some(ms)) => return write!(f, "clock is {}", clock_skew::format_skew(*ms)),
+            Clock(None) => "clock is back in sync",
 
             TokenCreated { uses, role, until } => {
                 let s = if *uses == 1 { "" } else { "s" };
-                return write!(f, "join token for {uses} {role}{s}, good until {until}");
+                return write!(f, "join token created for {uses} {role}{s}, valid until {until}");
             }
             JoinRefused(refusal) => return write!(f, "join refused: {refusal}"),
             NodeJoined => "node joined the cluster",
             NodeUp => "node is up",
-            NodeDown => "node is not answering",
-            NodeRemoved { copies } => return write!(f, "node removed; {copies} of its copies count as gone"),
-            NoLonger(what) => return write!(f, "no longer: {what}"),
-            NodeLabelled => "its labels were set",
-            NodePooled(pool) => return write!(f, "it is in pool {pool}"),
-            NodeCordoned => "cordoned: it takes no new copies",
-            NodeUncordoned => "it takes copies again",
-            NodeSet => "its settings were changed",
-            Draining { until: Some(until) } => return write!(f, "draining; what is left at {until} is stopped"),
+            NodeDown => "node is not responding",
+            NodeRemoved { copies } => return write!(f, "node removed; {copies} of its replicas are considered lost"),
+            NoLonger(what) => return write!(f, "resolved: {what}"),
+            NodeLabelled => "node labels set",
+            NodePooled(pool) => return write!(f, "node assigned to pool {pool}"),
+            NodeCordoned => "cordoned: no new replicas will be scheduled",
+            NodeUncordoned => "uncordoned: accepting replicas again",
+            NodeSet => "node settings changed",
+            Draining { until: Some(until) } => return write!(f, "draining; replicas that remain at {until} will be stopped"),
             Draining { until: None } => "draining",
-            DrainingAtOnce => "draining at once: its copies are stopped",
-            DrainCancelled => "its drain was cancelled",
+            DrainingAtOnce => "draining immediately: stopping its replicas",
+            DrainCancelled => "drain cancelled",
             Drained(took) => return write!(f, "drained in {took}"),
             RebalanceSet { automatic, moves, every } => {
-                let how = if *automatic { "by itself" } else { "only when asked" };
-                return write!(f, "rebalancing moves at most {moves} copies each {every}, {how}");
+                let how = if *automatic { "automatically" } else { "only on request" };
+                return write!(f, "rebalancing moves at most {moves} replicas every {every}, {how}");
             }
-            Rebalancing(moves) => return write!(f, "moves {moves} copies to even out the nodes"),
+            Rebalancing(moves) => return write!(f, "moving {moves} replicas to rebalance the nodes"),
 
-            Scaled { from, to } => return write!(f, "scaled from {from} to {to} copies"),
+            Scaled { from, to } => return write!(f, "scaled from {from} to {to} replicas"),
             Stopped => "stopped on request",
             Removing => "being removed on request",
             Removed => "removed",
@@ -351,27 +353,27 @@ impl fmt::Display for EventDetail {
                 return match phase {
                     DeploymentPhase::Succeeded => write!(f, "release {release} is deployed"),
                     DeploymentPhase::Failed => write!(f, "release {release} failed"),
-                    DeploymentPhase::RollingBack => write!(f, "release {release} failed; going back to the release before"),
+                    DeploymentPhase::RollingBack => write!(f, "release {release} failed; rolling back to the previous release"),
                     DeploymentPhase::RolledBack => write!(f, "release {release} was rolled back"),
                     other => write!(f, "deployment of release {release} was {}", other.as_str()),
                 };
             }
-            DeploymentShifted { release, weight } => return write!(f, "release {release} has {weight} % of the traffic"),
+            DeploymentShifted { release, weight } => return write!(f, "release {release} receives {weight}% of the traffic"),
             DeploymentPromoted(release) => return write!(f, "release {release} was promoted"),
             DeploymentPaused(release) => return write!(f, "deployment of release {release} paused"),
-            DeploymentResumed(release) => return write!(f, "deployment of release {release} goes on"),
-            DeploymentHeld(release) => return write!(f, "deployment of release {release} is held"),
+            DeploymentResumed(release) => return write!(f, "deployment of release {release} resumed"),
+            DeploymentHeld(release) => return write!(f, "deployment of release {release} is on hold"),
             DeploymentApproved { by, release } => return write!(f, "{by} approved the deployment of release {release}"),
 
             CopyPlaced { release, node } => return write!(f, "release {release} placed on {node}"),
-            CopyUpdated(release) => return write!(f, "runs on as release {release}"),
+            CopyUpdated(release) => return write!(f, "updated in place to release {release}"),
             CopyStarted { pid } => return write!(f, "started, pid {pid}"),
             CopyReady => "ready",
             CopyNotReady => "no longer ready",
             CopyStopped => "stopped",
             CopyExited => "ended",
             CopyFailed => "failed",
-            CopyWaits => "waits for its next start",
+            CopyWaits => "waiting to restart",
 
             RunDue { number, at } => return write!(f, "run {number}, due at {at}"),
             RunDeployed { number, release } => return write!(f, "run {number} of release {release}"),
@@ -385,19 +387,19 @@ impl fmt::Display for EventDetail {
                 return write!(f, "run {number} {how}");
             }
             RunSkipped { due, why } => {
-                write!(f, "the run due at {due} is skipped: ")?;
+                write!(f, "skipped the run scheduled for {due}: ")?;
                 match why {
                     SkipReason::Overlap { run } => return write!(f, "run {run} is still active"),
                     SkipReason::Missed => "it was missed",
-                    SkipReason::MadeUp => "it was missed; a newer one makes up for it",
-                    SkipReason::Full => "as many runs as may were waiting",
+                    SkipReason::MadeUp => "it was missed; a later run replaces it",
+                    SkipReason::Full => "the run queue was full",
                 }
             }
 
             EnvironmentCreated => "environment created",
-            EnvironmentChanged => "environment has other rules",
+            EnvironmentChanged => "environment rules changed",
             EnvironmentRemoved => "environment removed",
-            SecretSet { name, version } => return write!(f, "secret {name} has version {version}"),
+            SecretSet { name, version } => return write!(f, "secret {name} set to version {version}"),
             SecretRemoved(name) => return write!(f, "secret {name} removed"),
 
             Building(reason) => return write!(f, "{reason}"),
@@ -405,39 +407,39 @@ impl fmt::Display for EventDetail {
             BuildFailed => "the build failed",
             BuildCancelled => "the build was cancelled",
 
-            BackupSkipped { another: true } => "a backup that was due is skipped: another is under way",
-            BackupSkipped { another: false } => "a backup that was due is skipped: it could not begin in time",
+            BackupSkipped { another: true } => "scheduled backup skipped: another backup run is in progress",
+            BackupSkipped { another: false } => "scheduled backup skipped: it could not start in time",
             BackupEnded { task, failed, said } => {
                 let what = match (task, failed) {
                     (BackupTask::Backup, true) => "a backup failed",
                     (BackupTask::Backup, false) => "backed up",
                     (BackupTask::Restore, true) => "a restore failed",
                     (BackupTask::Restore, false) => "restored",
-                    (BackupTask::Check, true) => "a check of its backups failed",
-                    (BackupTask::Check, false) => "its backups were checked",
+                    (BackupTask::Check, true) => "backup verification failed",
+                    (BackupTask::Check, false) => "backups verified",
                     (BackupTask::Forget, true) => "old backups could not be removed",
                     (BackupTask::Forget, false) => "old backups were removed",
-                    (BackupTask::Copy, true) => "its backups could not be copied",
-                    (BackupTask::Copy, false) => "its backups were copied",
-                    (BackupTask::Drill, true) => "a trial of a backup failed",
-                    (BackupTask::Drill, false) => "a backup was restored on trial",
+                    (BackupTask::Copy, true) => "backups could not be copied",
+                    (BackupTask::Copy, false) => "backups copied",
+                    (BackupTask::Drill, true) => "restore test failed",
+                    (BackupTask::Drill, false) => "restore test passed",
                 };
                 return write!(f, "{what}: {said}");
             }
-            BackupCalledOff { said } => return write!(f, "what was done with its backups was called off: {said}"),
+            BackupCalledOff { said } => return write!(f, "backup operation cancelled: {said}"),
             BackupUnsaved(Some(UnarchivedChanges { since, why })) => {
-                return write!(f, "changes of its database since {since} may be lost: {why}");
+                return write!(f, "database changes since {since} may be lost: {why}");
             }
-            BackupUnsaved(None) => "all changes of its database are safe again",
-            BackupLate(target) => return write!(f, "its newest backup is older than its target of {target}"),
-            BackupInTime => "its newest backup is as new as it should be again",
-            RestoreSlow { took, target } => return write!(f, "a restore takes {took}, longer than its target of {target}"),
-            BackupsLetGo { backups: 1, newest } => return write!(f, "its backup of {newest} is no longer kept"),
+            BackupUnsaved(None) => "WAL archiving has caught up",
+            BackupLate(target) => return write!(f, "the latest backup is older than the RPO of {target}"),
+            BackupInTime => "the latest backup meets the RPO again",
+            RestoreSlow { took, target } => return write!(f, "a restore takes {took}, longer than the RTO of {target}"),
+            BackupsLetGo { backups: 1, newest } => return write!(f, "the backup from {newest} is no longer retained"),
             BackupsLetGo { backups, newest } => {
-                return write!(f, "{backups} of its backups are no longer kept, the newest of {newest}");
+                return write!(f, "{backups} backups are no longer retained, the latest from {newest}");
             }
-            BackupPassword => "its backups have a new password",
-            RecoveryKey => "backups have a new recovery key",
+            BackupPassword => "backup password changed",
+            RecoveryKey => "new backup recovery key set",
 
             UserAdded => "the user was added",
             UserRemoved => "the user was removed",
@@ -455,14 +457,14 @@ impl fmt::Display for EventDetail {
             RoleSet => "the role was set",
             RoleRemoved => "the role was removed",
             Bound(binding) => return write!(f, "{binding}"),
-            Unbound(binding) => return write!(f, "no longer: {binding}"),
-            KeyMade { id, label } => return write!(f, "API key {} `{label}` was made", id.short()),
+            Unbound(binding) => return write!(f, "role binding removed: {binding}"),
+            KeyMade { id, label } => return write!(f, "API key {} `{label}` was created", id.short()),
             KeyRevoked { id, label } => return write!(f, "API key {} `{label}` was revoked", id.short()),
-            ProviderSet => "people may log in with it",
-            ProviderRemoved => "nobody logs in with it any more",
-            SigningKeysReplaced => "replaced: access tokens made before are refused",
+            ProviderSet => "identity provider configured",
+            ProviderRemoved => "identity provider removed",
+            SigningKeysReplaced => "signing keys rotated: previously issued access tokens are rejected",
             TokenCopied { address } => {
-                let what = "was used twice: somebody has copied it, so the session is over";
+                let what = "was reused, which means it was copied; the session was revoked";
                 return write!(f, "a refresh token of the session from {address} {what}");
             }
         };

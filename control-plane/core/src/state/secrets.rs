@@ -35,7 +35,7 @@ impl SecretScope {
     /// Returns the scope for secrets that belong to no environment. A real environment with this name would share the
     /// data key, but nothing else.
     pub fn cluster() -> Self {
-        let name = |text: &str| Name::new(text).expect("it is a name");
+        let name = |text: &str| Name::new(text).expect("the literal is a valid name");
         SecretScope { project: name("optimus"), environment: name("cluster") }
     }
 }

@@ -139,10 +139,12 @@ pub(super) fn describe_backups(state: &State, key: &WorkloadKey, now: Timestamp)
     let row = state.backups.get(key)?;
     let newest = row.originals().next_back()?.at;
     let proved = row.proof.as_ref().map_or_else(
-        || "none was restored on trial yet".to_owned(),
-        |DrillRecord { of, at, took, .. }| format!("that of {of} was restored on trial {} ago, in {took}", whole_seconds(now.since(*at))),
+        || "no restore test has passed yet".to_owned(),
+        |DrillRecord { of, at, took, .. }| {
+            format!("the backup from {of} passed a restore test {} ago, in {took}", whole_seconds(now.since(*at)))
+        },
     );
-    Some(format!("its newest backup is of {newest}; {proved}"))
+    Some(format!("the latest backup is from {newest}; {proved}"))
 }
 
 pub fn backups(state: &State, key: &WorkloadKey, row: &BackupRow) -> api::WorkloadBackups {

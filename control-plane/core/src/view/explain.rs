@@ -32,9 +32,9 @@ pub fn explain_workload(state: &State, row: &Workload, now: Timestamp) -> api::E
     )];
     if let Some(d) = &shown.deployment {
         let name = d.phase.as_str();
-        evidence.push(format!("newest deployment ({}) of release {}: {name}", d.trigger, d.release));
+        evidence.push(format!("latest deployment ({}) of release {}: {name}", d.trigger, d.release));
         if let Some(reason) = &d.reason {
-            let so = if d.phase.is_final() { "it ended so because" } else { "it waits because" };
+            let so = if d.phase.is_final() { "reason" } else { "waiting" };
             evidence.push(format!("{so}: {}", reason.message));
         }
     }
@@ -43,21 +43,21 @@ pub fn explain_workload(state: &State, row: &Workload, now: Timestamp) -> api::E
         evidence.push(format!("{}: {why}", alloc.name()));
     }
     for (index, reason) in reconciler::unplaced_slots(state, row, now, EVENTS_SHOWN) {
-        evidence.push(format!("{}-{index} is not placed: {reason}", key.workload));
+        evidence.push(format!("{}-{index} is not scheduled: {reason}", key.workload));
     }
     evidence.extend(backups::describe_backups(state, key, now));
     evidence.extend(placement_evidence(state, row, now));
     let subject = key.to_string();
     let summary = match (&shown.reason, shown.phase) {
-        (_, WorkloadPhase::Stopped) => format!("{} is stopped on request", key.workload),
+        (_, WorkloadPhase::Stopped) => format!("{} was stopped on request", key.workload),
         (_, WorkloadPhase::Ready) if shown.spec.kind == Kind::Job => {
-            format!("{} is well: {} copies of its runs are at work", key.workload, shown.copies_ready)
+            format!("{} is healthy: {} replicas are running for its active runs", key.workload, shown.copies_ready)
         }
-        (_, WorkloadPhase::Ready) => format!("{} is ready: {} of {} copies", key.workload, shown.copies_ready, shown.copies_wanted),
+        (_, WorkloadPhase::Ready) => format!("{} is ready: {} of {} replicas", key.workload, shown.copies_ready, shown.copies_wanted),
         (Some(reason), _) => {
-            format!("{}: {} of {} copies ready: {}", key.workload, shown.copies_ready, shown.copies_wanted, reason.message)
+            format!("{}: {} of {} replicas ready: {}", key.workload, shown.copies_ready, shown.copies_wanted, reason.message)
         }
-        (None, _) => format!("{}: {} of {} copies ready", key.workload, shown.copies_ready, shown.copies_wanted),
+        (None, _) => format!("{}: {} of {} replicas ready", key.workload, shown.copies_ready, shown.copies_wanted),
     };
     api::Explanation {
         summary,
@@ -80,9 +80,9 @@ fn placement_evidence(state: &State, row: &Workload, now: Timestamp) -> Vec<Stri
         .map(|j| match j.result {
             Ok(score) => {
                 let terms: Vec<String> = score.terms().iter().map(|(name, value)| format!("{name} {value}")).collect();
-                format!("another copy could run on {} ({} of 1000 each)", j.name, terms.join(", "))
+                format!("another replica could run on {} (scores out of 1000: {})", j.name, terms.join(", "))
             }
-            Err(refusal) => format!("another copy could not run on {}: {refusal}", j.name),
+            Err(refusal) => format!("another replica could not run on {}: {refusal}", j.name),
         })
         .collect();
     if more > 0 {
@@ -99,7 +99,7 @@ pub fn explain_allocation(state: &State, row: &Alloc, now: Timestamp) -> api::Ex
     let node = shown.node_name.clone().unwrap_or_else(|| row.node.to_string());
     evidence.push(format!("release {} placed on {node} at {}", row.release, row.created_at));
     if !shown.current {
-        evidence.push(format!("{node} is not answering; what follows is what was last seen"));
+        evidence.push(format!("{node} is not responding; showing the last known state"));
     }
     if let (Some(pid), Some(at)) = (shown.pid, shown.started_at) {
         evidence.push(format!("process {pid} started at {at}, {} ago", whole_seconds(now.since(at))));
@@ -108,25 +108,25 @@ pub fn explain_allocation(state: &State, row: &Alloc, now: Timestamp) -> api::Ex
         let wanted = state.release(&row.key, row.release).filter(|release| row.awaits_limits(&release.spec));
         let late = wanted.map_or_else(String::new, |release| {
             let Resources { cpu, memory_limit, .. } = release.spec.resources;
-            format!("; release {} asks for {cpu} cores and {}", release.number, memory_limit.human())
+            format!("; release {} specifies {cpu} cores and {}", release.number, memory_limit.human())
         });
-        evidence.push(format!("it may use {cpu} cores and {} of memory{late}", memory_limit.human()));
+        evidence.push(format!("limits: {cpu} cores and {} of memory{late}", memory_limit.human()));
     }
     if shown.restarts > 0 {
         evidence.push(format!("restarted {} {}", shown.restarts, if shown.restarts == 1 { "time" } else { "times" }));
     }
     if let Some(exit) = &shown.last_exit {
-        let mut line = format!("last end: {exit} at {}", exit.at);
+        let mut line = format!("last exit: {exit} at {}", exit.at);
         if let Some(oom) = exit.oom {
             line.push_str(&format!("; out of memory: limit {}, peak {}", oom.limit.human(), oom.peak.human()));
         }
         evidence.push(line);
     }
     for device in &shown.devices {
-        evidence.push(format!("it has device {} {} for itself", device.kind, device.id));
+        evidence.push(format!("has exclusive use of device {} {}", device.kind, device.id));
     }
     for volume in &shown.volumes {
-        evidence.push(format!("it uses volume {volume} of {node}"));
+        evidence.push(format!("uses volume {volume} on {node}"));
     }
     for limit in &shown.unenforced {
         evidence.push(format!("not enforced on this node: {limit}"));
@@ -134,8 +134,8 @@ pub fn explain_allocation(state: &State, row: &Alloc, now: Timestamp) -> api::Ex
     let phase = match shown.phase {
         Phase::Running if shown.ready => "running and ready".to_owned(),
         Phase::Running => "running, not ready".to_owned(),
-        Phase::Backoff => "waiting for its next start".to_owned(),
-        Phase::Starting if shown.restarts > 0 => "starting again".to_owned(),
+        Phase::Backoff => "waiting to restart".to_owned(),
+        Phase::Starting if shown.restarts > 0 => "restarting".to_owned(),
         other => format!("{other:?}").to_lowercase(),
     };
     let summary = match &shown.reason {

@@ -85,8 +85,8 @@ pub fn job(state: &State, row: &Workload, now: Timestamp) -> Option<api::Job> {
     let skip = |why: &SkipReason| match why {
         SkipReason::Overlap { run } => format!("run {run} was still active"),
         SkipReason::Missed => "it was missed".to_owned(),
-        SkipReason::MadeUp => "it was missed; a newer one made up for it".to_owned(),
-        SkipReason::Full => "as many runs as may were waiting".to_owned(),
+        SkipReason::MadeUp => "it was missed; a later run replaced it".to_owned(),
+        SkipReason::Full => "the run queue was full".to_owned(),
     };
     Some(api::Job {
         key: row.key.clone(),

@@ -173,7 +173,7 @@ pub fn operation(state: &State, work: OperationRow<'_>) -> Operation {
                 },
                 stage: match run.phase {
                     BackupPhase::Waiting => "waiting",
-                    BackupPhase::Stopping | BackupPhase::Working if run.called_off => "being called off",
+                    BackupPhase::Stopping | BackupPhase::Working if run.called_off => "cancelling",
                     BackupPhase::Stopping => "stopping the workload",
                     BackupPhase::Working => "working",
                     BackupPhase::Starting => "starting the workload",

@@ -20,7 +20,7 @@ fn awaiting_user_action(state: &State, row: &Workload) -> Option<String> {
         let reason = deployments::deployment_reason(state, d)?;
         let asks =
             matches!(reason, Reason::AwaitingApproval { .. } | Reason::AwaitingPromotion | Reason::Missing { .. } | Reason::Paused { .. });
-        asks.then(|| format!("{} waits: {reason}", row.key))
+        asks.then(|| format!("{} is waiting: {reason}", row.key))
     })
 }
 
@@ -56,7 +56,7 @@ pub fn status(
     let plural = |n: u32, one: &str, many: &str| if n == 1 { format!("{n} {one}") } else { format!("{n} {many}") };
     let mut summary = match troubled {
         None if workloads == 0 => "nothing is deployed yet".to_owned(),
-        None if wanted == 1 => format!("the only copy of {} is ready", plural(workloads, "workload", "workloads")),
+        None if wanted == 1 => format!("{}, 1/1 replicas ready", plural(workloads, "workload", "workloads")),
         None => format!("all {} of {} are ready", plural(wanted, "copy", "copies"), plural(workloads, "workload", "workloads")),
         Some((key, up, copies)) => format!("{ready} of {} ready; {key} has {up} of {copies}", plural(wanted, "copy", "copies")),
     };
@@ -70,7 +70,7 @@ pub fn status(
         summary.push_str("; no node has joined");
     }
     if state.is_in_recovery_hold() {
-        summary.push_str("; it was restored, and changes nothing until `optimus cluster resume`");
+        summary.push_str("; the cluster was restored and makes no changes until you run `optimus cluster resume`");
     }
     Some(api::ClusterStatus {
         cluster: cluster.id,

@@ -107,7 +107,7 @@ impl Elector {
             biased;
             _ = stopped => {}
             // Returns only when openraft stops, which the metrics watcher reports.
-            e = self.drive() => tracing::debug!(error = %e, "elections end"),
+            e = self.drive() => tracing::debug!(error = %e, "election loop stopped"),
         }
     }
 
@@ -177,7 +177,7 @@ impl Elector {
         if !own || *self.leads.borrow() {
             return Ok(());
         }
-        tracing::warn!(term = current.vote.leader_id.term, "no quorum confirms this leader, it steps down");
+        tracing::warn!(term = current.vote.leader_id.term, "leader lost its quorum; stepping down");
         self.advance_term(Vote::new(current.vote.leader_id.term + 1, 0)).await
     }
 
@@ -198,7 +198,7 @@ impl Elector {
         if !self.due_in().is_zero() {
             return Ok(());
         }
-        tracing::info!(term = current.vote.leader_id.term + 1, "standing for election");
+        tracing::info!(term = current.vote.leader_id.term + 1, "starting an election");
         self.clock.restart();
         self.raft.trigger().elect().await
     }
@@ -217,8 +217,8 @@ impl Elector {
         while let Some((id, answer)) = answers.next().await {
             match answer {
                 Ok(consent) if consent.agreed => agreed.push(id),
-                Ok(consent) => tracing::debug!(peer = id, reason = consent.reason, "no pre-vote"),
-                Err(e) => tracing::debug!(peer = id, error = %e, "no answer to a pre-vote"),
+                Ok(consent) => tracing::debug!(peer = id, reason = consent.reason, "pre-vote rejected"),
+                Err(e) => tracing::debug!(peer = id, error = %e, "pre-vote request failed"),
             }
             if current.is_quorum(&agreed) {
                 return true;
@@ -248,20 +248,20 @@ impl Elector {
         if let Some(reason) = self.bound_to(current) {
             return Some(reason);
         }
-        (last < current.last).then(|| "it holds less of the log".to_owned())
+        (last < current.last).then(|| "the candidate's log is behind".to_owned())
     }
 
     /// Returns the reason that this server is bound to its current leader, if it is.
     fn bound_to(&self, current: &CoreState) -> Option<String> {
         let leader = current.vote.leader_id.node_id;
         if !current.vote.committed {
-            return self.clock.voted_recently().then(|| format!("it has just voted for server {leader}"));
+            return self.clock.voted_recently().then(|| format!("this server recently voted for server {leader}"));
         }
         let held = match leader == self.id {
             true => *self.leads.borrow(),
             false => self.clock.lease_holds(current.vote),
         };
-        held.then(|| format!("server {leader} leads"))
+        held.then(|| format!("server {leader} is the leader"))
     }
 
     /// Permits one vote for `target` within `ttl`, despite the lease of `leader`.
@@ -293,7 +293,7 @@ impl Elector {
         if current.vote.committed && request.vote > current.vote {
             let allowed = self.take_permission(current.vote, candidate);
             if !allowed && let Some(reason) = self.bound_to(&current) {
-                tracing::debug!(candidate, reason, "no vote");
+                tracing::debug!(candidate, reason, "vote rejected");
                 return Ok(VoteResponse { vote: current.vote, vote_granted: false, last_log_id: current.last });
             }
             if request.last_log_id >= current.last {

@@ -94,7 +94,7 @@ impl ElectionMessage {
         }
         match &message {
             Self::Allow { leader, .. } | Self::Lead { leader, .. } if leader.node != from || !leader.committed => {
-                Err(PeerError::Refused(format!("server {from} sent a Transfer request in the name of server {}", leader.node)))
+                Err(PeerError::Refused(format!("server {from} sent a Transfer request that claims to be from server {}", leader.node)))
             }
             _ => Ok(message),
         }
@@ -116,7 +116,7 @@ impl Consent {
 
     pub(crate) fn decode(body: &[u8]) -> Result<Self, PeerError> {
         let answer = decode(Kind::Reply, PeerRpc::Transfer as u64, body);
-        answer.map_err(|d| PeerError::Refused(format!("answer of the peer: {d}")))
+        answer.map_err(|d| PeerError::Refused(format!("invalid response from the peer: {d}")))
     }
 
     fn encode(&self) -> Bytes {
@@ -166,14 +166,15 @@ impl Elector {
 }
 
 fn leader_objection(current: &CoreState, leader: VoteV1) -> Option<String> {
-    (current.vote != Vote::from(leader)).then(|| format!("it follows vote {}, not that of server {}", current.vote, leader.node))
+    (current.vote != Vote::from(leader))
+        .then(|| format!("the server's current vote is {}, not that of server {}", current.vote, leader.node))
 }
 
 fn candidacy_objection(current: &CoreState, me: u64, last: Option<LogId>) -> Option<String> {
     if !current.membership.voter_ids().any(|id| id == me) {
-        return Some("it has no vote".to_owned());
+        return Some("the server is not a voter".to_owned());
     }
-    (current.last < last).then(|| "it does not hold the whole log".to_owned())
+    (current.last < last).then(|| "the server's log is behind".to_owned())
 }
 
 /// Returns how many entries `server` is known to hold, including purged ones.
@@ -215,8 +216,8 @@ impl LeadershipTransfer<'_> {
         };
         let done = Runtime::timeout(MAX_PAUSE, transfer).await.unwrap_or(Err(TransferError::Timeout { target: target.id }));
         match &done {
-            Ok(leader) => tracing::info!(leader, "leadership is handed over"),
-            Err(e) => tracing::warn!(target = target.id, error = %e, "leadership is not handed over"),
+            Ok(leader) => tracing::info!(leader, "leadership transferred"),
+            Err(e) => tracing::warn!(target = target.id, error = %e, "leadership transfer failed"),
         }
         done
     }
@@ -275,7 +276,7 @@ impl LeadershipTransfer<'_> {
         let waited = Runtime::timeout(patience, level).await;
         match waited {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(TransferError::Fatal("openraft has ended".to_owned())),
+            Ok(Err(_)) => Err(TransferError::Fatal("openraft has stopped".to_owned())),
             Err(_) => {
                 Err(TransferError::Behind { target, held: self.replicated_count(target).saturating_sub(1), last: last().saturating_sub(1) })
             }
@@ -293,7 +294,7 @@ impl LeadershipTransfer<'_> {
         let others = current.voters().into_values().filter(|p| p.id != self.id);
         let mut answers: FuturesUnordered<_> = others.map(|p| self.elector.request_consent(p, &allow, ttl)).collect();
         let mut agreed = vec![self.id];
-        let mut reason = "no answer".to_owned();
+        let mut reason = "no response".to_owned();
         while let Some((id, answer)) = answers.next().await {
             match answer {
                 Ok(Consent { agreed: true, .. }) => agreed.push(id),
@@ -322,7 +323,7 @@ impl LeadershipTransfer<'_> {
     async fn wait_deposed(&self) -> Result<(), TransferError> {
         let mut metrics = self.raft.metrics();
         let deposed = metrics.wait_for(|m| m.state != ServerState::Leader).await.map(drop);
-        deposed.map_err(|_| TransferError::Fatal("openraft has ended".to_owned()))
+        deposed.map_err(|_| TransferError::Fatal("openraft has stopped".to_owned()))
     }
 
     /// Waits until another server is the leader.
@@ -330,6 +331,6 @@ impl LeadershipTransfer<'_> {
         let mut metrics = self.raft.metrics();
         let other = metrics.wait_for(|m| m.state != ServerState::Leader && m.current_leader.is_some_and(|l| l != self.id)).await;
         let leader = other.ok().and_then(|m| m.current_leader);
-        leader.ok_or_else(|| TransferError::Fatal("openraft has ended".to_owned()))
+        leader.ok_or_else(|| TransferError::Fatal("openraft has stopped".to_owned()))
     }
 }

@@ -93,7 +93,7 @@ impl Compactor {
         let stepped = self.copy(disk, old, live, purged);
         match stepped {
             Err(StoreError::Full { .. }) => {
-                tracing::warn!(file = FILE, "no space left to compact the log, it stays as large as it is");
+                tracing::warn!(file = FILE, "not enough disk space to compact the log; compaction skipped");
                 self.not_below = file_size(disk)?.saturating_mul(5) / 4;
                 self.running = None;
                 // The new file may be using space that is needed elsewhere.
@@ -128,7 +128,7 @@ impl Compactor {
         disk.sync_dir().map_err(|e| StoreError::io("flush the directory of", FILE, e))?;
         failpoint::hit("compact.durable");
         let size = file_size(disk)?;
-        tracing::info!(file = FILE, size, live, "the log is compacted");
+        tracing::info!(file = FILE, size, live, "log compaction finished");
         self.not_below = size.saturating_mul(2);
         Ok(self.running.take().map_or(StepOutcome::Idle, |r| StepOutcome::Replaced(r.db)))
     }
@@ -167,7 +167,7 @@ impl Compaction {
                 let (index, value) = (key.value(), value.value());
                 record::open(Kind::Entry, index, value).map_err(|d| StoreError::damaged(FILE, "log", index, d))?;
                 if next > 0 && index != next && copy.last().map_err(|e| to(e.into()))?.is_some() {
-                    let hole = Damage::Content(format!("the log has a hole, expected entry {next}"));
+                    let hole = Damage::Content(format!("the log has a gap, expected entry {next}"));
                     return Err(StoreError::damaged(FILE, "log", index, hole));
                 }
                 copy.insert(index, value).map_err(|e| to(e.into()))?;

@@ -115,7 +115,7 @@ fn create(disk: &dyn Disk, node: u64, size: u64, salt: u64) -> Result<(), StoreE
 fn read_header(file: &dyn DiskFile, size: u64, node: u64) -> Result<u64, StoreError> {
     let refuse = |d: Damage| StoreError::damaged(JOURNAL, "head", 0, d);
     if !(START as u64..=BYTES_MAX).contains(&size) {
-        return Err(refuse(Damage::Content(format!("it is {size} bytes long, {START} to {BYTES_MAX} were expected"))));
+        return Err(refuse(Damage::Content(format!("the file is {size} bytes long, expected {START} to {BYTES_MAX}"))));
     }
     let mut page = vec![0; START];
     file.read_at(0, &mut page).map_err(|e| StoreError::io("read", JOURNAL, e))?;
@@ -186,7 +186,7 @@ fn check_contiguous(records: &[(u64, JournalV1)], mut next: Option<u64>) -> Resu
     for entry in records.iter().flat_map(|(_, content)| &content.entries) {
         record::open(Kind::Entry, entry.index, &entry.record.0).map_err(|d| StoreError::damaged(JOURNAL, "entries", entry.index, d))?;
         if let Some(next) = next.filter(|n| *n != entry.index) {
-            let hole = Damage::Content(format!("the log has a hole, expected entry {next}"));
+            let hole = Damage::Content(format!("the log has a gap, expected entry {next}"));
             return Err(StoreError::damaged(JOURNAL, "entries", entry.index, hole));
         }
         next = entry.index.checked_add(1);
@@ -212,7 +212,7 @@ fn read_records(bytes: &[u8], salt: u64, held: u64) -> Result<Vec<(u64, JournalV
         at += length;
     }
     if let Some((first, _)) = found.first().filter(|(first, _)| first - 1 > held) {
-        return Err(lost_record_error(*first - 1, format!("{FILE} ends with commit {held}, and the journal begins with {first}")));
+        return Err(lost_record_error(*first - 1, format!("{FILE} ends with commit {held}, but the journal begins with {first}")));
     }
     let newest = found.last().map_or(held, |(last, _)| (*last).max(held));
     // Anything after these records must be older or unfinished.
@@ -223,7 +223,7 @@ fn read_records(bytes: &[u8], salt: u64, held: u64) -> Result<Vec<(u64, JournalV
         .filter(|record| record_number(record, salt).is_some_and(|n| ahead.contains(&n)))
         .find_map(|record| valid_record(record, salt));
     match stray {
-        Some((stray, _)) => Err(lost_record_error(newest + 1, format!("record {stray} is there, and the one after {newest} is not"))),
+        Some((stray, _)) => Err(lost_record_error(newest + 1, format!("record {stray} exists, but the record after {newest} is missing"))),
         None => Ok(found),
     }
 }

@@ -311,7 +311,7 @@ impl LogStore {
     async fn perform(&self, op: impl FnOnce(Done) -> Op) -> Result<(), StoreError> {
         let _busy = BusyGuard::new(&self.shared.busy);
         let (done, answer) = oneshot::channel();
-        let stopped = || StoreError::Stopped(self.shared.fatal.get().unwrap_or_else(|| "the writer has ended".to_owned()));
+        let stopped = || StoreError::Stopped(self.shared.fatal.get().unwrap_or_else(|| "the log writer has stopped".to_owned()));
         self.queue.send(op(done)).await.map_err(|_| stopped())?;
         answer.await.map_err(|_| stopped())?
     }
@@ -325,7 +325,7 @@ impl LogStore {
         let mut gate = self.gate.clone();
         tokio::select! {
             covered = gate.wait_for(|durable| durable.is_some_and(|d| d >= index)) => {
-                covered.map(drop).map_err(|_| StoreError::Stopped("the snapshot store has ended".to_owned()))
+                covered.map(drop).map_err(|_| StoreError::Stopped("the snapshot store has stopped".to_owned()))
             }
             reason = self.shared.fatal.wait() => Err(StoreError::Stopped(reason)),
         }

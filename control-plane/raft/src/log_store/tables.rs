@@ -82,7 +82,7 @@ fn check_witness(disk: &dyn Disk, generation: u64) -> Result<(), StoreError> {
     let known = last_flushed(disk);
     if generation < known {
         let lost = Damage::Content(format!(
-            "its newest commit is {generation}, but commit {known} was flushed: the last vote or entries are lost"
+            "the latest commit in the file is {generation}, but commit {known} was flushed: the last vote or entries are lost"
         ));
         return Err(StoreError::damaged(FILE, "(pages)", "(newest commit)", lost));
     }
@@ -224,7 +224,7 @@ fn owner_of(db: &Database) -> Result<u64, StoreError> {
     let read = db.begin_read().map_err(|e| StoreError::redb("read", FILE, e))?;
     read.open_table(LOG).map_err(fail)?;
     let meta = read.open_table(META).map_err(fail)?;
-    let missing = || StoreError::damaged(FILE, "meta", OWNER, Damage::Content("it is missing".to_owned()));
+    let missing = || StoreError::damaged(FILE, "meta", OWNER, Damage::Content("the record is missing".to_owned()));
     read_meta::<OwnerV1>(&meta, Kind::Owner, OWNER)?.map(|owner| owner.node).ok_or_else(missing)
 }
 
@@ -254,7 +254,7 @@ fn check(db: &Database) -> Result<OpenedState, StoreError> {
         }
         record::open(Kind::Entry, index, value.value()).map_err(|d| StoreError::damaged(FILE, "log", index, d))?;
         if let Some(expected) = expected.filter(|e| *e != index) {
-            let hole = Damage::Content(format!("the log has a hole, expected entry {expected}"));
+            let hole = Damage::Content(format!("the log has a gap, expected entry {expected}"));
             return Err(StoreError::damaged(FILE, "log", index, hole));
         }
         expected = Some(index + 1);

@@ -88,7 +88,7 @@ impl Writer {
         forced: Option<usize>,
     ) -> Self {
         let stale_from = opened.oldest.filter(|o| opened.purged.is_some_and(|p| *o <= p.index));
-        let witness = Witness::open(&*disk).map_err(|e| tracing::warn!(error = %e, "no witness beside the raft log")).ok();
+        let witness = Witness::open(&*disk).map_err(|e| tracing::warn!(error = %e, "failed to open the witness file of the raft log")).ok();
         let (live, generation) = (opened.live, opened.generation);
         Self {
             shared,
@@ -214,7 +214,7 @@ impl Writer {
 
     fn join_closing(&mut self) {
         if let Some(Err(_)) = self.closing.take().map(std::thread::JoinHandle::join) {
-            tracing::warn!("closing the replaced raft log panicked; it is gone all the same");
+            tracing::warn!("closing the replaced raft log panicked; the file is no longer used");
         }
     }
 
@@ -246,7 +246,7 @@ impl Writer {
     /// it.
     fn update_witness(&mut self) {
         if let Some(Err(e)) = self.witness.as_ref().map(|w| w.record_flush(self.generation)) {
-            tracing::warn!(error = %e, "failed to write the witness of the raft log; going on without");
+            tracing::warn!(error = %e, "failed to write the witness file of the raft log; continuing without it");
             self.witness = None;
         }
     }

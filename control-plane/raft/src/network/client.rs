@@ -62,7 +62,7 @@ impl Contacts {
         let now = Contact { heard: Some(Instant::now()), missed: false };
         let before = self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(peer.id, now);
         if before.is_some_and(|contact| contact.missed) {
-            tracing::info!(peer = peer.id, address = %peer.addr, "a server answers again");
+            tracing::info!(peer = peer.id, address = %peer.addr, "server is responding again");
         }
     }
 
@@ -74,7 +74,7 @@ impl Contacts {
         }
         contact.missed = true;
         drop(contacts);
-        tracing::warn!(peer = peer.id, address = %peer.addr, %error, "a server does not answer");
+        tracing::warn!(peer = peer.id, address = %peer.addr, %error, "server is not responding");
     }
 
     /// Milliseconds since each peer last responded.

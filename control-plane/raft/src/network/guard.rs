@@ -11,7 +11,7 @@ use crate::type_config::AppendRequest;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidAppend {
     /// An entry does not directly follow the one before it (or `prev_log_id`).
-    #[error("entry {found} does not follow, expected {expected}")]
+    #[error("entry {found} is out of sequence, expected {expected}")]
     Hole {
         /// The expected index.
         expected: u64,
@@ -19,7 +19,7 @@ pub enum InvalidAppend {
         found: u64,
     },
     /// An entry comes from a later leader than the sender.
-    #[error("entry {index} of term {entry_term} is newer than the vote of term {vote_term} it is sent under")]
+    #[error("entry {index} has term {entry_term}, which is newer than the sender's term {vote_term}")]
     NewerThanVote {
         /// The entry's index.
         index: u64,

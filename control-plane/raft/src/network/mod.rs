@@ -87,7 +87,7 @@ pub enum PeerError {
     #[error("peer is unreachable: {0}")]
     Unreachable(String),
     /// No response arrived in time.
-    #[error("peer did not answer in time")]
+    #[error("peer request timed out")]
     Timeout,
     /// The request is malformed, meant for another server, or would damage the log.
     #[error("peer refused: {0}")]

@@ -83,7 +83,10 @@ impl PeerClient {
             match answer {
                 Ok(progress) if progress.done || progress.vote > vote => return Ok(progress.vote),
                 Ok(progress) if progress.next_offset > key.total => {
-                    return Err(PeerError::Refused(format!("peer wants byte {} of a snapshot of {}", progress.next_offset, key.total)));
+                    return Err(PeerError::Refused(format!(
+                        "peer requested offset {} of a snapshot of {} bytes",
+                        progress.next_offset, key.total
+                    )));
                 }
                 Ok(progress) => {
                     failures = 0;

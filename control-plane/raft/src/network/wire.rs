@@ -130,20 +130,20 @@ impl Request {
             PeerRpc::Snapshot => {
                 let r: SnapshotPartV1 = decode(Kind::Request, position, body).map_err(damaged)?;
                 if !r.vote.committed {
-                    return Err(PeerError::Refused(format!("server {from} sent a snapshot without leading")));
+                    return Err(PeerError::Refused(format!("server {from} sent a snapshot but is not the leader")));
                 }
                 let key = SnapshotKey { id: r.id, last: r.last.map(Into::into), hash: r.hash, total: r.total };
                 let part = SnapshotChunk { key, offset: r.offset, bytes: r.bytes.0 };
                 (r.to, r.vote, Self::Snapshot { vote: r.vote.into(), part })
             }
-            other => return Err(PeerError::Refused(format!("{other:?} requests are not served yet"))),
+            other => return Err(PeerError::Refused(format!("{other:?} requests are not supported yet"))),
         };
         if to != me {
             return Err(PeerError::Refused(format!("{kind:?} request for server {to} reached server {me}")));
         }
         // All three requests must come from the candidate or leader that the vote names. Anything else is a forgery.
         if vote.node != from {
-            return Err(PeerError::Refused(format!("server {from} sent a {kind:?} request in the name of server {}", vote.node)));
+            return Err(PeerError::Refused(format!("server {from} sent a {kind:?} request that claims to be from server {}", vote.node)));
         }
         Ok(request)
     }
@@ -217,7 +217,7 @@ impl Reply {
 }
 
 fn bad_reply(damage: Damage) -> PeerError {
-    PeerError::Refused(format!("answer of the peer: {damage}"))
+    PeerError::Refused(format!("invalid response from the peer: {damage}"))
 }
 
 #[cfg(test)]

@@ -118,7 +118,7 @@ impl SnapshotReceiver {
             Outcome::Whole(held) => {
                 // Use a separate task, so that a cancelled caller cannot leave the installation half done.
                 let task = Runtime::spawn(self.clone().install(raft.clone(), vote, key.clone(), *held));
-                let own = task.await.map_err(|e| PeerError::Stopped(format!("the installation did not finish: {e}")))?;
+                let own = task.await.map_err(|e| PeerError::Stopped(format!("snapshot installation did not finish: {e}")))?;
                 let own = own.map_err(stopped)?;
                 SnapshotProgress { vote: own, next_offset: key.total, done: own <= vote }
             }
@@ -183,7 +183,11 @@ impl SnapshotReceiver {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         match &*state {
             State::Receiving(incoming) if incoming.idle_secs >= IDLE_TIMEOUT_SECS => {
-                tracing::info!(snapshot = incoming.key.id, received = incoming.at, "gave up a snapshot whose sender went away");
+                tracing::info!(
+                    snapshot = incoming.key.id,
+                    received = incoming.at,
+                    "abandoned an incoming snapshot because its sender stopped responding"
+                );
                 *state = State::Idle;
                 self.remove()
             }
@@ -238,12 +242,12 @@ impl SnapshotReceiver {
 
     #[cfg(test)]
     pub(crate) fn installed_for_test(&self) {
-        self.reset(State::Idle).expect("the simulated disk removes what is there");
+        self.reset(State::Idle).expect("removing an existing file from the simulated disk succeeds");
     }
 
     fn begin(&self, vote: Vote, key: &SnapshotKey) -> Result<Incoming, Failure> {
         if key.total <= HEADER as u64 || key.total > MAX_TOTAL {
-            return Err(Failure::Refused(format!("a snapshot of {} bytes, at most {MAX_TOTAL} are accepted", key.total)));
+            return Err(Failure::Refused(format!("invalid snapshot size of {} bytes; the limit is {MAX_TOTAL}", key.total)));
         }
         let file = self.disk.open(RECEIVING).map_err(|e| disk_failure("create", e))?;
         file.set_len(0).map_err(|e| disk_failure("empty", e))?;
@@ -255,13 +259,13 @@ impl SnapshotReceiver {
         incoming.file.sync_data().map_err(|e| Failure::Disk(StoreError::io("flush", RECEIVING, e)))?;
         let key = &incoming.key;
         let refused = |e: StoreError| match e {
-            StoreError::Damaged { reason, .. } => Failure::Refused(format!("snapshot {} arrived damaged: {reason}", key.id)),
+            StoreError::Damaged { reason, .. } => Failure::Refused(format!("received snapshot {} is corrupt: {reason}", key.id)),
             e => Failure::Disk(e),
         };
         let held = OpenSnapshot::open(&*self.disk, RECEIVING).map_err(refused)?;
         let head = held.head();
         if head.id != key.id || head.hash != key.hash || head.last.map(LogId::from) != key.last {
-            return Err(Failure::Refused(format!("snapshot {} was announced, {} arrived", key.id, head.id)));
+            return Err(Failure::Refused(format!("expected snapshot {}, received {}", key.id, head.id)));
         }
         held.verify().map_err(refused)?;
         Ok(held)
@@ -277,7 +281,7 @@ impl Incoming {
     fn write(&mut self, chunk: &SnapshotChunk) -> Result<(), Failure> {
         let end = chunk.offset.saturating_add(chunk.bytes.len() as u64);
         if end > self.key.total || chunk.bytes.len() > CHUNK_SIZE {
-            return Err(Failure::Refused(format!("a part up to byte {end} of a snapshot of {} bytes", self.key.total)));
+            return Err(Failure::Refused(format!("invalid chunk ending at byte {end} of a snapshot of {} bytes", self.key.total)));
         }
         if chunk.offset != self.at || chunk.bytes.is_empty() {
             return Ok(());

@@ -143,7 +143,7 @@ impl Link {
                 }
                 Err(fault @ StreamError::Abandoned) => return Err(PeerError::Unreachable(fault.to_string())),
                 Err(StreamError::Violation(what)) => {
-                    tracing::warn!(peer = self.id, error = what, "a peer broke the protocol");
+                    tracing::warn!(peer = self.id, error = what, "peer violated the protocol");
                     live.connection.close(VarInt::from_u32(close::PROTOCOL), what.as_bytes());
                     self.discard(&live);
                     return Err(PeerError::Unreachable(what));
@@ -171,7 +171,7 @@ impl Link {
         self.last_call.store(now, Ordering::Relaxed);
         let mut held = self.address.lock().unwrap_or_else(PoisonError::into_inner);
         if **held != *address {
-            tracing::info!(peer = self.id, from = %held, to = address, "a peer has another address");
+            tracing::info!(peer = self.id, from = %held, to = address, "peer address changed");
             *held = address.into();
             drop(held);
             self.mark_stale();
@@ -294,9 +294,9 @@ impl Link {
 
     fn on_refused(&self, reason: String, refusals: u32) {
         if refusals == 1 {
-            tracing::warn!(peer = self.id, address = %self.address(), reason, "a peer refuses this server; trying again");
+            tracing::warn!(peer = self.id, address = %self.address(), reason, "peer refused the connection; retrying");
         } else {
-            tracing::debug!(peer = self.id, reason, refusals, "a peer refuses this server");
+            tracing::debug!(peer = self.id, reason, refusals, "peer refused the connection");
         }
         self.state.send_modify(|state| {
             state.refusals += 1;

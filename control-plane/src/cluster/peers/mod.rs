@@ -111,7 +111,7 @@ impl QuicPeers {
             member
         });
         if links.len() >= LINKS_MAX {
-            return unreachable(format!("there are links to {LINKS_MAX} servers already"));
+            return unreachable(format!("the limit of {LINKS_MAX} peer connections has been reached"));
         }
         let config = match self.client_config(peer.id) {
             Ok(config) => config,

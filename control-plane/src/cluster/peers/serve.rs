@@ -95,7 +95,7 @@ impl PeerServe for PeerServer {
         Box::pin(async move {
             let served = AbortOnDropHandle::new(runtime.spawn(shared.serve(connection))).await;
             if let Err(error) = served {
-                tracing::error!(%error, "serving a peer ended badly");
+                tracing::error!(%error, "peer connection task failed");
             }
         })
     }
@@ -118,16 +118,16 @@ impl Shared {
     fn identify(&self, connection: &Connection) -> Result<u64, String> {
         let chain = connection.peer_identity().and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok());
         let Some(certificate) = chain.as_ref().and_then(|chain| chain.first()) else {
-            return Err("servers must show a certificate".to_owned());
+            return Err("servers must present a certificate".to_owned());
         };
         let identity = PeerIdentity::from_certificate(certificate).map_err(|e| e.to_string())?;
         if identity.cluster != self.cluster {
-            return Err(format!("the certificate is for cluster {}, this is {}", identity.cluster, self.cluster));
+            return Err(format!("the certificate belongs to cluster {}, but this is cluster {}", identity.cluster, self.cluster));
         }
         match identity.role {
-            Role::Server(number) if number == self.server => Err(format!("the certificate is that of server {number}, which is this one")),
+            Role::Server(number) if number == self.server => Err(format!("the certificate has this server's own ID ({number})")),
             Role::Server(number) => self.check_member(number).map(|()| number),
-            role @ Role::Agent(_) => Err(format!("the certificate is that of {role}, not of a server")),
+            role @ Role::Agent(_) => Err(format!("the certificate belongs to {role}, not to a server")),
         }
     }
 
@@ -171,11 +171,11 @@ impl Shared {
                 match shared.serve_stream(from, &connection, streams, &large).await {
                     Ok(()) => {}
                     Err(StreamError::Violation(what)) => {
-                        tracing::warn!(peer = from, %address, error = what, "a peer broke the protocol");
+                        tracing::warn!(peer = from, %address, error = what, "peer violated the protocol");
                         connection.close(VarInt::from_u32(close::PROTOCOL), what.as_bytes());
                     }
                     Err(fault @ (StreamError::Lost(_) | StreamError::Abandoned)) => {
-                        tracing::trace!(peer = from, error = %fault, "an answer was not wanted any more");
+                        tracing::trace!(peer = from, error = %fault, "peer abandoned the request before the response was sent");
                     }
                 }
             });

@@ -55,10 +55,10 @@ fn priority(kind: PeerRpc) -> i32 {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StreamError {
     /// The connection was lost. The request may or may not have arrived.
-    #[error("the connection broke")]
+    #[error("the connection was lost")]
     Lost(#[from] ConnectionError),
     /// The other side abandoned this stream.
-    #[error("the other side gave up")]
+    #[error("the peer abandoned the stream")]
     Abandoned,
     /// The received data violates the protocol.
     #[error("{0}")]
@@ -150,7 +150,7 @@ async fn call_on_stream(
     let begun = read_first_chunk(receive).await?.ok_or(StreamError::Abandoned)?;
     let (status, length, rest) = read_head(receive, begun).await?;
     if length > BODY_MAX {
-        return Err(StreamError::Violation(format!("an answer of {length} bytes is longer than {BODY_MAX}")));
+        return Err(StreamError::Violation(format!("response of {length} bytes exceeds the limit of {BODY_MAX}")));
     }
     let body = read_body(receive, length, rest).await?;
     if last {
@@ -163,16 +163,14 @@ async fn call_on_stream(
         2 => Err(PeerError::Stopped(reason())),
         3 => Err(PeerError::Unreachable(reason())),
         4 => Err(PeerError::Timeout),
-        other => return Err(StreamError::Violation(format!("unknown status {other} of an answer"))),
+        other => return Err(StreamError::Violation(format!("unknown response status {other}"))),
     })
 }
 
 /// Sends the response to a request of `kind`, and finishes the stream if it is the `last`.
 pub(super) async fn reply(send: &mut SendStream, kind: PeerRpc, answer: Result<Bytes, PeerError>, last: bool) -> Result<(), StreamError> {
     let (status, body) = match answer {
-        Ok(body) if body.len() > BODY_MAX => {
-            (1, Bytes::from(format!("the answer of {} bytes is longer than the {BODY_MAX} that can be sent", body.len())))
-        }
+        Ok(body) if body.len() > BODY_MAX => (1, Bytes::from(format!("response of {} bytes exceeds the limit of {BODY_MAX}", body.len()))),
         Ok(body) => (0, body),
         Err(PeerError::Refused(reason)) => (1, truncate_reason(reason)),
         Err(PeerError::Stopped(reason)) => (2, truncate_reason(reason)),
@@ -207,7 +205,8 @@ async fn write(send: &mut SendStream, kind: PeerRpc, first: u8, body: Bytes, las
     if priority != 0 {
         stream.set_priority(priority).map_err(|_| StreamError::Abandoned)?;
     }
-    let length = u32::try_from(body.len()).map_err(|_| StreamError::Violation(format!("a body of {} bytes cannot be sent", body.len())))?;
+    let length =
+        u32::try_from(body.len()).map_err(|_| StreamError::Violation(format!("a body of {} bytes is too large to send", body.len())))?;
     let mut head = [0u8; HEADER_LEN];
     head[0] = first;
     head[1..].copy_from_slice(&length.to_le_bytes());
@@ -252,7 +251,7 @@ pub(super) async fn read_head(receive: &mut RecvStream, mut chunk: Bytes) -> Res
 
 /// Reads the body. A body that arrived in one chunk is not copied.
 pub(super) async fn read_body(receive: &mut RecvStream, length: usize, rest: Bytes) -> Result<Bytes, StreamError> {
-    let too_much = || StreamError::Violation(format!("more came than the {length} bytes announced"));
+    let too_much = || StreamError::Violation(format!("received more than the declared {length} bytes"));
     if rest.len() > length {
         return Err(too_much());
     }
@@ -272,7 +271,7 @@ pub(super) async fn read_body(receive: &mut RecvStream, length: usize, rest: Byt
 /// Checks without waiting whether the stream has ended. Any data after the body is a protocol violation.
 pub(super) fn has_ended(receive: &mut RecvStream) -> Result<bool, StreamError> {
     match receive.read_chunk(1, true).now_or_never() {
-        Some(Ok(Some(_))) => Err(StreamError::Violation("more came than was announced".to_owned())),
+        Some(Ok(Some(_))) => Err(StreamError::Violation("received more data than declared".to_owned())),
         Some(Ok(None) | Err(_)) => Ok(true),
         None => Ok(false),
     }

@@ -194,7 +194,7 @@ pub async fn expiry_loop<L: AgentConnection>(leases: Arc<Leases<L>>) {
         }
         let now = clock.monotonic();
         if now.saturating_sub(last) > CHECK_INTERVAL + SUSPEND_THRESHOLD {
-            tracing::warn!(for_ms = (now - last).as_millis() as u64, "this server did not run for a while; nodes get time to come back");
+            tracing::warn!(for_ms = (now - last).as_millis() as u64, "this server was suspended; giving nodes time to reconnect");
             leases.reset_after_suspend(now);
         }
         last = now;
@@ -205,7 +205,7 @@ pub async fn expiry_loop<L: AgentConnection>(leases: Arc<Leases<L>>) {
             if closed > 0 {
                 tracing::warn!(
                     sessions = closed,
-                    "no leader heard for {} s: the agents of this server are sent to others",
+                    "no contact with a leader for {} s; disconnecting agents so that they move to other servers",
                     LEADER_CONTACT_TIMEOUT.as_secs()
                 );
             }
@@ -245,9 +245,9 @@ pub async fn expiry_loop<L: AgentConnection>(leases: Arc<Leases<L>>) {
         let store = &leases.store;
         let proposals = down.into_iter().take(DOWN_PER_ROUND).map(|node| async move {
             match store.propose(Command::NodeDown { node }).await {
-                Ok(ApplyResult::Refused(refusal)) => tracing::warn!(%node, %refusal, "node not declared down"),
-                Ok(_) => tracing::warn!(%node, lease = ?LEASE, "node not heard for longer than its lease: declared down"),
-                Err(error) => tracing::warn!(%node, %error, "failed to declare a node down; trying again"),
+                Ok(ApplyResult::Refused(refusal)) => tracing::warn!(%node, %refusal, "the command to mark the node down was rejected"),
+                Ok(_) => tracing::warn!(%node, lease = ?LEASE, "node lease expired; node marked down"),
+                Err(error) => tracing::warn!(%node, %error, "failed to mark a node down; retrying"),
             }
         });
         tokio::select! {
@@ -323,12 +323,12 @@ pub async fn report_loop<L: AgentConnection>(leases: Arc<Leases<L>>) {
             }
             Ok(Err(error)) => {
                 reporter.reset();
-                tracing::warn!(%error, "the leader's answer to a lease report cannot be read");
+                tracing::warn!(%error, "failed to decode the leader's response to a lease report");
                 REPORT_INTERVAL
             }
             Err(error) => {
                 reporter.on_failure();
-                tracing::debug!(%error, "lease report not taken; trying again");
+                tracing::debug!(%error, "failed to send a lease report; retrying");
                 REPORT_RETRY
             }
         };
@@ -348,7 +348,7 @@ impl<L: AgentConnection> PeerHandler for ReportHandler<L> {
     fn handle(&self, from: u64, kind: PeerRpc, body: Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let answer = match self.0.upgrade() {
             Some(leases) => handle_report(&leases, from, kind, &body),
-            None => Err(PeerError::Stopped("the gateway has ended".to_owned())),
+            None => Err(PeerError::Stopped("the gateway has stopped".to_owned())),
         };
         Box::pin(std::future::ready(answer.map(|answer| answer.encode().into())))
     }
@@ -356,11 +356,11 @@ impl<L: AgentConnection> PeerHandler for ReportHandler<L> {
 
 fn handle_report<L: AgentConnection>(leases: &Leases<L>, from: u64, kind: PeerRpc, body: &[u8]) -> Result<LeaseResponse, PeerError> {
     if kind != PeerRpc::Leases {
-        return Err(PeerError::Refused(format!("a request of kind {kind:?} is not about leases")));
+        return Err(PeerError::Refused(format!("expected a lease request, found {kind:?}")));
     }
-    let report = LeaseReport::decode(body).map_err(|e| PeerError::Refused(format!("a lease report cannot be read: {e}")))?;
+    let report = LeaseReport::decode(body).map_err(|e| PeerError::Refused(format!("failed to decode a lease report: {e}")))?;
     if report.server != from {
-        return Err(PeerError::Refused(format!("server {from} sent a lease report in the name of server {}", report.server)));
+        return Err(PeerError::Refused(format!("server {from} sent a lease report that claims to be from server {}", report.server)));
     }
     let status = leases.store.status();
     if !is_confirmed_leader(&status) {

@@ -36,7 +36,7 @@ impl BackupKeys {
 
     /// Returns the current and previous passwords of an environment's repositories.
     fn passwords(&self, state: &State, at: &SecretScope) -> Result<(SecretValue, Vec<SecretValue>), String> {
-        let key = state.backup_keys.get(at).ok_or_else(|| format!("{at} has no key for backups yet"))?;
+        let key = state.backup_keys.get(at).ok_or_else(|| format!("{at} has no backup key yet"))?;
         let open = |sealed: &Vec<u8>| self.open(state, at.clone(), REPOSITORY, sealed);
         Ok((open(&key.sealed)?, key.former.iter().map(open).collect::<Result<_, _>>()?))
     }
@@ -56,7 +56,7 @@ impl BackupKeys {
         let secret = |name: String| {
             let key = SecretKey { vault: environment.clone(), name };
             let version = state.secrets.get(&key).and_then(|secret| secret.versions.last());
-            let version = version.ok_or_else(|| format!("there is no secret {key}, which opens the bucket {}", bucket.name))?;
+            let version = version.ok_or_else(|| format!("secret {key} not found; it is required to access bucket {}", bucket.name))?;
             self.0.open(state, &key, version).map_err(|error| error.to_string())
         };
         let (id, key) = Bucket::secret_names(&bucket);
@@ -84,7 +84,7 @@ impl BackupKeys {
     pub fn recovery_access(&self, state: &State) -> Result<Option<DerivedRecoveryKey>, String> {
         let Some(key) = &state.recovery_key else { return Ok(None) };
         let text = self.open(state, SecretScope::cluster(), RECOVERY, &key.sealed)?;
-        serde_json::from_str(text.reveal()).map(Some).map_err(|_| "what the recovery key comes to is damaged".to_owned())
+        serde_json::from_str(text.reveal()).map(Some).map_err(|_| "the stored data derived from the recovery key is corrupt".to_owned())
     }
 
     /// Builds the command that stores the data derived from the recovery key.

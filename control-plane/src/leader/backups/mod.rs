@@ -60,7 +60,7 @@ impl LeaderTask for BackupRunTask {
     async fn pass(&mut self, store: &Store) -> NextPass {
         let decision = backups::decide(&store.state(), store.env.clock.now(), &mut || DeploymentId(store.env.new_id()));
         if let Err(error) = commit_steps(store, &self.keys, decision.steps).await {
-            tracing::warn!(error, "a step of a backup was not committed");
+            tracing::warn!(error, "failed to commit a backup step");
         }
         for (key, run) in decision.work {
             if self.requested.insert((run.id, run.called_off)) {
@@ -85,7 +85,7 @@ impl LeaderTask for BackupRunTask {
         match ended {
             Ok(ended) => drop(self.requested.remove(&ended)),
             Err(error) if error.is_panic() => {
-                tracing::error!(%error, "following a backup broke down");
+                tracing::error!(%error, "backup tracking task panicked");
                 self.requested.clear(); // the failed job is unknown, so request all again; agents ignore duplicates
                 store.env.clock.sleep(RETRY_INTERVAL).await;
             }
@@ -122,7 +122,7 @@ async fn drive_run(store: Store, agents: Arc<dyn AgentCalls>, keys: BackupKeys, 
             Err(AgentCallError::Refused(why)) => break Err(why),
             Err(error) if clock.monotonic().saturating_sub(last_heard) >= START_TIMEOUT.as_duration() => break Err(error.to_string()),
             Err(error) => {
-                tracing::info!(workload = %key, run = run.number, %error, "the agent of a backup is asked again");
+                tracing::info!(workload = %key, run = run.number, %error, "backup request to the agent failed; retrying");
                 if clock.monotonic().saturating_sub(requested) > 2 * IDLE_TIMEOUT {
                     last_heard = clock.monotonic(); // the agent was reporting until recently
                 }
@@ -133,14 +133,14 @@ async fn drive_run(store: Store, agents: Arc<dyn AgentCalls>, keys: BackupKeys, 
     if let Err(why) = &outcome
         && !run.called_off
     {
-        tracing::warn!(workload = %key, run = run.number, why, "a run of backups failed");
+        tracing::warn!(workload = %key, run = run.number, why, "backup run failed");
     }
     let start = run.stopped.then(|| DeploymentId(store.env.new_id()));
     let end = Command::Backup { key: key.clone(), step: BackupStep::End { number: run.number, outcome, start } };
     loop {
         match store.propose_as_leader(end.clone()).await {
             Ok(ApplyResult::Refused(refusal)) => {
-                tracing::error!(workload = %key, %refusal, "the end of a backup was refused");
+                tracing::error!(workload = %key, %refusal, "the result of a backup run was rejected");
                 break;
             }
             Ok(_) => break,
@@ -161,7 +161,7 @@ async fn request_run(
     run: &BackupRun,
 ) -> Result<Outcome, AgentCallError> {
     let state = store.state();
-    let Some(node) = run.node else { return Ok(Err("it has no node".into())) };
+    let Some(node) = run.node else { return Ok(Err("the run is not assigned to a node".into())) };
     let request = match request_for_run(&state, keys, key, run, node) {
         Ok(request) => request,
         Err(why) => return Ok(Err(why)),
@@ -174,11 +174,11 @@ async fn request_run(
             BackupEvent::Failed(failure) => failure.message,
             _ => return Err(AgentCallError::TimedOut),
         };
-        return Ok(Err(format!("the workload did not start on what was restored ({why}); {and}")));
+        return Ok(Err(format!("the workload failed to start with the restored data ({why}); {and}")));
     }
     match last {
         BackupEvent::Done(_) if backups::was_started_during_backup(&state, &store.state(), key, run) => {
-            Ok(Err("somebody has started the workload, which had to rest for the backup".into()))
+            Ok(Err("the workload was started during a backup that requires it to be stopped".into()))
         }
         BackupEvent::Done(answer) => Ok(Ok(requests::outcome(&state, key, run, answer, node, to))),
         BackupEvent::Failed(failure) => Ok(Err(failure.message)),

@@ -68,7 +68,7 @@ pub fn request_for_run(
         BackupTask::Restore { snapshot, paths, in_place, until: wanted, into, on: _ } => {
             let load = argv(said.and_then(|policy| policy.load.as_ref()));
             if *in_place && !dump.is_empty() && load.is_empty() {
-                return Err("its policy says how it is dumped, not how that is taken back: add `load`, or restore beside it".into());
+                return Err("the backup policy has a `dump` command but no `load` command; add `load`, or restore with `--beside`".into());
             }
             BackupOperation::Restore {
                 snapshot: snapshot.clone(),
@@ -163,7 +163,7 @@ pub(super) fn outcome(
     match answer {
         BackupTaskOutput::Backup(made) => {
             let CreatedSnapshot { snapshot, at, files, bytes, added_bytes: _, stored_bytes, took: _, frozen, missed, note, usage } = made;
-            let said = format!("{files} files, {}, of which {} are new{note}", format_size(bytes), format_size(stored_bytes));
+            let said = format!("{files} files, {}, {} new{note}", format_size(bytes), format_size(stored_bytes));
             let (volumes, directories) = backups::backup_sources(state, key, &run.task);
             let point = RecoveryPoint {
                 snapshot,
@@ -191,7 +191,7 @@ pub(super) fn outcome(
             };
             let copies: Vec<_> = snapshots.into_iter().filter_map(copy).collect();
             let shown = destination::BackupDestination::parse(to).map_or_else(|_| to.clone(), |place| place.to_string());
-            let said = format!("{} to {shown}, which takes {} now", copies.len(), format_size(usage.stored_bytes));
+            let said = format!("{} copied to {shown}, which now uses {}", copies.len(), format_size(usage.stored_bytes));
             BackupOutcome { copies, repository: Some(repository(Some(to.clone()), usage)), ..with_message(said) }
         }
         BackupTaskOutput::Restored(done) => {
@@ -203,7 +203,7 @@ pub(super) fn outcome(
                 let (snapshot, of, at) = (point.snapshot.clone(), point.at, point.at); // `at` is set on commit
                 DrillRecord { snapshot, of, at, took: restored.took, checked }
             });
-            let check_note = if checked { ", and its check is content" } else { "" };
+            let check_note = if checked { ", check passed" } else { "" };
             let said = format!(
                 "{} files, {}, in {}{check_note}{}",
                 restored.files,
@@ -213,9 +213,7 @@ pub(super) fn outcome(
             );
             BackupOutcome { proof, ..with_message(said) }
         }
-        BackupTaskOutput::Checked { files, bytes } => {
-            with_message(format!("{files} files of the repository, {}, are as they were written", format_size(bytes)))
-        }
+        BackupTaskOutput::Checked { files, bytes } => with_message(format!("{files} repository files ({}) verified", format_size(bytes))),
         BackupTaskOutput::Forgotten { snapshots, freed_bytes, held_bytes } => with_message(format!(
             "{snapshots} removed, {} freed, {} to be freed after a week",
             format_size(freed_bytes),

@@ -143,7 +143,7 @@ async fn handle_report(store: &Store, key: &WorkloadKey, unsaved: Option<Unarchi
     }
     let cut_off = || {
         let since = begins.filter(|begins| has_wal_gap(row, *begins))?;
-        Some(UnarchivedChanges { since, why: "the log of its databases has a gap, and no backup was made since".into() })
+        Some(UnarchivedChanges { since, why: "the WAL has a gap, and no backup has been created since".into() })
     };
     let unsaved = unsaved.or_else(cut_off);
     let max_loss = wal_archive_config(&state, key, row).map(|log| log.rpo).unwrap_or_default();
@@ -155,13 +155,13 @@ async fn handle_report(store: &Store, key: &WorkloadKey, unsaved: Option<Unarchi
 
 async fn record_unsaved(store: &Store, key: &WorkloadKey, unsaved: Option<UnarchivedChanges>) {
     if let Some(UnarchivedChanges { since, why }) = &unsaved {
-        tracing::warn!(workload = %key, %since, why, "changes of a database may be lost");
+        tracing::warn!(workload = %key, %since, why, "WAL archiving is behind; database changes may be lost");
     }
     propose(store, key, BackupStep::Log { unsaved }).await;
 }
 
 async fn propose(store: &Store, key: &WorkloadKey, step: BackupStep) {
     if let Err(error) = store.propose_as_leader(Command::Backup { key: key.clone(), step }).await {
-        tracing::info!(workload = %key, %error, "how its log is was not committed; it is tried again"); // on the next pass
+        tracing::info!(workload = %key, %error, "failed to commit the WAL archiving status; retrying"); // on the next pass
     }
 }

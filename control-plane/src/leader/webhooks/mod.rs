@@ -94,7 +94,7 @@ impl LeaderTask for WebhookTask {
         match ended {
             Ok(attempt) => finish_attempt(store, &self.breakers, &mut self.delivery, attempt).await,
             Err(error) if error.is_panic() => {
-                tracing::error!(%error, "telling a webhook broke down");
+                tracing::error!(%error, "webhook delivery task panicked");
                 self.reset(); // the failed job is unknown, so retry all deliveries in flight
                 store.env.clock.sleep(RETRY_DELAY).await;
             }
@@ -191,7 +191,7 @@ async fn finish_attempt(store: &Store, breakers: &Breakers, delivery: &mut BTree
             delivery.not_before = now + RETRY_DELAY;
             let known = store.state().webhooks.get(&name).is_some_and(|hook| hook.failing.as_ref().is_some_and(|(_, known)| *known == why));
             if !known {
-                tracing::warn!(webhook = %name, why, "a webhook does not take what it is told");
+                tracing::warn!(webhook = %name, why, "webhook delivery failed");
                 commit_progress(store, &name, revision, up_to, Some(why), true).await;
             }
         }
@@ -202,6 +202,6 @@ async fn commit_progress(store: &Store, name: &Name, revision: u64, told: EventC
     let change = WebhookChange::Told { name: name.clone(), revision, told, failed, tried };
     if let Err(error) = store.propose_as_leader(Command::Webhook(change)).await {
         // The webhook may receive some events twice.
-        tracing::debug!(webhook = %name, %error, "how far a webhook was told is not noted this time");
+        tracing::debug!(webhook = %name, %error, "failed to record webhook delivery progress");
     }
 }

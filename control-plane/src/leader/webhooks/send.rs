@@ -55,12 +55,12 @@ impl WebhookSender {
     /// Encodes a webhook's URL and secret as one string for sealing.
     pub fn encode_secrets(url: &Url, secret: Option<&SecretValue>) -> String {
         let sealed = WebhookSecrets { url: url.to_string(), secret: secret.map(|secret| secret.reveal().to_owned()) };
-        serde_json::to_string(&sealed).expect("two strings are JSON")
+        serde_json::to_string(&sealed).expect("webhook secrets always serialize to JSON")
     }
 
     fn unseal(&self, state: &State, name: &Name, hook: &Webhook) -> Result<WebhookSecrets, String> {
         let opened = self.secrets.open(state, &Webhook::secret_key(name), &hook.sealed).map_err(|error| error.to_string())?;
-        serde_json::from_str(opened.reveal()).map_err(|_| "its stored address is damaged".to_owned())
+        serde_json::from_str(opened.reveal()).map_err(|_| "the stored webhook URL is corrupt".to_owned())
     }
 
     /// Rebuilds the request that would create this webhook. It contains the secret URL, so it must not leave this
@@ -106,7 +106,7 @@ impl WebhookSender {
         let id = events.last().map(|last| format!("{name}-{}-{}", last.index, last.n)).unwrap_or_default();
         let body = match hook.form {
             WebhookFormat::Json => {
-                let cluster = state.cluster.as_ref().map(|cluster| cluster.id).ok_or("there is no cluster yet")?;
+                let cluster = state.cluster.as_ref().map(|cluster| cluster.id).ok_or("the cluster has not been created yet")?;
                 serde_json::to_vec(&WebhookBody { cluster, webhook: name.clone(), events, missed })
             }
             WebhookFormat::Text => serde_json::to_vec(&serde_json::json!({ "text": format_text(&events, missed) })),
@@ -121,7 +121,7 @@ impl WebhookSender {
         let response = request.send().await.map_err(|error| root_cause(&error.without_url()))?;
         match response.status() {
             status if status.is_success() => Ok(()),
-            status => Err(format!("it answered {status}")),
+            status => Err(format!("the endpoint returned {status}")),
         }
     }
 }
@@ -136,7 +136,7 @@ fn signature(secret: &str, id: &str, seconds: u64, body: &[u8]) -> String {
 
 /// Formats one line per event, for chat services.
 fn format_text(events: &[Event], missed: bool) -> String {
-    let missed = missed.then(|| "Some events before these are lost.".to_owned());
+    let missed = missed.then(|| "Some earlier events were lost.".to_owned());
     let line = |event: &Event| match &event.reason {
         Some(reason) => format!("{}: {} ({})", event.subject, event.message, reason.message),
         None => format!("{}: {}", event.subject, event.message),

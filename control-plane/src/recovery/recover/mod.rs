@@ -45,26 +45,27 @@ pub enum RecoverError {
     },
     #[error(transparent)]
     Salvage(#[from] SalvageError),
-    #[error("this server has no vote in its cluster: recover on one that had, or restore an export")]
+    #[error("this server is not a voter in its cluster; recover on a voting server, or restore an export")]
     NoVoter,
-    #[error("this server is the only one with a vote: nothing is lost, start it instead")]
+    #[error("this server is the only voter, so no recovery is needed; start it instead")]
     Alone,
-    #[error("the store holds no cluster")]
+    #[error("the store contains no cluster")]
     NoCluster,
     #[error(
-        "servers {} can be reached, and with this one they are a majority of {voters}: nothing is lost, start this server instead",
+        "servers {} are reachable and, with this server, form a majority of the {voters} voters, so no recovery is needed; start \
+         this server instead",
         list(reachable)
     )]
     MajorityReachable { reachable: Vec<u64>, voters: usize },
     #[error(
-        "servers {} answer, and may have got a vote while this one was away: stop them, run `optimus cluster recover --dry-run` there too, \
-         and go on with the one whose log ends latest (term first, then index)",
+        "servers {} are reachable and may have become voters while this server was down; stop them, run `optimus cluster recover \
+         --dry-run` on each, and recover on the server with the most recent log (highest term, then index)",
         list(reachable)
     )]
     MayVote { reachable: Vec<u64> },
-    #[error("the root key is missing in {}; give a copy of it with --root-key", dir.display())]
+    #[error("the root key is missing from {}; provide a copy with --root-key", dir.display())]
     NoRootKey { dir: PathBuf },
-    #[error("the root key does not fit")]
+    #[error("cannot use the root key")]
     RootKey(#[from] RootKeyError),
     #[error(transparent)]
     NoRoom(#[from] IndexExhausted),
@@ -76,7 +77,7 @@ pub enum RecoverError {
         #[source]
         source: io::Error,
     },
-    #[error("failed to put the new store in the place of the old one; the old one is untouched")]
+    #[error("failed to replace the old store with the new one; the old one is untouched")]
     Exchange(#[source] io::Error),
     #[error("the new store is in place, but the old one could not be renamed and is now {}", path.display())]
     Aside {

@@ -21,7 +21,7 @@ pub const SERIES_MAX: usize = 50_000;
 
 /// More than [`SERIES_MAX`] series match the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("more than {SERIES_MAX} series match; ask in parts, for example by match[]={{project=\"...\"}} or match[]={{node=~\"a.*\"}}")]
+#[error("more than {SERIES_MAX} series match; split the query, for example with match[]={{project=\"...\"}} or match[]={{node=~\"a.*\"}}")]
 pub struct TooManySeries;
 
 enum Kind {
@@ -43,23 +43,35 @@ const MICRO: f64 = 1e-6;
 
 const FAMILIES: &[Family] = &[
     family("cpu_seconds_total", "CPU time used.", Kind::Counter, MICRO, |f| f.cpu_usec),
-    family("cpu_throttled_seconds_total", "Time held back by the CPU limit.", Kind::Counter, MICRO, |f| f.throttled_usec),
-    family("memory_bytes", "Memory charged, with the file cache.", Kind::Gauge, 1.0, |f| f.memory),
-    family("memory_working_set_bytes", "Memory that cannot be taken back without harm.", Kind::Gauge, 1.0, ResourceStats::memory_working),
-    family("memory_peak_bytes", "The most memory charged at once.", Kind::Gauge, 1.0, |f| f.memory_peak),
-    family("oom_kills_total", "Processes killed for want of memory.", Kind::Counter, 1.0, |f| f.oom_kills),
+    family("cpu_throttled_seconds_total", "Time throttled by the CPU limit.", Kind::Counter, MICRO, |f| f.throttled_usec),
+    family("memory_bytes", "Memory usage, including the page cache.", Kind::Gauge, 1.0, |f| f.memory),
+    family(
+        "memory_working_set_bytes",
+        "Working set: memory that cannot easily be reclaimed.",
+        Kind::Gauge,
+        1.0,
+        ResourceStats::memory_working,
+    ),
+    family("memory_peak_bytes", "Peak memory usage.", Kind::Gauge, 1.0, |f| f.memory_peak),
+    family("oom_kills_total", "Processes killed by the OOM killer.", Kind::Counter, 1.0, |f| f.oom_kills),
     family("pids", "Processes and threads.", Kind::Gauge, 1.0, |f| f.pids),
     family("open_files", "Open files.", Kind::Gauge, 1.0, |f| f.fds),
     family("io_read_bytes_total", "Bytes read from disks.", Kind::Counter, 1.0, |f| f.io_read),
     family("io_written_bytes_total", "Bytes written to disks.", Kind::Counter, 1.0, |f| f.io_write),
     family("network_received_bytes_total", "Bytes received from other hosts.", Kind::Counter, 1.0, |f| f.net_receive),
     family("network_transmitted_bytes_total", "Bytes sent to other hosts.", Kind::Counter, 1.0, |f| f.net_transmit),
-    family("pressure_cpu_seconds_total", "Time some process waited for CPU.", Kind::Counter, MICRO, |f| f.pressure_cpu),
-    family("pressure_memory_seconds_total", "Time some process waited for memory.", Kind::Counter, MICRO, |f| f.pressure_memory),
-    family("pressure_io_seconds_total", "Time some process waited for disks.", Kind::Counter, MICRO, |f| f.pressure_io),
-    family("load1", "Load average of one minute.", Kind::Gauge, 0.01, |f| f.load),
-    family("disk_used_bytes", "Used on the file system of the agent's data.", Kind::Gauge, 1.0, |f| f.disk),
-    family("disk_free_bytes", "Left on the file system of the agent's data.", Kind::Gauge, 1.0, |f| f.disk_free),
+    family("pressure_cpu_seconds_total", "CPU pressure: time at least one process waited for CPU.", Kind::Counter, MICRO, |f| {
+        f.pressure_cpu
+    }),
+    family("pressure_memory_seconds_total", "Memory pressure: time at least one process waited for memory.", Kind::Counter, MICRO, |f| {
+        f.pressure_memory
+    }),
+    family("pressure_io_seconds_total", "I/O pressure: time at least one process waited for disk I/O.", Kind::Counter, MICRO, |f| {
+        f.pressure_io
+    }),
+    family("load1", "One-minute load average.", Kind::Gauge, 0.01, |f| f.load),
+    family("disk_used_bytes", "Used space on the file system of the agent's data directory.", Kind::Gauge, 1.0, |f| f.disk),
+    family("disk_free_bytes", "Free space on the file system of the agent's data directory.", Kind::Gauge, 1.0, |f| f.disk_free),
 ];
 
 const fn family(name: &'static str, help: &'static str, kind: Kind, scale: f64, value: fn(&ResourceStats) -> Option<u64>) -> Family {
@@ -74,7 +86,7 @@ pub fn render(state: &State, usages: &[(NodeId, NodeUsage)], now: Duration, sele
     let usages: BTreeMap<NodeId, &NodeUsage> = usages.iter().map(|(id, usage)| (*id, usage)).collect();
     let fresh = |id: &NodeId| usages.get(id).copied().filter(|usage| now.saturating_sub(usage.received_at) <= MAX_SAMPLE_AGE);
     let mut out = SeriesWriter { selectors, text: String::new(), series: 0 };
-    out.family("optimus_node_measured", "Whether what the node uses is known here.", &Kind::Gauge, |put| {
+    out.family("optimus_node_measured", "Whether recent metrics are available for the node.", &Kind::Gauge, |put| {
         for node in state.nodes.values() {
             put(&vec![("node", node.facts.name.as_str())], f64::from(u8::from(fresh(&node.id).is_some())), None)?;
         }

@@ -12,7 +12,7 @@ const MATCHERS_MAX: usize = 32;
 const REGEX_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{selector}` is not a selector: {why}")]
+#[error("invalid selector `{selector}`: {why}")]
 pub struct SelectorError {
     pub selector: String,
     pub why: String,
@@ -40,7 +40,7 @@ impl Selector {
         let excerpt: String = text.chars().take(120).collect();
         let fail = |why: String| SelectorError { selector: excerpt.clone(), why };
         if text.len() > SELECTOR_MAX {
-            return Err(fail(format!("it is longer than {SELECTOR_MAX} bytes")));
+            return Err(fail(format!("longer than {SELECTOR_MAX} bytes")));
         }
         let mut rest = Cursor(text.trim());
         let mut matchers = Vec::new();
@@ -69,7 +69,7 @@ impl Selector {
                     // Anchored, as in Prometheus.
                     let built = regex::RegexBuilder::new(&format!("^(?s:{value})$")).size_limit(REGEX_BYTES_MAX).build();
                     built.map_err(|error| {
-                        fail(format!("`{value}` is not an expression: {}", error.to_string().lines().last().unwrap_or_default()))
+                        fail(format!("invalid regular expression `{value}`: {}", error.to_string().lines().last().unwrap_or_default()))
                     })
                 };
                 let matcher = match operator {
@@ -79,7 +79,7 @@ impl Selector {
                     _ => Matcher::Equal(value),
                 };
                 if matchers.len() >= MATCHERS_MAX {
-                    return Err(fail(format!("it has more than {MATCHERS_MAX} matchers")));
+                    return Err(fail(format!("more than {MATCHERS_MAX} matchers")));
                 }
                 matchers.push((label, matcher));
                 rest.skip_whitespace();
@@ -89,7 +89,7 @@ impl Selector {
             }
         }
         if !rest.0.trim().is_empty() {
-            return Err(fail(format!("nothing more was expected at `{}`", rest.preview())));
+            return Err(fail(format!("unexpected trailing input at `{}`", rest.preview())));
         }
         // Prometheus rejects these too, because they usually select everything by mistake.
         if !matchers.iter().any(|(_, matcher)| !matcher.matches("")) {

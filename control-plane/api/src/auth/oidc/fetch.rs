@@ -79,7 +79,7 @@ pub fn client(ca_pem: Option<&str>) -> Result<Client, FetchError> {
 /// Parses a PEM bundle, which must contain at least one certificate.
 pub fn parse_certificates(pem: &str) -> Result<Vec<Certificate>, String> {
     let found = Certificate::from_pem_bundle(pem.as_bytes()).map_err(|error| root_cause(&error))?;
-    if found.is_empty() { Err("there is no certificate in it".into()) } else { Ok(found) }
+    if found.is_empty() { Err("no certificate found".into()) } else { Ok(found) }
 }
 
 pub async fn discover(client: &Client, issuer: &str) -> Result<DiscoveryDocument, FetchError> {
@@ -88,7 +88,7 @@ pub async fn discover(client: &Client, issuer: &str) -> Result<DiscoveryDocument
     if found.issuer != issuer {
         // Otherwise the provider could impersonate another issuer.
         return Err(FetchError::Unavailable(format!(
-            "it calls itself `{}`, not `{issuer}`",
+            "the discovery document has issuer `{}`, expected `{issuer}`",
             found.issuer.chars().take(200).collect::<String>()
         )));
     }
@@ -117,20 +117,19 @@ pub async fn send_json<T: DeserializeOwned>(request: RequestBuilder) -> Result<T
     let mut body = Vec::new();
     while let Some(piece) = response.chunk().await.map_err(unavailable)? {
         if body.len() + piece.len() > RESPONSE_MAX {
-            return Err(FetchError::Unavailable(format!("its answer is larger than {} KiB", RESPONSE_MAX >> 10)));
+            return Err(FetchError::Unavailable(format!("the response is larger than {} KiB", RESPONSE_MAX >> 10)));
         }
         body.extend_from_slice(&piece);
     }
     if status.is_success() {
-        return serde_json::from_slice(&body)
-            .map_err(|error| FetchError::Unavailable(format!("its answer is not what a provider says: {error}")));
+        return serde_json::from_slice(&body).map_err(|error| FetchError::Unavailable(format!("invalid response: {error}")));
     }
     match serde_json::from_slice::<OAuthErrorResponse>(&body) {
         Ok(OAuthErrorResponse { error, error_description }) if status.is_client_error() => {
             let message = error_description.map_or(error.clone(), |more| format!("{error}: {more}"));
             Err(FetchError::Refused(message.chars().filter(|c| !c.is_control()).take(300).collect()))
         }
-        _ => Err(FetchError::Unavailable(format!("it answered {status}"))),
+        _ => Err(FetchError::Unavailable(format!("HTTP status {status}"))),
     }
 }
 

@@ -64,16 +64,16 @@ pub struct ExpectedClaims<'a> {
 /// The reason an ID token was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdTokenError {
-    #[error("it is not a signed token")]
+    #[error("not a signed JWT")]
     Malformed,
-    #[error("it is signed with `{0}`; RS256, PS256, ES256 and EdDSA are taken")]
+    #[error("unsupported signature algorithm `{0}`; use RS256, PS256, ES256 or EdDSA")]
     Algorithm(String),
     /// The provider may have rotated its keys since they were fetched.
-    #[error("its key is not one that the provider publishes")]
+    #[error("the signing key is not among the provider's published keys")]
     UnknownKey,
-    #[error("its signature is wrong")]
+    #[error("invalid signature")]
     Signature,
-    #[error("its claim `{0}` is missing or not as it must be")]
+    #[error("claim `{0}` is missing or invalid")]
     Claim(&'static str),
 }
 

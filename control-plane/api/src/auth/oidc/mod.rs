@@ -50,19 +50,19 @@ const SEED_BYTES: usize = 32;
 /// The reason a login with an identity provider failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProviderError {
-    #[error("there is no identity provider {0}")]
+    #[error("identity provider {0} not found")]
     Unknown(Name),
-    #[error("this log-in was not begun in this browser, or too long ago")]
+    #[error("this login has expired or was not started in this browser")]
     NotStarted,
-    #[error("the identity provider does not answer as it should: {0}")]
+    #[error("the identity provider is unavailable: {0}")]
     Unavailable(String),
-    #[error("the identity provider refused: {0}")]
+    #[error("the identity provider rejected the login: {0}")]
     Refused(String),
-    #[error("the identity provider's token is not taken: {0}")]
+    #[error("invalid token from the identity provider: {0}")]
     InvalidToken(#[from] IdTokenError),
-    #[error("the identity provider does not say what lets you in: {0}")]
+    #[error("the identity provider's claims do not grant access: {0}")]
     ClaimsRejected(String),
-    #[error("too many log-ins wait for identity providers")]
+    #[error("too many logins are waiting for identity providers")]
     Busy,
 }
 
@@ -206,7 +206,7 @@ impl OidcClient {
         let mut url = reqwest::Url::parse(&cached.discovery.authorization_endpoint)
             .ok()
             .filter(|url| url.scheme() == "https")
-            .ok_or_else(|| ProviderError::Unavailable("the address of its log-in is no https:// URL".into()))?;
+            .ok_or_else(|| ProviderError::Unavailable("its authorization endpoint is not an https:// URL".into()))?;
         let scopes: Vec<&str> = std::iter::once("openid").chain(provider.scopes.iter().map(String::as_str)).collect();
         url.query_pairs_mut().extend_pairs([
             ("response_type", "code"),
@@ -249,11 +249,11 @@ impl OidcClient {
         let found = super::session::cookie_named(COOKIE_NAME, headers).and_then(|cookie| decode_cookie(tokens, cookie, clock.now()));
         let (_, flow) = found.filter(|(at, flow)| at == name && flow.state == returned.state).ok_or(ProviderError::NotStarted)?;
         if returned.issuer.is_some_and(|issuer| issuer != provider.issuer) {
-            return Err(ProviderError::Refused("another provider has sent you back".into()));
+            return Err(ProviderError::Refused("the callback came from a different issuer".into()));
         }
         let cached = self.discover(name, provider, clock).await?;
         if cached.discovery.says_who && returned.issuer.is_none() {
-            return Err(ProviderError::Refused("nothing says that it was this one that has sent you back".into()));
+            return Err(ProviderError::Refused("the callback does not identify its issuer".into()));
         }
         let _permit = self.permits.try_acquire().map_err(|_| ProviderError::Busy)?;
         let given = exchange_code(&cached, secret, redirect_uri, returned.code, &flow.verifier).await?;
@@ -307,7 +307,7 @@ impl OidcClient {
         let _permit = self.permits.try_acquire().map_err(|_| ProviderError::Busy)?;
         let may_ask = self.breakers.lock().unwrap_or_else(PoisonError::into_inner).entry(name.clone()).or_default().try_acquire(now);
         may_ask.map_err(|BreakerOpen(pause)| {
-            ProviderError::Unavailable(format!("it has failed again and again, and is asked again in {}", Span::from(pause)))
+            ProviderError::Unavailable(format!("it failed repeatedly; the circuit breaker allows a retry in {}", Span::from(pause)))
         })?;
         let mut asking = BreakerGuard { breakers: &self.breakers, name, clock, succeeded: None };
         let asked = async {
@@ -399,7 +399,7 @@ async fn add_userinfo(cached: &CachedProvider, given: &TokenResponse, claims: &m
 /// Checks that all of the provider's required claims are present.
 fn check_required_claims(provider: &IdentityProviderRow, claims: &Claims) -> Result<(), ProviderError> {
     match provider.require.iter().find(|(name, value)| !id_token::claim_matches(claims, name, value)) {
-        Some((name, value)) => Err(ProviderError::ClaimsRejected(format!("`{name}` is not `{value}`"))),
+        Some((name, value)) => Err(ProviderError::ClaimsRejected(format!("claim `{name}` is not `{value}`"))),
         None => Ok(()),
     }
 }
@@ -408,13 +408,16 @@ fn check_required_claims(provider: &IdentityProviderRow, claims: &Claims) -> Res
 fn identity_from_claims(provider: &IdentityProviderRow, claims: &Claims) -> Result<VerifiedIdentity, ProviderError> {
     check_required_claims(provider, claims)?;
     let said = id_token::claim(claims, &provider.name_claim).and_then(Value::as_str);
-    let said =
-        said.ok_or_else(|| ProviderError::ClaimsRejected(format!("there is no `{}`, which is to be your name here", provider.name_claim)))?;
+    let said = said.ok_or_else(|| ProviderError::ClaimsRejected(format!("the username claim `{}` is missing", provider.name_claim)))?;
     if provider.name_claim == "email" && id_token::claim_matches(claims, "email_verified", "false") {
-        return Err(ProviderError::ClaimsRejected("your address has not been verified there".into()));
+        return Err(ProviderError::ClaimsRejected("your email address is not verified".into()));
     }
     let name = UserName::new(&said.to_ascii_lowercase()).map_err(|error| {
-        ProviderError::ClaimsRejected(format!("`{}` is `{}`, and {error}", provider.name_claim, said.chars().take(60).collect::<String>()))
+        ProviderError::ClaimsRejected(format!(
+            "claim `{}` is `{}`, which is not a valid username: {error}",
+            provider.name_claim,
+            said.chars().take(60).collect::<String>()
+        ))
     })?;
     let groups = match id_token::claim(claims, &provider.groups_claim) {
         Some(Value::Array(all)) => all.iter().filter_map(Value::as_str).map(str::to_owned).collect(),

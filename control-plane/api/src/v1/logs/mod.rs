@@ -82,7 +82,7 @@ pub(crate) async fn workload_logs(ctx: Ctx) -> Result<Response, ApiError> {
     let query: LogsQuery = ctx.query()?;
     let key = ctx.workload_key()?;
     if query.tail.is_some_and(|tail| tail > TAIL_MAX) {
-        return Err(ApiError::bad_request(format!("query: tail is at most {TAIL_MAX}")));
+        return Err(ApiError::bad_request(format!("query: tail must be at most {TAIL_MAX}")));
     }
     let since = query.since.as_deref().map(|text| parse_since(text, ctx.store().env.clock.now())).transpose()?;
     if let Some(Err(error)) = query.grep.as_deref().map(pattern) {
@@ -93,13 +93,13 @@ pub(crate) async fn workload_logs(ctx: Ctx) -> Result<Response, ApiError> {
     workloads::find_workload(&state, &selection.key)?;
     let (replicas, left_out) = selection.initial_replicas(&state);
     if replicas.len() > REPLICAS_MAX {
-        let detail = format!("the workload has {} copies; at most {REPLICAS_MAX} can be read at once", replicas.len());
-        return Err(ApiError::bad_request(detail).hint("name one with copy="));
+        let detail = format!("the workload has {} replicas; logs can be read from at most {REPLICAS_MAX} at once", replicas.len());
+        return Err(ApiError::bad_request(detail).hint("select one replica with the `copy` parameter"));
     }
     if replicas.is_empty() && !selection.follow {
         return Err(ApiError::not_found(match &selection.replica {
-            Some(copy) => format!("workload {} has no copy `{}`", selection.key, copy.chars().take(80).collect::<String>()),
-            None => format!("workload {} has no copies yet", selection.key),
+            Some(copy) => format!("workload {} has no replica `{}`", selection.key, copy.chars().take(80).collect::<String>()),
+            None => format!("workload {} has no replicas yet", selection.key),
         }));
     }
     let permit = ctx.begin_wait()?;
@@ -111,7 +111,7 @@ pub(crate) async fn workload_logs(ctx: Ctx) -> Result<Response, ApiError> {
         && let Some((alloc, Err(error))) = opened.first()
     {
         let mut answer = ApiError::from(error.clone());
-        answer.detail = format!("the output of {} cannot be read: {error}", alloc.name());
+        answer.detail = format!("failed to read the logs of {}: {error}", alloc.name());
         return Err(answer);
     }
     let store = ctx.store().clone();
@@ -136,7 +136,7 @@ fn parse_since(text: &str, now: Timestamp) -> Result<Timestamp, ApiError> {
     let millis = at.ok().map(|at| at.as_millisecond().max(0) as u64);
     millis
         .map(Timestamp)
-        .ok_or_else(|| ApiError::bad_request("query: since is neither a time (`2026-01-02T03:04:05Z`) nor a duration (`10m`)"))
+        .ok_or_else(|| ApiError::bad_request("query: since must be a timestamp (`2026-01-02T03:04:05Z`) or a duration (`10m`)"))
 }
 
 impl LogSelection {
@@ -328,12 +328,7 @@ fn record(names: &BTreeMap<AllocId, String>, id: AllocId, line: LogLine) -> LogR
 }
 
 fn unavailable_notice(store: &Store, alloc: &Alloc, error: &AgentCallError) -> LogRecord {
-    LogRecord {
-        at: store.env.clock.now(),
-        copy: alloc.name(),
-        stream: NOTICE_STREAM.into(),
-        text: format!("output not available: {error}"),
-    }
+    LogRecord { at: store.env.clock.now(), copy: alloc.name(), stream: NOTICE_STREAM.into(), text: format!("logs not available: {error}") }
 }
 
 #[cfg(test)]

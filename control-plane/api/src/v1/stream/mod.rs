@@ -33,8 +33,8 @@ pub(crate) struct StreamQuery {
 ///
 /// The subprotocol is `optimus.v1+json`. The messages are described in `docs/reference/stream.md`.
 #[utoipa::path(get, path = "/v1/stream", tag = "events", operation_id = "stream", params(StreamQuery),
-    responses((status = 101, description = "The connection is a WebSocket now."),
-        (status = 426, description = "The request does not ask for a WebSocket of our subprotocol.", body = optimus_common::api::v1::Problem,
+    responses((status = 101, description = "The connection was upgraded to a WebSocket."),
+        (status = 426, description = "The request is not a WebSocket upgrade with the supported subprotocol.", body = optimus_common::api::v1::Problem,
             content_type = "application/problem+json")))]
 pub(crate) async fn stream(mut ctx: Ctx) -> Result<Response, ApiError> {
     let _: StreamQuery = ctx.query()?;
@@ -47,7 +47,7 @@ pub(crate) async fn stream(mut ctx: Ctx) -> Result<Response, ApiError> {
     let upgrade = WebSocketUpgrade::from_request_parts(&mut ctx.parts, &()).await.map_err(|reason| upgrade_required(reason.body_text()))?;
     let upgrade = upgrade.protocols([PROTOCOL]);
     if upgrade.selected_protocol().is_none() {
-        return Err(upgrade_required(format!("Sec-WebSocket-Protocol does not name `{PROTOCOL}`")));
+        return Err(upgrade_required(format!("Sec-WebSocket-Protocol must include `{PROTOCOL}`")));
     }
     let permit = ctx.shared.streams.limiter.try_acquire_for(ctx.principal().name())?;
     let tasks = ctx.shared.streams.tasks.clone();

@@ -183,7 +183,7 @@ impl StreamSession {
             }
         }
         let client: String = client.unwrap_or_default().chars().filter(|c| !c.is_control()).take(CLIENT_NAME_MAX).collect();
-        tracing::debug!(client, user = self.reader.user, request_id = self.reader.request_id, "a stream begins");
+        tracing::debug!(client, user = self.reader.user, request_id = self.reader.request_id, "stream opened");
         let index = shared.streams.hub.published_index();
         self.send_json(&StreamServerMessage::<()>::Welcome {
             session: self.reader.request_id.clone(),
@@ -233,7 +233,7 @@ impl StreamSession {
         match message {
             Message::Text(text) => match serde_json::from_str(&text) {
                 Ok(message) => return Ok(Some(message)),
-                Err(error) => self.send_error(None, ApiError::bad_request(format!("the message: {error}"))).await?,
+                Err(error) => self.send_error(None, ApiError::bad_request(format!("invalid message: {error}"))).await?,
             },
             Message::Binary(_) => return Err(StreamEnd::Bye(ByeReason::Protocol)),
             Message::Close(_) => return Err(StreamEnd::Gone),
@@ -244,7 +244,9 @@ impl StreamSession {
 
     async fn handle_message(&mut self, message: StreamClientMessage) -> Result<(), StreamEnd> {
         match message {
-            StreamClientMessage::Hello { .. } => self.send_error(None, ApiError::bad_request("`hello` is only the first message")).await,
+            StreamClientMessage::Hello { .. } => {
+                self.send_error(None, ApiError::bad_request("`hello` is only allowed as the first message")).await
+            }
             StreamClientMessage::Ping { t } => self.send_json(&StreamServerMessage::<()>::Pong { t }).await,
             StreamClientMessage::Ack { seq } => {
                 if self.subscriber.is_none() {
@@ -270,23 +272,25 @@ impl StreamSession {
     async fn subscribe(&mut self, channel: &str, since: Since, tail: Option<u32>, max_hz: Option<f64>) -> Result<(), SubscribeError> {
         let channel: Channel = channel.parse()?;
         if max_hz.is_some_and(|hz| !MAX_HZ_RANGE.contains(&hz)) {
-            return Err(ApiError::bad_request(format!("`max_hz` is from {} to {}", MAX_HZ_RANGE.start(), MAX_HZ_RANGE.end())).into());
+            return Err(
+                ApiError::bad_request(format!("`max_hz` must be between {} and {}", MAX_HZ_RANGE.start(), MAX_HZ_RANGE.end())).into()
+            );
         }
         if self.subscriptions.iter().any(|held| held.feed.channel == channel) || self.logs.iter().any(|(held, _)| *held == channel) {
-            return Err(ApiError::conflict(format!("`{channel}` is subscribed to already")).into());
+            return Err(ApiError::conflict(format!("already subscribed to `{channel}`")).into());
         }
         if self.subscriptions.len() + self.logs.len() >= SUBSCRIPTIONS_MAX {
-            return Err(ApiError::conflict(format!("a stream has at most {SUBSCRIPTIONS_MAX} subscriptions")).into());
+            return Err(ApiError::conflict(format!("a stream can have at most {SUBSCRIPTIONS_MAX} subscriptions")).into());
         }
         self.reader.authorize(&channel)?;
         if let Channel::Logs(key) = &channel {
             if max_hz.is_some() {
-                return Err(ApiError::bad_request(format!("`max_hz` is not for `{channel}`: no line is left out")).into());
+                return Err(ApiError::bad_request(format!("`max_hz` is not supported for `{channel}`: log lines are never skipped")).into());
             }
             return self.follow_logs(&channel, key.clone(), tail).await;
         }
         if tail.is_some() {
-            return Err(ApiError::bad_request(format!("`tail` is for logs, not for `{channel}`")).into());
+            return Err(ApiError::bad_request(format!("`tail` is only supported for log channels, not for `{channel}`")).into());
         }
         let hub = self.reader.shared.streams.hub.clone();
         let (since, is_new) = self.resolve(&channel, since)?;
@@ -295,7 +299,7 @@ impl StreamSession {
             && timeout(CATCH_UP_MAX, hub.wait_for_index(seq)).await.is_err()
         {
             return Err(
-                ApiError::behind(format!("this server's state is of index {}, index {seq} was asked for", hub.published_index())).into()
+                ApiError::behind(format!("this server is at index {}, behind the requested index {seq}", hub.published_index())).into()
             );
         }
         let start = hub.subscribe(&channel, since, self.id, &self.wake)?;
@@ -327,7 +331,7 @@ impl StreamSession {
             return Ok((since, false));
         }
         let Some(name) = self.subscriber.as_ref().filter(|_| *channel == Channel::Events) else {
-            return Err(ApiError::bad_request("`acked` is for `events`, with a `subscriber` in `hello`"));
+            return Err(ApiError::bad_request("`acked` requires the `events` channel and a `subscriber` in `hello`"));
         };
         match self.reader.shared.deps.store.state().subscribers.get(name) {
             Some(row) => Ok((Since::After { epoch: epoch_of(row.seq), seq: row.seq }, false)),
@@ -340,7 +344,7 @@ impl StreamSession {
         let store = shared.deps.store.clone();
         crate::v1::workloads::find_workload(&store.state(), &key)?;
         if self.logs.len() >= LOGS_MAX {
-            return Err(ApiError::conflict(format!("a stream follows at most {LOGS_MAX} outputs")).into());
+            return Err(ApiError::conflict(format!("a stream can follow at most {LOGS_MAX} log channels")).into());
         }
         let permit = shared.waiters.try_acquire_for(self.reader.principal.name())?;
         let out = self.log_frames.get_or_insert_with(|| mpsc::channel(LOG_QUEUE)).0.clone();
@@ -460,7 +464,7 @@ impl StreamSession {
             }
             Ok(_) => {}
             Err(error) => {
-                tracing::debug!(%error, subscriber, "an acknowledgement was not stored; trying again");
+                tracing::debug!(%error, subscriber, "failed to store an acknowledgement; retrying");
                 self.acked = self.acked.max(Some(seq));
             }
         }

@@ -17,9 +17,9 @@ pub enum CommandError {
     NoSuchWorkload(WorkloadKey),
     #[error("there is no node {0}")]
     NoSuchNode(NodeId),
-    #[error("workload {0} is being removed; wait until its last copy is gone")]
+    #[error("workload {0} is being removed; wait until its last replica has stopped")]
     BeingRemoved(WorkloadKey),
-    #[error("the join token is not known")]
+    #[error("unknown join token")]
     TokenUnknown,
     #[error("the join token has expired")]
     TokenExpired,
@@ -28,31 +28,31 @@ pub enum CommandError {
     /// The text of `what` is stored, and must never change once it has been released.
     #[error("too many {what}: the limit is {limit}")]
     TooMany { what: String, limit: u64 },
-    #[error("the request id was used before with another body")]
+    #[error("the request ID was already used with a different body")]
     RequestReused,
-    #[error("{0} has changed since")]
+    #[error("{0} has changed since it was read")]
     NotAsSeen(ObjectRef),
-    #[error("the cluster exists already")]
+    #[error("the cluster already exists")]
     ClusterExists,
     #[error("there is no server {0}")]
     NoSuchServer(u64),
     #[error("the join token is for {is}s, not for {wanted}s")]
     TokenRole { is: Role, wanted: Role },
-    #[error("the cluster is at version {cluster}, this server understands up to {server}; upgrade it first")]
+    #[error("the cluster is at version {cluster}, but this server supports only up to version {server}; upgrade it first")]
     TooOld { cluster: u32, server: u32 },
-    #[error("server {0} is the last one; it cannot leave")]
+    #[error("cannot remove server {0}: it is the last server")]
     LastServer(u64),
-    #[error("workload {key} has no deployment this could be done to: {why}")]
+    #[error("cannot perform this action on workload {key}: {why}")]
     CannotSteer { key: WorkloadKey, why: DeploymentActionError },
     #[error("workload {key} changed at revision {now}, after revision {expected}; plan again")]
     ChangedSince { key: WorkloadKey, expected: u64, now: u64 },
-    #[error("workload {key} has no release {release}; releases are kept for a while only")]
+    #[error("workload {key} has no release {release}; old releases are deleted automatically")]
     NoSuchRelease { key: WorkloadKey, release: u64 },
     #[error("there is no secret {0}")]
     NoSuchSecret(SecretKey),
     #[error("secret {key} is used by {by}")]
     SecretInUse { key: SecretKey, by: WorkloadKey },
-    #[error("the key of {0}'s secrets is another one; try again")]
+    #[error("the encryption key for the secrets of {0} has changed; try again")]
     OtherVault(SecretScope),
     #[error("there is no environment {0}")]
     NoSuchEnvironment(EnvironmentKey),
@@ -60,107 +60,107 @@ pub enum CommandError {
     EnvironmentInUse { key: EnvironmentKey, by: Box<ObjectRef> },
     #[error("environment {key} was last changed at revision {now}, not {expected}; read it again")]
     EnvironmentChanged { key: EnvironmentKey, expected: u64, now: u64 },
-    #[error("{key} asks for more than its environment allows: {above}")]
+    #[error("{key} exceeds its environment's maximum: {above}")]
     AboveMaximum { key: WorkloadKey, above: MaximumExceeded },
-    #[error("there is no quota of {0}")]
+    #[error("there is no quota for {0}")]
     NoSuchQuota(QuotaKey),
     #[error("there is no pool {0}")]
     NoSuchPool(optimus_common::Name),
     #[error("there is no volume {0}")]
     NoSuchVolume(VolumeKey),
-    #[error("the cluster is at version {cluster}; this needs {needed}: upgrade the remaining servers first")]
+    #[error("the cluster is at version {cluster}, but this requires version {needed}; upgrade the remaining servers first")]
     NotYet { cluster: u32, needed: u32 },
     #[error("the cluster has not been created yet")]
     NoCluster,
-    #[error("a CA rotation is under way already, or the CA or root key has just been replaced; see `optimus cluster status` and try again")]
+    #[error("a CA rotation is already in progress, or the CA or root key was just rotated; check `optimus cluster status` and try again")]
     RotationUnderWay,
-    #[error("server {0} does not hold the new root key; it joined meanwhile: try again")]
+    #[error("server {0} joined during the rotation and does not have the new root key; try again")]
     RootKeyNotHeld(u64),
-    #[error("no CA rotation is under way")]
+    #[error("no CA rotation is in progress")]
     NoRotation,
-    #[error("the new CA signs already, so the rotation can only go on; another one can begin once it is over")]
+    #[error("the rotation cannot be aborted because the new CA is already signing; start another rotation after this one completes")]
     RotationPastAbort,
-    #[error("{0} is no job")]
+    #[error("{0} is not a job")]
     NotAJob(WorkloadKey),
     #[error("{0} is stopped; deploy or restart it first")]
     Stopped(WorkloadKey),
     #[error("there is no run {1} of {0}")]
     NoSuchRun(WorkloadKey, u64),
-    #[error("run {1} of {0} is over")]
+    #[error("run {1} of {0} has already finished")]
     RunOver(WorkloadKey, u64),
-    #[error("{waiting} runs of {key} wait already, as many as may; try again when one has begun")]
+    #[error("the run queue of {key} is full ({waiting} waiting); try again after a run has started")]
     RunsFull { key: WorkloadKey, waiting: u32 },
     #[error("{0}")]
     RunInput(RunInputError),
-    #[error("{key} is a {}; remove it before another kind of workload takes its name", .is.as_str())]
+    #[error("{key} is a {}; remove it before reusing its name for another kind of workload", .is.as_str())]
     KindChanged { key: WorkloadKey, is: Kind },
-    #[error("{0} runs on every matching node; it has no number of copies to set")]
+    #[error("{0} runs on every matching node, so its replica count cannot be set")]
     NoCopies(WorkloadKey),
-    #[error("`after` goes in a circle, with what is deployed already: {}", .path.join(" after "))]
+    #[error("`after` forms a dependency cycle with already deployed workloads: {}", .path.join(" after "))]
     AfterCircle { path: Vec<String> },
-    #[error("artifact {0} is not stored on most servers; upload it first")]
+    #[error("artifact {0} is not stored on a majority of servers; upload it first")]
     ArtifactNotStored(optimus_common::artifact::Digest),
-    #[error("volume {volume} is used by {by}; {}", if *.moving { "it cannot move" } else { "it is not removed" })]
+    #[error("volume {volume} is in use by {by}; {}", if *.moving { "it cannot be moved" } else { "it cannot be removed" })]
     VolumeInUse { volume: VolumeKey, by: String, moving: bool },
     #[error("there are no backups of {0}")]
     NoBackups(WorkloadKey),
-    #[error("a run of {key}'s backups is under way: number {run}")]
+    #[error("backup run {run} of {key} is in progress")]
     BackupUnderWay { key: WorkloadKey, run: u64 },
     #[error("{0}")]
     Access(AccessChangeError),
     #[error("there is no webhook {0}")]
     NoSuchWebhook(Name),
     /// Results of requests with an idempotency key are kept for a day, and the limit has been reached.
-    #[error("this is one Idempotency-Key too many for a day")]
+    #[error("too many Idempotency-Keys were used in the last 24 hours")]
     KeysUsedUp,
 }
 
 /// The reason why an action is not possible on a workload's newest deployment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum DeploymentActionError {
-    #[error("you asked for it; somebody else must approve it")]
+    #[error("you requested this deployment; another user must approve it")]
     OwnApproval,
     #[error("it was never deployed")]
     NeverDeployed,
-    #[error("none waits for an approval")]
+    #[error("no deployment is awaiting approval")]
     NoneHeld,
-    #[error("none is on its way forward")]
+    #[error("no deployment is rolling out")]
     NotForward,
-    #[error("none is under way")]
+    #[error("no deployment is in progress")]
     NoneUnderWay,
-    #[error("the newest did not fail")]
+    #[error("the latest deployment did not fail")]
     NotFailed,
-    #[error("no other release was ever deployed with success, or it is no longer kept")]
+    #[error("no other release was deployed successfully, or it is no longer retained")]
     NoOtherRelease,
-    #[error("release {0} is what runs")]
+    #[error("release {0} is already the current release")]
     RunsAlready(u64),
-    #[error("it has nothing to promote")]
+    #[error("there is nothing to promote")]
     NothingToPromote,
-    #[error("it is promoted already")]
+    #[error("the deployment is already promoted")]
     PromotedAlready,
-    #[error("it is {}; its copies have not proved themselves", .0.as_str())]
+    #[error("the deployment is in phase `{}`; its replicas have not passed their checks yet", .0.as_str())]
     Unproved(DeploymentPhase),
-    #[error("only {ready} of its {wanted} copies are ready")]
+    #[error("only {ready} of {wanted} replicas are ready")]
     NotReady { ready: u32, wanted: u32 },
-    #[error("each run of a job has the limits it began with; deploy it with others")]
+    #[error("a job run keeps the limits it started with; redeploy the job with new limits")]
     LimitsOfRuns,
-    #[error("one is under way; when it has ended, or was aborted, its copies can be resized")]
+    #[error("a deployment is in progress; resize the replicas after it finishes or is aborted")]
     UnderWay,
 }
 
 /// An error in the parameters or payload of a job run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum RunInputError {
-    #[error("the job needs the parameter {0}")]
+    #[error("the job requires the parameter {0}")]
     Missing(String),
     #[error("the job has no parameter {0:?}")]
     Unknown(String),
-    #[error("the parameter {name} is longer than {} bytes or holds a NUL", PARAM_MAX)]
+    #[error("parameter {name} is longer than {} bytes or contains a NUL byte", PARAM_MAX)]
     Unfit { name: String },
-    #[error("the job needs a payload")]
+    #[error("the job requires a payload")]
     NoPayload,
-    #[error("the job takes no payload")]
+    #[error("the job does not accept a payload")]
     Payload,
-    #[error("the payload has {bytes} bytes; at most {} are taken", PAYLOAD_MAX)]
+    #[error("the payload is {bytes} bytes; the limit is {}", PAYLOAD_MAX)]
     LongPayload { bytes: u64 },
 }
