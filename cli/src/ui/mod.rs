@@ -1,6 +1,8 @@
 //! Everything that the user sees or types: output, errors, progress displays and prompts.
 
+pub mod confirm;
 pub mod error;
+pub mod format;
 pub mod output;
 pub mod password_prompt;
 pub mod progress;

@@ -1,0 +1,48 @@
+//! Formats times and ids for people. `--json` output keeps the full values.
+
+use std::fmt::Display;
+
+use optimus_common::time::{Span, Timestamp};
+
+use super::output::format_age;
+pub use super::output::pluralize;
+
+/// Number of hex digits in a short id.
+const SHORT_ID_DIGITS: usize = 8;
+
+/// Formats `then` relative to `now`: `3m ago`, or `in 2h` if it is in the future.
+pub fn ago(then: Timestamp, now: Timestamp) -> String {
+    let distance = format_age(Span(then.0.abs_diff(now.0)));
+    if then.0 > now.0 { format!("in {distance}") } else { format!("{distance} ago") }
+}
+
+/// Formats a date and time in the local time zone, such as `2026-12-26 06:33:10`.
+pub fn local_time(at: Timestamp) -> String {
+    i64::try_from(at.0)
+        .ok()
+        .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
+        .map_or_else(|| at.to_string(), |at| at.to_zoned(jiff::tz::TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S").to_string())
+}
+
+/// Returns the last 8 hex digits of an id. The first digits are a timestamp, so ids created together share them.
+pub fn short_id(id: impl Display) -> String {
+    let id = id.to_string();
+    id.chars().skip(id.chars().count().saturating_sub(SHORT_ID_DIGITS)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn relative_times_point_both_ways() {
+        assert_eq!(ago(Timestamp(0), Timestamp(200_000)), "3m ago");
+        assert_eq!(ago(Timestamp(7_200_000), Timestamp(0)), "in 2h");
+    }
+
+    #[test]
+    fn short_ids_are_the_last_digits() {
+        assert_eq!(short_id("0193f7a2-5c1e-7b3a-9d44-2f6e8a1b9c07"), "8a1b9c07");
+        assert_eq!(short_id("abc"), "abc");
+    }
+}
