@@ -5,4 +5,5 @@ pub mod error;
 pub mod format;
 pub mod output;
 pub mod password_prompt;
+pub mod placement;
 pub mod progress;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Allocation, Deployment, Event, ReasonView};
+use super::{Allocation, Deployment, Event, PlacementFailures, ReasonView};
 use crate::api::usage::WorkloadUsage;
 use crate::ids::{WorkloadId, WorkloadKey};
 use crate::spec::WorkloadSpec;
@@ -74,6 +74,9 @@ pub struct Explanation {
     /// A suggested next step. Unset if the replica is healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
+    /// The failed scheduling checks. Set only in the explanation of a workload that has an unschedulable replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub placement: Option<PlacementFailures>,
 }
 
 /// The body of `POST .../workloads/{name}:scale`.

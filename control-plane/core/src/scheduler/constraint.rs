@@ -7,6 +7,7 @@ use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::placement::architecture;
 use optimus_common::spec::{Affinity, Attribute, Constraint, Driver, NodeField, Placement, WorkloadSpec};
 
+use super::report::Report;
 use crate::state::{DEFAULT_POOL, Node, Release, State, Workload};
 
 /// Returns a node's value for an attribute.
@@ -51,31 +52,33 @@ pub(crate) fn meets(node: &Node, rule: &Constraint) -> bool {
 /// Checks the static constraints. The result is the same for all nodes of a class, unless [`uses_unique_attributes`] is
 /// true.
 pub fn check_constraints(node: &Node, spec: &WorkloadSpec) -> Result<(), InfeasibleReason> {
+    report_constraints(node, spec, &mut Err)
+}
+
+pub(super) fn report_constraints(node: &Node, spec: &WorkloadSpec, report: &mut impl Report) -> Result<(), InfeasibleReason> {
     let driver = match &spec.driver {
         Driver::Process => "process",
         Driver::Container { .. } => "container",
     };
     if !node.facts.drivers.iter().any(|d| d == driver) {
-        return Err(InfeasibleReason::DriverMissing { driver: driver.into() });
+        report(InfeasibleReason::DriverMissing { driver: driver.into() })?;
     }
     let Placement { constraints, pool, arch, .. } = &spec.placement;
     let wanted = pool.as_ref().map_or(DEFAULT_POOL, |p| p.as_str());
     let found = node.pool();
     if wanted != found {
-        return Err(InfeasibleReason::Pool { wanted: wanted.into(), found: found.into() });
+        report(InfeasibleReason::Pool { wanted: wanted.into(), found: found.into() })?;
     }
     let found = architecture(&node.facts.arch);
     if !arch.is_empty() && !arch.iter().any(|a| a == found) {
-        return Err(InfeasibleReason::Architecture { wanted: arch.join(" or "), found: found.into() });
+        report(InfeasibleReason::Architecture { wanted: arch.join(" or "), found: found.into() })?;
     }
     let built = spec.build.as_ref().and_then(|plan| plan.made.as_ref()).map_or(&[][..], |made| &made.needs);
-    match constraints.iter().chain(built).find(|rule| !meets(node, rule)) {
-        Some(rule) => {
-            let found = attribute_value(node, &rule.attribute).map(Cow::into_owned);
-            Err(InfeasibleReason::Constraint { rule: rule.to_string(), found })
-        }
-        None => Ok(()),
+    for rule in constraints.iter().chain(built).filter(|rule| !meets(node, rule)) {
+        let found = attribute_value(node, &rule.attribute).map(Cow::into_owned);
+        report(InfeasibleReason::Constraint { rule: rule.to_string(), found })?;
     }
+    Ok(())
 }
 
 /// Returns the total weight of the affinities that a node satisfies.

@@ -8,6 +8,7 @@ use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::{DeviceRequest, WorkloadSpec};
 
 use super::fit::allocated_resources;
+use super::report::Report;
 use crate::state::{AllocatedResources, Device, Node, State};
 
 /// Returns the full kind of a group's devices, such as `nvidia/gpu/a100`.
@@ -35,6 +36,16 @@ pub(crate) fn select_devices(
     held: &BTreeMap<Device, u32>,
     requests: &[DeviceRequest],
 ) -> Result<Vec<Device>, InfeasibleReason> {
+    select_or_report(node, held, requests, &mut Err)
+}
+
+/// Selects devices as [`select_devices`] does, and reports each request that has too few.
+pub(super) fn select_or_report(
+    node: &Node,
+    held: &BTreeMap<Device, u32>,
+    requests: &[DeviceRequest],
+    report: &mut impl Report,
+) -> Result<Vec<Device>, InfeasibleReason> {
     let mut chosen: Vec<Device> = Vec::new();
     let matching = |request: &&DeviceRequest| -> usize {
         let groups = node.facts.devices.iter().filter(|group| matches(group, request));
@@ -53,7 +64,7 @@ pub(crate) fn select_devices(
             .take(request.count as usize)
             .collect();
         if free.len() < request.count as usize {
-            return Err(InfeasibleReason::Devices { kind: request.kind.clone(), asked: request.count, free: free.len() as u32 });
+            report(InfeasibleReason::Devices { kind: request.kind.clone(), asked: request.count, free: free.len() as u32 })?;
         }
         chosen.extend(free);
     }

@@ -7,6 +7,7 @@ use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::{Kind, WorkloadSpec};
 use optimus_common::{AllocId, Bytes, Millicores, Name, NodeId, Timestamp, WorkloadKey};
 
+use super::report::Report;
 use super::{constraint, device, quota};
 use crate::state::{Alloc, AllocatedResources, Node, QuotaKey, ReservedResources, State, VolumeKey};
 
@@ -39,14 +40,27 @@ pub fn fits(
 ) -> Result<(), InfeasibleReason> {
     let Some(row) = state.nodes.get(&node) else { return Err(InfeasibleReason::NodeDown) };
     quota::check_quotas(state, key, spec, |scope| quota::usage(state, scope))?;
-    check_schedulable(row)?;
-    constraint::check_constraints(row, spec)?;
-    check_volumes(state, node, key, spec, None)?;
-    if spec.placement.distinct_hosts && state.allocs_on(node).any(|a| a.key == *key && a.holds_resources()) {
-        return Err(InfeasibleReason::DistinctHosts);
+    report_node(state, row, key, spec, ports, now, &mut Err)
+}
+
+/// Reports the failed checks of [`fits`], except for quotas, which do not depend on the node.
+pub(super) fn report_node(
+    state: &State,
+    node: &Node,
+    key: &WorkloadKey,
+    spec: &WorkloadSpec,
+    ports: Option<&[(String, u16)]>,
+    now: Timestamp,
+    report: &mut impl Report,
+) -> Result<(), InfeasibleReason> {
+    report_schedulable(node, report)?;
+    constraint::report_constraints(node, spec, report)?;
+    report_volumes(state, node.id, key, spec, None, report)?;
+    if spec.placement.distinct_hosts && state.allocs_on(node.id).any(|a| a.key == *key && a.holds_resources()) {
+        report(InfeasibleReason::DistinctHosts)?;
     }
     let none = Arc::new(AllocatedResources::default());
-    check_resources(row, state.allocated_on(node).unwrap_or(&none), spec, ports, now)
+    report_resources(node, state.allocated_on(node.id).unwrap_or(&none), spec, ports, now, report)
 }
 
 /// Checks that the spec's volumes are on the node and not in exclusive use. The allocation `gone` is treated as ended.
@@ -57,13 +71,24 @@ pub(crate) fn check_volumes(
     spec: &WorkloadSpec,
     gone: Option<AllocId>,
 ) -> Result<(), InfeasibleReason> {
+    report_volumes(state, node, key, spec, gone, &mut Err)
+}
+
+fn report_volumes(
+    state: &State,
+    node: NodeId,
+    key: &WorkloadKey,
+    spec: &WorkloadSpec,
+    gone: Option<AllocId>,
+    report: &mut impl Report,
+) -> Result<(), InfeasibleReason> {
     for name in &spec.placement.volumes {
         let volume = VolumeKey { project: key.project.clone(), environment: key.environment.clone(), name: name.clone() };
         match state.volumes.get(&volume) {
-            None => return Err(InfeasibleReason::VolumeMissing { volume: name.to_string() }),
+            None => report(InfeasibleReason::VolumeMissing { volume: name.to_string() })?,
             Some(row) if row.node != node => {
                 let holder = state.nodes.get(&row.node).map_or_else(|| row.node.to_string(), |n| n.facts.name.clone());
-                return Err(InfeasibleReason::VolumeElsewhere { volume: name.to_string(), node: holder });
+                report(InfeasibleReason::VolumeElsewhere { volume: name.to_string(), node: holder })?;
             }
             Some(_) => {
                 // Jobs may use a volume alongside its holder.
@@ -75,7 +100,7 @@ pub(crate) fn check_volumes(
                 if spec.kind != Kind::Job
                     && let Some(holder) = state.volume_holders(&volume).find(has)
                 {
-                    return Err(InfeasibleReason::VolumeInUse { volume: name.to_string(), by: holder.subject() });
+                    report(InfeasibleReason::VolumeInUse { volume: name.to_string(), by: holder.subject() })?;
                 }
             }
         }
@@ -106,11 +131,15 @@ pub fn fits_with(
 
 /// Checks that the node is up and not cordoned.
 pub(crate) fn check_schedulable(node: &Node) -> Result<(), InfeasibleReason> {
+    report_schedulable(node, &mut Err)
+}
+
+fn report_schedulable(node: &Node, report: &mut impl Report) -> Result<(), InfeasibleReason> {
     if !node.up {
-        return Err(InfeasibleReason::NodeDown);
+        report(InfeasibleReason::NodeDown)?;
     }
     if node.cordoned {
-        return Err(InfeasibleReason::Cordoned);
+        report(InfeasibleReason::Cordoned)?;
     }
     Ok(())
 }
@@ -123,25 +152,36 @@ pub(crate) fn check_resources(
     ports: Option<&[(String, u16)]>,
     now: Timestamp,
 ) -> Result<(), InfeasibleReason> {
+    report_resources(node, taken, spec, ports, now, &mut Err)
+}
+
+pub(super) fn report_resources(
+    node: &Node,
+    taken: &AllocatedResources,
+    spec: &WorkloadSpec,
+    ports: Option<&[(String, u16)]>,
+    now: Timestamp,
+    report: &mut impl Report,
+) -> Result<(), InfeasibleReason> {
     let (cpu, memory, disk) = capacity(node);
     let free_cpu = cpu.saturating_sub(taken.cpu);
     if u64::from(spec.resources.cpu.0) > free_cpu {
-        return Err(InfeasibleReason::Cpu { asked: spec.resources.cpu, free: Millicores(u32::try_from(free_cpu).unwrap_or(u32::MAX)) });
+        report(InfeasibleReason::Cpu { asked: spec.resources.cpu, free: Millicores(u32::try_from(free_cpu).unwrap_or(u32::MAX)) })?;
     }
     let free_memory = memory.saturating_sub(taken.memory);
     if spec.resources.memory_request.0 > free_memory {
-        return Err(InfeasibleReason::Memory { asked: spec.resources.memory_request, free: Bytes(free_memory) });
+        report(InfeasibleReason::Memory { asked: spec.resources.memory_request, free: Bytes(free_memory) })?;
     }
     let free_disk = disk.saturating_sub(taken.disk);
     if spec.placement.disk.0 > free_disk {
-        return Err(InfeasibleReason::Disk { asked: spec.placement.disk, free: Bytes(free_disk) });
+        report(InfeasibleReason::Disk { asked: spec.placement.disk, free: Bytes(free_disk) })?;
     }
     if !spec.placement.devices.is_empty() {
-        device::select_devices(node, &taken.devices, &spec.placement.devices)?;
+        device::select_or_report(node, &taken.devices, &spec.placement.devices, report)?;
     }
     match ports {
-        None => check_ports_available(node, taken, spec, now),
-        Some(chosen) => check_chosen_ports(node, taken, spec, chosen, now),
+        None => report_ports(node, taken, spec, now, report),
+        Some(chosen) => check_chosen_ports(node, taken, spec, chosen, now).or_else(report),
     }
 }
 
@@ -165,13 +205,19 @@ pub fn fits_resized(state: &State, alloc: &Alloc, old: &WorkloadSpec, new: &Work
 }
 
 /// Checks that the fixed ports are free and that enough dynamic ports remain.
-fn check_ports_available(node: &Node, taken: &AllocatedResources, spec: &WorkloadSpec, now: Timestamp) -> Result<(), InfeasibleReason> {
+fn report_ports(
+    node: &Node,
+    taken: &AllocatedResources,
+    spec: &WorkloadSpec,
+    now: Timestamp,
+    report: &mut impl Report,
+) -> Result<(), InfeasibleReason> {
     let mut fixed = 0;
     for (at, port) in spec.ports.iter().enumerate() {
         let Some(number) = port.fixed else { continue };
         fixed += 1;
         if taken.ports.contains_key(&number) || spec.ports[..at].iter().any(|p| p.fixed == Some(number)) {
-            return Err(InfeasibleReason::PortReserved { port: number });
+            report(InfeasibleReason::PortReserved { port: number })?;
         }
     }
     let wanted = spec.ports.len() - fixed;
@@ -186,7 +232,7 @@ fn check_ports_available(node: &Node, taken: &AllocatedResources, spec: &Workloa
     }
     let is_fixed = |port: u16| spec.ports.iter().any(|p| p.fixed == Some(port));
     let free = (first..=last).filter(|p| is_free(node, taken, *p, now) && !is_fixed(*p)).take(wanted).count();
-    if free < wanted { Err(InfeasibleReason::NoFreePort) } else { Ok(()) }
+    if free < wanted { report(InfeasibleReason::NoFreePort) } else { Ok(()) }
 }
 
 /// Checks that the ports chosen during planning match the spec and are still free.

@@ -4,6 +4,7 @@ use optimus_common::WorkloadKey;
 use optimus_common::reason::InfeasibleReason;
 use optimus_common::spec::WorkloadSpec;
 
+use super::report::Report;
 use crate::state::{Quota, QuotaKey, ReservedResources, State};
 
 /// Returns the resources that a project or environment reserves on reachable nodes.
@@ -35,6 +36,16 @@ pub fn check_quotas(
     spec: &WorkloadSpec,
     used: impl Fn(&QuotaKey) -> ReservedResources,
 ) -> Result<(), InfeasibleReason> {
+    report_quotas(state, key, spec, used, &mut Err)
+}
+
+pub(super) fn report_quotas(
+    state: &State,
+    key: &WorkloadKey,
+    spec: &WorkloadSpec,
+    used: impl Fn(&QuotaKey) -> ReservedResources,
+    report: &mut impl Report,
+) -> Result<(), InfeasibleReason> {
     if state.quotas.is_empty() {
         return Ok(());
     }
@@ -52,7 +63,7 @@ pub fn check_quotas(
             let Some(limit) = limit else { continue };
             let left = limit.saturating_sub(used);
             if asked > left {
-                return Err(InfeasibleReason::Quota { scope: key.to_string(), what: what.into(), asked, left });
+                report(InfeasibleReason::Quota { scope: key.to_string(), what: what.into(), asked, left })?;
             }
         }
     }

@@ -26,6 +26,7 @@ mod crons;
 mod daemons_and_jobs;
 mod deployments;
 mod drains;
+mod failed_checks;
 mod fleet;
 mod prefetch;
 mod properties;

@@ -8,6 +8,7 @@ use optimus_common::spec::{Kind, Resources};
 use optimus_common::{Reason, Timestamp};
 
 use super::allocations::allocation_reason;
+use super::placement::placement_failures;
 use super::workloads::missing_spec;
 use super::{allocation, backups, event, whole_seconds, workload};
 use crate::state::{Alloc, State, Workload};
@@ -42,7 +43,9 @@ pub fn explain_workload(state: &State, row: &Workload, now: Timestamp) -> api::E
         let why = allocation_reason(state, alloc).map_or_else(|| "no reason reported".to_owned(), |r| r.to_string());
         evidence.push(format!("{}: {why}", alloc.name()));
     }
+    let mut unschedulable = shown.is_unschedulable();
     for (index, reason) in reconciler::unplaced_slots(state, row, now, EVENTS_SHOWN) {
+        unschedulable |= reason.is_unschedulable();
         evidence.push(format!("{}-{index} is not scheduled: {reason}", key.workload));
     }
     evidence.extend(backups::describe_backups(state, key, now));
@@ -62,6 +65,7 @@ pub fn explain_workload(state: &State, row: &Workload, now: Timestamp) -> api::E
     api::Explanation {
         summary,
         allocation: None,
+        placement: unschedulable.then(|| placement_failures(state, row, now)).flatten(),
         hint: shown.reason.as_ref().filter(|_| shown.phase != WorkloadPhase::Ready).map(|r| r.hint.clone()),
         workload: shown,
         evidence,
@@ -149,6 +153,7 @@ pub fn explain_allocation(state: &State, row: &Alloc, now: Timestamp) -> api::Ex
         summary,
         hint: shown.reason.as_ref().filter(|r| !r.detail.is_benign()).map(|r| r.hint.clone()),
         allocation: Some(shown),
+        placement: None,
         workload: shown_workload,
         evidence,
         events: events_of(state, |s| s == subject),

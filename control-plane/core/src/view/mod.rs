@@ -14,6 +14,7 @@ mod fleet;
 mod jobs;
 mod nodes;
 mod operations;
+mod placement;
 mod pools;
 mod quotas;
 mod releases;

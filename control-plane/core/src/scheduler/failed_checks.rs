@@ -1,0 +1,60 @@
+//! Lists every check that keeps a replica off a node. It runs only for explanations; placement stops at the first failure.
+
+use optimus_common::reason::InfeasibleReason;
+use optimus_common::spec::WorkloadSpec;
+use optimus_common::{Timestamp, WorkloadKey};
+
+use super::report::Report;
+use super::{fit, quota};
+use crate::state::{AllocatedResources, Node, ReservedResources, State};
+
+/// One check that a replica fails.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FailedCheck {
+    pub reason: InfeasibleReason,
+    /// Whether the check would still fail if all other replicas stopped and the node were up and uncordoned.
+    pub permanent: bool,
+}
+
+/// Returns the checks that one more replica fails on a node.
+pub fn failed_node_checks(state: &State, node: &Node, key: &WorkloadKey, spec: &WorkloadSpec, now: Timestamp) -> Vec<FailedCheck> {
+    let (mut failed, mut when_empty) = (vec![], vec![]);
+    // The results are always `Ok`, because `collect_into` never ends the checks.
+    let _ = fit::report_node(state, node, key, spec, None, now, &mut collect_into(&mut failed));
+    let _ = fit::report_resources(node, &AllocatedResources::default(), spec, None, now, &mut collect_into(&mut when_empty));
+    classify(failed, &when_empty)
+}
+
+/// Returns the quota limits that one more replica would exceed, on any node.
+pub fn failed_quota_checks(state: &State, key: &WorkloadKey, spec: &WorkloadSpec) -> Vec<FailedCheck> {
+    let (mut failed, mut when_empty) = (vec![], vec![]);
+    let _ = quota::report_quotas(state, key, spec, |scope| quota::usage(state, scope), &mut collect_into(&mut failed));
+    let _ = quota::report_quotas(state, key, spec, |_| ReservedResources::default(), &mut collect_into(&mut when_empty));
+    classify(failed, &when_empty)
+}
+
+fn collect_into(failed: &mut Vec<InfeasibleReason>) -> impl Report {
+    move |reason: InfeasibleReason| {
+        failed.push(reason);
+        Ok(())
+    }
+}
+
+/// Marks the permanent failures. `when_empty` has the capacity checks that fail even with nothing reserved.
+fn classify(failed: Vec<InfeasibleReason>, when_empty: &[InfeasibleReason]) -> Vec<FailedCheck> {
+    use InfeasibleReason::*;
+    let is_permanent = |reason: &InfeasibleReason| match reason {
+        DriverMissing { .. } | Pool { .. } | Architecture { .. } | Constraint { .. } | VolumeMissing { .. } | VolumeElsewhere { .. } => {
+            true
+        }
+        NodeDown | Cordoned | VolumeInUse { .. } | DistinctHosts | PortReserved { .. } | NoFreePort => false,
+        Cpu { .. } => when_empty.iter().any(|other| matches!(other, Cpu { .. })),
+        Memory { .. } => when_empty.iter().any(|other| matches!(other, Memory { .. })),
+        Disk { .. } => when_empty.iter().any(|other| matches!(other, Disk { .. })),
+        Devices { kind, .. } => when_empty.iter().any(|other| matches!(other, Devices { kind: k, .. } if k == kind)),
+        Quota { scope, what, .. } => {
+            when_empty.iter().any(|other| matches!(other, Quota { scope: s, what: w, .. } if s == scope && w == what))
+        }
+    };
+    failed.into_iter().map(|reason| FailedCheck { permanent: is_permanent(&reason), reason }).collect()
+}
