@@ -19,8 +19,10 @@ use crate::auth::oidc::ProviderError;
 use crate::auth::{AuthError, LoginError, Permission};
 
 pub const PROBLEM_JSON: &str = "application/problem+json";
-/// Base URL of the error code documentation.
-const ERRORS_URI: &str = "https://optimus.dev/errors/";
+/// Prefix of the problem type. No such site exists, but clients may compare the value, so it must not change.
+const TYPE_PREFIX: &str = "https://optimus.dev/errors/";
+/// Path under which the server documents each error code.
+pub(crate) const DOCS_PREFIX: &str = "/errors/";
 /// Problem type for an exceeded quota, from the IETF rate limit draft.
 const QUOTA_EXCEEDED: &str = "https://iana.org/assignments/http-problem-types#quota-exceeded";
 /// Maximum number of field errors listed. Further ones are only counted in the detail.
@@ -133,9 +135,9 @@ impl ApiError {
     /// Converts the error to the form that clients see.
     pub fn problem(&self, request_id: &str) -> Problem {
         let retryable = matches!(self.status.as_u16(), 429 | 502 | 503 | 504);
-        let docs_url = format!("{ERRORS_URI}{}", self.code.code);
+        let docs = format!("{DOCS_PREFIX}{}", self.code.code);
         Problem {
-            kind: self.violated_policy.map_or_else(|| docs_url.clone(), |_| QUOTA_EXCEEDED.into()),
+            kind: self.violated_policy.map_or_else(|| format!("{TYPE_PREFIX}{}", self.code.code), |_| QUOTA_EXCEEDED.into()),
             title: self.code.title.into(),
             status: self.status.as_u16(),
             detail: self.detail.clone(),
@@ -144,7 +146,8 @@ impl ApiError {
             instance: None,
             trace_id: None,
             hint: Some(self.hint.clone().unwrap_or_else(|| self.code.about.into())),
-            docs_url,
+            docs: Some(docs.clone()),
+            docs_url: docs,
             violated_policies: self.violated_policy.into_iter().map(str::to_owned).collect(),
             errors: self.errors.clone(),
             retryable,

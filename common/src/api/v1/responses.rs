@@ -28,7 +28,8 @@ pub const PAGE_MAX: usize = 1000;
 /// An error, as `application/problem+json`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Problem {
-    /// A URI that identifies the problem type, such as `https://optimus.dev/errors/OPT-1104` or a standard one.
+    /// A URI that identifies the problem type, such as `https://optimus.dev/errors/OPT-1104` or a standard one. It is only
+    /// an identifier for programs to compare, not a link. `docs` links to the documentation.
     #[serde(rename = "type")]
     pub kind: String,
     pub title: String,
@@ -45,7 +46,11 @@ pub struct Problem {
     pub trace_id: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
-    /// A link to the documentation of the error code.
+    /// A link to the documentation of the error code, relative to the server, such as `/errors/OPT-1104`. The page
+    /// requires no credential.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub docs: Option<String>,
+    /// The older name of `docs`.
     #[serde(default)]
     pub docs_url: String,
     /// The rate limits that were exceeded, by their names in `RateLimit-Policy`.

@@ -11,11 +11,12 @@ use axum::response::Response;
 use axum::{RequestExt, Router};
 use http::{HeaderValue, Method, Request};
 
+use super::error_pages;
 use crate::auth::{self, AuthMethod};
 use crate::listing::options::ListOptions;
 use crate::middleware::compress;
 use crate::middleware::rate_limit::RateLimitKey;
-use crate::problem::ApiError;
+use crate::problem::{ApiError, DOCS_PREFIX};
 use crate::request::context::Ctx;
 use crate::request::idempotency::{self, IDEMPOTENCY_KEY};
 use crate::request::route::{Route, TimeoutClass, split_verb, version_of};
@@ -55,6 +56,10 @@ pub(crate) fn router(shared: Arc<ApiState>) -> Router {
     }
     let router = router.fallback(|request: Request<Body>| async move {
         let trace = request_trace(&request);
+        if let Some(code) = request.uri().path().strip_prefix(DOCS_PREFIX) {
+            let _ = trace.route.set("/errors/{code}");
+            return error_pages::serve(request.method(), code).unwrap_or_else(|error| trace.error_response(error));
+        }
         if let Some(page) = console::try_serve(&request) {
             let _ = trace.route.set("console");
             return page;

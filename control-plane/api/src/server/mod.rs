@@ -5,6 +5,7 @@
 
 mod audit_head;
 mod dispatch;
+mod error_pages;
 mod pipeline;
 
 use std::fs::{self, File, Permissions};
