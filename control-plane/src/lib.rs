@@ -12,6 +12,7 @@ pub mod filter;
 pub mod gateway;
 pub mod identity;
 pub mod leader;
+pub mod metric_registry;
 pub mod recovery;
 pub mod store;
 pub mod telemetry;

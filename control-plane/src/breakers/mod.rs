@@ -15,10 +15,11 @@ use std::time::Duration;
 use optimus_common::env::Clock;
 use optimus_common::{Name, NodeId, Span};
 use optimus_core::state::{ApplyResult, Proposal, State};
-use prometheus::{IntGaugeVec, Opts, Registry};
+use prometheus::{IntGaugeVec, Opts};
 use tokio::sync::watch;
 
 use crate::breakers::breaker::{Breaker, BreakerOpen, BreakerState};
+use crate::metric_registry::Registry;
 use crate::store::{Consensus, ConsensusStatus, ProposeError, Store};
 
 /// The target of a request. Each leader has its own breaker, because one leader's failures say nothing about the next.

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use optimus_common::disk::Disk;
 use optimus_common::{Span, Timestamp};
-use prometheus::{IntCounterVec, IntGaugeVec, Opts, Registry};
+use prometheus::{IntCounterVec, IntGaugeVec, Opts};
 
 use super::crypt::EncryptionKey;
 use super::export::{self, ExportHeader};
 use super::file_format;
+use crate::metric_registry::Registry;
 use crate::store::Store;
 
 /// Minimum interval between exports.

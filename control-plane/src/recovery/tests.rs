@@ -66,7 +66,7 @@ impl Server {
 
     fn archiver_with_clock(&self, clock: Arc<dyn Clock>, dir: &Path, lock: &EncryptionKey) -> Archiver {
         let disk = Arc::new(HostDisk::open(server_dir(dir, 1)).unwrap());
-        let metrics = RecoveryMetrics::register(&prometheus::Registry::new()).1;
+        let metrics = RecoveryMetrics::register(&crate::metric_registry::Registry::new()).1;
         let mut store = self.store.clone();
         store.env.clock = clock;
         Archiver::new(self.raft.clone(), store, disk, lock.clone(), Span::secs(7 * 86_400), metrics)
@@ -288,7 +288,7 @@ async fn scheduled_exports_are_timed_pruned_and_readable() {
     let (lock, key, _) = key_pair();
     let server = server(Tuning::fast(), temp.path()).await;
     let disk = MemDisk::new();
-    let figures = RecoveryMetrics::register(&prometheus::Registry::new()).0;
+    let figures = RecoveryMetrics::register(&crate::metric_registry::Registry::new()).0;
     let mut schedule =
         Schedule { store: server.store.clone(), disk: Arc::new(disk.clone()), lock, every: Span::secs(3600), keep: 2, metrics: figures };
     assert!(schedule.step().await.unwrap());

@@ -7,10 +7,9 @@ use optimus_common::protocol::Phase;
 use optimus_core::state::{BackupPhase, BackupRun, BackupTask, State};
 use optimus_core::{backups, view};
 use optimus_host::spawn;
-use prometheus::{
-    Encoder, GaugeVec, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
-};
+use prometheus::{Encoder, GaugeVec, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, TextEncoder};
 
+use crate::metric_registry::Registry;
 use crate::store::{Store, Traffic};
 
 /// One server's metrics. Other components register theirs with [`Metrics::registry`].

@@ -4,6 +4,7 @@
 
 mod bad_specs;
 mod detection;
+mod doc_links;
 mod fuzz_corpus;
 mod golden;
 mod good_specs;

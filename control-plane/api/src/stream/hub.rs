@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use optimus_common::api::stream::{GapReason, Mode, Since, epoch_of};
 use optimus_control_plane::agent_calls::AgentCalls;
+use optimus_control_plane::metric_registry::Registry;
 use optimus_control_plane::store::Store;
 use optimus_core::state::State;
 use optimus_core::state_diff::{self, ChangedObject};
 use optimus_core::view::SummaryCache;
-use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
+use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts};
 use tokio::sync::{Notify, watch};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;

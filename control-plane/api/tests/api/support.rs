@@ -263,6 +263,7 @@ pub struct TestServer {
     pub agents: Arc<FakeAgents>,
     pub store: Store,
     pub breakers: Arc<Breakers>,
+    pub metrics: Arc<Metrics>,
     pub token: AdminToken,
     pub client: reqwest::Client,
     /// A client that connects through the root socket. The server is named `s1`.
@@ -317,6 +318,7 @@ pub async fn start_with(limits: Limits) -> TestServer {
     let agents = Arc::new(FakeAgents::default());
     let (artifacts_dir, artifacts) = artifacts(&store);
     let breakers = Arc::new(Breakers::new(store.env.clock.clone()));
+    let metrics = Arc::new(Metrics::new());
     let deps = ApiDeps {
         store: store.clone(),
         agents: agents.clone(),
@@ -325,7 +327,7 @@ pub async fn start_with(limits: Limits) -> TestServer {
         joins: Arc::new(FakeJoins),
         secrets: Arc::new(ReversingCipher),
         artifacts,
-        metrics: Arc::new(Metrics::new()),
+        metrics: metrics.clone(),
         breakers: breakers.clone(),
         webhooks: WebhookSender::new(Arc::new(ReversingCipher), true),
         sources: None,
@@ -345,6 +347,7 @@ pub async fn start_with(limits: Limits) -> TestServer {
         agents,
         store,
         breakers,
+        metrics,
         token,
         client,
         root,

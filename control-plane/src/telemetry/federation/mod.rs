@@ -14,6 +14,7 @@ use optimus_core::state::State;
 
 pub use selector::{Selector, SelectorError};
 
+use crate::metric_registry::MetricDescription;
 use crate::telemetry::usage::{MAX_SAMPLE_AGE, NodeUsage};
 
 /// Maximum number of series in one response.
@@ -29,6 +30,15 @@ enum Kind {
     Gauge,
 }
 
+impl Kind {
+    fn as_str(&self) -> &'static str {
+        match self {
+            Kind::Counter => "counter",
+            Kind::Gauge => "gauge",
+        }
+    }
+}
+
 struct Family {
     /// The part of the name after `optimus_node_` or `optimus_allocation_`.
     name: &'static str,
@@ -37,7 +47,22 @@ struct Family {
     /// Factor that converts the raw value into the family's unit.
     scale: f64,
     value: fn(&ResourceStats) -> Option<u64>,
+    /// Whether agents measure the value only for the node, not for each replica.
+    node_only: bool,
 }
+
+impl Family {
+    const fn node_only(self) -> Family {
+        Family { node_only: true, ..self }
+    }
+}
+
+const MEASURED: &str = "optimus_node_measured";
+const MEASURED_HELP: &str = "Whether recent metrics are available for the node.";
+const NODE_PREFIX: &str = "optimus_node_";
+const NODE_LABEL: &str = "node";
+const ALLOCATION_PREFIX: &str = "optimus_allocation_";
+const ALLOCATION_LABELS: [&str; 5] = [NODE_LABEL, "project", "environment", "workload", "allocation"];
 
 const MICRO: f64 = 1e-6;
 
@@ -58,8 +83,8 @@ const FAMILIES: &[Family] = &[
     family("open_files", "Open files.", Kind::Gauge, 1.0, |f| f.fds),
     family("io_read_bytes_total", "Bytes read from disks.", Kind::Counter, 1.0, |f| f.io_read),
     family("io_written_bytes_total", "Bytes written to disks.", Kind::Counter, 1.0, |f| f.io_write),
-    family("network_received_bytes_total", "Bytes received from other hosts.", Kind::Counter, 1.0, |f| f.net_receive),
-    family("network_transmitted_bytes_total", "Bytes sent to other hosts.", Kind::Counter, 1.0, |f| f.net_transmit),
+    family("network_received_bytes_total", "Bytes received from other hosts.", Kind::Counter, 1.0, |f| f.net_receive).node_only(),
+    family("network_transmitted_bytes_total", "Bytes sent to other hosts.", Kind::Counter, 1.0, |f| f.net_transmit).node_only(),
     family("pressure_cpu_seconds_total", "CPU pressure: time at least one process waited for CPU.", Kind::Counter, MICRO, |f| {
         f.pressure_cpu
     }),
@@ -69,13 +94,32 @@ const FAMILIES: &[Family] = &[
     family("pressure_io_seconds_total", "I/O pressure: time at least one process waited for disk I/O.", Kind::Counter, MICRO, |f| {
         f.pressure_io
     }),
-    family("load1", "One-minute load average.", Kind::Gauge, 0.01, |f| f.load),
-    family("disk_used_bytes", "Used space on the file system of the agent's data directory.", Kind::Gauge, 1.0, |f| f.disk),
-    family("disk_free_bytes", "Free space on the file system of the agent's data directory.", Kind::Gauge, 1.0, |f| f.disk_free),
+    family("load1", "One-minute load average.", Kind::Gauge, 0.01, |f| f.load).node_only(),
+    family("disk_used_bytes", "Used space on the file system of the agent's data directory.", Kind::Gauge, 1.0, |f| f.disk).node_only(),
+    family("disk_free_bytes", "Free space on the file system of the agent's data directory.", Kind::Gauge, 1.0, |f| f.disk_free)
+        .node_only(),
 ];
 
 const fn family(name: &'static str, help: &'static str, kind: Kind, scale: f64, value: fn(&ResourceStats) -> Option<u64>) -> Family {
-    Family { name, help, kind, scale, value }
+    Family { name, help, kind, scale, value, node_only: false }
+}
+
+/// Describes every metric that [`render`] can return.
+pub fn describe() -> Vec<MetricDescription> {
+    let metric = |name: String, help: &str, kind: &Kind, labels: &[&str]| MetricDescription {
+        name,
+        kind: kind.as_str(),
+        labels: labels.iter().map(|label| (*label).to_owned()).collect(),
+        help: help.to_owned(),
+    };
+    let mut all = vec![metric(MEASURED.to_owned(), MEASURED_HELP, &Kind::Gauge, &[NODE_LABEL])];
+    for Family { name, help, kind, node_only, .. } in FAMILIES {
+        all.push(metric(format!("{NODE_PREFIX}{name}"), help, kind, &[NODE_LABEL]));
+        if !node_only {
+            all.push(metric(format!("{ALLOCATION_PREFIX}{name}"), help, kind, &ALLOCATION_LABELS));
+        }
+    }
+    all
 }
 
 /// Labels in output order.
@@ -86,37 +130,33 @@ pub fn render(state: &State, usages: &[(NodeId, NodeUsage)], now: Duration, sele
     let usages: BTreeMap<NodeId, &NodeUsage> = usages.iter().map(|(id, usage)| (*id, usage)).collect();
     let fresh = |id: &NodeId| usages.get(id).copied().filter(|usage| now.saturating_sub(usage.received_at) <= MAX_SAMPLE_AGE);
     let mut out = SeriesWriter { selectors, text: String::new(), series: 0 };
-    out.family("optimus_node_measured", "Whether recent metrics are available for the node.", &Kind::Gauge, |put| {
+    out.family(MEASURED, MEASURED_HELP, &Kind::Gauge, |put| {
         for node in state.nodes.values() {
-            put(&vec![("node", node.facts.name.as_str())], f64::from(u8::from(fresh(&node.id).is_some())), None)?;
+            put(&vec![(NODE_LABEL, node.facts.name.as_str())], f64::from(u8::from(fresh(&node.id).is_some())), None)?;
         }
         Ok(())
     })?;
     let nodes: Vec<_> = state.nodes.values().filter_map(|node| Some((node, fresh(&node.id)?))).collect();
     for family in FAMILIES {
-        out.family(&format!("optimus_node_{}", family.name), family.help, &family.kind, |put| {
+        out.family(&format!("{NODE_PREFIX}{}", family.name), family.help, &family.kind, |put| {
             for (node, usage) in &nodes {
                 if let Some(value) = (family.value)(&usage.host.stats) {
-                    put(&vec![("node", node.facts.name.as_str())], value as f64 * family.scale, Some(usage.at.0))?;
+                    put(&vec![(NODE_LABEL, node.facts.name.as_str())], value as f64 * family.scale, Some(usage.at.0))?;
                 }
             }
             Ok(())
         })?;
     }
     for family in FAMILIES {
-        out.family(&format!("optimus_allocation_{}", family.name), family.help, &family.kind, |put| {
+        out.family(&format!("{ALLOCATION_PREFIX}{}", family.name), family.help, &family.kind, |put| {
             for (node, usage) in &nodes {
                 for (id, measured) in &usage.allocs {
                     // Skip allocations that are not in the state; their agent is about to forget them too.
                     let (Some(value), Some(alloc)) = ((family.value)(&measured.stats), state.allocs.get(id)) else { continue };
                     let name = alloc.name();
-                    let labels = vec![
-                        ("node", node.facts.name.as_str()),
-                        ("project", alloc.key.project.as_str()),
-                        ("environment", alloc.key.environment.as_str()),
-                        ("workload", alloc.key.workload.as_str()),
-                        ("allocation", name.as_str()),
-                    ];
+                    let key = &alloc.key;
+                    let values = [node.facts.name.as_str(), key.project.as_str(), key.environment.as_str(), key.workload.as_str(), &name];
+                    let labels: Labels<'_> = ALLOCATION_LABELS.into_iter().zip(values).collect();
                     put(&labels, value as f64 * family.scale, Some(usage.at.0))?;
                 }
             }
@@ -152,10 +192,7 @@ impl SeriesWriter<'_> {
                 return Err(TooManySeries);
             }
             if !std::mem::replace(&mut begun, true) {
-                let kind = match kind {
-                    Kind::Counter => "counter",
-                    Kind::Gauge => "gauge",
-                };
+                let kind = kind.as_str();
                 let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}"); // writing to a String cannot fail
             }
             text.push_str(name);
