@@ -69,7 +69,7 @@ mod tests {
         for bad in
             ["http://127.0.0.1:2375/", "http://[::1]/", "http://169.254.169.254/latest", "http://[::ffff:127.0.0.1]/", "http://0.0.0.0/"]
         {
-            assert!(check_url(bad, false).unwrap_err().contains("no address that is asked"), "{bad}");
+            assert!(check_url(bad, false).unwrap_err().contains("is blocked by the egress policy"), "{bad}");
         }
         for bad in ["ftp://example.com", "example.com", "file:///etc/passwd", ""] {
             assert!(check_url(bad, false).is_err(), "{bad}");

@@ -320,15 +320,15 @@ mod tests {
         let deep = format!("{}a=1{}", "(".repeat(50), ")".repeat(50));
         let many = vec!["a=1"; 60].join(" AND ");
         for (filter, expected) in [
-            ("", "a term is missing"),
+            ("", "expected a term"),
             ("phase", "`field = value`"),
             ("phase = ", "`field = value`"),
             ("phase = a phase = b", "join terms with AND"),
-            ("(phase = a", "not closed"),
-            ("phase = \"a", "quote is not closed"),
-            ("phase ! a", "say `!=`"),
-            ("a..b = 1", "not a field"),
-            (deep.as_str(), "nested deeper"),
+            ("(phase = a", "unclosed parenthesis"),
+            ("phase = \"a", "unclosed quote"),
+            ("phase ! a", "use `!=`"),
+            ("a..b = 1", "not a valid field name"),
+            (deep.as_str(), "nested more than"),
             (many.as_str(), "more than 50"),
         ] {
             let error = Filter::parse(filter).unwrap_err();

@@ -211,7 +211,7 @@ mod tests {
         let engine = open(dir.path(), Arc::new(LocalStorage::new(dir.path()))).unwrap();
         engine.counters().abort(LockError::Lost.into());
         let failed = perform(&engine, &WorkerTask::Check { part: None }).unwrap_err();
-        assert!(failed.kind == FailureKind::Locked && failed.message.contains("somebody removed the lock"), "{failed}");
+        assert!(failed.kind == FailureKind::Locked && failed.message.contains("the repository lock was removed"), "{failed}");
     }
 
     /// Defect 7: without locks, a `restic prune` during a rustic_core backup destroys the repository.

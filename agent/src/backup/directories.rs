@@ -81,7 +81,7 @@ mod tests {
         let key = |project: &str| WorkloadKey { project: name(project), environment: name("prod"), workload: name("db") };
         let at = |project: &str, path: &str| resolve(&allowed, &data, &key(project), &root.join(path).display().to_string());
         assert_eq!(at("shop", "srv/site"), Ok(disk.join("site")));
-        assert!(at("bank", "srv/site").unwrap_err().contains("does not let bank have"));
+        assert!(at("bank", "srv/site").unwrap_err().contains("project bank is not allowed to use"));
         for refused in ["secret", "srvx", "srv/../secret", "srv", "srv/agent", "srv/agent/volumes"] {
             assert!(at("shop", refused).is_err(), "{refused}");
         }

@@ -330,7 +330,7 @@ mod tests {
         let refused = || backups.push_target(Some(&copy), &offer("aa")).err();
         assert_eq!(refused(), Some(WalResponse::Unneeded), "there is no backup yet");
         backups.mark_wal_started(&copy.key, Some(&to)).unwrap();
-        assert!(matches!(refused(), Some(WalResponse::Refused { why }) if why.contains("is its disk mounted?")));
+        assert!(matches!(refused(), Some(WalResponse::Refused { why }) if why.contains("check that its disk is mounted")));
         assert!(backups.writable_wal_dir(&copy.key, None).is_ok(), "elsewhere none has begun");
         let log = backups.wal_dir(&copy.key, Some(&to)).unwrap();
         fs::create_dir_all(&log).unwrap();

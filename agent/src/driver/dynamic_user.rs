@@ -173,7 +173,7 @@ mod tests {
     fn start_is_rejected_when_uid_range_is_unavailable() {
         assert_eq!(unavailable_reason(true), None);
         let told = unavailable_reason(false).unwrap().to_string();
-        assert!(told.starts_with("cannot enforce a user of its own: ") && told.contains("--workload-user"), "{told}");
+        assert!(told.starts_with("cannot enforce a dedicated user: ") && told.contains("--workload-user"), "{told}");
     }
 
     #[test]

@@ -283,7 +283,7 @@ mod tests {
         let Err(refused) = mock.start(request("fail", 4)).await else { panic!("it started") };
         assert!(refused.elsewhere);
         let Err(refused) = mock.start(request("dance", 4)).await else { panic!("it started") };
-        assert!(refused.reason.to_string().contains("`dance` is no word"), "{}", refused.reason);
+        assert!(refused.reason.to_string().contains("invalid mock script directive `dance`"), "{}", refused.reason);
         assert_eq!(mock.alive(), 0);
     }
 }

@@ -222,7 +222,7 @@ mod tests {
         assert_eq!(run_network_check(&probe, port).await, Ok("HTTP 204".into()));
         assert_eq!(describe(&probe, 1), "GET https://127.0.0.1:1/ for shop.example");
         let plain = server(b"HTTP/1.1 400 Bad Request\r\n\r\n", false).await;
-        assert_eq!(run_network_check(&probe, plain).await, Err("no TLS: it answers something else".into()));
+        assert_eq!(run_network_check(&probe, plain).await, Err("TLS handshake failed: the response is not TLS".into()));
     }
 
     #[tokio::test]
@@ -234,8 +234,8 @@ mod tests {
 
     #[tokio::test]
     async fn malformed_and_missing_responses_are_described() {
-        assert_eq!(get(server(b"SSH-2.0-OpenSSH\r\n", false).await).await, Err("the answer is not HTTP".into()));
-        assert_eq!(get(server(b"", false).await).await, Err("connection closed without an answer".into()));
+        assert_eq!(get(server(b"SSH-2.0-OpenSSH\r\n", false).await).await, Err("the response is not valid HTTP".into()));
+        assert_eq!(get(server(b"", false).await).await, Err("connection closed without a response".into()));
         let free = { std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port() };
         assert_eq!(get(free).await, Err("connection refused".into()));
         assert_eq!(run_network_check(&probe_for(Check::Tcp), free).await, Err("connection refused".into()));
@@ -257,7 +257,7 @@ mod tests {
         assert!(error.starts_with("HTTP 503: xxx") && error.chars().count() < 200, "{error}");
         let short = Probe { timeout: Span::millis(50), ..probe_for(Check::Http { path: "/".into() }) };
         let silent = run_network_check(&short, server(b"", true).await).await;
-        assert_eq!(silent, Err("no answer within 50ms".into()));
+        assert_eq!(silent, Err("timed out after 50ms".into()));
         // A response that trickles in forever also times out.
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -268,6 +268,6 @@ mod tests {
                 tokio::time::sleep(std::time::Duration::from_millis(5)).await;
             }
         });
-        assert_eq!(run_network_check(&short, port).await, Err("no answer within 50ms".into()));
+        assert_eq!(run_network_check(&short, port).await, Err("timed out after 50ms".into()));
     }
 }

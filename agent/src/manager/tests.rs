@@ -499,7 +499,7 @@ async fn cancelling_interrupted_dump_load_restores_previous_data() {
     fs::write(kept.join("of"), order.id.to_string()).unwrap();
     let ctx = &node.manager().ctx.for_backups();
     let copy = || vec![ctx.run_registry.get(a.id).unwrap()];
-    let asked = [(vec![], "needs a copy that runs", true), (copy(), "what was there before is back", true), (copy(), "cancelled", false)];
+    let asked = [(vec![], "needs a running replica", true), (copy(), "the previous data was restored", true), (copy(), "cancelled", false)];
     for (runs, said, says_where) in asked {
         let next = Backups::new(node.dir.path(), &node.dir.path().join("volumes"), "\0", BTreeMap::new()); // as above
         let mut told = next.begin(order.clone(), runs, None, ctx);

@@ -145,7 +145,7 @@ mod tests {
         let later = |seconds: u64, ahead: i64| Sample { wall: Timestamp(at(seconds).wall.0.saturating_add_signed(ahead)), ..at(seconds) };
         assert!(conditions.update(later(10, 900)).is_empty(), "kept right");
         let reported = conditions.update(later(20, 3_600_900));
-        assert_eq!(reported[0].what, "its clock jumped 3600 s ahead");
+        assert_eq!(reported[0].what, "the clock jumped 3600s ahead");
         assert_eq!(conditions.update(later(30, 3_600_900)), reported, "in the same words");
         assert!(conditions.update(later(700, 3_600_900)).is_empty());
     }

@@ -206,7 +206,7 @@ mod tests {
         let backup = read(dir.path()).await.unwrap().backup;
         assert_eq!(backup.directories[&"shop".parse::<Name>().unwrap()], [PathBuf::from("/srv/shop")]);
         std::fs::write(dir.path().join("node.toml"), "[backup.directories]\nshop = [\"srv\"]").unwrap();
-        assert!(read(dir.path()).await.unwrap_err().to_string().contains("no whole path"));
+        assert!(read(dir.path()).await.unwrap_err().to_string().contains("not an absolute path"));
         std::fs::write(dir.path().join("node.toml"), "pol = \"gpu\"").unwrap();
         assert!(read(dir.path()).await.unwrap_err().to_string().contains("unknown field `pol`"));
     }

@@ -383,7 +383,7 @@ fn before_and_before_stop_hooks_run_and_strict_sandbox_limits_writes() {
     let failed = node.until(failing.id, "ended", |s| s.last_exit.is_some());
     assert_eq!(failed.last_exit.unwrap().code, Some(9));
     let lines = node.logs(failing.id, None);
-    assert!(lines[0] == "no luck" && lines[1].contains("`before` failed"), "{lines:?}");
+    assert!(lines[0] == "no luck" && lines[1].contains("`before` command `") && lines[1].ends_with("` failed"), "{lines:?}");
     node.stop(polite.id);
     node.until(polite.id, "stopped", |s| s.phase == Phase::Stopped);
     assert_eq!(fs::read_to_string(said).unwrap(), "goodbye\n");

@@ -157,7 +157,7 @@ fn after_host_reboot_stale_pids_are_ignored_and_services_restart() {
     assert_eq!(node.processes(service.id), [again.pid.unwrap() as i32]);
     // Only the control plane may decide to rerun a job.
     let lost = node.until(job.id, "lost", |s| s.phase == Phase::Failed);
-    assert!(lost.reason.as_ref().is_some_and(|reason| reason.to_string().contains("the host was restarted")), "{lost:?}");
+    assert!(lost.reason.as_ref().is_some_and(|reason| reason.to_string().contains("the node was rebooted")), "{lost:?}");
     assert!(stranger.try_wait().unwrap().is_none(), "the stranger was left alone");
     stranger.kill().unwrap();
     stranger.wait().unwrap();
@@ -382,7 +382,7 @@ fn cancelled_start_leaves_no_process() {
     let request = StartRequest { alloc, spec, attempt: 1, files: None, lease: None, cancel: given_up };
     let driver = ProcessDriver::new(config, env);
     let started = tokio::runtime::Runtime::new().unwrap().block_on(driver.start(request));
-    assert!(started.is_err_and(|refused| refused.reason.to_string().contains("given up")));
+    assert!(started.is_err_and(|refused| refused.reason.to_string().contains("the start was aborted")));
     let is_of_it = |process: procfs::process::Process| {
         let environ = process.environ().unwrap_or_default();
         environ.get(OsStr::new("TMPDIR")).is_some_and(|tmp| Path::new(tmp).starts_with(&allocs_dir))

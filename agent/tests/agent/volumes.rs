@@ -141,5 +141,5 @@ fn a_path_that_cannot_be_mounted_on_refuses_the_start() {
     let status =
         node.until(alloc.id, "refused", |s| s.reason.as_ref().is_some_and(|r| matches!(r.root_cause(), Reason::StartFailed { .. })));
     let why = status.reason.unwrap().to_string();
-    assert!(why.contains("it is no directory") && why.contains(target.to_str().unwrap()), "{why}");
+    assert!(why.contains("not a directory") && why.contains(target.to_str().unwrap()), "{why}");
 }

@@ -149,7 +149,7 @@ mod tests {
         let data = dir.path().join("data");
         let held = DataDirLock::acquire(&data).unwrap();
         let error = DataDirLock::acquire(&data).unwrap_err().to_string();
-        assert_eq!(error, format!("another optimus already runs on {}, pid {}", data.display(), std::process::id()));
+        assert_eq!(error, format!("another optimus process is already using {}, pid {}", data.display(), std::process::id()));
         drop(held);
         DataDirLock::acquire(&data).unwrap();
     }

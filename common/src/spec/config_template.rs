@@ -260,8 +260,8 @@ mod tests {
     #[test]
     fn undefined_value_error_has_location_and_no_secrets() {
         for (template, error) in [
-            ("a\n{{ env.NONE }}", "line 2: `env.NONE` has no value"),
-            ("{{ services.my_db[7].port }}", "line 1: `services.my_db[7].port` has no value"),
+            ("a\n{{ env.NONE }}", "line 2: `env.NONE` is undefined"),
+            ("{{ services.my_db[7].port }}", "line 1: `services.my_db[7].port` is undefined"),
         ] {
             assert_eq!(rendered(template).unwrap_err(), error);
         }
@@ -276,16 +276,16 @@ mod tests {
         let found = parse_env_file(b"# x\n\nA=1\nexport B=\"x = 'y'\"\n C=\n").unwrap();
         let found: Vec<(&str, &str)> = found.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         assert_eq!(found, [("A", "1"), ("B", "x = 'y'"), ("C", "")]);
-        assert_eq!(parse_env_file(b"A=1\nhunter2").unwrap_err(), "line 2: write NAME=value");
+        assert_eq!(parse_env_file(b"A=1\nhunter2").unwrap_err(), "line 2: expected NAME=value");
         assert!(parse_env_file(b"PORT=1").unwrap_err().contains("set by Optimus"));
     }
 
     #[test]
     fn references_must_be_statically_known() {
         for (template, error) in [
-            ("{{ secret[env.X] }}", "after `secret` stands a dot"),
-            ("{% for s in services %}{% endfor %}", "after `services` stands a dot"),
-            ("{{ secrets.KEY }}", "there is no `secrets`; known are copy, env"),
+            ("{{ secret[env.X] }}", "`secret` must be followed by a dot"),
+            ("{% for s in services %}{% endfor %}", "`services` must be followed by a dot"),
+            ("{{ secrets.KEY }}", "unknown variable `secrets`; available variables: copy, env"),
             ("a\n{% if %}", "line 2: "),
             ("{% include 'other' %}", "line 1: "),
             ("{% extends 'other' %}", "line 1: "),
@@ -302,6 +302,6 @@ mod tests {
             assert!(rendered(template).is_err());
         }
         let long = format!("{{% for a in range(3000) %}}{}{{% endfor %}}", "x".repeat(1000));
-        assert!(rendered(&long).unwrap_err().contains("longer than"));
+        assert!(rendered(&long).unwrap_err().contains("the rendered file would exceed"));
     }
 }

@@ -301,15 +301,15 @@ mod tests {
     #[test]
     fn invalid_files_are_rejected() {
         for (files, message) in [
-            ("files.a = 1", "must be text or a table"),
-            ("files.a = {}", "says nothing of what is in it"),
+            ("files.a = 1", "must be a string or a table"),
+            ("files.a = {}", "has no content"),
             ("files.a = { text = \"x\", secret = \"A\" }", "more than one content"),
-            ("files.a = { template = \"../b\" }", "a path below the project file"),
-            ("files.a = { text = \"x\", at = \"etc/a\" }", "the whole path of a file"),
-            ("files.a = { text = \"A=1\", variables = true, on_change = \"HUP\" }", "given to a process when it starts"),
+            ("files.a = { template = \"../b\" }", "a relative path inside the project directory"),
+            ("files.a = { text = \"x\", at = \"etc/a\" }", "an absolute file path"),
+            ("files.a = { text = \"A=1\", variables = true, on_change = \"HUP\" }", "only set when a process starts"),
             ("files.a = { text = \"x\", on_change = \"reload\" }", "must be one of restart, nothing, HUP"),
-            ("files.\"a/b\" = \"x\"", "cannot be the name of a file"),
-            ("files.a = \"{{ secrets.A }}\"", "there is no `secrets`"),
+            ("files.\"a/b\" = \"x\"", "is not a valid file name"),
+            ("files.a = \"{{ secrets.A }}\"", "unknown variable `secrets`"),
             ("files.a = \"{{ secret.PORT }}\"", "set by Optimus"),
         ] {
             let error_text = read(files).unwrap_err();

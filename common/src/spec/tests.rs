@@ -147,7 +147,11 @@ fn every_field_is_documented_and_its_example_is_read() {
     for field in fields::FIELDS {
         if field.kinds() == [Kind::Job] {
             parse_ok(&format!("[job.w]\nrun = \"x\"\n{}\n", field.example));
-            assert!(parse_error(&format!("name = \"w\"\nrun = \"x\"\n{}\n", field.example)).contains("field of a job"), "{}", field.name);
+            assert!(
+                parse_error(&format!("name = \"w\"\nrun = \"x\"\n{}\n", field.example)).contains("only valid for a job"),
+                "{}",
+                field.name
+            );
             continue;
         }
         if field.kinds() == [Kind::Daemon] {
@@ -186,16 +190,16 @@ fn the_times_and_limits_of_backups_are_read_and_checked() {
     assert_eq!((policy.window.unwrap().to_string(), policy.cpu), ("22:00-06:00".to_owned(), Some(Millicores(500))));
     assert_eq!(policy.io, Io { read: Some(Bytes::mib(50)), ..Io::default() });
     for (wrong, why) in [
-        ("window = \"22:00-06:00\"", "say `schedule`"),
-        ("schedule = \"0 * * * *\", window = \"at night\"", "is no part of a day"),
-        ("schedule = \"0 * * * *\", missed = \"run_all\"", "one backup is as good as all"),
+        ("window = \"22:00-06:00\"", "requires `schedule`"),
+        ("schedule = \"0 * * * *\", window = \"at night\"", "is not a valid time window"),
+        ("schedule = \"0 * * * *\", missed = \"run_all\"", "one backup makes up for all missed ones"),
         ("cpu = \"much\"", "`backup.cpu`"),
-        ("directories = [\"srv\"]", "write a whole path"),
-        ("consistency = \"stopped\", pre = \"x\"", "needs a copy that runs"),
-        ("tolerate = [\"/data\"]", "with its volume"),
-        ("exclude = [\"/data/../..\"]", "`backup.exclude`: write"),
-        ("directories = [\"/srv\"], to = \"/srv/backups\"", "/srv holds /srv/backups"),
-        ("directories = [\"/srv\"], dump = \"x\"", "leave out"),
+        ("directories = [\"srv\"]", "expected an absolute path"),
+        ("consistency = \"stopped\", pre = \"x\"", "need a running replica"),
+        ("tolerate = [\"/data\"]", "starting with the volume name"),
+        ("exclude = [\"/data/../..\"]", "`backup.exclude`: invalid path"),
+        ("directories = [\"/srv\"], to = \"/srv/backups\"", "/srv contains the backup destination /srv/backups"),
+        ("directories = [\"/srv\"], dump = \"x\"", "`backup.dump` cannot be combined with"),
         ("io = { read = \"1\" }", "`backup.io.read` must be at least"),
     ] {
         let shown = parse_error(&with(wrong));
@@ -369,7 +373,9 @@ fn deep_documents_are_rejected_before_overflowing_the_stack() {
 fn large_tables_are_rejected_before_merging() {
     let keys = |n: usize| (0..n).map(|i| format!("k{i}=1\n")).collect::<String>();
     // Merging the overlay would be quadratic in the number of keys.
-    assert!(parse_error(&format!("name=\"w\"\nrun=\"x\"\n{}[env.dev]\n{}", keys(13_000), keys(13_000))).contains("a table of 13003 keys"));
+    assert!(
+        parse_error(&format!("name=\"w\"\nrun=\"x\"\n{}[env.dev]\n{}", keys(13_000), keys(13_000))).contains("the table has 13003 keys")
+    );
     let list = format!("name=\"w\"\nrun=[{}]\n", "\"\",".repeat(60_000));
     assert!(parse_error(&list).contains("more than 50000 values"));
     let many: String = (0..40).map(|i| format!("[env.e{i}]\ncopies=1\n")).collect();
@@ -390,7 +396,7 @@ fn all_overlays_are_validated_for_any_environment() {
     let mut context = context();
     context.environment = Name::new("prdo").ok();
     let parsed = parse_toml("f", "name = \"w\"\nrun = \"x\"\n[env.prod]\ncopies = 1\n", &context).unwrap();
-    assert_eq!(parsed.warnings, ["the file says nothing of the environment `prdo`, so its base applies; did you mean `prod`?"]);
+    assert_eq!(parsed.warnings, ["the file has no overlay for environment `prdo`, so the base settings apply; did you mean `prod`?"]);
 }
 
 #[test]

@@ -65,6 +65,6 @@ mod tests {
         fatal.clone().guard("batcher", async {}).await;
         assert_eq!(fatal.get(), None);
         fatal.clone().guard("batcher", async { panic!("on purpose") }).await;
-        assert_eq!(fatal.get().as_deref(), Some("its batcher panicked"));
+        assert_eq!(fatal.get().as_deref(), Some("the batcher task panicked"));
     }
 }

@@ -122,7 +122,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn stuck_or_dead_core_disk_or_state_machine_is_fatal() {
         let (at, reason) = run_watchdog(|s| (s < 10).then_some(Ok(7)), |_| false, 7).await;
-        assert!((15..=16).contains(&at) && reason.as_ref().is_some_and(|r| r.contains("does not wait for the disk")), "{at} {reason:?}");
+        assert!((15..=16).contains(&at) && reason.as_ref().is_some_and(|r| r.contains("is not waiting for the disk")), "{at} {reason:?}");
         let (at, reason) = run_watchdog(|s| (s < 10).then_some(Ok(7)), |_| true, 7).await;
         assert!((70..=71).contains(&at) && reason.as_ref().is_some_and(|r| r.contains("flush")), "{at} {reason:?}");
         let (at, reason) = run_watchdog(|s| Some(if s < 10 { Ok(7) } else { Err("panicked".to_owned()) }), |_| true, 7).await;

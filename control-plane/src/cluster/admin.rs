@@ -508,13 +508,13 @@ mod tests {
         let roles: Vec<_> = cluster_view.servers.iter().map(|s| (s.id, s.role, s.alive)).collect();
         use ServerRole::*;
         assert_eq!(roles, [(1, Leader, true), (2, Voter, false), (3, Leaving, true), (9, Joining, false)]);
-        assert_eq!(cluster_view.warnings, ["server 2 (s2) does not answer", "the loss of one more server stops all changes"]);
+        assert_eq!(cluster_view.warnings, ["server 2 (s2) is not responding", "losing one more server will block all changes"]);
         let alone = vec![member(1, true, Some(0)), member(2, true, None), member(3, true, None)];
         let cluster_view =
             view(&state, &ClusterReport { leader: 0, term: 4, last_log: 10, members: alone }).unwrap_or_else(|| panic!("a cluster"));
         assert_eq!((cluster_view.leader, cluster_view.servers[0].role), (None, Voter));
         assert!(
-            cluster_view.warnings[0].starts_with("no quorum: 1 of 3 servers with a vote can be reached and 2 are needed"),
+            cluster_view.warnings[0].starts_with("no quorum: 1 of 3 voting servers are reachable and 2 are required"),
             "{:?}",
             cluster_view.warnings
         );
@@ -522,10 +522,10 @@ mod tests {
         let electing = vec![member(1, true, Some(0)), member(2, true, Some(0)), member(3, true, None)];
         let cluster_view =
             view(&state, &ClusterReport { leader: 0, term: 4, last_log: 10, members: electing }).unwrap_or_else(|| panic!("a cluster"));
-        assert!(cluster_view.warnings.iter().any(|w| w.starts_with("no server leads at the moment")), "{:?}", cluster_view.warnings);
+        assert!(cluster_view.warnings.iter().any(|w| w.starts_with("the cluster has no leader")), "{:?}", cluster_view.warnings);
         let two = vec![member(1, true, Some(0)), member(2, true, Some(0))];
         let cluster_view =
             view(&state, &ClusterReport { leader: 1, term: 4, last_log: 10, members: two }).unwrap_or_else(|| panic!("a cluster"));
-        assert!(cluster_view.warnings[0].contains("join a third"), "{:?}", cluster_view.warnings);
+        assert!(cluster_view.warnings[0].contains("add a third"), "{:?}", cluster_view.warnings);
     }
 }

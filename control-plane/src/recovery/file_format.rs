@@ -259,7 +259,7 @@ mod tests {
         // Truncate at the boundary of an age chunk, which leaves every remaining chunk intact.
         for cut in [file.len() - 1, 65_536 + 300, 131_072 + 300] {
             let error = read::<_, u64>(&file[..cut], &key, SEGMENT).unwrap_err().to_string();
-            assert!(error.contains("damaged or cut short"), "{error}");
+            assert!(error.contains("corrupt or truncated"), "{error}");
         }
     }
 

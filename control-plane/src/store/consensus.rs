@@ -287,7 +287,7 @@ mod tests {
             machine.apply(index, Proposal { at: Timestamp(0), request: None, command });
         }
         let reason = machine.version_error().unwrap_or_default();
-        assert!(reason.contains(&format!("version {} and this build understands none above {LEVEL}", LEVEL + 1)), "{reason}");
+        assert!(reason.contains(&format!("version {}, but this build supports only up to version {LEVEL}", LEVEL + 1)), "{reason}");
         let (mut older, _) = RaftConsensus::machine();
         assert_eq!(older.restore(&machine.snapshot()()), Err(reason));
     }

@@ -753,7 +753,7 @@ mod tests {
         assert_eq!(fixture.marks(), 2);
         connection.run("insert into t (b) values ('after the gap')");
         let until = fixture.step();
-        assert!(fixture.restored(&base, until).0.missing.is_some_and(|gap| gap.contains("what changed between")));
+        assert!(fixture.restored(&base, until).0.missing.is_some_and(|gap| gap.contains("the period from")));
         let base = fixture.back_up("another");
         connection.run("delete from t where n % 2 = 0");
         let until = fixture.step();

@@ -246,7 +246,7 @@ mod tests {
         put(here.path(), &WalFile { at: Timestamp(1), path: "7/1.zst.age".into(), size: 1 }, b"x").unwrap();
         let mut why = String::new();
         ship(&request, &AtomicBool::new(true), &FakeClock::new(|_| ()), &mut |missing| why.push_str(&missing.unwrap().why));
-        assert!(why.contains("is its disk mounted?"), "{why}");
+        assert!(why.contains("check that its disk is mounted"), "{why}");
         assert_eq!(fs::read_dir(there.path()).unwrap().count(), 0);
     }
 

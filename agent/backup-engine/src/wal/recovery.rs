@@ -465,7 +465,7 @@ mod tests {
     #[test]
     fn symlinks_in_restored_data_are_not_followed() {
         let refused = prepared_with_a_link("pg_wal/archive_status").unwrap_err();
-        assert!(refused.to_string().contains("is a link"), "{refused}");
+        assert!(refused.to_string().contains("is a symlink"), "{refused}");
         assert!(prepared_with_a_link(SETTINGS).is_err());
         assert!(prepared_with_a_link(&format!("pg_wal/archive_status/{FOURTH}.done")).unwrap());
     }

@@ -77,7 +77,7 @@ fn wrong_key_or_bucket_fails_fast_and_config_is_not_overwritten() {
     };
     let wrong = failed(&|site| site.secret = secret("another"));
     assert_eq!(wrong.kind, FailureKind::Storage);
-    assert!(wrong.message.contains("SignatureDoesNotMatch") && wrong.message.contains("are the keys right"), "{wrong}");
+    assert!(wrong.message.contains("SignatureDoesNotMatch") && wrong.message.contains("check that the access keys are correct"), "{wrong}");
     assert!(!wrong.message.contains("X-Amz-Signature"), "{wrong}");
     let missing = failed(&|site| site.bucket = "no-such-bucket".into());
     assert!(missing.message.contains("NoSuchBucket"), "{missing}");
@@ -141,7 +141,7 @@ fn revoked_keys_are_reported_and_valid_ones_resume() {
     let at = server.config(server.endpoint());
     let refused = failure_of(server.config_with_expiring_keys("backup"), WorkerTask::Backup(fixture.backup_params()));
     assert_eq!(refused.kind, FailureKind::Storage, "{refused}");
-    assert!(refused.message.contains("403") && refused.message.contains("are the keys right"), "{refused}");
+    assert!(refused.message.contains("403") && refused.message.contains("check that the access keys are correct"), "{refused}");
     let storage = storage::open(&at.site).unwrap();
     let there = |kind| storage.list(kind).unwrap().len();
     assert_eq!((there(Kind::Pack), there(Kind::Snapshot), there(Kind::Lock)), (2, 0, 1), "nor could it take its lock back");
@@ -150,7 +150,7 @@ fn revoked_keys_are_reported_and_valid_ones_resume() {
 
     let target = fixture.dir.path().join("out");
     let refused = failure_of(server.config_with_expiring_keys("restore"), WorkerTask::Restore(restore_params(&made.snapshot, &target)));
-    assert!(refused.kind == FailureKind::Storage && refused.message.contains("are the keys right"), "{refused}");
+    assert!(refused.kind == FailureKind::Storage && refused.message.contains("check that the access keys are correct"), "{refused}");
     assert!(!target.join("data").exists(), "what is not whole has no name");
 
     open(&at).forget(&[], Span(0)).unwrap(); // needs the exclusive lock
@@ -312,7 +312,7 @@ fn full_disk_on_the_hosting_node_is_reported_and_recoverable() {
     let mut fixture = Fixture::new();
     let Some(small) = SmallDisk::new(fixture.dir.path(), 44) else { panic!("these tests need root: they mount file systems") };
     let kept = hosted_repository_in(&fixture, small.path().join("shop/prod"), usize::MAX);
-    assert_fails_then_recovers(&mut fixture, kept, None, "its disk is full", || small.grow(200));
+    assert_fails_then_recovers(&mut fixture, kept, None, "the disk is full", || small.grow(200));
 }
 
 #[test]
@@ -320,10 +320,16 @@ fn refused_client_gets_the_reason_and_stops_retrying() {
     let mut fixture = Fixture::new();
     let kept = hosted_repository(&fixture, usize::MAX);
     let relay = kept.2.clone();
-    assert_fails_then_recovers(&mut fixture, kept, Some(2), "this node has nothing to do with the backups of shop/prod/db now", || {
-        let asked = relay.opened.load(Ordering::Relaxed);
-        assert!(asked < 20, "it asked for {asked} ways");
-    });
+    assert_fails_then_recovers(
+        &mut fixture,
+        kept,
+        Some(2),
+        "this node is not currently allowed to access the backups of shop/prod/db",
+        || {
+            let asked = relay.opened.load(Ordering::Relaxed);
+            assert!(asked < 20, "it asked for {asked} ways");
+        },
+    );
 }
 
 /// The client retries for about a minute, in case the node comes back.

@@ -216,13 +216,13 @@ fn a_second_runner_on_the_same_directory_is_refused() {
     let second = runner_command(&run.dir).output().unwrap();
     assert_eq!(second.status.code(), Some(1));
     assert!(second.stdout.is_empty());
-    assert!(String::from_utf8_lossy(&second.stderr).contains("another runner holds"), "{second:?}");
+    assert!(String::from_utf8_lossy(&second.stderr).contains("is locked by another runner"), "{second:?}");
     assert!(!is_gone(run.pid()), "the first goes on");
     assert!(run.request(Request::Status).starts_with("status "), "and its socket is still its own");
     run.request(Request::Kill);
     run.wait();
     let third = runner_command(&run.dir).output().unwrap();
-    assert!(String::from_utf8_lossy(&third.stderr).contains("has ended already"), "{third:?}");
+    assert!(String::from_utf8_lossy(&third.stderr).contains("has already ended"), "{third:?}");
 }
 
 /// The start file holds secrets, so the runner deletes it without relying on an agent.
@@ -253,7 +253,7 @@ fn setup_errors_are_printed_to_stderr() {
     };
     assert_stderr("no start file");
     fs::write(dir.path().join("start"), "garbage").unwrap();
-    assert_stderr("no head");
+    assert_stderr("missing header");
     fs::write(dir.path().join("start"), StartFile::default().encode()).unwrap();
     assert_stderr("no command");
     command(&["true"]).write(dir.path()).unwrap();

@@ -356,7 +356,7 @@ mod tests {
             }
         });
         let engine = Engine::open(Some(socket), env).await;
-        assert!(matches!(engine.state(), EngineState::Down(why) if why.ends_with("no answer within 6s")));
+        assert!(matches!(engine.state(), EngineState::Down(why) if why.ends_with("timed out after 6s")));
         let up = tokio::select! {
             up = engine.with_timeout(10 * CONNECT_TIMEOUT, engine.until_up()) => up,
             () = engine.watch(CancellationToken::new()) => None,

@@ -73,7 +73,7 @@ mod tests {
         });
         assert_eq!((code, output.as_str()), (Some(0), "a \"quoted\" `word` $(id)\n2\nmain: $HOME two  words\n"));
         let (code, output) = run(|spec| spec.inside.before = vec![CommandLine::Shell("exit 9".into()), words(&["echo", "never"])]);
-        assert_eq!((code, output.as_str()), (Some(9), "optimus: `/bin/sh -c exit 9` of `before` failed\n"));
+        assert_eq!((code, output.as_str()), (Some(9), "optimus: `before` command `/bin/sh -c exit 9` failed\n"));
     }
 
     #[test]

@@ -14,7 +14,7 @@ step() {
   [ -z "$asked" ] || exit 143
   return "$code"
 }
-failed() { echo "optimus: \`$*\` of \`before\` failed" >&2; exit "$code"; }
+failed() { echo "optimus: \`before\` command \`$*\` failed" >&2; exit "$code"; }
 beside() {
   trap - HUP INT QUIT TERM USR1 USR2
   while :; do "$@"; sleep 1; done

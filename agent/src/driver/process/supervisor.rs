@@ -405,7 +405,7 @@ mod tests {
         assert!(matches!(find(dir.path()), RunDirState::Lost(why) if why.contains("killed")));
         let run = RunRecord { boot_id: "before".into(), ..run };
         fs::write(dir.path().join(optimus_runner::RUN_FILE), run.encode()).unwrap();
-        assert!(matches!(find(dir.path()), RunDirState::Lost(why) if why.contains("restarted")));
+        assert!(matches!(find(dir.path()), RunDirState::Lost(why) if why.contains("rebooted")));
         fs::write(dir.path().join(optimus_runner::RUN_FILE), "garbage").unwrap();
         assert!(matches!(find(dir.path()), RunDirState::Lost(_)));
         assert!(send_request(dir.path(), Request::Kill).is_ok(), "one that has gone needs no asking");

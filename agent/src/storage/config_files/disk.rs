@@ -285,6 +285,6 @@ mod tests {
         std::os::unix::fs::symlink("/etc", root.path().join("optimus.files")).unwrap();
         let tmpfs = TmpfsRoot(Ok(root.path().join("optimus.files")));
         let made = RenderedFiles { dir: tmpfs.dir(AllocId(Uuid::nil()), 1).unwrap(), files: vec![] };
-        assert!(made.write(FileReader::Agent).unwrap_err().to_string().contains("belongs to somebody else"));
+        assert!(made.write(FileReader::Agent).unwrap_err().to_string().contains("is not a directory owned by the agent"));
     }
 }

@@ -273,7 +273,7 @@ mod tests {
         let files = open();
         let template = "{{ secret.KEY }}@{{ services.db[0].address }}:{{ services.db[0].port }}";
         let missing = render_template(&files, template).unwrap_err().to_string();
-        assert!(missing.contains("failed to make its file a: line 1: `services.db[0].address` has no value"), "{missing}");
+        assert!(missing.contains("failed to render config file a: line 1: `services.db[0].address` is undefined"), "{missing}");
         files.update_services(&services_update(&[5432]));
         assert_eq!(render_template(&files, template).unwrap(), "hunter2@10.0.0.7:5432");
         files.update_services(&services_update(&[5433]));

@@ -115,6 +115,6 @@ fn stalled_pull_times_out_without_blocking_other_starts() {
     node.until(other.id, "running", |s| s.phase == Phase::Running);
     let status = node.until(slow.id, "given up", |s| s.phase == Phase::Backoff);
     let text = status.reason.unwrap().root_cause().to_string();
-    assert!(text.contains("not done within 2s"), "{text}");
+    assert!(text.contains("timed out after 2s"), "{text}");
     assert!(begun.elapsed() < Duration::from_secs(25), "{:?}", begun.elapsed());
 }

@@ -118,7 +118,7 @@ fn a_container_is_ready_when_its_program_listens() {
     node.add_desired([copy.clone()]);
     let early = node.until(copy.id, "not ready", |s| matches!(s.reason, Some(Reason::NotReady { .. })));
     let Some(Reason::NotReady { last, port, .. }) = early.reason else { panic!() };
-    assert_eq!((last.as_str(), port), ("nothing listens on port 8080 inside", Some(8080)));
+    assert_eq!((last.as_str(), port), ("nothing is listening on port 8080 in the container", Some(8080)));
     let argv = ["touch", "/tmp/go"].map(str::to_owned).to_vec();
     assert_eq!(node.attach(copy.id, AttachRequest::Exec { argv, terminal: None }, b"").0, AttachExit::Code(0));
     node.ready(copy.id);
@@ -156,7 +156,7 @@ fn exec_file_copy_and_port_forwarding_work_in_a_container() {
     let (end, output) = node.attach(copy.id, AttachRequest::Forward { port: 8080 }, b"GET /mark HTTP/1.0\r\n\r\n");
     assert!(end == AttachExit::Code(0) && String::from_utf8_lossy(&output).contains(" 200 "), "{end:?}");
     let (end, _) = node.attach(copy.id, AttachRequest::Forward { port: 8081 }, b"");
-    assert_eq!(end, AttachExit::Error("it does not listen on port 8081, but on 8080".into()));
+    assert_eq!(end, AttachExit::Error("the replica is not listening on port 8081; it listens on 8080".into()));
 }
 
 /// Returns the leftover container cgroup directories of a node, in any hierarchy.
@@ -254,7 +254,7 @@ fn command_checks_run_in_container_and_are_killed_on_timeout() {
     node.ready(good.id);
     let says = |status: &optimus_common::protocol::AllocStatus, what: &str| matches!(&status.reason, Some(Reason::NotReady { last, .. }) if last.contains(what));
     node.until(bad.id, "not ready with its reason", |s| says(s, "exit status 7: no database"));
-    let status = node.until(late.id, "not ready for being late", |s| says(s, "no answer within 300ms"));
+    let status = node.until(late.id, "not ready for being late", |s| says(s, "timed out after 300ms"));
     let group = optimus_agent::isolation::cgroup_of(status.pid.unwrap()).unwrap();
     // At most two commands: the current check and one being killed.
     until("late commands do not pile up", || (group.pids().len() <= 3).then_some(()));
@@ -326,7 +326,11 @@ fn before_commands_and_sidecars_run_in_the_container() {
     until("all of it has run, in order", || (node.logs(good.id, None) == ["side", "first", "main", "it is there"]).then_some(()));
     let failed = node.until(failing.id, "ended", |s| s.last_exit.is_some());
     assert_eq!(failed.last_exit.unwrap().code, Some(9));
-    assert!(failed.last_lines.iter().any(|line| line.ends_with("of `before` failed")), "{:?}", failed.last_lines);
+    assert!(
+        failed.last_lines.iter().any(|line| line.contains("`before` command `") && line.ends_with("` failed")),
+        "{:?}",
+        failed.last_lines
+    );
     until("one waits", || node.logs(waiting.id, None).contains(&"waits".to_owned()).then_some(()));
     // A running `before` command does not delay a stop.
     let begun = Instant::now();

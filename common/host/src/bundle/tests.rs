@@ -131,7 +131,7 @@ fn pack_errors_name_the_offending_files() {
     for (target, out) in [("/etc/passwd", true), ("../from/a", true), ("b/../../a", true), ("./a", false), ("missing", false)] {
         symlink(target, from.join("link")).unwrap();
         match out {
-            true => assert_eq!(refused(&PackOptions::source()), format!("link is a link that leads out of the directory, to {target}")),
+            true => assert_eq!(refused(&PackOptions::source()), format!("link is a symlink to {target}, which is outside the directory")),
             false => drop(packed(&from, &PackOptions::source()).unwrap()),
         }
         fs::remove_file(from.join("link")).unwrap();
@@ -139,19 +139,19 @@ fn pack_errors_name_the_offending_files() {
     write(&from, "big/most", &"y".repeat(3000));
     write(&from, "big/less", &"y".repeat(1000));
     let small = PackOptions { bytes_max: Bytes(2000), ..PackOptions::source() };
-    assert!(refused(&small).contains("the largest: big/most ("), "{}", refused(&small));
+    assert!(refused(&small).contains("largest: big/most ("), "{}", refused(&small));
     let few = PackOptions { files_max: 3, ..PackOptions::source() };
-    assert_eq!(refused(&few), "there are 4 files, more than the 3 possible; the largest: big (3 files), a (1 files)");
+    assert_eq!(refused(&few), "there are 4 files, which exceeds the limit of 3; largest: big (3 files), a (1 files)");
     let sparse = |size: u64| File::create(from.join("zeros")).unwrap().set_len(size).unwrap();
     sparse(2 << 30);
-    assert!(refused(&PackOptions::source()).contains("the largest: zeros (2 GiB)"), "{}", refused(&PackOptions::source()));
+    assert!(refused(&PackOptions::source()).contains("largest: zeros (2 GiB)"), "{}", refused(&PackOptions::source()));
     // Within the size limit, but above the compression ratio limit.
     sparse(65 << 20);
     let said = refused(&PackOptions::source());
-    assert!(said.contains("times what is packed of them, more than the 100 times possible; the largest: zeros (65 MiB)"), "{said}");
+    assert!(said.contains("times their compressed size, which exceeds the limit of 100 times; largest: zeros (65 MiB)"), "{said}");
     fs::remove_file(from.join("zeros")).unwrap();
     let foreign = PackOptions::built(vec![], u32::MAX - 1);
-    assert!(refused(&foreign).contains("belongs to another user"));
+    assert!(refused(&foreign).contains("is not owned by the build user"));
     rustix::fs::mkfifoat(rustix::fs::CWD, from.join("pipe"), 0o600.into()).unwrap();
     assert!(refused(&PackOptions::source()).starts_with("pipe is a pipe"));
 }
@@ -166,7 +166,7 @@ fn build_output_may_link_outside_the_bundle() {
     let own = fs::metadata(&from).unwrap().uid();
     let (_, file) = packed(&from, &PackOptions::built(vec!["cache".into()], own)).unwrap();
     let strict = unpack(&file, &to, UnpackLimits::SOURCE).unwrap_err();
-    assert!(strict.to_string().contains("leads out of the bundle"), "{strict}");
+    assert!(strict.to_string().contains("points outside the bundle"), "{strict}");
     assert!(!to.exists(), "nothing is left of it");
     (&file).rewind().unwrap();
     unpack(&file, &to, UnpackLimits::BUILT).unwrap();
@@ -208,19 +208,19 @@ fn malicious_bundle_writes_nothing_outside_and_is_cleaned_up() {
     let out = outside.to_str().unwrap();
     let bomb: Vec<Entry> = (0..3).map(|n| file(&format!("{n}"), 40 << 20)).collect();
     let cases: Vec<(Vec<Entry>, &str)> = vec![
-        (vec![file("../outside/x", 1)], "leads out of the bundle"),
-        (vec![folder("a"), file("a/../../outside/x", 1)], "leads out of the bundle"),
+        (vec![file("../outside/x", 1)], "points outside the bundle"),
+        (vec![folder("a"), file("a/../../outside/x", 1)], "points outside the bundle"),
         (vec![file(&format!("{out}/x"), 1)], "is an absolute path"),
-        (vec![link("a", "../outside"), file("a/x", 1)], "leads out of the bundle"),
-        (vec![link("a", out)], "leads out of the bundle"),
-        (vec![folder("b"), link("a", "b"), file("a/x", 1)], "is in a directory that the bundle does not hold"),
-        (vec![file("no/x", 1)], "is in a directory that the bundle does not hold"),
-        (vec![file("x", 1), file("x", 1)], "comes twice"),
-        (vec![link("x", "y"), file("x", 1)], "comes twice"),
-        (vec![file("", 1)], "is no plain path"),
-        (vec![file("./x", 1)], "is no plain path"),
-        (vec![file(&vec!["d"; DEPTH_MAX + 1].join("/"), 1)], "is too deep"),
-        (bomb, "100 times its own size"),
+        (vec![link("a", "../outside"), file("a/x", 1)], "points outside the bundle"),
+        (vec![link("a", out)], "points outside the bundle"),
+        (vec![folder("b"), link("a", "b"), file("a/x", 1)], "is in a directory that is not in the bundle"),
+        (vec![file("no/x", 1)], "is in a directory that is not in the bundle"),
+        (vec![file("x", 1), file("x", 1)], "appears twice"),
+        (vec![link("x", "y"), file("x", 1)], "appears twice"),
+        (vec![file("", 1)], "is not a normalized path"),
+        (vec![file("./x", 1)], "is not a normalized path"),
+        (vec![file(&vec!["d"; DEPTH_MAX + 1].join("/"), 1)], "is nested too deeply"),
+        (bomb, "100 times its compressed size"),
     ];
     for (entries, why) in cases {
         let error = unpack(&bundle(&entries), &to, UnpackLimits::SOURCE).unwrap_err().to_string();

@@ -87,15 +87,18 @@ fn invalid_rules_have_messages_and_hints() {
     assert_eq!(wrong(""), "the rule is empty; ");
     assert_eq!(
         wrong("zone = a"),
-        "`zone` is no attribute of a node; write `label.zone` for a label, `attr.zone` for what the agent found out"
+        "unknown node attribute `zone`; write `label.zone` for a label, or `attr.zone` for an attribute that the agent detects"
     );
-    assert_eq!(wrong("node.poole = a"), "a node has no `poole`; did you mean `node.pool`?");
-    assert_eq!(wrong("label.zone"), format!("`label.zone` is not compared with anything; known are {OPERATORS}"));
-    assert_eq!(wrong("label.zone is a"), format!("`is` is no operator; known are {OPERATORS}"));
-    assert_eq!(wrong("label.zone ="), "nothing follows `label.zone =`; write `label.zone = VALUE`");
-    assert_eq!(wrong("label.n > many"), "`many` is no number, version or size, so nothing is > it; write for example `5.10` or `16G`");
-    assert_eq!(wrong("label.a in x,,y"), "the list has an empty place; write the values with a comma between: a, b");
-    assert!(wrong("label.a ~ (").starts_with("`(` is no pattern: "), "{}", wrong("label.a ~ ("));
+    assert_eq!(wrong("node.poole = a"), "unknown node field `poole`; did you mean `node.pool`?");
+    assert_eq!(wrong("label.zone"), format!("missing operator after `label.zone`; valid operators: {OPERATORS}"));
+    assert_eq!(wrong("label.zone is a"), format!("unknown operator `is`; valid operators: {OPERATORS}"));
+    assert_eq!(wrong("label.zone ="), "missing value after `label.zone =`; write `label.zone = VALUE`");
+    assert_eq!(
+        wrong("label.n > many"),
+        "`many` is not a number, version or size, so it cannot be compared with >; for example `5.10` or `16G`"
+    );
+    assert_eq!(wrong("label.a in x,,y"), "the list has an empty item; separate the values with commas: a, b");
+    assert!(wrong("label.a ~ (").starts_with("`(` is not a valid regular expression: "), "{}", wrong("label.a ~ ("));
     assert_eq!(wrong("label.a ~ ((((.{99}){99}){99}){99}){99}").lines().count(), 1);
 }
 

@@ -283,12 +283,12 @@ mod tests {
     #[test]
     fn invalid_query_names_the_problem() {
         for (query, why) in [
-            (query(Some("cpu,cpux"), None, None), "there is no metric `cpux`"),
-            (query(Some("cpu,cpu"), None, None), "named twice"),
-            (query(None, Some("yesterday"), None), "neither a time nor a duration"),
-            (query(None, Some("2100-01-01T00:00:00Z"), None), "not before"),
-            (query(None, Some("6h"), Some(1000)), "21600 points; at most 2000"),
-            (query(None, None, Some(10)), "less than 1s"),
+            (query(Some("cpu,cpux"), None, None), "unknown metric `cpux`"),
+            (query(Some("cpu,cpu"), None, None), "specified more than once"),
+            (query(None, Some("yesterday"), None), "must be a timestamp or a duration"),
+            (query(None, Some("2100-01-01T00:00:00Z"), None), "must be before"),
+            (query(None, Some("6h"), Some(1000)), "21600 points exceed the limit of 2000"),
+            (query(None, None, Some(10)), "below the minimum of 1s"),
         ] {
             let error = query.request(None, NOW).unwrap_err();
             assert!(error.problem("r").detail.contains(why), "{why}: {}", error.problem("r").detail);

@@ -106,7 +106,7 @@ async fn removing_backups_needs_confirmation_and_the_remove_permission() {
     server.post(&path, &json!({})).await.assert_problem(400, "OPT-1101");
     server.post(&path, &json!({"backups": ["ffffffff"]})).await.assert_problem(404, "OPT-1104");
     let refused = server.post(&path, &json!({"backups": [&id[..6]]})).await.assert_problem(409, "OPT-1109");
-    assert!(refused["detail"].as_str().unwrap().contains("nothing to restore shop/prod/web from"), "{refused}");
+    assert!(refused["detail"].as_str().unwrap().contains("shop/prod/web cannot be restored until its next backup"), "{refused}");
     let dry = server.post(&format!("{path}?dry_run=true"), &json!({"all": true})).await.json();
     assert_eq!((&dry["changed"], &dry["backups"], dry["loses"].as_array().map(Vec::len)), (&json!(false), &json!([id]), Some(1)), "{dry}");
 

@@ -133,7 +133,7 @@ async fn the_text_of_a_project_file_is_read_planned_and_deployed() {
     let source = "name = \"web\"\nrun = \"sleep 1000\"\ncopies = 2\n";
     let ask = |source: &str| json!({"source": source, "project": "shop", "environment": "prod"});
     let read = server.post("/v1/project-files:read", &ask(source)).await.json();
-    assert!(read["warnings"][0].as_str().unwrap().contains("without files"), "{read}");
+    assert!(read["warnings"][0].as_str().unwrap().contains("has no source files"), "{read}");
     let plan = server.post("/v1/plan", &read["request"]).await.json();
     assert_eq!((&plan["workloads"][0]["action"], &plan["workloads"][0]["workload"]), (&json!("create"), &json!("web")), "{plan}");
     assert_eq!(server.post("/v1/deploy", &read["request"]).await.status, 200);

@@ -65,7 +65,7 @@ async fn environment_is_created_by_a_deploy_or_by_setting_rules() {
     let mut shop = project(&["web"]);
     shop["workloads"]["web"]["copies"] = json!(3);
     let refused = server.post("/v1/deploy", &shop).await.assert_problem(409, "OPT-1109");
-    assert!(refused["detail"].as_str().unwrap().contains("at most 2"), "{refused}");
+    assert!(refused["detail"].as_str().unwrap().contains("maximum 2"), "{refused}");
     server.stop().await;
 }
 
@@ -196,7 +196,7 @@ async fn all_secrets_resolves_in_the_workloads_environment() {
 
     // The release needs its staging secrets in prod too. Without them the promotion fails and names the missing one.
     let refused = server.post(&format!("{PROD}:promote"), &json!({"from": "staging"})).await.assert_problem(409, "OPT-2518");
-    assert_eq!(refused["detail"], "there is no secret KEY in shop/prod");
+    assert_eq!(refused["detail"], "secret KEY not found in shop/prod");
     server.get(&format!("{PROD}/workloads/web")).await.assert_problem(404, "OPT-1104");
     assert_eq!(put(&server, "/v1/projects/shop/envs/prod/secrets/KEY", json!({"value": "x"})).await.status, 200);
     assert_eq!(server.post(&format!("{PROD}:promote"), &json!({"from": "staging"})).await.status, 200);

@@ -113,11 +113,11 @@ async fn deploy_is_rejected_while_its_volume_is_missing() {
     let server = upgraded().await;
     let mut shop = project(&["web"]);
     shop["workloads"]["web"]["placement"] = json!({"volumes": ["data"]});
-    let command = "optimus volume create shop/prod/data --node HOST";
+    let command = "optimus volume create shop/prod/data --node NODE";
     let plan = server.post("/v1/plan", &shop).await.json();
     assert!(plan["workloads"][0]["waits"]["message"].as_str().unwrap().contains(command), "{plan}");
     let refused = server.post("/v1/deploy", &shop).await.assert_problem(409, "OPT-2518");
-    assert_eq!(refused["detail"], "there is no volume data in shop/prod");
+    assert_eq!(refused["detail"], "volume data not found in shop/prod");
     assert!(refused["hint"].as_str().unwrap().contains(command), "{refused}");
     assert!(server.store.state().workloads.is_empty(), "nothing was begun");
     server.stop().await;

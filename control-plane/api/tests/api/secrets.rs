@@ -60,10 +60,13 @@ async fn deploy_with_missing_secrets_is_rejected_and_names_them() {
     let mut body = project(&["web"]);
     body["workloads"]["web"]["secrets"] = json!(["KEY", "DATABASE_URL"]);
     let plan = server.post("/v1/plan", &body).await.json();
-    assert!(plan["workloads"][0]["waits"]["message"].as_str().unwrap().contains("there is no secret DATABASE_URL in shop/prod"), "{plan}");
+    assert!(
+        plan["workloads"][0]["waits"]["message"].as_str().unwrap().contains("secret DATABASE_URL does not exist in shop/prod"),
+        "{plan}"
+    );
     for path in ["/v1/deploy?dry_run=true", "/v1/deploy"] {
         let refused = server.post(path, &body).await.assert_problem(409, "OPT-2518");
-        assert_eq!(refused["detail"], "there are no secrets DATABASE_URL, KEY in shop/prod", "{path}");
+        assert_eq!(refused["detail"], "secrets DATABASE_URL, KEY not found in shop/prod", "{path}");
         assert!(refused["hint"].as_str().unwrap().contains("optimus secret set DATABASE_URL --project shop --env prod"), "{refused}");
     }
     assert!(server.store.state().workloads.is_empty(), "nothing was begun");
@@ -73,7 +76,7 @@ async fn deploy_with_missing_secrets_is_rejected_and_names_them() {
     let path = "/v1/projects/shop/envs/prod/workloads/web";
     let change = json!({"spec": {"secrets": ["DATABASE_URL", "KEY"]}});
     let changed = TestResponse::read(server.request("PATCH", path).json(&change).send().await.unwrap()).await;
-    assert_eq!(changed.assert_problem(409, "OPT-2518")["detail"], "there is no secret KEY in shop/prod");
+    assert_eq!(changed.assert_problem(409, "OPT-2518")["detail"], "secret KEY not found in shop/prod");
     server.stop().await;
 }
 

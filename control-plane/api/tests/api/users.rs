@@ -72,7 +72,7 @@ fn fill_template(path: &str, project: &str) -> String {
 
 /// Returns whether the request failed authentication or authorization, as opposed to validation.
 fn is_denied(answer: &TestResponse) -> bool {
-    let hidden = || answer.status == 404 && String::from_utf8_lossy(&answer.bytes).contains("you may not know of it");
+    let hidden = || answer.status == 404 && String::from_utf8_lossy(&answer.bytes).contains("you do not have access to it");
     answer.status == 401 || answer.status == 403 || hidden()
 }
 
@@ -378,7 +378,7 @@ async fn users_cannot_grant_more_than_they_have() {
     assert_eq!(ask(&ops, "POST", "/v1/join-tokens", json!({"role": "server"})).await, 403);
     // The access check explains a denial.
     let why = server.get("/v1/access:check?user=lee&permission=deploy&project=blog").await.json();
-    assert_eq!((why["allowed"].clone(), why["reason"].as_str().unwrap()), (json!(false), "lee may `deploy` in shop, which is not blog"));
+    assert_eq!((why["allowed"].clone(), why["reason"].as_str().unwrap()), (json!(false), "lee has `deploy` in shop, but not in blog"));
     server.stop().await;
 }
 
@@ -432,12 +432,12 @@ async fn every_change_and_every_denial_is_in_the_audit_log() {
     let find = |who: &str, verb: &str| rows.iter().find(|row| row["who"] == who && row["verb"] == verb).cloned().unwrap_or_default();
     let done = find("user dev", "scale_workload");
     assert_eq!((&done["result"], &done["object"], &done["request_id"]), (&json!("done"), &json!(format!("{WEB}:scale")), &json!("r-42")));
-    assert!(done["by"].as_str().unwrap().starts_with("key ") && done["before"].as_str().unwrap().contains("3 copies"), "{done}");
-    assert!(done["after"].as_str().unwrap().contains("5 copies"), "{done}");
+    assert!(done["by"].as_str().unwrap().starts_with("key ") && done["before"].as_str().unwrap().contains("3 replicas"), "{done}");
+    assert!(done["after"].as_str().unwrap().contains("5 replicas"), "{done}");
     let denied = find("user ana", "scale_workload");
     assert_eq!(
         (&denied["result"], &denied["times"]),
-        (&json!("denied: `scale` is not allowed with this credential in shop/prod"), &json!(2))
+        (&json!("denied: permission denied: this credential does not have `scale` in shop/prod"), &json!(2))
     );
     let added = find("admin token", "add_user");
     assert_eq!((&added["object"], &added["after"]), (&json!("/v1/users: ana"), &json!("enabled")));

@@ -123,10 +123,10 @@ mod tests {
     #[test]
     fn summary_reports_sample_size_or_regression() {
         let summary = |new, old| summarize(&Traffic { new, old });
-        assert_eq!(summary(sample(57, 0), sample(900, 0)), "too few to judge: 57 of 100 requests to the new copies");
-        assert_eq!(summary(sample(570, 0), sample(9, 0)), "too few to judge: 9 of 100 requests to the old copies");
-        assert_eq!(summary(sample(570, 1), sample(900, 1)), "nothing speaks against the new copies");
-        assert!(summary(sample(1000, 50), sample(9000, 45)).starts_with("5.0 % of 1000 requests"));
+        assert_eq!(summary(sample(57, 0), sample(900, 0)), "not enough data: 57 of 100 required requests to the new replicas");
+        assert_eq!(summary(sample(570, 0), sample(9, 0)), "not enough data: 9 of 100 required requests to the old replicas");
+        assert_eq!(summary(sample(570, 1), sample(900, 1)), "no regression detected in the new replicas");
+        assert!(summary(sample(1000, 50), sample(9000, 45)).starts_with("5.0% of 1000 requests"));
     }
 
     #[test]
@@ -139,7 +139,10 @@ mod tests {
     #[test]
     fn significant_error_increase_is_a_regression() {
         let traffic = Traffic { new: sample(1000, 50), old: sample(9000, 45) };
-        assert_eq!(find_regression(&traffic).unwrap(), "5.0 % of 1000 requests to the new copies failed, 0.5 % of 9000 to the old ones");
+        assert_eq!(
+            find_regression(&traffic).unwrap(),
+            "5.0% of 1000 requests to the new replicas failed, compared with 0.5% of 9000 to the old replicas"
+        );
         // A doubled rate in a small sample may be chance, and a significant but tiny difference is ignored.
         assert_eq!(find_regression(&Traffic { new: sample(100, 2), old: sample(900, 9) }), None);
         assert_eq!(find_regression(&Traffic { new: sample(10_000_000, 20_000), old: sample(10_000_000, 10_000) }), None);

@@ -239,7 +239,10 @@ fn wal_follows_base_backups_and_lag_is_reported_once() {
     assert_eq!(may(&world, host(0)), Ok(host(1)), "it needs no run for its log");
     assert!(may(&world, host(2)).is_err(), "another node");
 
-    let said = |world: &World| world.state.events.values().filter(|event| event.render_message().contains("its database")).count();
+    let said = |world: &World| {
+        let messages = world.state.events.values().map(|event| event.render_message());
+        messages.filter(|message| message.contains("database changes since") || message.contains("WAL archiving has caught up")).count()
+    };
     let mut tell = |unsaved| world.apply(Command::Backup { key: key("db"), step: BackupStep::Log { unsaved } });
     let unsaved = UnarchivedChanges { since: began, why: "the disk is full".into() };
     tell(Some(unsaved.clone()));
@@ -315,7 +318,7 @@ fn deleting_backup_removes_copies_and_frees_data_after_a_week() {
     assert!(matches!(delete_backups(&mut world, vec![first.clone()]), ApplyResult::Done { .. }));
     assert!(matches!(delete_backups(&mut world, vec![first]), ApplyResult::Unchanged { .. }));
     assert_eq!((world.row().points.len(), replication_status(&world.row(), BUCKET).missing), (2, 0));
-    assert_eq!(world.state.events.values().filter(|event| event.render_message().starts_with("its backup of ")).count(), 1);
+    assert_eq!(world.state.events.values().filter(|event| event.render_message().starts_with("the backup from ")).count(), 1);
     let done = world.settle_backups(|task| matches!(task, BackupTask::Forget { copies_in: Some(_), .. }));
     assert_eq!(removals(&done), 2, "in each place, and where it fails it is not tried again at once: {done:?}");
     world.now = world.now + DAY;
@@ -417,11 +420,11 @@ fn deletion_warns_about_lost_recovery_options() {
     let (first, second) = (world.row().points[0].at, world.row().points[1].at);
     assert_eq!((lost(&world, &[1]), lost(&world, &[2])), (String::new(), String::new()), "the log goes on from the one before");
     assert!(lost(&world, &[0]).contains(&format!("between {first} and {second}")), "{}", lost(&world, &[0]));
-    assert!(lost(&world, &[0, 1, 2]).contains("nothing to restore"), "{}", lost(&world, &[0, 1, 2]));
+    assert!(lost(&world, &[0, 1, 2]).contains("cannot be restored until its next backup"), "{}", lost(&world, &[0, 1, 2]));
     let mut row = BackupRow::clone(&world.row());
     Arc::make_mut(&mut row.points[2]).continuous = false;
     world.state.backups.insert(key("db"), Arc::new(row));
-    assert!(lost(&world, &[0, 1]).contains("continues no other"), "{}", lost(&world, &[0, 1]));
+    assert!(lost(&world, &[0, 1]).contains("no remaining backup is a base for the WAL"), "{}", lost(&world, &[0, 1]));
     // A queued restore protects its backup from deletion.
     let task = BackupTask::Restore { snapshot: made[1].clone(), paths: vec![], in_place: false, until: None, into: None, on: None };
     let run = RunId(world.next_id());

@@ -129,7 +129,7 @@ fn whole_repository_is_checked_in_four_weeks() {
     assert_eq!(harness.problem(), None);
     harness.fails = true;
     harness.advance_hours(25);
-    assert!(harness.problem().unwrap().contains("the last check of its backups failed: the disk is full"));
+    assert!(harness.problem().unwrap().contains("the last backup verification failed: the disk is full"));
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn drills_follow_interval_and_retry_sooner_after_failure() {
 fn rpo_violation_and_recovery_are_each_reported_once() {
     let mut harness = BackupHarness::new(BackupPolicy { rpo: Some(Span::secs(25 * 3600)), ..policy() });
     let said = |harness: &BackupHarness| {
-        harness.world.state.events.values().filter(|event| event.render_message().contains("newest backup is")).count()
+        harness.world.state.events.values().filter(|event| event.render_message().contains("the latest backup")).count()
     };
     harness.advance_hours(24);
     assert_eq!((said(&harness), harness.row().late), (0, false));
@@ -223,7 +223,7 @@ fn missed_backup_is_skipped_or_caught_up() {
         harness.settle();
         assert_eq!(harness.done.len(), made);
         let events = harness.world.state.events.values();
-        assert_eq!(events.filter(|event| event.render_message().contains("it could not begin in time")).count(), 1 - made);
+        assert_eq!(events.filter(|event| event.render_message().contains("it could not start in time")).count(), 1 - made);
         harness.world.now = Timestamp(27 * HOUR.0) + Span::secs(5);
         harness.settle();
         assert_eq!(harness.count_tasks(|task| *task == BackupTask::Backup), made + 1);
@@ -239,11 +239,11 @@ fn explanation_shows_last_drilled_backup() {
         assert!(told.iter().any(|line| line.contains(text)), "{told:?}");
     };
     harness.request(BackupTask::Backup);
-    says(&harness, "none was restored on trial yet");
+    says(&harness, "no restore test has passed yet");
     let point = harness.row().points[0].clone();
     harness.request(BackupTask::Drill { snapshot: point.snapshot.clone() });
     harness.world.now = harness.world.now + Span::secs(7200);
-    says(&harness, &format!("that of {} was restored on trial 2h ago, in 1m", point.at));
+    says(&harness, &format!("the backup from {} passed a restore test 2h ago, in 1m", point.at));
 }
 
 /// The previous leader may have committed a step and failed before learning of it.

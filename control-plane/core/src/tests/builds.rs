@@ -115,7 +115,7 @@ fn lost_build_is_retried_a_limited_number_of_times() {
     world.run(2);
     let reason = world.newest("web").reason.unwrap().to_string();
     assert_eq!(world.newest("web").phase, DeploymentPhase::Failed);
-    assert!(reason.contains("3 times") && reason.contains("the disk is full"), "{reason}");
+    assert!(reason.contains("after 3 attempts") && reason.contains("the disk is full"), "{reason}");
 }
 
 #[test]
@@ -168,7 +168,12 @@ fn unschedulable_build_names_missing_tools() {
     world.now = world.now + NO_ELIGIBLE_NODE_TIMEOUT;
     world.schedule_builds();
     let why = world.newest_build().reason.unwrap().to_string();
-    assert!(why.contains("host-0: wants toolchain.node version >= 20; the node does not have it; install node >= 20 on a node"), "{why}");
+    assert!(
+        why.contains(
+            "host-0: constraint toolchain.node version >= 20 not met: the node has no such attribute; install node >= 20 on a node"
+        ),
+        "{why}"
+    );
 }
 
 #[test]
@@ -180,7 +185,7 @@ fn image_build_requires_dockerd() {
     world.deploy("web", WorkloadSpec { artifact: Some(SOURCE), build: Some(plan), ..spec() });
     assert!(world.schedule_builds().is_empty());
     let why = world.newest_build().reason.unwrap().to_string();
-    assert!(why.contains("host-0: wants toolchain.dockerd exists; the node does not have it"), "{why}");
+    assert!(why.contains("host-0: constraint toolchain.dockerd exists not met: the node has no such attribute"), "{why}");
     assert!(why.contains("host-1: node has no container driver"), "{why}");
 
     let attributes = BTreeMap::from([("toolchain.dockerd".to_owned(), "20.10.24".to_owned())]);

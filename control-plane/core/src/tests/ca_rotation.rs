@@ -257,7 +257,10 @@ fn each_phase_waits_for_members_and_names_them() {
     (1..SERVERS).for_each(|n| world.sync_server(n, true));
     (0..2).for_each(|n| world.sync_node(n, 1, false, true));
     let why = explain_rotation(&world.state).unwrap();
-    assert!(why.contains("; 1 server has not taken the new CA: 1 (s0); 1 node has not taken the new CA: host-2; given up in 1h"), "{why}");
+    assert!(
+        why.contains("; 1 server does not trust the new CA yet: 1 (s0); 1 node does not trust the new CA yet: host-2; aborts in 1h"),
+        "{why}"
+    );
     world.apply(Command::ForceRotation);
     assert!(matches!(step(&mut world, RotationPhase::Announce), ApplyResult::Unchanged { .. }), "force leaves no server out");
     world.sync_server(0, true);
@@ -272,7 +275,7 @@ fn each_phase_waits_for_members_and_names_them() {
     (0..2).for_each(|n| world.sync_node(n, 1, true, true));
     let why = explain_rotation(&world.state).unwrap();
     assert!(
-        why.contains("; 2 nodes still hold certificates of the old CA: host-2, host-3; in 1d dropped without those who are away"),
+        why.contains("; 2 nodes still hold certificates of the old CA: host-2, host-3; the old CA is retired in 1d, without waiting for offline nodes"),
         "{why}"
     );
     assert!(matches!(step(&mut world, RotationPhase::Sign), ApplyResult::Unchanged { .. }), "force was for the phase before");
@@ -280,7 +283,7 @@ fn each_phase_waits_for_members_and_names_them() {
     assert!(matches!(step(&mut world, RotationPhase::Sign), ApplyResult::Done { .. }));
     assert_eq!(world.state.cluster.as_ref().unwrap().roots(), [ca(1)]);
     let last = world.state.events.get_max().unwrap().1.render_message();
-    assert!(last.ends_with("2 nodes were left out and have to renew when they are back: host-2, host-3"), "{last}");
+    assert!(last.ends_with("2 nodes were skipped and must renew their certificates when they reconnect: host-2, host-3"), "{last}");
 }
 
 #[test]
@@ -313,7 +316,7 @@ fn rotation_can_be_aborted_until_new_ca_signs() {
     assert!(matches!(world.apply(rotate(2, 0)), ApplyResult::Done { .. }));
     let member = ClusterMember::Server(world.servers[0].0);
     world.apply(Command::MemberCa { member, trusted: 1, signer: 0 });
-    assert!(rotation_waits_for(&world.state)[0].starts_with("3 servers have not taken the new CA"));
+    assert!(rotation_waits_for(&world.state)[0].starts_with("3 servers do not trust the new CA yet"));
     (0..SERVERS).for_each(|n| world.sync_server(n, true));
     (0..NODES).for_each(|n| world.sync_node(n, 0, true, true));
     world.leader_steps();
@@ -332,7 +335,10 @@ fn announcement_times_out_and_overlap_ends() {
     world.wait(Span::secs(1));
     world.leader_steps();
     let last = |world: &World| world.state.events.get_max().unwrap().1.render_message();
-    assert_eq!(last(&world), "the rotation to CA 1 was given up after 1h: 1 server has not taken the new CA: 1 (s0); CA 0 signs as before");
+    assert_eq!(
+        last(&world),
+        "the rotation to CA 1 was aborted after 1h: 1 server does not trust the new CA yet: 1 (s0); CA 0 is still signing"
+    );
 
     world.apply(rotate(2, 0));
     (0..SERVERS).for_each(|n| world.sync_server(n, true));
@@ -347,7 +353,7 @@ fn announcement_times_out_and_overlap_ends() {
     assert!(why.contains("; 1 node still holds a certificate of the old CA: host-2; overdue after 1d"), "{why}");
     world.sync_node(2, 1, true, true);
     world.leader_steps();
-    assert_eq!(last(&world), "CA 0 is no longer trusted; 1 node was left out and has to renew when it is back: host-3");
+    assert_eq!(last(&world), "CA 0 is no longer trusted; 1 node was skipped and must renew its certificate when it reconnects: host-3");
 }
 
 #[test]

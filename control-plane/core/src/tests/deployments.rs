@@ -300,7 +300,9 @@ fn failed_restart_has_no_rollback_target() {
     world.run(60);
     let deployment = world.deployment("web");
     assert_eq!(deployment.phase, DeploymentPhase::Failed);
-    assert!(deployment.reason.unwrap().to_string().contains("release 1 before it has the same spec, so there is nothing to go back to"));
+    assert!(
+        deployment.reason.unwrap().to_string().contains("the previous release 1 has the same spec, so there is nothing to roll back to")
+    );
     assert_eq!((world.replicas_of("web", 1), world.replicas("web").len()), (before, 3), "what had not moved stays");
 }
 
@@ -392,7 +394,7 @@ fn an_update_that_could_never_fit_touches_nothing() {
     world.run(40);
     let deployment = world.deployment("web");
     assert_eq!((deployment.phase, world.replicas_of("web", 1)), (DeploymentPhase::RolledBack, before));
-    assert!(deployment.reason.unwrap().to_string().contains("no node can take it"));
+    assert!(deployment.reason.unwrap().to_string().contains("unschedulable"));
     assert_eq!(world.state.events.values().filter(|e| e.kind == EventKind::CopyPlaced).count(), 2);
 }
 

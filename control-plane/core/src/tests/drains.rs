@@ -65,7 +65,7 @@ fn unready_replacements_stall_drain() {
     assert!(!drained(&fleet, 0));
     let why = drain::remaining_allocs(&fleet.state, node(0));
     assert_eq!(why.len(), 6);
-    assert!(why.iter().any(|(_, why)| why.contains("until its replacement is ready")), "{why:?}");
+    assert!(why.iter().any(|(_, why)| why.contains("for its replacement to become ready")), "{why:?}");
 }
 
 #[test]

@@ -407,13 +407,16 @@ fn unplaced_replica_reports_reason_per_node() {
     assert_eq!(world.ready("web"), 2, "one on each node");
     let workload = world.state.workload(&key("web")).unwrap().clone();
     let reason = reconciler::unplaced_reason(&world.state, &workload, 2, world.now).unwrap();
-    assert_eq!(reason.to_string(), "no node can take it: host-0: cpu: asks for 3 cores, 1 free; host-1: cpu: asks for 3 cores, 1 free");
+    assert_eq!(
+        reason.to_string(),
+        "unschedulable: host-0: insufficient CPU: requested 3 cores, 1 free; host-1: insufficient CPU: requested 3 cores, 1 free"
+    );
     // The API shows the reason both while waiting and after the deadline.
     assert!(view::deployment(&world.state, &world.deployment("web")).reason.unwrap().message.contains("3 cores"));
     world.run(70);
     let deployment = world.deployment("web");
     assert_eq!(deployment.phase, DeploymentPhase::Failed);
-    assert!(deployment.reason.unwrap().to_string().contains("web-2: no node can take it"));
+    assert!(deployment.reason.unwrap().to_string().contains("web-2: unschedulable"));
 }
 
 #[test]

@@ -26,7 +26,7 @@ fn replicas_start_after_command_succeeds() {
     world.run(20);
     let shown = view::deployment(&world.state, &world.deployment("web"));
     assert_eq!(shown.phase, DeploymentPhase::Preparing, "longer than the deadline: the command has its own");
-    assert!(shown.reason.unwrap().message.starts_with("the release command of release 1 runs on host-"));
+    assert!(shown.reason.unwrap().message.starts_with("the release command for release 1 is running on host-"));
     let copies = world.replicas("web");
     assert_eq!(copies.iter().map(|a| a.name()).collect::<Vec<_>>(), ["web-release"]);
     assert_eq!(shown.release_step, Some(copies[0].id));
@@ -80,7 +80,7 @@ fn failed_command_fails_deployment_with_reason() {
     let deployment = world.deployment("web");
     assert_eq!(deployment.phase, DeploymentPhase::RolledBack);
     let why = deployment.reason.unwrap().to_string();
-    assert_eq!(why, "the release command failed: exited with status 3 after 5ms; its last line: no such table");
+    assert_eq!(why, "the release command failed: exited with status 3 after 5ms; last log line: no such table");
     assert_eq!(world.replicas("web").iter().map(|a| a.id).collect::<Vec<_>>(), before.iter().map(|a| a.id).collect::<Vec<_>>());
 
     // A retry is a new deployment and runs the command again.
@@ -154,7 +154,7 @@ fn command_is_not_rerun_after_node_loss() {
     world.run(RELEASE_STEP_MARGIN.0 / 1000 + 5);
     let deployment = world.deployment("web");
     assert_eq!((deployment.phase, world.commands().len()), (DeploymentPhase::Failed, 1));
-    assert!(deployment.reason.unwrap().to_string().contains("did not say within 30s and 1m how it ended; it is not run again"));
+    assert!(deployment.reason.unwrap().to_string().contains("did not report a result within 30s plus 1m; the command will not be retried"));
 }
 
 #[test]

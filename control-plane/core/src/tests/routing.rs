@@ -297,5 +297,5 @@ fn canary_analysis_uses_only_current_step_counts() {
     world.run(3);
     let deployment = world.deployment("web");
     assert_eq!(deployment.phase, DeploymentPhase::RolledBack);
-    assert!(deployment.reason.unwrap().to_string().starts_with("20.0 % of 1000 requests to the new copies failed"));
+    assert!(deployment.reason.unwrap().to_string().starts_with("20.0% of 1000 requests to the new replicas failed"));
 }

@@ -161,17 +161,17 @@ fn audit_log_records_before_and_after() {
         (
             Command::SetEnvironment { key: at.clone(), rules, if_revision: None },
             Command::RemoveEnvironment { key: at },
-            "protected, approved within",
+            "protected, approval timeout",
         ),
         (
             Command::Webhook(WebhookChange::Set { name: name("chat"), hook, vault: None }),
             Command::Webhook(WebhookChange::Remove { name: name("chat") }),
-            "JSON to chat.example, address of",
+            "JSON to chat.example, URL set at",
         ),
         (
             Command::Access(AccessChange::SetProvider { name: name("staff"), provider, vault: None }),
             Command::Access(AccessChange::RemoveProvider { name: name("staff") }),
-            "Staff at https://id.example, as client optimus, with the secret of",
+            "Staff at https://id.example, client ID optimus, secret set at",
         ),
         (
             Command::Access(AccessChange::AddKey { id, key }),
@@ -182,12 +182,12 @@ fn audit_log_records_before_and_after() {
         (
             Command::SetPool { pool: Pool { name: name("gpu"), layout: PlacementStrategy::BinPack } },
             Command::RemovePool { name: name("gpu") },
-            "one node filled after the other",
+            "bin-pack replicas onto nodes",
         ),
     ] {
         let (before, after) = change(set);
-        assert!(before == "not there" && after.starts_with(expected) && !after.contains("T0KEN"), "{before}; {after}");
-        assert_eq!(change(remove), (after, text("not there")));
+        assert!(before == "does not exist" && after.starts_with(expected) && !after.contains("T0KEN"), "{before}; {after}");
+        assert_eq!(change(remove), (after, text("does not exist")));
     }
 }
 

@@ -121,11 +121,11 @@ fn corrupt_oversized_or_mismatched_snapshot_is_refused_and_removed() {
         let mut bad = bytes.to_vec();
         bad[at] ^= 1;
         let refused = r.accept(VOTE, &part(&key, &bad.into(), 0));
-        assert!(matches!(&refused, Err(Failure::Refused(why)) if why.contains("arrived")), "{refused:?}");
+        assert!(matches!(&refused, Err(Failure::Refused(why)) if why.contains("received")), "{refused:?}");
         assert!(disk.list().unwrap().is_empty());
     }
     let other = SnapshotKey { last: meta(6).last_log_id, ..key.clone() };
-    assert!(matches!(r.accept(VOTE, &part(&other, &bytes, 0)), Err(Failure::Refused(why)) if why.contains("s5 arrived")));
+    assert!(matches!(r.accept(VOTE, &part(&other, &bytes, 0)), Err(Failure::Refused(why)) if why.contains("received s5")));
     for total in [0, 16, MAX_TOTAL + 1, u64::MAX] {
         let key = SnapshotKey { total, ..key.clone() };
         assert!(matches!(r.accept(VOTE, &part(&key, &bytes, 0)), Err(Failure::Refused(_))), "{total} bytes");

@@ -227,7 +227,10 @@ async fn a_committed_command_that_does_not_decode_stops_the_server() {
             reason
         }
     };
-    assert!(reason.contains(&format!("log entry {index} does not decode")) && reason.contains("Add"), "{reason}");
+    assert!(
+        reason.contains("failed to decode command") && reason.contains(&format!("of log entry {index}:")) && reason.contains("Add"),
+        "{reason}"
+    );
 }
 
 #[tokio::test]
@@ -337,7 +340,7 @@ async fn a_core_that_dies_or_hangs_ends_the_server() {
         let reason = soon(node.fatal()).await;
         let answer = soon(waiting).await.unwrap();
         assert!(matches!(answer, Err(ProposeError::Fatal(_) | ProposeError::NoLeader { .. })), "{answer:?}");
-        let expected = if hangs { "has not answered for 5 s" } else { "a bug in the core|panicked|has ended" };
+        let expected = if hangs { "has not responded for 5 s" } else { "a bug in the core|panicked|has stopped|exited unexpectedly" };
         assert!(expected.split('|').any(|e| reason.contains(e)), "{reason}");
         assert!(matches!(soon(node.propose(set("a", 1))).await, Err(ProposeError::Fatal(_))));
         // Shutdown must finish while the core hangs, because no replacement starts until this process exits.

@@ -228,7 +228,7 @@ mod tests {
         let requested = selectors(&[r#"{__name__=~"optimus_node_(measured|cpu.*)"}"#, "optimus_allocation_pids"]);
         let text = render(&state(), &usages, Duration::from_secs(100), &requested).unwrap();
         insta::assert_snapshot!(text, @r##"
-        # HELP optimus_node_measured Whether what the node uses is known here.
+        # HELP optimus_node_measured Whether recent metrics are available for the node.
         # TYPE optimus_node_measured gauge
         optimus_node_measured{node="db-1"} 1
         optimus_node_measured{node="web \"2\""} 0

@@ -210,8 +210,8 @@ mod tests {
             ("up{node=db}", "a quoted value was expected at `db}`"),
             (r#"up{node="db"#, "a quoted value"),
             (r#"up{node="db" x}"#, "`,` or `}`"),
-            (r#"up{node=~"("}"#, "not an expression"),
-            ("up[5m]", "nothing more was expected at `[5m]`"),
+            (r#"up{node=~"("}"#, "invalid regular expression"),
+            ("up[5m]", "unexpected trailing input at `[5m]`"),
         ] {
             let error = Selector::parse(selector).unwrap_err().to_string();
             assert!(error.contains(why), "{selector}: {error}");

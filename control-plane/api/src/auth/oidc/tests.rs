@@ -102,7 +102,7 @@ async fn abandoned_login_does_not_block_later_ones() {
     (0..FAILURE_THRESHOLD).for_each(|_| failed.record(false, Duration::ZERO));
     providers.breakers.lock().unwrap().insert(name.clone(), failed);
     let early = providers.discover(&name, &of, &FrozenClock(Duration::ZERO)).await.err().unwrap();
-    assert!(early.to_string().contains("is asked again in"), "{early}");
+    assert!(early.to_string().contains("allows a retry in"), "{early}");
     for _ in 0..3 {
         assert!(providers.discover(&name, &of, &FrozenClock(PAUSE)).now_or_never().is_none(), "refused, and nobody is asking");
     }
@@ -124,12 +124,12 @@ fn claims_map_to_a_user_and_groups_or_an_error() {
     for (of, claims, why) in [
         (require("hd", "other.example"), asserted.clone(), "`hd` is not `other.example`"),
         (require("email_verified", "true"), asserted, "`email_verified` is not `true`"),
-        (provider(), json!({"sub": "7"}), "there is no `preferred_username`"),
-        (provider(), json!({"sub": "7", "preferred_username": "ana b"}), "`ana b`, and a user's name is"),
+        (provider(), json!({"sub": "7"}), "the username claim `preferred_username` is missing"),
+        (provider(), json!({"sub": "7", "preferred_username": "ana b"}), "`ana b`, which is not a valid username: a username must be"),
         (
             IdentityProviderRow { name_claim: "email".into(), ..provider() },
             json!({"sub": "7", "email": "boss@example.com", "email_verified": false}),
-            "has not been verified",
+            "is not verified",
         ),
     ] {
         let error = check(&of, claims).unwrap_err().to_string();

@@ -196,17 +196,17 @@ fn infeasible_reasons_name_resource_and_amount() {
         Arc::new(Volume { key: VolumeKey { project: name("shop"), environment: name("dev"), name: name("data") }, node: node_id(1) }),
     );
     for (lines, refusal) in [
-        ("cpu = 1", "cpu: asks for 1 cores, 0.5 free"),
-        ("memory = \"2G\"", "memory: asks for 2 GiB, 1 GiB free"),
-        ("disk = \"10G\"", "disk: asks for 10 GiB, 5 GiB free"),
-        ("devices = [\"2 nvidia/gpu\"]", "devices: asks for 2 nvidia/gpu, 1 free"),
-        ("devices = [\"gpu where memory > 80G\"]", "devices: asks for 1 gpu, 0 free"),
-        ("port = 5432", "port 5432 is reserved by another copy"),
+        ("cpu = 1", "insufficient CPU: requested 1 cores, 0.5 free"),
+        ("memory = \"2G\"", "insufficient memory: requested 2 GiB, 1 GiB free"),
+        ("disk = \"10G\"", "insufficient disk: requested 10 GiB, 5 GiB free"),
+        ("devices = [\"2 nvidia/gpu\"]", "insufficient devices: requested 2 nvidia/gpu, 1 free"),
+        ("devices = [\"gpu where memory > 80G\"]", "insufficient devices: requested 1 gpu, 0 free"),
+        ("port = 5432", "port 5432 is reserved by another replica"),
         ("arch = \"arm64\"", "built for arm64; the node is amd64"),
-        ("pool = \"batch\"", "wants pool batch; the node is in default"),
-        ("constraints = [\"label.zone in b, c\"]", "wants label.zone in b, c; it is a"),
-        ("constraints = [\"label.rack exists\"]", "wants label.rack exists; the node does not have it"),
-        ("constraints = [\"kernel.version >= 6.2\"]", "wants kernel.version >= 6.2; it is 6.1.0-13-amd64"),
+        ("pool = \"batch\"", "requires pool batch; the node is in default"),
+        ("constraints = [\"label.zone in b, c\"]", "constraint label.zone in b, c not met: the node's value is a"),
+        ("constraints = [\"label.rack exists\"]", "constraint label.rack exists not met: the node has no such attribute"),
+        ("constraints = [\"kernel.version >= 6.2\"]", "constraint kernel.version >= 6.2 not met: the node's value is 6.1.0-13-amd64"),
         ("volumes = [\"data\"]", "volume data is on host-1"),
         ("volumes = [\"lost\"]", "there is no volume lost"),
         ("image = \"x\"", "node has no container driver"),
@@ -219,7 +219,7 @@ fn infeasible_reasons_name_resource_and_amount() {
     );
     let distinct = spec("distinct_hosts = true");
     let id = cluster.put("web", &distinct, node_id(1));
-    assert_eq!(cluster.infeasible_reason(&distinct, 1), "a copy of the workload is there, and it asks for distinct hosts");
+    assert_eq!(cluster.infeasible_reason(&distinct, 1), "the workload requires distinct hosts and already has a replica on this node");
     cluster.end(id);
     assert_eq!(fits(&cluster.state, node_id(1), &key("web"), &distinct, None, NOW), Ok(()));
 }
@@ -235,15 +235,15 @@ fn quotas_apply_to_environment_and_project() {
     cluster.put("web", &web, node_id(1));
     assert_eq!(cluster.place("web", &web, 8).len(), 1);
     cluster.state.quotas.insert(scope(Some("dev")), Arc::new(Quota { copies: Some(2), memory: Some(Bytes(5 << 30)), ..Quota::default() }));
-    assert_eq!(cluster.infeasible_reason(&web, 0), "quota of shop/dev: asks for 1 copies, 0 left");
+    assert_eq!(cluster.infeasible_reason(&web, 0), "quota of shop/dev exceeded: requested 1 copies, 0 left");
     let why = unschedulable_reason(&cluster.state, &key("web"), &web, NOW).unwrap();
-    assert_eq!(why.to_string(), "quota of shop/dev: asks for 1 copies, 0 left");
+    assert_eq!(why.to_string(), "quota of shop/dev exceeded: requested 1 copies, 0 left");
     // Another environment is subject only to the project's quota.
     let prod = WorkloadKey { environment: name("prod"), ..key("web") };
     assert_eq!(fits(&cluster.state, node_id(0), &prod, &web, None, NOW), Ok(()));
     let three = spec("cpu = 3");
     let refusal = fits(&cluster.state, node_id(0), &prod, &three, None, NOW).unwrap_err();
-    assert_eq!(refusal.to_string(), "quota of shop: asks for 3 cores cpu, 1.5 cores left");
+    assert_eq!(refusal.to_string(), "quota of shop exceeded: requested 3 cores cpu, 1.5 cores left");
 }
 
 #[test]
@@ -327,7 +327,7 @@ fn devices_are_exclusive_and_released() {
     let given = |id: AllocId, cluster: &Cluster| cluster.state.allocs[&id].devices.clone();
     assert_eq!(given(first, &cluster), [("acme/fpga/x1".to_owned(), "a".to_owned())]);
     assert_eq!(given(second, &cluster), [("acme/fpga/x1".to_owned(), "b".to_owned())]);
-    assert_eq!(cluster.infeasible_reason(&one, 0), "devices: asks for 1 fpga, 0 free");
+    assert_eq!(cluster.infeasible_reason(&one, 0), "insufficient devices: requested 1 fpga, 0 free");
     cluster.end(first);
     assert_eq!(assign_devices(&cluster.state, node_id(0), &one), [("acme/fpga/x1".to_owned(), "a".to_owned())]);
 }
@@ -432,7 +432,7 @@ fn large_clusters_group_infeasible_reasons() {
     let why = |cluster: &Cluster, lines: &str| unschedulable_reason(&cluster.state, &key("web"), &spec(lines), NOW).map(|r| r.to_string());
     assert_eq!(
         why(&cluster, "cpu = 2\nconstraints = [\"label.zone = a\"]").unwrap(),
-        "no node can take it: 26 nodes: wants label.zone = a; it is b (the nearest, host-1); 14 nodes: cpu: asks for 2 cores, 1.039 free (the nearest, host-39)"
+        "unschedulable: 26 nodes: constraint label.zone = a not met: the node's value is b (closest fit: host-1); 14 nodes: insufficient CPU: requested 2 cores, 1.039 free (closest fit: host-39)"
     );
     assert_eq!(why(&cluster, "cpu = 1"), None);
     cluster.state = State::default();

@@ -107,7 +107,7 @@ async fn full_disk_error_gives_advice_and_loses_no_acknowledged_write() {
             Err(e) => break e.to_string(),
         }
     };
-    for part in ["no space left on the disk", tables::FILE, "free at least 256 MiB", "start this server again"] {
+    for part in ["no space left on the disk", tables::FILE, "free at least 256 MiB", "restart this server"] {
         assert!(refused.contains(part) && o.fatal.get().unwrap().contains(part), "{part:?} is not in {refused:?}");
     }
     // The process exits and is restarted, both before and after space is freed.

@@ -53,7 +53,7 @@ async fn damage_in_the_middle_is_refused_by_file_and_record() {
             let copy = disk.fork();
             copy.corrupt(JOURNAL, at, 0x40).unwrap();
             let error = open_error(&copy).await;
-            for part in [JOURNAL, "table records", "the one after", "replace this server"] {
+            for part in [JOURNAL, "table records", "the record after", "replace this server"] {
                 assert!(error.contains(part), "{part:?} is not in {error:?}");
             }
         }

@@ -21,7 +21,7 @@ async fn an_agent_cannot_call_as_a_server() {
     let two = world.start(2, echo.clone());
     let agent = QuicPeers::new(world.settings(1, world.agent())).unwrap();
     let reason = expect_refusal(&agent, &two.peer()).await;
-    assert!(reason.contains("not of a server"), "{reason}");
+    assert!(reason.contains("not to a server"), "{reason}");
     assert_eq!(echo.calls(), 0);
 }
 
@@ -42,10 +42,10 @@ async fn caller_without_a_certificate_or_with_the_callees_is_refused() {
     let two = world.start(2, echo.clone());
     let nameless = QuicPeers::new(PeerSettings { certificate: Arc::new(Nothing), ..world.settings(1, world.server(1)) }).unwrap();
     let reason = expect_refusal(&nameless, &two.peer()).await;
-    assert!(reason.contains("must show a certificate"), "{reason}");
+    assert!(reason.contains("must present a certificate"), "{reason}");
     let itself = QuicPeers::new(two.settings.clone()).unwrap();
     let reason = expect_refusal(&itself, &two.peer()).await;
-    assert!(reason.contains("which is this one"), "{reason}");
+    assert!(reason.contains("this server's own ID"), "{reason}");
     assert_eq!(echo.calls(), 0);
 }
 
@@ -66,7 +66,7 @@ async fn servers_of_another_cluster_are_refused_by_both_ends() {
     // The callee refuses a foreign caller, even one that trusts this cluster's CA.
     let foreigner = QuicPeers::new(world.settings(1, other.server(1))).unwrap();
     let reason = expect_refusal(&foreigner, &two.peer()).await;
-    assert!(reason.contains("another cluster"), "{reason}");
+    assert!(reason.contains("a different cluster"), "{reason}");
 
     // A certificate from this cluster's CA that names another cluster.
     let key = Key::generate().unwrap();
@@ -87,7 +87,7 @@ async fn servers_of_another_cluster_are_refused_by_both_ends() {
     let certificate = fixed_certificate(twin.issue_server(&key, 1, &[], &world.env).unwrap().certificate, &key);
     world.pins.set(1, key.fingerprint());
     let reason = expect_refusal(&QuicPeers::new(world.settings(1, certificate)).unwrap(), &two.peer()).await;
-    assert!(reason.contains("is for cluster"), "{reason}");
+    assert!(reason.contains("belongs to cluster"), "{reason}");
     assert_eq!(echo.calls(), 2);
 }
 
@@ -199,6 +199,6 @@ async fn ca_is_rotated_without_downtime() {
     append(&one, &two.peer(), "what is connected stays").await.unwrap();
     let late = QuicPeers::new(one.settings.clone()).unwrap();
     let reason = expect_refusal(&late, &three.peer()).await;
-    assert!(reason.contains("another cluster"), "{reason}");
+    assert!(reason.contains("a different cluster"), "{reason}");
     append(&four, &three.peer(), "under the new one").await.unwrap();
 }
