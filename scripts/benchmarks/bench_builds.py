@@ -154,7 +154,7 @@ def main(argv, build=lambda: None):
                     assert cluster.builds() == before + built, f"{language}, {what}: {cluster.builds() - before} builds"
                     if what == "changed" and language in INSTALLED:
                         log = cluster.run("builds", language)
-                        assert "as before, nothing to do" in log, log
+                        assert "cached, skipping" in log, log
                     print(f"  run {run + 1}, {language}, {what}: {took:.2f} s", file=sys.stderr, flush=True)
                     times.setdefault((language, what), []).append(took)
     if not args.json:

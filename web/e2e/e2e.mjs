@@ -70,7 +70,7 @@ try {
   await other.goto(world.origin);
   await other.getByText("live", { exact: true }).waitFor();
   assert.equal(world.cli("scale", "web", "1").status, 0);
-  await other.getByRole("heading", { level: 1, name: /The only copy/ }).waitFor();
+  await other.getByRole("heading", { level: 1, name: /1 workload, 1\/1 replicas ready/ }).waitFor();
   assert.equal(sockets, 0, "a stream of its own");
   await page.reload();
   await until("the other tab to take over", () => sockets === 1);

@@ -108,7 +108,7 @@ export async function elsewhere(optimus) {
     const { page: theirs, context: own } = await stranger(world);
     await theirs.goto(`${world.origin}/login`);
     await logIn(theirs, "vera");
-    await theirs.getByText("was made by hand").waitFor();
+    await theirs.getByText("was created manually").waitFor();
     assert.equal((await own.request.get(`${world.origin}/v1/me`)).status(), 401);
     await own.close();
   } catch (error) {

@@ -185,7 +185,7 @@ fn init_writes_the_detected_project() {
     let ran = world.run(&["validate"]).expect(0);
     assert!(ran.out.contains("node server.js"), "{ran:?}");
     let ran = world.run(&["init", "--explain"]).expect(0);
-    assert!(ran.out.contains("server.js looks at $PORT") && ran.out.contains("change:"), "{ran:?}");
+    assert!(ran.out.contains("server.js reads $PORT") && ran.out.contains("change:"), "{ran:?}");
     assert_eq!(world.run(&["init", "--explain", "--json"]).expect(0).json()["processes"][0]["port"], "auto");
     assert!(!world.dir.path().join("work/optimus.toml").exists());
     world.run(&["init"]).expect(0);

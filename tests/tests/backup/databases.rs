@@ -129,7 +129,7 @@ fn point_in_time_recovery_undoes_a_dropped_table() {
     });
     assert!(would["reached"]["last"].as_str() <= Some(&good) && would["reached"]["next"].as_str() >= Some(&good), "{would}");
     let said = db.restore(&["--at", &good, "--yes"]);
-    assert!(said.contains("the last change in it is of") && said.contains("the first one left out of"), "{said}");
+    assert!(said.contains("the last included change is from") && said.contains("the first excluded change is from"), "{said}");
     assert_eq!(db.sql("select string_agg(what, ', ' order by what) from orders"), "after the backup, before the backup");
     assert_eq!(db.sql("select pg_is_in_recovery()"), "f");
 
@@ -173,7 +173,7 @@ fn unarchived_wal_is_restored_too() {
     db.sql("insert into orders values ('just now')"); // the WAL segment is far from full
     let first = db.recovery_target();
     let captured = db.sandbox.run(&["backup", "restore", "db", "--beside", "--at", "0s"]).expect(0).all();
-    let last = captured.split("the last change in it is of ").nth(1).and_then(|rest| rest.split([',', ';']).next());
+    let last = captured.split("the last included change is from ").nth(1).and_then(|rest| rest.split([',', ';']).next());
     assert!(last.is_some_and(|last| last >= before.as_str()), "{before}: {captured}");
     db.restore(&["--at", "0s", "--yes"]);
     assert_eq!(db.sql("select what from orders"), "just now");
@@ -199,7 +199,7 @@ fn restore_drill_starts_a_server_on_the_backup() {
     assert_eq!(proved["proved"]["checked"], true);
     assert_eq!(proved["proved"]["id"], proved["newest"]["id"]);
     let said = db.sandbox.run(&["backup", "drill", "db"]).expect(0).all();
-    assert!(said.contains("its check is content"), "{said}");
+    assert!(said.contains("check passed"), "{said}");
     // The drill leaves nothing behind and does not affect the live database.
     let left = |dir: &str| fs::read_dir(db.sandbox.path(dir)).unwrap().flatten().map(|e| e.file_name()).collect::<Vec<_>>();
     assert_eq!(left("dev/agent/volumes/shop"), ["prod"]);
@@ -230,7 +230,7 @@ fn wal_is_replicated_to_all_copy_destinations() {
     // Restore the backup, the WAL key and the WAL from the bucket alone.
     wait_for("the change in the bucket", || {
         let captured = db.sandbox.run(&["backup", "drill", "db", "--copies-in", &bucket]).expect(0).all();
-        let last = captured.split("the last change in it is of ").nth(1).and_then(|rest| rest.split([',', ';']).next());
+        let last = captured.split("the last included change is from ").nth(1).and_then(|rest| rest.split([',', ';']).next());
         last.is_some_and(|last| last >= after.as_str()).then_some(())
     });
 }
@@ -310,7 +310,7 @@ fn point_in_time_recovery_works_in_a_container() {
         database_in(&repository).join(format!("{file}.zst.age")).exists().then_some(())
     });
     let said = sandbox.run(&["backup", "restore", "db", "--at", &good, "--yes"]).expect(0).all();
-    assert!(said.contains("the first one left out of"), "{said}");
+    assert!(said.contains("the first excluded change is from"), "{said}");
     assert_eq!(ask("select what from orders"), "after the backup");
 }
 
@@ -337,7 +337,7 @@ fn dump_is_kept_only_if_its_command_succeeds_and_is_restored_by_load() {
     sandbox.run(&["backup", "run", "notes"]).expect(0);
     fs::write(state.with_extension("broken"), "").unwrap();
     let failed = sandbox.run(&["backup", "run", "notes"]);
-    assert!(failed.code != 0 && failed.all().contains("the command that dumps ended with 1"), "{}", failed.all());
+    assert!(failed.code != 0 && failed.all().contains("the `backup.dump` command exited with code 1"), "{}", failed.all());
     let points = || sandbox.run(&["backup", "ls", "notes", "--json"]).expect(0).json()["items"].as_array().unwrap().len();
     assert_eq!(points(), 1, "what it printed before it failed is no backup");
     let status = sandbox.run(&["status"]).expect(0).stdout;

@@ -164,7 +164,7 @@ fn in_place_restore_recovers_a_dropped_table_and_keeps_the_previous_data() {
     let dry = sandbox.run(&["backup", "restore", "db", "--backup", &good[..8], "--dry-run", "--json"]).expect(0).json();
     assert!(dry["files"].as_u64() >= Some(1) && dry["backup"]["id"] == good.as_str(), "{dry}");
     let said = sandbox.run(&["backup", "restore", "db", "--backup", &good[..8], "--yes"]).expect(0).all();
-    assert!(said.contains("what was there before is in"), "{said}");
+    assert!(said.contains("the previous data is kept in"), "{said}");
     let copies = sandbox.ready_replicas("db", 1);
     assert_ne!(pid_of(&copies[0]), pid);
     // If the table had been recreated empty, the balances would not match it.
@@ -186,14 +186,14 @@ fn in_place_restore_recovers_a_dropped_table_and_keeps_the_previous_data() {
     sandbox.run(&["backup", "get", "db", &good[..8], "/data/bank.db", here.to_str().unwrap()]).expect(0);
     assert!(fs::metadata(&here).unwrap().len() > 0);
     let none = sandbox.run(&["backup", "get", "db", &good[..8], "/data/none", here.to_str().unwrap()]);
-    assert!(none.code != 0 && none.all().contains("there is no /data/none"), "{}", none.all());
+    assert!(none.code != 0 && none.all().contains("/data/none not found"), "{}", none.all());
     sandbox.run(&["backup", "restore", "db", "--beside", "--into", "staging"]).expect(0);
     let volumes = sandbox.run(&["volume", "ls"]).expect(0).stdout;
     assert!(volumes.contains("shop/staging/data-restored-") && volumes.contains("shop/prod/data-restored-"), "{volumes}");
     sandbox.run(&["backup", "check", "db", "--read-data"]).expect(0);
     assert!(sandbox.run(&["backup", "usage", "db"]).expect(0).stdout.contains("times as much"));
     let none = sandbox.run(&["backup", "restore", "db", "--at", "30d", "--dry-run"]);
-    assert!(none.code != 0 && none.all().contains("the oldest is of"), "{}", none.all());
+    assert!(none.code != 0 && none.all().contains("the oldest is from"), "{}", none.all());
 }
 
 #[test]
@@ -207,8 +207,8 @@ fn restore_is_rolled_back_if_the_workload_fails_to_start() {
     let transfers = || sqlite_query(&bank.database(), "select count(*) from transfer").parse::<u64>().unwrap();
     let least = wait_for("transfers", || Some(transfers()).filter(|now| *now > 100));
     let failed = bank.sandbox.run(&["backup", "restore", "db", "--backup", &bad[..8], "--yes"]);
-    assert!(failed.code != 0 && failed.all().contains("did not start on what was restored"), "{}", failed.all());
-    assert!(failed.all().contains("what was there before is back"), "{}", failed.all());
+    assert!(failed.code != 0 && failed.all().contains("failed to start with the restored data"), "{}", failed.all());
+    assert!(failed.all().contains("the previous data was put back"), "{}", failed.all());
     bank.sandbox.ready_replicas("db", 1);
     assert!(transfers() >= least && !broken.exists());
     let kept = fs::read_dir(&volumes).unwrap().flatten().find(|entry| entry.file_name().to_string_lossy().ends_with(".undone"));
@@ -230,7 +230,7 @@ fn host_directories_are_backed_up_only_where_the_node_config_allows() {
     let save = |directory: &str| sandbox.run(&["backup", "run", "shop/prod/old-site", "--directory", directory, "--on", &node]);
     wait_for("the cluster takes backups", || (save(&path).code == 0).then_some(()));
     let refused = save("/etc");
-    assert!(refused.code != 0 && refused.all().contains("does not let shop have /etc"), "{}", refused.all());
+    assert!(refused.code != 0 && refused.all().contains("project shop is not allowed to use /etc"), "{}", refused.all());
     fs::write(&page, "second").unwrap();
     sandbox.run(&["backup", "restore", "shop/prod/old-site", "--yes"]).expect(0);
     assert_eq!(fs::read_to_string(&page).unwrap(), "first");
@@ -273,7 +273,7 @@ fn point_in_time_recovery_restores_changes_made_after_the_backup() {
     });
     sqlite_query(&bank.database(), "drop table transfer");
     let said = bank.sandbox.run(&["backup", "restore", "db", "--at", &last, "--yes"]).expect(0).all();
-    assert!(said.contains(&format!("the last change in it is of {last}")), "{said}");
+    assert!(said.contains(&format!("the last included change is from {last}")), "{said}");
     bank.sandbox.ready_replicas("db", 1);
     assert_eq!(sqlite_query(&bank.database(), INVARIANT), "1000000 0");
     assert!(transfers() >= least, "{} of {least}", transfers());
@@ -351,7 +351,7 @@ fn hooks_run_in_a_replica_and_a_failing_pre_hook_aborts_the_backup() {
     assert!(!bank.database().with_file_name("dumped").exists());
     bank.deploy("backup = { pre = \"echo no room; exit 3\" }").expect(0);
     let failed = bank.sandbox.run(&["backup", "run", "db"]);
-    assert!(failed.code != 0 && failed.all().contains("ended with 3: no room"), "{}", failed.all());
+    assert!(failed.code != 0 && failed.all().contains("exited with code 3: no room"), "{}", failed.all());
     assert_eq!(bank.points().len(), 1);
 }
 

@@ -127,7 +127,7 @@ async fn corrupted_log_is_rejected_with_its_file_location_and_advice() {
     let said = sandbox.process(server).output();
     println!("exit code {code:?}: {}", said.lines().last().unwrap_or_default());
     assert_eq!(code, Some(1), "{said}");
-    for word in ["damaged record in file raft.redb", "table ", "key ", "replace this server"] {
+    for word in ["corrupt record in file raft.redb", "table ", "key ", "replace this server"] {
         assert!(said.contains(word), "`{word}` is missing in: {said}");
     }
     assert_eq!(fs::read(&file).expect("the log"), bad, "it is left as it was found");

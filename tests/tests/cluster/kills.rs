@@ -149,14 +149,14 @@ async fn peer_failure_and_recovery_are_each_logged_once() {
     let peer = format!("peer={} ", cluster.server_id(victim).await);
     let others = [(victim + 1) % 3, (victim + 2) % 3];
     let count_lines = |log: &str, what: &str| log.lines().filter(|line| line.contains(what) && line.contains(&peer)).count();
-    let open = |log: &str| count_lines(log, "a server does not answer") - count_lines(log, "a server answers again");
+    let open = |log: &str| count_lines(log, "server is not responding") - count_lines(log, "server is responding again");
     cluster.servers[victim].kill();
     wait_for("its death to be told", || others.into_iter().find(|n| open(&cluster.servers[*n].output()) > 0));
     cluster.start_server(victim);
     cluster.wait_voters(3).await;
     let logs = wait_for("its return to be told", || {
         let logs = others.map(|n| cluster.servers[n].output());
-        logs.iter().any(|log| count_lines(log, "a server answers again") > 0).then_some(logs)
+        logs.iter().any(|log| count_lines(log, "server is responding again") > 0).then_some(logs)
     });
     for log in logs {
         assert!(open(&log) <= 1 && !log.contains("openraft::replication"), "{log}");

@@ -89,7 +89,7 @@ fn lost_server_is_restored_from_an_export_and_its_agent_reconnects() {
     // The agent reconnects automatically. Its replicas keep running, including unknown ones, until an operator resumes
     // the cluster.
     wait_for("the cluster to hear of what it does not know", || {
-        sandbox.run(&["cluster"]).expect(0).all().contains("does not know 1 of the copies that run").then_some(())
+        sandbox.run(&["cluster"]).expect(0).all().contains("will stop unknown replicas (1 in total)").then_some(())
     });
     assert!(Path::new(&later).exists());
     sandbox.run(&["cluster", "resume"]).expect(0);
@@ -151,9 +151,9 @@ fn export_requires_encryption_and_opens_with_its_passphrase() {
     fs::write(&bad, "a long and other phrase\n").unwrap();
 
     let refused = sandbox.run(&["cluster", "snapshot", "--to", &export]).expect(2);
-    assert!(refused.stderr.contains("neither a recipient nor a passphrase"), "{}", refused.stderr);
+    assert!(refused.stderr.contains("a recipient or a passphrase is required"), "{}", refused.stderr);
     let refused = sandbox.run(&["cluster", "snapshot", "--to", &export, "--recipient", "age1nonsense"]).expect(2);
-    assert!(refused.stderr.contains("no age recipient"), "{}", refused.stderr);
+    assert!(refused.stderr.contains("not a valid age recipient"), "{}", refused.stderr);
     assert!(!Path::new(&export).exists());
     sandbox.run(&["cluster", "snapshot", "--to", &export, "--passphrase-file", &pass]).expect(0);
     let left: Vec<_> =
@@ -161,7 +161,7 @@ fn export_requires_encryption_and_opens_with_its_passphrase() {
     assert!(left.is_empty(), "{left:?}");
     sandbox.run(&["cluster", "snapshot", "verify", &export, "--passphrase-file", &pass]).expect(0);
     let wrong = sandbox.run(&["cluster", "snapshot", "verify", &export, "--passphrase-file", &bad]).expect(1);
-    assert!(wrong.stderr.contains("passphrase is wrong"), "{}", wrong.stderr);
+    assert!(wrong.stderr.contains("passphrase is incorrect"), "{}", wrong.stderr);
     // There is no terminal for a passphrase prompt.
     sandbox.run(&["cluster", "snapshot", "verify", &export]).expect(2);
 }
@@ -185,7 +185,7 @@ fn failed_restore_names_the_problem_and_writes_nothing() {
     };
 
     let whole = fs::read(&export).unwrap();
-    refused(&sandbox, restore(&sandbox, &export, &other_key, &root, &target), "none of the given age identities opens the file");
+    refused(&sandbox, restore(&sandbox, &export, &other_key, &root, &target), "none of the given age identities can decrypt the file");
     for cut in [0, 10, whole.len() / 2, whole.len() - 1] {
         fs::write(&bad, &whole[..cut]).unwrap();
         refused(&sandbox, restore(&sandbox, &bad, &key, &root, &target), "nothing was restored");
@@ -194,10 +194,10 @@ fn failed_restore_names_the_problem_and_writes_nothing() {
         let mut flipped = whole.clone();
         flipped[at] ^= 1;
         fs::write(&bad, &flipped).unwrap();
-        refused(&sandbox, restore(&sandbox, &bad, &key, &root, &target), "damaged");
+        refused(&sandbox, restore(&sandbox, &bad, &key, &root, &target), "corrupt");
     }
     fs::write(&bad, format!("optimus-root-key-1:{}\n", "5a".repeat(32))).unwrap();
-    refused(&sandbox, restore(&sandbox, &export, &key, &bad, &target), "root key does not open");
+    refused(&sandbox, restore(&sandbox, &export, &key, &bad, &target), "root key cannot decrypt");
     sandbox.run(&["cluster", "snapshot", "verify", &export, "-i", &key, "--root-key", &bad]).expect(1);
 
     // A restore never overwrites a server's data, whether it is running or stopped.
@@ -205,10 +205,10 @@ fn failed_restore_names_the_problem_and_writes_nothing() {
     assert!(out.code != 0 && out.stderr.contains("is not empty"), "{}", out.all());
     // `recover` refuses a running server, and a single-server cluster, which cannot lose quorum.
     let out = sandbox.run(&["cluster", "recover", "--data-dir", &data, "--yes"]);
-    assert!(out.code != 0 && out.stderr.contains("already runs"), "{}", out.all());
+    assert!(out.code != 0 && out.stderr.contains("is already using"), "{}", out.all());
     stop_gracefully(&mut sandbox, server);
     let out = sandbox.run(&["cluster", "recover", "--data-dir", &data, "--yes"]);
-    assert!(out.code != 0 && out.stderr.contains("only one with a vote"), "{}", out.all());
+    assert!(out.code != 0 && out.stderr.contains("the only voter"), "{}", out.all());
     let out = restore(&sandbox, &export, &key, &root, &target).expect(0);
     assert!(out.stdout.contains("1 workloads"), "{}", out.all());
 }
@@ -290,10 +290,10 @@ fn log_archive_restores_any_point_and_detects_a_missing_segment() {
     flipped[kept.len() - 20] ^= 1;
     fs::write(middle, &flipped).unwrap();
     let damaged = restore(&sandbox, "gap", &[]);
-    assert!(damaged.code != 0 && damaged.stderr.contains("damaged or cut short"), "{}", damaged.all());
+    assert!(damaged.code != 0 && damaged.stderr.contains("corrupt or truncated"), "{}", damaged.all());
     fs::write(middle, fs::read(&segments[0]).unwrap()).unwrap();
     let swapped = restore(&sandbox, "gap", &[]);
-    assert!(swapped.code != 0 && swapped.stderr.contains("which is not its name"), "{}", swapped.all());
+    assert!(swapped.code != 0 && swapped.stderr.contains("which does not match the file name"), "{}", swapped.all());
     assert!(!sandbox.path("gap").exists(), "something was written");
     fs::write(middle, &kept).unwrap();
     restore(&sandbox, "gap", &[]).expect(0);

@@ -124,6 +124,6 @@ async fn cloned_host_is_rejected_by_a_server_that_does_not_hold_the_original_ses
     }
     assert!(cluster.servers[preferred].output().contains("OPT-1205"), "another server has refused it");
     let events = cluster.cli(preferred, &["events"]).expect(0).stdout;
-    assert!(events.contains("another host with its identity was refused: host-1"), "{events}");
+    assert!(events.contains("rejected another host with this node's identity: host-1"), "{events}");
     assert!(!cluster.agents[0].output().contains("newer session"), "the first host has noticed");
 }

@@ -32,7 +32,7 @@ async fn root_key_is_rotated_on_all_servers_or_none() {
     let refused = rotate(&cluster, 0, "without-2").await;
     assert_eq!(refused.status, 409, "{}", refused.body);
     let why = refused.body["detail"].as_str().unwrap_or_default().to_owned();
-    assert!(why.contains("did not take the new root key") && why.contains("bring it back, or remove it"), "{why}");
+    assert!(why.contains("did not accept the new root key") && why.contains("bring the server back online or remove it"), "{why}");
     cluster.start_server(2);
     cluster.wait_ready(2).await;
     cluster.wait_voters(3).await;

@@ -203,7 +203,7 @@ fn locked_root_key_opens_only_with_its_passphrase() {
     assert!(text.starts_with("optimus-root-key-locked-1:") && !text.contains(before.trim().rsplit(':').next().unwrap()), "{text}");
     secret(&sandbox, "set", "TOKEN", "x");
     sandbox.process(locked).kill();
-    for (command, expected) in [(None, "is locked; say what opens it"), (Some("echo another-passphrase"), "the passphrase does not open")] {
+    for (command, expected) in [(None, "is encrypted; provide its passphrase"), (Some("echo another-passphrase"), "incorrect passphrase")] {
         let refused = start(&mut sandbox, command);
         assert_ne!(sandbox.process(refused).wait(), Some(0));
         let said = sandbox.process(refused).output();

@@ -109,7 +109,7 @@ fn the_steps_of_a_dockerfile_are_limited_and_do_not_reach_the_host() {
     host.set_nonblocking(true).unwrap();
     let port = host.local_addr().unwrap().port();
     let own = host_address();
-    for (name, network, expected) in [("curious", "internet", "was not reached"), ("alone", "none", "unreachable")] {
+    for (name, network, expected) in [("curious", "internet", "was not established"), ("alone", "none", "unreachable")] {
         let file = format!(
             "name = \"{name}\"\nbuild = {{ dockerfile = \"Dockerfile\", network = \"{network}\" }}\nport = \"auto\"\ncontainer.ports.http = 8080\n"
         );

@@ -130,7 +130,7 @@ fn volume_outlives_its_replicas_and_is_removed_only_explicitly() {
     deploy(&sandbox, "db", &lines, &[]).expect(0);
     logs_with(&sandbox, "db", "runs 1");
     let refused = sandbox.run(&["volume", "rm", "shop/prod/data", "--yes"]);
-    assert!(refused.code != 0 && refused.stderr.contains("used by shop/prod/db-0"), "{}", refused.stderr);
+    assert!(refused.code != 0 && refused.stderr.contains("in use by shop/prod/db-0"), "{}", refused.stderr);
     sandbox.run(&["rm", "db", "--yes"]).expect(0);
     wait_for("the copy to end", || sandbox.replicas("db").is_empty().then_some(()));
     assert!(sandbox.run(&["volume", "ls", "--orphans"]).expect(0).stdout.contains("shop/prod/data"));
@@ -177,7 +177,7 @@ fn stale_plan_is_rejected_and_forced_drain_does_not_wait() {
     assert!(drift.contains("copies is no longer as the file says: 3, not 2"), "{drift}");
     let copies = sandbox.ready_replicas("web", 3);
     let refused = sandbox.run(&["deploy", "--plan", &out]).expect(5).stderr;
-    assert!(refused.contains("no longer do what was planned") && refused.contains("plan again"), "{refused}");
+    assert!(refused.contains("the plan is out of date") && refused.contains("create a new plan"), "{refused}");
     let refused = deploy(&sandbox, "web", two, &["--if-revision", &revision]).expect(5).stderr;
     assert!(refused.contains(&format!("after revision {revision}")), "{refused}");
     let pids = |copies: &[serde_json::Value]| copies.iter().map(pid_of).collect::<Vec<_>>();

@@ -34,7 +34,7 @@ fn deploy(sandbox: &Sandbox, more: &[&str]) -> CliOutput {
 
 /// Deploys while the secret is missing, asserts that nothing starts, and returns the output.
 fn deploy_without_secret(sandbox: &Sandbox) -> String {
-    let named = |out: &CliOutput| out.all().contains("there is no secret API_KEY in shop/prod");
+    let named = |out: &CliOutput| out.all().contains("secret API_KEY not found in shop/prod");
     // Retry, because a cluster that has just started does not accept artifacts yet.
     let out = wait_for("the name of what is missing", || Some(deploy(sandbox, &[])).filter(named));
     assert!(out.code != 0 && sandbox.replicas("web").is_empty(), "{}", out.all());

@@ -57,7 +57,7 @@ fn every_bad_spec_says_what_is_wrong_and_where() {
 #[test]
 fn oversized_file_is_rejected_without_parsing() {
     let text = format!("name = \"web\"\nrun = \"x\"\n#{}", "x".repeat(spec::FILE_MAX));
-    assert!(message(&text).contains("at most 262144 are read"));
+    assert!(message(&text).contains("the limit is 262144"));
 }
 
 #[test]

@@ -168,7 +168,7 @@ async fn offline_node_renews_after_one_rotation_but_must_rejoin_after_two() {
     until("its certificate is of the new CA", || cluster.server.store.now().nodes[&node].ca_signer == 1).await;
     let stranger = Agent::start(removed, Arc::new(FakeWorkloads::default()), &test.env);
     let why = stranger.refused().await;
-    assert!(why.contains("its CA is not known here"), "{why}");
+    assert!(why.contains("unknown CA"), "{why}");
     stranger.stop().await;
 
     agent.stop().await;
@@ -177,7 +177,7 @@ async fn offline_node_renews_after_one_rotation_but_must_rejoin_after_two() {
     agent.connected().await;
     let lost = Agent::start(twice, Arc::new(FakeWorkloads::default()), &test.env);
     let why = lost.refused().await;
-    assert!(why.contains("replaced more than once while this node was away"), "{why}");
+    assert!(why.contains("rotated more than once while this node was offline"), "{why}");
     for agent in [agent, lost] {
         agent.stop().await;
     }
@@ -202,7 +202,7 @@ async fn aborted_rotation_does_not_affect_agents() {
     until("the agent trusts the new CA", || cluster.server.store.now().nodes[&node].ca_trusted == 1).await;
     assert_eq!(cluster.phase(), Some(RotationPhase::Announce));
     let why = optimus_core::ca_rotation::explain_rotation(&cluster.server.store.now()).unwrap();
-    assert!(why.contains("; 1 server has not taken the new CA: ") && why.contains(" (s2); given up in 1h"), "{why}");
+    assert!(why.contains("; 1 server does not trust the new CA yet: ") && why.contains(" (s2); aborts in 1h"), "{why}");
     cluster.propose_ok(Command::AbortRotation { number: 1 }).await;
     until("the agent trusts the old CA alone", || cluster.server.store.now().nodes[&node].ca_trusted == 0).await;
     assert_eq!(cluster.server.identity.trusted().len(), 1);

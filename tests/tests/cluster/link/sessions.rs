@@ -191,9 +191,10 @@ async fn clone_of_a_connected_host_is_rejected() {
     first.connected().await;
     let clone = Agent::start(identity.clone(), FakeWorkloads::exclusive("second"), &test.env);
     let why = clone.refused().await;
-    assert!(why.contains("test-host") && why.contains("is this node already"), "{why}");
-    let clone_events =
-        || server.store.now().events.values().filter(|event| event.render_message().contains("another host with its identity")).count();
+    assert!(why.contains("test-host") && why.contains("is already connected with this node's identity"), "{why}");
+    let clone_events = || {
+        server.store.now().events.values().filter(|event| event.render_message().contains("another host with this node's identity")).count()
+    };
     assert_eq!(clone_events(), 1);
     // The original keeps its session. When it leaves, the clone does not take over automatically, because it has
     // stopped retrying.
@@ -223,7 +224,10 @@ async fn retrying_cloned_host_causes_one_event_per_hour() {
         clone.refused().await;
         clone.stop().await;
         let events = server.store.now().events;
-        assert_eq!(events.values().filter(|event| event.render_message().contains("another host with its identity")).count(), clone_events);
+        assert_eq!(
+            events.values().filter(|event| event.render_message().contains("another host with this node's identity")).count(),
+            clone_events
+        );
     }
     first.stop().await;
     server.stop().await;

@@ -105,7 +105,7 @@ fn python_is_built_once_and_caches_its_dependencies() {
     let changed = BOTTLE.replace("'built'", "'other'");
     assert_eq!(deploy_and_get(&sandbox, "snake", &[("app.py", &changed)]), "other");
     let log = sandbox.run(&["builds", "snake"]).expect(0).stdout;
-    assert!(log.contains("# pip install -r requirements.txt: as before, nothing to do"), "{log}");
+    assert!(log.contains("# pip install -r requirements.txt: cached, skipping"), "{log}");
 }
 
 #[test]
@@ -154,11 +154,11 @@ fn misbehaving_build_is_contained_and_cleaned_up() {
     assert!(!Path::new("/etc/optimus-was-here").exists());
 
     let said = deploy_failing_build(&sandbox, "sleeping", r#"{ steps = ["sleep 1000"], timeout = "2s" }"#);
-    assert!(said.contains("was not done within `build.timeout`, 2s"), "{said}");
+    assert!(said.contains("exceeded `build.timeout` (2s)"), "{said}");
 
     let said = deploy_failing_build(&sandbox, "forking", r#"{ steps = ["f() { f | f & }; f; sleep 1000"], timeout = "3s" }"#);
     // Either the process limit or the timeout stops the fork bomb.
-    let ended = said.contains("exited with status") || said.contains("was not done within `build.timeout`");
+    let ended = said.contains("exited with status") || said.contains("exceeded `build.timeout`");
     assert!(said.contains("step 1 of 1 (f()") && ended, "{said}");
 
     let line = "yes $(printf '%01000d' 7) | head -c 1000000000";
@@ -180,7 +180,10 @@ fn misbehaving_build_is_contained_and_cleaned_up() {
     sandbox.run(&["deploy", "--no-wait", dir.to_str().unwrap()]).expect(0);
     wait_for("the name of what is missing", || {
         let build = builds(&sandbox).into_iter().find(|build| build["workload"] == "newer")?;
-        build["reason"]["message"].as_str()?.contains("wants toolchain.python version >= 99; it is 3.").then_some(())
+        build["reason"]["message"]
+            .as_str()?
+            .contains("constraint toolchain.python version >= 99 not met: the node's value is 3.")
+            .then_some(())
     });
 
     // No process, cgroup or directory of any build remains.
@@ -221,9 +224,9 @@ fn oversized_and_malicious_sources_are_rejected() {
     let large = sandbox.project("large", &[("Procfile", "worker: sleep 600\n")]);
     fs::File::create(large.join("data")).unwrap().set_len(2 << 30).unwrap();
     let out = sandbox.run(&["deploy", large.to_str().unwrap()]);
-    assert!(out.code != 0 && out.stderr.contains("the largest: data (2 GiB)"), "{}", out.all());
+    assert!(out.code != 0 && out.stderr.contains("; largest: data (2 GiB)"), "{}", out.all());
 
-    let kinds = [("slip", "leads out of the bundle"), ("link", "leads out of the bundle"), ("bomb", "100 times its own size")];
+    let kinds = [("slip", "points outside the bundle"), ("link", "points outside the bundle"), ("bomb", "100 times its compressed size")];
     let file: String = kinds.iter().map(|(kind, _)| format!("[service.{kind}]\nrun = \"exec sleep 600\"\n")).collect();
     let file = file + "[service.built]\nrun = \"exec sleep 600\"\nbuild = \"true\"\n";
     let dir = sandbox.project("target", &[("optimus.toml", &file), ("file", "x")]);
@@ -249,7 +252,7 @@ fn oversized_and_malicious_sources_are_rejected() {
     }
     wait_for("the end of the build", || {
         let build = builds(&sandbox).into_iter().find(|build| build["phase"] == "failed")?;
-        assert!(build["reason"]["message"].as_str()?.contains("leads out of the bundle"), "{build}");
+        assert!(build["reason"]["message"].as_str()?.contains("points outside the bundle"), "{build}");
         Some(())
     });
     let found = Command::new("find").arg(sandbox.dir.path()).args(["/run", "-name", "optimus-escaped"]).output().unwrap();

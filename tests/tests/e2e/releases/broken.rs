@@ -15,7 +15,7 @@ const FAULTS: [(&str, &[&str]); 4] = [
     ("exits", &["status 1", "no configuration found"]),
     ("never-ready", &["/healthz", "503"]),
     ("oom", &["out of memory", "32 MiB"]),
-    ("wrong-port", &["refused", "listens on"]),
+    ("wrong-port", &["refused", "listening on"]),
 ];
 
 /// Runs all four faults with all three strategies concurrently.

@@ -18,7 +18,7 @@ async fn release_command_runs_once_before_the_replicas_and_its_failure_rolls_bac
     world.deploy("web", &[WebService::new("web", 2, "v1", &waits)]);
     until("the command to run", async || (noted() == "began 1 v1\n").then_some(())).await;
     let before = world.wait_phase("web", &["preparing"]).await;
-    assert!(before["reason"]["message"].as_str().unwrap().contains("release command of release 1 runs on"), "{before:#}");
+    assert!(before["reason"]["message"].as_str().unwrap().contains("release command for release 1 is running on"), "{before:#}");
     world.sandbox.process(world.server).kill();
     world.sandbox.server();
     let copies = world.sandbox.replicas("web");
@@ -46,7 +46,7 @@ async fn release_command_runs_once_before_the_replicas_and_its_failure_rolls_bac
     let slow = format!("release_command = {{ run = '''{note}; sleep 600''', timeout = \"5s\" }}");
     world.deploy("web", &[WebService::new("web", 2, "v3", &slow)]);
     let ended = world.wait_phase("web", &["rolled_back"]).await;
-    assert!(ended["reason"]["message"].as_str().unwrap().contains("longer than its timeout of 5s"), "{ended:#}");
+    assert!(ended["reason"]["message"].as_str().unwrap().contains("timed out after 5s"), "{ended:#}");
     world.expect_intact("web", &pids, 1, &wait_routed(&edge, "web", 2).await);
     assert_eq!(noted(), "began 1 v1\nbegan 2 v2\nbegan 3 v3\n");
 }

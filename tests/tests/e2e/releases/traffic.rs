@@ -156,7 +156,7 @@ async fn canary_is_rolled_back_on_the_error_rate_reported_by_routers() {
     world.deploy("web", &[web("v2", "errors")]);
     let ended = world.wait_phase("web", &["rolled_back"]).await;
     let why = ended["reason"]["message"].as_str().unwrap();
-    assert!(why.starts_with("100.0 % of ") && why.contains("requests to the new copies failed, 0.0 % of"), "{why}");
+    assert!(why.starts_with("100.0% of ") && why.contains("requests to the new replicas failed, compared with 0.0% of"), "{why}");
     world.expect_intact("web", &pids, 1, &wait_routed(&edge, "web", 2).await);
     let sent = load.sent();
     let faults = load.end().await.len() as u64;
