@@ -11,6 +11,8 @@ mod daemon;
 mod dirs;
 mod flags;
 mod project;
+#[cfg(test)]
+mod reference;
 mod ui;
 
 use std::process::ExitCode;

@@ -8,6 +8,7 @@ use crate::client::{Session, target};
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::{Exit, Failure, closest_match, escape_control};
 use crate::ui::output::{Terminal, clock_time, format_age, now};
+use crate::ui::placement::print_failed_checks;
 use crate::ui::progress::stage;
 
 pub const EXAMPLES: &str = "Examples:
@@ -117,12 +118,15 @@ async fn explain_copy_or_workload(args: &Args, what: &str, global: &GlobalArgs, 
     for line in render(&explanation, terminal) {
         terminal.line(&line)?;
     }
+    if let Some(failures) = &explanation.placement {
+        print_failed_checks(terminal, &explanation.workload.key, failures, usize::MAX)?;
+    }
     Ok(())
 }
 
 fn render(explanation: &Explanation, terminal: Terminal) -> Vec<String> {
     let paint = terminal.stdout_paint();
-    let Explanation { summary, allocation, workload, evidence, events, hint } = explanation;
+    let Explanation { summary, allocation, workload, evidence, events, hint, placement: _ } = explanation;
     let now = now();
     let mut lines = vec![paint.bold(&escape_control(summary))];
     if let Some(replica) = allocation {

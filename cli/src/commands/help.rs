@@ -21,7 +21,7 @@ pub struct Args {
 /// Help topics that belong to no command.
 const TOPICS: [(&str, &str); 3] = [("exit-codes", EXIT_CODES), ("environment", ENVIRONMENT), ("credentials", CREDENTIALS)];
 
-const EXIT_CODES: &str = "\
+pub const EXIT_CODES: &str = "\
 Exit codes
 
   0    done

@@ -55,6 +55,7 @@ pub mod status;
 pub mod stop;
 pub mod support_bundle;
 pub mod top;
+mod unschedulable;
 pub mod validate;
 pub mod version;
 pub mod volume;

@@ -62,6 +62,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         let more = workloads.total_size_estimate.saturating_sub(workloads.items.len() as u64);
         terminal.note(&format!("and about {more} more\n  hint: `optimus status --all`, or narrow it with --project and --env"));
     }
+    super::unschedulable::print(&session.client, &workloads.items, terminal).await?;
     Ok(())
 }
 

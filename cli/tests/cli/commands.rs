@@ -258,6 +258,7 @@ fn explain_shows_cause_evidence_and_what_to_do() {
                 reason: None,
             }],
             hint: Some("correct `run`".into()),
+            placement: None,
         }
     };
     let fake = FakeApi::start(move |seen| match seen.path() {
