@@ -22,6 +22,6 @@ pub fn data_dir(role: &str, for_root: bool) -> Result<PathBuf, Failure> {
         .ok_or_else(|| {
             Failure::new(Exit::Usage, "cannot choose a data directory")
                 .because("neither XDG_DATA_HOME nor HOME is set")
-                .hint("name one with --data-dir")
+                .hint("specify one with --data-dir")
         })
 }

@@ -12,14 +12,20 @@ use crate::ui::output::ColorChoice;
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct GlobalArgs {
-    /// Name of the context (cluster) to use; overrides OPTIMUS_CONTEXT
+    /// Context (cluster) to use; overrides OPTIMUS_CONTEXT
     #[arg(long, global = true, value_name = "NAME")]
     pub context: Option<String>,
-    /// Print API objects as JSON; streams print one object per line
+    /// Print JSON; streams print one object per line
     #[arg(long, global = true)]
     pub json: bool,
-    /// When to use colour
-    #[arg(long, global = true, value_name = "WHEN", default_value = "auto")]
+    /// Show all table columns in full
+    #[arg(long, global = true)]
+    pub wide: bool,
+    /// Do not report slow requests and waits
+    #[arg(long, global = true)]
+    pub quiet: bool,
+    /// When to use colour: auto (default), always or never
+    #[arg(long, global = true, value_name = "WHEN", default_value = "auto", hide_default_value = true, hide_possible_values = true)]
     pub color: ColorChoice,
 }
 

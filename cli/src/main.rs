@@ -3,7 +3,7 @@
 //! This crate parses the command line, calls the API and prints the response. It makes no decisions about workloads;
 //! the server and agent live in their own crates.
 
-#![allow(clippy::result_large_err, reason = "a verb fails once, at its end: the size of its error costs nothing")]
+#![allow(clippy::result_large_err, reason = "a command fails at most once, so the size of its error does not matter")]
 
 mod client;
 mod commands;
@@ -15,7 +15,6 @@ mod ui;
 
 use std::process::ExitCode;
 
-use clap::Parser;
 use rustix::process::{Resource, Rlimit, setrlimit};
 
 use commands::args::{Cli, Command};
@@ -28,12 +27,16 @@ fn main() -> ExitCode {
     // Disable core dumps: this process handles keys and secrets. Lowering a limit always succeeds.
     let none = Rlimit { current: Some(0), maximum: Some(0) };
     let lowered = setrlimit(Resource::Core, none);
-    debug_assert!(lowered.is_ok(), "anybody may lower a limit");
-    let cli = Cli::parse();
+    debug_assert!(lowered.is_ok(), "lowering a limit needs no privilege");
+    let cli = commands::parse::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
     // rustls panics without a crypto provider, so install one before anything connects.
     let installed = rustls::crypto::ring::default_provider().install_default();
     debug_assert!(installed.is_ok(), "nothing else installs a TLS provider");
-    let terminal = Terminal::detect(cli.global.color, cli.global.json);
+    let mut terminal = Terminal::detect(cli.global.color, cli.global.json);
+    terminal.wide = cli.global.wide;
+    if !cli.global.quiet {
+        ui::wait::enable_notices(terminal);
+    }
     let exit = match run(cli, terminal) {
         Ok(()) => Exit::Ok as u8,
         Err(failure) => {
@@ -141,7 +144,7 @@ async fn run_client_command(global: GlobalArgs, verb: Command, terminal: Termina
         | Command::Serve(_)
         | Command::Context(_)
         | Command::Help(_) => {
-            unreachable!("run() keeps the verbs that ask no server")
+            unreachable!("run() handles the commands that need no server")
         }
     }
 }

@@ -94,9 +94,9 @@ impl std::fmt::Debug for Context {
 /// An error reading or writing a context.
 #[derive(Debug, thiserror::Error)]
 pub enum ContextError {
-    #[error("neither XDG_CONFIG_HOME nor HOME is set, so there is no place for contexts")]
+    #[error("cannot locate the contexts directory: neither XDG_CONFIG_HOME nor HOME is set")]
     NoHome,
-    #[error("`{0}` is not a context name; use a-z, 0-9, `.`, `_` and -, at most 63, starting with a letter or digit")]
+    #[error("`{0}` is not a valid context name; use up to 63 of a-z, 0-9, `.`, `_` and `-`, starting with a letter or digit")]
     Name(String),
     #[error("failed to {what} {}", path.display())]
     Io {
@@ -105,13 +105,13 @@ pub enum ContextError {
         #[source]
         source: io::Error,
     },
-    #[error("{} is not a context: {source}", path.display())]
+    #[error("{} is not a valid context file: {source}", path.display())]
     Malformed {
         path: PathBuf,
         #[source]
         source: serde_json::Error,
     },
-    #[error("{} may be read by others (mode {mode:o}); it holds a credential", path.display())]
+    #[error("{} contains a credential but is readable by other users (mode {mode:o})", path.display())]
     InsecureMode { path: PathBuf, mode: u32 },
 }
 
@@ -314,7 +314,7 @@ impl Overrides {
 /// # Errors
 /// Exit code 4 if no credential is found, or 3 if the named context does not exist.
 pub fn resolve(store: &ContextStore, flag: Option<&str>, env: Overrides) -> Result<Context, Failure> {
-    let what = "cannot tell which server to talk to";
+    let what = "cannot determine which server to use";
     if let Some(name) = flag {
         return read_named(store, name, what);
     }
@@ -335,10 +335,10 @@ pub fn resolve(store: &ContextStore, flag: Option<&str>, env: Overrides) -> Resu
             let failure = Failure::new(Exit::Denied, what).with_code(&code::UNAUTHENTICATED);
             return Err(if names.is_empty() {
                 failure
-                    .because("there is no context yet: no cluster was started or joined by this user on this machine")
-                    .hint("start one with `optimus dev`, or see `optimus help credentials`")
+                    .because("no context exists: this user has not started or logged in to a cluster on this machine")
+                    .hint("start a cluster with `optimus dev`, or see `optimus help credentials`")
             } else {
-                failure.because(format!("there are several contexts: {}", names.join(", "))).hint("name one: `--context NAME`")
+                failure.because(format!("multiple contexts exist: {}", names.join(", "))).hint("select one with `--context NAME`")
             });
         }
     };
@@ -346,7 +346,7 @@ pub fn resolve(store: &ContextStore, flag: Option<&str>, env: Overrides) -> Resu
     if let Some(ca_file) = env.ca_file {
         if env.token.is_none() {
             return Err(Failure::new(Exit::Denied, what)
-                .because("OPTIMUS_CA_FILE is set without OPTIMUS_TOKEN; the stored token is not sent to a server of another CA")
+                .because("OPTIMUS_CA_FILE is set without OPTIMUS_TOKEN; the stored token is not sent to a server with a different CA")
                 .hint("set OPTIMUS_TOKEN as well, or unset OPTIMUS_CA_FILE"));
         }
         context.ca_pem = read_ca(&ca_file)?;
@@ -382,7 +382,7 @@ fn read_named(store: &ContextStore, name: &str, what: &str) -> Result<Context, F
         let failure = Failure::new(Exit::NotFound, what).because(format!("there is no context `{name}`"));
         match (near, names.is_empty()) {
             (Some(near), _) => failure.hint(format!("did you mean `--context {near}`?")),
-            (None, false) => failure.hint(format!("there are: {}", names.join(", "))),
+            (None, false) => failure.hint(format!("available contexts: {}", names.join(", "))),
             (None, true) => failure.hint("start a cluster with `optimus dev`, or see `optimus help credentials`"),
         }
     })
@@ -401,7 +401,7 @@ pub fn read_ca(path: &Path) -> Result<String, Failure> {
 fn context_failure(error: ContextError, what: &str) -> Failure {
     let hint = match &error {
         ContextError::InsecureMode { path, .. } => Some(format!("chmod 600 {}", path.display())),
-        ContextError::Malformed { .. } => Some("start `optimus server` or `optimus dev` again, it writes the file anew".to_owned()),
+        ContextError::Malformed { .. } => Some("restart `optimus server` or `optimus dev` to recreate the file".to_owned()),
         _ => None,
     };
     let mut failure = Failure::from(anyhow::Error::from(error)).context(what);

@@ -19,6 +19,7 @@ use super::context::Context;
 use super::socket::{self, ReplicaReceiver, ReplicaSender};
 use super::token_refresh::TokenRefresher;
 use crate::ui::error::{Exit, Failure, escape_control, unreachable};
+use crate::ui::wait::WaitNotice;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of an ordinary request.
@@ -94,7 +95,7 @@ impl Client {
             return Err(bad(format!("`{}` is not an https:// URL", context.url)));
         }
         if !context.token.bytes().all(|b| b.is_ascii_graphic()) {
-            return Err(bad("the token holds characters that no token has".into()));
+            return Err(bad("the token contains invalid characters".into()));
         }
         let (renewal, ca_sha256) = (TokenRefresher::from_context(context).map(Arc::new), ca_sha256(&context.ca_pem));
         // Without a usable socket (the user is not root, or the server has stopped), use the server's address.
@@ -270,20 +271,22 @@ impl Client {
             bytes: false,
             what,
         };
-        self.send(&spec).await.map(drop)
+        self.send(&spec, &mut WaitNotice::start()).await.map(drop)
     }
 
     /// Fetches all pages of a collection and merges them into one.
     pub async fn list<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)], what: &str) -> Result<Page<T>, Failure> {
         let mut query: Vec<(&str, String)> = query.to_vec();
         query.push(("page_size", PAGE_MAX.to_string()));
+        let mut notice = WaitNotice::start();
         let mut all: Page<T> = self.get(path, &query, what).await?.value;
         while let Some(token) = all.next_page_token.take() {
             if all.items.len() >= LIST_MAX {
                 return Err(Failure::new(Exit::Failed, what)
-                    .because(format!("there are more than {LIST_MAX}"))
-                    .hint("narrow it with --project and --env"));
+                    .because(format!("the list has more than {LIST_MAX} items"))
+                    .hint("filter with --project and --env"));
             }
+            notice.report(&format!("fetching {path}: {} items so far", all.items.len()));
             query.retain(|(name, _)| *name != "page_token");
             query.push(("page_token", token));
             let next: Page<T> = self.get(path, &query, what).await?.value;
@@ -299,7 +302,7 @@ impl Client {
     /// Opens a stream of JSON lines.
     pub async fn stream(&self, path: &str, query: &[(&str, String)], what: &str) -> Result<JsonLines, Failure> {
         let spec = ApiRequest { method: Method::GET, path, query, body: None, timeout: REQUEST_TIMEOUT, ndjson: true, bytes: false, what };
-        let response = self.send(&spec).await?;
+        let response = self.send(&spec, &mut WaitNotice::start()).await?;
         Ok(JsonLines { response, buffer: Vec::new(), scanned: 0, ended: false, what: what.to_owned() })
     }
 
@@ -323,13 +326,15 @@ impl Client {
             bytes: false,
             what,
         };
-        let mut response = self.send(&spec).await?;
+        let mut notice = WaitNotice::start();
+        let mut response = self.send(&spec, &mut notice).await?;
+        let downloading = format!("downloading from {}", self.url());
         let index = response.headers().get("optimus-index").and_then(|v| v.to_str().ok()).and_then(|v| v.parse().ok());
         loop {
             let broke = |reason: String| Failure::new(Exit::Unreachable, what).because(reason).with_code(&code::UNREACHABLE);
-            match tokio::time::timeout(STREAM_IDLE, response.chunk()).await {
-                Err(_) => return Err(broke(format!("the answer was silent for {} s", STREAM_IDLE.as_secs()))),
-                Ok(Err(error)) => return Err(broke(format!("the answer broke off: {}", root_cause(&error)))),
+            match notice.during(&downloading, tokio::time::timeout(STREAM_IDLE, response.chunk())).await {
+                Err(_) => return Err(broke(format!("no data from the server for {}s", STREAM_IDLE.as_secs()))),
+                Ok(Err(error)) => return Err(broke(format!("the response was interrupted: {}", root_cause(&error)))),
                 Ok(Ok(Some(chunk))) => {
                     sink(&chunk).map_err(|error| Failure::new(Exit::Failed, what).because(error.to_string()))?;
                 }
@@ -351,6 +356,7 @@ impl Client {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let mut url = self.url_for(path, &[]);
         url.set_query((!query.is_empty()).then_some(query));
+        let waiting = waiting_for(self.url(), &method, path);
         let mut request = self.http.request(method, url).bearer_auth(self.token().await?);
         if let Some(body) = body {
             request = request.header(header::CONTENT_TYPE, "application/json").body(body);
@@ -358,13 +364,13 @@ impl Client {
         for (name, value) in headers {
             request = request.header(name, value);
         }
-        let sent = tokio::time::timeout(LONG_POLL + LONG_POLL_SLACK, request.send()).await;
+        let sent = WaitNotice::start().during(&waiting, tokio::time::timeout(LONG_POLL + LONG_POLL_SLACK, request.send())).await;
         let mut response = match sent {
             Ok(Ok(response)) if response.status().is_success() => response,
             Ok(Ok(response)) => return Err(error_from_response(response, what).await),
             Ok(Err(error)) if error.is_connect() => return Err(self.connect_error(&error)),
             Ok(Err(error)) => return Err(unreachable(self.url(), root_cause(&error)).context(what)),
-            Err(_) => return Err(unreachable(self.url(), "no answer in time".into()).context(what)),
+            Err(_) => return Err(unreachable(self.url(), "the request timed out".into()).context(what)),
         };
         let broke = |error: reqwest::Error| unreachable(self.url(), root_cause(&error)).context(what);
         while let Some(chunk) = response.chunk().await.map_err(broke)? {
@@ -374,24 +380,28 @@ impl Client {
     }
 
     async fn send_json<T: DeserializeOwned>(&self, spec: ApiRequest<'_>) -> Result<ApiResponse<T>, Failure> {
-        let response = self.send(&spec).await?;
+        let mut notice = WaitNotice::start();
+        let response = self.send(&spec, &mut notice).await?;
         let text = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
         let index = text("optimus-index").and_then(|value| value.parse().ok());
         let (staleness, request_id) = (text("optimus-staleness"), text("x-request-id"));
-        let body = tokio::time::timeout(spec.timeout, read_body(response))
+        let waiting = waiting_for(self.url(), &spec.method, spec.path);
+        let body = notice
+            .during(&waiting, Box::pin(tokio::time::timeout(spec.timeout, read_body(response))))
             .await
             .map_err(|_| self.timeout_error(&spec))?
             .map_err(|reason| Failure::new(Exit::Failed, spec.what).because(reason))?;
         let value = serde_json::from_slice(&body).map_err(|error| {
             Failure::new(Exit::Failed, spec.what)
-                .because(format!("the server's answer is not what this version expects: {error}"))
-                .hint("compare `optimus version` here and on the server")
+                .because(format!("unexpected response from the server: {error}"))
+                .hint("run `optimus version` to compare the client and server versions")
         })?;
         Ok(ApiResponse { value, index, staleness, request_id })
     }
 
     /// Sends a request, retrying transient failures. An error response is converted to a [`Failure`].
-    async fn send(&self, spec: &ApiRequest<'_>) -> Result<Response, Failure> {
+    async fn send(&self, spec: &ApiRequest<'_>, notice: &mut WaitNotice) -> Result<Response, Failure> {
+        let waiting = waiting_for(self.url(), &spec.method, spec.path);
         let started = Instant::now();
         let key = uuid::Uuid::now_v7().to_string();
         let mut tries = 0;
@@ -401,13 +411,13 @@ impl Client {
             let may_retry = tries < ATTEMPTS_MAX && started.elapsed() < RETRY_BUDGET;
             // This timeout covers only the headers; bodies and streams have their own.
             let token = self.token().await?;
-            let sent = tokio::time::timeout(spec.timeout, self.build_request(spec, &key, &token).send()).await;
-            let pause = match sent {
+            let sent = notice.during(&waiting, tokio::time::timeout(spec.timeout, self.build_request(spec, &key, &token).send())).await;
+            let (pause, cause) = match sent {
                 Err(_) => return Err(self.timeout_error(spec)),
                 Ok(Err(error)) if error.is_connect() => return Err(self.connect_error(&error)),
                 Ok(Err(error)) if may_retry && !error.is_builder() => {
-                    tracing::debug!(%error, "request failed on its way, trying again");
-                    Duration::from_millis(100) * tries
+                    tracing::debug!(%error, "request failed; retrying");
+                    (Duration::from_millis(100) * tries, root_cause(&error))
                 }
                 Ok(Err(error)) => return Err(unreachable(self.url(), root_cause(&error)).context(spec.what)),
                 Ok(Ok(response)) if response.status().is_success() => return Ok(response),
@@ -423,12 +433,12 @@ impl Client {
                     let status = response.status();
                     let retryable = matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
                     match retry_after(&response).filter(|_| retryable && may_retry) {
-                        Some(pause) => pause,
+                        Some(pause) => (pause, format!("the server returned {status}")),
                         None => return Err(error_from_response(response, spec.what).await),
                     }
                 }
             };
-            tokio::time::sleep(pause).await;
+            notice.during(&format!("retrying {} {}: {cause}", spec.method, spec.path), tokio::time::sleep(pause)).await;
         }
     }
 
@@ -462,12 +472,13 @@ impl Client {
     ) -> Result<(ReplicaSender, ReplicaReceiver), Failure> {
         let url = self.url_for(path, query);
         let token = self.token().await?;
-        let opened = socket::open(&url, &self.ca_pem, &token, self.local_socket.as_deref());
-        match tokio::time::timeout(REQUEST_TIMEOUT, opened).await {
+        let opened = Box::pin(socket::open(&url, &self.ca_pem, &token, self.local_socket.as_deref()));
+        let waiting = format!("waiting for {} to connect to the replica", self.url());
+        match WaitNotice::start().during(&waiting, tokio::time::timeout(REQUEST_TIMEOUT, opened)).await {
             Ok(Ok(socket)) => Ok(socket),
             Ok(Err(socket::OpenError::Refused { status, request_id, body })) => Err(error_from_status(status, request_id, &body, what)),
             Ok(Err(socket::OpenError::Broken(reason))) => Err(unreachable(self.url(), reason).context(what)),
-            Err(_) => Err(unreachable(self.url(), format!("no answer within {} s", REQUEST_TIMEOUT.as_secs())).context(what)),
+            Err(_) => Err(unreachable(self.url(), format!("no response within {}s", REQUEST_TIMEOUT.as_secs())).context(what)),
         }
     }
 
@@ -489,7 +500,7 @@ impl Client {
     }
 
     fn timeout_error(&self, spec: &ApiRequest<'_>) -> Failure {
-        unreachable(self.url(), format!("no answer within {} s", spec.timeout.as_secs())).context(spec.what)
+        unreachable(self.url(), format!("no response within {}s", spec.timeout.as_secs())).context(spec.what)
     }
 
     fn connect_error(&self, error: &reqwest::Error) -> Failure {
@@ -497,11 +508,16 @@ impl Client {
         let certificate = reason.to_lowercase().contains("certificate");
         let failure = unreachable(self.url(), reason);
         if certificate {
-            failure.hint("the server is not one of the cluster this context was made for; choose another with `--context NAME`")
+            failure.hint("the server does not belong to this context's cluster; select another context with `--context NAME`")
         } else {
             failure
         }
     }
+}
+
+/// Describes a pending request, for a [`WaitNotice`].
+fn waiting_for(server: &str, method: &Method, path: &str) -> String {
+    format!("waiting for {server} to respond to {method} {path}")
 }
 
 fn invalid_context(reason: String) -> Failure {
@@ -516,7 +532,7 @@ pub fn http_client(context: &Context) -> Result<reqwest::Client, Failure> {
     let certificates = reqwest::Certificate::from_pem_bundle(context.ca_pem.as_bytes())
         .map_err(|error| invalid_context(format!("the CA certificate cannot be read: {}", root_cause(&error))))?;
     if certificates.is_empty() {
-        return Err(invalid_context("the CA file holds no certificate".into()));
+        return Err(invalid_context("the CA file contains no certificate".into()));
     }
     build_http_client(|builder| builder.tls_certs_only(certificates))
 }
@@ -530,7 +546,7 @@ pub fn pinned_http_client(ca_sha256: &str) -> Result<reqwest::Client, Failure> {
     let bytes = (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect::<Option<Vec<u8>>>();
     let hash: [u8; 32] = bytes
         .and_then(|bytes| bytes.try_into().ok())
-        .ok_or_else(|| invalid_context(format!("`{}` is no SHA-256: 64 hex digits", escape_control(&text))))?;
+        .ok_or_else(|| invalid_context(format!("`{}` is not a SHA-256 fingerprint (64 hex digits)", escape_control(&text))))?;
     let clock = optimus_host::env::HostEnv::new().clock;
     let config = tls::pinned_client(hash, b"http/1.1", &clock).map_err(|error| invalid_context(root_cause(&error)))?;
     build_http_client(|builder| builder.tls_backend_preconfigured(config))
@@ -566,24 +582,25 @@ pub async fn log_in(http: &reqwest::Client, base: &Url, request: &TokenRequest, 
     let mut url = base.clone();
     url.set_path(&format!("{}/v1/tokens", base.path().trim_end_matches('/')));
     let address = base.as_str().trim_end_matches('/');
+    let (mut notice, waiting) = (WaitNotice::start(), format!("waiting for {address} to issue an access token"));
     let mut tries = 0;
     let response = loop {
         tries += 1;
-        let sent = http.post(url.clone()).json(request).timeout(REQUEST_TIMEOUT).send().await;
+        let sent = notice.during(&waiting, http.post(url.clone()).json(request).timeout(REQUEST_TIMEOUT).send()).await;
         let pause = match sent {
             Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE && tries < ATTEMPTS_MAX => retry_after(&response),
             Ok(response) => break response,
             Err(error) if error.is_connect() || tries == ATTEMPTS_MAX => return Err(unreachable(address, root_cause(&error)).context(what)),
             Err(_) => None,
         };
-        tokio::time::sleep(pause.unwrap_or(Duration::from_millis(100) * tries)).await;
+        notice.during(&waiting, tokio::time::sleep(pause.unwrap_or(Duration::from_millis(100) * tries))).await;
     };
     if !response.status().is_success() {
         return Err(error_from_response(response, what).await);
     }
     let body = read_body(response).await.map_err(|reason| Failure::new(Exit::Failed, what).because(reason))?;
     serde_json::from_slice(&body)
-        .map_err(|error| Failure::new(Exit::Failed, what).because(format!("the server's answer is not what this version expects: {error}")))
+        .map_err(|error| Failure::new(Exit::Failed, what).because(format!("unexpected response from the server: {error}")))
 }
 
 /// Returns the message of the innermost error, which is more specific than its wrappers.
@@ -604,9 +621,9 @@ fn retry_after(response: &Response) -> Option<Duration> {
 
 async fn read_body(mut response: Response) -> Result<Vec<u8>, String> {
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(|error| format!("the answer broke off: {}", root_cause(&error)))? {
+    while let Some(chunk) = response.chunk().await.map_err(|error| format!("the response was interrupted: {}", root_cause(&error)))? {
         if body.len() + chunk.len() > BODY_MAX {
-            return Err(format!("the answer is larger than {} MiB", BODY_MAX >> 20));
+            return Err(format!("the response is larger than {} MiB", BODY_MAX >> 20));
         }
         body.extend_from_slice(&chunk);
     }
@@ -633,7 +650,7 @@ fn error_from_status(status: StatusCode, request_id: String, body: &[u8], what: 
         _ => None,
     };
     let problem = Problem {
-        title: format!("the server answered {status} without a reason"),
+        title: format!("the server returned {status} with no details"),
         status: status.as_u16(),
         code: known.map(|code| code.code.to_owned()).unwrap_or_default(),
         request_id,
@@ -665,8 +682,7 @@ impl JsonLines {
                     // The server may end a stream with a problem document.
                     Err(error) => Err(match serde_json::from_slice::<Problem>(&line) {
                         Ok(problem) => Failure::from_problem(problem, self.what.clone()),
-                        Err(_) => Failure::new(Exit::Failed, self.what.clone())
-                            .because(format!("a line of the stream is not what this version expects: {error}")),
+                        Err(_) => Failure::new(Exit::Failed, self.what.clone()).because(format!("unexpected line in the stream: {error}")),
                     }),
                 };
             }
@@ -675,8 +691,8 @@ impl JsonLines {
             }
             let broke = |reason: String| Failure::new(Exit::Unreachable, self.what.clone()).because(reason).with_code(&code::UNREACHABLE);
             match tokio::time::timeout(STREAM_IDLE, self.response.chunk()).await {
-                Err(_) => return Err(broke(format!("the stream was silent for {} s", STREAM_IDLE.as_secs()))),
-                Ok(Err(error)) => return Err(broke(format!("the stream broke off: {}", root_cause(&error)))),
+                Err(_) => return Err(broke(format!("no data on the stream for {}s", STREAM_IDLE.as_secs()))),
+                Ok(Err(error)) => return Err(broke(format!("the stream was interrupted: {}", root_cause(&error)))),
                 Ok(Ok(Some(chunk))) => self.buffer.extend_from_slice(&chunk),
                 Ok(Ok(None)) => {
                     self.ended = true;

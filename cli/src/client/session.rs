@@ -12,6 +12,7 @@ use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::project::{self, Scope};
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
+use crate::ui::wait::WaitNotice;
 
 /// Interval between polls of the replicas.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -29,7 +30,7 @@ pub struct Session {
 impl Session {
     /// Loads the context. Sends no request.
     pub fn open(global: &GlobalArgs, scope: &ScopeArgs, terminal: Terminal) -> Result<Self, Failure> {
-        let store = ContextStore::open().map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot find the contexts"))?;
+        let store = ContextStore::open().map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot load contexts"))?;
         let context = context::resolve(&store, global.context.as_deref(), Overrides::from_env())?;
         Session::from_context(context, scope.scope(), terminal)
     }
@@ -46,10 +47,10 @@ impl Session {
     pub async fn with_stale_fallback(self, what: &str) -> Result<(Self, ClusterStatus), Failure> {
         let (client, answer) = self.client.get_or_stale::<ClusterStatus>("/v1/status", what).await?;
         if let Some(age) = answer.staleness {
-            let when = if age == "unknown" { "of an unknown age".to_owned() } else { format!("{age} old") };
+            let when = if age == "unknown" { "age unknown".to_owned() } else { format!("{age} old") };
             let paint = self.terminal.stderr_paint();
             self.terminal.note(&format!(
-                "{} no server leads, so nothing can be changed; this is what {} knows, {when}. `optimus cluster` tells who is missing",
+                "{} the cluster has no leader and is read-only; showing cached state from {} ({when}). Run `optimus cluster` to see which servers are down",
                 paint.busy("warning:"),
                 self.client.url()
             ));
@@ -62,7 +63,7 @@ impl Session {
         let one = ("page_size", "1".to_owned());
         let with_driver = ("filter", "drivers : \"container\"".to_owned());
         let any = |query: Vec<(&'static str, String)>| async move {
-            let nodes = self.client.get::<Page<Value>>("/v1/nodes", &query, "cannot tell whether containers run").await;
+            let nodes = self.client.get::<Page<Value>>("/v1/nodes", &query, "cannot check for container support").await;
             nodes.map(|nodes| !nodes.value.items.is_empty())
         };
         match any(vec![one.clone(), with_driver]).await {
@@ -84,14 +85,18 @@ impl Session {
     /// Resolves `text` to the API path and name of a replica. For a workload, picks the first ready replica, or else
     /// the first running one.
     pub async fn resolve_replica(&self, text: &str) -> Result<(String, String), Failure> {
-        let target::ResolvedTarget { key, replica: copy } = target::resolve(&self.client, text, &self.scope, &self.defaults).await?;
-        let name = match copy {
-            Some(copy) => copy.to_string(),
+        let target::ResolvedTarget { key, replica } = target::resolve(&self.client, text, &self.scope, &self.defaults).await?;
+        let name = match replica {
+            Some(replica) => replica.to_string(),
             None => {
                 let path = format!("{}/allocations", target::path(&key));
-                let replicas = self.client.list::<Allocation>(&path, &[], "cannot list the copies").await?.items;
-                let running = replicas.into_iter().filter(|copy| copy.phase == Phase::Running).min_by_key(|copy| (!copy.ready, copy.index));
-                let none = || Failure::new(Exit::Conflict, format!("no copy of {key} is running")).hint(format!("optimus explain {key}"));
+                let replicas = self.client.list::<Allocation>(&path, &[], "cannot list replicas").await?.items;
+                let running = replicas
+                    .into_iter()
+                    .filter(|replica| replica.phase == Phase::Running)
+                    .min_by_key(|replica| (!replica.ready, replica.index));
+                let none =
+                    || Failure::new(Exit::Conflict, format!("no replica of {key} is running")).hint(format!("optimus explain {key}"));
                 running.ok_or_else(none)?.name
             }
         };
@@ -108,7 +113,7 @@ impl Session {
     ) -> Result<(), Failure> {
         let ActionResponse { index, deployment, changed } = answer;
         if !changed {
-            self.terminal.note("nothing to do: it was so already");
+            self.terminal.note("nothing to do: already in the requested state");
         }
         let Some((deployment, limit)) = deployment.zip(wait.limit()) else {
             self.terminal.note(message);
@@ -153,20 +158,22 @@ impl Session {
         pending: impl Fn(&[Allocation]) -> Option<String>,
     ) -> Result<(), Failure> {
         let started = tokio::time::Instant::now();
+        let mut notice = WaitNotice::start();
         let interrupt = tokio::signal::ctrl_c();
         tokio::pin!(interrupt);
         loop {
             let all = [("all", "true".to_owned())];
-            let replicas = self.client.list::<Allocation>(&format!("{path}/allocations"), &all, "cannot list the copies").await?.items;
+            let replicas = self.client.list::<Allocation>(&format!("{path}/allocations"), &all, "cannot list replicas").await?.items;
             let Some(left) = pending(&replicas) else { return Ok(()) };
             if started.elapsed() >= limit {
-                let failure = Failure::new(Exit::TimedOut, format!("not finished after {} s; the work goes on", limit.as_secs()));
+                let failure = Failure::new(Exit::TimedOut, format!("timed out after {}s; the operation continues", limit.as_secs()));
                 return Err(failure.because(left).hint(resume));
             }
+            notice.report(&format!("waiting for replicas: {left}"));
             tokio::select! {
                 () = tokio::time::sleep(POLL_INTERVAL.min(limit)) => {}
                 _ = &mut interrupt => {
-                    self.terminal.note(&format!("detached; the work goes on ({left})\n  hint: {resume}"));
+                    self.terminal.note(&format!("detached; the operation continues ({left})\n  hint: {resume}"));
                     return Err(Failure::quiet(Exit::Interrupted));
                 }
             }

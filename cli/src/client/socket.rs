@@ -104,8 +104,8 @@ impl ReplicaReceiver {
         loop {
             let message = match tokio::time::timeout(IDLE_TIMEOUT, self.0.next()).await {
                 Ok(Some(message)) => message.map_err(|error| error.to_string())?,
-                Ok(None) => return Err("the connection to the server broke".to_owned()),
-                Err(_) => return Err(format!("nothing heard from the server for {} s", IDLE_TIMEOUT.as_secs())),
+                Ok(None) => return Err("the connection to the server was lost".to_owned()),
+                Err(_) => return Err(format!("no data from the server for {}s", IDLE_TIMEOUT.as_secs())),
             };
             let Message::Binary(mut message) = message else { continue };
             if message.is_empty() {
@@ -115,7 +115,7 @@ impl ReplicaReceiver {
             if channel == channel::END {
                 return serde_json::from_slice(&message)
                     .map(ReplicaMessage::End)
-                    .map_err(|error| format!("the server's last word is not known: {error}"));
+                    .map_err(|error| format!("cannot parse the exit status from the server: {error}"));
             }
             return Ok(ReplicaMessage::Data(channel, message));
         }

@@ -38,9 +38,9 @@ impl TargetName {
         let parts: Vec<&str> = text.split('/').collect();
         let name = |part: &str| {
             Name::new(part).map_err(|error| {
-                Failure::usage(format!("`{text}` is not a workload or a copy"))
+                Failure::usage(format!("`{text}` is not a valid workload or replica name"))
                     .because(error.to_string())
-                    .hint("write `web`, `env/web`, `project/env/web`, or `web-0` for a copy")
+                    .hint("use `web`, `env/web`, `project/env/web`, or `web-0` for a replica")
             })
         };
         let (project, environment, last) = match parts.as_slice() {
@@ -48,9 +48,9 @@ impl TargetName {
             [environment, last] => (None, Some(name(environment)?), last),
             [project, environment, last] => (Some(name(project)?), Some(name(environment)?), last),
             _ => {
-                return Err(Failure::usage(format!("`{text}` is not a workload or a copy"))
+                return Err(Failure::usage(format!("`{text}` is not a valid workload or replica name"))
                     .because("it has more than three parts")
-                    .hint("write `web`, `env/web`, `project/env/web`, or `web-0` for a copy"));
+                    .hint("use `web`, `env/web`, `project/env/web`, or `web-0` for a replica"));
             }
         };
         Ok(TargetName { scope: Scope { project, environment }, name: name(last)? })
@@ -115,10 +115,10 @@ pub async fn resolve(client: &Client, text: &str, scope: &Scope, defaults: &Scop
         Resolution::Several(keys) => Err(ambiguous(text, &keys)),
         Resolution::None => {
             let all = list_keys(client, &scope, None, &what).await?;
-            let failure = Failure::new(Exit::NotFound, what).because("no workload or copy has that name").with_code(&code::NOT_FOUND);
+            let failure = Failure::new(Exit::NotFound, what).because("no workload or replica has that name").with_code(&code::NOT_FOUND);
             let near = closest_match(address.name.as_str(), all.iter().map(|key| key.workload.as_str()));
             Err(match near {
-                Some(near) => failure.hint(format!("did you mean `{near}`? `optimus status` lists all")),
+                Some(near) => failure.hint(format!("did you mean `{near}`? `optimus status` lists all workloads")),
                 None => failure.hint("`optimus status` lists all workloads"),
             })
         }
@@ -135,12 +135,12 @@ async fn list_keys(client: &Client, scope: &Scope, filter: Option<String>, what:
 
 /// Builds the error for a name that matches several workloads.
 pub fn ambiguous(text: &str, keys: &[WorkloadKey]) -> Failure {
-    let mut failure = Failure::usage(format!("`{text}` may mean {} workloads", keys.len()));
+    let mut failure = Failure::usage(format!("`{text}` is ambiguous: it matches {} workloads", keys.len()));
     failure.detail = keys.iter().take(CANDIDATES_MAX).map(ToString::to_string).collect();
     if keys.len() > CANDIDATES_MAX {
         failure.detail.push(format!("and {} more", keys.len() - CANDIDATES_MAX));
     }
-    failure.hint("write one of them in full, or narrow it with --project and --env")
+    failure.hint("use the full name, or pass --project and --env")
 }
 
 /// The API path of a workload.
@@ -174,7 +174,7 @@ mod tests {
         let address = TargetName::parse(text).unwrap();
         match choose(&address, &address.scope, defaults, &keys(all)) {
             Resolution::One(ResolvedTarget { key, replica: None }) => key.to_string(),
-            Resolution::One(ResolvedTarget { key, replica: Some(copy) }) => format!("{key} copy {copy}"),
+            Resolution::One(ResolvedTarget { key, replica: Some(replica) }) => format!("{key} replica {replica}"),
             Resolution::Several(keys) => format!("several: {keys:?}"),
             Resolution::None => "none".into(),
         }
@@ -185,9 +185,9 @@ mod tests {
         let all = ["shop/dev/web", "shop/prod/api", "blog/dev/api"];
         let open = Scope::default();
         assert_eq!(describe("web", &open, &all), "shop/dev/web");
-        assert_eq!(describe("web-0", &open, &all), "shop/dev/web copy web-0");
+        assert_eq!(describe("web-0", &open, &all), "shop/dev/web replica web-0");
         assert_eq!(describe("prod/api", &open, &all), "shop/prod/api");
-        assert_eq!(describe("blog/dev/api-12", &open, &all), "blog/dev/api copy api-12");
+        assert_eq!(describe("blog/dev/api-12", &open, &all), "blog/dev/api replica api-12");
         assert_eq!(describe("api", &open, &all), "several: [shop/prod/api, blog/dev/api]");
         assert_eq!(describe("wbe", &open, &all), "none");
         assert_eq!(describe("web-00", &open, &all), "none");

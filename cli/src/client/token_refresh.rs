@@ -13,6 +13,7 @@ use reqwest::Url;
 use super::context::{Context, ContextStore, Login};
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output;
+use crate::ui::wait::WaitNotice;
 
 /// A token is refreshed this long before it expires, so that it is still valid when the request arrives.
 const EXPIRY_MARGIN: Span = Span::secs(60);
@@ -77,10 +78,13 @@ impl TokenRefresher {
 /// Acquires the lock on `file`, which is held until the file is closed.
 async fn acquire_lock(file: &File) -> Result<(), Failure> {
     let started = Instant::now();
+    let mut notice = WaitNotice::start();
     while file.try_lock().is_err() {
         if started.elapsed() > LOCK_TIMEOUT {
-            return Err(Failure::new(Exit::Failed, "cannot renew your session").because("another `optimus` has been at it for too long"));
+            return Err(Failure::new(Exit::Failed, "cannot renew your session")
+                .because("timed out waiting for another optimus command to refresh it"));
         }
+        notice.report("waiting for another optimus command to refresh the session");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     Ok(())

@@ -19,6 +19,7 @@ use optimus_host::telemetry::ErrorChain;
 use super::Session;
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::pluralize;
+use crate::ui::wait::WaitNotice;
 
 /// Bytes per upload request, small enough to meet the request timeout on a slow connection.
 const CHUNK_SIZE: u64 = 4 << 20;
@@ -78,7 +79,8 @@ async fn upload(session: &Session, dir: &Path) -> Result<Digest, Failure> {
         let mut file = tempfile::tempfile().map_err(PackError::Write)?;
         Ok::<_, PackError>((pack(&from, &mut file, &PackOptions::source())?, file))
     });
-    let packed = packed.await.map_err(|error| failed(error.to_string()))?;
+    let mut notice = WaitNotice::start();
+    let packed = notice.during(&format!("packing {}", dir.display()), packed).await.map_err(|error| failed(error.to_string()))?;
     let (PackedBundle { digest, size, files, .. }, file) = packed.map_err(|error| pack_failure(&what, &error))?;
 
     let (path, client, terminal) = (format!("/v1/artifacts/{digest}"), &session.client, &session.terminal);
@@ -92,11 +94,11 @@ async fn upload(session: &Session, dir: &Path) -> Result<Digest, Failure> {
         if last_progress.elapsed() > STALL_TIMEOUT {
             let holders = artifact.holders.len();
             return Err(failed(format!(
-                "{holders} of the {} servers needed have it after {} s",
+                "the upload reached only {holders} of {} required servers after {}s",
                 artifact.holders_needed,
                 STALL_TIMEOUT.as_secs()
             ))
-            .hint("`optimus cluster` tells which server is missing"));
+            .hint("run `optimus cluster` to see which servers are down"));
         }
         let before = (artifact.received, artifact.holders.len());
         let offset = artifact.received.0.min(size.0);
@@ -114,10 +116,18 @@ async fn upload(session: &Session, dir: &Path) -> Result<Digest, Failure> {
                 }
                 Err(failure) => return Err(failure),
             }
+            let progress = format!("uploading: {} of {}", artifact.received.human(), size.human());
             if terminal.stderr_tty {
-                terminal.note_raw(&format!("\r\x1b[Kuploading: {} of {}", artifact.received.human(), size.human()));
+                terminal.note_raw(&format!("\r\x1b[K{progress}"));
+            } else {
+                notice.report(&progress);
             }
         } else {
+            notice.report(&format!(
+                "waiting for the upload to replicate: {} of {} servers",
+                artifact.holders.len(),
+                artifact.holders_needed
+            ));
             tokio::time::sleep(POLL_INTERVAL).await;
             artifact = client.get::<Artifact>(&path, &[], &what).await?.value;
         }
@@ -134,8 +144,8 @@ async fn upload(session: &Session, dir: &Path) -> Result<Digest, Failure> {
 fn pack_failure(what: &str, error: &PackError) -> Failure {
     let failure = Failure::new(Exit::Usage, what).because(ErrorChain(error).to_string());
     match error {
-        PackError::TooLarge { .. } => failure.hint("name what is not needed in .optimusignore; data belongs into a volume"),
-        PackError::LinkOut { .. } | PackError::Special { .. } => failure.hint("remove it, or name it in .optimusignore"),
+        PackError::TooLarge { .. } => failure.hint("exclude unneeded files in .optimusignore, and keep data in a volume"),
+        PackError::LinkOut { .. } | PackError::Special { .. } => failure.hint("remove the file, or exclude it in .optimusignore"),
         _ => failure,
     }
 }

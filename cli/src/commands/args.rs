@@ -15,8 +15,6 @@ use crate::flags::GlobalArgs;
 #[command(
     name = "optimus",
     version,
-    before_help = "Examples:\n  optimus dev                 run a one-machine cluster here\n  optimus init                write an optimus.toml\n  optimus deploy              deploy this directory and wait until it is ready\n  optimus explain web-0       why is this copy as it is",
-    after_help = "Topics: optimus help exit-codes | environment | credentials",
     disable_help_subcommand = true,
     arg_required_else_help = true,
     propagate_version = false,
@@ -31,7 +29,7 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run a server and an agent on this machine
+    /// Run a single-node development cluster on this machine
     #[command(before_help = dev::EXAMPLES)]
     Dev(dev::Args),
     /// Run a control plane server
@@ -43,7 +41,7 @@ pub enum Command {
     /// Create an optimus.toml for the project in this directory
     #[command(before_help = init::EXAMPLES)]
     Init(init::Args),
-    /// Convert a compose file, Procfile or Nomad job to an optimus.toml
+    /// Convert a Compose file, Procfile or Nomad job to optimus.toml
     #[command(before_help = import::EXAMPLES)]
     Import(import::Args),
     /// Validate a project file without a server
@@ -70,7 +68,7 @@ pub enum Command {
     /// Set the number of replicas of a workload
     #[command(before_help = scale::EXAMPLES)]
     Scale(scale::Args),
-    /// Run a command in a replica, with a TTY when run from a terminal
+    /// Run a command in a replica
     #[command(before_help = exec::EXAMPLES)]
     Exec(exec::Args),
     /// Run an action defined in a workload's project file
@@ -91,13 +89,13 @@ pub enum Command {
     /// List deployments, or show one
     #[command(before_help = deployments::EXAMPLES)]
     Deployments(deployments::Args),
-    /// List the releases of a workload, or print the project file of one
+    /// List the releases of a workload, or show one
     #[command(before_help = releases::EXAMPLES)]
     Releases(releases::Args),
-    /// Promote canaries or a blue/green set, or promote releases to another environment
+    /// Promote a canary or blue-green deployment, or a release
     #[command(before_help = promote::EXAMPLES)]
     Promote(promote::Args),
-    /// Approve a deployment that is waiting for approval or for a freeze to end
+    /// Approve a deployment that is awaiting approval or frozen
     #[command(before_help = rollout::APPROVE)]
     Approve(rollout::Args),
     /// Pause a deployment
@@ -130,10 +128,10 @@ pub enum Command {
     /// List jobs with their next run and last result
     #[command(before_help = jobs::EXAMPLES)]
     Jobs(jobs::Args),
-    /// Explain the state of a replica or workload, or describe a field or error code
+    /// Diagnose a replica or workload, or describe a field or error
     #[command(before_help = explain::EXAMPLES)]
     Explain(explain::Args),
-    /// List, label, cordon and drain nodes, and create join tokens
+    /// List, label, cordon and drain nodes; create join tokens
     #[command(before_help = nodes::EXAMPLES, visible_alias = "node")]
     Nodes(nodes::Args),
     /// List node pools and set their placement strategy
@@ -161,16 +159,16 @@ pub enum Command {
     #[command(before_help = backup::EXAMPLES)]
     Backup(backup::Args),
     /// Archive database WAL segments
-    #[command(before_help = wal::EXAMPLES)]
+    #[command(hide = true, before_help = wal::EXAMPLES)]
     Wal(wal::Args),
     /// List builds, follow their logs, or cancel one
     #[command(before_help = builds::EXAMPLES)]
     Builds(builds::Args),
     /// Read and write backups (started by the agent)
-    #[command(hide = true, before_help = "Examples:\n  optimus backup --help       is what people use")]
+    #[command(hide = true, before_help = "Examples:\n  optimus backup --help       list the commands for managing backups")]
     BackupWorker {
         /// Thaw these cgroups (given as JSON) when standard input closes
-        #[arg(long, value_name = "SWITCHES")]
+        #[arg(long, value_name = "CGROUPS")]
         thaw: Option<String>,
         /// Serve the repository in this directory to another node
         #[arg(long, value_name = "DIR", conflicts_with = "thaw")]
@@ -182,7 +180,7 @@ pub enum Command {
     /// Move replicas to balance load across nodes, within a budget
     #[command(before_help = rebalance::EXAMPLES)]
     Rebalance(rebalance::Args),
-    /// Manage control plane servers, and export, restore or recover cluster state
+    /// Manage servers; snapshot, restore or recover cluster state
     #[command(before_help = cluster::EXAMPLES)]
     Cluster(cluster::Args),
     /// Log in as a user
@@ -194,16 +192,16 @@ pub enum Command {
     /// Show the current user and their permissions
     #[command(before_help = login::WHOAMI)]
     Whoami(login::NoArgs),
-    /// List and switch contexts, and set their default project and environment
+    /// List and switch contexts, and set their defaults
     #[command(before_help = context::EXAMPLES)]
     Context(context::Args),
-    /// Manage access control (RBAC): users, roles, API keys and sessions
+    /// Manage users, roles, API keys and sessions (RBAC)
     #[command(before_help = access::EXAMPLES)]
     Access(access::Args),
     /// View, verify and export the audit log
     #[command(before_help = audit::EXAMPLES)]
     Audit(audit::Args),
-    /// Manage webhooks that send events to chat, pagers and other services
+    /// Manage webhooks that send events to other services
     #[command(before_help = webhooks::EXAMPLES)]
     Webhooks(webhooks::Args),
     /// Make an authenticated API request
@@ -222,7 +220,7 @@ pub enum Command {
     #[command(before_help = version::EXAMPLES)]
     Version(version::Args),
     /// Serve static files from a directory
-    #[command(before_help = serve::EXAMPLES)]
+    #[command(hide = true, before_help = serve::EXAMPLES)]
     Serve(serve::Args),
     /// Copy the one executable jar from a directory (a step of Java builds)
     #[command(hide = true)]

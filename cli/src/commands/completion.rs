@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use clap::CommandFactory;
+use clap::{Command, CommandFactory};
 use clap_complete::Shell;
 
 use super::args::Cli;
@@ -21,7 +21,17 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<(), Failure> {
     // Generate into a buffer first, because the generator panics on a closed pipe.
     let mut text = Vec::new();
-    clap_complete::generate(args.shell, &mut Cli::command(), "optimus", &mut text);
+    clap_complete::generate(args.shell, &mut visible_commands(), "optimus", &mut text);
     std::io::stdout().lock().write_all(&text)?;
     Ok(())
+}
+
+/// Returns the command tree without the internal commands, which the generator would otherwise offer.
+fn visible_commands() -> Command {
+    let all = Cli::command();
+    Command::new("optimus")
+        .version(env!("CARGO_PKG_VERSION"))
+        .disable_help_subcommand(true)
+        .args(all.get_arguments().cloned())
+        .subcommands(all.get_subcommands().filter(|command| !command.is_hide_set()).cloned())
 }

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod agent;
+mod aliases;
 pub mod api;
 pub mod args;
 pub mod audit;
@@ -31,6 +32,8 @@ pub mod login;
 pub mod logs;
 mod node_actions;
 pub mod nodes;
+mod overview;
+pub mod parse;
 pub mod pick_jar;
 pub mod plan;
 pub mod pool;

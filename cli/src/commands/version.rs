@@ -36,10 +36,13 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let cluster = server.cluster.map(|cluster| format!(", cluster {cluster}")).unwrap_or_default();
             terminal.line(&format!("server  {} (api {}{cluster})", server.version, server.api.join(", ")))?;
             if parse_version(ours) < parse_version(&server.min_client) {
-                terminal.note(&format!("this program is too old for the server, which takes {} and newer: upgrade it", server.min_client));
+                terminal.note(&format!(
+                    "this client is too old: the server requires version {} or later; upgrade the client",
+                    server.min_client
+                ));
             }
         }
-        Err(Some(failure)) => terminal.note(&format!("server  not asked: {}", failure.causes.first().unwrap_or(&failure.summary))),
+        Err(Some(failure)) => terminal.note(&format!("server  unavailable: {}", failure.causes.first().unwrap_or(&failure.summary))),
         Err(None) => {}
     }
     Ok(())
@@ -52,9 +55,9 @@ fn parse_version(version: &str) -> Vec<u64> {
 
 async fn fetch_server_version(global: &GlobalArgs, terminal: Terminal) -> Result<Version, Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
-    let asked = session.client.get::<Version>("/v1/version", &[], "cannot ask the server's version");
+    let asked = session.client.get::<Version>("/v1/version", &[], "cannot get the server version");
     match tokio::time::timeout(SERVER_TIMEOUT, asked).await {
         Ok(answer) => Ok(answer?.value),
-        Err(_) => Err(crate::ui::error::unreachable(session.client.url(), format!("no answer within {} s", SERVER_TIMEOUT.as_secs()))),
+        Err(_) => Err(crate::ui::error::unreachable(session.client.url(), format!("no response within {}s", SERVER_TIMEOUT.as_secs()))),
     }
 }

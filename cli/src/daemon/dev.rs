@@ -27,6 +27,7 @@ use crate::commands::dev::DevConfig;
 use crate::project::Scope;
 use crate::project::uploaded::UploadedSourceReader;
 use crate::ui::output::Terminal;
+use crate::ui::wait::WaitNotice;
 
 /// Maximum time `dev` waits at shutdown for workloads to stop gracefully. Their own grace period is usually shorter.
 const STOP_DEADLINE: Duration = Duration::from_secs(30);
@@ -80,7 +81,7 @@ pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
     if !dirs.is_empty() {
         tokio::select! {
             result = &mut stop_requested => ended = Some(result),
-            why = server.fatal() => ended = Some(Err(anyhow::anyhow!("the server must stop: {why}"))),
+            why = server.fatal() => ended = Some(Err(anyhow::anyhow!("fatal server error: {why}"))),
             deployed = deployed => match deployed {
                 Ok(()) => {
                     terminal.note(&next_steps(&dirs));
@@ -96,26 +97,27 @@ pub async fn dev(config: DevConfig) -> anyhow::Result<()> {
         Some(ended) => ended,
         None => tokio::select! {
             result = stop_requested => result,
-            why = server.fatal() => Err(anyhow::anyhow!("the server must stop: {why}")),
+            why = server.fatal() => Err(anyhow::anyhow!("fatal server error: {why}")),
             never = sync_context_ca(&server) => match never {},
         },
     };
 
     if keep {
-        terminal.note("leaving workloads running; `optimus dev --keep` finds them again");
+        terminal.note("leaving workloads running; `optimus dev --keep` reattaches to them");
         shutdown.cancel();
         let _ = link.await;
         agent.detach().await;
         server.stop().await;
     } else {
-        terminal.note("stopping every workload (again: leave them)");
+        terminal.note("stopping all workloads (press Ctrl-C again to leave them running)");
+        let mut notice = WaitNotice::start();
         tokio::select! {
-            in_time = agent.stop_all(STOP_DEADLINE) => if !in_time {
-                terminal.note("some workloads did not stop by themselves and were killed");
+            in_time = notice.during("waiting for workloads to stop", Box::pin(agent.stop_all(STOP_DEADLINE))) => if !in_time {
+                terminal.note("some workloads did not stop in time and were killed");
             },
             again = shutdown_signal() => {
                 again?;
-                bail!("left workloads behind; `optimus dev --data-dir {}` takes them up again", data_dir.display());
+                bail!("workloads are still running; `optimus dev --data-dir {}` reattaches to them", data_dir.display());
             }
         }
         shutdown.cancel();
@@ -139,7 +141,7 @@ async fn dev_agent(
     let identity = match link::AgentIdentity::open(dir)? {
         Some(identity) => identity,
         None => {
-            let token = server.gateway.create(Role::Agent, TOKEN_TTL, 1).await.context("failed to make a join token")?;
+            let token = server.gateway.create(Role::Agent, TOKEN_TTL, 1).await.context("failed to create a join token")?;
             link::join_or_open(Some(&token.token), &name, dir, env).await?
         }
     };
@@ -186,7 +188,7 @@ impl DevData {
             if let Err(error) = std::fs::remove_dir_all(&path)
                 && error.kind() != std::io::ErrorKind::NotFound
             {
-                tracing::warn!(path = %path.display(), %error, "could not be removed");
+                tracing::warn!(path = %path.display(), %error, "failed to remove");
             }
         }
         if self.created {
@@ -198,13 +200,13 @@ impl DevData {
 fn print_banner(terminal: &Terminal, server: &Server, data_dir: &Path, keep: bool) {
     let paint = terminal.stderr_paint();
     terminal.note(&format!(
-        "{} {}: a server and an agent in one process\n  API     https://{}\n  login   the CLI is logged in (context `dev`); the token for others is in {}\n  data    {}{}",
+        "{} {}: a server and an agent in one process\n  API     https://{}\n  login   the CLI is logged in (context `dev`); the token is in {}\n  data    {}{}",
         paint.bold("Optimus dev"),
         env!("CARGO_PKG_VERSION"),
         server.api_addr,
         data_dir.join("server/admin.token").display(),
         data_dir.display(),
-        if keep { ", kept" } else { ", removed at the end" },
+        if keep { ", kept" } else { ", removed on exit" },
     ));
     let end = if keep { "leaves the workloads running" } else { "stops everything" };
     terminal.note(&format!(
@@ -216,11 +218,11 @@ fn print_banner(terminal: &Terminal, server: &Server, data_dir: &Path, keep: boo
 async fn print_console_link(session: &Session) {
     let terminal = session.terminal;
     if !optimus_api::console_is_built() {
-        return terminal.note("  console not in this binary: build it with `scripts/web build`, then build again\n");
+        return terminal.note("  console not included in this binary: run `scripts/web build`, then rebuild\n");
     }
     match console::create_login_link(session).await {
         Ok((link, _)) => {
-            terminal.note(&format!("  console {link}\n          good once, for five minutes; `optimus console` prints another\n"))
+            terminal.note(&format!("  console {link}\n          single use, valid for 5 minutes; `optimus console` prints a new link\n"))
         }
         Err(failure) => failure.print(&terminal),
     }

@@ -68,10 +68,10 @@ pub async fn server(config: ServerConfig) -> anyhow::Result<()> {
     println!("  data         {}", data_dir.display());
     println!("  credentials  {} (read by the CLI)", credentials.display());
     println!("next: `optimus nodes join-token`, then `optimus agent --join TOKEN` on each host");
-    println!("      `optimus console` prints a link that opens the web console, logged in, once");
+    println!("      `optimus console` prints a single-use login link for the web console");
     let ended = tokio::select! {
         result = shutdown_signal() => result,
-        why = server.fatal() => Err(anyhow::anyhow!("the server must stop: {why}")),
+        why = server.fatal() => Err(anyhow::anyhow!("fatal server error: {why}")),
         never = sync_context_ca(&server) => match never {},
         news = server.left() => {
             println!("{news}; its data directory may be removed");
@@ -90,7 +90,7 @@ pub async fn agent(config: AgentConfig) -> anyhow::Result<()> {
     init_logging("info")?;
     // Make the OOM killer prefer other processes. Workloads and their runners set their own scores.
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", AGENT_OOM_SCORE) {
-        tracing::debug!(%error, "the kernel may choose this agent when the host is out of memory");
+        tracing::debug!(%error, "failed to protect the agent from the OOM killer");
     }
     let env = HostEnv::new();
     let name = config.name.as_ref().map_or_else(host_name, Name::to_string);
@@ -151,7 +151,7 @@ fn warn_unenforced(terminal: &Terminal, facts: &NodeFingerprint) {
         terminal.note(&format!("  {limit}"));
     }
     terminal.note(
-        "  Workloads run all the same. To have the limits enforced, run as root, or give this user a cgroup of its own:\n  systemd-run --user --scope -p Delegate=yes optimus dev\n",
+        "  Workloads still run. To enforce limits, run as root or delegate a cgroup to this user:\n  systemd-run --user --scope -p Delegate=yes optimus dev\n",
     );
 }
 
@@ -168,7 +168,7 @@ async fn sync_context_ca(server: &Server) -> std::convert::Infallible {
         let mine = |context: &Context| context.url == ours.url && context.token == ours.token;
         match context::ContextStore::open().and_then(|store| store.update_ca(mine, &ca_pem)) {
             Ok(()) => known = ca_pem,
-            Err(error) => tracing::warn!(%error, "the CLI's context does not know the cluster's CAs yet; trying again"),
+            Err(error) => tracing::warn!(%error, "failed to update the CA certificates in the CLI context; retrying"),
         }
     }
 }
@@ -208,7 +208,7 @@ fn runner_path() -> anyhow::Result<PathBuf> {
     let own = std::env::current_exe().context("failed to find the path of this binary")?;
     let runner = own.with_file_name("optimus-runner");
     if !runner.exists() {
-        bail!("{} is missing; it belongs beside {}", runner.display(), own.display());
+        bail!("{} is missing; install it in the same directory as {}", runner.display(), own.display());
     }
     Ok(runner)
 }

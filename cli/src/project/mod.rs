@@ -61,7 +61,9 @@ impl ProjectFile {
         let opened = fs::File::open(&file).map_err(|error| {
             let failure = fail(error.to_string());
             match error.kind() {
-                std::io::ErrorKind::NotFound => failure.hint("write one with `optimus init`, or name the directory that holds it"),
+                std::io::ErrorKind::NotFound => {
+                    failure.hint("create a project file with `optimus init`, or specify the directory that contains one")
+                }
                 _ => failure,
             }
         })?;
@@ -78,14 +80,14 @@ impl ProjectFile {
 
     /// Generates a project file for a directory. Returns `None` if no project is recognised.
     fn from_detection(dir: &Path, containers: bool) -> Result<Option<Self>, Failure> {
-        let failed = |why: String| Failure::usage(format!("cannot tell how {} is built and started", dir.display())).because(why);
+        let failed = |why: String| Failure::usage(format!("cannot detect how to build and run {}", dir.display())).because(why);
         match detect::detect(&Directory(dir.to_owned()), &Options { containers, ..Options::default() }) {
             Ok(found) => {
                 let base_dir = dir.canonicalize().map_err(|error| failed(error.to_string()))?;
                 let name = project_name_from_dir(&base_dir).or_else(|| Name::new("app").ok());
                 let text = name.map(|name| detect::project_file(&name, &found)).unwrap_or_default();
                 Ok(Some(ProjectFile {
-                    display_name: format!("what was found in {}", dir.display()),
+                    display_name: format!("the project detected in {}", dir.display()),
                     text,
                     base_dir,
                     detected: Some(found),
@@ -127,7 +129,7 @@ impl ProjectFile {
                 Ok(found) => detect::complete(spec, source, found),
                 Err(_) if source.has_explicit_steps() => {}
                 Err(error) => {
-                    let what = format!("cannot tell how to build {name} of {}", source.dir.display());
+                    let what = format!("cannot detect how to build {name} from {}", source.dir.display());
                     return Err(Failure::usage(what).because(error.message).hint(error.hint));
                 }
             }
@@ -141,7 +143,7 @@ impl ProjectFile {
             for file in spec.inside.files.values_mut().filter(|file| file.is_unread()) {
                 let path = file.source.clone().unwrap_or_default();
                 let failed =
-                    |why: String| Failure::usage(format!("cannot use the template {path} that {} names", self.display_name)).because(why);
+                    |why: String| Failure::usage(format!("cannot use template {path} referenced by {}", self.display_name)).because(why);
                 // Resolve symlinks first: one could point to any file that is readable on this machine.
                 let whole = self.base_dir.join(&path).canonicalize().map_err(|error| failed(error.to_string()))?;
                 if !whole.starts_with(&self.base_dir) {

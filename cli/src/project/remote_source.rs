@@ -1,5 +1,6 @@
 //! Sources for `optimus deploy` other than a local directory: a git repository or a container image.
 
+use std::cell::RefCell;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -11,6 +12,7 @@ use tempfile::TempDir;
 use crate::project::{ProjectFile, project_name_from_dir};
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::Terminal;
+use crate::ui::wait::WaitNotice;
 
 /// Transports that git may use. The others can run programs named in the URL.
 const PROTOCOLS: &str = "file:git:http:https:ssh";
@@ -37,8 +39,8 @@ pub struct RemoteSourceArgs {
     #[arg(long, value_name = "PORT", requires = "image")]
     port: Option<u16>,
     /// Number of replicas
-    #[arg(long, value_name = "N", requires = "image")]
-    copies: Option<u32>,
+    #[arg(long, alias = "copies", value_name = "N", requires = "image")]
+    replicas: Option<u32>,
 }
 
 /// A project file that was checked out from git or generated for an image.
@@ -62,13 +64,14 @@ impl RemoteSourceArgs {
                 let name = match &self.name {
                     Some(name) => name.clone(),
                     None => name_from_image(image).ok_or_else(|| {
-                        Failure::usage(format!("cannot name a workload after `{}`", escape_control(image))).hint("name it: --name web")
+                        Failure::usage(format!("cannot derive a workload name from `{}`", escape_control(image)))
+                            .hint("specify a name, such as --name web")
                     })?,
                 };
                 let project = project().unwrap_or_else(|| name.clone());
-                let text = project_file_for_image(image, &name, &project, self.port, self.copies);
+                let text = project_file_for_image(image, &name, &project, self.port, self.replicas);
                 let base_dir = std::env::current_dir().unwrap_or_else(|_| "/".into());
-                let source = ProjectFile::new(format!("what was made of {}", escape_control(image)), text, base_dir);
+                let source = ProjectFile::new(format!("the project generated for {}", escape_control(image)), text, base_dir);
                 Ok(Some(RemoteSource { source, commit: None, _checkout: None }))
             }
             _ => Ok(None),
@@ -93,13 +96,13 @@ fn name_from_image(image: &str) -> Option<Name> {
 }
 
 /// Generates the project file that is equivalent to the image flags.
-fn project_file_for_image(image: &str, name: &Name, project: &Name, port: Option<u16>, copies: Option<u32>) -> String {
+fn project_file_for_image(image: &str, name: &Name, project: &Name, port: Option<u16>, replicas: Option<u32>) -> String {
     let mut text = format!("project = \"{project}\"\nname = \"{name}\"\nimage = {}\n", toml::Value::from(image));
     if let Some(port) = port {
         let _ = write!(text, "port = \"auto\"\ncontainer = {{ ports = {{ http = {port} }} }}\n");
     }
-    if let Some(copies) = copies {
-        let _ = writeln!(text, "copies = {copies}");
+    if let Some(replicas) = replicas {
+        let _ = writeln!(text, "replicas = {replicas}");
     }
     text
 }
@@ -126,14 +129,14 @@ fn checkout(url: &str, reference: Option<&str>, path: &Path, terminal: &Terminal
     let what = format!("cannot deploy from {shown}");
     let failed = |why: String| Failure::new(Exit::Failed, &what).because(why);
     if url.is_empty() || url.starts_with('-') {
-        return Err(Failure::usage(what).because("that is no address of a repository"));
+        return Err(Failure::usage(what).because("invalid repository URL"));
     }
     let reference = reference.unwrap_or("HEAD");
     if !is_safe_ref(reference) {
-        return Err(Failure::usage(what).because(format!("`{}` is no branch, tag or commit", escape_control(reference))));
+        return Err(Failure::usage(what).because(format!("`{}` is not a valid branch, tag or commit", escape_control(reference))));
     }
     if path.is_absolute() || path.components().any(|part| part == std::path::Component::ParentDir) {
-        return Err(Failure::usage(what).because(format!("{} is no directory in the repository", path.display())));
+        return Err(Failure::usage(what).because(format!("{} is not a directory inside the repository", path.display())));
     }
     let temp_dir = tempfile::tempdir().map_err(|error| failed(error.to_string()))?;
     // Name the directory after the repository, because it determines the default project name.
@@ -142,6 +145,7 @@ fn checkout(url: &str, reference: Option<&str>, path: &Path, terminal: &Terminal
     std::fs::create_dir(&dir).map_err(|error| failed(error.to_string()))?;
     // A local repository path is relative to the user's working directory.
     let url = if url.contains(':') { url.into() } else { std::path::absolute(url).map_err(|e| failed(e.to_string()))?.into_os_string() };
+    let (notice, waiting) = (RefCell::new(WaitNotice::start()), format!("waiting for git to fetch {shown}"));
     let git = |args: &[&std::ffi::OsStr]| {
         let mut command = Command::new("git");
         command
@@ -154,8 +158,10 @@ fn checkout(url: &str, reference: Option<&str>, path: &Path, terminal: &Terminal
         if !terminal.stdin_tty {
             command.env("GIT_TERMINAL_PROMPT", "0").stdin(Stdio::null());
         }
-        let ran = command.stderr(Stdio::piped()).output().map_err(|error| match error.kind() {
-            std::io::ErrorKind::NotFound => failed("there is no `git` on this machine".into()).hint("install it: apt install git"),
+        let ran = notice.borrow_mut().during_blocking(&waiting, || command.stderr(Stdio::piped()).output()).map_err(|error| match error
+            .kind()
+        {
+            std::io::ErrorKind::NotFound => failed("git is not installed".into()).hint("install it: apt install git"),
             _ => failed(error.to_string()),
         })?;
         if !ran.status.success() {

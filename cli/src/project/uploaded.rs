@@ -55,9 +55,9 @@ fn unreadable(detail: impl Into<String>, hint: impl Into<String>) -> SourceAnaly
 
 impl SourceAnalyzer for UploadedSourceReader {
     fn read(&self, bundle: File, asked: &ReadFileRequest, containers: bool) -> Result<ReadFileResponse, SourceAnalysisError> {
-        let digest = asked.files.ok_or_else(|| unreadable("no folder is named", "upload one first"))?;
+        let digest = asked.files.ok_or_else(|| unreadable("no directory was specified", "upload a directory first"))?;
         let files = read_contents(bundle, UPLOADED_MAX, FILES_MAX)
-            .map_err(|error| unreadable(error.to_string(), "`optimus deploy` in the folder takes larger ones"))?;
+            .map_err(|error| unreadable(error.to_string(), "for a larger directory, run `optimus deploy` in it"))?;
         let (text, found) = match asked.source.trim() {
             "" => {
                 let found =
@@ -82,7 +82,7 @@ impl SourceAnalyzer for UploadedSourceReader {
         for (name, workload) in &mut project.workloads {
             let built = sources.get(name).map(|source| source.dir.as_path());
             attach_artifact(workload, built, digest)
-                .map_err(|why| unreadable(format!("{name}: {why}"), "`optimus deploy` in the folder can"))?;
+                .map_err(|why| unreadable(format!("{name}: {why}"), "run `optimus deploy` in the directory instead"))?;
         }
         let request = DeployRequest { spec: project, source: Some(text.clone()), if_revision: None, if_plan: None, unsaid };
         Ok(ReadFileResponse { request, warnings, source: Some(text), found })
@@ -102,7 +102,7 @@ fn detect_builds(
         match detect::detect(&UploadedDir { files, prefix: at }, &Options { language, containers }) {
             Ok(found) => detect::complete(workload, source, found),
             Err(_) if source.has_explicit_steps() => {}
-            Err(error) => return Err(unreadable(format!("cannot tell how to build {name}: {}", error.message), error.hint)),
+            Err(error) => return Err(unreadable(format!("cannot detect how to build {name}: {}", error.message), error.hint)),
         }
     }
     Ok(())
@@ -113,7 +113,7 @@ fn detect_builds(
 fn attach_artifact(workload: &mut WorkloadSpec, built: Option<&Path>, digest: Digest) -> Result<(), &'static str> {
     if workload.build.as_ref().is_some_and(|plan| plan.dockerfile.is_some()) {
         if built.is_some_and(|dir| dir != Path::new(BASE)) {
-            return Err("an image is built of the whole folder here, not of one in it");
+            return Err("building an image from a subdirectory of an upload is not supported");
         }
         workload.artifact = Some(digest);
         return Ok(());

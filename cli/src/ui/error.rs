@@ -221,7 +221,7 @@ pub fn unreachable(url: &str, why: String) -> Failure {
     Failure::new(Exit::Unreachable, format!("cannot reach the server at {url}"))
         .because(why)
         .with_code(&code::UNREACHABLE)
-        .hint("start one with `optimus dev` (one machine) or `optimus server`, or choose another with `--context NAME`")
+        .hint("start a server with `optimus dev` or `optimus server`, or select another cluster with `--context NAME`")
 }
 
 #[cfg(test)]

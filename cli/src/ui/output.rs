@@ -6,9 +6,10 @@
 use std::io::{self, IsTerminal, Write};
 
 use clap::ValueEnum;
-use comfy_table::{ContentArrangement, Table, presets};
 use optimus_common::time::{Span, Timestamp};
 use serde::Serialize;
+
+use super::table;
 
 /// `--color`
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
@@ -59,6 +60,8 @@ impl Paint {
 #[derive(Debug, Clone, Copy)]
 pub struct Terminal {
     pub json: bool,
+    /// `--wide`: tables are not fitted to the terminal.
+    pub wide: bool,
     pub stdin_tty: bool,
     pub stdout_tty: bool,
     pub stderr_tty: bool,
@@ -75,6 +78,7 @@ impl Terminal {
         let decide = |tty: bool| use_colour(choice, tty && !dumb, set("NO_COLOR"), forced);
         Terminal {
             json,
+            wide: false,
             stdin_tty: io::stdin().is_terminal(),
             stdout_tty,
             stderr_tty: stderr_tty && !dumb,
@@ -120,25 +124,27 @@ impl Terminal {
         self.line(&serde_json::to_string(value).map_err(io::Error::other)?)
     }
 
-    /// Prints a borderless table. Columns wrap to the width of a terminal, but never in a pipe.
+    /// Prints a borderless table, fitted to the terminal. With `--wide` or in a pipe, it is always complete.
+    ///
+    /// Order the columns by importance: identifying columns always stay, free text is truncated, and the others are
+    /// dropped from the right.
     pub fn table(&self, header: &[&str], rows: Vec<Vec<String>>) -> io::Result<()> {
-        self.line(&self.render_table(header, rows))
+        let width = self.table_width();
+        let table = table::render(header, &rows, width, self.stdout_paint());
+        self.line(&table.text)?;
+        if let Some(width) = width.filter(|_| !table.dropped.is_empty()) {
+            let hint = format!("hint: use --wide to show {}", table.dropped.join(", "));
+            self.note(&self.stderr_paint().dim(&table::truncate(&hint, width)));
+        }
+        Ok(())
     }
 
-    fn render_table(&self, header: &[&str], rows: Vec<Vec<String>>) -> String {
-        let paint = self.stdout_paint();
-        let mut table = Table::new();
-        table.load_style(presets::NOTHING);
-        table.set_content_arrangement(if self.stdout_tty { ContentArrangement::Dynamic } else { ContentArrangement::Disabled });
-        table.set_header(header.iter().map(|name| paint.dim(name)));
-        for row in rows {
-            table.add_row(row);
+    /// Returns the width that a table must fit, if any. A terminal of unknown size reports 0 columns.
+    fn table_width(&self) -> Option<usize> {
+        if self.wide || !self.stdout_tty {
+            return None;
         }
-        // Start the first column at the margin, so that scripts can split lines into fields.
-        if let Some(column) = table.column_mut(0) {
-            column.set_padding((0, 1));
-        }
-        table.lines().map(|line| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
+        rustix::termios::tcgetwinsize(io::stdout()).ok().map(|size| usize::from(size.ws_col)).filter(|&columns| columns > 0)
     }
 }
 
@@ -194,13 +200,10 @@ pub fn pluralize(n: u64, one: &str, many: &str) -> String {
 mod tests {
     use super::*;
 
-    pub fn plain() -> Terminal {
-        Terminal { json: false, stdin_tty: false, stdout_tty: false, stderr_tty: false, stdout_colour: false, stderr_colour: false }
-    }
-
     #[test]
     fn tables_are_borderless_and_start_at_the_margin() {
-        let text = plain().render_table(&["NAME", "READY"], vec![vec!["web".into(), "3/3".into()], vec!["api".into(), "".into()]]);
+        let text =
+            table::render(&["NAME", "READY"], &[vec!["web".into(), "3/3".into()], vec!["api".into(), "".into()]], None, Paint(false)).text;
         assert_eq!(text, "NAME  READY\nweb   3/3\napi");
     }
 

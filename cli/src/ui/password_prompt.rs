@@ -12,9 +12,9 @@ use super::output::Terminal;
 /// Fails if stdin or stderr is not a terminal.
 pub fn prompt_hidden(prompt: &str, terminal: &Terminal) -> Result<String, Failure> {
     if !(terminal.stdin_tty && terminal.stderr_tty) {
-        return Err(Failure::usage("cannot ask for what is to be hidden").because("this is no terminal"));
+        return Err(Failure::usage("cannot prompt for a secret").because("no terminal is attached"));
     }
-    let _hidden = EchoGuard::new().map_err(|error| Failure::usage("cannot hide what is typed").because(error.to_string()))?;
+    let _hidden = EchoGuard::new().map_err(|error| Failure::usage("cannot turn off terminal echo").because(error.to_string()))?;
     terminal.note_raw(prompt);
     let mut typed = String::new();
     io::stdin().lock().read_line(&mut typed)?;

@@ -90,7 +90,11 @@ impl TestEnv {
 
     /// Runs with stdin, stdout and stderr on a pseudo-terminal, with `typed` as the input.
     pub fn run_on_a_terminal(&self, args: &[&str], typed: &str) -> CliOutput {
-        let (mut near, far) = open_pty();
+        self.run_on_a_terminal_of_width(args, typed, 160)
+    }
+
+    pub fn run_on_a_terminal_of_width(&self, args: &[&str], typed: &str, columns: u16) -> CliOutput {
+        let (mut near, far) = open_pty(columns);
         near.write_all(typed.as_bytes()).unwrap();
         let mut command = self.command(args);
         let stdio = || Stdio::from(far.try_clone().unwrap());
@@ -140,9 +144,9 @@ pub fn wait(child: &mut std::process::Child) -> i32 {
 }
 
 /// Opens a pseudo-terminal and returns our end and the child's end.
-fn open_pty() -> (std::fs::File, OwnedFd) {
+fn open_pty(columns: u16) -> (std::fs::File, OwnedFd) {
     let (mut near, mut far) = (0, 0);
-    let size = libc::winsize { ws_row: 40, ws_col: 160, ws_xpixel: 0, ws_ypixel: 0 };
+    let size = libc::winsize { ws_row: 40, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: both pointers refer to live integers, the size is copied, and name and termios may be null.
     let opened = unsafe { libc::openpty(&mut near, &mut far, std::ptr::null_mut(), std::ptr::null(), &size) };
     assert_eq!(opened, 0, "openpty failed");

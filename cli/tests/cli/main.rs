@@ -8,5 +8,6 @@ mod harness;
 mod offline;
 mod operations;
 mod placement;
+mod presentation;
 mod rotation;
 mod streams;

@@ -12,23 +12,23 @@ use super::{Imported, ImportedWorkload, convert_size, sanitize_name, scalar, set
 const IGNORED_FIELDS: [&str; 9] = ["container_name", "hostname", "expose", "stdin_open", "tty", "init", "pull_policy", "version", "name"];
 /// Unsupported fields, each with the explanation to show.
 const UNSUPPORTED_FIELDS: [(&str, &str); 17] = [
-    ("logging", "output is kept on the node and read with `optimus logs`; `logs.size` says how much"),
-    ("privileged", "a container gets no more rights than usual"),
-    ("cap_add", "a container gets no more rights than usual"),
-    ("cap_drop", "a container gets the engine's usual rights"),
-    ("security_opt", "a container gets the engine's usual rights"),
-    ("devices", "devices are asked for with `devices = [\"gpu\"]`"),
-    ("sysctls", "there is no such field"),
-    ("ulimits", "there is no such field; `pids` limits processes"),
-    ("extra_hosts", "there is no such field"),
-    ("dns", "the node's own is used"),
-    ("tmpfs", "there is no such field; a volume holds what a copy writes"),
-    ("shm_size", "there is no such field"),
-    ("read_only", "there is no such field"),
+    ("logging", "logs are stored on the node and read with `optimus logs`; `logs.size` sets the limit"),
+    ("privileged", "extra privileges are not supported"),
+    ("cap_add", "extra privileges are not supported"),
+    ("cap_drop", "containers run with the engine's default privileges"),
+    ("security_opt", "containers run with the engine's default privileges"),
+    ("devices", "request devices with `devices = [\"gpu\"]`"),
+    ("sysctls", "not supported"),
+    ("ulimits", "not supported; `pids` limits processes"),
+    ("extra_hosts", "not supported"),
+    ("dns", "the node's DNS settings are used"),
+    ("tmpfs", "not supported; use a volume for writable data"),
+    ("shm_size", "not supported"),
+    ("read_only", "not supported"),
     ("links", "services find each other by the address of their node and port, not by name"),
-    ("network_mode", "only host and none are known"),
-    ("platform", "write `arch`"),
-    ("extends", "write the fields out"),
+    ("network_mode", "only `host` and `none` are supported"),
+    ("platform", "use `arch`"),
+    ("extends", "not supported; inline the inherited fields"),
 ];
 
 pub(super) fn read(text: &str, dir: &Path) -> Result<Imported, String> {
@@ -36,19 +36,20 @@ pub(super) fn read(text: &str, dir: &Path) -> Result<Imported, String> {
     let mut imported = Imported::default();
     interpolate(&mut root, "", &mut imported);
     expand_merge_keys(&mut root);
-    let services = root.get("services").and_then(Value::as_object).ok_or("it has no `services`")?;
+    let services = root.get("services").and_then(Value::as_object).ok_or("the file has no `services`")?;
     let mut context = ComposeContext { dir, root: &root, listening: hosts::service_ports(services), references: vec![] };
     for (name, service) in services {
-        let Some(service) = service.as_object() else { return Err(format!("the service `{name}` is no table")) };
+        let Some(service) = service.as_object() else { return Err(format!("service `{name}` is not a mapping")) };
         let workload = convert_service(name, service, &mut context, &mut imported);
         imported.workloads.push(workload);
     }
     hosts::publish_referenced_ports(&mut imported.workloads, &context.references);
     if root.get("networks").and_then(Value::as_object).is_some_and(|all| all.keys().any(|name| name != "default")) {
-        imported.warn("networks", "containers share the engine's network; `container.network` names another that exists on the node");
+        imported
+            .warn("networks", "containers share the engine's network; set `container.network` to use another existing network on the node");
     }
     if imported.workloads.is_empty() {
-        return Err("it has no services".into());
+        return Err("the file defines no services".into());
     }
     Ok(imported)
 }
@@ -140,7 +141,7 @@ fn interpolate(value: &mut Value, at: &str, imported: &mut Imported) {
                 let default = inner[name.len()..].trim_start_matches(':').strip_prefix('-');
                 out.push_str(default.unwrap_or(""));
                 if default.is_none() {
-                    imported.warn(at, format!("${name} was known only where compose was run; write its value, or make it a secret"));
+                    imported.warn(at, format!("${name} comes from the shell environment; set its value, or use a secret"));
                 }
             }
             out.push_str(rest);
@@ -166,11 +167,11 @@ fn convert_service(
             "build" => build(name, value, &mut fields, imported),
             "command" => match convert_command(value) {
                 Some(run) => _ = fields.insert("run".into(), run),
-                None => imported.warn(at(field), "it is no command line"),
+                None => imported.warn(at(field), "not a valid command"),
             },
             "entrypoint" => match to_argv(value) {
                 Some(words) => _ = container.insert("entrypoint".into(), json!(words)),
-                None => imported.warn(at(field), "it uses the shell; write it as a list of words"),
+                None => imported.warn(at(field), "shell syntax is not supported; use a list of arguments"),
             },
             "environment" => environment(name, value, context, &mut fields, imported),
             "env_file" => env_file(name, value, context, &mut fields, imported),
@@ -187,11 +188,11 @@ fn convert_service(
             "healthcheck" => health(name, value, &mut fields, imported),
             "restart" => {
                 if matches!(scalar(value).as_deref(), Some("no" | "false")) {
-                    imported.warn(at(field), "a service is always started again; what ends by itself is a [job.NAME]");
+                    imported.warn(at(field), "services are always restarted; use [job.NAME] for a task that runs to completion");
                 }
             }
             "deploy" => deploy(name, value, &mut fields, imported),
-            "scale" => _ = fields.insert("copies".into(), value.clone()),
+            "scale" => _ = fields.insert("replicas".into(), value.clone()),
             "mem_limit" => _ = scalar(value).and_then(|text| convert_size(&text)).map(|size| fields.insert("memory".into(), size)),
             "cpus" => _ = scalar(value).and_then(|text| text.parse::<f64>().ok()).map(|cpus| fields.insert("cpu".into(), json!(cpus))),
             "pids_limit" => _ = fields.insert("pids".into(), value.clone()),
@@ -208,10 +209,10 @@ fn convert_service(
                 };
                 let (good, odd): (Vec<_>, Vec<_>) = pairs(value).into_iter().partition(known);
                 if !odd.is_empty() {
-                    imported.warn(at(field), "some have names ours cannot have");
+                    imported.warn(at(field), "some label names are not valid in Optimus");
                 }
                 if good.iter().any(|(key, _)| key.starts_with("traefik.")) {
-                    imported.warn(at(field), "Traefik's rules are kept as labels, but nothing reads them");
+                    imported.warn(at(field), "Traefik's rules are kept as labels, but have no effect");
                 }
                 fields.insert("labels".into(), Value::Object(good.into_iter().map(|(key, value)| (key, json!(value))).collect()));
             }
@@ -227,10 +228,12 @@ fn convert_service(
                     imported.warn(at(field), "services reach each other by the address of a node and its port, on any network");
                 }
             }
-            "profiles" => imported.warn(at(field), "every service of the file is deployed; an environment's overlay may set `copies = 0`"),
+            "profiles" => {
+                imported.warn(at(field), "all services are deployed; set `replicas = 0` in an environment overlay to disable one")
+            }
             field if IGNORED_FIELDS.contains(&field) || field.starts_with("x-") => {}
             field => {
-                let why = UNSUPPORTED_FIELDS.iter().find(|(known, _)| *known == field).map_or("there is no such field", |(_, why)| why);
+                let why = UNSUPPORTED_FIELDS.iter().find(|(known, _)| *known == field).map_or("not supported", |(_, why)| why);
                 imported.warn(at(field), why);
             }
         }
@@ -295,10 +298,10 @@ fn environment(name: &str, value: &Value, context: &mut ComposeContext<'_>, fiel
         if unset(&key) {
             imported.warn(
                 format!("{name}.environment.{key}"),
-                format!("its value came from the shell; set it: `optimus secret set {key}`, and name it in `secrets`"),
+                format!("the value comes from the shell environment; run `optimus secret set {key}` and list it in `secrets`"),
             );
         } else if key == "PORT" || key.starts_with("PORT_") || key.starts_with("OPTIMUS_") {
-            imported.warn(format!("{name}.environment.{key}"), "Optimus sets it");
+            imported.warn(format!("{name}.environment.{key}"), "this variable is set by Optimus");
         } else {
             env.insert(key, json!(text));
         }
@@ -323,8 +326,7 @@ fn env_file(name: &str, value: &Value, context: &ComposeContext<'_>, fields: &mu
     for path in files.into_iter().filter_map(|file| file.get("path").and_then(scalar).or_else(|| scalar(file))) {
         let at = format!("{name}.env_file");
         let Some(text) = read_project_text(context.dir, &path) else {
-            imported
-                .warn(at, format!("{path} is not there; write its variables into `env`, or make them secrets: `optimus secret set NAME`"));
+            imported.warn(at, format!("{path} was not found; add its variables to `env`, or store them with `optimus secret set NAME`"));
             continue;
         };
         let mut variables = Vec::new();
@@ -342,7 +344,7 @@ fn env_file(name: &str, value: &Value, context: &ComposeContext<'_>, fields: &mu
         }
         if !secret.is_empty() {
             let names: Vec<&str> = secret.iter().map(|(name, _)| name.as_str()).collect();
-            imported.warn(at, format!("{} of {path} became secrets; set each: `optimus secret set NAME`", names.join(", ")));
+            imported.warn(at, format!("{} from {path} became secrets; set each with `optimus secret set NAME`", names.join(", ")));
             fields.insert("secrets".into(), json!(names));
         }
     }
@@ -376,7 +378,7 @@ fn configs(name: &str, value: &Value, context: &ComposeContext<'_>, fields: &mut
         match (config_value("file").and_then(relative_path), config_value("content")) {
             (Some(path), _) => add_local_file(&at, path, &target, context.dir, fields, imported),
             (None, Some(text)) => add_file(fields, &source, json!({ "text": escape_template(text), "at": target })),
-            (None, None) => imported.warn(at, "its text is nowhere here; write it into `files`"),
+            (None, None) => imported.warn(at, "the content was not found; add it to `files`"),
         }
     }
 }
@@ -384,7 +386,7 @@ fn configs(name: &str, value: &Value, context: &ComposeContext<'_>, fields: &mut
 /// Adds a file next to the project file as a config file, unchanged.
 fn add_local_file(at: &str, path: &str, target: &str, dir: &Path, fields: &mut Map<String, Value>, imported: &mut Imported) {
     if read_project_text(dir, path).is_some_and(|text| escape_template(&text) != text) {
-        imported.warn(at, format!("{path} is a template here: put {{% raw %}} before and {{% endraw %}} after what is in braces"));
+        imported.warn(at, format!("{path} is rendered as a template; wrap literal braces in {{% raw %}} and {{% endraw %}}"));
     }
     add_file(fields, path, json!({ "template": path, "at": target }));
 }
@@ -402,7 +404,7 @@ fn build(name: &str, value: &Value, fields: &mut Map<String, Value>, imported: &
         fields.insert("dir".into(), json!(context.trim_start_matches("./").trim_end_matches('/')));
     }
     for key in value.as_object().into_iter().flat_map(|all| all.keys()).filter(|key| !matches!(key.as_str(), "context" | "dockerfile")) {
-        imported.warn(format!("{name}.build.{key}"), "an image is built of its Dockerfile alone; write it there");
+        imported.warn(format!("{name}.build.{key}"), "not supported; move this setting into the Dockerfile");
     }
 }
 
@@ -424,7 +426,7 @@ fn ports(name: &str, value: &Value, fields: &mut Map<String, Value>, container: 
         };
         let at = format!("{name}.ports");
         let Ok(target) = target.parse::<u16>() else {
-            imported.warn(at, format!("`{target}`: a range is written out, port by port"));
+            imported.warn(at, format!("`{target}`: port ranges are not supported; list each port"));
             continue;
         };
         if protocol == "udp" {
@@ -432,13 +434,13 @@ fn ports(name: &str, value: &Value, fields: &mut Map<String, Value>, container: 
             continue;
         }
         if let Some(address) = bound.filter(|address| address != "0.0.0.0") {
-            imported.warn(&at, format!("{target} was open to {address} only; here it is open on the node's address"));
+            imported.warn(&at, format!("{target} was bound to {address} only; it is now published on the node's address"));
         }
         let host = match host.as_deref().map(str::parse::<u16>) {
             Some(Ok(port)) => json!(port),
             None => json!("auto"),
             Some(Err(_)) => {
-                imported.warn(at, format!("{target}: the host's port is no number"));
+                imported.warn(at, format!("{target}: the host port is not a number"));
                 json!("auto")
             }
         };
@@ -466,7 +468,7 @@ fn mounts(
         let text = |key: &str| item.get(key).and_then(Value::as_str).unwrap_or("").to_owned();
         let (source, target, read_only) = match item {
             Value::Object(_) if text("type") == "tmpfs" => {
-                imported.warn(at, format!("{}: there is no tmpfs", text("target")));
+                imported.warn(at, format!("{}: tmpfs is not supported", text("target")));
                 continue;
             }
             Value::Object(_) => (text("source"), text("target"), item.get("read_only") == Some(&json!(true))),
@@ -483,7 +485,7 @@ fn mounts(
             }
         };
         if source.is_empty() {
-            imported.warn(at, format!("{target} has no name, so it would be empty for each copy; give it one"));
+            imported.warn(at, format!("{target} is an anonymous volume and would be empty for each replica; give it a name"));
             continue;
         }
         // A file inside the project becomes a config file, so that it is available on every node.
@@ -496,7 +498,7 @@ fn mounts(
         let is_path = source.starts_with(['.', '/', '~']);
         let source = if source.starts_with('.') { dir.join(source.trim_start_matches("./")).display().to_string() } else { source };
         if is_path {
-            imported.warn(at, format!("{source} must be there on each node that runs a copy"));
+            imported.warn(at, format!("{source} must exist on every node that runs a replica"));
         }
         mounts.push(format!("{source}:{target}{}", if read_only { ":ro" } else { "" }));
     }
@@ -516,9 +518,9 @@ fn health(name: &str, value: &Value, fields: &mut Map<String, Value>, imported: 
         Some(Value::Array(words)) => match (words.first().and_then(Value::as_str), words.get(1..)) {
             (Some("CMD"), Some(words)) => json!(words),
             (Some("CMD-SHELL"), Some([line, ..])) => json!(["/bin/sh", "-c", line]),
-            _ => return imported.warn(format!("{name}.healthcheck"), "its test is no command"),
+            _ => return imported.warn(format!("{name}.healthcheck"), "`test` is not a command"),
         },
-        _ => return imported.warn(format!("{name}.healthcheck"), "it has no test"),
+        _ => return imported.warn(format!("{name}.healthcheck"), "`test` is missing"),
     };
     let mut health = Map::from_iter([("command".to_owned(), command)]);
     for (from, to) in [("interval", "interval"), ("timeout", "timeout"), ("start_period", "grace"), ("retries", "unhealthy_after")] {
@@ -532,7 +534,7 @@ fn health(name: &str, value: &Value, fields: &mut Map<String, Value>, imported: 
 fn deploy(name: &str, value: &Value, fields: &mut Map<String, Value>, imported: &mut Imported) {
     for (field, value) in value.as_object().into_iter().flatten() {
         match field.as_str() {
-            "replicas" => _ = fields.insert("copies".into(), value.clone()),
+            "replicas" => _ = fields.insert("replicas".into(), value.clone()),
             "resources" => {
                 let of = |pointer: &str| value.pointer(pointer).and_then(scalar);
                 if let Some(cpus) = of("/limits/cpus").or_else(|| of("/reservations/cpus")).and_then(|text| text.parse::<f64>().ok()) {
@@ -551,10 +553,10 @@ fn deploy(name: &str, value: &Value, fields: &mut Map<String, Value>, imported: 
                 }
             }
             "mode" if value == "replicated" => {}
-            "mode" => imported.warn(format!("{name}.deploy.mode"), "one copy on every node is a [daemon.NAME]"),
+            "mode" => imported.warn(format!("{name}.deploy.mode"), "use [daemon.NAME] to run one replica on every node"),
             "restart_policy" => {}
-            "placement" => imported.warn(format!("{name}.deploy.placement"), "write `constraints = [\"label.NAME = VALUE\"]`"),
-            field => imported.warn(format!("{name}.deploy.{field}"), "there is no such field"),
+            "placement" => imported.warn(format!("{name}.deploy.placement"), "use `constraints = [\"label.NAME = VALUE\"]`"),
+            field => imported.warn(format!("{name}.deploy.{field}"), "not supported"),
         }
     }
 }

@@ -62,13 +62,13 @@ impl Imported {
 
     /// Renders the project file. `from` is the name of the original file.
     pub fn to_project_file(&self, from: &str) -> String {
-        let mut text = format!("# Made of {from} by `optimus import`.\n");
+        let mut text = format!("# Generated from {from} by `optimus import`.\n");
         let order = field_names();
         for ImportedWorkload { kind, name, fields } in &self.workloads {
             let _ = writeln!(text, "\n[{kind}.{name}]");
             // Use the documented field order, as a hand-written file would.
             let mut fields: Vec<_> = fields.iter().collect();
-            fields.sort_by_key(|(key, _)| order.iter().position(|known| known == key));
+            fields.sort_by_key(|(key, _)| order.iter().position(|known| known == key || (*known == "copies" && *key == "replicas")));
             for (key, value) in fields {
                 let _ = writeln!(text, "{key} = {}", inline_toml(value));
             }

@@ -9,20 +9,20 @@ use super::{Imported, ImportedWorkload, sanitize_name, scalar, set_ports};
 
 /// Unsupported blocks of a task or group, each with the explanation to show.
 const UNSUPPORTED_BLOCKS: [(&str, &str); 14] = [
-    ("template", "write the file into `files`; `optimus explain files` says what a template sees"),
-    ("vault", "secrets are set with `optimus secret set NAME` and named in `secrets`"),
-    ("consul", "services are registered and checked without it"),
-    ("artifact", "what is downloaded belongs into the source: `build = \"auto\"`"),
+    ("template", "add the file to `files`; `optimus explain files` lists the template variables"),
+    ("vault", "set secrets with `optimus secret set NAME` and list them in `secrets`"),
+    ("consul", "service discovery and health checks are built in"),
+    ("artifact", "downloads are not supported; add the files to the source and use `build = \"auto\"`"),
     ("connect", "there is no service mesh"),
-    ("volume", "write `volumes = [\"NAME at /PATH\"]` and create it with `optimus volume create`"),
-    ("volume_mount", "write `volumes = [\"NAME at /PATH\"]` and create it with `optimus volume create`"),
-    ("dispatch_payload", "write `runs = { payload = \"required\" }`"),
-    ("scaling", "copies are set with `optimus scale`"),
-    ("lifecycle", "what prepares is `before`, what runs beside is in `sidecars`, what cleans up is `after_stop`"),
-    ("identity", "there is no such thing"),
-    ("spread", "write `spread = [\"label.NAME\"]`"),
-    ("affinity", "write `affinity = [\"+50 label.NAME = VALUE\"]`"),
-    ("migrate", "copies move as `update` says"),
+    ("volume", "use `volumes = [\"NAME at /PATH\"]` and create it with `optimus volume create`"),
+    ("volume_mount", "use `volumes = [\"NAME at /PATH\"]` and create it with `optimus volume create`"),
+    ("dispatch_payload", "use `runs = { payload = \"required\" }`"),
+    ("scaling", "set the number of replicas with `optimus scale`"),
+    ("lifecycle", "use `before` for setup, `sidecars` for sidecars and `after_stop` for cleanup"),
+    ("identity", "not supported"),
+    ("spread", "use `spread = [\"label.NAME\"]`"),
+    ("affinity", "use `affinity = [\"+50 label.NAME = VALUE\"]`"),
+    ("migrate", "replicas migrate according to `update`"),
 ];
 /// Blocks that are ignored without a warning, because Optimus needs no setting for them.
 const IGNORED_BLOCKS: [&str; 10] =
@@ -35,13 +35,12 @@ pub(super) fn read(text: &str, _: &Path) -> Result<Imported, String> {
     let mut imported = Imported::default();
     let known = collect_variables(&root, &mut imported);
     interpolate(&mut root, &known, &mut imported);
-    let jobs = root.get("job").and_then(Value::as_object).ok_or("it has no `job`")?;
+    let jobs = root.get("job").and_then(Value::as_object).ok_or("the file has no `job`")?;
     for (job_name, job) in jobs {
         for (group_name, group) in blocks(job, "group") {
             let tasks = blocks(group, "task");
             if tasks.len() > 1 {
-                imported
-                    .warn(format!("{job_name}.{group_name}"), "its tasks are workloads of their own here, and may run on different nodes");
+                imported.warn(format!("{job_name}.{group_name}"), "each task becomes a separate workload and may run on a different node");
             }
             for &(task_name, task) in &tasks {
                 let name = if tasks.len() > 1 || group_name == job_name { task_name } else { group_name };
@@ -52,12 +51,15 @@ pub(super) fn read(text: &str, _: &Path) -> Result<Imported, String> {
             convert_task(job_name, job, &Value::Null, task_name, task, &mut imported);
         }
         if job.get("periodic").and_then(|periodic| periodic.get("prohibit_overlap")) == Some(&json!(false)) {
-            imported.warn(format!("{job_name}.periodic"), "runs overlap there; write `schedule = { cron = \"...\", overlap = \"allow\" }`");
+            imported.warn(
+                format!("{job_name}.periodic"),
+                "Nomad allows overlapping runs; to keep that, use `schedule = { cron = \"...\", overlap = \"allow\" }`",
+            );
         }
         warn_unsupported(job_name, job, &["type", "group", "task", "periodic", "constraint", "update", "parameterized"], &mut imported);
     }
     if imported.workloads.is_empty() {
-        return Err("its job has no task".into());
+        return Err("the job has no task".into());
     }
     Ok(imported)
 }
@@ -94,7 +96,7 @@ fn interpolate_str(text: &str, known: &BTreeMap<String, Value>, imported: &mut I
             Some(said) => out.push_str(&said),
             None if name.starts_with("var.") || name.starts_with("local.") => {
                 if !imported.lost.iter().any(|lost| lost.what == name) {
-                    imported.warn(name, "the file has no plain value of it; write it where it was used, or make it a secret");
+                    imported.warn(name, "the variable has no literal default; set its value where it is used, or use a secret");
                 }
             }
             None => out.push_str(&format!("${{{name}}}")),
@@ -124,7 +126,7 @@ fn warn_unsupported(at: &str, value: &Value, known: &[&str], imported: &mut Impo
         .flat_map(|all| all.keys())
         .filter(|f| !known.contains(&f.as_str()) && !IGNORED_BLOCKS.contains(&f.as_str()))
     {
-        let why = UNSUPPORTED_BLOCKS.iter().find(|(name, _)| name == field).map_or("there is no such field", |(_, why)| why);
+        let why = UNSUPPORTED_BLOCKS.iter().find(|(name, _)| name == field).map_or("not supported", |(_, why)| why);
         imported.warn(format!("{at}.{field}"), why);
     }
 }
@@ -154,10 +156,10 @@ fn convert_task(job_name: &str, job: &Value, group: &Value, name: &str, task: &V
     }
     let mut unknown: Vec<String> = config.as_object().into_iter().flat_map(|all| all.keys().cloned()).collect();
     unknown.retain(|key| !["image", "command", "args", "ports", "jar_path", "volumes", "network_mode"].contains(&key.as_str()));
-    unknown.iter().for_each(|key| imported.warn(format!("{at}.config.{key}"), "there is no such field"));
+    unknown.iter().for_each(|key| imported.warn(format!("{at}.config.{key}"), "not supported"));
 
     if let Some(count) = group.get("count").filter(|_| kind != "daemon") {
-        fields.insert("copies".into(), count.clone());
+        fields.insert("replicas".into(), count.clone());
     }
     let (mut ports, mut inner) = (Vec::new(), Map::new());
     for network in repeated_blocks(group, "network") {
@@ -241,7 +243,7 @@ fn resources(at: &str, task: &Value, fields: &mut Map<String, Value>, imported: 
     } else if let Some(mhz) = of("cpu") {
         let cores = ((mhz / MHZ_PER_CORE * 100.0).round() / 100.0).max(0.05);
         fields.insert("cpu".into(), json!(cores));
-        imported.warn(format!("{at}.resources.cpu"), format!("{mhz} MHz became {cores} cores, and that is a hard limit here"));
+        imported.warn(format!("{at}.resources.cpu"), format!("{mhz} MHz was converted to `cpu = {cores}`, which is a hard limit"));
     }
     if let Some(memory) = of("memory") {
         let text = of("memory_max").map_or(format!("{memory}M"), |most| format!("{memory}M..{most}M"));
@@ -256,10 +258,10 @@ fn environment(at: &str, task: &Value, fields: &mut Map<String, Value>, imported
         if text.contains("${") {
             imported.warn(
                 format!("{at}.env.{key}"),
-                format!("`{text}` is known to Nomad only; here a process finds $PORT and OPTIMUS_* in its environment"),
+                format!("`{text}` is specific to Nomad; use the $PORT and OPTIMUS_* environment variables"),
             );
         } else if key == "PORT" {
-            imported.warn(format!("{at}.env.{key}"), "Optimus sets it");
+            imported.warn(format!("{at}.env.{key}"), "this variable is set by Optimus");
         } else {
             env.insert(key.clone(), json!(text));
         }
@@ -286,7 +288,10 @@ fn update(at: &str, job: &Value, group: &Value, kind: &str, fields: &mut Map<Str
         ours.insert("auto_promote".into(), update.get("auto_promote").cloned().unwrap_or(json!(false)));
     }
     if update.get("auto_revert") != Some(&json!(true)) {
-        imported.warn(format!("{at}.update"), "a release that fails goes back by itself here; `update.auto_rollback = false` prevents it");
+        imported.warn(
+            format!("{at}.update"),
+            "a failed release is rolled back automatically; set `update.auto_rollback = false` to disable this",
+        );
     }
     if !ours.is_empty() {
         fields.insert("update".into(), Value::Object(ours));
@@ -322,7 +327,7 @@ fn constraints(at: &str, places: &[&Value], fields: &mut Map<String, Value>, imp
             Some(name) => rules.push(format!("{name} {operator} {value}")),
             None => imported.warn(
                 format!("{at}.constraint"),
-                format!("`{attribute}` is not known here; label the nodes and write `constraints = [\"label.NAME = VALUE\"]`"),
+                format!("`{attribute}` is not a known attribute; label the nodes and use `constraints = [\"label.NAME = VALUE\"]`"),
             ),
         }
     }

@@ -27,7 +27,7 @@ fn files_of_other_tools_become_valid_project_files() {
         let context = ParseContext { default_project: Name::new("shop").ok(), base_dir: "/srv/shop".into(), environment: None };
         let parsed = parse_toml("optimus.toml", &shown, &context).unwrap_or_else(|errors| panic!("{errors}\n{shown}"));
         assert_eq!(check(&parsed.spec), [], "{shown}");
-        shown.push_str("\nnot carried over, or not as it was:\n");
+        shown.push_str("\nwarnings:\n");
         for lost in &imported.lost {
             let _ = writeln!(shown, "  {}: {}", lost.what, lost.why);
         }

@@ -1,0 +1,60 @@
+//! The top-level help, which lists the commands in groups.
+
+use std::fmt::Write as _;
+
+use clap::Command;
+
+/// Every visible command belongs to exactly one group.
+const GROUPS: &[(&str, &[&str])] = &[
+    ("Get started", &["dev", "init", "import", "validate", "login", "console"]),
+    ("Deploy", &["deploy", "plan", "scale", "restart", "run", "stop", "rm"]),
+    ("Control a deployment", &["rollback", "promote", "approve", "pause", "resume", "abort", "retry"]),
+    ("Inspect", &["status", "ps", "top", "events", "deployments", "releases", "builds", "jobs", "runs", "projects"]),
+    ("Debug", &["logs", "explain", "exec", "action", "port-forward", "cp", "signal", "support-bundle"]),
+    ("Data and configuration", &["secret", "config", "env", "volume", "backup"]),
+    ("Cluster", &["server", "agent", "cluster", "nodes", "pool", "quota", "rebalance", "webhooks"]),
+    ("Access", &["whoami", "logout", "context", "access", "audit"]),
+    ("Other", &["api", "completion", "version", "help"]),
+];
+
+const EXAMPLES: &str = "  optimus dev              Start a single-node cluster on this machine
+  optimus init             Create an optimus.toml
+  optimus deploy           Deploy this directory and wait until it is ready
+  optimus explain web-0    Diagnose a replica
+  optimus ps -o json       List replicas as JSON";
+
+const FOOTER: &str = "Run `optimus help COMMAND` for the flags and examples of a command.
+Help topics: exit-codes, environment, credentials";
+
+/// Replaces the flat command list in the help of `root` with the groups.
+pub fn with_grouped_help(root: Command) -> Command {
+    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let width = GROUPS.iter().flat_map(|(_, names)| names.iter()).map(|name| name.len()).max().unwrap_or(0);
+    let mut template = "{about}\n\n{usage-heading} {usage}\n".to_owned();
+    // Writing to a String cannot fail.
+    for (title, names) in GROUPS {
+        let _ = writeln!(template, "\n{header}{title}:{header:#}");
+        for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
+            let (name, about) = (command.get_name(), command.get_about().map(ToString::to_string).unwrap_or_default());
+            let _ = writeln!(template, "  {literal}{name}{literal:#}{}  {about}", " ".repeat(width - name.len()));
+        }
+    }
+    let _ = write!(template, "\n{header}Options:{header:#}\n{{options}}\n\n{header}Examples:{header:#}\n{EXAMPLES}\n\n{FOOTER}");
+    root.help_template(template)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::parse;
+
+    #[test]
+    fn every_visible_command_is_in_exactly_one_group() {
+        let root = parse::command();
+        let mut visible: Vec<&str> = root.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name).collect();
+        let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        visible.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, visible, "update GROUPS");
+    }
+}
