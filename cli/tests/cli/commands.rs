@@ -157,7 +157,7 @@ fn names_are_resolved_or_refused_with_candidates() {
     let world = TestEnv::with(&fake);
     let ran = world.run(&["restart", "web"]).expect(2);
     assert!(
-        ran.err.contains("may mean 2 workloads") && ran.err.contains("shop/dev/web") && ran.err.contains("shop/prod/web"),
+        ran.err.contains("is ambiguous: it matches 2 workloads") && ran.err.contains("shop/dev/web") && ran.err.contains("shop/prod/web"),
         "{}",
         ran.err
     );
@@ -474,7 +474,11 @@ fn read_commands_fall_back_to_stale_reads_without_a_leader() {
     let world = TestEnv::with(&fake);
     let ran = world.run(&["status"]).expect(0);
     assert!(ran.out.contains("shop/dev/web"), "{}", ran.out);
-    assert!(ran.err.contains("no server leads") && ran.err.contains("12s old") && ran.err.contains("optimus cluster"), "{}", ran.err);
+    assert!(
+        ran.err.contains("the cluster has no leader") && ran.err.contains("12s old") && ran.err.contains("optimus cluster"),
+        "{}",
+        ran.err
+    );
     // Commands that change something do not use stale state.
     world.run(&["restart", "api"]).expect(8);
     // Other errors are reported, not masked by a stale read.

@@ -35,7 +35,7 @@ async fn cluster_without_quorum_shows_its_last_state_and_recovers_from_one_serve
     for args in [["status"].as_slice(), &["ps"], &["nodes"]] {
         let out = cluster.cli(0, args).expect(0);
         let shown = if args == ["nodes"] { "host-0" } else { "sleeper" };
-        assert!(out.stdout.contains(shown) && out.stderr.contains("no server leads"), "{}", out.all());
+        assert!(out.stdout.contains(shown) && out.stderr.contains("the cluster has no leader"), "{}", out.all());
     }
     let out = cluster.cli(0, &["cluster"]).expect(0);
     assert!(out.stdout.contains("no server leads") && out.stdout.matches("silent").count() == 2, "{}", out.all());
@@ -54,7 +54,7 @@ async fn cluster_without_quorum_shows_its_last_state_and_recovers_from_one_serve
     cluster.start_server(0);
     cluster.wait_ready(0).await;
     let out = cluster.cli(0, &["ps"]).expect(0);
-    assert!(out.stdout.contains("sleeper") && !out.stderr.contains("no server leads"), "{}", out.all());
+    assert!(out.stdout.contains("sleeper") && !out.stderr.contains("the cluster has no leader"), "{}", out.all());
     for again in [1, 2] {
         cluster.wipe_server(again);
         cluster.join_server(again).await;

@@ -176,7 +176,7 @@ fn a_repository_and_an_image_are_deployed_without_a_directory() {
     let out = sandbox.run(&["deploy", "--git", &url, "--ref", "nowhere"]);
     assert!(out.code == 1 && out.stderr.contains("nowhere"), "{}", out.stderr);
     let out = sandbox.run(&["deploy", "--git", &url, "--ref=--upload-pack=touch x"]);
-    assert!(out.code == 2 && out.stderr.contains("is no branch, tag or commit"), "{}", out.stderr);
+    assert!(out.code == 2 && out.stderr.contains("is not a valid branch, tag or commit"), "{}", out.stderr);
     // A dry run shows the plan even if no node has a container engine.
     let planned = sandbox.run(&["deploy", "--image", "registry.example/team/Nginx:1.27", "--port", "80", "--project", "edge", "--dry-run"]);
     assert!(planned.all().contains("edge/dev/nginx"), "{}", planned.all());
