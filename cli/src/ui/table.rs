@@ -12,9 +12,23 @@ const TEXT_RESERVED: usize = 28;
 /// A free-text column that would be narrower than this is dropped.
 const TEXT_MIN: usize = 10;
 
-const ESSENTIAL_HEADERS: [&str; 10] = ["NAME", "ID", "URL", "WORKLOAD", "REPLICA", "NODE", "ENVIRONMENT", "USER", "PATH", "STATUS"];
-const TEXT_HEADERS: [&str; 12] =
-    ["REASON", "MESSAGE", "DETAIL", "DETAILS", "DESCRIPTION", "SUMMARY", "ERROR", "RESULT", "COMMAND", "PERMISSIONS", "ROLES", "EVENTS"];
+const ESSENTIAL_HEADERS: [&str; 11] =
+    ["NAME", "ID", "URL", "WORKLOAD", "REPLICA", "NODE", "ENVIRONMENT", "SCOPE", "USER", "PATH", "STATUS"];
+const TEXT_HEADERS: [&str; 13] = [
+    "REASON",
+    "MESSAGE",
+    "DETAIL",
+    "DESCRIPTION",
+    "ERROR",
+    "OUTCOME",
+    "COMMAND",
+    "PERMISSIONS",
+    "ROLES",
+    "RESTRICTIONS",
+    "ALLOWS",
+    "FILTER",
+    "USED BY",
+];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ColumnKind {
