@@ -13,8 +13,10 @@ use tokio::time::Instant;
 
 use super::{Client, Session, target};
 use crate::ui::error::{Exit, Failure, escape_control};
-use crate::ui::output::now;
-use crate::ui::progress::{Progress, ProgressView, format_log_line};
+use crate::ui::format::short_id;
+use crate::ui::output::{Paint, now};
+use crate::ui::progress::{Progress, ProgressView, headline};
+use crate::ui::remote_text::{clean_line, reason_text};
 
 /// Interval between polls of the replicas, and of a deployment whose server does not hold long polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
@@ -47,6 +49,22 @@ pub async fn until_finished(
     index: u64,
     timeout: Option<Duration>,
 ) -> Result<BTreeMap<DeploymentId, Progress>, Failure> {
+    let (all, ended) = follow(session, deployments, index, timeout).await;
+    // The live lines have been erased, so print the last state in their place.
+    if session.terminal.stderr_tty {
+        all.values().for_each(|progress| session.terminal.note(&headline(&progress.deployment)));
+    }
+    ended.map(|()| all)
+}
+
+/// Like [`until_finished`], but also returns the last known states if following stops early, and leaves reporting them
+/// to the caller.
+pub async fn follow(
+    session: &Session,
+    deployments: Vec<Deployment>,
+    index: u64,
+    timeout: Option<Duration>,
+) -> (BTreeMap<DeploymentId, Progress>, Result<(), Failure>) {
     let mut view = ProgressView::new(session.terminal);
     let (sender, mut updates) = mpsc::channel(UPDATES_MAX);
     // Dropping the set on return stops the watchers.
@@ -68,7 +86,7 @@ pub async fn until_finished(
     let interrupt = tokio::signal::ctrl_c();
     tokio::pin!(interrupt);
     let mut tick = tokio::time::interval(Duration::from_secs(1));
-    loop {
+    let ended = loop {
         tokio::select! {
             // Biased, so that Ctrl-C is handled before the first replica is shown and a flood of updates cannot starve
             // the timeout.
@@ -76,37 +94,39 @@ pub async fn until_finished(
             interrupted = &mut interrupt => {
                 drop(view);
                 if interrupted.is_ok() {
-                    session.terminal.note(&format!("detached; the deployment goes on\n  hint: {}", resume_hint(&all)));
+                    session.terminal.note(&format!("detached; the deployment continues\n  hint: {}", resume_hint(&all)));
                 }
-                return Err(Failure::quiet(Exit::Interrupted));
+                break Err(Failure::quiet(Exit::Interrupted));
             }
             () = sleep_until(deadline) => {
                 drop(view);
                 let limit = timeout.unwrap_or_default().as_secs();
-                return Err(Failure::new(Exit::TimedOut, format!("not finished after {limit} s; the deployment goes on")).because(unfinished(&all)).hint(resume_hint(&all)));
+                let failure = Failure::new(Exit::TimedOut, format!("timed out after {limit}s; the deployment continues"));
+                break Err(failure.because(unfinished(&all)).hint(resume_hint(&all)));
             }
             update = updates.recv() => match update {
-                None => return Ok(all),
+                None => break Ok(()),
                 Some(Update::Deployment(deployment)) => {
                     if let Some(progress) = all.get_mut(&deployment.id) {
                         progress.deployment = *deployment;
                     }
                 }
-                Some(Update::Replicas(id, copies)) => {
+                Some(Update::Replicas(id, replicas)) => {
                     if let Some(progress) = all.get_mut(&id) {
-                        progress.replicas = keep_failed(std::mem::take(&mut progress.replicas), copies);
+                        progress.replicas = keep_failed(std::mem::take(&mut progress.replicas), replicas);
                     }
                 }
                 Some(Update::BuildOutput(line)) => view.print(&line),
-                Some(Update::Unreachable(why)) => view.note(&format!("the server does not answer, trying again: {}", escape_control(&why))),
+                Some(Update::Unreachable(why)) => view.note(&format!("cannot reach the server, retrying: {}", escape_control(&why))),
                 Some(Update::Failed(failure)) => {
-                    return Err(Failure { hint: Some(resume_hint(&all)), ..failure });
+                    break Err(Failure { hint: Some(resume_hint(&all)), ..failure });
                 }
             },
             _ = tick.tick() => {}
         }
         view.show(&all, now());
-    }
+    };
+    (all, ended)
 }
 
 async fn sleep_until(deadline: Option<Instant>) {
@@ -119,16 +139,13 @@ async fn sleep_until(deadline: Option<Instant>) {
 /// Returns a hint with the command that resumes following.
 fn resume_hint(all: &BTreeMap<DeploymentId, Progress>) -> String {
     let ids: Vec<String> =
-        all.values().filter(|progress| !progress.deployment.phase.is_final()).map(|progress| progress.deployment.id.to_string()).collect();
-    format!("follow it again with `optimus deploy --resume {}`", ids.join(","))
+        all.values().filter(|progress| !progress.deployment.phase.is_final()).map(|progress| short_id(progress.deployment.id)).collect();
+    format!("resume following with `optimus deploy --resume {}`", ids.join(","))
 }
 
 fn unfinished(all: &BTreeMap<DeploymentId, Progress>) -> String {
-    let open: Vec<String> = all
-        .values()
-        .filter(|progress| !progress.deployment.phase.is_final())
-        .map(|progress| crate::ui::progress::headline(&progress.deployment))
-        .collect();
+    let open: Vec<String> =
+        all.values().filter(|progress| !progress.deployment.phase.is_final()).map(|progress| headline(&progress.deployment)).collect();
     open.join("; ")
 }
 
@@ -144,19 +161,23 @@ fn keep_failed(old: Vec<Allocation>, mut new: Vec<Allocation>) -> Vec<Allocation
 
 /// Sends updates for one deployment until it has ended.
 async fn watch(client: Client, deployment: Deployment, index: u64, updates: mpsc::Sender<Update>) {
-    let copies_path = format!("{}/allocations", target::path(&deployment.key));
+    let replicas_path = format!("{}/allocations", target::path(&deployment.key));
     let id = deployment.id;
     let poll_replicas = async {
         loop {
-            let _ = send_replicas(&client, &copies_path, id, &updates).await;
+            let _ = send_replicas(&client, &replicas_path, id, &updates).await;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    tokio::select! {
-        () = watch_deployment(&client, id, index, &updates) => {}
-        () = poll_replicas => {}
+    let settled = tokio::select! {
+        settled = watch_deployment(&client, id, index, &updates) => settled,
+        () = poll_replicas => None,
+    };
+    if let Some(deployment) = settled {
+        // Send the replicas first, so that they are reported as ready before the deployment is reported as succeeded.
+        let _ = send_replicas(&client, &replicas_path, id, &updates).await;
+        let _ = updates.send(Update::Deployment(Box::new(deployment))).await;
     }
-    let _ = send_replicas(&client, &copies_path, id, &updates).await;
 }
 
 /// Forwards the whole output of a build. The deployment reports whether the build succeeded.
@@ -182,7 +203,7 @@ async fn watch_build(client: Client, id: BuildId, updates: mpsc::Sender<Update>)
             while let Ok(Some(record)) = lines.next::<LogRecord>().await {
                 seen += 1;
                 // A reopened stream starts from the beginning, so skip the lines already shown.
-                if seen > shown && updates.send(Update::BuildOutput(format_log_line(&record))).await.is_err() {
+                if seen > shown && updates.send(Update::BuildOutput(record.text)).await.is_err() {
                     return;
                 }
             }
@@ -196,13 +217,14 @@ async fn watch_build(client: Client, id: BuildId, updates: mpsc::Sender<Update>)
 }
 
 async fn send_replicas(client: &Client, path: &str, id: DeploymentId, updates: &mpsc::Sender<Update>) -> Result<(), Failure> {
-    let copies: Page<Allocation> = client.list(path, &[("all", "true".into())], "cannot list the copies").await?;
+    let replicas: Page<Allocation> = client.list(path, &[("all", "true".into())], "cannot list the replicas").await?;
     // The receiver is gone only once following has stopped.
-    let _ = updates.send(Update::Replicas(id, copies.items)).await;
+    let _ = updates.send(Update::Replicas(id, replicas.items)).await;
     Ok(())
 }
 
-async fn watch_deployment(client: &Client, id: DeploymentId, mut index: u64, updates: &mpsc::Sender<Update>) {
+/// Sends the changes of a deployment until it has settled, and returns that last state without sending it.
+async fn watch_deployment(client: &Client, id: DeploymentId, mut index: u64, updates: &mpsc::Sender<Update>) -> Option<Deployment> {
     let path = format!("/v1/deployments/{id}");
     let mut unreachable_since: Option<Instant> = None;
     loop {
@@ -210,10 +232,10 @@ async fn watch_deployment(client: &Client, id: DeploymentId, mut index: u64, upd
         match client.long_poll::<Deployment>(&path, index, "cannot follow the deployment").await {
             Ok(answer) => {
                 unreachable_since = None;
-                let last = answer.value.is_settled();
-                if updates.send(Update::Deployment(Box::new(answer.value))).await.is_err() || last {
-                    return;
+                if answer.value.is_settled() {
+                    return Some(answer.value);
                 }
+                updates.send(Update::Deployment(Box::new(answer.value))).await.ok()?;
                 // An immediate response without a change means that the server does not hold long polls.
                 let changed = answer.index.is_some_and(|at| at > index);
                 index = answer.index.unwrap_or(index).max(index);
@@ -225,7 +247,7 @@ async fn watch_deployment(client: &Client, id: DeploymentId, mut index: u64, upd
                 let since = *unreachable_since.get_or_insert(sent_at);
                 if failure.exit != Exit::Unreachable || since.elapsed() > UNREACHABLE_MAX {
                     let _ = updates.send(Update::Failed(failure)).await;
-                    return;
+                    return None;
                 }
                 if since == sent_at {
                     let _ = updates.send(Update::Unreachable(failure.causes.join(": "))).await;
@@ -254,7 +276,7 @@ pub async fn deployment_failure(client: &Client, progress: &Progress, request_id
     match reason {
         Some(reason) => {
             failure.code = Some(reason.code.clone());
-            failure.causes.push(reason.message.clone());
+            failure.causes.push(reason_text(reason));
             failure.hint = Some(reason.hint.clone()).filter(|hint| !hint.is_empty());
         }
         None => failure.code = Some(code::DEADLINE_PASSED.code.to_owned()),
@@ -262,8 +284,8 @@ pub async fn deployment_failure(client: &Client, progress: &Progress, request_id
     if let Some(Reason::BuildFailed { last_lines, .. }) = reason.as_ref().map(|reason| &reason.detail)
         && !last_lines.is_empty()
     {
-        failure.detail.push("its last lines:".into());
-        failure.detail.extend(last_lines.iter().map(|line| format!("  {}", escape_control(line))));
+        failure.detail.push("last lines of the build log:".into());
+        failure.detail.extend(last_lines.iter().map(|line| format!("  {}", clean_line(line, Paint(false)))));
         return Some(failure);
     }
     if exit == Exit::DeploymentFailed
@@ -272,20 +294,20 @@ pub async fn deployment_failure(client: &Client, progress: &Progress, request_id
         if let Some(reason) = replica
             .reason
             .as_ref()
-            .filter(|reason| !reason.detail.is_benign() && !failure.causes.iter().any(|why| why.contains(&reason.message)))
+            .filter(|reason| !reason.detail.is_benign() && !failure.causes.iter().any(|why| why.contains(&reason_text(reason))))
         {
-            failure.causes.push(format!("{}: {}", replica.name, reason.message));
+            failure.causes.push(format!("{}: {}", replica.name, reason_text(reason)));
         }
         let lines = last_lines(client, replica, *phase).await;
         if lines.is_empty() {
-            failure.detail.push(format!("{} printed nothing", replica.name));
+            failure.detail.push(format!("{} has no log output", replica.name));
         } else {
             failure.detail.push(format!("last lines of {}:", replica.name));
-            failure.detail.extend(lines.iter().map(|line| format!("  {} | {}", replica.name, escape_control(line))));
+            failure.detail.extend(lines.iter().map(|line| format!("  {} | {}", replica.name, clean_line(line, Paint(false)))));
         }
         let rolled_back = from_release.is_some() && *phase != DeploymentPhase::Failed;
         if !rolled_back {
-            failure.detail.push(format!("look closer: optimus explain {}/{}/{}", key.project, key.environment, replica.name));
+            failure.detail.push(format!("for details, run: optimus explain {}/{}/{}", key.project, key.environment, replica.name));
         }
     }
     Some(failure)
@@ -307,15 +329,15 @@ async fn last_lines(client: &Client, replica: &Allocation, phase: DeploymentPhas
     let mut lines = replica.last_lines.clone();
     // After a rollback the name refers to the old release's replica again, so its log is not fetched.
     if lines.is_empty() && phase == DeploymentPhase::Failed && Name::new(replica.name.as_str()).is_ok() {
-        let sent_at = tokio::time::timeout(LAST_LINES_TIMEOUT, fetch_log_tail(client, replica)).await;
-        lines = sent_at.unwrap_or_else(|_| Ok(Vec::new())).unwrap_or_default();
+        let fetched = tokio::time::timeout(LAST_LINES_TIMEOUT, fetch_log_tail(client, replica)).await;
+        lines = fetched.unwrap_or_else(|_| Ok(Vec::new())).unwrap_or_default();
     }
     lines.split_off(lines.len().saturating_sub(LAST_LINES_MAX))
 }
 
 async fn fetch_log_tail(client: &Client, replica: &Allocation) -> Result<Vec<String>, Failure> {
     let query = [("copy", replica.name.clone()), ("tail", LAST_LINES_MAX.to_string())];
-    let mut stream = client.stream(&format!("{}/logs", target::path(&replica.key)), &query, "cannot read the log").await?;
+    let mut stream = client.stream(&format!("{}/logs", target::path(&replica.key)), &query, "cannot read the logs").await?;
     let mut lines = Vec::new();
     while let Some(record) = stream.next::<LogRecord>().await? {
         lines.push(record.text);

@@ -4,7 +4,9 @@
 pub mod context;
 pub mod follow;
 mod http;
+pub mod rollouts;
 mod session;
+pub mod short_id;
 pub mod socket;
 pub mod target;
 mod token_refresh;

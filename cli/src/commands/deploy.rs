@@ -7,25 +7,27 @@ use std::time::Duration;
 use optimus_common::api::environments::Environment;
 use optimus_common::api::v1::{DeployRequest, DeployResponse, Deployment, Workload};
 use optimus_common::spec::{ParsedProject, ProjectSpec, WorkloadSpec};
-use optimus_common::{DeploymentId, Name, WorkloadKey};
+use optimus_common::{Name, WorkloadKey};
 use serde_json::Value;
 
+use crate::client::short_id::IdArg;
 use crate::client::upload::SourceDirs;
 use crate::client::{Session, follow, target, upload};
 use crate::commands::plan::PlanFile;
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
 use crate::project::{ProjectFile, remote_source};
 use crate::ui::error::{Exit, Failure};
-use crate::ui::output::{Terminal, format_elapsed, now, pluralize};
-use crate::ui::progress::headline;
+use crate::ui::format::short_id;
+use crate::ui::output::Terminal;
+use crate::ui::progress::summary::summary_lines;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus deploy                          this directory, and wait until all copies are ready
-  optimus deploy shop --env prod          another directory, its prod environment
-  optimus deploy --dry-run                what would change
+  optimus deploy                     deploy this directory and wait
+  optimus deploy shop --env prod     deploy another directory to prod
+  optimus deploy --dry-run           show what would change
+  optimus deploy --resume 7f0e4a11   follow a deployment in progress
   optimus deploy --git https://git.example/shop.git --ref v1.2
-  optimus deploy --image nginx:1.27 --name web --port 80
-  optimus deploy --resume DEPLOYMENT      follow one that is under way";
+  optimus deploy --image nginx:1.27 --name web --port 80";
 
 /// Maximum number of differences per workload that `--dry-run` lists.
 const DIFFERENCES_MAX: usize = 30;
@@ -52,7 +54,7 @@ pub struct Args {
     if_revision: Option<u64>,
     /// Follow deployments that are in progress, by ID, instead of deploying
     #[arg(long, value_name = "DEPLOYMENT", value_delimiter = ',', conflicts_with_all = ["path", "dry_run", "no_wait", "project", "environment"])]
-    resume: Vec<DeploymentId>,
+    resume: Vec<IdArg>,
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -138,10 +140,10 @@ async fn build_request_from_source(
     let (source, mut parsed) = again.unwrap_or((source, parsed));
     change(&mut parsed);
     if let Some(found) = &source.detected {
-        let by = found.decisions.first().map(|decision| format!(" by {}", decision.because)).unwrap_or_default();
+        let by = found.decisions.first().map(|decision| format!(" from {}", decision.because)).unwrap_or_default();
         let title = &found.title;
         terminal
-            .note(&format!("no optimus.toml: taken for {title}{by}; `optimus init --explain` says more, `optimus init` writes it down"));
+            .note(&format!("no optimus.toml: detected {title}{by}; run `optimus init` to save these settings (add --explain for details)"));
     }
     for warning in &parsed.warnings {
         terminal.note(&format!("{} {warning}", terminal.stderr_paint().busy("warning:")));
@@ -156,9 +158,6 @@ async fn deploy(session: &Session, request: &DeployRequest, limit: Option<Durati
     let ProjectSpec { project, environment, workloads: _ } = &request.spec;
     let what = format!("cannot deploy {project} to {environment}");
     let answer = session.client.post::<DeployResponse>("/v1/deploy", request, &what).await?;
-    for key in &answer.value.unchanged {
-        session.terminal.note(&format!("{key}: already as the file says"));
-    }
     follow_and_report(session, answer.value, limit, answer.request_id.as_deref()).await
 }
 
@@ -175,12 +174,18 @@ pub async fn follow_and_report(
     };
     // An unchanged workload may still have an earlier deployment in progress.
     let mut deployments = answer.deployments.clone();
+    let mut unchanged = Vec::new();
     for key in &answer.unchanged {
         let workload = session.client.get::<Workload>(&target::path(key), &[], "cannot follow the deployment").await?.value;
-        deployments.extend(workload.deployment.filter(|deployment| !deployment.phase.is_final()));
+        match workload.deployment.filter(|deployment| !deployment.phase.is_final()) {
+            Some(deployment) => {
+                session.terminal.note(&format!("{key}: already up to date; following its deployment in progress"));
+                deployments.push(deployment);
+            }
+            None => unchanged.push(key.clone()),
+        }
     }
-    let ended = wait_for_deployments(session, deployments, answer.index, limit, request_id).await;
-    let (Ok(last_seen) | Err((_, last_seen))) = &ended;
+    let (last_seen, ended) = wait_for_deployments(session, deployments, &unchanged, answer.index, limit, request_id).await;
     for deployment in &mut answer.deployments {
         if let Some(end) = last_seen.iter().find(|end| end.id == deployment.id) {
             *deployment = end.clone();
@@ -189,7 +194,7 @@ pub async fn follow_and_report(
     if session.terminal.json {
         session.terminal.json_document(&answer)?;
     }
-    ended.map_err(|(failure, _)| failure)?;
+    ended?;
     if !session.terminal.json {
         let mut keys: Vec<WorkloadKey> = answer.deployments.iter().map(|d| d.key.clone()).chain(answer.unchanged).collect();
         keys.sort();
@@ -200,6 +205,9 @@ pub async fn follow_and_report(
 
 /// Prints the deployments that were started, for `--no-wait`.
 fn print_started(session: &Session, answer: &DeployResponse) -> Result<(), Failure> {
+    for key in &answer.unchanged {
+        session.terminal.note(&format!("{key}: already up to date"));
+    }
     if session.terminal.json {
         session.terminal.json_document(answer)?;
         return Ok(());
@@ -208,60 +216,52 @@ fn print_started(session: &Session, answer: &DeployResponse) -> Result<(), Failu
         session.terminal.line(&format!("{} {}", deployment.key, deployment.id))?;
     }
     if !answer.deployments.is_empty() {
-        let ids: Vec<String> = answer.deployments.iter().map(|deployment| deployment.id.to_string()).collect();
+        let ids: Vec<String> = answer.deployments.iter().map(|deployment| short_id(deployment.id)).collect();
         session.terminal.note(&format!("started; follow with `optimus deploy --resume {}`", ids.join(",")));
     }
     Ok(())
 }
 
-/// Waits for the deployments to end. Returns one failure and prints any others.
+/// Waits for the deployments to end, prints every error and then a summary of all workloads, and returns the last known
+/// states. The returned failure only carries the exit code.
 async fn wait_for_deployments(
     session: &Session,
     deployments: Vec<Deployment>,
+    unchanged: &[WorkloadKey],
     index: u64,
     limit: Duration,
     request_id: Option<&str>,
-) -> Result<Vec<Deployment>, (Failure, Vec<Deployment>)> {
-    let ended = follow::until_finished(session, deployments, index, Some(limit)).await.map_err(|failure| (failure, Vec::new()))?;
+) -> (Vec<Deployment>, Result<(), Failure>) {
+    let terminal = &session.terminal;
+    let (all, followed) = follow::follow(session, deployments, index, Some(limit)).await;
     let mut failures = Vec::new();
-    for progress in ended.values() {
-        let deployment = &progress.deployment;
-        match follow::deployment_failure(&session.client, progress, request_id).await {
-            Some(failure) => failures.push(failure),
-            None if !deployment.phase.is_final() => {
-                let next = match deployment {
-                    held if held.is_held() => "approve",
-                    paused if paused.paused => "resume",
-                    _ => "promote",
-                };
-                session.terminal.note(&format!(
-                    "{}\n  hint: `optimus {next} {}` lets it go on, `optimus abort` calls it off",
-                    headline(deployment),
-                    deployment.key
-                ));
-            }
-            None => {
-                let time = format_elapsed(deployment.ended_at.unwrap_or_else(now).since(deployment.created_at));
-                let copies = match deployment.wanted {
-                    0 => String::new(), // jobs have no replicas to count
-                    _ => format!(": {} ready", pluralize(deployment.ready.into(), "copy", "copies")),
-                };
-                let paint = session.terminal.stderr_paint();
-                session.terminal.note(&format!(
-                    "{} {} release {}{copies} in {time}",
-                    paint.good("deployed"),
-                    deployment.key,
-                    deployment.release
-                ));
-            }
+    // Fetching the logs of failed replicas would delay the exit after Ctrl-C.
+    if !followed.as_ref().is_err_and(|failure| failure.exit == Exit::Interrupted) {
+        for progress in all.values().filter(|progress| progress.deployment.is_settled()) {
+            failures.extend(follow::deployment_failure(&session.client, progress, request_id).await);
         }
     }
-    let ended: Vec<Deployment> = ended.into_values().map(|progress| progress.deployment).collect();
-    let Some(last) = failures.pop() else { return Ok(ended) };
+    failures.extend(followed.err());
     for failure in &failures {
-        failure.print(&session.terminal);
+        failure.print(terminal);
     }
-    Err((last, ended))
+    let last_seen: Vec<Deployment> = all.into_values().map(|progress| progress.deployment).collect();
+    if !failures.is_empty() {
+        terminal.note("");
+    }
+    for line in summary_lines(&last_seen, unchanged, terminal.stderr_paint()) {
+        terminal.note(&line);
+    }
+    for deployment in last_seen.iter().filter(|deployment| deployment.is_settled() && deployment.phase.is_forward()) {
+        let next = match deployment {
+            held if held.is_held() => "approve",
+            paused if paused.paused => "resume",
+            _ => "promote",
+        };
+        let key = &deployment.key;
+        terminal.note(&format!("  hint: continue with `optimus {next} {key}`, or cancel with `optimus abort {key}`"));
+    }
+    (last_seen, failures.last().map_or(Ok(()), |failure| Err(Failure::quiet(failure.exit))))
 }
 
 /// Prints the current endpoints of the workloads.
@@ -275,10 +275,11 @@ async fn print_endpoints(session: &Session, keys: &[WorkloadKey]) -> Result<(), 
     Ok(())
 }
 
-async fn resume(session: &Session, ids: &[DeploymentId], limit: Option<Duration>) -> Result<(), Failure> {
+async fn resume(session: &Session, ids: &[IdArg], limit: Option<Duration>) -> Result<(), Failure> {
     let mut deployments = Vec::new();
     let mut index = 0;
     for id in ids {
+        let id = id.resolve(&session.client, "deployments").await?;
         let answer =
             session.client.get::<Deployment>(&format!("/v1/deployments/{id}"), &[], &format!("cannot follow deployment {id}")).await?;
         index = answer.index.unwrap_or(index).max(index);
@@ -286,12 +287,11 @@ async fn resume(session: &Session, ids: &[DeploymentId], limit: Option<Duration>
     }
     let keys: Vec<WorkloadKey> = deployments.iter().map(|deployment| deployment.key.clone()).collect();
     let limit = limit.unwrap_or(crate::flags::WAIT_DEFAULT);
-    let ended = wait_for_deployments(session, deployments, index, limit, None).await;
-    let (Ok(last_seen) | Err((_, last_seen))) = &ended;
+    let (last_seen, ended) = wait_for_deployments(session, deployments, &[], index, limit, None).await;
     if session.terminal.json {
-        session.terminal.json_document(&DeployResponse { deployments: last_seen.clone(), index, ..DeployResponse::default() })?;
+        session.terminal.json_document(&DeployResponse { deployments: last_seen, index, ..DeployResponse::default() })?;
     }
-    ended.map_err(|(failure, _)| failure)?;
+    ended?;
     if !session.terminal.json {
         print_endpoints(session, &keys).await?;
     }
@@ -300,7 +300,7 @@ async fn resume(session: &Session, ids: &[DeploymentId], limit: Option<Duration>
 
 /// Prints what the server would do, and the fields in which the file differs from the deployed spec.
 async fn dry_run(session: &Session, request: &DeployRequest) -> Result<(), Failure> {
-    let what = "cannot rehearse the deploy";
+    let what = "cannot preview the deploy";
     // The server runs the same checks as for a real deploy, on a copy of its state.
     let answer = session.client.post_query::<DeployResponse>("/v1/deploy", &[("dry_run", "true".into())], request, what).await?.value;
     let mut plan = Vec::new();

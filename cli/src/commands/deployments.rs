@@ -1,19 +1,21 @@
 //! `optimus deployments`: lists deployments or shows one in detail.
 
-use optimus_common::DeploymentId;
 use optimus_common::api::v1::{Deployment, DeploymentPhase, Page, TrafficSide, TrafficView};
 
+use crate::client::short_id::IdArg;
 use crate::client::{Session, target};
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::project::Scope;
 use crate::ui::error::{Failure, escape_control};
-use crate::ui::output::{Paint, Terminal, format_age, now};
+use crate::ui::format::{ago, local_time, short_id};
+use crate::ui::output::{Paint, Terminal, format_age, now, pluralize};
 use crate::ui::progress::headline;
+use crate::ui::remote_text::reason_text;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus deployments                 the newest of all workloads
-  optimus deployments list web        of one
-  optimus deployments show 0198c1f2-7e1e-7bb4-8b1a-3c0d7f0e4a11";
+  optimus deployments                 list the latest deployments
+  optimus deployments web             list the deployments of one workload
+  optimus deployments show 7f0e4a11   show one deployment";
 
 /// Number of rows shown without `--all`.
 const DEFAULT_ROWS: usize = 20;
@@ -22,34 +24,45 @@ const DEFAULT_ROWS: usize = 20;
 pub struct Args {
     #[command(subcommand)]
     what: Option<DeploymentsCommand>,
+    #[command(flatten)]
+    list: ListArgs,
+}
+
+#[derive(Debug, clap::Args)]
+struct ListArgs {
+    /// `web`, `env/web` or `project/env/web`
+    workload: Option<String>,
+    /// List all retained deployments, not only the latest 20
+    #[arg(long, short)]
+    all: bool,
+    #[command(flatten)]
+    scope: ScopeArgs,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum DeploymentsCommand {
     /// List deployments, newest first
-    #[command(before_help = "Examples:\n  optimus deployments list web --all")]
-    List {
-        /// `web`, `env/web` or `project/env/web`
-        workload: Option<String>,
-        /// List all retained deployments, not only the newest 20
-        #[arg(long, short)]
-        all: bool,
-        #[command(flatten)]
-        scope: ScopeArgs,
+    #[command(before_help = "Examples:\n  optimus deployments list web --all", visible_alias = "ls")]
+    List(ListArgs),
+    /// Show the status, steps, deadline and reason of a deployment
+    #[command(before_help = "Examples:\n  optimus deployments show 7f0e4a11")]
+    Show {
+        /// Deployment ID, short or in full
+        id: IdArg,
     },
-    /// Show the phase, steps, deadline and reason of a deployment
-    #[command(before_help = "Examples:\n  optimus deployments show 0198c1f2-7e1e-7bb4-8b1a-3c0d7f0e4a11")]
-    Show { id: DeploymentId },
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
-    match &args.what {
-        None => list(&Session::open(global, &ScopeArgs::default(), terminal)?, None, false).await,
-        Some(DeploymentsCommand::List { workload, all, scope }) => {
-            list(&Session::open(global, scope, terminal)?, workload.as_deref(), *all).await
-        }
-        Some(DeploymentsCommand::Show { id }) => show(&Session::open(global, &ScopeArgs::default(), terminal)?, *id).await,
-    }
+    let outer = &args.list;
+    let inner = match &args.what {
+        None => outer,
+        Some(DeploymentsCommand::List(inner)) => inner,
+        Some(DeploymentsCommand::Show { id }) => return show(&Session::open(global, &ScopeArgs::default(), terminal)?, id).await,
+    };
+    // Filters may come before or after `list`.
+    let Scope { project, environment } = inner.scope.scope().or(&outer.scope.scope());
+    let session = Session::open(global, &ScopeArgs { project, environment }, terminal)?;
+    list(&session, inner.workload.as_deref().or(outer.workload.as_deref()), inner.all || outer.all).await
 }
 
 async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<(), Failure> {
@@ -88,15 +101,16 @@ async fn list(session: &Session, workload: Option<&str>, all: bool) -> Result<()
                 d.release.to_string(),
                 format_phase(d, paint),
                 d.strategy.clone(),
-                format!("{}/{}", d.ready, d.wanted),
+                // The API reports the workload's present counts, which say nothing about a finished deployment.
+                if d.phase.is_final() { "-".to_owned() } else { format!("{}/{}", d.ready, d.wanted) },
                 d.trigger.clone(),
                 format_age(now.since(d.created_at)),
-                d.id.to_string(),
-                d.reason.as_ref().map(|r| escape_control(&r.message)).unwrap_or_default(),
+                short_id(d.id),
+                d.reason.as_ref().map(reason_text).unwrap_or_default(),
             ]
         })
         .collect();
-    terminal.table(&["WORKLOAD", "RELEASE", "PHASE", "STRATEGY", "READY", "BY", "AGE", "ID", "REASON"], rows)?;
+    terminal.table(&["WORKLOAD", "RELEASE", "STATUS", "STRATEGY", "READY", "TRIGGER", "AGE", "ID", "REASON"], rows)?;
     Ok(())
 }
 
@@ -110,7 +124,8 @@ fn format_phase(deployment: &Deployment, paint: Paint) -> String {
     }
 }
 
-async fn show(session: &Session, id: DeploymentId) -> Result<(), Failure> {
+async fn show(session: &Session, id: &IdArg) -> Result<(), Failure> {
+    let id = id.resolve(&session.client, "deployments").await?;
     let terminal = session.terminal;
     let deployment: Deployment = session.client.get(&format!("/v1/deployments/{id}"), &[], "cannot show the deployment").await?.value;
     if terminal.json {
@@ -119,27 +134,28 @@ async fn show(session: &Session, id: DeploymentId) -> Result<(), Failure> {
     }
     let now = now();
     terminal.line(&headline(&deployment))?;
-    terminal.line(&format!("phase     {}", format_phase(&deployment, terminal.stdout_paint())))?;
+    terminal.line(&format!("id        {id}"))?;
+    terminal.line(&format!("status    {}", format_phase(&deployment, terminal.stdout_paint())))?;
     if let Some(since) = deployment.since {
-        terminal.line(&format!("since     {since} ({} ago)", format_age(now.since(since))))?;
+        terminal.line(&format!("since     {} ({})", local_time(since), ago(since, now)))?;
     }
     if let Some(deadline) = deployment.deadline_at {
-        terminal.line(&format!("until     {deadline} at most"))?;
+        terminal.line(&format!("deadline  {} ({})", local_time(deadline), ago(deadline, now)))?;
     }
     terminal.line(&format!("strategy  {}", deployment.strategy))?;
     if let Some(who) = &deployment.asked_by {
-        terminal.line(&format!("asked by  {}", escape_control(who)))?;
+        terminal.line(&format!("author    {}", escape_control(who)))?;
     }
     for (n, step) in deployment.steps.iter().enumerate() {
-        terminal.line(&format!("step {}    {} % for {}: {}", n + 1, step.weight, step.bake, step.status))?;
+        terminal.line(&format!("step {}    {}% for {}: {}", n + 1, step.weight, step.bake, step.status))?;
     }
     if let Some(TrafficView { new, old, verdict }) = &deployment.traffic {
-        let format_side = |side: &TrafficSide| format!("{} requests, {} failed", side.requests, side.errors);
+        let format_side = |side: &TrafficSide| format!("{}, {} failed", pluralize(side.requests, "request", "requests"), side.errors);
         terminal.line(&format!("traffic   new: {}; old: {}", format_side(new), format_side(old)))?;
-        terminal.line(&format!("verdict   {verdict}"))?;
+        terminal.line(&format!("analysis  {verdict}"))?;
     }
     if let Some(reason) = &deployment.reason {
-        terminal.line(&format!("reason    {} ({})", escape_control(&reason.message), reason.code))?;
+        terminal.line(&format!("reason    {} ({})", reason_text(reason), reason.code))?;
     }
     Ok(())
 }

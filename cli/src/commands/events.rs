@@ -8,16 +8,23 @@ use tokio::time::Instant;
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::{Exit, Failure, escape_control};
-use crate::ui::output::{Terminal, clock_time, format_age, now};
+use crate::ui::format::ago;
+use crate::ui::output::{Paint, Terminal, clock_time, now};
+use crate::ui::remote_text::clean_line;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus events                    the latest
-  optimus events -f                 and go on until Ctrl-C
+  optimus events      show recent events
+  optimus events -f   follow new events until Ctrl-C
   optimus events --since 120 --json";
 
 /// Delay before an interrupted stream is reopened, and how long to keep trying.
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Minimum column widths. Events are printed as they arrive, so they cannot be measured first.
+const TIME_WIDTH: usize = 8;
+const KIND_WIDTH: usize = 20;
+const OBJECT_WIDTH: usize = 20;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -69,7 +76,10 @@ async fn stream(session: &Session, args: &Args, last: &mut Option<(u64, u32)>) -
         if last.is_some_and(|last| position <= last) {
             continue;
         }
-        *last = Some(position);
+        if last.replace(position).is_none() && !session.terminal.json {
+            let header = format!("{:<TIME_WIDTH$}  {:>6}  {:<KIND_WIDTH$}  {:<OBJECT_WIDTH$}  MESSAGE", "TIME", "INDEX", "EVENT", "OBJECT");
+            session.terminal.line(&session.terminal.stdout_paint().dim(&header))?;
+        }
         if session.terminal.json {
             session.terminal.json_line(&event)?;
         } else {
@@ -81,8 +91,11 @@ async fn stream(session: &Session, args: &Args, last: &mut Option<(u64, u32)>) -
 
 fn format_event(event: &Event, terminal: Terminal, follow: bool) -> String {
     let paint = terminal.stdout_paint();
-    let when = if follow { clock_time(event.at) } else { format!("{:>4}", format_age(now().since(event.at))) };
-    let Event { index, kind, subject, message, .. } = event;
-    let kind = if event.reason.as_ref().is_some_and(|reason| !reason.detail.is_benign()) { paint.bad(kind) } else { kind.clone() };
-    format!("{}  {index:>6}  {kind}  {}  {}", paint.dim(&when), paint.bold(&escape_control(subject)), escape_control(message))
+    let Event { index, at, kind, subject, message, reason, .. } = event;
+    let when = format!("{:<TIME_WIDTH$}", if follow { clock_time(*at) } else { ago(*at, now().max(*at)) });
+    let kind = format!("{:<KIND_WIDTH$}", escape_control(kind));
+    let kind = if reason.as_ref().is_some_and(|reason| !reason.detail.is_benign()) { paint.bad(&kind) } else { kind };
+    let subject = format!("{:<OBJECT_WIDTH$}", escape_control(subject));
+    let message = clean_line(&message.replace('\r', " "), Paint(false));
+    format!("{}  {index:>6}  {kind}  {}  {message}", paint.dim(&when), paint.bold(&subject))
 }

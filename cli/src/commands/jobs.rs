@@ -6,10 +6,11 @@ use crate::client::Session;
 use crate::commands::run::phase_label;
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::{Failure, escape_control};
-use crate::ui::output::{Terminal, format_age, now};
+use crate::ui::format::{ago, local_time};
+use crate::ui::output::{Terminal, now};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus jobs                 list jobs, when they run next and how they last ended
+  optimus jobs   list jobs with their next and last runs
   optimus jobs --env prod";
 
 #[derive(Debug, clap::Args)]
@@ -26,7 +27,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         return Ok(());
     }
     if jobs.items.is_empty() {
-        terminal.note("no jobs yet: write a [job.NAME] section, then `optimus deploy`");
+        terminal.note("no jobs yet: add a [job.NAME] section to optimus.toml, then run `optimus deploy`");
         return Ok(());
     }
     let now = now();
@@ -34,11 +35,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         .items
         .iter()
         .map(|job| {
-            let next = match (&job.next_local, job.next_at) {
-                _ if job.stopped => "stopped".to_owned(),
-                (Some(local), Some(at)) => format!("{local} (in {})", format_age(at.since(now))),
-                _ => "-".to_owned(),
-            };
+            let next_at = job.next_at.filter(|_| !job.stopped);
+            let next = next_at.map_or_else(|| if job.stopped { "stopped" } else { "-" }.to_owned(), |at| ago(at, now));
             let last = job.last_run.as_ref();
             vec![
                 job.key.to_string(),
@@ -49,12 +47,13 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                 format!("{}+{}", job.active, job.waiting),
                 last.map_or_else(
                     || "-".to_owned(),
-                    |run| format!("#{} {} {} ago", run.number, phase_label(run.phase), format_age(now.since(run.created_at))),
+                    |run| format!("#{} {} {}", run.number, phase_label(run.phase), ago(run.created_at, now)),
                 ),
                 job.skipped.to_string(),
+                next_at.map_or_else(|| "-".to_owned(), local_time),
             ]
         })
         .collect();
-    terminal.table(&["JOB", "SCHEDULE", "NEXT", "ACTIVE+WAITING", "LAST RUN", "SKIPPED"], rows)?;
+    terminal.table(&["JOB", "SCHEDULE", "NEXT", "ACTIVE+WAITING", "LAST RUN", "SKIPPED", "NEXT AT"], rows)?;
     Ok(())
 }

@@ -16,11 +16,11 @@ use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::{Terminal, clock_time};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus logs web               the last lines of all copies of web, in order of time
-  optimus logs web-0 -f          one copy, and go on with new lines
-  optimus logs --since 5m        all workloads, the last five minutes
-  optimus logs web --tail all
-  optimus logs web -g 'time(d )?out'   the last lines in which that is found";
+  optimus logs web                     show recent logs of all replicas of web
+  optimus logs web-0 -f                follow one replica
+  optimus logs --since 5m              show the last 5 minutes of all workloads
+  optimus logs web -g 'time(d )?out'   show only matching lines
+  optimus logs web --tail all";
 
 /// Lines per replica when neither `--tail` nor `--since` is given.
 const TAIL_DEFAULT: u32 = 100;
@@ -37,7 +37,7 @@ const NOTICE_STREAM: &str = "optimus";
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// `web`, `env/web`, `project/env/web`, or a replica such as `web-0` [default: all workloads in scope]
-    #[arg(value_name = "WORKLOAD|COPY")]
+    #[arg(value_name = "WORKLOAD|REPLICA")]
     target: Option<String>,
     /// Follow new lines until Ctrl-C
     #[arg(long, short)]
@@ -68,13 +68,13 @@ enum Tail {
 fn parse_tail(text: &str) -> Result<Tail, String> {
     match text {
         "all" => Ok(Tail::All),
-        number => number.parse().map(Tail::Last).map_err(|_| "write a number of lines, or `all`".to_owned()),
+        number => number.parse().map(Tail::Last).map_err(|_| "expected a number of lines, or `all`".to_owned()),
     }
 }
 
 fn parse_since(text: &str) -> Result<String, String> {
     let known = text.parse::<Span>().is_ok() || text.parse::<jiff::Timestamp>().is_ok();
-    if known { Ok(text.to_owned()) } else { Err("write how long ago, such as 5m or 2h, or a time such as 2026-01-31T12:00:00Z".into()) }
+    if known { Ok(text.to_owned()) } else { Err("expected a duration such as 5m or 2h, or a time such as 2026-01-31T12:00:00Z".into()) }
 }
 
 /// Log query for one workload.
@@ -91,17 +91,17 @@ struct LogQuery {
 impl LogQuery {
     fn query(&self) -> Vec<(&'static str, String)> {
         let mut query = Vec::new();
-        let LogQuery { key: _, replica: copy, tail, since, grep, follow } = self;
+        let LogQuery { key: _, replica, tail, since, grep, follow } = self;
         query.extend(follow.then(|| ("follow", "true".to_owned())));
         query.extend(tail.map(|tail| ("tail", tail.to_string())));
         query.extend(since.clone().map(|since| ("since", since)));
-        query.extend(copy.clone().map(|copy| ("copy", copy)));
+        query.extend(replica.clone().map(|replica| ("copy", replica)));
         query.extend(grep.clone().map(|grep| ("grep", grep)));
         query
     }
 
     async fn open(&self, client: &Client) -> Result<JsonLines, Failure> {
-        client.stream(&format!("{}/logs", target::path(&self.key)), &self.query(), &format!("cannot read the log of {}", self.key)).await
+        client.stream(&format!("{}/logs", target::path(&self.key)), &self.query(), &format!("cannot read the logs of {}", self.key)).await
     }
 }
 
@@ -115,9 +115,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     };
     let several = targets.len() > 1;
     let (since, grep) = (&args.since, &args.grep);
-    let log_queries = targets.into_iter().map(|(key, copy)| LogQuery {
+    let log_queries = targets.into_iter().map(|(key, replica)| LogQuery {
         key,
-        replica: copy,
+        replica,
         tail,
         since: since.clone(),
         grep: grep.clone(),
@@ -133,7 +133,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 async fn resolve_targets(args: &Args, session: &Session) -> Result<Vec<(WorkloadKey, Option<String>)>, Failure> {
     if let Some(text) = &args.target {
         let found = target::resolve(&session.client, text, &session.scope, &session.defaults).await?;
-        return Ok(vec![(found.key, found.replica.map(|copy| copy.to_string()))]);
+        return Ok(vec![(found.key, found.replica.map(|replica| replica.to_string()))]);
     }
     // In a project directory, default to that project's workloads if it has any.
     let here = session.scope.intersect(&session.defaults);
@@ -145,8 +145,8 @@ async fn resolve_targets(args: &Args, session: &Session) -> Result<Vec<(Workload
         0 => Err(Failure::new(Exit::NotFound, "cannot read logs").because("there are no workloads").hint("optimus status")),
         1..=WORKLOADS_MAX => Ok(found.items.into_iter().map(|key| (key, None)).collect()),
         more => Err(Failure::usage("cannot read the logs of all workloads at once")
-            .because(format!("there are {}, and at most {WORKLOADS_MAX} are read together", found.total_size_estimate.max(more as u64)))
-            .hint("name one, or narrow it with --project and --env")),
+            .because(format!("there are {} workloads, and the limit is {WORKLOADS_MAX}", found.total_size_estimate.max(more as u64)))
+            .hint("name a workload, or filter with --project and --env")),
     }
 }
 
@@ -256,7 +256,9 @@ async fn read_once(client: &Client, log_query: &LogQuery, cursor: &mut ResumeCur
                 }
             }
             // Either the workload was removed or the server is shutting down. Reconnecting shows which.
-            Ok(None) => return StreamEnd::BrokenAfterLines(Failure::new(Exit::Unreachable, format!("the log of {} ended", log_query.key))),
+            Ok(None) => {
+                return StreamEnd::BrokenAfterLines(Failure::new(Exit::Unreachable, format!("the log stream of {} ended", log_query.key)));
+            }
             Err(failure) if any => return StreamEnd::BrokenAfterLines(failure),
             Err(failure) => return StreamEnd::Broken(failure),
         }

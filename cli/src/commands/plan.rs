@@ -11,11 +11,12 @@ use crate::commands::{deploy, env};
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::{Terminal, pluralize};
+use crate::ui::remote_text::reason_text;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus plan                        what a deploy of this directory would do
-  optimus plan --out plan.json        and keep it
-  optimus deploy --plan plan.json     do exactly that, or refuse";
+  optimus plan                      preview a deploy of this directory
+  optimus plan --out plan.json      save the plan
+  optimus deploy --plan plan.json   apply exactly that plan, or fail";
 
 /// Maximum number of replica changes listed per workload.
 const MOVES_SHOWN: usize = 20;
@@ -62,12 +63,10 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         print_workload_plan(workload, &terminal)?;
     }
     if plan.cut_short {
-        terminal.note("the plan was not played through to its end; there would be more");
+        terminal.note("the plan is truncated; the deploy will make more changes than shown");
     }
     match &args.out {
-        Some(path) => {
-            terminal.note(&format!("nothing was deployed; `optimus deploy --plan {}` does exactly this, or refuses", path.display()))
-        }
+        Some(path) => terminal.note(&format!("nothing was deployed; apply this plan with `optimus deploy --plan {}`", path.display())),
         None => terminal.note(&format!("nothing was deployed; planned at revision {}", plan.index)),
     }
     Ok(())
@@ -81,26 +80,26 @@ pub fn print_workload_plan(workload: &PlannedWorkload, terminal: &Terminal) -> R
         terminal.line(&format!("{} {key}", paint.dim(&action)))?;
         return Ok(());
     }
-    let copies = |n: &u32| pluralize(u64::from(*n), "copy", "copies");
+    let replicas = |n: &u32| pluralize(u64::from(*n), "replica", "replicas");
     let mut what = vec![format!("release {release}, {strategy}")];
-    what.extend((*placed > 0).then(|| format!("places {}", copies(placed))));
-    what.extend((*stopped > 0).then(|| format!("stops {}", copies(stopped))));
-    what.extend((*in_place > 0).then(|| format!("changes {} in place", copies(in_place))));
+    what.extend((*placed > 0).then(|| format!("places {}", replicas(placed))));
+    what.extend((*stopped > 0).then(|| format!("stops {}", replicas(stopped))));
+    what.extend((*in_place > 0).then(|| format!("changes {} in place", replicas(in_place))));
     terminal.line(&format!("{} {key}: {}", paint.bold(&action), what.join("; ")))?;
     env::print_changes(terminal, changes)?;
     for step in moves.iter().take(MOVES_SHOWN) {
         let node = step.node_name.clone().unwrap_or_else(|| step.node.to_string());
         let reason = step.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
-        terminal.line(&format!("  {} {} r{} on {node}{reason}", step.action.replace('_', " "), step.copy, step.release))?;
+        terminal.line(&format!("  {} {} (release {}) on {node}{reason}", step.action.replace('_', " "), step.copy, step.release))?;
     }
     if moves.len() > MOVES_SHOWN {
         terminal.line(&format!("  and {} more", moves.len() - MOVES_SHOWN))?;
     }
     if let Some(reason) = waits {
-        terminal.line(&format!("  {} {}", paint.busy("waits:"), escape_control(&reason.message)))?;
+        terminal.line(&format!("  {} {}", paint.busy("waiting:"), reason_text(reason)))?;
     }
     for reason in unplaced {
-        terminal.line(&format!("  {} {}", paint.bad("no room:"), escape_control(reason)))?;
+        terminal.line(&format!("  {} {}", paint.bad("cannot place:"), escape_control(reason)))?;
     }
     Ok(())
 }

@@ -11,10 +11,10 @@ use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus promote web                                      its canaries take over
-  optimus promote web --reason \"the numbers are good\"
-  optimus promote web --from staging --to prod             the very release that runs in staging
-  optimus promote --from staging --to prod --dry-run       all of the project; what would change";
+  optimus promote web                            roll out the canary to all replicas
+  optimus promote web --from staging --to prod   deploy staging's release to prod
+  optimus promote web --reason \"metrics look good\"
+  optimus promote --from staging --to prod --dry-run";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -46,21 +46,21 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let Args { workloads, from, to, release, dry_run, reason, scope, wait } = args;
     let Some((from, to)) = from.as_ref().zip(to.as_ref()) else {
         let [workload] = workloads.as_slice() else {
-            return Err(Failure::new(Exit::Usage, "one deployment is promoted at a time")
-                .hint("to bring releases to another environment, say --from and --to"));
+            return Err(Failure::new(Exit::Usage, "only one deployment can be promoted at a time")
+                .hint("to promote releases to another environment, use --from and --to"));
         };
         let args = rollout::Args::new(workload.clone(), reason.clone(), scope.clone(), wait.clone());
         return rollout::run(rollout::RolloutAction::Promote, &args, global, terminal).await;
     };
     let session = Session::open(global, scope, terminal)?;
     let Some(project) = session.scope.or(&session.defaults).project else {
-        return Err(Failure::new(Exit::Usage, "of which project?")
-            .because("no project file here says which")
-            .hint("name it with --project"));
+        return Err(Failure::new(Exit::Usage, "no project specified")
+            .because("there is no project file in this directory, and the context has no default project")
+            .hint("pass --project"));
     };
     let name = |text: &String| {
         Name::new(text.as_str()).map_err(|error| {
-            Failure::new(Exit::Usage, format!("`{}` is not the name of a workload", escape_control(text))).because(error.to_string())
+            Failure::new(Exit::Usage, format!("`{}` is not a valid workload name", escape_control(text))).because(error.to_string())
         })
     };
     let workloads = workloads.iter().map(name).collect::<Result<Vec<_>, _>>()?;
@@ -77,7 +77,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let PromoteResponse { releases, deployments, unchanged, index, .. } = answer.value;
     for (name, origin) in &releases {
         if let Some(key) = unchanged.iter().find(|key| key.workload == *name) {
-            terminal.note(&format!("{key}: is release {} of {} already", origin.release, origin.environment));
+            terminal.note(&format!("{key}: already runs release {} from {}", origin.release, origin.environment));
         }
     }
     let started = DeployResponse { deployments, unchanged, index, ..DeployResponse::default() };
@@ -90,7 +90,7 @@ fn print_dry_run(terminal: &Terminal, answer: &PromoteResponse) -> Result<(), Fa
         return Ok(());
     }
     for (name, origin) in &answer.releases {
-        terminal.line(&format!("{name}: release {} of {}", origin.release, origin.environment))?;
+        terminal.line(&format!("{name}: release {} from {}", origin.release, origin.environment))?;
     }
     for workload in answer.plan.iter().flat_map(|plan| &plan.workloads) {
         plan::print_workload_plan(workload, terminal)?;

@@ -1,18 +1,24 @@
 //! `optimus ps`: lists replicas.
 
+use optimus_common::Name;
 use optimus_common::api::v1::{Allocation, Page};
 
-use crate::client::{Session, target};
+use crate::client::{Session, rollouts, target};
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::project::Scope;
-use crate::ui::error::{Failure, escape_control};
+use crate::ui::error::Failure;
 use crate::ui::output::{Terminal, format_age, now};
 use crate::ui::progress::colored_stage;
+use crate::ui::remote_text::reason_text;
+use crate::ui::watch::{REFRESH_INTERVAL, clear_screen};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus ps                  copies of all workloads
-  optimus ps web --all        of one, with those that have ended
+  optimus ps             list the replicas of all workloads
+  optimus ps web --all   include the ended replicas of web
+  optimus ps -w          refresh every two seconds
   optimus ps --env prod";
+
+const CANNOT_LIST: &str = "cannot list the replicas";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -21,13 +27,15 @@ pub struct Args {
     /// Include replicas that have ended
     #[arg(long, short)]
     all: bool,
+    /// Refresh every two seconds until Ctrl-C
+    #[arg(long, short)]
+    watch: bool,
     #[command(flatten)]
     scope: ScopeArgs,
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
-    let what = "cannot list the copies";
-    let (session, _) = Session::open(global, &args.scope, terminal)?.with_stale_fallback(what).await?;
+    let (session, _) = Session::open(global, &args.scope, terminal)?.with_stale_fallback(CANNOT_LIST).await?;
     let mut scope = session.scope.clone();
     let (mut workload, mut replica_name) = (None, None);
     if let Some(text) = &args.workload {
@@ -38,15 +46,31 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let mut query = scope.query();
     query.extend(workload.map(|workload| ("workload", workload.to_string())));
     query.extend(args.all.then(|| ("all", "true".to_owned())));
-    let Page { mut items, index, total_size_estimate, .. } = session.client.list::<Allocation>("/v1/allocations", &query, what).await?;
-    items.retain(|replica| replica_name.as_ref().is_none_or(|named| replica.name == named.as_str()));
+    loop {
+        show(&session, &scope, &query, replica_name.as_ref(), args.watch).await?;
+        if !args.watch {
+            return Ok(());
+        }
+        tokio::time::sleep(REFRESH_INTERVAL).await;
+    }
+}
+
+async fn show(session: &Session, scope: &Scope, query: &[(&str, String)], replica_name: Option<&Name>, watch: bool) -> Result<(), Failure> {
+    let terminal = session.terminal;
+    let Page { mut items, index, total_size_estimate, .. } =
+        session.client.list::<Allocation>("/v1/allocations", query, CANNOT_LIST).await?;
+    items.retain(|replica| replica_name.is_none_or(|named| replica.name == named.as_str()));
     items.sort_by(|a, b| (&a.key, a.index, a.created_at).cmp(&(&b.key, b.index, b.created_at)));
     if terminal.json {
-        terminal.json_document(&Page { items, next_page_token: None, index, total_size_estimate })?;
-        return Ok(());
+        let page = Page { items, next_page_token: None, index, total_size_estimate };
+        return Ok(if watch { terminal.json_line(&page) } else { terminal.json_document(&page) }?);
+    }
+    let deployments = rollouts::in_progress(session, scope).await?;
+    if watch {
+        clear_screen(&terminal)?;
     }
     if items.is_empty() {
-        terminal.note("no copies");
+        terminal.note("no replicas");
         return Ok(());
     }
     let (now, paint) = (now(), terminal.stdout_paint());
@@ -56,17 +80,17 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             vec![
                 replica.name.clone(),
                 format!("{}/{}", replica.key.project, replica.key.environment),
-                colored_stage(replica, paint, 0),
-                replica.release.to_string(),
+                colored_stage(replica, paint),
+                rollouts::with_role(replica.release.to_string(), &deployments, &replica.key, replica.release),
                 replica.node_name.clone().unwrap_or_else(|| "-".to_owned()),
                 replica.endpoint.clone().unwrap_or_else(|| "-".to_owned()),
                 replica.restarts.to_string(),
                 format_age(now.since(replica.started_at.unwrap_or(replica.created_at))),
-                replica.reason.as_ref().filter(|_| !replica.ready).map(|reason| escape_control(&reason.message)).unwrap_or_default(),
+                replica.reason.as_ref().filter(|_| !replica.ready).map(reason_text).unwrap_or_default(),
             ]
         })
         .collect();
-    terminal.table(&["COPY", "IN", "STAGE", "RELEASE", "NODE", "ENDPOINT", "RESTARTS", "AGE", "WHY"], rows)?;
+    terminal.table(&["REPLICA", "ENVIRONMENT", "STATUS", "RELEASE", "NODE", "ENDPOINT", "RESTARTS", "AGE", "REASON"], rows)?;
     for replica in items.iter().filter(|replica| !replica.unenforced.is_empty()).take(3) {
         terminal.note(&format!(
             "{} {}: not enforced: {}",

@@ -9,9 +9,9 @@ use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::{Terminal, format_age, now};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus releases web             the releases kept, newest first
-  optimus releases web 3           the project file release 3 came from, comments and all
-  optimus releases web 3 --json    and what became of it: every field with its value";
+  optimus releases web            list the releases, newest first
+  optimus releases web 3          print the project file of release 3
+  optimus releases web 3 --json   print its full spec";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -42,7 +42,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     }
     for change in release.drift.iter().flatten() {
         let value = |value: &Option<String>| value.as_deref().map_or_else(|| "unset".to_owned(), escape_control);
-        terminal.note(&format!("{} is no longer as the file says: {}, not {}", change.field, value(&change.to), value(&change.from)));
+        terminal.note(&format!("{} differs from the project file: now {}, was {}", change.field, value(&change.to), value(&change.from)));
     }
     Ok(())
 }
@@ -65,6 +65,6 @@ async fn list(session: &Session, path: &str) -> Result<(), Failure> {
             format_age(now.since(release.created_at)),
         ]
     });
-    terminal.table(&["RELEASE", "COPIES", "CPU", "MEMORY", "AGE"], rows.collect())?;
+    terminal.table(&["RELEASE", "REPLICAS", "CPU", "MEMORY", "AGE"], rows.collect())?;
     Ok(())
 }

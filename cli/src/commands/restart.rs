@@ -30,6 +30,6 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     if terminal.json {
         terminal.json_document(&answer.value)?;
     }
-    let message = if args.wait.no_wait { format!("{key} is being restarted") } else { format!("{key} was restarted") };
+    let message = if args.wait.no_wait { format!("restarting {key}") } else { format!("restarted {key}") };
     session.finish_action(answer.value, &args.wait, &message, answer.request_id.as_deref()).await
 }

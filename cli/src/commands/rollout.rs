@@ -11,9 +11,9 @@ use crate::ui::output::Terminal;
 
 pub const APPROVE: &str = "Examples:
   optimus approve web --env prod
-  optimus approve web --reason \"hotfix, agreed with Ana\"     also while the environment is frozen";
+  optimus approve web --reason \"hotfix\"   also works during a freeze";
 pub const PAUSE: &str = "Examples:
-  optimus pause web --reason \"looking at the errors\"";
+  optimus pause web --reason \"investigating errors\"";
 pub const RESUME: &str = "Examples:
   optimus resume web";
 pub const ABORT: &str = "Examples:
@@ -21,8 +21,8 @@ pub const ABORT: &str = "Examples:
 pub const RETRY: &str = "Examples:
   optimus retry web";
 pub const ROLLBACK: &str = "Examples:
-  optimus rollback web                to the release that ran before
-  optimus rollback web --to 12        to another that is still kept";
+  optimus rollback web           roll back to the previous release
+  optimus rollback web --to 12   roll back to release 12";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -93,22 +93,23 @@ async fn send_action(verb: &str, args: &Args, to: Option<u64>, global: &GlobalAr
     if terminal.json {
         terminal.json_document(&answer.value)?;
     }
+    let is_new_rollback = answer.value.deployment.as_ref().is_some_and(|d| d.trigger == "rollback");
     let message = match verb {
-        "approve" => format!("the deployment of {key} is approved"),
-        "promote" => format!("{key} is promoted"),
-        "pause" => format!("the deployment of {key} is paused; `optimus resume {key}` lets it go on"),
-        "resume" => format!("the deployment of {key} goes on"),
-        "abort" => format!("the deployment of {key} is called off"),
-        "retry" => format!("{key} is tried again"),
-        _ => format!("{key} goes back"),
+        "approve" => format!("approved the deployment of {key}"),
+        "promote" => format!("promoted {key}"),
+        "pause" => format!("paused the deployment of {key}; continue with `optimus resume {key}`"),
+        "resume" => format!("resumed the deployment of {key}"),
+        "abort" => format!("aborted the deployment of {key}"),
+        "retry" => format!("retried the deployment of {key}"),
+        _ if args.wait.no_wait || !is_new_rollback => format!("rolling back {key}"),
+        _ => format!("rolled back {key}"),
     };
     // Do not wait after a pause, which has no end, or for a deployment that is aborted or rolled back, which never
     // succeeds.
-    let can_succeed = matches!(verb, "approve" | "promote" | "resume" | "retry")
-        || answer.value.deployment.as_ref().is_some_and(|d| d.trigger == "rollback");
+    let can_succeed = matches!(verb, "approve" | "promote" | "resume" | "retry") || is_new_rollback;
     if verb == "pause" || !can_succeed {
         if !answer.value.changed {
-            terminal.note("nothing to do: it was so already");
+            terminal.note("nothing to do: already in the requested state");
         }
         terminal.note(&message);
         return Ok(());

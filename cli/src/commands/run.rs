@@ -13,11 +13,13 @@ use optimus_common::spec::job::PAYLOAD_MAX;
 use crate::client::{Session, target};
 use crate::commands::scale::resolve_workload;
 use crate::flags::{GlobalArgs, ScopeArgs, WaitArgs};
-use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::error::{Exit, Failure};
 use crate::ui::output::{Terminal, format_elapsed, now};
+use crate::ui::progress::heartbeat::Heartbeat;
+use crate::ui::remote_text::reason_text;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus run migrate                          start a run and wait for its end
+  optimus run migrate   start a run and wait for it to finish
   optimus run encode --payload order.json -p CUSTOMER=7
   optimus run prod/report --no-wait";
 
@@ -42,7 +44,7 @@ pub struct Args {
 }
 
 fn parse_param(text: &str) -> Result<(String, String), String> {
-    text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or_else(|| "write NAME=VALUE".to_owned())
+    text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or_else(|| "expected NAME=VALUE".to_owned())
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -62,7 +64,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         terminal.note(&format!("run {} of {key} is {}", run.number, phase_label(run.phase)));
         return Ok(());
     };
-    terminal.note(&format!("run {} of {key}; ctrl-c stops waiting, not the run", run.number));
+    terminal.note(&format!("started run {} of {key}; press Ctrl-C to detach", run.number));
     let run = wait_for_run(&session, &path, run, index, limit).await?;
     if terminal.json {
         terminal.json_document(&run)?;
@@ -75,7 +77,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         }
         _ => {
             let failure = Failure::new(Exit::Failed, ended);
-            let reason = run.reason.as_ref().map(|r| escape_control(&r.message)).unwrap_or_default();
+            let reason = run.reason.as_ref().map(reason_text).unwrap_or_default();
             Err(failure.because(reason).hint(format!("optimus logs {key}")))
         }
     }
@@ -91,8 +93,8 @@ fn read_payload(path: &PathBuf) -> Result<String, Failure> {
     let mut bytes = Vec::new();
     reader.take(PAYLOAD_MAX as u64 + 1).read_to_end(&mut bytes).map_err(|e| failed(e.to_string()))?;
     if bytes.len() > PAYLOAD_MAX {
-        return Err(failed(format!("it is longer than {PAYLOAD_MAX} bytes"))
-            .hint("put large data where the job can fetch it, and pass its address"));
+        return Err(failed(format!("the payload is larger than {PAYLOAD_MAX} bytes"))
+            .hint("store large data elsewhere and pass its URL to the job"));
     }
     Ok(base64::engine::general_purpose::STANDARD.encode(bytes))
 }
@@ -104,25 +106,29 @@ async fn wait_for_run(session: &Session, path: &str, mut run: JobRun, mut index:
     let interrupt = tokio::signal::ctrl_c();
     tokio::pin!(interrupt);
     let mut last_reason = None;
+    let mut heartbeat = Heartbeat::new(session.terminal);
     while !run.phase.is_final() {
-        let reason = run.reason.as_ref().map(|r| escape_control(&r.message));
+        let reason = run.reason.as_ref().map(reason_text);
         if reason.is_some() && reason != last_reason {
             session.terminal.note(&format!("{}: {}", phase_label(run.phase), reason.clone().unwrap_or_default()));
-            last_reason = reason;
+            last_reason.clone_from(&reason);
+            heartbeat.reset();
         }
+        let detail = reason.unwrap_or_else(|| format!("{}/{} replicas finished", run.copies_done, run.copies_wanted));
+        let waiting = format!("run {} of {} is {}; {detail}", run.number, run.key, phase_label(run.phase));
         let at = format!("{path}/runs/{}", run.number);
         tokio::select! {
-            answer = session.client.long_poll::<JobRun>(&at, index, "cannot follow the run") => {
+            answer = heartbeat.during(&waiting, session.client.long_poll::<JobRun>(&at, index, "cannot follow the run")) => {
                 let answer = answer?;
                 index = answer.index.unwrap_or(index);
                 run = answer.value;
             }
             () = tokio::time::sleep_until(until) => {
-                let failure = Failure::new(Exit::TimedOut, format!("run {} has not ended after {} s; it goes on", run.number, limit.as_secs()));
+                let failure = Failure::new(Exit::TimedOut, format!("timed out after {}s; run {} continues", limit.as_secs(), run.number));
                 return Err(failure.hint(resume));
             }
             _ = &mut interrupt => {
-                session.terminal.note(&format!("detached; the run goes on\n  hint: {resume}"));
+                session.terminal.note(&format!("detached; the run continues\n  hint: {resume}"));
                 return Err(Failure::quiet(Exit::Interrupted));
             }
         }

@@ -6,12 +6,15 @@ use crate::client::{Session, target};
 use crate::commands::run::phase_label;
 use crate::commands::scale::resolve_workload;
 use crate::flags::{GlobalArgs, ScopeArgs};
-use crate::ui::error::{Failure, escape_control};
+use crate::ui::confirm::confirm_if_interactive;
+use crate::ui::error::Failure;
+use crate::ui::format::local_time;
 use crate::ui::output::{Terminal, format_age, format_elapsed, now};
+use crate::ui::remote_text::reason_text;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus runs report                list the runs of a job, newest first
-  optimus runs report --cancel 12    cancel one that waits or is active";
+  optimus runs report               list the runs of a job, newest first
+  optimus runs report --cancel 12   cancel a waiting or active run";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -20,6 +23,9 @@ pub struct Args {
     /// Cancel the run with this number
     #[arg(long, value_name = "NUMBER")]
     cancel: Option<u64>,
+    /// Do not prompt for confirmation
+    #[arg(long, short, requires = "cancel")]
+    yes: bool,
     #[command(flatten)]
     scope: ScopeArgs,
 }
@@ -29,13 +35,14 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let key = resolve_workload(&session, &args.job, "runs").await?;
     let path = target::path(&key);
     if let Some(number) = args.cancel {
+        confirm_if_interactive(&terminal, args.yes, &format!("This will stop run {number} of {key}. A cancelled run cannot be resumed."))?;
         let at = format!("{path}/runs/{number}:cancel");
         let answer =
             session.client.post::<RunResponse>(&at, &serde_json::json!({}), &format!("cannot cancel run {number} of {key}")).await?;
         if terminal.json {
             terminal.json_document(&answer.value)?;
         }
-        terminal.note(&format!("run {number} of {key} is cancelled"));
+        terminal.note(&format!("cancelled run {number} of {key}"));
         return Ok(());
     }
     let runs: Page<JobRun> = session.client.list(&format!("{path}/runs"), &[], "cannot list the runs").await?;
@@ -44,7 +51,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         return Ok(());
     }
     if runs.items.is_empty() {
-        terminal.note(&format!("{key} has not run yet; `optimus run {key}` starts it"));
+        terminal.note(&format!("{key} has not run yet; start it with `optimus run {key}`"));
         return Ok(());
     }
     let (now, paint) = (now(), terminal.stdout_paint());
@@ -63,21 +70,21 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                 RunTrigger::Deploy => "deploy",
                 RunTrigger::Request => "request",
             };
-            let lasted = run.started_at.map_or_else(|| "-".to_owned(), |at| format_elapsed(run.ended_at.unwrap_or(now).since(at)));
+            let duration = run.started_at.map_or_else(|| "-".to_owned(), |at| format_elapsed(run.ended_at.unwrap_or(now).since(at)));
             vec![
                 run.number.to_string(),
                 phase,
                 trigger.to_owned(),
-                run.scheduled_local.clone().unwrap_or_else(|| "-".to_owned()),
+                run.scheduled_for.map_or_else(|| "-".to_owned(), local_time),
                 format_age(now.since(run.created_at)),
-                lasted,
+                duration,
                 format!("{}/{}", run.copies_done, run.copies_wanted),
                 run.failures.to_string(),
                 run.exit.map_or_else(|| "-".to_owned(), |code| code.to_string()),
-                run.reason.as_ref().map(|r| escape_control(&r.message)).unwrap_or_default(),
+                run.reason.as_ref().map(reason_text).unwrap_or_default(),
             ]
         })
         .collect();
-    terminal.table(&["RUN", "PHASE", "TRIGGER", "DUE", "AGE", "TOOK", "DONE", "FAILED", "EXIT", "WHY"], rows)?;
+    terminal.table(&["RUN", "STATUS", "TRIGGER", "SCHEDULED", "AGE", "DURATION", "DONE", "FAILED", "EXIT", "REASON"], rows)?;
     Ok(())
 }

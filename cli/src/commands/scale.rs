@@ -9,18 +9,21 @@ use crate::ui::output::{Terminal, pluralize};
 use optimus_common::{Bytes, Millicores};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus scale web 5
-  optimus scale web --cpu 0.5 --memory 64M..128M    as they run, without a restart
-  optimus scale prod/web 2 --no-wait";
+  optimus scale web 5                              run five replicas
+  optimus scale web --cpu 0.5 --memory 64M..128M   resize without a restart
+  optimus scale prod/web --replicas 2 --no-wait";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// `web`, `env/web` or `project/env/web`
     workload: String,
     /// Number of replicas
-    #[arg(required_unless_present_any = ["cpu", "memory"])]
-    copies: Option<u32>,
-    /// CPU cores per replica, as both its share and its limit
+    #[arg(value_name = "REPLICAS", required_unless_present_any = ["replicas", "cpu", "memory"])]
+    count: Option<u32>,
+    /// Number of replicas, as an alternative to the argument
+    #[arg(long, alias = "copies", value_name = "N", conflicts_with = "count")]
+    replicas: Option<u32>,
+    /// CPU cores per replica, as both its request and its limit
     #[arg(long, value_name = "CORES")]
     cpu: Option<Millicores>,
     /// Memory per replica: a limit, or a request and a limit such as `64M..128M`
@@ -37,21 +40,22 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let key = resolve_workload(&session, &args.workload, "scale").await?;
     let path = format!("{}:scale", target::path(&key));
     let (memory_request, memory_limit) = args.memory.map_or((None, None), |(request, limit)| (request, Some(limit)));
-    let request = ScaleRequest { copies: args.copies, cpu: args.cpu, memory_request, memory_limit };
+    let replicas = args.count.or(args.replicas);
+    let request = ScaleRequest { copies: replicas, cpu: args.cpu, memory_request, memory_limit };
     let resizes = request.cpu.is_some() || memory_limit.is_some();
     let answer = session.client.post::<ActionResponse>(&path, &request, &format!("cannot scale {key}")).await?;
     if terminal.json {
         terminal.json_document(&answer.value)?;
     }
-    let message = match args.copies {
-        Some(copies) if !resizes => format!("{key} is set to {}", pluralize(copies.into(), "copy", "copies")),
-        _ => format!("the copies of {key} have other limits"),
+    let message = match replicas {
+        Some(count) if !resizes => format!("scaled {key} to {}", pluralize(count.into(), "replica", "replicas")),
+        _ => format!("updated the resources of {key}"),
     };
     let no_deployment = answer.value.deployment.is_none();
     session.finish_action(answer.value, &args.wait, &message, answer.request_id.as_deref()).await?;
-    match (args.wait.limit().filter(|_| no_deployment), args.copies) {
+    match (args.wait.limit().filter(|_| no_deployment), replicas) {
         // Scaling down creates no deployment, so wait for the excess replicas to stop.
-        (Some(limit), Some(copies)) => session.wait_until_scaled(&target::path(&key), copies, limit, &format!("optimus ps {key}")).await,
+        (Some(limit), Some(count)) => session.wait_until_scaled(&target::path(&key), count, limit, &format!("optimus ps {key}")).await,
         _ => Ok(()),
     }
 }
@@ -70,7 +74,7 @@ pub async fn resolve_workload(session: &Session, text: &str, command: &str) -> R
     let found = target::resolve(&session.client, text, &session.scope, &session.defaults).await?;
     match found.replica {
         None => Ok(found.key),
-        Some(copy) => Err(Failure::new(Exit::Usage, format!("cannot {command} the copy {copy} alone"))
+        Some(replica) => Err(Failure::new(Exit::Usage, format!("{replica} is a replica, not a workload"))
             .because(format!("`optimus {command}` acts on a whole workload"))
             .hint(format!("optimus {command} {}", found.key))),
     }

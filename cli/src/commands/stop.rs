@@ -9,7 +9,7 @@ use crate::ui::error::Failure;
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus stop web                  `optimus restart web` or `optimus deploy` starts it again
+  optimus stop web   start it again with `optimus restart web`
   optimus stop shop/prod/web";
 
 #[derive(Debug, clap::Args)]
@@ -33,11 +33,11 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     }
     let ActionResponse { changed, .. } = answer.value;
     if !changed {
-        terminal.note("nothing to do: it was so already");
+        terminal.note(&format!("nothing to do: {key} was already stopped"));
     }
     if let Some(limit) = args.wait.limit() {
         session.wait_until_gone(&path, limit, &format!("optimus ps {key}")).await?;
     }
-    terminal.note(&if args.wait.no_wait { format!("{key} is being stopped") } else { format!("{key} is stopped") });
+    terminal.note(&if args.wait.no_wait { format!("stopping {key}") } else { format!("stopped {key}") });
     Ok(())
 }

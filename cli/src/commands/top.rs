@@ -1,23 +1,22 @@
 //! `optimus top`: shows the resource usage of replicas or nodes.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
-use optimus_common::Name;
 use optimus_common::api::usage::{UsageList, UsageRow};
+use optimus_common::api::v1::Allocation;
+use optimus_common::{AllocId, Name};
 
-use crate::client::Session;
+use crate::client::{Session, rollouts, target};
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::Failure;
 use crate::ui::output::{Terminal, format_age, pluralize};
+use crate::ui::watch::{REFRESH_INTERVAL, clear_screen};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus top                        the copies that use most CPU
-  optimus top --by memory -n 10
-  optimus top --nodes                hosts instead of copies
-  optimus top -w                     again every two seconds";
-
-/// Refresh interval of `--watch`.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+  optimus top           show the replicas that use the most CPU
+  optimus top --nodes   show nodes instead of replicas
+  optimus top -w        refresh every two seconds
+  optimus top --by memory -n 10";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -27,7 +26,7 @@ pub struct Args {
     #[arg(long)]
     nodes: bool,
     /// Resource to sort by
-    #[arg(long, value_name = "WHAT", default_value = "cpu")]
+    #[arg(long, value_name = "RESOURCE", default_value = "cpu")]
     by: SortBy,
     /// Show only replicas on this node
     #[arg(long, value_name = "NODE")]
@@ -64,7 +63,7 @@ async fn show(args: &Args, session: &Session) -> Result<(), Failure> {
     query.extend(session.scope.project.iter().map(|name| ("project", name.to_string())));
     query.extend(session.scope.environment.iter().map(|name| ("environment", name.to_string())));
     query.extend(args.node.iter().map(|name| ("node", name.to_string())));
-    let usage: UsageList = session.client.get("/v1/usage", &query, "cannot ask what is used").await?.value;
+    let usage: UsageList = session.client.get("/v1/usage", &query, "cannot read resource usage").await?.value;
     let terminal = session.terminal;
     if terminal.json {
         match args.watch {
@@ -73,28 +72,52 @@ async fn show(args: &Args, session: &Session) -> Result<(), Failure> {
         }
         return Ok(());
     }
-    let rows = usage.items.iter().map(|row| format_row(row, args.nodes)).collect();
-    let first = if args.nodes { "NODE" } else { "COPY" };
-    let mut header = vec![first, "CPU", "OF", "MEMORY", "OF", "PIDS", "AGE"];
-    if !args.nodes {
-        header.insert(1, "NODE");
+    let labels = role_labels(session, &usage.items).await?;
+    if args.watch {
+        clear_screen(&terminal)?;
     }
-    terminal.table(&header, rows)?;
+    let rows = usage.items.iter().map(|row| format_row(row, args.nodes, &labels)).collect();
+    let header: &[&str] = match args.nodes {
+        true => &["NODE", "CPU", "CPU TOTAL", "MEMORY", "MEM TOTAL", "PIDS", "AGE"],
+        false => &["REPLICA", "NODE", "CPU", "CPU LIMIT", "MEMORY", "MEM LIMIT", "PIDS", "AGE"],
+    };
+    terminal.table(header, rows)?;
     let more = usage.total - usage.items.len() as u64;
     if more > 0 {
-        terminal.note(&format!("and {more} more; -n shows more of them"));
+        terminal.note(&format!("and {more} more; use -n to show more rows"));
     }
     if !usage.missing.is_empty() {
         let nodes = pluralize(usage.missing.len() as u64, "node", "nodes");
-        terminal.note(&format!("nothing is known of {nodes}: {}", usage.missing.join(", ")));
+        terminal.note(&format!("no metrics from {nodes}: {}", usage.missing.join(", ")));
     }
     Ok(())
 }
 
-fn format_row(row: &UsageRow, nodes: bool) -> Vec<String> {
+/// Returns labels such as ` (canary)` for the replicas of listed workloads that are being deployed. A usage row does not
+/// include the release, so the replicas are fetched.
+async fn role_labels(session: &Session, rows: &[UsageRow]) -> Result<BTreeMap<AllocId, String>, Failure> {
+    let mut labels = BTreeMap::new();
+    if rows.iter().all(|row| row.allocation.is_none()) {
+        return Ok(labels);
+    }
+    for deployment in rollouts::in_progress(session, &session.scope).await? {
+        if rows.iter().filter_map(|row| row.allocation.as_ref()).any(|replica| replica.key == deployment.key) {
+            let path = format!("{}/allocations", target::path(&deployment.key));
+            for replica in session.client.list::<Allocation>(&path, &[], "cannot list the replicas").await?.items {
+                labels.extend(rollouts::role(&deployment, replica.release).map(|role| (replica.id, format!(" ({role})"))));
+            }
+        }
+    }
+    Ok(labels)
+}
+
+fn format_row(row: &UsageRow, nodes: bool, labels: &BTreeMap<AllocId, String>) -> Vec<String> {
     let unknown = || "-".to_owned();
     let mut cells = match &row.allocation {
-        Some(copy) if !nodes => vec![format!("{}/{}/{}", copy.key.project, copy.key.environment, copy.name), row.node_name.clone()],
+        Some(replica) if !nodes => {
+            let label = labels.get(&replica.id).map_or("", String::as_str);
+            vec![format!("{}/{}/{}{label}", replica.key.project, replica.key.environment, replica.name), row.node_name.clone()]
+        }
         _ => vec![row.node_name.clone()],
     };
     cells.extend([

@@ -6,3 +6,5 @@ pub mod format;
 pub mod output;
 pub mod password_prompt;
 pub mod progress;
+pub mod remote_text;
+pub mod watch;

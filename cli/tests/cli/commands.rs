@@ -117,7 +117,7 @@ fn lists_are_read_page_by_page() {
     let ran = world.run(&["ps"]).expect(0);
     let lines: Vec<&str> = ran.out.lines().collect();
     assert!(
-        lines.len() == 3 && lines[0].starts_with("COPY") && lines[1].starts_with("web-0") && lines[2].starts_with("web-1"),
+        lines.len() == 3 && lines[0].starts_with("REPLICA") && lines[1].starts_with("web-0") && lines[2].starts_with("web-1"),
         "{}",
         ran.out
     );
@@ -190,7 +190,7 @@ fn scale_sends_the_count_and_waits_for_the_replicas() {
     });
     let world = TestEnv::with(&fake);
     let ran = world.run(&["scale", "api", "2"]).expect(0);
-    assert!(ran.err.contains("shop/prod/api is set to 2 copies"), "{}", ran.err);
+    assert!(ran.err.contains("scaled shop/prod/api to 2 replicas"), "{}", ran.err);
     assert!(POLLS.load(Ordering::SeqCst) >= 3);
     let post = fake.requests().into_iter().find(|seen| seen.method == "POST").unwrap();
     assert_eq!(post.body, json!({"copies": 2}));
@@ -213,7 +213,7 @@ fn stop_waits_until_nothing_runs() {
         _ => shop(seen),
     });
     let ran = TestEnv::with(&fake).run(&["stop", "api"]).expect(0);
-    assert!(ran.err.contains("shop/prod/api is stopped"), "{}", ran.err);
+    assert!(ran.err.contains("stopped shop/prod/api"), "{}", ran.err);
     assert_eq!(POLLS.load(Ordering::SeqCst), 2);
 }
 
@@ -227,10 +227,10 @@ fn rm_prompts_on_a_terminal_and_fails_without_one() {
     let path = "/v1/projects/shop/envs/prod/workloads/api";
     let ran = world.run(&["rm", "api"]).expect(2);
     assert!(ran.err.contains("optimus rm api --yes") && fake.requests().is_empty(), "{}", ran.err);
-    let ran = world.run_on_a_terminal(&["rm", "api"], "yes\n").expect(1);
+    let ran = world.run_on_a_terminal(&["rm", "api"], "no\n").expect(1);
     assert!(ran.out.contains("was not removed"), "{}", ran.out);
     assert!(fake.requests_to("DELETE", path).is_empty());
-    world.run_on_a_terminal(&["rm", "api"], "api\n").expect(0);
+    world.run_on_a_terminal(&["rm", "api"], "y\n").expect(0);
     assert_eq!(fake.requests_to("DELETE", path).len(), 1);
     let ran = world.run(&["rm", "api", "--yes", "--json"]).expect(0);
     assert_eq!(ran.json()["changed"], true);

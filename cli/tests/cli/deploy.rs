@@ -16,6 +16,7 @@ use crate::streams::interrupt;
 
 const FILE: &str = "project = \"shop\"\nname = \"web\"\nrun = \"python3 app.py\"\ncopies = 2\nport = \"auto\"\n";
 const ID: &str = "00000000-0000-0000-0000-000000000001";
+const SHORT_ID: &str = "00000001";
 
 fn world(fake: &FakeApi) -> TestEnv {
     let world = TestEnv::with(fake);
@@ -92,7 +93,7 @@ fn a_deploy_waits_and_prints_the_endpoints() {
     let ran = world(&fake).run(&["deploy"]).expect(0);
     assert_eq!(ran.out, "shop/dev/web http://127.0.0.1:20000\nshop/dev/web http://127.0.0.1:20001\n");
     assert!(
-        ran.err.contains("web-0 ready on host-1") && ran.err.contains("deployed shop/dev/web release 2: 2 copies ready in 2.1s"),
+        ran.err.contains("web-0 ready on host-1") && ran.err.contains("deployed shop/dev/web release 2: 2 replicas ready in 2.1s"),
         "{}",
         ran.err
     );
@@ -109,15 +110,12 @@ fn a_deploy_waits_and_prints_the_endpoints() {
 }
 
 #[test]
-fn terminal_shows_a_line_for_each_replica() {
+fn terminal_shows_a_live_line_for_each_workload() {
     let fake = succeeding();
     let ran = world(&fake).run_on_a_terminal(&["deploy"], "").expect(0);
-    assert!(ran.out.contains("shop/dev/web release 2: succeeded, 2/2 ready"), "{:?}", ran.out);
-    assert!(
-        ran.out.contains("web-0") && ran.out.contains("web-1") && ran.out.contains("on host-1") && ran.out.contains('\x1b'),
-        "{:?}",
-        ran.out
-    );
+    assert!(ran.out.contains("shop/dev/web release 2: 0/2 ready") && ran.out.contains('\x1b'), "{:?}", ran.out);
+    assert!(ran.out.contains("shop/dev/web release 2: 2 replicas ready in 2.1s"), "{:?}", ran.out);
+    assert!(!ran.out.contains("on host-1"), "replicas have no lines of their own: {:?}", ran.out);
 }
 
 #[test]
@@ -198,8 +196,8 @@ fn a_superseded_deployment_is_a_conflict() {
 fn timeout_stops_waiting_but_not_the_deployment() {
     let fake = api(|_| deployment(1, "shop/dev/web", DeploymentPhase::Starting, 1), |_| vec![]);
     let ran = world(&fake).run(&["deploy", "--timeout", "1s"]).expect(7);
-    assert!(ran.err.contains("not finished after 1 s; the deployment goes on"), "{}", ran.err);
-    assert!(ran.err.contains(&format!("optimus deploy --resume {ID}")), "{}", ran.err);
+    assert!(ran.err.contains("timed out after 1s; the deployment continues"), "{}", ran.err);
+    assert!(ran.err.contains(&format!("optimus deploy --resume {SHORT_ID}")), "{}", ran.err);
 }
 
 #[test]
@@ -228,7 +226,7 @@ fn ctrl_c_detaches() {
     interrupt(&child);
     std::io::Read::read_to_string(&mut read, &mut text).unwrap();
     assert_eq!(wait(&mut child), 130);
-    assert!(text.contains("detached; the deployment goes on") && text.contains(&format!("--resume {ID}")), "{text}");
+    assert!(text.contains("detached; the deployment continues") && text.contains(&format!("--resume {SHORT_ID}")), "{text}");
 }
 
 #[test]
@@ -280,7 +278,7 @@ fn brief_server_outage_is_tolerated() {
         _ => Reply::json(workload("shop/dev/web")).after(Duration::from_millis(1)),
     });
     let ran = world(&fake).run(&["deploy"]).expect(0);
-    assert!(ran.err.contains("the server does not answer, trying again: no leader"), "{}", ran.err);
+    assert!(ran.err.contains("cannot reach the server, retrying: no leader"), "{}", ran.err);
 }
 
 #[test]
@@ -300,7 +298,7 @@ fn unchanged_file_follows_the_deployment_in_progress() {
         }),
     });
     let ran = world(&fake).run(&["deploy"]).expect(0);
-    assert!(ran.err.contains("shop/dev/web: already as the file says") && ran.err.contains("release 2: 2 copies ready"), "{}", ran.err);
+    assert!(ran.err.contains("shop/dev/web: already up to date") && ran.err.contains("release 2: 2 replicas ready"), "{}", ran.err);
 }
 
 #[test]
@@ -375,7 +373,7 @@ fn dockerfile_is_used_only_if_nodes_run_containers() {
                 world.write("work/optimus.toml", text);
             }
             let said = world.run(&["deploy", "--no-wait"]).expect(0).err;
-            let decided = if containers { " by Dockerfile;" } else { "Node.js by server.js;" };
+            let decided = if containers { " from Dockerfile;" } else { "Node.js from server.js;" };
             assert_eq!(said.contains(decided), file.is_none(), "{said}");
             let sent = fake.requests_to("POST", "/v1/deploy").pop().unwrap().body["workloads"]["work"].clone();
             assert!(sent["driver"] == driver || sent["driver"].get(driver).is_some(), "{driver}, {file:?}: {sent}");

@@ -10,3 +10,4 @@ mod operations;
 mod placement;
 mod rotation;
 mod streams;
+mod workloads;

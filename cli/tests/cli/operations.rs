@@ -68,7 +68,7 @@ fn run_sends_params_and_payload_and_waits_for_completion() {
     assert!(ran.err.contains("run 4 of shop/dev/report is waiting"), "{}", ran.err);
     std::fs::write(&file, vec![b'x'; 20_000]).unwrap();
     let ran = world.run(&["run", "report", "--payload", file.to_str().unwrap()]).expect(2);
-    assert!(ran.err.contains("longer than 16384 bytes"), "{}", ran.err);
+    assert!(ran.err.contains("larger than 16384 bytes"), "{}", ran.err);
     world.run(&["run", "report", "-p", "CUSTOMER"]).expect(2);
 }
 
@@ -81,7 +81,7 @@ fn runs_and_jobs_are_listed() {
     assert_eq!(world.run(&["runs", "report", "--json"]).expect(0).json()["items"][1]["number"], 3);
     world.run(&["runs", "report", "--cancel", "4"]).expect(0);
     let ran = world.run(&["jobs"]).expect(0);
-    for part in ["shop/dev/report", "0 3 * * * Europe/Berlin", "2126-01-01T03:00:00+01:00[Europe/Berlin]", "2+1", "#4 failed"] {
+    for part in ["shop/dev/report", "0 3 * * * Europe/Berlin", "2126-01-01 02:00:00", "2+1", "#4 failed"] {
         assert!(ran.out.contains(part), "{part}: {}", ran.out);
     }
 }

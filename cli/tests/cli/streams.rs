@@ -152,7 +152,8 @@ fn events_are_printed_and_followed_without_duplicates() {
     });
     let world = TestEnv::with(&fake);
     let ran = world.run(&["events", "--since", "2"]).expect(0);
-    assert!(ran.out.contains("shop/dev/web-0") && ran.out.contains("event 4.0") && ran.out.lines().count() == 2, "{}", ran.out);
+    assert!(ran.out.contains("shop/dev/web-0") && ran.out.contains("event 4.0") && ran.out.lines().count() == 3, "{}", ran.out);
+    assert!(ran.out.starts_with("TIME "), "{}", ran.out);
     let asked = &fake.requests_to("GET", "/v1/events")[0];
     assert!(asked.target.contains("since=2") && asked.header("accept") == Some("application/x-ndjson"), "{asked:?}");
     let mut child = KillOnDrop(world.command(&["events", "-f", "--json"]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());

@@ -80,7 +80,7 @@ fn a_directory_without_a_project_file_is_deployed() {
     let site = sandbox.project("pages", &[("index.html", "<h1>home</h1>"), (".env", "SECRET=1")]);
     for (dir, name, path, body) in [(&app, "hello", "/up.txt", "from main.py"), (&site, "pages", "/", "<h1>home</h1>")] {
         let out = sandbox.run(&["deploy", &dir.display().to_string()]).expect(0);
-        assert!(out.all().contains("no optimus.toml: taken for"), "{}", out.all());
+        assert!(out.all().contains("no optimus.toml: detected"), "{}", out.all());
         let port = port_of(&sandbox.ready_replicas(name, 1)[0]);
         assert_eq!(http_get(port, path).unwrap(), (200, body.to_owned()));
     }
@@ -165,7 +165,7 @@ fn top_shows_replica_and_node_usage() {
     assert!(row["allocation"]["name"].as_str().unwrap().starts_with("cpu-burner-"), "{row}");
     assert!(row["memory"].as_u64().unwrap() > 0 && row["pids"].as_u64().unwrap() > 0, "{row}");
     let table = sandbox.run(&["top"]).expect(0).stdout;
-    assert!(table.contains("COPY") && table.contains("burner-0"), "{table}");
+    assert!(table.contains("REPLICA") && table.contains("burner-0"), "{table}");
     let hosts = sandbox.run(&["top", "--nodes", "--json"]).expect(0).json();
     assert!(hosts["items"][0]["memory"].as_u64().unwrap() > 1 << 20, "{hosts}");
 }
@@ -348,7 +348,7 @@ fn broken_update_is_rolled_back() {
     let before: Vec<i32> = sandbox.ready_replicas("web", 2).iter().map(pid_of).collect();
 
     let again = sandbox.run(&["deploy", &dir]).expect(0);
-    assert!(again.all().contains("already as the file says"), "{}", again.all());
+    assert!(again.all().contains("already up to date"), "{}", again.all());
 
     let broken = good.replace("python3 app.py", "python3 nothing-here.py") + "[update]\ndeadline = \"15s\"\n";
     fs::write(format!("{dir}/optimus.toml"), broken).unwrap();

@@ -78,7 +78,7 @@ fn directory_with_a_dockerfile_is_built_and_serves_requests() {
     let replica = &sandbox.ready_replicas("boxed", 1)[0];
     assert_eq!(http_get(port_of(replica), "/index.html").unwrap(), (200, "built\n".to_owned()));
     let again = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
-    assert!(again.stderr.contains("already as the file says"), "{}", again.all());
+    assert!(again.stderr.contains("already up to date"), "{}", again.all());
     // The build steps ran as root in their container, mapped to an unprivileged host uid.
     let who = http_get(port_of(replica), "/who").unwrap().1;
     let words: Vec<&str> = who.split_whitespace().collect();

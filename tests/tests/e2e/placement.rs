@@ -160,7 +160,7 @@ fn stale_plan_is_rejected_and_forced_drain_does_not_wait() {
         (said, kept["index"].to_string())
     };
     let (said, _) = plan(one);
-    assert!(said.contains("create shop/prod/web: release 1") && said.contains("places 2 copies"), "{said}");
+    assert!(said.contains("create shop/prod/web: release 1") && said.contains("places 2 replicas"), "{said}");
     assert!(sandbox.replicas("web").is_empty(), "a plan changes nothing");
     sandbox.run(&["deploy", "--plan", &out]).expect(0);
     sandbox.ready_replicas("web", 2);
@@ -171,10 +171,10 @@ fn stale_plan_is_rejected_and_forced_drain_does_not_wait() {
 
     // After a concurrent change, both the plan and the revision are stale, and nothing is deployed.
     let (said, revision) = plan(two);
-    assert!(said.contains("update shop/prod/web: release 2") && said.contains("stops 2 copies"), "{said}");
+    assert!(said.contains("update shop/prod/web: release 2") && said.contains("stops 2 replicas"), "{said}");
     sandbox.run(&["scale", "web", "3"]).expect(0);
     let drift = sandbox.run(&["releases", "web", "1"]).expect(0).stderr;
-    assert!(drift.contains("copies is no longer as the file says: 3, not 2"), "{drift}");
+    assert!(drift.contains("copies differs from the project file: now 3, was 2"), "{drift}");
     let copies = sandbox.ready_replicas("web", 3);
     let refused = sandbox.run(&["deploy", "--plan", &out]).expect(5).stderr;
     assert!(refused.contains("no longer do what was planned") && refused.contains("plan again"), "{refused}");

@@ -99,7 +99,7 @@ fn python_is_built_once_and_caches_its_dependencies() {
 
     let dir = sandbox.path("snake");
     let again = sandbox.run(&["deploy", dir.to_str().unwrap()]).expect(0);
-    assert!(again.stderr.contains("already as the file says"), "{}", again.all());
+    assert!(again.stderr.contains("already up to date"), "{}", again.all());
     assert_eq!(builds(&sandbox).len(), 1, "an unchanged source is not built again");
 
     let changed = BOTTLE.replace("'built'", "'other'");

@@ -1,20 +1,20 @@
-//! Displays the progress of deployments: one redrawn line per replica on a terminal, otherwise a timestamped line for
+//! Displays the progress of deployments: one redrawn line per workload on a terminal, otherwise a timestamped line for
 //! each change.
 
+pub mod heartbeat;
+pub mod summary;
+
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
-use optimus_common::api::v1::{Allocation, Deployment, DeploymentPhase, LogRecord};
+use optimus_common::api::v1::{Allocation, Deployment, DeploymentPhase};
 use optimus_common::protocol::{Phase, RELEASE_SLOT};
 use optimus_common::time::Timestamp;
 use optimus_common::{AllocId, DeploymentId};
 
-use super::error::escape_control;
-use super::output::{Paint, Terminal, clock_time, format_age};
-
-/// Maximum number of replicas shown per deployment on a terminal. Replicas that are not ready come first.
-const REPLICAS_SHOWN_MAX: usize = 12;
+use self::heartbeat::{SILENCE_MAX, still_waiting, whole_seconds};
+use super::output::{Paint, Terminal, clock_time, now};
+use super::remote_text::{clean_line, reason_text};
 
 /// The last observed state of a deployment and its replicas.
 #[derive(Debug, Clone)]
@@ -41,13 +41,26 @@ impl Progress {
         shown.sort_by_key(|replica| (replica.index, replica.created_at));
         shown
     }
+
+    /// Formats the deployment's status and the replica that it is waiting for, preferring one with a problem.
+    fn status_line(&self) -> String {
+        let headline = headline(&self.deployment);
+        let unready = self.visible_replicas().into_iter().filter(|replica| !replica.ready && !self.deployment.phase.is_final());
+        match unready.min_by_key(|replica| problem(replica).is_none()) {
+            Some(replica) => {
+                let state = replica.reason.as_ref().map_or_else(|| stage(replica).to_owned(), reason_text);
+                format!("{headline}; {}: {state}", replica.name)
+            }
+            None => headline,
+        }
+    }
 }
 
 /// Returns a one-word status of a replica.
 pub fn stage(replica: &Allocation) -> &'static str {
     match replica.phase {
         _ if !replica.current => "unknown",
-        Phase::Pending if replica.node.is_none() => "unplaced",
+        Phase::Pending if replica.node.is_none() => "pending",
         Phase::Pending => "placed",
         Phase::Starting => "starting",
         Phase::Running if replica.index == RELEASE_SLOT => "running",
@@ -60,33 +73,32 @@ pub fn stage(replica: &Allocation) -> &'static str {
     }
 }
 
-/// Returns the status of a replica, padded to `width` and coloured by its meaning.
-pub fn colored_stage(replica: &Allocation, paint: Paint, width: usize) -> String {
-    let text = format!("{:<width$}", stage(replica));
+/// Returns the status of a replica, coloured by its meaning.
+pub fn colored_stage(replica: &Allocation, paint: Paint) -> String {
     match stage(replica) {
-        "ready" => paint.good(&text),
-        "failed" | "restarting" | "unknown" => paint.bad(&text),
-        "stopped" => paint.dim(&text),
-        _ => paint.busy(&text),
+        text @ "ready" => paint.good(text),
+        text @ ("failed" | "restarting" | "unknown") => paint.bad(text),
+        text @ "stopped" => paint.dim(text),
+        text => paint.busy(text),
     }
 }
 
 /// Returns why a replica is not ready, if the reason indicates a problem.
 fn problem(replica: &Allocation) -> Option<String> {
     let reason = replica.reason.as_ref().filter(|_| !replica.ready)?;
-    (!reason.detail.is_benign()).then(|| escape_control(&reason.message))
+    (!reason.detail.is_benign()).then(|| reason_text(reason))
 }
 
 /// Formats the status line of a deployment.
 pub fn headline(deployment: &Deployment) -> String {
     let Deployment { key, release, ready, wanted, phase, from_release, reason, weight, .. } = deployment;
     let doing = match phase {
-        DeploymentPhase::Succeeded if *wanted == 0 => "succeeded".to_owned(),
-        DeploymentPhase::Succeeded => format!("succeeded, {ready}/{wanted} ready"),
+        // The API reports the workload's present replica counts, which say nothing about a finished deployment.
+        DeploymentPhase::Succeeded => "succeeded".to_owned(),
         DeploymentPhase::Failed => "failed".to_owned(),
         DeploymentPhase::RollingBack => match from_release {
-            Some(from) => format!("failed, going back to release {from}"),
-            None => "failed, going back".to_owned(),
+            Some(from) => format!("failed, rolling back to release {from}"),
+            None => "failed, rolling back".to_owned(),
         },
         DeploymentPhase::RolledBack => match from_release {
             Some(from) => format!("rolled back to release {from}"),
@@ -94,33 +106,20 @@ pub fn headline(deployment: &Deployment) -> String {
         },
         DeploymentPhase::Superseded => "superseded by a newer deployment".to_owned(),
         DeploymentPhase::Cancelled => "cancelled".to_owned(),
-        DeploymentPhase::Building => reason.as_ref().map_or_else(|| "building".to_owned(), |reason| escape_control(&reason.message)),
+        DeploymentPhase::Building => reason.as_ref().map_or_else(|| "building".to_owned(), reason_text),
         forward => {
-            // A job has no replicas. While placing, starting and checking, the replica lines already show the phase.
+            // A job has no replicas. While replicas are placed, started and checked, their own status says more.
             let status = match forward {
                 _ if *wanted == 0 => forward.as_str().to_owned(),
                 DeploymentPhase::Placing | DeploymentPhase::Starting | DeploymentPhase::Health => format!("{ready}/{wanted} ready"),
                 other => format!("{}, {ready}/{wanted} ready", other.as_str()),
             };
-            let share = weight.map(|weight| format!(", {weight} % of the traffic")).unwrap_or_default();
-            let waits = reason.as_ref().map(|reason| format!(", waiting: {}", escape_control(&reason.message))).unwrap_or_default();
+            let share = weight.map(|weight| format!(", {weight}% of traffic")).unwrap_or_default();
+            let waits = reason.as_ref().map(|reason| format!("; {}", reason_text(reason))).unwrap_or_default();
             format!("{status}{share}{waits}")
         }
     };
     format!("{key} release {release}: {doing}")
-}
-
-/// Formats the status line of a replica.
-fn replica_line(replica: &Allocation, now: Timestamp, paint: Paint) -> String {
-    let node = replica.node_name.as_deref().map(|node| format!("  on {node}")).unwrap_or_default();
-    let restarts = if replica.restarts > 0 { format!("  restarts {}", replica.restarts) } else { String::new() };
-    let why = problem(replica).map(|why| format!("  {}", paint.dim(&why))).unwrap_or_default();
-    format!(
-        "  {:<12} {} {:>4}{node}{restarts}{why}",
-        replica.name,
-        colored_stage(replica, paint, 10),
-        format_age(now.since(replica.created_at))
-    )
 }
 
 /// Shows progress on stderr until it is dropped.
@@ -149,34 +148,38 @@ impl ProgressView {
         }
     }
 
-    /// Prints a line of external output, such as a build log, above the progress.
-    pub fn print(&self, text: &str) {
+    /// Prints a line of build output above the progress.
+    pub fn print(&mut self, text: &str) {
         match self {
-            ProgressView::Lines(lines) => lines.terminal.note(&format!("  | {text}")),
-            ProgressView::Redrawn(redrawn) => drop(redrawn.all.println(format!("  | {text}"))),
+            ProgressView::Lines(lines) => {
+                lines.terminal.note(&format!("  | {}", clean_line(text, lines.terminal.stderr_paint())));
+                lines.last_output = now();
+            }
+            ProgressView::Redrawn(redrawn) => drop(redrawn.all.println(format!("  | {}", clean_line(text, redrawn.paint)))),
         }
     }
 
     /// Prints a message alongside the progress.
     pub fn note(&self, text: &str) {
         match self {
-            ProgressView::Lines(lines) => lines.terminal.note(&format!("{} {text}", clock_time(crate::ui::output::now()))),
+            ProgressView::Lines(lines) => lines.terminal.note(&format!("{} {text}", clock_time(now()))),
             // Fails only if stderr is closed.
             ProgressView::Redrawn(redrawn) => drop(redrawn.all.println(text)),
         }
     }
 }
 
-/// Renderer for non-terminals, which prints a line for each change.
+/// Renderer for non-terminals, which prints a line for each change, and repeats the status when nothing changes.
 pub struct PlainRenderer {
     terminal: Terminal,
     deployments: BTreeMap<DeploymentId, String>,
     replicas: BTreeMap<AllocId, String>,
+    last_output: Timestamp,
 }
 
 impl PlainRenderer {
     fn new(terminal: Terminal) -> Self {
-        PlainRenderer { terminal, deployments: BTreeMap::new(), replicas: BTreeMap::new() }
+        PlainRenderer { terminal, deployments: BTreeMap::new(), replicas: BTreeMap::new(), last_output: now() }
     }
 
     fn changes(&mut self, all: &BTreeMap<DeploymentId, Progress>, now: Timestamp) -> Vec<String> {
@@ -198,72 +201,61 @@ impl PlainRenderer {
                 }
             }
         }
+        if lines.is_empty() && now.since(self.last_output).as_duration() >= SILENCE_MAX {
+            for progress in all.values().filter(|progress| !progress.deployment.is_settled()) {
+                lines.push(format!("{time} {}", still_waiting(now.since(progress.deployment.created_at), &progress.status_line())));
+            }
+        }
+        if !lines.is_empty() {
+            self.last_output = now;
+        }
         lines
     }
 }
 
-/// Renderer for terminals, which redraws its lines in place.
+/// Renderer for terminals, which redraws its lines in place and erases them when dropped.
 pub struct TtyRenderer {
     paint: Paint,
     all: MultiProgress,
-    bars: Vec<ProgressBar>,
+    bars: BTreeMap<DeploymentId, ProgressBar>,
     style: ProgressStyle,
 }
 
 impl TtyRenderer {
     fn new(terminal: Terminal) -> Self {
-        let style = ProgressStyle::with_template("{wide_msg}").expect("a constant template");
-        TtyRenderer { paint: terminal.stderr_paint(), all: MultiProgress::new(), bars: Vec::new(), style }
+        let style = ProgressStyle::with_template("{prefix} {wide_msg}").expect("a constant template");
+        TtyRenderer { paint: terminal.stderr_paint(), all: MultiProgress::new(), bars: BTreeMap::new(), style }
     }
 
     fn draw(&mut self, all: &BTreeMap<DeploymentId, Progress>, now: Timestamp) {
-        let lines: Vec<String> = all.values().flat_map(|progress| render_lines(progress, now, self.paint)).collect();
-        while self.bars.len() > lines.len() {
-            if let Some(bar) = self.bars.pop() {
-                bar.finish_and_clear();
-                self.all.remove(&bar);
+        for (id, progress) in all {
+            let bar = self.bars.entry(*id).or_insert_with(|| self.all.add(ProgressBar::new_spinner().with_style(self.style.clone())));
+            // Only the prefix is coloured, because the message is cut to the width of the terminal.
+            let (prefix, message) = (elapsed(&progress.deployment, now, self.paint), progress.status_line());
+            if bar.message() != message {
+                bar.set_message(message);
             }
-        }
-        while self.bars.len() < lines.len() {
-            let bar = self.all.add(ProgressBar::new_spinner().with_style(self.style.clone()));
-            bar.enable_steady_tick(Duration::from_secs(1));
-            self.bars.push(bar);
-        }
-        for (bar, line) in self.bars.iter().zip(lines) {
-            bar.set_message(line);
+            if bar.prefix() != prefix {
+                bar.set_prefix(prefix);
+            }
         }
     }
 }
 
 impl Drop for TtyRenderer {
     fn drop(&mut self) {
-        for bar in &self.bars {
-            bar.abandon(); // leave the final state on the screen
-        }
+        self.bars.values().for_each(ProgressBar::finish_and_clear);
     }
 }
 
-/// Returns the lines to draw for one deployment.
-fn render_lines(progress: &Progress, now: Timestamp, paint: Paint) -> Vec<String> {
-    let deployment = &progress.deployment;
-    let time = format_age(deployment.ended_at.unwrap_or(now).since(deployment.created_at));
-    let mut lines = vec![format!("{}  {}", paint.bold(&headline(deployment)), paint.dim(&time))];
-    let mut shown = progress.visible_replicas();
-    let hidden = shown.len().saturating_sub(REPLICAS_SHOWN_MAX);
-    if hidden > 0 {
-        shown.sort_by_key(|replica| (replica.ready, replica.index));
-        shown.truncate(REPLICAS_SHOWN_MAX);
+/// Formats the duration of a deployment, coloured by its state. It counts seconds to show that the command is alive.
+fn elapsed(deployment: &Deployment, now: Timestamp, paint: Paint) -> String {
+    let text = format!("{:>6}", whole_seconds(deployment.ended_at.unwrap_or(now).since(deployment.created_at)).to_string());
+    match deployment.phase {
+        DeploymentPhase::Succeeded => paint.good(&text),
+        phase if phase.is_forward() => paint.busy(&text),
+        _ => paint.bad(&text),
     }
-    lines.extend(shown.into_iter().map(|replica| replica_line(replica, now, paint)));
-    if hidden > 0 {
-        lines.push(format!("  and {hidden} more"));
-    }
-    lines
-}
-
-/// Formats a line of build output, with terminal control characters neutralised.
-pub fn format_log_line(record: &LogRecord) -> String {
-    escape_control(&record.text)
 }
 
 #[cfg(test)]
@@ -337,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn screen_has_a_line_for_each_new_replica() {
+    fn status_line_names_the_new_replica_that_is_not_ready() {
         let progress = Progress {
             deployment: deployment(DeploymentPhase::Starting, 1),
             replicas: vec![
@@ -346,28 +338,30 @@ mod tests {
                 allocation(1, 1, Phase::Running, true),
             ],
         };
-        assert_eq!(
-            render_lines(&progress, Timestamp(5_000), Paint(false)),
-            [
-                "shop/dev/web release 2: 1/2 ready  4s",
-                "  web-0        ready        3s  on host-1",
-                "  web-1        starting     3s  on host-1",
-            ]
-        );
+        assert_eq!(progress.status_line(), "shop/dev/web release 2: 1/2 ready; web-1: starting");
+        assert_eq!(elapsed(&progress.deployment, Timestamp(5_400), Paint(false)), "    4s");
     }
 
     #[test]
-    fn large_deployment_shows_unready_replicas_first() {
-        let mut copies: Vec<Allocation> = (0..30).map(|index| allocation(index, 2, Phase::Running, true)).collect();
-        copies[29].ready = false;
-        let lines = render_lines(
-            &Progress { deployment: deployment(DeploymentPhase::Starting, 1), replicas: copies },
-            Timestamp(5_000),
-            Paint(false),
-        );
-        assert_eq!(lines.len(), 1 + REPLICAS_SHOWN_MAX + 1);
-        assert!(lines[1].contains("web-29") && lines[1].contains("checking"), "{lines:?}");
-        assert_eq!(lines.last().unwrap(), "  and 18 more");
+    fn status_line_prefers_a_replica_with_a_problem() {
+        let mut replicas: Vec<Allocation> = (0..30).map(|index| allocation(index, 2, Phase::Starting, false)).collect();
+        replicas[29].reason = Some((&optimus_common::Reason::CommandNotFound { command: "pyhton".into() }).into());
+        let line = Progress { deployment: deployment(DeploymentPhase::Starting, 0), replicas }.status_line();
+        assert!(line.contains("; web-29: ") && line.contains("pyhton"), "{line}");
+    }
+
+    #[test]
+    fn plain_output_repeats_the_status_after_a_silence() {
+        let mut plain = PlainRenderer::new(Terminal::detect(crate::ui::output::ColorChoice::Never, false));
+        let progress =
+            Progress { deployment: deployment(DeploymentPhase::Starting, 0), replicas: vec![allocation(0, 2, Phase::Starting, false)] };
+        let all = BTreeMap::from([(progress.deployment.id, progress)]);
+        plain.changes(&all, Timestamp(1_000));
+        assert!(plain.changes(&all, Timestamp(8_000)).is_empty());
+        let lines = plain.changes(&all, Timestamp(10_000));
+        assert!(lines[0].ends_with("still waiting (9s): shop/dev/web release 2: 0/2 ready; web-0: starting"), "{lines:?}");
+        assert!(plain.changes(&all, Timestamp(11_000)).is_empty());
+        assert_eq!(plain.changes(&all, Timestamp(19_000)).len(), 1);
     }
 
     #[test]

@@ -1,0 +1,58 @@
+//! Resolves the short IDs that tables show. The API accepts only full IDs.
+
+use std::str::FromStr;
+
+use serde::Deserialize;
+use uuid::Uuid;
+
+use super::Client;
+use crate::ui::error::{Exit, Failure};
+use crate::ui::format::short_id;
+
+/// An ID on the command line: in full, or its last 8 hex digits.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum IdArg {
+    Full(Uuid),
+    Short(String),
+}
+
+impl FromStr for IdArg {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Ok(IdArg::Short(text.to_ascii_lowercase()));
+        }
+        text.parse().map(IdArg::Full).map_err(|_| "expected a full ID or its last 8 hex digits".to_owned())
+    }
+}
+
+impl IdArg {
+    /// Returns the full ID of an object in `collection`, such as `deployments`.
+    ///
+    /// # Errors
+    /// Exit code 3 if no object has the short ID, and 2 if several do.
+    pub async fn resolve(&self, client: &Client, collection: &str) -> Result<Uuid, Failure> {
+        #[derive(Deserialize)]
+        struct Item {
+            id: Uuid,
+        }
+        let short = match self {
+            IdArg::Full(id) => return Ok(*id),
+            IdArg::Short(short) => short,
+        };
+        let what = format!("cannot find `{short}`");
+        let items = client.list::<Item>(&format!("/v1/{collection}"), &[("fields", "id".to_owned())], &what).await?.items;
+        let matches: Vec<Uuid> = items.into_iter().map(|item| item.id).filter(|id| short_id(id) == *short).collect();
+        match matches.as_slice() {
+            [id] => Ok(*id),
+            [] => Err(Failure::new(Exit::NotFound, what)
+                .because(format!("no {collection} have this ID"))
+                .hint(format!("list them with `optimus {collection}`"))),
+            several => Err(Failure {
+                detail: several.iter().map(Uuid::to_string).collect(),
+                ..Failure::usage(format!("`{short}` matches {} {collection}", several.len())).hint("use the full ID")
+            }),
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Tests of how workloads and their deployments are reported: problems, canaries, summaries and short IDs.
+
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
+use optimus_common::api::v1::*;
+use optimus_common::protocol::Phase;
+use optimus_common::{AllocId, Reason, Timestamp};
+use serde_json::json;
+
+use crate::fake::{FakeApi, RecordedRequest, Reply};
+use crate::harness::*;
+
+fn canary() -> Deployment {
+    let baking = deployment(0xa1, "shop/dev/web", DeploymentPhase::Baking, 1);
+    Deployment { strategy: "canary".into(), from_release: Some(1), promoted: false, weight: Some(10), wanted: 1, ..baking }
+}
+
+fn rolled_back() -> Deployment {
+    let reason = reason(&Reason::CommandNotFound { command: "pyhton3".into() });
+    Deployment { from_release: Some(1), reason, ..deployment(0xa2, "shop/dev/api", DeploymentPhase::RolledBack, 2) }
+}
+
+fn failed_build() -> Deployment {
+    let reason = reason(&Reason::BuildFailed { why: "no compiler".into(), last_lines: vec![] });
+    Deployment { reason, created_at: Timestamp(1_700_000_009_000), ..deployment(0xa3, "shop/dev/docs", DeploymentPhase::Failed, 2) }
+}
+
+fn workloads() -> Vec<Workload> {
+    let crash_loop = Reason::CrashLoop { restarts: 4, next_start: Timestamp(0), last: Box::new(Reason::ExitUnknown { what: "x".into() }) };
+    vec![
+        Workload { deployment: Some(rolled_back()), ..workload("shop/dev/api") },
+        workload("shop/dev/docs"),
+        Workload { phase: WorkloadPhase::Degraded, copies_ready: 1, reason: reason(&crash_loop), ..workload("shop/dev/indexer") },
+        Workload { phase: WorkloadPhase::Deploying, copies_ready: 0, reason: reason(&Reason::NoNodes), ..workload("shop/dev/trainer") },
+        Workload { phase: WorkloadPhase::Deploying, deployment: Some(canary()), ..workload("shop/dev/web") },
+    ]
+}
+
+fn api(seen: &RecordedRequest) -> Reply {
+    let replicas = || {
+        let replica = allocation("shop/dev/web", 0, Phase::Running, true);
+        vec![Allocation { id: AllocId(id(7)), release: 1, ..replica.clone() }, replica]
+    };
+    match seen.path() {
+        "/v1/status" => Reply::json(json!({
+            "cluster": id(5), "index": 7, "leader": 1, "term": 1, "servers": 1, "nodes_up": 1, "nodes_down": 0, "workloads": 6,
+            "copies_wanted": 11, "copies_ready": 7, "summary": "blog/dev/web has 0 of 1",
+        })),
+        "/v1/workloads" => Reply::json(page(workloads())),
+        "/v1/deployments" if seen.target.contains("filter=phase+%3D") => Reply::json(page(vec![failed_build()])),
+        "/v1/deployments" => Reply::json(page(vec![failed_build(), rolled_back(), canary()])),
+        "/v1/deploy" => Reply::json(DeployResponse {
+            deployments: vec![canary(), rolled_back()],
+            unchanged: vec![key("shop/dev/docs")],
+            ..DeployResponse::default()
+        }),
+        path if path == format!("/v1/deployments/{}", canary().id) => Reply::json(canary()),
+        path if path.ends_with("/allocations") => Reply::json(page(replicas())),
+        path if path.ends_with("/workloads/docs") => Reply::json(workload("shop/dev/docs")),
+        _ => Reply::problem(404, "OPT-1104", &seen.target),
+    }
+}
+
+#[test]
+fn status_lists_problems_worst_first() {
+    let fake = FakeApi::start(api);
+    let out = TestEnv::with(&fake).run(&["status", "-p", "shop"]).expect(0).out;
+    let headlines: Vec<&str> = out.lines().take_while(|line| !line.is_empty()).filter(|line| !line.starts_with(' ')).collect();
+    assert_eq!(
+        headlines,
+        [
+            "shop/dev/trainer: pending, 0/2 replicas ready",
+            "shop/dev/indexer: crash loop, 1/2 replicas ready",
+            "shop/dev/api: rolled back, 2/2 replicas ready",
+            "shop/dev/docs: build failed, 2/2 replicas ready",
+        ]
+    );
+    for part in ["pyhton3", "no compiler", "5 workloads, 7/10 replicas ready", "stable: release 1, 90%", "canary: release 2, 10%"] {
+        assert!(out.contains(part), "{part}: {out}");
+    }
+    assert!(!out.contains("blog/"), "{out}");
+}
+
+#[test]
+fn ps_labels_stable_and_canary_replicas() {
+    let fake = FakeApi::start(api);
+    let out = TestEnv::with(&fake).run(&["ps"]).expect(0).out;
+    assert!(out.contains("1 (stable)") && out.contains("2 (canary)"), "{out}");
+}
+
+#[test]
+fn ps_watch_prints_again() {
+    let fake = FakeApi::start(api);
+    let world = TestEnv::with(&fake);
+    let mut child = world.command(&["ps", "-w"]).stdout(Stdio::piped()).spawn().unwrap();
+    let lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
+    let tables = lines.filter(|line| line.starts_with("REPLICA")).take(2).count();
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert_eq!(tables, 2);
+}
+
+#[test]
+fn deployments_are_filtered_by_workload_and_found_by_short_id() {
+    let fake = FakeApi::start(api);
+    let world = TestEnv::with(&fake);
+    let out = world.run(&["deployments", "web"]).expect(0).out;
+    assert!(fake.requests_to("GET", "/v1/deployments")[0].target.contains("workload=web"));
+    assert!(out.contains(" 000000a1") && out.contains("1/1"), "{out}");
+    assert!(!out.contains("2/2"), "finished deployments show no replica counts: {out}");
+    assert_eq!(world.run(&["deployments", "--json", "show", "000000a1"]).expect(0).json()["strategy"], "canary");
+    world.run(&["deployments", "show", "000000ff"]).expect(3);
+}
+
+#[test]
+fn deploy_ends_with_every_workload_after_a_failure_and_a_timeout() {
+    let fake = FakeApi::start(api);
+    let world = TestEnv::with(&fake);
+    world.write("work/optimus.toml", "project = \"shop\"\nname = \"web\"\nrun = \"python3 app.py\"\n");
+    let err = world.run(&["deploy", "--timeout", "1s"]).expect(7).err;
+    assert!(err.contains("failed and was rolled back to release 1"), "{err}");
+    let last: Vec<&str> = err.lines().rev().take(3).collect();
+    for (line, start) in last.iter().zip(["in progress shop/dev/web", "unchanged   shop/dev/docs", "rolled back shop/dev/api"]) {
+        assert!(line.starts_with(start), "{start}: {err}");
+    }
+}
+
+#[test]
+fn cancelling_a_run_asks_on_a_terminal() {
+    let fake = FakeApi::start(api);
+    let ran = TestEnv::with(&fake).run_on_a_terminal(&["runs", "docs", "--cancel", "4"], "n\n").expect(1);
+    assert!(ran.out.contains("This will stop run 4 of shop/dev/docs"), "{}", ran.out);
+    assert!(fake.requests().iter().all(|seen| seen.method == "GET"));
+}
