@@ -6,5 +6,7 @@ pub mod format;
 pub mod output;
 pub mod password_prompt;
 pub mod progress;
+pub mod remote_text;
 mod table;
 pub mod wait;
+pub mod watch;

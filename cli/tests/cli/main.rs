@@ -11,3 +11,4 @@ mod placement;
 mod presentation;
 mod rotation;
 mod streams;
+mod workloads;
