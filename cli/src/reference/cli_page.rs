@@ -1,10 +1,10 @@
 //! Generates `cli.md` from the command-line definition. It does not use clap's help text, which depends on the terminal.
 
 use clap::builder::StyledStr;
-use clap::{Arg, Command, CommandFactory};
+use clap::{Arg, Command};
 
 use super::{check_page, code_block, markdown, table};
-use crate::commands::args::Cli;
+use crate::commands::parse;
 
 const INTRODUCTION: &str = "\
 # CLI reference
@@ -16,7 +16,7 @@ const INTRODUCTION: &str = "\
 
 #[test]
 fn reference_page_cli_is_current() {
-    let mut root = Cli::command();
+    let mut root = parse::command();
     root.build();
     let mut commands: Vec<&Command> = visible(&root).collect();
     commands.sort_by_key(|command| command.get_name());

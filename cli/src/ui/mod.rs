@@ -7,3 +7,7 @@ pub mod output;
 pub mod password_prompt;
 pub mod placement;
 pub mod progress;
+pub mod remote_text;
+mod table;
+pub mod wait;
+pub mod watch;

@@ -8,6 +8,8 @@ mod harness;
 mod offline;
 mod operations;
 mod placement;
+mod presentation;
 mod rotation;
 mod streams;
 mod unschedulable;
+mod workloads;

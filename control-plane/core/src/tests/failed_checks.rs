@@ -59,7 +59,7 @@ fn every_unmet_constraint_and_quota_is_listed() {
     assert_eq!(deploy_and_explain(&mut world, "web", requesting(1, 100, 1)), None);
     let mut picky = requesting(1, 100, 4);
     picky.placement.pool = Some(Name::new("gpu").unwrap());
-    picky.placement.constraints = ["label.zone = b", "node.name = other"].map(|rule| rule.parse().unwrap()).into();
+    picky.placement.constraints = vec!["label.zone = b".parse().unwrap(), "node.name = other".parse().unwrap()];
     assert_eq!(
         rows(deploy_and_explain(&mut world, "picky", picky)),
         [
