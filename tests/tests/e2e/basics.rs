@@ -21,7 +21,7 @@ fn dev_deploys_the_example_and_ctrl_c_leaves_nothing_behind() {
     }
 
     let status = sandbox.run(&["status"]).expect(0);
-    assert!(status.stdout.contains("all 3 copies"), "{}", status.stdout);
+    assert!(status.stdout.contains("all 3 replicas"), "{}", status.stdout);
     wait_for("request lines in the logs", || {
         let logs = sandbox.run(&["logs", "web"]).expect(0).stdout;
         ["web-0", "web-1", "web-2", "GET /"].iter().all(|c| logs.contains(c)).then_some(())

@@ -304,7 +304,7 @@ fn a_first_deploy_places_every_slot_and_succeeds() {
     assert_eq!(ports.len(), 3, "each has a port of its own");
     assert_eq!(
         view::status(&world.state, Some(1), 1, 1, &view::SummaryCache::default(), |_| true).unwrap().summary,
-        "all 3 copies of 1 workload are ready"
+        "all 3 replicas of 1 workload are ready"
     );
 }
 

@@ -26,7 +26,7 @@ pub fn explain_workload(state: &State, row: &Workload, now: Timestamp) -> api::E
         "release {} should run with {} {}; {} running, {} ready",
         row.release,
         shown.copies_wanted,
-        if shown.copies_wanted == 1 { "copy" } else { "copies" },
+        if shown.copies_wanted == 1 { "replica" } else { "replicas" },
         shown.copies_running,
         shown.copies_ready
     )];

@@ -57,8 +57,8 @@ pub fn status(
     let mut summary = match troubled {
         None if workloads == 0 => "nothing is deployed yet".to_owned(),
         None if wanted == 1 => format!("{}, 1/1 replicas ready", plural(workloads, "workload", "workloads")),
-        None => format!("all {} of {} are ready", plural(wanted, "copy", "copies"), plural(workloads, "workload", "workloads")),
-        Some((key, up, copies)) => format!("{ready} of {} ready; {key} has {up} of {copies}", plural(wanted, "copy", "copies")),
+        None => format!("all {} of {} are ready", plural(wanted, "replica", "replicas"), plural(workloads, "workload", "workloads")),
+        Some((key, up, copies)) => format!("{ready} of {} ready; {key} has {up} of {copies}", plural(wanted, "replica", "replicas")),
     };
     if let Some(waits) = waits {
         summary.push_str(&format!("; {waits}"));
