@@ -1,4 +1,4 @@
-"""A small web server: says which copy answers. Standard library only."""
+"""A small web server: responds with the name of its replica. Standard library only."""
 
 import os
 import signal
@@ -6,7 +6,7 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 # `web-0` under Optimus.
-COPY = "{OPTIMUS_WORKLOAD}-{OPTIMUS_INDEX}".format(**os.environ) if "OPTIMUS_INDEX" in os.environ else f"pid {os.getpid()}"
+REPLICA = "{OPTIMUS_WORKLOAD}-{OPTIMUS_INDEX}".format(**os.environ) if "OPTIMUS_INDEX" in os.environ else f"pid {os.getpid()}"
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -14,7 +14,7 @@ class Handler(BaseHTTPRequestHandler):
         if self.path == "/healthz":
             self.answer(200, "ok\n")
         elif self.path == "/":
-            self.answer(200, f"hello from {COPY}\n")
+            self.answer(200, f"hello from {REPLICA}\n")
         else:
             self.answer(404, "not found\n")
 
@@ -42,7 +42,7 @@ def main():
 
     signal.signal(signal.SIGTERM, stop)
     signal.signal(signal.SIGINT, stop)
-    print(f"{COPY} listens on port {port}", flush=True)
+    print(f"{REPLICA} listens on port {port}", flush=True)
     server.serve_forever()
     server.server_close()
     print("bye", flush=True)

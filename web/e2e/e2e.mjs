@@ -58,7 +58,7 @@ try {
 
   step("shows the example and follows a scale that was made elsewhere");
   await page.goto(world.origin);
-  await page.getByRole("heading", { level: 1, name: /All 3 copies of 1 workload are ready/ }).waitFor();
+  await page.getByRole("heading", { level: 1, name: /All 3 replicas of 1 workload are ready/ }).waitFor();
   await page.getByText("live", { exact: true }).waitFor();
   assert.equal(world.cli("scale", "web", "2").status, 0);
   await page.getByRole("heading", { level: 1, name: /All 2 copies/ }).waitFor();
@@ -179,13 +179,13 @@ try {
   await page.goto(`${world.origin}/services/hello/dev/hello`);
   await page.getByRole("link", { name: "Change" }).click();
   const file = page.getByRole("textbox", { name: "Project file" });
-  await file.fill((await file.inputValue()).replace("copies = 2", "copis = 1"));
+  await file.fill((await file.inputValue()).replace("replicas = 2", "replcas = 1"));
   await page.getByRole("alert").getByText("optimus.toml:3").waitFor();
-  await file.fill((await file.inputValue()).replace("copis = 1", "copies = 1"));
+  await file.fill((await file.inputValue()).replace("replcas = 1", "replicas = 1"));
   await page.getByRole("region", { name: "What changes of hello" }).getByText("copies").waitFor();
 
   step("breaks it, and watches it go back, with what the copy printed last");
-  const broken = (await file.inputValue()).replace("copies = 1", 'copies = 2\nupdate = { deadline = "20s" }').replace(/http\.server\.ThreadingHTTPServer.*/, 'print("no database")\nraise SystemExit(3)');
+  const broken = (await file.inputValue()).replace("replicas = 1", 'replicas = 2\nupdate = { deadline = "20s" }').replace(/http\.server\.ThreadingHTTPServer.*/, 'print("no database")\nraise SystemExit(3)');
   await file.fill(broken);
   await page.getByRole("region", { name: "What changes of hello" }).getByText("update.deadline").waitFor();
   await deployByKeys();
@@ -407,7 +407,7 @@ try {
     await theirs.getByRole("log").getByText("web-0").first().waitFor();
     await theirs.goto(`${world.origin}/deploy?project=hello&environment=dev&workload=hello`);
     const text = theirs.getByRole("textbox", { name: "Project file" });
-    await text.fill((await text.inputValue()).replace(/copies = \d/, `copies = ${copies}`));
+    await text.fill((await text.inputValue()).replace(/replicas = \d/, `replicas = ${copies}`));
     await theirs.getByRole("region", { name: "What changes of hello" }).getByText("copies").waitFor();
     await theirs.getByRole("button", { name: "Deploy", exact: true }).click();
     await dialog.getByRole("button", { name: "Deploy" }).click();

@@ -99,7 +99,7 @@ fn project_file_for_image(image: &str, name: &Name, project: &Name, port: Option
         let _ = write!(text, "port = \"auto\"\ncontainer = {{ ports = {{ http = {port} }} }}\n");
     }
     if let Some(copies) = copies {
-        let _ = writeln!(text, "copies = {copies}");
+        let _ = writeln!(text, "replicas = {copies}");
     }
     text
 }

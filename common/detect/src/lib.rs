@@ -460,7 +460,7 @@ pub fn complete(spec: &mut WorkloadSpec, source: &BuildSource, found: Detected) 
     for (key, value) in env {
         written.env.entry(key).or_insert(value);
     }
-    if !has("leave_out") {
+    if !has("exclude") {
         written.leave_out = leave_out;
     }
     if own_steps {

@@ -59,7 +59,7 @@ pub struct BuildPlan {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub caches: Vec<Cache>,
     /// Files and directories to exclude from the artifact, relative to the source.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, alias = "exclude", skip_serializing_if = "Vec::is_empty")]
     pub leave_out: Vec<String>,
     /// The network access of the steps.
     #[serde(default)]
@@ -277,7 +277,7 @@ impl BuildPlan {
             ("tools", tools.len()),
             ("steps", steps.len()),
             ("caches", caches.len()),
-            ("leave_out", leave_out.len()),
+            ("exclude", leave_out.len()),
             ("env", env.len()),
             ("path", dirs.len()),
         ];
@@ -317,7 +317,7 @@ impl BuildPlan {
             let (CacheLocation::Home(at) | CacheLocation::Source(at)) = &cache.at;
             std::iter::once(at).chain(&cache.key).map(|path| ("caches", path))
         });
-        let paths = leave_out.iter().map(|path| ("leave_out", path)).chain(dockerfile.iter().map(|path| ("dockerfile", path)));
+        let paths = leave_out.iter().map(|path| ("exclude", path)).chain(dockerfile.iter().map(|path| ("dockerfile", path)));
         for (field, path) in paths.chain(cached).chain(dirs.iter().map(|path| ("path", path))) {
             require(is_safe_relative_path(path), field, &|| {
                 format!("`{}` must be a relative path that stays inside its directory", path.escape_debug())
@@ -367,6 +367,6 @@ mod tests {
             ..BuildPlan::default()
         };
         let fields: Vec<&str> = plan.validation_errors().into_iter().map(|(field, _)| field).collect();
-        assert_eq!(fields, ["tools", "steps", "steps", "leave_out", "leave_out", "leave_out", "caches", "caches"]);
+        assert_eq!(fields, ["tools", "steps", "steps", "exclude", "exclude", "exclude", "caches", "caches"]);
     }
 }

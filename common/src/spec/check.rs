@@ -54,7 +54,7 @@ pub(super) fn dependency_cycle_error(workloads: &BTreeMap<Name, WorkloadSpec>, n
 
 fn to_field_error(workload: &Name, spec: &WorkloadSpec, field: &[String], message: String) -> FieldError {
     let mut pointer = format!("/workloads/{workload}");
-    for key in json_path(spec, field) {
+    for key in json_path(spec, &super::aliases::released_path(field)) {
         pointer.push('/');
         pointer.push_str(&key.replace('~', "~0").replace('/', "~1"));
     }
@@ -179,7 +179,7 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
     rules.dir(dir.as_deref(), artifact.is_some(), in_container);
     rules.user(user.as_deref(), in_container);
     rules.env(env);
-    rules.require(copies.unwrap_or(0) <= 10_000, "copies", || "`replicas` must be from 0 to 10000".into());
+    rules.require(copies.unwrap_or(0) <= 10_000, "replicas", || "`replicas` must be from 0 to 10000".into());
     rules.ports(ports);
     rules.resources(resources);
     for (field, probe) in [("health", &health.readiness), ("liveness", &health.liveness)] {
@@ -212,7 +212,7 @@ pub(super) fn check_workload(spec: &WorkloadSpec) -> Vec<Violation> {
         rules.require(*timeout >= Span(100), "timeout", || "`timeout` must be at least 100ms".into());
     }
     if *kind == Kind::Job {
-        rules.require(copies.unwrap_or(1) >= 1, "copies", || "a job needs at least one replica".into());
+        rules.require(copies.unwrap_or(1) >= 1, "replicas", || "a job needs at least one replica".into());
         rules.require(health.liveness.is_none() && health.readiness.is_none(), "health", || {
             "a job runs to completion and cannot have a health check".into()
         });
@@ -393,7 +393,7 @@ impl Validator {
         let WorkloadSpec { kind, copies, schedule, timeout, .. } = spec;
         self.require(schedule.is_none() || *kind == Kind::Job, "schedule", || "`schedule` is only valid for a job: [job.NAME]".into());
         self.require(timeout.is_none() || *kind == Kind::Job, "timeout", || "`timeout` is only valid for a job: [job.NAME]".into());
-        self.require(copies.is_none() || *kind != Kind::Daemon, "copies", || {
+        self.require(copies.is_none() || *kind != Kind::Daemon, "replicas", || {
             "`replicas` is not valid for a daemon, which runs once on every matching node".into()
         });
     }

@@ -102,7 +102,8 @@ pub struct TemplateReferences {
     pub services: BTreeSet<Name>,
 }
 
-const KNOWN_VARIABLES: [&str; 10] = ["copy", "env", "environment", "node", "port", "ports", "project", "secret", "services", "workload"];
+const KNOWN_VARIABLES: [&str; 11] =
+    ["copy", "env", "environment", "node", "port", "ports", "project", "replica", "secret", "services", "workload"];
 const FUNCTIONS: [&str; 3] = ["dict", "namespace", "range"];
 
 /// Parses a template and returns the secrets and services that it refers to.
@@ -134,6 +135,14 @@ pub fn find_references(template: &str) -> Result<TemplateReferences, String> {
     Ok(named)
 }
 
+/// The context, with `copy` also under its standard name.
+#[derive(Serialize)]
+struct Variables<'a> {
+    #[serde(flatten)]
+    context: &'a TemplateContext,
+    replica: &'a TemplateReplica,
+}
+
 /// Renders a template. Every value that it refers to must be defined.
 ///
 /// # Errors
@@ -143,7 +152,7 @@ pub fn render(template: &str, view: &TemplateContext) -> Result<Zeroizing<Vec<u8
     let failed = |error: Error| mask_secrets(describe_error(template, &error), view);
     let compiled = env.template_from_str(template).map_err(failed)?;
     let mut out = BoundedBuffer(Zeroizing::new(Vec::with_capacity(template.len())));
-    match compiled.render_captured_to(Value::from(Serde(view)), &mut out) {
+    match compiled.render_captured_to(Value::from(Serde(&Variables { context: view, replica: &view.copy })), &mut out) {
         Ok(_) => Ok(out.0),
         Err(_) if out.0.len() >= FILE_MAX => Err(format!("the rendered file would exceed {FILE_MAX} bytes")),
         Err(error) => Err(failed(error)),

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use super::aliases::{released_key, standard_path};
 use super::types::Kind;
 
 /// The documentation of one field. `name` is its path within a workload, such as `health.interval`.
@@ -64,7 +65,7 @@ fields! {
     "build.dockerfile", "a path inside the source directory", "none", "build = { dockerfile = \"Dockerfile\" }", true, "Builds an image from this Dockerfile and runs it.";
     "build.tools", "a list of programs with versions", "detected", "build = { tools = [\"python >= 3.12\"] }", true, "The tools and versions that a node needs for the build. `optimus nodes` shows the tools of each node (toolchain.NAME).";
     "build.env", "a table of values", "detected", "build = { env = { NODE_OPTIONS = \"--max-old-space-size=4096\" } }", true, "Environment variables for the build steps.";
-    "build.leave_out", "a list of paths", "detected", "build = { leave_out = [\"tests\", \"target\"] }", true, "Files and directories to exclude from the build output because they are not needed at runtime.";
+    "build.exclude", "a list of paths", "detected", "build = { exclude = [\"tests\", \"target\"] }", true, "Files and directories to exclude from the build output because they are not needed at runtime.";
     "build.network", "internet or none", "internet", "build = { network = \"none\" }", true, "Network access for the build steps. The node's own services are never reachable.";
     "build.caches", "false", "kept", "build = { caches = false }", true,
         "By default, a build reuses what earlier builds on the same node downloaded, installed and compiled. false disables these \
@@ -80,7 +81,7 @@ fields! {
          (with a port) WEB_CONCURRENCY; then these variables; then PORT, PORT_<NAME> and OPTIMUS_*.";
     "user", "a user on the node", "the agent's default for workloads", "user = \"www-data\"", true,
         "The user that the process runs as. For a container, it is a user in the image or UID:GID, and defaults to the image's user.";
-    "copies", "0 to 10000", "the current count; initially 1", "copies = 3", true,
+    "replicas", "0 to 10000", "the current count; initially 1", "replicas = 3", true,
         "The number of replicas. If omitted, a deploy keeps the count set by `optimus scale`.";
     "port", "\"auto\" or 1 to 65535", "none", "port = \"auto\"", true,
         "The port that the process listens on. \"auto\" assigns a free port on the node and passes it in $PORT. A number is a fixed \
@@ -170,7 +171,7 @@ fields! {
          secrets that the environment has at deploy time.";
     "files", "a table of files", "none", "files = { \"greeting.txt\" = \"hello from {{ node.name }}\\n\" }", true,
         "Config files rendered for each replica, kept in memory and readable only by its user. OPTIMUS_FILES is their directory. \
-         Text is a Jinja template with the variables `env`, `secret.NAME`, `port`, `ports`, `copy`, `node`, `project`, \
+         Text is a Jinja template with the variables `env`, `secret.NAME`, `port`, `ports`, `replica`, `node`, `project`, \
          `environment`, `workload` and `services.NAME`. `services.NAME` lists the serving replicas of another workload in the \
          environment, each with `address` and `port`. An undefined value is an error. `optimus config` shows the rendered files.";
     "files.template", "a path inside the project directory", "none", "files.\"app.conf\" = { text = \"port = {{ port }}\" }", true, "The template file. It is read at deploy time.";
@@ -256,7 +257,7 @@ fields! {
         "Backs up the workload's volumes. Backups are encrypted, deduplicated and readable with plain restic. Use `optimus backup` \
          to list and restore them.";
     "backup.schedule", "a five-field cron expression", "none: manual backups only", "volumes = [\"data\"]\nbackup = { schedule = \"0 */6 * * *\" }", true,
-        "When.";
+        "The cron schedule of automatic backups.";
     "backup.missed", "skip or run_once", "run_once", "volumes = [\"data\"]\nbackup = { schedule = \"0 3 * * *\", missed = \"skip\" }", true,
         "What to do with backups that missed their scheduled minute because the cluster had no leader: skip them, or run only the \
          latest one.";
@@ -290,7 +291,7 @@ fields! {
     "backup.to", "an absolute path on the node, node:NAME, or s3://BUCKET/PREFIX", "next to the volumes", "volumes = [\"data\"]\nbackup = { to = \"node:backup-1\" }", true,
         "The backup destination: a directory (for example on another disk or a network drive), another node, or an S3 bucket \
          (`?endpoint=URL&region=NAME`). A bucket uses the environment's secrets AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.";
-    "backup.copies_to", "a list of destinations like `backup.to`", "none", "volumes = [\"data\"]\nbackup = { copies_to = [\"s3://acme-backups/optimus\"] }", true,
+    "backup.secondary_destinations", "a list of destinations like `backup.to`", "none", "volumes = [\"data\"]\nbackup = { secondary_destinations = [\"s3://acme-backups/optimus\"] }", true,
         "Secondary destinations that each completed backup is copied to. `optimus backup` shows which copies are still missing.";
     "backup.continuous", "postgres or sqlite", "none", "volumes = [\"data\"]\nbackup = { schedule = \"0 3 * * *\", continuous = \"postgres\" }", true,
         "Archives the database's write-ahead log (WAL) between backups, for point-in-time recovery. PostgreSQL must push its WAL \
@@ -300,7 +301,7 @@ fields! {
         "Runs this command in a replica and backs up its standard output instead of volumes. If it fails, the backup fails.";
     "backup.load", "a command line, or a list of strings", "none", "backup = { dump = \"pg_dumpall --clean\", load = \"psql -f - postgres\" }", true,
         "The command that restores a dump. It runs in a running replica and reads the output of `dump` from standard input.";
-    "backup.drill", "a duration, or a table with every, check and within", "none", "volumes = [\"data\"]\nbackup = { drill = { every = \"7d\", check = \"./check-data\" } }", true,
+    "backup.restore_test", "a duration, or a table with every, check and within", "none", "volumes = [\"data\"]\nbackup = { restore_test = { every = \"7d\", check = \"./check-data\" } }", true,
         "How often to run a restore test, which restores a backup to a scratch directory. It uses the latest backup, and \
          occasionally an older one. The `check` command then verifies the data, with the timeout `within` (30m). It runs like a \
          replica of the workload, without its ports, and with the restored volumes at their usual paths.";
@@ -315,7 +316,7 @@ fields! {
     "backup.rpo", "a duration", "none", "volumes = [\"data\"]\nbackup = { schedule = \"0 3 * * *\", rpo = \"25h\" }", true,
         "The recovery point objective (RPO): the maximum acceptable data loss. If the latest backup is older, `optimus status` and \
          an event report it.";
-    "backup.rto", "a duration", "none", "volumes = [\"data\"]\nbackup = { drill = \"7d\", rto = \"15m\" }", true,
+    "backup.rto", "a duration", "none", "volumes = [\"data\"]\nbackup = { restore_test = \"7d\", rto = \"15m\" }", true,
         "The recovery time objective (RTO): the maximum acceptable restore time. If a restore test takes longer, `optimus status` \
          and an event report it.";
     "labels", "a table of strings", "empty", "labels = { team = \"shop\" }", true, "Arbitrary labels, shown with the workload.";
@@ -342,7 +343,7 @@ fields! {
     "runs.payload", "optional, required or forbidden", "optional", "runs = { payload = \"required\" }", true, "Whether a run takes a payload of at most 16 KiB: `optimus run JOB --payload FILE`. OPTIMUS_PAYLOAD_FILE contains the path of \
      the payload file.";
     "runs.start_within", "a duration", "1h", "runs = { start_within = \"10m\" }", true, "How long a run may wait for capacity on a node before it fails.";
-    "env.NAME", "a section", "none", "[env.prod]\ncopies = 5", true,
+    "env.NAME", "a section", "none", "[env.prod]\nreplicas = 5", true,
         "Overrides for one environment: [env.prod] in a flat file, otherwise [env.prod.service.web]. Its fields replace those of the \
          workload, except that the `env`, `labels` and `files` tables are merged.";
 }
@@ -357,17 +358,17 @@ impl Field {
         }
         match self.name.split('.').next().unwrap_or("") {
             "schedule" | "timeout" | "runs" => &[Kind::Job],
-            "copies" => &[Kind::Service, Kind::Job],
+            "replicas" => &[Kind::Service, Kind::Job],
             "project" => &[],
             _ => ALL,
         }
     }
 }
 
-/// Looks up a field by its path. `liveness.*` resolves to `health.*`.
+/// Looks up a field by its path. `liveness.*` resolves to `health.*`, and a released name to the standard one.
 pub fn field(name: &str) -> Option<&'static Field> {
     let health = name.strip_prefix("liveness.").map(|rest| format!("health.{rest}"));
-    let known = health.as_deref().unwrap_or(name);
+    let known = standard_path(health.as_deref().unwrap_or(name));
     FIELDS.iter().find(|f| f.name == known)
 }
 
@@ -389,8 +390,13 @@ pub(super) fn child_keys(prefix: &str) -> Vec<&'static str> {
 
 /// Formats a field's documentation for display. `liveness.*` resolves to `health.*`.
 pub fn explain_field(name: &str) -> Option<String> {
-    let field = field(name)?;
+    let (field, name) = (field(name)?, standard_path(name));
     let mut text = format!("{name}: {}\n\n{}\n\ntakes    {}\ndefault  {}\n", field.takes, field.about, field.takes, field.default);
+    let (table, key) = field.name.rsplit_once('.').unwrap_or(("", field.name));
+    let released = released_key(table, key);
+    if released != key {
+        let _ = writeln!(text, "alias    {released}");
+    }
     let kinds: Vec<&str> = field.kinds().iter().map(|k| k.as_str()).collect();
     if !kinds.is_empty() && kinds.len() < ALL.len() {
         let _ = writeln!(text, "only for {}", kinds.join(", "));

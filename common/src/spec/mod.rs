@@ -6,6 +6,7 @@
 //! again on what clients send. [`fields`] documents every field once, for the parser, `optimus explain` and the
 //! template.
 
+mod aliases;
 pub mod backup;
 pub mod build;
 mod check;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::InheritedFields;
+use super::aliases::{released_key, standard_key, standard_path, written_path};
 use super::check::{check_workload, dependency_cycle_error, warnings};
 use super::error::{SpecError, nearest, parse, printable};
 use super::node::{Entry, Node, Value};
@@ -63,6 +64,11 @@ impl<'n> Fields<'n> {
     pub fn get(&self, key: &str) -> Option<&'n Node> {
         self.entries.iter().find(|e| e.key == key).map(|e| &e.node)
     }
+
+    /// Looks up a key of `table` by its standard or its released name.
+    pub fn aliased(&self, table: &str, standard: &str) -> Option<&'n Entry> {
+        self.entries.iter().find(|e| standard_key(table, &e.key) == standard)
+    }
 }
 
 impl SpecReader<'_> {
@@ -81,7 +87,7 @@ impl SpecReader<'_> {
     /// Returns the dotted name of `key` for messages, such as `health.interval`.
     pub fn label(&self, key: &str) -> String {
         let keys = self.path.iter().skip(self.base).map(String::as_str).chain([key]);
-        keys.map(printable).collect::<Vec<_>>().join(".")
+        standard_path(&keys.map(printable).collect::<Vec<_>>().join("."))
     }
 
     /// Runs `read` with `key` pushed onto the path.
@@ -260,7 +266,7 @@ impl SpecReader<'_> {
         let known = ["service", "job", "daemon", "project", "env"];
         let fields = fields::child_keys("");
         let (stray, rest): (Vec<Entry>, Vec<Entry>) =
-            entries.iter().cloned().partition(|e| fields.contains(&e.key.as_str()) && !known.contains(&e.key.as_str()));
+            entries.iter().cloned().partition(|e| fields.contains(&standard_key("", &e.key)) && !known.contains(&e.key.as_str()));
         self.reject_unknown_keys(&rest, &known, "");
         for entry in stray {
             let hint = match entry.key.as_str() {
@@ -358,9 +364,17 @@ impl SpecReader<'_> {
         found
     }
 
-    /// Reports each unknown key, with a suggestion.
+    /// Reports each unknown key, with a suggestion, and each key that is set under both of its names.
     pub fn reject_unknown_keys(&mut self, entries: &[Entry], known: &[&str], inside: &str) {
         for entry in entries.iter().filter(|e| !known.contains(&e.key.as_str())) {
+            let standard = standard_key(inside, &entry.key);
+            if known.contains(&standard) {
+                if entries.iter().any(|e| e.key == standard) {
+                    let message = format!("`{}` is set twice: `{}` is its older name", self.label(standard), entry.key);
+                    self.error(&entry.key_span, Some(&entry.key), message).hint = Some(format!("remove `{}`", entry.key));
+                }
+                continue;
+            }
             let near = suggest_key(entry, known).map(|k| format!("did you mean `{k}`?"));
             let hint = near.or_else(|| misplaced_key_hint(&entry.key, inside));
             let place = if inside.is_empty() { String::new() } else { format!(" in `{inside}`") };
@@ -417,7 +431,7 @@ impl SpecReader<'_> {
             },
             env: f.get("env").map(|n| self.string_table("env", n)).unwrap_or_default(),
             user: f.get("user").and_then(|n| self.text("user", n)),
-            copies: f.get("copies").and_then(|n| self.integer("copies", n, 0, 10_000)).map(|n| n as u32),
+            copies: f.aliased("", "replicas").and_then(|e| self.integer(&e.key, &e.node, 0, 10_000)).map(|n| n as u32),
             ports,
             resources: Resources {
                 cpu: f.get("cpu").and_then(|n| self.cpu(n)).unwrap_or(Millicores(250)),
@@ -449,11 +463,12 @@ impl SpecReader<'_> {
         let refused: Vec<String> = self.errors[before..].iter().filter_map(|e| e.path.get(depth).cloned()).collect();
         let is_refused = |key: &str| refused.iter().any(|r| r == key);
         for fault in check_workload(&spec) {
-            let top = fault.field[0].as_str();
+            let field = written_path(entries, &fault.field);
+            let top = field[0].as_str();
             let asks_ports = matches!(top, "health" | "liveness") && (is_refused("port") || is_refused("ports"));
             if !is_refused(top) && !asks_ports {
-                let place = locate_field(entries, &fault.field, fault.of_key).or(span.clone());
-                self.error(&place, None, fault.message).path.extend(fault.field);
+                let place = locate_field(entries, &field, fault.of_key).or(span.clone());
+                self.error(&place, None, fault.message).path.extend(field);
             }
         }
         for error in &mut self.errors[before..] {
@@ -524,6 +539,8 @@ fn merge(base: &[Entry], over: &[Entry], env: Option<&Name>) -> Vec<Entry> {
             out.retain(|e| !is_it(e));
         }
     }
+    // The same goes for the two names of a key.
+    out.retain(|e| !over.iter().any(|o| o.key != e.key && released_key("", &o.key) == released_key("", &e.key)));
     for entry in over {
         let entry = &Entry { overlay: env.clone(), ..entry.clone() };
         let at = out.iter().position(|e| e.key == entry.key);

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use super::aliases::standard_key;
 use super::build::{AtRun, BuildNetwork, BuildPlan, Step, Tool};
 use super::error::{nearest, printable};
 use super::node::{Node, Value};
@@ -13,7 +14,7 @@ use super::types::CommandLine;
 pub struct BuildSource {
     /// The absolute path on the machine that has the project file.
     pub dir: PathBuf,
-    /// The `build` fields that the file sets. Detection supplies the others.
+    /// The `build` fields that the file sets, by standard name. Detection supplies the others.
     pub given: Vec<String>,
     /// Whether any settings are left to detection.
     pub detect: bool,
@@ -45,7 +46,7 @@ impl SpecReader<'_> {
                 source.given.push("steps".into());
             }
             Value::Table(entries) => {
-                source.given = entries.iter().map(|entry| entry.key.clone()).collect();
+                source.given = entries.iter().map(|entry| standard_key("build", &entry.key).to_owned()).collect();
                 let below = self.nested("build", Some(node))?;
                 self.within("build", |r| r.build_fields(&below, &mut plan));
                 source.detect = plan.dockerfile.is_none();
@@ -69,7 +70,7 @@ impl SpecReader<'_> {
             self.error(&node.span, Some("caches"), "`build.caches` can only be false").hint =
                 Some("remove it to keep caching enabled".into());
         }
-        plan.leave_out = f.get("leave_out").map(|n| self.list("leave_out", n)).unwrap_or_default();
+        plan.leave_out = f.aliased("build", "exclude").map(|e| self.list(&e.key, &e.node)).unwrap_or_default();
         plan.network = f.get("network").and_then(|n| self.build_network(n)).unwrap_or_default();
         plan.timeout = f.get("timeout").and_then(|n| self.span("timeout", n)).unwrap_or(plan.timeout);
         plan.cpu = f.get("cpu").and_then(|n| self.cpu(n)).unwrap_or(plan.cpu);

@@ -1,5 +1,6 @@
 //! Suggestions for unknown keys in a project file.
 
+use super::aliases::ALIASES;
 use super::error::nearest;
 use super::fields;
 use super::node::{Entry, Value};
@@ -12,11 +13,10 @@ const FOREIGN_KEYS: &[(&str, &str)] = &[
     ("entrypoint", "run"),
     ("start", "run"),
     ("script", "run"),
-    ("replicas", "copies"),
-    ("instances", "copies"),
-    ("count", "copies"),
-    ("scale", "copies"),
-    ("numprocs", "copies"),
+    ("instances", "replicas"),
+    ("count", "replicas"),
+    ("scale", "replicas"),
+    ("numprocs", "replicas"),
     ("environment", "env"),
     ("variables", "env"),
     ("workdir", "dir"),
@@ -56,8 +56,9 @@ const FOREIGN_KEYS: &[(&str, &str)] = &[
 pub(super) fn suggest_key<'k>(entry: &Entry, known: &[&'k str]) -> Option<&'k str> {
     let key = entry.key.as_str();
     let here = |field: &str| known.iter().copied().find(|k| *k == field);
-    let elsewhere: Vec<&str> = FOREIGN_KEYS.iter().map(|(word, _)| *word).collect();
-    let alias = |key: &str| FOREIGN_KEYS.iter().find(|(word, _)| *word == key).and_then(|(_, field)| here(field));
+    let synonyms = || FOREIGN_KEYS.iter().copied().chain(ALIASES.map(|(_, released, standard)| (released, standard)));
+    let elsewhere: Vec<&str> = synonyms().map(|(word, _)| word).collect();
+    let alias = |key: &str| synonyms().find(|(word, _)| *word == key).and_then(|(_, field)| here(field));
     // `[cron.nightly]` is a section, `cron = "..."` a field.
     let section = || {
         let is_cron = matches!(entry.node.value, Value::Table(_)) && key == "cron";
@@ -80,6 +81,7 @@ pub(super) fn misplaced_key_hint(key: &str, inside: &str) -> Option<String> {
     if !inside.is_empty() || plain.is_empty() {
         return None;
     }
-    let owner = fields::FIELDS.iter().find_map(|f| f.name.split_once('.').filter(|(_, last)| *last == plain))?;
+    let released = ALIASES.into_iter().map(|(table, released, _)| (table, released)).filter(|(table, _)| !table.is_empty());
+    let owner = fields::FIELDS.iter().filter_map(|f| f.name.split_once('.')).chain(released).find(|(_, last)| *last == plain)?;
     Some(format!("`{plain}` is a field of `{}`", owner.0))
 }

@@ -16,7 +16,7 @@ pub fn template() -> String {
         "cpu = 0.25                   # cores, a hard limit\nmemory = \"128M..256M\"        # request..limit\n\n# Other \
      fields, with examples:\n",
     );
-    let above = ["name", "run", "copies", "port", "health", "cpu", "memory"];
+    let above = ["name", "run", "replicas", "port", "health", "cpu", "memory"];
     for field in FIELDS.iter().filter(|f| !f.name.contains('.') && !above.contains(&f.name)) {
         let note = if field.available { "" } else { " (not available yet)" };
         let _ = writeln!(text, "#\n# {}{note}", first_sentence(field.about));

@@ -467,7 +467,7 @@ fn every_template_line_is_valid_when_uncommented() {
     let both: String = text
         .lines()
         .map(|l| match l.strip_prefix("# ") {
-            Some(line) if line.starts_with("env.") || line == "[env.prod]" || line == "copies = 3" => format!("{line}\n"),
+            Some(line) if line.starts_with("env.") || line == "[env.prod]" || line == "replicas = 3" => format!("{line}\n"),
             _ => format!("{l}\n"),
         })
         .collect();

@@ -40,7 +40,7 @@ pub struct WorkloadSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// The number of replicas. If unset, the current number is kept, starting at 1 for a new workload.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, alias = "replicas", skip_serializing_if = "Option::is_none")]
     pub copies: Option<u32>,
     /// The named ports, in file order. The first one is passed as `PORT`.
     #[serde(default)]
@@ -61,7 +61,7 @@ pub struct WorkloadSpec {
     #[serde(serialize_with = "crate::secret::sent")]
     pub secret_values: BTreeMap<String, SecretValue>,
     /// Runtime settings: actions, sidecars, lifecycle hooks, sandbox, config files and workload identity.
-    #[serde(default, skip_serializing_if = "RuntimeSpec::is_default")]
+    #[serde(default, alias = "runtime", skip_serializing_if = "RuntimeSpec::is_default")]
     pub inside: RuntimeSpec,
     /// Arbitrary labels, for display and filtering.
     #[serde(default)]

@@ -4,7 +4,7 @@ export const SAMPLES = {
   // Runs wherever there is Python, and answers.
   "a program": `# Answers with a word. Change something, and see what it would do.
 name = "hello"
-copies = 2
+replicas = 2
 port = "auto"        # a free port of the node; the process finds it in $PORT
 cpu = 0.1
 memory = "32M..64M"  # reserved .. killed above
@@ -24,7 +24,7 @@ http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Hello).serve_fore
   "a container": `# Any image of any registry, on nodes that run containers.
 name = "web"
 image = "docker.io/library/nginx:1.28-alpine"
-copies = 2
+replicas = 2
 ports = { http = "auto" }              # a free port of the node ...
 container = { ports = { http = 80 } }  # ... which leads to this one inside
 health = "/"                           # ready when it answers

@@ -191,7 +191,7 @@ fn convert_service(
                 }
             }
             "deploy" => deploy(name, value, &mut fields, imported),
-            "scale" => _ = fields.insert("copies".into(), value.clone()),
+            "scale" => _ = fields.insert("replicas".into(), value.clone()),
             "mem_limit" => _ = scalar(value).and_then(|text| convert_size(&text)).map(|size| fields.insert("memory".into(), size)),
             "cpus" => _ = scalar(value).and_then(|text| text.parse::<f64>().ok()).map(|cpus| fields.insert("cpu".into(), json!(cpus))),
             "pids_limit" => _ = fields.insert("pids".into(), value.clone()),
@@ -532,7 +532,7 @@ fn health(name: &str, value: &Value, fields: &mut Map<String, Value>, imported: 
 fn deploy(name: &str, value: &Value, fields: &mut Map<String, Value>, imported: &mut Imported) {
     for (field, value) in value.as_object().into_iter().flatten() {
         match field.as_str() {
-            "replicas" => _ = fields.insert("copies".into(), value.clone()),
+            "replicas" => _ = fields.insert("replicas".into(), value.clone()),
             "resources" => {
                 let of = |pointer: &str| value.pointer(pointer).and_then(scalar);
                 if let Some(cpus) = of("/limits/cpus").or_else(|| of("/reservations/cpus")).and_then(|text| text.parse::<f64>().ok()) {

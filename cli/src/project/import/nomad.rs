@@ -157,7 +157,7 @@ fn convert_task(job_name: &str, job: &Value, group: &Value, name: &str, task: &V
     unknown.iter().for_each(|key| imported.warn(format!("{at}.config.{key}"), "there is no such field"));
 
     if let Some(count) = group.get("count").filter(|_| kind != "daemon") {
-        fields.insert("copies".into(), count.clone());
+        fields.insert("replicas".into(), count.clone());
     }
     let (mut ports, mut inner) = (Vec::new(), Map::new());
     for network in repeated_blocks(group, "network") {

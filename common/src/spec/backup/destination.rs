@@ -1,4 +1,4 @@
-//! Parses backup destinations: the `to` and `copies_to` values of a policy. All other code stores a destination as the
+//! Parses backup destinations: the primary and secondary ones of a policy. All other code stores a destination as the
 //! text that the user wrote.
 //!
 //! ```text

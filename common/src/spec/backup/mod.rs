@@ -63,7 +63,7 @@ pub struct BackupPolicy {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     /// Additional destinations, in the same format as `to`. Each backup is copied to them after it completes.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, alias = "secondary_destinations", skip_serializing_if = "Vec::is_empty")]
     pub copies_to: Vec<String>,
     /// Also archive the WAL of this kind of database, for point-in-time recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -75,7 +75,7 @@ pub struct BackupPolicy {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<CommandLine>,
     /// Periodic restore drills, which verify that backups can be restored.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, alias = "restore_test", skip_serializing_if = "Option::is_none")]
     pub drill: Option<DrillPolicy>,
     /// The recovery point objective: the maximum age of the newest backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -226,10 +226,10 @@ impl SpecReader<'_> {
             policy.pre = f.get("pre").and_then(|n| r.command_line("pre", n));
             policy.post = f.get("post").and_then(|n| r.command_line("post", n));
             policy.to = f.get("to").and_then(|n| r.text("to", n));
-            policy.copies_to = f.get("copies_to").map(|n| r.list("copies_to", n)).unwrap_or_default();
+            policy.copies_to = f.aliased("backup", "secondary_destinations").map(|e| r.list(&e.key, &e.node)).unwrap_or_default();
             policy.dump = f.get("dump").and_then(|n| r.command_line("dump", n));
             policy.load = f.get("load").and_then(|n| r.command_line("load", n));
-            policy.drill = f.get("drill").map(|n| r.drill(n));
+            policy.drill = f.aliased("backup", "restore_test").map(|e| r.drill(&e.key, &e.node));
             policy.rpo = f.get("rpo").and_then(|n| r.span("rpo", n));
             policy.rto = f.get("rto").and_then(|n| r.span("rto", n));
             policy.rate = f.get("rate").and_then(|n| r.size("rate", n));
@@ -265,15 +265,15 @@ impl SpecReader<'_> {
         Some(Box::new(policy))
     }
 
-    fn drill(&mut self, node: &Node) -> DrillPolicy {
+    fn drill(&mut self, key: &str, node: &Node) -> DrillPolicy {
         let mut drill = DrillPolicy::default();
         if matches!(node.value, Value::Text(_)) {
-            drill.every = self.span("drill", node).unwrap_or(drill.every);
+            drill.every = self.span(key, node).unwrap_or(drill.every);
             return drill;
         }
-        let Some(entries) = self.table("drill", node) else { return drill };
-        self.within("drill", |r| {
-            r.reject_unknown_keys(entries, &DRILL_KEYS, "backup.drill");
+        let Some(entries) = self.table(key, node) else { return drill };
+        self.within(key, |r| {
+            r.reject_unknown_keys(entries, &DRILL_KEYS, "backup.restore_test");
             let f = Fields { entries };
             drill.every = f.get("every").and_then(|n| r.span("every", n)).unwrap_or(drill.every);
             drill.check = f.get("check").and_then(|n| r.command_line("check", n));
@@ -327,7 +327,8 @@ impl Validator {
             io,
         } = policy;
         let check = drill.as_ref().map_or(&None, |drill| &drill.check);
-        let commands = [("backup.pre", pre), ("backup.post", post), ("backup.dump", dump), ("backup.load", load), ("backup.drill", check)];
+        let commands =
+            [("backup.pre", pre), ("backup.post", post), ("backup.dump", dump), ("backup.load", load), ("backup.restore_test", check)];
         for (field, run) in commands {
             let Some(run) = run else { continue };
             let argv = run.argv();
@@ -380,14 +381,14 @@ impl Validator {
         self.require(*consistency != Consistency::Stopped || !commands, "backup.consistency", || {
             "`backup.consistency` is \"stopped\", but commands need a running replica; remove `pre`, `post` and `dump`".into()
         });
-        let times = [("backup.drill", drill.as_ref().map(|d| d.every)), ("backup.rpo", *rpo)];
+        let times = [("backup.restore_test", drill.as_ref().map(|d| d.every)), ("backup.rpo", *rpo)];
         for (field, span) in times {
             self.require(span.is_none_or(|span| (EVERY_MIN..=SPAN_MAX).contains(&span)), field, || {
                 format!("`{field}` must be a duration from {EVERY_MIN} to {SPAN_MAX}")
             });
         }
         let jitter = schedule.as_ref().map(|schedule| schedule.jitter).filter(|jitter| *jitter > Span(0));
-        let longest = [("backup.drill", drill.as_ref().map(|d| d.within)), ("backup.rto", *rto), ("backup.jitter", jitter)];
+        let longest = [("backup.restore_test", drill.as_ref().map(|d| d.within)), ("backup.rto", *rto), ("backup.jitter", jitter)];
         for (field, span) in longest {
             self.require(span.is_none_or(|span| span > Span(0) && span <= SPAN_MAX), field, || {
                 format!("`{field}` must be greater than 0 and at most {SPAN_MAX}")
@@ -420,15 +421,17 @@ impl Validator {
         self.require(within.is_none_or(|within| within <= KEEP_WITHIN_MAX), "backup.keep", || {
             format!("`backup.keep.within` must be at most {KEEP_WITHIN_MAX}")
         });
-        for (field, to) in to.iter().map(|to| ("backup.to", to)).chain(copies_to.iter().map(|to| ("backup.copies_to", to))) {
+        for (field, to) in to.iter().map(|to| ("backup.to", to)).chain(copies_to.iter().map(|to| ("backup.secondary_destinations", to))) {
             if let Err(why) = BackupDestination::parse(to) {
                 self.require(false, field, || format!("`{field}`: {why}"));
             }
         }
         let again = copies_to.iter().enumerate().any(|(n, place)| copies_to[..n].contains(place) || to.as_ref() == Some(place));
-        self.require(!again, "backup.copies_to", || "`backup.copies_to`: destinations must be unique and differ from `backup.to`".into());
-        self.require(copies_to.len() <= COPIES_MAX, "backup.copies_to", || {
-            format!("`backup.copies_to` can list at most {COPIES_MAX} destinations")
+        self.require(!again, "backup.secondary_destinations", || {
+            "`backup.secondary_destinations`: destinations must be unique and differ from `backup.to`".into()
+        });
+        self.require(copies_to.len() <= COPIES_MAX, "backup.secondary_destinations", || {
+            format!("`backup.secondary_destinations` can list at most {COPIES_MAX} destinations")
         });
     }
 }
