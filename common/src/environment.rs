@@ -74,7 +74,7 @@ pub struct ResourceMaximum {
     /// The maximum memory limit per replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<Bytes>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, alias = "replicas", skip_serializing_if = "Option::is_none")]
     pub copies: Option<u32>,
 }
 

@@ -69,6 +69,15 @@ impl Filter {
         }
     }
 
+    /// Like [`Filter::fields`], for rewriting the paths.
+    pub fn fields_mut(&mut self) -> Vec<&mut Vec<String>> {
+        match self {
+            Filter::All(parts) | Filter::Any(parts) => parts.iter_mut().flat_map(Filter::fields_mut).collect(),
+            Filter::Not(part) => part.fields_mut(),
+            Filter::Compare { field, .. } => vec![field],
+        }
+    }
+
     pub fn matches(&self, item: &Value) -> bool {
         match self {
             Filter::All(parts) => parts.iter().all(|part| part.matches(item)),

@@ -1,6 +1,7 @@
 //! Types of the REST API, shared by the server and its clients.
 
 pub mod access;
+pub mod aliases;
 pub mod analytics;
 pub mod batch;
 pub mod environments;

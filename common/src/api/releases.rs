@@ -12,6 +12,7 @@ use crate::time::Timestamp;
 
 /// An immutable, numbered version of a workload. The newest 20 releases are retained, plus any that are in use.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
 pub struct Release {
     #[serde(flatten)]
     pub key: WorkloadKey,

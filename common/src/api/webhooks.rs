@@ -27,6 +27,7 @@ pub enum WebhookFormat {
 
 /// A webhook that receives cluster events.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
 pub struct Webhook {
     pub name: Name,
     /// The host of the webhook URL. The full URL is secret and is never returned.
@@ -82,6 +83,7 @@ pub struct WebhookBody {
 /// The result of a test delivery.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = WebhookTested)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
 pub struct WebhookTestResult {
     pub taken: bool,
     /// The reason why the delivery failed.

@@ -4,12 +4,14 @@ use axum::body::Body;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
+use optimus_common::api::aliases::released_request_field;
 use optimus_common::reason::code;
 use optimus_common::spec::FieldError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+use crate::aliases::explain_duplicate;
 use crate::problem::ApiError;
 
 /// Content type of a JSON merge patch (RFC 7396).
@@ -54,7 +56,8 @@ pub(crate) fn parse<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result<T, 
     }
     let given: Value =
         serde_json::from_slice(bytes).map_err(|error| ApiError::bad_request(format!("the request body is not valid JSON: {error}")))?;
-    let value: T = serde_json::from_slice(bytes).map_err(|error| ApiError::bad_request(format!("invalid request body: {error}")))?;
+    let value: T = serde_json::from_slice(bytes)
+        .map_err(|error| explain_duplicate(&error).unwrap_or_else(|| ApiError::bad_request(format!("invalid request body: {error}"))))?;
     let known = serde_json::to_value(&value).map_err(ApiError::internal)?;
     let mut unknown = Vec::new();
     unknown_keys(&given, &known, &mut String::new(), &mut unknown);
@@ -135,7 +138,8 @@ fn unknown_keys(given: &Value, known: &Value, at: &mut String, unknown: &mut Vec
                 let length = at.len();
                 at.push('/');
                 at.push_str(&key.replace('~', "~0").replace('/', "~1"));
-                match known.get(key) {
+                // A field that was given by its standard name is serialized under the released one.
+                match known.get(key).or_else(|| known.get(released_request_field(key)?)) {
                     Some(known) => unknown_keys(value, known, at, unknown),
                     None if value.is_null() => {}
                     None => unknown.push(FieldError { pointer: at.clone(), message: UNKNOWN.into() }),

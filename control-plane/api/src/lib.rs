@@ -16,10 +16,12 @@
 //! limits, listing         server limits; filtering, sorting and pages
 //! middleware, stream      per-request checks; the hub of live updates
 //! json, usage, console    request bodies; usage rows; the embedded web console
+//! aliases                 standard field names in schemas and request bodies
 //! problem                 errors
 //! auth                    authentication
 //! ```
 
+mod aliases;
 pub mod auth;
 mod console;
 mod json;

@@ -63,6 +63,7 @@ pub struct Allocation {
 
 /// One line of `GET .../logs` (NDJSON).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
 pub struct LogRecord {
     pub at: Timestamp,
     /// The replica name, for example `web-0`.

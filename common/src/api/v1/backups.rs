@@ -12,6 +12,7 @@ use crate::time::{Span, Timestamp};
 /// The backup status of a workload, which may have been removed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Backups)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
 pub struct WorkloadBackups {
     pub key: WorkloadKey,
     /// The backup policy of the current release. Unset if there is none or the workload was removed.
@@ -90,6 +91,7 @@ pub struct VerifiedBackup {
 
 /// A backup that can be restored.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
 pub struct RecoveryPoint {
     /// The snapshot ID, as shown by restic. A prefix is accepted wherever an ID is expected.
     pub id: String,
@@ -212,17 +214,17 @@ pub struct RestoreRequest {
     /// replayed to this exact time. If neither is set, the newest backup is restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<Timestamp>,
-    /// Restore only these paths in the backup, such as `/data/reports`. They are restored as with `beside`.
+    /// Restore only these paths in the backup, such as `/data/reports`. They are restored as with `to_new_volume`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<String>,
     /// Restore into new volumes named `VOLUME-restored-NUMBER` and leave the workload running. Otherwise the workload
     /// is stopped, its volumes are replaced with the backup, and it is restarted.
-    #[serde(default)]
+    #[serde(default, alias = "to_new_volume")]
     pub beside: bool,
-    /// With `beside`, the environment of the same project to restore into.
+    /// With `to_new_volume`, the environment of the same project to restore into.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub into: Option<Name>,
-    /// With `beside`, the ID or name of the node to restore on. The node must be able to reach the backups, so
+    /// With `to_new_volume`, the ID or name of the node to restore on. The node must be able to reach the backups, so
     /// `backup.to` cannot be a node-local directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on: Option<String>,
@@ -267,9 +269,9 @@ pub struct CheckBackupsRequest {
     /// Also read all data and verify its integrity.
     #[serde(default)]
     pub read_data: bool,
-    /// Check the copies at this destination from `copies_to` instead of the originals. A bucket's options can be
+    /// Check the copies at this destination from `secondary_destinations` instead of the originals. A bucket's options can be
     /// omitted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, alias = "secondary_destination", skip_serializing_if = "Option::is_none")]
     pub copies_in: Option<String>,
 }
 
@@ -277,9 +279,9 @@ pub struct CheckBackupsRequest {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DrillBackupRequest {
-    /// Use the newest copy at this destination from `copies_to` instead of the newest original. A bucket's options can
+    /// Use the newest copy at this destination from `secondary_destinations` instead of the newest original. A bucket's options can
     /// be omitted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, alias = "secondary_destination", skip_serializing_if = "Option::is_none")]
     pub copies_in: Option<String>,
 }
 
@@ -295,7 +297,7 @@ pub struct RemoveBackupsRequest {
     pub all: bool,
     /// Proceed even if the workload would lose more than these backups. Otherwise the request fails, and the error
     /// explains what would be lost.
-    #[serde(default)]
+    #[serde(default, alias = "force")]
     pub anyway: bool,
 }
 

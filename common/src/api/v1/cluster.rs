@@ -19,6 +19,7 @@ pub struct Version {
 
 /// A summary of the cluster, from `GET /v1/status`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
 pub struct ClusterStatus {
     pub cluster: ClusterId,
     pub index: u64,
@@ -30,7 +31,7 @@ pub struct ClusterStatus {
     pub workloads: u32,
     pub copies_wanted: u32,
     pub copies_ready: u32,
-    /// A one-sentence summary, for example `all 3 copies of 1 workload are ready`.
+    /// A one-sentence summary, for example `all 3 replicas of 1 workload are ready`.
     pub summary: String,
 }
 

@@ -25,7 +25,7 @@ pub struct DeployRequest {
     pub if_plan: Option<String>,
     /// The fields that the file omits, by workload. For these, the environment's defaults override the values in
     /// `spec`.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default, alias = "inherited", skip_serializing_if = "BTreeMap::is_empty")]
     pub unsaid: BTreeMap<Name, InheritedFields>,
 }
 

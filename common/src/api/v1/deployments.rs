@@ -81,6 +81,7 @@ impl DeploymentPhase {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
 pub struct Deployment {
     pub id: DeploymentId,
     #[serde(flatten)]
@@ -93,7 +94,7 @@ pub struct Deployment {
     /// When the deployment entered the current phase.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
-    /// The number of ready replicas of the new release, out of `wanted`.
+    /// The number of ready replicas of the new release, out of `desired`.
     pub ready: u32,
     pub wanted: u32,
     pub created_at: Timestamp,
@@ -156,6 +157,7 @@ pub struct TrafficView {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
 pub struct TrafficSide {
     pub requests: u64,
     /// Requests that got a server error or no response.
@@ -218,6 +220,7 @@ pub struct DeploymentStepView {
 /// A preview of a deploy, from `POST /v1/plan`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = PlanAnswer)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
 pub struct PlanResponse {
     /// The state index that the plan is based on.
     pub index: u64,
@@ -276,6 +279,10 @@ pub struct SpecChange {
 pub struct PlannedMove {
     /// The replica name, for example `web-0`.
     pub copy: String,
+    /// The standard name of `copy`.
+    // Unlike the fields in `api::aliases`, this one is set separately, because the plan's digest must not cover it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica: Option<String>,
     /// The action: `place`, `stop`, `in_place` or `release_command`.
     pub action: String,
     pub release: u64,

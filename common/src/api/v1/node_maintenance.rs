@@ -27,6 +27,7 @@ pub struct DrainView {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = DrainLeft)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
 pub struct DrainRemainingReplica {
     /// The replica's full name, for example `shop/prod/web-0`.
     pub copy: String,
@@ -50,6 +51,7 @@ pub struct DrainRequest {
 
 /// A preview of a drain in the cluster's current state, from `GET /v1/nodes/{node}:preview-drain`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
 pub struct DrainPreview {
     pub node: NodeId,
     pub copies: Vec<DrainPreviewEntry>,
@@ -59,6 +61,7 @@ pub struct DrainPreview {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = DrainFate)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
 pub struct DrainPreviewEntry {
     /// The replica's full name, for example `shop/prod/web-0`.
     pub copy: String,
@@ -120,6 +123,7 @@ pub struct RebalanceResponse {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
 pub struct RebalanceMove {
     pub allocation: AllocId,
     /// The replica's full name, for example `shop/prod/web-0`.

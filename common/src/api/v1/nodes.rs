@@ -19,6 +19,7 @@ pub enum NodePhase {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
 pub struct Node {
     pub id: NodeId,
     pub name: String,

@@ -18,7 +18,7 @@ pub struct QuotaLimits {
     pub memory: Option<Bytes>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<Bytes>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, alias = "replicas", skip_serializing_if = "Option::is_none")]
     pub copies: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub devices: Option<u32>,
@@ -26,6 +26,7 @@ pub struct QuotaLimits {
 
 /// The total reservations of all replicas that have not terminated.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
 pub struct QuotaUsed {
     pub cpu: Millicores,
     pub memory: Bytes,

@@ -27,6 +27,7 @@ pub enum WorkloadPhase {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(remote = "Self")] // serialized in `api::aliases`
 pub struct Workload {
     /// The unique ID. A workload that is removed and recreated with the same name gets a new ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -80,7 +81,7 @@ pub struct Explanation {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ScaleRequest {
     /// The number of replicas. If unset, the number is unchanged.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, alias = "replicas", skip_serializing_if = "Option::is_none")]
     pub copies: Option<u32>,
     /// The CPU limit per replica, in cores. Like the other limits, it is applied without a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use optimus_common::api::aliases::released_request_field;
 use serde_json::Value;
 use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::Schema;
+
+use crate::aliases;
 
 /// Prefix of a schema reference in the OpenAPI document.
 pub(crate) const SCHEMA_REF_PREFIX: &str = "#/components/schemas/";
@@ -24,31 +27,36 @@ impl ItemSchema {
         // Deduplicate: a schema appears once for every reference to it.
         let schemas: BTreeMap<_, _> = schemas.into_iter().collect();
         let value = |schema| serde_json::to_value(schema).expect("a schema always serializes to JSON");
-        let schemas: BTreeMap<String, Value> = schemas.into_iter().map(|(name, schema)| (name, value(schema))).collect();
+        let mut schemas: BTreeMap<String, Value> = schemas.into_iter().map(|(name, schema)| (name, value(schema))).collect();
+        schemas.iter_mut().for_each(|(name, schema)| aliases::add_to_schema(name, schema));
         let item = schemas.get(page)?.pointer("/properties/items/items")?.clone();
         Some(ItemSchema { item, schemas })
     }
 
-    /// Returns whether items have a field at `path`.
-    pub fn has_field(&self, path: &[String]) -> bool {
-        self.path_exists(&self.item, path, 0)
+    /// Returns the path at which items have the field that `path` names, or `None` if there is no such field. The two
+    /// differ for a standard name that only requests use, such as `spec.replicas`.
+    pub fn resolve(&self, path: &[String]) -> Option<Vec<String>> {
+        self.resolve_in(&self.item, path, 0)
     }
 
-    fn path_exists(&self, schema: &Value, path: &[String], depth: usize) -> bool {
+    fn resolve_in(&self, schema: &Value, path: &[String], depth: usize) -> Option<Vec<String>> {
         const DEPTH_MAX: usize = 32; // schemas can be recursive
-        let [first, rest @ ..] = path else { return true };
+        let [first, rest @ ..] = path else { return Some(Vec::new()) };
         let referred = schema["$ref"].as_str().and_then(|reference| self.schemas.get(reference.strip_prefix(SCHEMA_REF_PREFIX)?));
         let schema = referred.unwrap_or(schema);
         if depth > DEPTH_MAX {
-            return false;
+            return None;
         }
+        let below = |inner: &Value| {
+            let name = released_request_field(first).filter(|_| inner["writeOnly"] == true).unwrap_or(first);
+            Some([vec![name.to_owned()], self.resolve_in(inner, rest, depth + 1)?].concat())
+        };
         let mut parts = ["allOf", "oneOf", "anyOf"].into_iter().filter_map(|key| schema[key].as_array()).flatten();
-        schema.get("items").is_some_and(|items| self.path_exists(items, path, depth + 1))
-            || schema["properties"].get(first).is_some_and(|inner| self.path_exists(inner, rest, depth + 1))
-            || schema
-                .get("additionalProperties")
-                .is_some_and(|inner| *inner != Value::Bool(false) && self.path_exists(inner, rest, depth + 1))
-            || parts.any(|part| self.path_exists(part, path, depth + 1))
+        let in_items = schema.get("items").and_then(|items| self.resolve_in(items, path, depth + 1));
+        in_items
+            .or_else(|| below(schema["properties"].get(first)?))
+            .or_else(|| below(schema.get("additionalProperties").filter(|inner| **inner != Value::Bool(false))?))
+            .or_else(|| parts.find_map(|part| self.resolve_in(part, path, depth + 1)))
     }
 }
 

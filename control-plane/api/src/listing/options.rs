@@ -54,18 +54,18 @@ impl ListOptions {
         for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let Some((name, text)) = form_urlencoded::parse(pair.as_bytes()).next() else { continue };
             let bad = |why: String| ApiError::bad_request(format!("query: {name}: {why}"));
-            let known = |path: &[String]| {
-                let field = path.join(".");
-                if items.has_field(path) {
-                    return Ok(());
-                }
-                Err(bad(format!("unknown field `{}`", field.chars().take(60).collect::<String>()))
-                    .hint("GET /v1/openapi.json lists the fields of every object"))
+            let resolve = |path: &[String]| {
+                items.resolve(path).ok_or_else(|| {
+                    bad(format!("unknown field `{}`", path.join(".").chars().take(60).collect::<String>()))
+                        .hint("GET /v1/openapi.json lists the fields of every object")
+                })
             };
             match &*name {
                 "filter" if !text.trim().is_empty() => {
-                    let parsed = Filter::parse(&text).map_err(bad)?;
-                    parsed.fields().into_iter().try_for_each(known)?;
+                    let mut parsed = Filter::parse(&text).map_err(bad)?;
+                    for path in parsed.fields_mut() {
+                        *path = resolve(path)?;
+                    }
                     options.filter = Some(parsed);
                 }
                 "order_by" if !text.trim().is_empty() => {
@@ -85,8 +85,7 @@ impl ListOptions {
                             }
                         };
                         let path = filter::parse_path(field).map_err(bad)?;
-                        known(&path)?;
-                        options.order.push((path, descending));
+                        options.order.push((resolve(&path)?, descending));
                     }
                     if options.order.len() > ORDER_MAX {
                         return Err(bad(format!("at most {ORDER_MAX} fields are allowed")));
@@ -95,8 +94,7 @@ impl ListOptions {
                 "fields" if !text.trim().is_empty() => {
                     for field in text.split(',') {
                         let path = filter::parse_path(field.trim()).map_err(bad)?;
-                        known(&path)?;
-                        options.fields.push(path);
+                        options.fields.push(resolve(&path)?);
                     }
                     if options.fields.len() > FIELDS_MAX {
                         return Err(bad(format!("at most {FIELDS_MAX} fields are allowed")));

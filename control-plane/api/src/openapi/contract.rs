@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::document;
+use super::document_json;
 use crate::request::route::LATEST_VERSION;
 
 /// Flattens an OpenAPI document into lines such as `GET /v1/workloads`, `GET /v1/workloads ?page_size`, `Workload.phase
@@ -116,7 +116,7 @@ fn api_is_compatible_with_recorded_contract() {
         let path = format!("{}/../../docs/reference/promises-v{version}.txt", env!("CARGO_MANIFEST_DIR"));
         let text = std::fs::read_to_string(&path).unwrap_or_default();
         let recorded: BTreeSet<String> = text.lines().map(str::to_owned).collect();
-        let now = contract_lines(&serde_json::to_value(document(version)).unwrap_or_default());
+        let now = contract_lines(&serde_json::from_slice::<Value>(&document_json(version)).unwrap_or_default());
         let broken = breaking_changes(&recorded, &now);
         assert!(
             broken.is_empty(),

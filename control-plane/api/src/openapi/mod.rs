@@ -20,6 +20,7 @@ use utoipa::openapi::{
 };
 use utoipa::{PartialSchema, ToSchema};
 
+use crate::aliases;
 use crate::auth::Permission;
 use crate::json::MERGE_PATCH;
 use crate::problem::PROBLEM_JSON;
@@ -64,6 +65,9 @@ pub fn document(version: u8) -> OpenApi {
 /// Serializes the document in the form that is served and checked in.
 pub fn document_json(version: u8) -> Bytes {
     let mut document = serde_json::to_value(document(version)).expect("the OpenAPI document always serializes to JSON");
+    for (name, schema) in document["components"]["schemas"].as_object_mut().into_iter().flatten() {
+        aliases::add_to_schema(name, schema);
+    }
     add_unsigned_bounds(&mut document);
     let mut text = serde_json::to_string_pretty(&document).expect("the OpenAPI document always serializes to JSON");
     text.push('\n');

@@ -253,10 +253,10 @@ pub(crate) async fn restore(mut ctx: Ctx) -> Result<Response, ApiError> {
     let key = ctx.workload_key()?;
     let (bytes, request) = read_restore_request(&mut ctx).await?;
     if !request.beside && !request.paths.is_empty() {
-        return Err(ApiError::bad_request("individual paths cannot be restored in place; set `beside`"));
+        return Err(ApiError::bad_request("individual paths cannot be restored in place; set `to_new_volume`"));
     }
     if !request.beside && (request.into.is_some() || request.on.is_some()) {
-        return Err(ApiError::bad_request("an in-place restore cannot target another environment or node; set `beside`"));
+        return Err(ApiError::bad_request("an in-place restore cannot target another environment or node; set `to_new_volume`"));
     }
     if let Some(environment) = &request.into {
         ctx.require(Permission::Backup, &Scope::Environment(key.project.clone(), environment.clone()))?;
@@ -324,7 +324,7 @@ pub(crate) async fn remove_backups(mut ctx: Ctx) -> Result<Response, ApiError> {
         named = if all { row.points.iter().map(|point| point.original().to_owned()).collect() } else { original_ids(row, &key, &backups)? };
         loses = optimus_core::backups::deletion_warnings(state, &key, row, &named);
         if !loses.is_empty() && !anyway && !query.dry_run {
-            return Err(ApiError::conflict(loses.join("; ")).hint("set `anyway` to delete the backups regardless"));
+            return Err(ApiError::conflict(loses.join("; ")).hint("set `force` to delete the backups regardless"));
         }
         let snapshots = named.iter().cloned().collect();
         Ok(Command::Backup { key: key.clone(), step: BackupStep::LetGo { snapshots } })

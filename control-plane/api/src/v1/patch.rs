@@ -20,6 +20,7 @@ use zeroize::Zeroizing;
 use super::access;
 use super::deploy::WorkloadSettings;
 use super::node_maintenance::NodeSettings;
+use crate::aliases::rename_to_released;
 use crate::json as body;
 use crate::json::{MERGE_PATCH, to_json};
 use crate::problem::ApiError;
@@ -53,7 +54,7 @@ pub(crate) async fn expand_merge_patch(ctx: &mut Ctx) -> Result<(), ApiError> {
         preconditions::check(ctx, &state)?;
     }
     let mut settings = current_settings(ctx, &state, &row)?;
-    merge(&mut settings, Value::Object(patch));
+    merge(&mut settings, with_released_names(&row, Value::Object(patch))?);
     let headers = &mut ctx.parts.headers;
     headers.remove(IF_MATCH);
     headers.remove(IF_NONE_MATCH);
@@ -64,6 +65,22 @@ pub(crate) async fn expand_merge_patch(ctx: &mut Ctx) -> Result<(), ApiError> {
     };
     ctx.replace_body(to_json(&settings)?, original);
     Ok(())
+}
+
+/// Renames a patch's standard field names to the released ones, so that they replace or remove the current values.
+fn with_released_names(row: &ObjectRef, mut patch: Value) -> Result<Value, ApiError> {
+    let objects: &[(&str, &str)] = match row {
+        ObjectRef::Workload(_) => &[("/spec", "WorkloadSpec"), ("/spec/build", "BuildPlan"), ("/spec/backup", "BackupPolicy")],
+        ObjectRef::Quota(_) => &[("", "QuotaLimits")],
+        ObjectRef::Environment(_) => &[("/maximum", "Maximum")],
+        _ => &[],
+    };
+    for (pointer, schema) in objects {
+        if let Some(object) = patch.pointer_mut(pointer) {
+            rename_to_released(schema, object)?;
+        }
+    }
+    Ok(patch)
 }
 
 /// Applies a merge patch: null removes a field, objects merge recursively, and any other value replaces the old one.

@@ -72,8 +72,24 @@ pub(crate) fn build_plan(state: &State, spec: &ProjectSpec, source: Option<&str>
     let plan = run_blocking(|| plan_deploy(state, items.collect(), now))?;
     let mut workloads: Vec<PlannedWorkload> = plan.workloads.iter().map(|planned| to_api(state, planned, &spec.workloads)).collect();
     let digest = blake3::hash(&to_json(&(without_deadlines(&workloads), plan.truncated, spec))?).to_hex().to_string();
-    workloads.iter_mut().for_each(|planned| planned.moves.truncate(MOVES_SHOWN)); // the digest covers all moves
+    for planned in &mut workloads {
+        planned.moves.truncate(MOVES_SHOWN); // the digest covers all moves
+        planned.moves.iter_mut().for_each(use_standard_terms);
+    }
     Ok(PlanResponse { index: plan.index, digest, cut_short: plan.truncated, workloads, spec: spec.clone() })
+}
+
+/// Adds `replica` to a move and rewords its reason. The digest covers the released form that [`to_api`] produces, so
+/// that saved plans stay valid across upgrades.
+fn use_standard_terms(step: &mut PlannedMove) {
+    step.replica = Some(step.copy.clone());
+    step.reason = step.reason.take().map(|reason| match reason.as_str() {
+        "it is new" => "new workload".into(),
+        "more copies are wanted" => "scaling up".into(),
+        "its changes need no restart" => "no restart needed".into(),
+        "before the first copy starts" => "before the first replica starts".into(),
+        other => other.replace("in the place of release", "replaces release"),
+    });
 }
 
 /// Clears approval deadlines, which count from the start of the deployment, so that the digest does not depend on the
@@ -96,7 +112,7 @@ fn to_api(state: &State, planned: &WorkloadDryRun, specs: &BTreeMap<Name, Worklo
     if let (Some(workload), Some(wanted)) = (held, specs.get(&key.workload))
         && let Some(release) = state.release(key, workload.release)
     {
-        // The replica count may have been scaled since the release. A file without `copies` keeps it.
+        // The replica count may have been scaled since the release. A file without `replicas` keeps it.
         let old = WorkloadSpec { copies: Some(workload.copies), ..(*release.spec).clone() };
         let new = WorkloadSpec { copies: wanted.copies.or(old.copies), ..wanted.clone() };
         changes = differences(&old, &new);
@@ -107,6 +123,7 @@ fn to_api(state: &State, planned: &WorkloadDryRun, specs: &BTreeMap<Name, Worklo
             PlannedChangeKind::ReleaseCommand => format!("{}-release", key.workload),
             _ => format!("{}-{}", key.workload, m.slot),
         },
+        replica: None,
         action: match m.kind {
             PlannedChangeKind::Place => "place",
             PlannedChangeKind::Stop(_) => "stop",

@@ -58,7 +58,7 @@ fn drift(state: &state::State, current: &state::Release) -> Option<Vec<SpecChang
         &mut file,
         unsaid,
     );
-    // A file without `copies` keeps the current replica count.
+    // A file without `replicas` keeps the current replica count.
     file.copies = file.copies.or(Some(workload.copies));
     Some(differences(&file, &WorkloadSpec { copies: Some(workload.copies), ..(*current.spec).clone() }))
 }

@@ -87,6 +87,8 @@ struct WorkloadOutline<'a> {
     phase: WorkloadPhase,
     copies_wanted: u32,
     copies_ready: u32,
+    replicas_desired: u32,
+    replicas_ready: u32,
     created_at: Timestamp,
     updated_at: Timestamp,
     revision: u64,
@@ -104,7 +106,7 @@ impl Serialize for LatestDeployment<'_> {
 }
 
 impl<'a> WorkloadOutline<'a> {
-    const FIELDS: [&'static str; 12] = [
+    const FIELDS: [&'static str; 14] = [
         "project",
         "environment",
         "workload",
@@ -112,6 +114,8 @@ impl<'a> WorkloadOutline<'a> {
         "phase",
         "copies_wanted",
         "copies_ready",
+        "replicas_desired",
+        "replicas_ready",
         "created_at",
         "updated_at",
         "revision",
@@ -132,6 +136,8 @@ impl<'a> WorkloadOutline<'a> {
             phase,
             copies_wanted,
             copies_ready,
+            replicas_desired: copies_wanted,
+            replicas_ready: copies_ready,
             created_at,
             updated_at,
             revision,

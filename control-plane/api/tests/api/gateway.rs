@@ -242,7 +242,10 @@ async fn versions_are_served_side_by_side() {
     let summary = server.get("/v2/fleet/summary").await.json();
     assert_eq!((&summary["copies_wanted"], &summary["nodes"]), (&json!(3), &json!({"up": 1})));
     let groups = server.get("/v1/workloads:summarize?group_by=project").await.json();
-    assert_eq!(groups["groups"], json!({"shop": {"workloads": 1, "copies_wanted": 3, "copies_ready": 0}}));
+    assert_eq!(
+        groups["groups"],
+        json!({"shop": {"workloads": 1, "copies_wanted": 3, "copies_ready": 0, "replicas_desired": 3, "replicas_ready": 0}})
+    );
     for (version, has) in [("v1", true), ("v2", false)] {
         let document = server.get(&format!("/{version}/openapi.json")).await.json();
         assert_eq!(document["info"]["version"], version);

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod access;
+mod aliases;
 mod artifacts;
 mod attacks;
 mod changes;

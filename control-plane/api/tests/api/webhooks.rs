@@ -111,11 +111,14 @@ async fn webhook_test_is_delivered_and_invalid_webhooks_are_rejected() {
     let (server, listener) = (start_upgraded().await, WebhookReceiver::start().await);
     assert_eq!(server.put("/v1/webhooks/chat", &json!({"url": listener.url, "form": "text"})).await.status, 200);
     let test = async || TestResponse::read(server.request("POST", "/v1/webhooks/chat:test").send().await.unwrap()).await;
-    assert_eq!(test().await.json(), json!({"taken": true}));
+    assert_eq!(test().await.json(), json!({"taken": true, "delivered": true}));
     let text = listener.received.lock().unwrap()[0].2["text"].as_str().unwrap().to_owned();
     assert_eq!(text, "webhook/chat: this is a test event; no action is needed");
     *listener.response_status.lock().unwrap() = 404;
-    assert_eq!(test().await.json(), json!({"taken": false, "why": "the endpoint returned 404 Not Found"}));
+    assert_eq!(
+        test().await.json(),
+        json!({"taken": false, "delivered": false, "why": "the endpoint returned 404 Not Found", "reason": "the endpoint returned 404 Not Found"})
+    );
     for (body, why) in [
         // The same rule rejects metadata addresses, as its unit test shows. This URL could only reach the test's listener.
         (json!({"url": listener.url.replace("127.0.0.1", "0.0.0.0")}), "is blocked by the egress policy"),

@@ -56,6 +56,8 @@ reads! {
         /// nodes.
         pub grep: Option<String>,
         /// Return only this replica's logs: a name (`web-0`), slot number or id.
+        pub replica: Option<String>,
+        /// The older name of `replica`. Set only one of the two.
         pub copy: Option<String>,
     }
 }
@@ -81,6 +83,9 @@ struct LogSelection {
 pub(crate) async fn workload_logs(ctx: Ctx) -> Result<Response, ApiError> {
     let query: LogsQuery = ctx.query()?;
     let key = ctx.workload_key()?;
+    if query.replica.is_some() && query.copy.is_some() {
+        return Err(ApiError::bad_request("query: `replica` is set twice: `copy` is its older name"));
+    }
     if query.tail.is_some_and(|tail| tail > TAIL_MAX) {
         return Err(ApiError::bad_request(format!("query: tail must be at most {TAIL_MAX}")));
     }
@@ -89,12 +94,13 @@ pub(crate) async fn workload_logs(ctx: Ctx) -> Result<Response, ApiError> {
         return Err(ApiError::bad_request(format!("query: grep: {error}")));
     }
     let state = ctx.read(query.fresh()).await?;
-    let selection = LogSelection { key, replica: query.copy, since, tail: query.tail, follow: query.follow, grep: query.grep };
+    let selection =
+        LogSelection { key, replica: query.replica.or(query.copy), since, tail: query.tail, follow: query.follow, grep: query.grep };
     workloads::find_workload(&state, &selection.key)?;
     let (replicas, left_out) = selection.initial_replicas(&state);
     if replicas.len() > REPLICAS_MAX {
         let detail = format!("the workload has {} replicas; logs can be read from at most {REPLICAS_MAX} at once", replicas.len());
-        return Err(ApiError::bad_request(detail).hint("select one replica with the `copy` parameter"));
+        return Err(ApiError::bad_request(detail).hint("select one replica with the `replica` parameter"));
     }
     if replicas.is_empty() && !selection.follow {
         return Err(ApiError::not_found(match &selection.replica {
