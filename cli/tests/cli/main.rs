@@ -8,5 +8,7 @@ mod harness;
 mod offline;
 mod operations;
 mod placement;
+mod presentation;
 mod rotation;
 mod streams;
+mod workloads;
