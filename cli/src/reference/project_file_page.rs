@@ -27,6 +27,9 @@ fn reference_page_project_file_is_current() {
         let level = if parent(field.name) == field.name { "##" } else { "###" };
         page += &format!("{level} `{}`\n\n{}\n\n", field.name, markdown(field.about));
         page += &format!("- Type: {}\n- Default: {}\n", markdown(field.takes), markdown(field.default));
+        if let Some(alias) = field.alias() {
+            page += &format!("- Alias: `{alias}`\n");
+        }
         let kinds = field.kinds();
         if !kinds.is_empty() && [Kind::Service, Kind::Job, Kind::Daemon].iter().any(|kind| !kinds.contains(kind)) {
             page += &format!("- Only for: {}\n", kinds.iter().map(|kind| kind.as_str()).collect::<Vec<_>>().join(", "));

@@ -351,6 +351,12 @@ fields! {
 const ALL: &[Kind] = &[Kind::Service, Kind::Job, Kind::Daemon];
 
 impl Field {
+    /// Returns the older name of the field's key, if it has one.
+    pub fn alias(&self) -> Option<&'static str> {
+        let (table, key) = self.name.rsplit_once('.').unwrap_or(("", self.name));
+        Some(released_key(table, key)).filter(|released| *released != key)
+    }
+
     /// Returns the workload kinds that accept this field. Empty for a field outside any workload.
     pub fn kinds(&self) -> &'static [Kind] {
         if self.name == "update.percent" {
@@ -392,9 +398,7 @@ pub(super) fn child_keys(prefix: &str) -> Vec<&'static str> {
 pub fn explain_field(name: &str) -> Option<String> {
     let (field, name) = (field(name)?, standard_path(name));
     let mut text = format!("{name}: {}\n\n{}\n\ntakes    {}\ndefault  {}\n", field.takes, field.about, field.takes, field.default);
-    let (table, key) = field.name.rsplit_once('.').unwrap_or(("", field.name));
-    let released = released_key(table, key);
-    if released != key {
+    if let Some(released) = field.alias() {
         let _ = writeln!(text, "alias    {released}");
     }
     let kinds: Vec<&str> = field.kinds().iter().map(|k| k.as_str()).collect();
