@@ -16,12 +16,12 @@ use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::{self, Terminal};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus access users add ana                       asks for a password; they may do nothing yet
-  optimus access grant ana developer --in shop       in all environments of shop
-  optimus access can ana deploy shop/prod            yes or no, and why
-  optimus access keys add ci --only deploy,view --in shop/prod --ttl 90d
-  optimus access sessions                            who is logged in, from where
-  optimus access                                     who has which role where";
+  optimus access                                # List role bindings
+  optimus access users add ana                  # Add a user; prompts for a password
+  optimus access grant ana developer --in shop  # Grant a role in a project
+  optimus access can ana deploy shop/prod       # Check a permission
+  optimus access sessions                       # List active sessions
+  optimus access keys add ci --only deploy,view --in shop/prod --ttl 90d";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -33,7 +33,7 @@ pub struct Args {
 #[derive(Debug, Clone, clap::Args)]
 struct BindingScopeArgs {
     /// Scope, as `project` or `project/env` [default: the whole cluster]
-    #[arg(long = "in", value_name = "PLACE")]
+    #[arg(long = "in", value_name = "SCOPE")]
     place: Option<String>,
 }
 
@@ -64,7 +64,7 @@ enum AccessCommand {
     Revoke(BindingArgs),
     /// List, create and revoke API keys
     #[command(
-        before_help = "Examples:\n  optimus access keys\n  optimus access keys add ci --only deploy --in shop --from 10.0.0.0/8 --ttl 90d"
+        before_help = "Examples:\n  optimus access keys\n  optimus access keys add ci --only deploy --in shop --ttl 90d\n  optimus access keys add office --from 10.0.0.0/8\n  optimus access keys rm 9c41d07e"
     )]
     Keys {
         #[command(subcommand)]
@@ -83,10 +83,14 @@ enum AccessCommand {
         url: Option<String>,
     },
     /// Invalidate all access tokens after a signing key may have leaked; sessions stay valid
-    #[command(before_help = "Examples:\n  optimus access replace-signing-key")]
-    ReplaceSigningKey,
+    #[command(alias = "replace-signing-key", before_help = "Examples:\n  optimus access rotate-signing-key")]
+    RotateSigningKey {
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
+},
     /// List or revoke sessions
-    #[command(before_help = "Examples:\n  optimus access sessions\n  optimus access sessions rm 0193...")]
+    #[command(before_help = "Examples:\n  optimus access sessions\n  optimus access sessions rm 9c41d07e")]
     Sessions {
         #[command(subcommand)]
         what: Option<SessionsCommand>,
@@ -96,7 +100,7 @@ enum AccessCommand {
     Can {
         user: UserName,
         /// Permission to check; `optimus access roles` lists them
-        #[arg(value_name = "VERB")]
+        #[arg(value_name = "PERMISSION")]
         permission: String,
         /// `project`, `project/env` or `project/env/workload` [default: the cluster]
         object: Option<String>,
@@ -134,7 +138,12 @@ enum UsersCommand {
     /// Enable a disabled user
     Enable { name: UserName },
     /// Remove a user with their roles, keys and sessions
-    Rm { name: UserName },
+    Rm {
+name: UserName,
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
+},
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -150,14 +159,21 @@ enum RolesCommand {
         permissions: Vec<String>,
     },
     /// Remove a role that is not granted to anyone
-    Rm { name: Name },
+    Rm {
+name: Name,
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
+},
 }
 
 #[derive(Debug, clap::Args)]
 struct BindingArgs {
     /// User name, or with --group a group of the identity provider
+    #[arg(value_name = "USER|GROUP")]
     who: String,
     role: Name,
+    /// Treat the name as a group of the identity provider
     #[arg(long)]
     group: bool,
     #[command(flatten)]
@@ -179,7 +195,7 @@ enum KeysCommand {
         #[arg(long, value_name = "PERMISSIONS", value_delimiter = ',')]
         only: Vec<String>,
         /// Limit the key to these scopes: `project` or `project/env`
-        #[arg(long = "in", value_name = "PLACE")]
+        #[arg(long = "in", value_name = "SCOPE")]
         places: Vec<String>,
         /// Accept the key only from these addresses or networks, such as 10.0.0.0/8
         #[arg(long = "from", value_name = "NETWORK")]
@@ -189,7 +205,13 @@ enum KeysCommand {
         ttl: Option<Span>,
     },
     /// Revoke an API key
-    Rm { id: KeyId },
+    Rm {
+/// ID of the key, as `optimus access keys` shows it
+id: String,
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
+},
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -197,7 +219,13 @@ enum SessionsCommand {
     /// List sessions
     Ls,
     /// Revoke a session
-    Rm { id: SessionId },
+    Rm {
+/// ID of the session, as `optimus access sessions` shows it
+id: String,
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
+},
 }
 
 /// Parses a scope such as `shop` or `shop/prod`. A workload path resolves to its environment.
@@ -209,8 +237,8 @@ fn parse_scope(text: Option<&str>) -> Result<AccessScope, Failure> {
         [Some(project), Some(environment)] | [Some(project), Some(environment), Some(_)] => {
             Ok(AccessScope { project: Some(project.clone()), environment: Some(environment.clone()) })
         }
-        _ => Err(Failure::usage(format!("`{}` is neither a project nor an environment of one", crate::ui::error::escape_control(text)))
-            .hint("write `shop` or `shop/prod`")),
+        _ => Err(Failure::usage(format!("`{}` is not a valid scope", crate::ui::error::escape_control(text)))
+            .hint("use PROJECT or PROJECT/ENV, such as `shop/prod`")),
     }
 }
 
@@ -238,7 +266,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         AccessCommand::Issuer { url } => {
             let path = "/v1/identity-issuer";
             let of = match url {
-                None => session.client.get::<IdentityIssuer>(path, &[], "cannot tell the issuer").await?.value,
+                None => session.client.get::<IdentityIssuer>(path, &[], "cannot read the issuer").await?.value,
                 Some(url) => {
                     let request = IdentityIssuerRequest { issuer: Some(url.clone()).filter(|url| url != "none") };
                     session.client.put::<IdentityIssuer>(path, &request, "cannot set the issuer").await?.value
@@ -251,18 +279,20 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             }
             Ok(())
         }
-        AccessCommand::ReplaceSigningKey => {
-            session.client.post::<RemoveResponse>("/v1/signing-keys:replace", &serde_json::json!({}), "cannot replace the key").await?;
-            terminal.note("access tokens made so far are refused; whoever is logged in gets new ones by themselves");
+        AccessCommand::RotateSigningKey { yes } => {
+let warning = "This will invalidate all access tokens. Logged-in clients will renew theirs automatically.";
+confirm_if_interactive(&terminal, *yes, warning)?;
+            session.client.post::<RemoveResponse>("/v1/signing-keys:replace", &serde_json::json!({}), "cannot rotate the signing key").await?;
+            terminal.note("rotated the signing key; logged-in clients renew their access tokens automatically");
             Ok(())
         }
         AccessCommand::Sessions { what } => run_sessions(&session, what.as_ref().unwrap_or(&SessionsCommand::Ls)).await,
         AccessCommand::Can { user, permission, object } => check_access(&session, user, permission, object.as_deref()).await,
         AccessCommand::Passwd => {
-            let present = read_password("Present password: ", &terminal)?;
+            let present = read_password("Current password: ", &terminal)?;
             let new = read_new_password("New password: ", &terminal)?;
             session.client.put::<User>("/v1/me/password", &PasswordRequest { present, new }, "cannot change your password").await?;
-            terminal.note("your password is changed; your other sessions are over");
+            terminal.note("changed your password and ended your other sessions");
             Ok(())
         }
     }
@@ -271,8 +301,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
 /// Reads a new password. On a terminal it is entered twice, because typos in hidden input go unnoticed.
 fn read_new_password(prompt: &str, terminal: &Terminal) -> Result<optimus_common::secret::SecretValue, Failure> {
     let typed = read_password(prompt, terminal)?;
-    if terminal.stdin_tty && read_password("Once more: ", terminal)? != typed {
-        return Err(Failure::usage("the two are not the same"));
+    if terminal.stdin_tty && read_password("Confirm password: ", terminal)? != typed {
+        return Err(Failure::usage("the passwords do not match"));
     }
     Ok(typed)
 }
@@ -293,45 +323,45 @@ fn format_principal(user: Option<&UserName>, group: Option<&String>) -> String {
 }
 
 async fn grant(session: &Session, request: BindingRequest) -> Result<(), Failure> {
-    let binding = session.client.post::<Binding>("/v1/bindings", &request, "cannot give the role").await?.value;
+    let binding = session.client.post::<Binding>("/v1/bindings", &request, "cannot grant the role").await?.value;
     if session.terminal.json {
         session.terminal.json_document(&binding)?;
         return Ok(());
     }
     let principal = format_principal(binding.user.as_ref(), binding.group.as_ref());
-    session.terminal.note(&format!("{principal} is {} in {}", binding.role, binding.at));
+    session.terminal.note(&format!("granted role {} to {principal} in {}", binding.role, binding.at));
     Ok(())
 }
 
 async fn revoke(session: &Session, request: BindingRequest) -> Result<(), Failure> {
-    let what = "cannot take the role away";
+    let what = "cannot revoke the role";
     let BindingRequest { user, group, role, project, environment } = request;
     let at = AccessScope { project, environment };
     let held = session.client.list::<Binding>("/v1/bindings", &[], what).await?.items;
     let found = held.into_iter().find(|b| b.user == user && b.group == group && b.role == role && b.at == at);
     let principal = format_principal(user.as_ref(), group.as_ref());
     let Some(binding) = found else {
-        return Err(Failure::new(Exit::NotFound, format!("{principal} is no {role} in {at}"))
-            .hint("`optimus access` lists who has which role where"));
+        return Err(Failure::new(Exit::NotFound, format!("{principal} does not have role {role} in {at}"))
+            .hint("`optimus access` lists the role bindings"));
     };
     session.client.delete::<RemoveResponse>(&format!("/v1/bindings/{}", binding.id), what).await?;
-    session.terminal.note(&format!("{principal} is no longer {role} in {at}"));
+    session.terminal.note(&format!("revoked role {role} from {principal} in {at}"));
     Ok(())
 }
 
 async fn list_bindings(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let page: Page<Binding> = session.client.list("/v1/bindings", &[], "cannot list who has which role").await?;
+    let page: Page<Binding> = session.client.list("/v1/bindings", &[], "cannot list the role bindings").await?;
     if terminal.json {
         terminal.json_document(&page)?;
         return Ok(());
     }
     if page.items.is_empty() {
-        terminal.note("nobody has a role; the admin token does everything\n  hint: optimus access users add NAME --role admin");
+        terminal.note("no role bindings; only the admin token has access\n  hint: optimus access users add NAME --role admin");
         return Ok(());
     }
     let rows = page.items.iter().map(|b| vec![format_principal(b.user.as_ref(), b.group.as_ref()), b.role.to_string(), b.at.to_string()]);
-    terminal.table(&["WHO", "ROLE", "IN"], rows.collect())?;
+    terminal.table(&["SUBJECT", "ROLE", "SCOPE"], rows.collect())?;
     Ok(())
 }
 
@@ -354,7 +384,7 @@ async fn run_users(session: &Session, what: &UsersCommand) -> Result<(), Failure
                 return Ok(());
             }
             let rows = page.items.iter().map(|user| vec![user.name.to_string(), login_method(user), format_roles(user)]);
-            terminal.table(&["USER", "BY", "ROLES"], rows.collect())?;
+            terminal.table(&["USER", "LOGIN", "ROLES"], rows.collect())?;
             Ok(())
         }
         UsersCommand::Show { name } => {
@@ -366,10 +396,10 @@ async fn run_users(session: &Session, what: &UsersCommand) -> Result<(), Failure
             let groups = if user.groups.is_empty() { "none".to_owned() } else { user.groups.join(", ") };
             for (key, value) in [
                 ("user", user.name.to_string()),
-                ("by", login_method(&user)),
+                ("login", login_method(&user)),
                 ("roles", format_roles(&user)),
                 ("groups", escape_control(&groups)),
-                ("since", user.created_at.to_string()),
+                ("created", local_time(user.created_at)),
             ] {
                 terminal.line(&format!("{key:<8} {value}"))?;
             }
@@ -378,9 +408,9 @@ async fn run_users(session: &Session, what: &UsersCommand) -> Result<(), Failure
         UsersCommand::Add { name, no_password, role, place: at } => {
             let AccessScope { project, environment } = parse_scope(at.place.as_deref())?;
             if role.is_none() && project.is_some() {
-                return Err(Failure::usage("--in says where they have a role; give one with --role"));
+                return Err(Failure::usage("--in requires --role").hint("add --role ROLE, or omit --in"));
             }
-            let typed = if *no_password { None } else { Some(read_new_password(&format!("Password of {name}: "), &terminal)?) };
+            let typed = if *no_password { None } else { Some(read_new_password(&format!("Password for {name}: "), &terminal)?) };
             let request = NewUser { name: name.clone(), password: typed };
             let user = client.post::<User>("/v1/users", &request, &format!("cannot add the user {name}")).await?.value;
             if let Some(role) = role {
@@ -392,28 +422,30 @@ async fn run_users(session: &Session, what: &UsersCommand) -> Result<(), Failure
             }
             let then = match (no_password, client.ca_sha256()) {
                 (true, _) => format!("optimus access keys add LABEL --user {name}"),
-                (_, Some(ca)) => format!("they log in with: optimus login {} --ca {ca} --user {name}", client.url()),
-                (_, None) => format!("they log in with: optimus login --user {name}"),
+                (_, Some(ca)) => format!("log in with: optimus login {} --ca {ca} --user {name}", client.url()),
+                (_, None) => format!("log in with: optimus login --user {name}"),
             };
             let may = if role.is_none() { format!("\n  hint: optimus access grant {name} developer --in PROJECT") } else { String::new() };
-            terminal.note(&format!("user {name} is added{may}\n  hint: {then}"));
+            terminal.note(&format!("added user {name}{may}\n  hint: {then}"));
             Ok(())
         }
         UsersCommand::Passwd { name } => {
-            let password = Some(read_new_password(&format!("New password of {name}: "), &terminal)?);
-            set(name, UserRequest { password, disabled: None }, &format!("the password of {name} is changed; their sessions are over"))
+            let password = Some(read_new_password(&format!("New password for {name}: "), &terminal)?);
+            set(name, UserRequest { password, disabled: None }, &format!("changed the password of {name} and ended their sessions"))
                 .await
         }
         UsersCommand::Disable { name } => {
             let request = UserRequest { password: None, disabled: Some(true) };
-            set(name, request, &format!("{name} is disabled: no server takes a credential of theirs in a few seconds")).await
+            set(name, request, &format!("disabled user {name}; all servers will reject their credentials within seconds")).await
         }
         UsersCommand::Enable { name } => {
-            set(name, UserRequest { password: None, disabled: Some(false) }, &format!("{name} is enabled")).await
+            set(name, UserRequest { password: None, disabled: Some(false) }, &format!("enabled user {name}")).await
         }
-        UsersCommand::Rm { name } => {
+        UsersCommand::Rm { name, yes } => {
+let warning = format!("This will permanently remove user {name} and their role bindings, API keys and sessions.");
+confirm_if_interactive(&terminal, *yes, &warning)?;
             client.delete::<RemoveResponse>(&format!("/v1/users/{name}"), &format!("cannot remove the user {name}")).await?;
-            terminal.note(&format!("user {name} is removed, with their roles, keys and sessions"));
+            terminal.note(&format!("removed user {name} and their role bindings, API keys and sessions"));
             Ok(())
         }
     }
@@ -444,7 +476,7 @@ async fn run_roles(session: &Session, what: &RolesCommand) -> Result<(), Failure
                 return Ok(());
             }
             let rows = page.items.iter().map(|role| vec![role.name.to_string(), role.permissions.join(" ")]);
-            terminal.table(&["ROLE", "MAY"], rows.collect())?;
+            terminal.table(&["ROLE", "PERMISSIONS"], rows.collect())?;
             Ok(())
         }
         RolesCommand::Show { name } => {
@@ -453,9 +485,9 @@ async fn run_roles(session: &Session, what: &RolesCommand) -> Result<(), Failure
                 terminal.json_document(&role)?;
                 return Ok(());
             }
-            let about = role.about.unwrap_or_else(|| "made here".to_owned());
-            for (key, value) in [("role", role.name.to_string()), ("about", about), ("may", role.permissions.join(" "))] {
-                terminal.line(&format!("{key:<8} {value}"))?;
+            let about = role.about.unwrap_or_else(|| "custom role".to_owned());
+            for (key, value) in [("role", role.name.to_string()), ("description", about), ("permissions", role.permissions.join(" "))] {
+                terminal.line(&format!("{key:<12} {value}"))?;
             }
             Ok(())
         }
@@ -466,12 +498,14 @@ async fn run_roles(session: &Session, what: &RolesCommand) -> Result<(), Failure
                 terminal.json_document(&role)?;
                 return Ok(());
             }
-            terminal.note(&format!("role {name} may {}", role.permissions.join(", ")));
+            terminal.note(&format!("set the permissions of role {name}: {}", role.permissions.join(", ")));
             Ok(())
         }
-        RolesCommand::Rm { name } => {
+        RolesCommand::Rm { name, yes } => {
+let warning = format!("This will permanently remove role {name} and its list of permissions.");
+confirm_if_interactive(&terminal, *yes, &warning)?;
             client.delete::<RemoveResponse>(&format!("/v1/roles/{name}"), &format!("cannot remove the role {name}")).await?;
-            terminal.note(&format!("role {name} is removed"));
+            terminal.note(&format!("removed role {name}"));
             Ok(())
         }
     }
@@ -492,15 +526,17 @@ async fn run_keys(session: &Session, what: &KeysCommand) -> Result<(), Failure> 
             }
             let now = output::now();
             let rows = page.items.iter().map(|key| {
-                let used = key.used_at.map_or_else(|| "never".to_owned(), |at| format!("{} ago", output::format_age(now.since(at))));
+                let used = key.used_at.map_or_else(|| "never".to_owned(), |at| ago(at, now));
                 let ends = match key.expires_at {
                     None => "never".to_owned(),
                     Some(at) if at <= now => "expired".to_owned(),
-                    Some(at) => format!("in {}", output::format_age(at.since(now))),
+                    Some(at) => ago(at, now),
                 };
-                vec![key.id.to_string(), key.user.to_string(), format!("{}{}", key.label, format_key_limits(key)), used, ends]
+                let limits = format_key_limits(key);
+let limits = limits.strip_prefix(" (").and_then(|limits| limits.strip_suffix(')')).unwrap_or("-");
+vec![key.id.short(), escape_control(&key.label), key.user.to_string(), used, ends, limits.to_owned()]
             });
-            terminal.table(&["KEY", "USER", "LABEL", "USED", "EXPIRES"], rows.collect())?;
+            terminal.table(&["ID", "LABEL", "USER", "LAST USED", "EXPIRES", "RESTRICTIONS"], rows.collect())?;
             Ok(())
         }
         KeysCommand::Add { label, user, only, places, networks, ttl } => {
@@ -508,22 +544,25 @@ async fn run_keys(session: &Session, what: &KeysCommand) -> Result<(), Failure> 
             let permissions = (!only.is_empty()).then(|| only.clone());
             let networks = networks.clone();
             let request = KeyRequest { label: label.clone(), user: user.clone(), permissions, places, networks, ttl: *ttl };
-            let answer = client.post::<CreateKeyResponse>("/v1/keys", &request, "cannot make an API key").await?.value;
+            let answer = client.post::<CreateKeyResponse>("/v1/keys", &request, "cannot create an API key").await?.value;
             if terminal.json {
                 terminal.json_document(&answer)?;
                 return Ok(());
             }
             terminal.line(answer.key.reveal())?;
             terminal.note(&format!(
-                "it acts for {}{}, and is not shown again; use it as OPTIMUS_TOKEN",
+                "created an API key for {}{}; it will not be shown again\n  hint: set OPTIMUS_TOKEN to use it",
                 answer.of.user,
                 format_key_limits(&answer.of)
             ));
             Ok(())
         }
-        KeysCommand::Rm { id } => {
+        KeysCommand::Rm { id, yes } => {
+let id = KeyId(client.resolve_id("/v1/keys", "API key", id).await?);
+let warning = format!("This will permanently revoke API key {}. Clients that use it will lose access.", id.short());
+confirm_if_interactive(&terminal, *yes, &warning)?;
             client.delete::<RemoveResponse>(&format!("/v1/keys/{id}"), "cannot revoke the API key").await?;
-            terminal.note("the key is revoked: no server takes it any more in a few seconds");
+            terminal.note(&format!("revoked API key {}; all servers will reject it within seconds", id.short()));
             Ok(())
         }
     }
@@ -531,9 +570,12 @@ async fn run_keys(session: &Session, what: &KeysCommand) -> Result<(), Failure> 
 
 async fn run_sessions(session: &Session, what: &SessionsCommand) -> Result<(), Failure> {
     let (terminal, client) = (session.terminal, &session.client);
-    if let SessionsCommand::Rm { id } = what {
-        client.delete::<RemoveResponse>(&format!("/v1/sessions/{id}"), "cannot end the session").await?;
-        terminal.note("the session is over: no server takes it any more in a few seconds");
+    if let SessionsCommand::Rm { id, yes } = what {
+let id = SessionId(client.resolve_id("/v1/sessions", "session", id).await?);
+let warning = format!("This will revoke session {}. Its user will have to log in again.", id.short());
+confirm_if_interactive(&terminal, *yes, &warning)?;
+        client.delete::<RemoveResponse>(&format!("/v1/sessions/{id}"), "cannot revoke the session").await?;
+        terminal.note(&format!("revoked session {}; all servers will reject it within seconds", id.short()));
         return Ok(());
     }
     let page: Page<Row> = client.list("/v1/sessions", &[], "cannot list the sessions").await?;
@@ -542,16 +584,16 @@ async fn run_sessions(session: &Session, what: &SessionsCommand) -> Result<(), F
         return Ok(());
     }
     if page.items.is_empty() {
-        terminal.note("nobody is logged in");
+        terminal.note("no active sessions");
         return Ok(());
     }
     let now = output::now();
     let rows = page.items.iter().map(|row| {
-        let with = if row.browser { "browser" } else { "program" };
-        let id = if row.current { format!("{} *", row.id) } else { row.id.to_string() };
-        vec![id, row.user.to_string(), with.into(), row.address.clone(), format!("{} ago", output::format_age(now.since(row.used_at)))]
+        let with = if row.browser { "browser" } else { "CLI or API" };
+        let id = if row.current { format!("{} *", row.id.short()) } else { row.id.short() };
+        vec![id, row.user.to_string(), with.into(), row.address.clone(), ago(row.used_at, now)]
     });
-    terminal.table(&["SESSION", "USER", "WITH", "FROM", "USED"], rows.collect())?;
+    terminal.table(&["ID", "USER", "CLIENT", "ADDRESS", "LAST USED"], rows.collect())?;
     Ok(())
 }
 
@@ -560,7 +602,7 @@ async fn check_access(session: &Session, user: &UserName, permission: &str, obje
     let mut query = vec![("user", user.to_string()), ("permission", permission.to_owned())];
     query.extend(project.map(|name| ("project", name.to_string())));
     query.extend(environment.map(|name| ("environment", name.to_string())));
-    let answer = session.client.get::<AccessCheck>("/v1/access:check", &query, "cannot tell what they may do").await?.value;
+    let answer = session.client.get::<AccessCheck>("/v1/access:check", &query, "cannot check the permission").await?.value;
     if session.terminal.json {
         session.terminal.json_document(&answer)?;
     } else {

@@ -12,9 +12,9 @@ use crate::dirs::data_dir;
 use crate::ui::error::{Exit, Failure};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus agent --join-file token.txt          join with a token of `optimus nodes join-token`
-  OPTIMUS_JOIN_TOKEN=opt_join_... optimus agent
-  optimus agent                                go on after the first join";
+  optimus agent --join-file token.txt  # Join a cluster with a join token
+  optimus agent                        # Start again after the first join
+  OPTIMUS_JOIN_TOKEN=opt_join_... optimus agent";
 
 /// Maximum size of a join token file.
 const TOKEN_MAX: u64 = 16 * 1024;
@@ -100,14 +100,14 @@ fn read_token(file: &PathBuf) -> Result<String, Failure> {
 }
 
 pub fn parse_port_range(text: &str) -> Result<RangeInclusive<u16>, String> {
-    let (first, last) = text.split_once('-').ok_or("write FIRST-LAST, such as 20000-29999")?;
+    let (first, last) = text.split_once('-').ok_or("expected FIRST-LAST, such as 20000-29999")?;
     let port = |text: &str| text.trim().parse::<u16>().map_err(|_| format!("`{text}` is not a port"));
     let (first, last) = (port(first)?, port(last)?);
     if first < 1024 {
-        return Err("ports below 1024 are not given out".into());
+        return Err("ports below 1024 cannot be assigned dynamically".into());
     }
     if first > last {
-        return Err(format!("{first} is above {last}"));
+        return Err(format!("the first port ({first}) is greater than the last ({last})"));
     }
     Ok(first..=last)
 }

@@ -13,10 +13,11 @@ use crate::ui::error::{Failure, closest_match};
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus api                                       what can be asked, and the verb that does the same
+  optimus api                                 # List all API operations
+  optimus api --paginate '/v1/audit?after=0'  # Print all items, one per line
   optimus api /v1/workloads?page_size=5
-  optimus api --paginate '/v1/audit?after=0'        everything, an item a line
-  optimus api POST /v1/projects/shop/envs/prod/workloads/web:scale '{\"copies\": 5}'
+  optimus api POST /v1/projects/shop/envs/prod/workloads/web:scale \\
+    '{\"replicas\": 5}'
   optimus api PATCH /v1/projects/shop/envs/prod '{\"protected\": true}'
   optimus api PUT /v2/pools/gpu @pool.json -H 'If-Match: *'";
 
@@ -62,17 +63,17 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("get_status", Command("status")),
     ("get_fleet_summary", Command("status")),
     ("summarize_workloads", Command("status")),
-    ("fleet_metrics", ApiOnly("the last hour in one line, for the console; `optimus top` tells who uses it")),
-    ("get_analytics", ApiOnly("figures of one server, for the console")),
+    ("fleet_metrics", ApiOnly("for the console; see `optimus top`")),
+    ("get_analytics", ApiOnly("server metrics for the console")),
     ("deploy", Command("deploy")),
     ("plan", Command("plan")),
-    ("batch", ApiOnly("several of the others in one request")),
-    ("read_project_file", ApiOnly("for the console; `optimus validate` reads files here")),
+    ("batch", ApiOnly("several operations in one request")),
+    ("read_project_file", ApiOnly("for the console; see `optimus validate`")),
     ("list_workloads", Command("status")),
     ("get_workload", Command("status")),
     ("explain_workload", Command("explain")),
     ("remove_workload", Command("rm")),
-    ("patch_workload", ApiOnly("one field of what `optimus deploy` sets, for programs without a project file")),
+    ("patch_workload", ApiOnly("partial update without a project file")),
     ("scale_workload", Command("scale")),
     ("restart_workload", Command("restart")),
     ("stop_workload", Command("stop")),
@@ -83,9 +84,9 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("retry", Command("retry")),
     ("rollback", Command("rollback")),
     ("approve", Command("approve")),
-    ("list_artifacts", ApiOnly("what `optimus deploy` has uploaded; `optimus releases` tells what is made of it")),
-    ("get_artifact", ApiOnly("a part of `optimus deploy`")),
-    ("put_artifact", ApiOnly("a part of `optimus deploy`")),
+    ("list_artifacts", ApiOnly("uploads of `optimus deploy`")),
+    ("get_artifact", ApiOnly("used by `optimus deploy`")),
+    ("put_artifact", ApiOnly("used by `optimus deploy`")),
     ("list_workload_allocations", Command("ps")),
     ("list_allocations", Command("ps")),
     ("get_allocation", Command("explain")),
@@ -109,15 +110,15 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("get_build", Command("builds")),
     ("build_logs", Command("builds")),
     ("cancel_build", Command("builds")),
-    ("list_operations", ApiOnly("deployments, builds and backups at once, for programs that wait")),
-    ("get_operation", ApiOnly("the same")),
+    ("list_operations", ApiOnly("for polling long-running operations")),
+    ("get_operation", ApiOnly("for polling long-running operations")),
     ("cancel_operation", Command("backup cancel")),
     ("list_endpoints", ApiOnly("for routers")),
     ("ack_endpoints", ApiOnly("for routers")),
     ("list_nodes", Command("nodes ls")),
     ("get_node", Command("nodes show")),
     ("remove_node", Command("nodes rm")),
-    ("patch_node", ApiOnly("several of these in one step, for programs")),
+    ("patch_node", ApiOnly("several node changes in one request")),
     ("label_node", Command("nodes label")),
     ("set_node_pool", Command("nodes pool")),
     ("cordon_node", Command("nodes cordon")),
@@ -155,7 +156,7 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("restore", Command("backup restore")),
     ("preview_restore", Command("backup restore")),
     ("check_backups", Command("backup check")),
-    ("drill_backup", Command("backup drill")),
+    ("drill_backup", Command("backup test-restore")),
     ("remove_backups", Command("backup rm")),
     ("download_backup", Command("backup get")),
     ("list_backup_files", Command("backup show")),
@@ -187,11 +188,11 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("begin_login", ApiOnly("for the login page")),
     ("log_out", Command("logout")),
     ("create_tokens", Command("login")),
-    ("admit_device", ApiOnly("in a browser, for `optimus login`")),
-    ("openid_configuration", ApiOnly("for whoever checks tokens")),
+    ("admit_device", ApiOnly("browser step of `optimus login`")),
+    ("openid_configuration", ApiOnly("for token verifiers")),
     ("get_identity_issuer", Command("access issuer")),
     ("set_identity_issuer", Command("access issuer")),
-    ("jwks", ApiOnly("for whoever checks tokens")),
+    ("jwks", ApiOnly("for token verifiers")),
     ("whoami", Command("whoami")),
     ("change_password", Command("access passwd")),
     ("check_access", Command("access can")),
@@ -218,7 +219,7 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("get_identity_provider", Command("access providers show")),
     ("set_identity_provider", Command("access providers set")),
     ("remove_identity_provider", Command("access providers rm")),
-    ("replace_signing_keys", Command("access replace-signing-key")),
+    ("replace_signing_keys", Command("access rotate-signing-key")),
     ("list_audit", Command("audit")),
     ("get_audit_head", Command("audit export")),
     ("list_events", Command("events")),
@@ -227,8 +228,8 @@ const CLI_EQUIVALENTS: &[(&str, CliEquivalent)] = &[
     ("set_webhook", Command("webhooks set")),
     ("remove_webhook", Command("webhooks rm")),
     ("test_webhook", Command("webhooks test")),
-    ("stream", ApiOnly("what changes, live, for the console and for programs")),
-    ("create_stream_ticket", ApiOnly("for who cannot send a header with the stream")),
+    ("stream", ApiOnly("live updates over a WebSocket")),
+    ("create_stream_ticket", ApiOnly("for WebSocket clients that cannot send headers")),
     ("get_cluster", Command("cluster")),
     ("get_state_digest", ApiOnly("for tests of the control plane")),
     ("snapshot", Command("cluster snapshot")),
@@ -276,7 +277,7 @@ fn list(terminal: Terminal) -> Result<(), Failure> {
         };
         vec![of.method, of.path, by, of.summary]
     };
-    terminal.table(&["METHOD", "PATH", "THE SAME AS", "WHAT"], operations().into_iter().map(row).collect())?;
+    terminal.table(&["METHOD", "PATH", "COMMAND", "DESCRIPTION"], operations().into_iter().map(row).collect())?;
     Ok(())
 }
 
@@ -299,16 +300,16 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         (None, ..) => return list(terminal),
         (Some(path), second, None) if path.starts_with('/') => ("GET", path, second),
         (Some(method), Some(path), body) if path.starts_with('/') => (method.as_str(), path, body),
-        (Some(word), ..) => return Err(Failure::usage(format!("`{word}` is no path")).hint("optimus api GET /v1/workloads")),
+        (Some(word), ..) => return Err(Failure::usage(format!("`{word}` is not an API path")).hint("optimus api GET /v1/workloads")),
     };
     let known = ["GET", "POST", "PUT", "PATCH", "DELETE"];
     let method = known.into_iter().find(|known| known.eq_ignore_ascii_case(method)).ok_or_else(|| {
         let near = closest_match(method, known).unwrap_or("GET");
-        Failure::usage(format!("`{method}` is no method of the API")).hint(format!("did you mean {near}?"))
+        Failure::usage(format!("unsupported HTTP method `{method}`")).hint(format!("did you mean {near}?"))
     })?;
     let header = |text: &String| match text.split_once(':') {
         Some((name, value)) => Ok((name.trim().to_owned(), value.trim().to_owned())),
-        None => Err(Failure::usage(format!("`{text}` is no header")).hint("-H 'If-Match: *'")),
+        None => Err(Failure::usage(format!("invalid header `{text}`")).hint("use NAME: VALUE, such as -H 'If-Match: *'")),
     };
     let headers = args.header.iter().map(header).collect::<Result<Vec<_>, _>>()?;
     let body = given.as_deref().map(read_body).transpose()?;
@@ -317,7 +318,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let what = format!("cannot {method} {path}");
     if args.paginate {
         if method != Method::GET {
-            return Err(Failure::usage("--paginate is for lists, which are read with GET"));
+            return Err(Failure::usage("--paginate works only with GET requests"));
         }
         return print_all_pages(&session, path, &headers, &what).await;
     }
@@ -350,7 +351,7 @@ async fn print_all_pages(session: &Session, path: &str, headers: &[(String, Stri
         session.client.raw(Method::GET, &target, headers, None, what, read).await?;
         let page: Value = serde_json::from_slice(&whole).unwrap_or_default();
         let Some(items) = page["items"].as_array() else {
-            return Err(Failure::usage(format!("{path} is no list")).hint("leave out --paginate"));
+            return Err(Failure::usage(format!("{path} does not return a list")).hint("omit --paginate"));
         };
         let mut out = std::io::stdout().lock();
         items.iter().try_for_each(|item| writeln!(out, "{item}"))?;
@@ -384,11 +385,11 @@ mod tests {
     #[test]
     fn every_api_operation_has_a_cli_equivalent_or_a_reason() {
         let known: BTreeSet<&str> = CLI_EQUIVALENTS.iter().map(|(id, _)| *id).collect();
-        assert_eq!(known.len(), CLI_EQUIVALENTS.len(), "an operation is there twice");
+        assert_eq!(known.len(), CLI_EQUIVALENTS.len(), "an operation is listed twice");
         let served = operations();
         let served: BTreeSet<&str> = served.iter().map(|of| of.id.as_str()).collect();
         let without: Vec<_> = served.iter().filter(|id| cli_equivalent(id).is_none()).collect();
-        assert!(without.is_empty(), "say in VERBS which verb does the same as {without:?}, or why none does");
+        assert!(without.is_empty(), "add {without:?} to CLI_EQUIVALENTS");
         let gone: Vec<_> = known.difference(&served).collect();
         assert!(gone.is_empty(), "there is no operation {gone:?} any more");
         for (id, by) in CLI_EQUIVALENTS {

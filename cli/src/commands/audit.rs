@@ -16,12 +16,11 @@ use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::{self, Terminal};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus audit                                what was changed and denied last, by whom
-  optimus audit ls --user ana -n 200
-  optimus audit verify                         whether the chain of rows is whole
-  optimus audit export > audit.jsonl           to keep them for longer
-  optimus audit verify audit.jsonl             the same of a file, without a server
-  optimus audit verify audit.jsonl --keys keys.json     and that it is this cluster's, whole to its end";
+  optimus audit                       # Show recent changes and denials
+  optimus audit ls --user ana -n 200  # Show one user's records
+  optimus audit verify                # Verify the hash chain
+  optimus audit export > audit.jsonl  # Export for long-term retention
+  optimus audit verify audit.jsonl    # Verify an export offline";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -43,7 +42,7 @@ enum AuditCommand {
     },
     /// Verify that no record was modified, removed or inserted
     #[command(
-        before_help = "Examples:\n  optimus audit verify\n  optimus audit verify audit.jsonl\n  optimus api /.well-known/jwks.json > keys.json     # kept from better times\n  optimus audit verify audit.jsonl --keys keys.json"
+        before_help = "Examples:\n  optimus audit verify\n  optimus audit verify audit.jsonl\n  optimus api /.well-known/jwks.json > keys.json  # Save the keys in advance\n  optimus audit verify audit.jsonl --keys keys.json"
     )]
     Verify {
         /// File written by `optimus audit export` [default: the log on the server]
@@ -117,7 +116,7 @@ async fn list(session: &Session, user: Option<&str>, lines: usize) -> Result<(),
         return Ok(());
     }
     if rows.is_empty() {
-        terminal.note("nothing was changed or denied yet");
+        terminal.note("no audit records yet");
         return Ok(());
     }
     let rows = rows.iter().map(|row| {
@@ -142,7 +141,7 @@ struct VerifiedRange {
 
 impl VerifiedRange {
     fn verify_next(&mut self, chain: &mut AuditChainVerifier, row: &AuditRecord) -> Result<(), Failure> {
-        let broken = |error| Failure::new(Exit::Failed, "the audit log is not whole").because(format!("{error}"));
+        let broken = |error| Failure::new(Exit::Failed, "audit log verification failed").because(format!("{error}"));
         chain.verify_next(row).map_err(broken)?;
         if self.first == 0 {
             self.first = row.number;
@@ -158,10 +157,10 @@ impl VerifiedRange {
             return Ok(());
         }
         terminal.line(&match first {
-            0 => "there are no rows".to_owned(),
+            0 => "the audit log is empty".to_owned(),
             _ => format!(
-                "{} from {first} to {last}: none was changed, dropped or put in between",
-                output::pluralize(last - first + 1, "row", "rows")
+                "verified {} ({first} to {last}): none modified, removed or inserted",
+                output::pluralize(last - first + 1, "record", "records")
             ),
         })?;
         Ok(())
@@ -170,11 +169,11 @@ impl VerifiedRange {
 
 /// Verifies the hash chain of an exported file and, if `keys` is given, its signed heads.
 fn verify_file(path: &PathBuf, keys: Option<&PathBuf>) -> Result<VerifiedRange, Failure> {
-    let what = format!("cannot check {}", path.display());
+    let what = format!("cannot verify {}", path.display());
     let open = |path: &PathBuf| File::open(path).map_err(|error| Failure::new(Exit::NotFound, &what).because(error.to_string()));
     let failed = |why: String| Failure::new(Exit::Failed, &what).because(why);
     let file = open(path)?;
-    let keys = keys.map(|path| serde_json::from_reader::<_, Value>(open(path)?).map_err(|error| failed(format!("the keys: {error}"))));
+    let keys = keys.map(|path| serde_json::from_reader::<_, Value>(open(path)?).map_err(|error| failed(format!("invalid keys file: {error}"))));
     let keys = keys.transpose()?;
     let (mut chain, mut count) = (AuditChainVerifier::default(), VerifiedRange::default());
     // A signed head whose record has not been reached yet.
@@ -184,11 +183,11 @@ fn verify_file(path: &PathBuf, keys: Option<&PathBuf>) -> Result<VerifiedRange, 
         match (serde_json::from_str::<AuditHead>(&line), &keys) {
             (Ok(_), None) => {}
             (Ok(head), Some(keys)) => {
-                let forged = || failed(format!("none of the keys signed what it says of row {}", head.number));
+                let forged = || failed(format!("the signature of record {} matches none of the keys", head.number));
                 signed = Some(jwt::verify_head(&head.signed, keys).ok_or_else(forged)?);
             }
             (Err(_), _) => {
-                let row: AuditRecord = serde_json::from_str(&line).map_err(|error| failed(format!("after row {}: {error}", count.last)))?;
+                let row: AuditRecord = serde_json::from_str(&line).map_err(|error| failed(format!("after record {}: {error}", count.last)))?;
                 count.verify_next(&mut chain, &row)?;
             }
         }
@@ -197,7 +196,7 @@ fn verify_file(path: &PathBuf, keys: Option<&PathBuf>) -> Result<VerifiedRange, 
         {
             if (number, &hash) != (head.number, &head.hash) {
                 return Err(
-                    Failure::new(Exit::Failed, "the audit log is not whole").because(format!("row {} is not the one signed", head.number))
+                    Failure::new(Exit::Failed, "audit log verification failed").because(format!("record {} does not match its signature", head.number))
                 );
             }
             signed = None;
@@ -205,7 +204,7 @@ fn verify_file(path: &PathBuf, keys: Option<&PathBuf>) -> Result<VerifiedRange, 
     }
     match signed {
         Some(head) => {
-            Err(Failure::new(Exit::Failed, "the audit log is not whole").because(format!("rows up to {} are missing", head.number)))
+            Err(Failure::new(Exit::Failed, "audit log verification failed").because(format!("records up to {} are missing", head.number)))
         }
         None => Ok(count),
     }
@@ -234,6 +233,6 @@ mod tests {
         std::fs::write(&export, format!("{}\n", serde_json::to_string(&AuditHead { number: 2, signed }).unwrap())).unwrap();
         assert!(verify_file(&export, None).is_ok());
         let failure = verify_file(&export, Some(&keys_file)).err().unwrap();
-        assert!(failure.causes.iter().any(|why| why.contains("rows up to 2 are missing")), "{failure:?}");
+        assert!(failure.causes.iter().any(|why| why.contains("records up to 2 are missing")), "{failure:?}");
     }
 }

@@ -16,8 +16,8 @@ use crate::ui::error::Failure;
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus config render                    the files of this project, with secrets masked
-  optimus config render --env prod         as they are in prod
+  optimus config render             # Render all files with secrets masked
+  optimus config render --env prod  # Render them for prod
   optimus config render shop --file app.conf > app.conf";
 
 /// Placeholder port, used when no replica of the workload or of a referenced service has a port yet.
@@ -60,12 +60,12 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let with_files = spec.workloads.iter().filter(|(_, workload)| !workload.inside.files.is_empty());
     let mut with_files = with_files.peekable();
     if with_files.peek().is_none() {
-        terminal.note("the project has no files\n  hint: `optimus explain files` says what they are");
+        terminal.note("the project has no config files\n  hint: `optimus explain files` describes how to add them");
     }
     let inputs = match fetch_template_inputs(global, scope, terminal, &spec.project, &spec.environment).await {
         Ok(inputs) => inputs,
         Err(failure) => {
-            terminal.note(&format!("nothing is known of nodes, ports and services: {}", failure.summary));
+            terminal.note(&format!("using placeholders for nodes, ports and services: {}", failure.summary));
             TemplateInputs::default()
         }
     };
@@ -75,8 +75,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         let view = template_context(&key, workload, &inputs);
         for (file, made) in workload.inside.files.iter().filter(|(file, _)| wanted.as_ref().is_none_or(|wanted| wanted == *file)) {
             let text = config_template::render(&made.template, &view).map_err(|why| {
-                let failure = Failure::usage(format!("cannot make the file {file} of {name}")).because(why);
-                failure.hint("`optimus explain files` says what a template sees")
+                let failure = Failure::usage(format!("cannot render file {file} of {name}")).because(why);
+                failure.hint("`optimus explain files` lists the template variables")
             })?;
             shown.push((name.to_string(), file.clone(), String::from_utf8_lossy(&text).into_owned()));
         }
@@ -106,7 +106,7 @@ async fn fetch_template_inputs(
 ) -> Result<TemplateInputs, Failure> {
     let client = Session::open(global, scope, terminal)?.client;
     let query = [("project", project.to_string()), ("environment", environment.to_string())];
-    let what = "cannot ask the server";
+    let what = "cannot query the server";
     let copies: Page<Allocation> = client.list("/v1/allocations", &query, what).await?;
     let endpoints: Page<EndpointSet> = client.list("/v1/endpoints", &query, what).await?;
     // A user who may deploy is not necessarily allowed to list nodes.

@@ -8,8 +8,8 @@ use crate::ui::error::Failure;
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus console                          a link that opens the web console, logged in
-  xdg-open \"$(optimus console)\"";
+  optimus console                # Print a one-time login link
+  xdg-open \"$(optimus console)\"  # Open it in a browser";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {}
@@ -22,12 +22,12 @@ pub async fn run(_: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<()
         return Ok(());
     }
     terminal.line(&link)?;
-    terminal.note("good for five minutes and one browser; the browser must trust the cluster's CA, or be told to go on");
+    terminal.note("the link works once and expires in 5 minutes\n  hint: trust the cluster's CA, or accept the browser's certificate warning");
     Ok(())
 }
 
 /// Creates a link that logs in one browser. The code is in the URL fragment, which browsers do not send in requests.
 pub async fn create_login_link(session: &Session) -> Result<(String, LoginCodeResponse), Failure> {
-    let answer = session.client.post::<LoginCodeResponse>("/v1/login-codes", &(), "cannot make a link to the console").await?.value;
+    let answer = session.client.post::<LoginCodeResponse>("/v1/login-codes", &(), "cannot create a console login link").await?.value;
     Ok((format!("{}/#code={}", session.client.url(), answer.code), answer))
 }

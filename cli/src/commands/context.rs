@@ -7,10 +7,10 @@ use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus context                              list the clusters this machine knows
-  optimus context use staging
-  optimus context set --project shop --env prod    what commands mean where they name none
-  optimus context rm old-cluster";
+  optimus context                                # List contexts
+  optimus context use staging                    # Switch to a context
+  optimus context set --project shop --env prod  # Set the default scope
+  optimus context rm old-cluster                 # Remove a context";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -40,7 +40,12 @@ enum ContextCommand {
     },
     /// Remove a context and its stored credential
     #[command(before_help = "Examples:\n  optimus context rm old-cluster")]
-    Rm { name: String },
+    Rm {
+name: String,
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
+},
 }
 
 fn store_error(error: context::ContextError) -> Failure {
@@ -52,8 +57,8 @@ fn require_context(store: &ContextStore, name: &str) -> Result<(), Failure> {
     if names.iter().any(|held| held == name) {
         return Ok(());
     }
-    let missing = Failure::new(Exit::NotFound, format!("there is no context `{}`", crate::ui::error::escape_control(name)));
-    Err(if names.is_empty() { missing } else { missing.hint(format!("there are: {}", names.join(", "))) })
+    let missing = Failure::new(Exit::NotFound, format!("context `{}` not found", crate::ui::error::escape_control(name)));
+    Err(if names.is_empty() { missing } else { missing.hint(format!("available contexts: {}", names.join(", "))) })
 }
 
 pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
@@ -63,12 +68,12 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
         ContextCommand::Use { name } => {
             require_context(&store, name)?;
             context::set_current(name).map_err(store_error)?;
-            terminal.note(&format!("context `{name}` is in use"));
+            terminal.note(&format!("switched to context `{name}`"));
             Ok(())
         }
         ContextCommand::Set { name, project, environment } => {
             let current = store.current().map_err(store_error)?;
-            let name = name.clone().or(current).ok_or_else(|| Failure::usage("no context is in use; name one"))?;
+            let name = name.clone().or(current).ok_or_else(|| Failure::usage("no current context").hint("pass a context name, or run `optimus context use NAME`"))?;
             require_context(&store, &name)?;
             let mut context = store.read(&name).map_err(store_error)?;
             let set = |given: &Option<String>, held: &mut Option<Name>| -> Result<(), Failure> {
@@ -83,14 +88,15 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
             set(environment, &mut context.environment)?;
             store.write(&name, &context).map_err(store_error)?;
             let shown = |name: &Option<Name>| name.as_ref().map_or_else(|| "any".to_owned(), Name::to_string);
-            terminal.note(&format!("`{name}` means project {}, environment {}", shown(&context.project), shown(&context.environment)));
+            terminal.note(&format!("context `{name}` defaults to project {}, environment {}", shown(&context.project), shown(&context.environment)));
             Ok(())
         }
-        ContextCommand::Rm { name } => {
-            require_context(&store, name)?;
+        ContextCommand::Rm { name, yes } => {
+require_context(&store, name)?;
+confirm_if_interactive(terminal, *yes, &format!("This will delete context `{name}` and its stored credential from this machine."))?;
             let next = store.names().into_iter().find(|other| other != name);
             context::remove_context(name, next.as_deref()).map_err(store_error)?;
-            terminal.note(&format!("context `{name}` is forgotten"));
+            terminal.note(&format!("removed context `{name}`"));
             Ok(())
         }
     }
@@ -125,6 +131,6 @@ fn list(store: &ContextStore, terminal: &Terminal) -> Result<(), Failure> {
         terminal.note("no contexts yet\n  hint: start a cluster with `optimus dev`, or `optimus login URL --ca SHA256 --user NAME`");
         return Ok(());
     }
-    terminal.table(&["CONTEXT", "SERVER", "AS", "PROJECT", "ENV"], rows)?;
+    terminal.table(&["CONTEXT", "URL", "USER", "PROJECT", "ENV"], rows)?;
     Ok(())
 }

@@ -14,9 +14,9 @@ use crate::ui::error::{Exit, Failure};
 use crate::ui::output::{Terminal, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus cp web-0:/var/log/app.log .     a file of the copy, here
-  optimus cp web-0:data backup            a directory of its working directory, as `backup` if there is none yet
-  optimus cp fixtures db-0:/tmp           a directory of this machine, into /tmp of the copy";
+  optimus cp web-0:/var/log/app.log .  # Download a file
+  optimus cp web-0:data backup         # Download a directory as ./backup
+  optimus cp fixtures db-0:/tmp        # Upload a directory into /tmp";
 
 /// Maximum number of archive chunks queued locally.
 const CHUNK_QUEUE_LEN: usize = 4;
@@ -60,7 +60,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         (Location::Local(local_path), Location::Replica { replica: copy, path }) => {
             upload(&session, &copy, path, &local_path, &what).await?
         }
-        _ => return Err(Failure::usage(what).because("one of them must be in a copy, the other here").hint("a copy's path is COPY:PATH")),
+        _ => return Err(Failure::usage(what).because("exactly one of the paths must be in a replica").hint("use REPLICA:PATH, such as web-0:/tmp")),
     };
     if let Some(entries) = entries {
         terminal.note(&format!("copied {}", pluralize(entries, "file", "files and directories")));

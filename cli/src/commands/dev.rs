@@ -10,9 +10,9 @@ use crate::ui::error::Failure;
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus dev                     a one-machine cluster; deploy to it from another terminal
-  optimus dev .                   and deploy this directory
-  optimus dev --keep web api      deploy two, and leave them running at the end";
+  optimus dev                 # Start a single-machine cluster
+  optimus dev .               # Also deploy this directory
+  optimus dev --keep web api  # Deploy two projects; keep them running on exit";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

@@ -42,22 +42,24 @@ pub async fn log_in(http: &reqwest::Client, base: &Url, terminal: &Terminal, wha
     let code = hex(&Sha256::digest(secret.as_bytes())[..CODE_BYTES]);
     let address = base.as_str().trim_end_matches('/');
     terminal.note(&format!(
-        "open this page in a browser, here or on another machine, and let this command in:\n\n  {address}/admit#{code}\n\nit must show {}",
+        "open this page in a browser on any machine and approve the login:\n\n  {address}/admit#{code}\n\ncheck that the page shows the code {}",
         terminal.stderr_paint().busy(&confirmation_code(&code))
     ));
     let secret = SecretValue::new(secret).map_err(|error| Failure::new(Exit::Failed, what).because(error.to_string()))?;
     let request = TokenRequest { device_secret: Some(secret), ..TokenRequest::default() };
     let started = Instant::now();
+let mut notice = WaitNotice::start(*terminal);
     loop {
         match client::log_in(http, base, &request, what).await {
             Err(failure) if failure.exit == Exit::NotFound && started.elapsed() < WAIT_MAX => {}
             Err(failure) if failure.exit == Exit::NotFound => {
                 return Err(Failure::new(Exit::TimedOut, what)
-                    .because(format!("nobody has let this command in within {} minutes", WAIT_MAX.as_secs() / 60))
-                    .hint("with a password there is no need for a browser: --user NAME"));
+                    .because(format!("the login was not approved within {} minutes", WAIT_MAX.as_secs() / 60))
+                    .hint("try again, or log in with a password: --user NAME"));
             }
             answer => return answer,
         }
+notice.remind("the login to be approved in the browser");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -12,11 +12,12 @@ use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus env                                      list environments and what runs there
-  optimus env create prod --protected              deployments to it wait for `optimus approve`
-  optimus env set prod --freeze \"0 18 * * 5 for 62h in Europe/Berlin\" --why weekend
+  optimus env                          # List environments
+  optimus env create prod --protected  # Require approval for deployments
+  optimus env diff staging prod        # Compare two environments
   optimus env set staging --cpu 0.1 --memory 64M --max-memory 1G
-  optimus env diff staging prod                    releases, fields, secrets and rules that differ";
+  optimus env set prod --reason weekend \\
+    --freeze \"0 18 * * 5 for 62h in Europe/Berlin\"";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -39,11 +40,11 @@ enum EnvCommand {
         environment: String,
     },
     /// Create an environment with its rules, before anything is deployed to it
-    #[command(before_help = "Examples:\n  optimus env create prod --protected --description \"what customers see\"")]
+    #[command(before_help = "Examples:\n  optimus env create prod --protected --description \"production\"")]
     Create(RulesArgs),
     /// Change the rules of an environment; rules that are not specified stay unchanged
     #[command(
-        before_help = "Examples:\n  optimus env set prod --protected --approve-within 2h\n  optimus env set prod --freeze-until 2027-01-04T08:00:00Z --why holidays\n  optimus env set prod --thaw\n  optimus env set staging --max-cpu 2 --max-memory 2G --max-copies 3"
+        before_help = "Examples:\n  optimus env set prod --protected --approve-within 2h\n  optimus env set prod --freeze-until 2027-01-04T08:00:00Z --reason holidays\n  optimus env set prod --unfreeze\n  optimus env set staging --max-cpu 2 --max-memory 2G --max-replicas 3"
     )]
     Set(RulesArgs),
     /// Compare two environments of a project
@@ -59,6 +60,9 @@ enum EnvCommand {
     Rm {
         /// `env` or `project/env`
         environment: String,
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
     },
 }
 
@@ -70,10 +74,10 @@ struct RulesArgs {
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
     /// Require approval for deployments
-    #[arg(long, overrides_with = "open")]
+    #[arg(long, overrides_with = "open")] 
     protected: bool,
     /// Stop requiring approval for deployments
-    #[arg(long)]
+    #[arg(long = "unprotected", alias = "open")]
     open: bool,
     /// Time to wait for an approval before the deployment is cancelled, such as 4h [default: 1d]
     #[arg(long, value_name = "TIME")]
@@ -85,10 +89,10 @@ struct RulesArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     freeze_until: Option<Timestamp>,
     /// Reason for the freeze, shown with waiting deployments
-    #[arg(long, value_name = "TEXT")]
+    #[arg(long = "reason", alias = "why", value_name = "TEXT")]
     why: Option<String>,
     /// Remove all freezes
-    #[arg(long, conflicts_with_all = ["freeze", "freeze_until", "why"])]
+    #[arg(long = "unfreeze", alias = "thaw", conflicts_with_all = ["freeze", "freeze_until", "why"])]
     thaw: bool,
     /// Default CPU cores per replica, if the project file sets none
     #[arg(long, value_name = "CORES")]
@@ -103,13 +107,13 @@ struct RulesArgs {
     #[arg(long, value_name = "SIZE")]
     max_memory: Option<Bytes>,
     /// Maximum number of replicas per workload
-    #[arg(long, value_name = "N")]
+    #[arg(long = "max-replicas", alias = "max-copies", value_name = "N")]
     max_copies: Option<u32>,
 }
 
 /// Parses an RFC 3339 timestamp.
 fn parse_time(text: &str) -> Result<Timestamp, String> {
-    serde_json::from_value(text.into()).map_err(|_| "write a time such as 2027-01-04T08:00:00Z".to_owned())
+    serde_json::from_value(text.into()).map_err(|_| "expected a time such as 2027-01-04T08:00:00Z".to_owned())
 }
 
 impl RulesArgs {
@@ -172,14 +176,17 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let diff = session.client.get::<EnvironmentDiff>(&path, &query, "cannot compare the environments").await?.value;
             show_diff(&session, &diff)
         }
-        Some(EnvCommand::Rm { environment }) => {
-            let path = environment_path(&session, environment)?;
+        Some(EnvCommand::Rm { environment, yes }) => {
+let (project, name) = resolve_environment(&session, environment)?;
+let warning = format!("This will permanently remove environment {project}/{name} and its rules.");
+confirm_if_interactive(&terminal, *yes, &warning)?;
+let path = environment_path(&session, environment)?;
             let answer = session.client.delete::<RemoveResponse>(&path, "cannot remove the environment").await?.value;
             if terminal.json {
                 terminal.json_document(&answer)?;
                 return Ok(());
             }
-            terminal.note(&format!("{environment} is forgotten"));
+            terminal.note(&format!("removed environment {project}/{name}"));
             Ok(())
         }
     }
@@ -191,19 +198,24 @@ async fn put_rules(session: &Session, environment: &str, request: &EnvironmentRe
     show(session, &environment)
 }
 
-/// Returns the API path of an environment given as `shop/prod`, or as `prod` in the default project.
 fn environment_path(session: &Session, text: &str) -> Result<String, Failure> {
+let (project, environment) = resolve_environment(session, text)?;
+Ok(format!("/v1/projects/{project}/envs/{environment}"))
+}
+
+/// Returns the project and name of an environment given as `shop/prod`, or as `prod` in the default project.
+fn resolve_environment(session: &Session, text: &str) -> Result<(Name, Name), Failure> {
     let (project, environment) = match text.split_once('/') {
         Some((project, environment)) => (Name::new(project).ok(), environment),
         None => (session.scope.or(&session.defaults).project, text),
     };
     match (project, Name::new(environment)) {
-        (Some(project), Ok(environment)) => Ok(format!("/v1/projects/{project}/envs/{environment}")),
-        (None, Ok(environment)) if !text.contains('/') => Err(Failure::new(Exit::Usage, format!("of which project is {environment}?"))
-            .because("no project file here says which")
-            .hint(format!("write PROJECT/{environment}"))),
+        (Some(project), Ok(environment)) => Ok((project, environment)),
+        (None, Ok(environment)) if !text.contains('/') => Err(Failure::new(Exit::Usage, format!("cannot determine the project of environment {environment}"))
+            .because("this directory has no project file, and the context has no default project")
+            .hint(format!("use PROJECT/{environment}"))),
         _ => {
-            Err(Failure::new(Exit::Usage, format!("`{}` is not an environment", escape_control(text))).hint("write `prod` or `shop/prod`"))
+            Err(Failure::new(Exit::Usage, format!("`{}` is not a valid environment name", escape_control(text))).hint("use ENV or PROJECT/ENV, such as `shop/prod`"))
         }
     }
 }
@@ -217,7 +229,7 @@ async fn list(session: &Session, project: Option<&Name>) -> Result<(), Failure> 
         return Ok(());
     }
     if environments.items.is_empty() {
-        terminal.note("no environments: the first deployment makes one\n  hint: optimus deploy --env staging");
+        terminal.note("no environments yet; the first deployment creates one\n  hint: optimus deploy --env staging");
         return Ok(());
     }
     let rows = environments.items.iter().map(|environment| {
@@ -233,7 +245,7 @@ async fn list(session: &Session, project: Option<&Name>) -> Result<(), Failure> 
             escape_control(&environment.rules.description),
         ]
     });
-    terminal.table(&["ENVIRONMENT", "RUNS", "READY", "SECRETS", "GUARD", "DESCRIPTION"], rows.collect())?;
+    terminal.table(&["ENVIRONMENT", "WORKLOADS", "READY", "SECRETS", "PROTECTION", "DESCRIPTION"], rows.collect())?;
     Ok(())
 }
 
@@ -258,7 +270,7 @@ fn show(session: &Session, environment: &Environment) -> Result<(), Failure> {
         print_field("description", escape_control(description))?;
     }
     if *protected {
-        print_field("protected", format!("deployments wait for an approval, at most {approve_within}"))?;
+        print_field("protected", format!("deployments require approval within {approve_within}"))?;
     }
     for window in windows {
         let why = window.why.as_deref().map(|why| format!(": {}", escape_control(why))).unwrap_or_default();
@@ -267,21 +279,21 @@ fn show(session: &Session, environment: &Environment) -> Result<(), Failure> {
     if let Some(FrozenUntil { until, why }) = until {
         print_field(
             "freeze",
-            format!("until {until}{}", why.as_deref().map(|why| format!(": {}", escape_control(why))).unwrap_or_default()),
+            format!("until {}{}", local_time(*until), why.as_deref().map(|why| format!(": {}", escape_control(why))).unwrap_or_default()),
         )?;
     }
     if let Some(reason) = frozen {
-        print_field("now", terminal.stdout_paint().busy(&escape_control(&reason.message)))?;
+        print_field("status", terminal.stdout_paint().busy(&escape_control(&reason.message)))?;
     }
     let ResourceDefaults { cpu, memory_request, memory_limit } = defaults;
     let size = |size: &Option<Bytes>| size.map(Bytes::human);
     let limits = [
         ("default", "cpu", cpu.map(|cpu| cpu.to_string())),
-        ("default", "memory reserved", size(memory_request)),
+        ("default", "memory request", size(memory_request)),
         ("default", "memory", size(memory_limit)),
         ("maximum", "cpu", maximum.cpu.map(|cpu| cpu.to_string())),
         ("maximum", "memory", size(&maximum.memory)),
-        ("maximum", "copies", maximum.copies.map(|copies| copies.to_string())),
+        ("maximum", "replicas", maximum.copies.map(|copies| copies.to_string())),
     ];
     for (what, of, value) in limits {
         if let Some(value) = value {
@@ -290,7 +302,7 @@ fn show(session: &Session, environment: &Environment) -> Result<(), Failure> {
     }
     print_field("secrets", secret_count.to_string())?;
     for workload in workloads {
-        print_field("runs", format_workload(workload))?;
+        print_field("workload", format_workload(workload))?;
     }
     let more = (*workload_count as usize).saturating_sub(workloads.len());
     if more > 0 {
@@ -306,7 +318,7 @@ fn format_origin(origin: &Option<ReleaseOrigin>) -> String {
 fn format_workload(workload: &EnvironmentWorkload) -> String {
     let EnvironmentWorkload { name, release, copies_wanted, copies_ready, stopped, promoted_from, held } = workload;
     let state = if *stopped { "stopped".to_owned() } else { format!("{copies_ready}/{copies_wanted} ready") };
-    let held = held.as_ref().map(|reason| format!("; a deployment is held: {}", escape_control(&reason.message))).unwrap_or_default();
+    let held = held.as_ref().map(|reason| format!("; a deployment is waiting: {}", escape_control(&reason.message))).unwrap_or_default();
     format!("{name} release {release}{}, {state}{held}", format_origin(promoted_from))
 }
 
@@ -323,7 +335,7 @@ fn show_diff(session: &Session, diff: &EnvironmentDiff) -> Result<(), Failure> {
             |environment: &Name, side: &ReleaseSide| format!("{environment} r{}{}", side.release, format_origin(&side.promoted_from));
         let summary = match (old, new) {
             (Some(old), Some(new)) => {
-                let same = if *same_source { "the same project file" } else { "another project file" };
+                let same = if *same_source { "same project file" } else { "different project files" };
                 format!("{} | {}; {same}", side(from, old), side(to, new))
             }
             (Some(old), None) => format!("only in {}", side(from, old)),
@@ -343,7 +355,7 @@ fn show_diff(session: &Session, diff: &EnvironmentDiff) -> Result<(), Failure> {
         print_changes(&terminal, rules)?;
     }
     if workloads.iter().all(|w| w.changes.is_empty() && w.from.is_some() && w.to.is_some()) && secrets.is_empty() && rules.is_empty() {
-        terminal.note(&format!("{from} and {to} are alike"));
+        terminal.note(&format!("no differences between {from} and {to}"));
     }
     Ok(())
 }

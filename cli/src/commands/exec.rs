@@ -15,14 +15,14 @@ use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus exec web-0 -- sh                     a shell in the copy
-  optimus exec web -- python3 manage.py shell  in the first copy that is ready
+  optimus exec web-0 -- sh                     # Open a shell in a replica
+  optimus exec web -- python3 manage.py shell  # Use the first ready replica
   optimus exec db-0 -- pg_dump shop > shop.sql
   optimus exec db-0 -- psql shop < shop.sql";
 
 pub const ACTION_EXAMPLES: &str = "Examples:
-  optimus action web migrate     what `actions = { migrate = \"...\" }` says, in the first copy that is ready
-  optimus action web-1 clear-cache";
+  optimus action web migrate        # Run an action in the first ready replica
+  optimus action web-1 clear-cache  # Run it in a specific replica";
 
 /// Maximum number of stdin chunks queued for sending.
 const CHUNK_QUEUE_LEN: usize = 4;
@@ -32,7 +32,7 @@ const SIGNAL_EXIT_BASE: i32 = 128;
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Replica such as `web-0`, or a workload to use its first ready replica
-    #[arg(value_name = "COPY")]
+    #[arg(value_name = "REPLICA")]
     copy: String,
     /// The command and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
@@ -46,7 +46,7 @@ pub struct Args {
 #[derive(Debug, clap::Args)]
 pub struct ActionArgs {
     /// Replica such as `web-0`, or a workload to use its first ready replica
-    #[arg(value_name = "COPY")]
+    #[arg(value_name = "REPLICA")]
     copy: String,
     /// Name of the action
     name: Name,
@@ -134,7 +134,7 @@ async fn attach(
         Ok(AttachExit::Error(why)) => Err(Failure::new(Exit::Failed, what).because(why)),
         Err(AttachError::Interrupted) => Err(Failure::quiet(Exit::Interrupted)),
         Err(AttachError::Broken(why)) => {
-            Err(Failure::new(Exit::Unreachable, what).because(why).hint("the command was ended with the connection"))
+            Err(Failure::new(Exit::Unreachable, what).because(why).hint("the command was terminated when the connection closed"))
         }
     }
 }

@@ -7,20 +7,20 @@ use optimus_common::spec;
 use crate::client::{Session, target};
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::{Exit, Failure, closest_match, escape_control};
-use crate::ui::output::{Terminal, clock_time, format_age, now};
+use crate::ui::output::{Terminal, clock_time, format_age, now, pluralize};
 use crate::ui::progress::stage;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus explain web-0          why is this copy as it is
-  optimus explain web-0 --checks what its health checks were answered
-  optimus explain prod/web       why is this workload not ready
-  optimus explain memory         what a field of optimus.toml means
-  optimus explain OPT-2201       what an error code means and what to do";
+  optimus explain web-0           # Diagnose a replica
+  optimus explain web-0 --checks  # Show its health check results
+  optimus explain prod/web        # Diagnose a workload
+  optimus explain memory          # Describe a field of optimus.toml
+  optimus explain OPT-2201        # Describe an error code";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Replica, workload, optimus.toml field or error code
-    #[arg(value_name = "COPY|WORKLOAD|FIELD|CODE")]
+    #[arg(value_name = "REPLICA|WORKLOAD|FIELD|CODE")]
     what: String,
     /// Show the latest health check results
     #[arg(long)]
@@ -56,7 +56,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                 failure.hint(format!("did you mean the field `{near}`? `optimus explain {near}`"))
             }
             (Some(near), Exit::Unreachable | Exit::Denied) => {
-                failure.because(format!("`{what}` is no field or code either; the nearest field is `{near}`"))
+                failure.because(format!("`{what}` is not a field or error code either; the closest field is `{near}`"))
             }
             _ => failure,
         }
@@ -72,21 +72,21 @@ async fn explain_checks(args: &Args, global: &GlobalArgs, terminal: Terminal) ->
         return Ok(terminal.json_document(&results.value)?);
     }
     if results.value.items.is_empty() {
-        terminal.note(&format!("{name} has no health check, or none has been asked since its agent started"));
+        terminal.note(&format!("{name} has no health check, or none has run since its agent started"));
         return Ok(());
     }
     let paint = terminal.stdout_paint();
     let rows = results.value.items.iter().map(|result| {
-        let good = if result.good { paint.good("good") } else { paint.bad("bad") };
+        let good = if result.good { paint.good("passed") } else { paint.bad("failed") };
         let CheckResult { at, check, asked, answer, took, good: _ } = result;
         vec![clock_time(*at), check.clone(), good, took.to_string(), escape_control(asked), escape_control(answer)]
     });
-    Ok(terminal.table(&["TIME", "CHECK", "", "TOOK", "ASKED", "ANSWER"], rows.collect())?)
+    Ok(terminal.table(&["TIME", "CHECK", "STATUS", "DURATION", "TARGET", "MESSAGE"], rows.collect())?)
 }
 
 fn explain_code(what: &str, terminal: &Terminal) -> Result<(), Failure> {
     let Some(Code { code, title, about }) = CODES.iter().find(|known| known.code.eq_ignore_ascii_case(what)) else {
-        let failure = Failure::new(Exit::NotFound, format!("there is no code `{}`", escape_control(what)));
+        let failure = Failure::new(Exit::NotFound, format!("unknown error code `{}`", escape_control(what)));
         let upper = what.to_ascii_uppercase();
         return Err(match closest_match(&upper, CODES.iter().map(|known| known.code)) {
             Some(near) => failure.hint(format!("did you mean `{near}`?")),
@@ -128,12 +128,12 @@ fn render(explanation: &Explanation, terminal: Terminal) -> Vec<String> {
     if let Some(replica) = allocation {
         let node = replica.node_name.as_deref().map(|node| format!(" on {node}")).unwrap_or_default();
         lines.push(format!(
-            "{} of {}, release {}: {}{node}, restarts {}",
+            "{} of {}, release {}: {}{node}, {}",
             replica.name,
             replica.key,
             replica.release,
             stage(replica),
-            replica.restarts
+            pluralize(replica.restarts.into(), "restart", "restarts")
         ));
         if !replica.unenforced.is_empty() {
             lines.push(format!("not enforced: {}", replica.unenforced.join(", ")));
@@ -155,8 +155,8 @@ fn render(explanation: &Explanation, terminal: Terminal) -> Vec<String> {
     );
     let last_lines =
         allocation.as_ref().map(|replica| replica.last_lines.iter().map(|line| escape_control(line)).collect()).unwrap_or_default();
-    section("Last lines", last_lines);
-    section("What to do", hint.iter().map(|hint| escape_control(hint)).collect());
+    section("Recent logs", last_lines);
+    section("Next step", hint.iter().map(|hint| escape_control(hint)).collect());
     let code = allocation.as_ref().map_or(&workload.reason, |replica| &replica.reason).as_ref();
     if let Some(reason) = code.filter(|reason| !reason.detail.is_benign()) {
         lines.push(String::new());

@@ -30,7 +30,7 @@ pub async fn identity_token(audience: &str, what: &str) -> Result<SecretValue, F
         return SecretValue::new(token.trim().to_owned()).map_err(|error| failed(format!("{TOKEN_VAR}: {error}")));
     }
     let Some((url, bearer)) = set(GITHUB_URL).zip(set(GITHUB_TOKEN)) else {
-        return Err(failed(format!("neither {TOKEN_VAR} nor GitHub says who runs this"))
+        return Err(failed(format!("no identity token found: {TOKEN_VAR} is not set and GitHub Actions provides none"))
             .hint("in GitHub Actions, give the job `permissions: { id-token: write }`; in GitLab, set the variable with `id_tokens`"));
     };
     let mut url = reqwest::Url::parse(&url).map_err(|error| failed(format!("{GITHUB_URL}: {error}")))?;
@@ -40,7 +40,7 @@ pub async fn identity_token(audience: &str, what: &str) -> Result<SecretValue, F
         let answer = http.get(url).bearer_auth(bearer).timeout(crate::client::REQUEST_TIMEOUT).send().await?.error_for_status()?;
         answer.bytes().await
     };
-    let bytes = request.await.map_err(|error| failed(format!("GitHub gives no token: {}", root_cause(&error.without_url()))))?;
+    let bytes = request.await.map_err(|error| failed(format!("cannot get a token from GitHub: {}", root_cause(&error.without_url()))))?;
     let given = serde_json::from_slice::<GithubTokenResponse>(&bytes).ok().filter(|given| given.value.reveal().len() <= TOKEN_MAX);
-    given.map(|given| given.value).ok_or_else(|| failed("GitHub's answer holds no token".into()))
+    given.map(|given| given.value).ok_or_else(|| failed("GitHub's response contains no token".into()))
 }

@@ -16,9 +16,9 @@ use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus port-forward db-0 5432        localhost:5432 is port 5432 of the copy
-  optimus port-forward web-0 8080:http  localhost:8080 is its port `http`
-  optimus port-forward web-0            any free port here, its first port there";
+  optimus port-forward db-0 5432        # Forward localhost:5432 to port 5432
+  optimus port-forward web-0 8080:http  # Forward localhost:8080 to port `http`
+  optimus port-forward web-0            # Forward a free port to the first port";
 
 /// Maximum concurrent connections. Further connections wait to be accepted.
 const CONNECTIONS_MAX: usize = 32;
@@ -26,7 +26,7 @@ const CONNECTIONS_MAX: usize = 32;
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Replica such as `web-0`, or a workload to use its first ready replica
-    #[arg(value_name = "COPY")]
+    #[arg(value_name = "REPLICA")]
     copy: String,
     /// Local and remote port; the remote port is a number or a port name [default: any free port, to the replica's
     /// first]
@@ -49,11 +49,11 @@ struct PortMapping {
 
 fn parse_port_mapping(text: &str) -> Result<PortMapping, String> {
     let (local, port) = match text.split_once(':') {
-        Some((local, port)) => (local.parse().map_err(|_| format!("`{local}` is no port of this machine"))?, port),
+        Some((local, port)) => (local.parse().map_err(|_| format!("`{local}` is not a valid local port"))?, port),
         None => (text.parse().unwrap_or(0), text),
     };
     let known = port.parse::<u16>().is_ok_and(|port| port != 0) || optimus_common::Name::new(port).is_ok();
-    if known { Ok(PortMapping { local, port: Some(port.to_owned()) }) } else { Err(format!("`{port}` is no port")) }
+    if known { Ok(PortMapping { local, port: Some(port.to_owned()) }) } else { Err(format!("`{port}` is not a port number or name")) }
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -66,17 +66,17 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         let listener = TcpListener::bind((args.address, *local)).await.map_err(|error| {
             Failure::new(Exit::Failed, what)
                 .because(error.to_string())
-                .hint("choose another port of this machine: LOCAL:PORT, or 0:PORT for any")
+                .hint("choose another local port with LOCAL:PORT, or any free port with 0:PORT")
         })?;
         let here = listener.local_addr().map_err(anyhow::Error::from)?;
-        terminal.line(&format!("{here} -> {name} port {}", port.as_deref().unwrap_or("(its first)")))?;
+        terminal.line(&format!("{here} -> {name} port {}", port.as_deref().unwrap_or("(default)")))?;
         let query = port.iter().map(|port| ("port", port.clone())).collect();
         listeners.spawn(listen(listener, session.client.clone(), format!("{path}:forward"), query, terminal));
     }
     let interrupt = tokio::signal::ctrl_c();
     tokio::select! {
         _ = interrupt => Ok(()),
-        _ = async { while listeners.join_next().await.is_some() {} } => Err(Failure::new(Exit::Failed, "no connections can be taken any more")),
+        _ = async { while listeners.join_next().await.is_some() {} } => Err(Failure::new(Exit::Failed, "cannot accept connections on any local port")),
     }
 }
 
@@ -98,7 +98,7 @@ async fn listen(listener: TcpListener, client: Client, path: String, query: Vec<
 }
 
 async fn forward_connection(stream: TcpStream, client: &Client, path: &str, query: &[(&str, String)]) -> Result<(), Failure> {
-    const WHAT: &str = "cannot pass a connection on";
+    const WHAT: &str = "cannot forward a connection";
     let (mut to_replica, mut from_replica) = client.open_websocket(path, query, WHAT).await?;
     let (mut from_here, mut to_here) = stream.into_split();
     let upstream = async {

@@ -10,9 +10,9 @@ use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus import                       the compose.yaml or Procfile that is here
-  optimus import docker-compose.yml    write optimus.toml beside it, and say what is not carried over
-  optimus import web.nomad --print     print it instead";
+  optimus import                     # Convert ./compose.yaml or ./Procfile
+  optimus import docker-compose.yml  # Write optimus.toml next to the file
+  optimus import web.nomad --print   # Print the result instead";
 
 /// Maximum size of the input file.
 const FILE_MAX: u64 = 1 << 20;
@@ -38,8 +38,8 @@ fn find_input_file(path: &Path) -> Result<PathBuf, Failure> {
     };
     known.or_else(nomad).ok_or_else(|| {
         Failure::usage(format!("nothing to import in {}", path.display()))
-            .because("there is no compose.yaml, Procfile or Nomad job")
-            .hint("name the file: `optimus import FILE`")
+            .because("no compose.yaml, Procfile or Nomad job found")
+            .hint("specify the file: `optimus import FILE`")
     })
 }
 
@@ -47,9 +47,9 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
     let file = find_input_file(&args.path)?;
     let shown = file.strip_prefix("./").unwrap_or(&file).display().to_string();
     let failed = |why: String| Failure::usage(format!("cannot import {shown}")).because(why);
-    let read = reader(&file).ok_or_else(|| failed("its name says neither compose, Procfile nor Nomad".into()))?;
+    let read = reader(&file).ok_or_else(|| failed("the file name is not that of a compose file, Procfile or Nomad job".into()))?;
     if fs::metadata(&file).map_err(|error| failed(error.to_string()))?.len() > FILE_MAX {
-        return Err(failed(format!("it is larger than {} MiB", FILE_MAX >> 20)));
+        return Err(failed(format!("the file is larger than {} MiB", FILE_MAX >> 20)));
     }
     let text = fs::read_to_string(&file).map_err(|error| failed(error.to_string()))?;
     let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -69,8 +69,8 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
         let cannot = |why: String| Failure::new(Exit::Failed, format!("cannot write {target_shown}")).because(why);
         let mut open = fs::OpenOptions::new().write(true).create_new(true).open(&target).map_err(|error| match error.kind() {
             ErrorKind::AlreadyExists => Failure::new(Exit::Conflict, format!("cannot write {target_shown}"))
-                .because("it is there already, and is not overwritten")
-                .hint("see what it would be with `optimus import --print`"),
+                .because("the file already exists")
+                .hint("preview the result with `optimus import --print`"),
             _ => cannot(error.to_string()),
         })?;
         open.write_all(text.as_bytes()).map_err(|error| cannot(error.to_string()))?;
@@ -81,10 +81,10 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
         }
     }
     if !imported.lost.is_empty() && !terminal.json {
-        terminal.note("not carried over, or not as it was:");
+        terminal.note("settings that were skipped or changed:");
         for lost in &imported.lost {
             terminal.note(&format!("  {}: {}", terminal.stderr_paint().bold(&lost.what), lost.why));
         }
     }
-    valid.map(drop).map_err(|failure| failure.context(format!("{target_shown} was made, but needs a hand")))
+    valid.map(drop).map_err(|failure| failure.context(format!("the generated {target_shown} needs manual changes")))
 }

@@ -12,10 +12,10 @@ use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus init                    write ./optimus.toml for the project that is here
-  optimus init --explain          what was found, why, and how to change each choice; writes nothing
-  optimus init --language node    take it for Node.js, where it could be several things
-  optimus init shop               write shop/optimus.toml";
+  optimus init                  # Detect the project and write optimus.toml
+  optimus init --explain        # Show what was detected; write nothing
+  optimus init --language node  # Choose the language yourself
+  optimus init shop             # Write shop/optimus.toml";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -40,8 +40,8 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
     let found = if args.template { None } else { detect_project(args)? };
     if args.explain {
         let Some(found) = found else {
-            return Err(Failure::usage(format!("cannot tell what {} is", args.dir.display()))
-                .because("nothing in it says so")
+            return Err(Failure::usage(format!("cannot detect the project type in {}", args.dir.display()))
+                .because("the directory has no recognised manifest")
                 .hint("add a manifest (package.json, requirements.txt, go.mod, ...) or a Procfile"));
         };
         if terminal.json {
@@ -65,8 +65,8 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
     // `create_new` checks and creates in one step, so an existing file is never overwritten.
     let mut open = fs::OpenOptions::new().write(true).create_new(true).open(&file).map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => Failure::new(Exit::Conflict, format!("cannot write {shown}"))
-            .because("it is there already, and is not overwritten")
-            .hint("edit it, or move it away first"),
+            .because("the file already exists")
+            .hint("edit the file, or rename it and run the command again"),
         _ => fail(error),
     })?;
     open.write_all(text.as_bytes()).map_err(fail)?;
@@ -76,8 +76,8 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
         terminal.line(&shown.to_string())?;
     }
     match &found {
-        Some(found) => terminal.note(&format!("found {}; `optimus init --explain` says why\nnext: `optimus deploy`", found.title)),
-        None => terminal.note("next: edit it, then `optimus validate` and `optimus deploy`"),
+        Some(found) => terminal.note(&format!("detected {}; see `optimus init --explain` for details\nnext: `optimus deploy`", found.title)),
+        None => terminal.note("next: edit the file, then run `optimus validate` and `optimus deploy`"),
     }
     Ok(())
 }
@@ -88,8 +88,8 @@ fn detect_project(args: &Args) -> Result<Option<Detected>, Failure> {
     match detect::detect(&Directory(args.dir.clone()), &options) {
         Ok(found) => Ok(Some(found)),
         Err(error) if error.nothing => Ok(None),
-        Err(error) => Err(Failure::usage(format!("cannot tell how {} is built and started", args.dir.display()))
+        Err(error) => Err(Failure::usage(format!("cannot detect how to build and start {}", args.dir.display()))
             .because(error.message)
-            .hint(format!("{}; or begin with `optimus init --template`", error.hint))),
+            .hint(format!("{}; or start from `optimus init --template`", error.hint))),
     }
 }

@@ -19,13 +19,15 @@ use crate::ui::output::Terminal;
 use crate::ui::password_prompt;
 
 pub const LOGIN: &str = "Examples:
-  optimus login                                         in a browser, here or on another machine
-  optimus login https://10.0.0.5:7600 --ca 1f4e...      the first time on this machine
-  optimus login --user ana                              with a password
-  optimus login $URL --ca $CA --with github             in a pipeline, without a stored key
-  pass show optimus | optimus login --user ana              the password from standard input";
-pub const LOGOUT: &str = "Examples:\n  optimus logout          ends the session and forgets its context";
-pub const WHOAMI: &str = "Examples:\n  optimus whoami          who you are, and what you may do where";
+  optimus login                              # Log in with a browser
+  optimus login --user ana                   # Log in with a password
+  optimus login $URL --ca 1f4e...            # First login on this machine
+  optimus login $URL --ca $CA --with github  # Log in from a CI pipeline
+  pass show optimus | optimus login --user ana";
+pub const LOGOUT: &str = "Examples:
+  optimus logout  # End the session and remove its context";
+pub const WHOAMI: &str = "Examples:
+  optimus whoami  # Show your user name and roles";
 
 /// Maximum length of a password read from standard input.
 const PASSWORD_MAX: u64 = 2048;
@@ -93,13 +95,13 @@ pub async fn login(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Resu
                 (None, Some(_)) => client::http_client(&fresh)?,
                 (None, None) => {
                     return Err(Failure::usage(what)
-                        .because("nothing says which server to trust")
-                        .hint("give --ca SHA256, as whoever added you was shown it, or --ca-file FILE"));
+                        .because("no CA certificate was given to verify the server")
+                        .hint("pass --ca SHA256 (printed by `optimus access users add`) or --ca-file FILE"));
                 }
             };
             (http, fresh)
         }
-        (None, ..) => return Err(Failure::usage(what).because("--ca and --ca-file belong to a server's URL")),
+        (None, ..) => return Err(Failure::usage(what).because("--ca and --ca-file require a server URL")),
     };
     let base =
         Url::parse(&context.url).map_err(|error| Failure::usage(what).because(format!("`{}` is not a URL: {error}", context.url)))?;
@@ -113,7 +115,7 @@ pub async fn login(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Resu
             client::log_in(&http, &base, &request, what).await?
         }
         (Some(user), None) => {
-            let password = read_password(&format!("Password of {user} at {}: ", context.url), &terminal)?;
+            let password = read_password(&format!("Password for {user} at {}: ", context.url), &terminal)?;
             let request = TokenRequest { user: Some(user.clone()), password: Some(password), ..TokenRequest::default() };
             client::log_in(&http, &base, &request, what).await?
         }
@@ -124,14 +126,14 @@ pub async fn login(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Resu
         Some(name) => name.clone(),
         None => choose_context_name(&store, &context, base.host_str().unwrap_or("cluster")),
     };
-    let io = |error| Failure::from(anyhow::Error::from(error)).context("cannot keep the session");
+    let io = |error| Failure::from(anyhow::Error::from(error)).context("cannot save the session");
     store.write(&name, &context).map_err(io)?;
     context::set_current(&name).map_err(io)?;
     if terminal.json {
         terminal.json_document(&serde_json::json!({ "context": name, "user": answer.user, "url": context.url }))?;
         return Ok(());
     }
-    terminal.note(&format!("logged in at {} as {}; context `{name}` is in use", context.url, answer.user));
+    terminal.note(&format!("logged in to {} as {}; switched to context `{name}`", context.url, answer.user));
     Ok(())
 }
 
@@ -155,23 +157,23 @@ pub async fn logout(global: &GlobalArgs, terminal: Terminal) -> Result<(), Failu
     let store = open_store()?;
     let context = context::resolve(&store, global.context.as_deref(), Overrides::from_env())?;
     let (Some(name), Some(login)) = (context.name.clone(), context.login.clone()) else {
-        return Err(Failure::new(Exit::Conflict, "nobody has logged in here")
-            .because("the context in use has a token, not a session")
-            .hint("`optimus context rm NAME` forgets a context"));
+        return Err(Failure::new(Exit::Conflict, "not logged in")
+            .because("the current context uses a token, not a login session")
+            .hint("`optimus context rm NAME` removes a context"));
     };
     let session = Session::from_context(context, ScopeArgs::default().scope(), terminal)?;
     let ended = session.client.delete_empty("/v1/sessions", "cannot end the session").await;
     let next = store.names().into_iter().find(|other| *other != name);
     context::remove_context(&name, next.as_deref())
-        .map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot forget the session"))?;
+        .map_err(|error| Failure::from(anyhow::Error::from(error)).context("cannot remove the stored session"))?;
     match ended {
-        Ok(()) => terminal.note(&format!("{} has logged out", login.user)),
+        Ok(()) => terminal.note(&format!("logged out {}", login.user)),
         // The server rejected the credential, so the session has already ended.
         Err(failure) if failure.exit == Exit::Denied => {
-            terminal.note(&format!("{} has logged out; the session was over already", login.user))
+            terminal.note(&format!("logged out {}; the session had already ended", login.user))
         }
         Err(failure) => {
-            return Err(failure.hint("the session is forgotten here; end it at the server with `optimus access sessions rm`"));
+            return Err(failure.hint("the session was removed from this machine only; revoke it with `optimus access sessions rm`"));
         }
     }
     Ok(())
@@ -184,25 +186,25 @@ pub fn format_role_binding(role: &RoleGrant) -> String {
 
 pub async fn whoami(global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
-    let me = session.client.get::<CallerIdentity>("/v1/me", &[], "cannot tell who you are").await?.value;
+    let me = session.client.get::<CallerIdentity>("/v1/me", &[], "cannot read the current user").await?.value;
     if terminal.json {
         terminal.json_document(&me)?;
         return Ok(());
     }
     let Some(user) = &me.user else {
-        let who = if session.client.is_root() { "root on the host of the server" } else { "the holder of the admin token" };
-        terminal.line(&format!("{who}, who may do everything"))?;
+        let who = if session.client.is_root() { "root on the server's host" } else { "admin token" };
+        terminal.line(&format!("{who} (all permissions)"))?;
         return Ok(());
     };
     terminal.line(&format!("{user} at {}", session.client.url()))?;
     if let Some(key) = &me.key {
-        terminal.line(&format!("by the API key `{}`{}", key.label, super::access::format_key_limits(key)))?;
+        terminal.line(&format!("using API key `{}`{}", key.label, super::access::format_key_limits(key)))?;
     }
     for role in &me.roles {
         terminal.line(&format_role_binding(role))?;
     }
     if me.roles.is_empty() {
-        terminal.note(&format!("you may do nothing yet\n  hint: have somebody run `optimus access grant {user} developer --in PROJECT`"));
+        terminal.note(&format!("you have no roles yet\n  hint: ask an administrator to run `optimus access grant {user} developer --in PROJECT`"));
     }
     Ok(())
 }

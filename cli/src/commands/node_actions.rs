@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use optimus_common::api::v1::{DrainPreview, DrainRequest, LabelRequest, Node, NodeDevice, PoolRequest};
+use optimus_common::api::v1::{DrainPreview, DrainRequest, LabelRequest, Node, NodeDevice, NodePhase, PoolRequest};
 use optimus_common::{Name, Span};
 
 use crate::client::Session;
 use crate::flags::WaitArgs;
 use crate::ui::error::{Exit, Failure, escape_control};
-use crate::ui::output::{format_elapsed, pluralize};
+use crate::ui::output::{Paint, format_elapsed, pluralize};
 
 /// Interval between polls of a drain.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
 #[command(
-    before_help = "Examples:\n  optimus nodes drain host-1 --preview     where each copy would go, and what would wait\n  optimus nodes drain host-1 --deadline 10m\n  optimus nodes drain host-1 --cancel"
+    before_help = "Examples:\n  optimus nodes drain host-1 --preview  # Show where replicas would move\n  optimus nodes drain host-1 --deadline 10m\n  optimus nodes drain host-1 --cancel"
 )]
 pub struct DrainArgs {
     /// Node name, or its ID if the name is ambiguous
@@ -54,7 +54,7 @@ fn print_result(session: &Session, node: &Node, message: &str) -> Result<(), Fai
 }
 
 pub async fn cordon(session: &Session, node: &Name, on: bool) -> Result<(), Failure> {
-    let (verb, message) = if on { ("cordon", "takes no new copies") } else { ("uncordon", "takes copies again") };
+    let (verb, message) = if on { ("cordon", "is cordoned; no new replicas will be scheduled on it") } else { ("uncordon", "is uncordoned and accepts new replicas") };
     let row = post_node_action(session, node, verb, &serde_json::json!({}), &format!("cannot {verb} the node")).await?;
     print_result(session, &row, message)
 }
@@ -72,15 +72,26 @@ pub async fn label(session: &Session, node: &Name, changes: &[String]) -> Result
             (Some((key, value)), _) => (key, Some(value.to_owned())),
             (None, Some(key)) => (key, None),
             (None, None) => {
-                let failure = Failure::new(Exit::Usage, format!("cannot read the label `{change}`"));
-                return Err(failure.hint("write NAME=VALUE, or NAME- to take one away"));
+                let failure = Failure::new(Exit::Usage, format!("invalid label `{change}`"));
+                return Err(failure.hint("use NAME=VALUE to set a label, or NAME- to remove it"));
             }
         };
         labels.insert(key.to_owned(), value);
     }
     let row = post_node_action(session, node, "label", &LabelRequest { labels }, "cannot label the node").await?;
     let shown: Vec<String> = row.labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
-    print_result(session, &row, &format!("has {}", if shown.is_empty() { "no labels".to_owned() } else { shown.join(" ") }))
+    print_result(session, &row, &format!("has {}", if shown.is_empty() { "no labels".to_owned() } else { format!("labels {}", shown.join(" ")) }))
+}
+
+/// Formats the status of a node as one word.
+pub fn format_status(node: &Node, paint: Paint) -> String {
+match (node.phase, &node.drain, node.cordoned) {
+(NodePhase::Down, ..) => paint.bad("down"),
+(NodePhase::Up, Some(drain), _) if drain.done_at.is_none() => paint.busy("draining"),
+(NodePhase::Up, Some(_), _) => paint.dim("drained"),
+(NodePhase::Up, None, true) => paint.dim("cordoned"),
+(NodePhase::Up, None, false) => paint.good("up"),
+}
 }
 
 pub async fn show(session: &Session, node: &Name) -> Result<(), Failure> {
@@ -92,29 +103,28 @@ pub async fn show(session: &Session, node: &Name) -> Result<(), Failure> {
     }
     let labels: Vec<String> = row.labels.iter().map(|(k, v)| format!("{k}={}", escape_control(v))).collect();
     let reserve = row.host_reserve;
-    let takes = if row.cordoned { "cordoned: takes no new copies" } else { "takes copies" };
     for (key, value) in [
         ("node", escape_control(&row.name)),
         ("id", row.id.to_string()),
         ("address", escape_control(&row.address)),
         ("pool", row.pool.clone()),
         ("labels", labels.join(" ")),
-        ("state", takes.to_owned()),
-        ("copies", row.copies.to_string()),
+        ("status", format_status(&row, terminal.stdout_paint())),
+        ("replicas", row.copies.to_string()),
         ("cpu", format!("{} of {} reserved", row.cpu_reserved, row.cpu)),
         ("memory", format!("{} of {} reserved", row.memory_reserved.human(), row.memory.human())),
         ("disk", format!("{} of {} reserved, {} free", row.disk_reserved.human(), row.disk.human(), row.disk_free.human())),
-        ("host", format!("{} cores, {} memory, {} disk are kept for it", reserve.cpu, reserve.memory.human(), reserve.disk.human())),
+        ("system", format!("{} CPU, {} memory, {} disk reserved for the host", reserve.cpu, reserve.memory.human(), reserve.disk.human())),
     ] {
         terminal.line(&format!("{key:<8} {value}"))?;
     }
     let holders = |device: &NodeDevice| {
-        device.holder.as_ref().map_or_else(|| "free".to_owned(), |holder| format!("held by {}", escape_control(holder)))
+        device.holder.as_ref().map_or_else(|| "free".to_owned(), |holder| format!("used by {}", escape_control(holder)))
     };
     let devices = row.devices.iter().map(|d| format!("{} {} {}", escape_control(&d.kind), escape_control(&d.id), holders(d)));
     let attributes = row.attributes.iter().map(|(k, v)| format!("{k} = {}", escape_control(v)));
     let groups: [(&str, Vec<String>); 3] =
-        [("devices", devices.collect()), ("volumes", row.volumes.clone()), ("found", attributes.collect())];
+        [("devices", devices.collect()), ("volumes", row.volumes.clone()), ("facts", attributes.collect())];
     for (key, lines) in groups {
         for (n, line) in lines.iter().enumerate() {
             terminal.line(&format!("{:<8} {line}", if n == 0 { key } else { "" }))?;
@@ -122,9 +132,9 @@ pub async fn show(session: &Session, node: &Name) -> Result<(), Failure> {
     }
     if let Some(drain) = &row.drain {
         let state = match (drain.done_at, drain.deadline) {
-            (Some(at), _) => format!("drained at {at}"),
-            (None, Some(at)) => format!("draining since {}, what is left at {at} is stopped", drain.started_at),
-            (None, None) => format!("draining since {}", drain.started_at),
+            (Some(at), _) => format!("drained at {}", local_time(at)),
+            (None, Some(at)) => format!("draining since {}, deadline {}", local_time(drain.started_at), local_time(at)),
+            (None, None) => format!("draining since {}", local_time(drain.started_at)),
         };
         terminal.line(&format!("{:<8} {state}", "drain"))?;
         for left in &drain.left {
@@ -141,13 +151,13 @@ pub async fn drain(session: &Session, args: &DrainArgs) -> Result<(), Failure> {
     }
     if *cancel {
         let row = post_node_action(session, node, "cancel-drain", &serde_json::json!({}), "cannot cancel the drain").await?;
-        return print_result(session, &row, if row.cordoned { "is no longer drained; it stays cordoned" } else { "is no longer drained" });
+        return print_result(session, &row, if row.cordoned { "is no longer draining; it stays cordoned" } else { "is no longer draining" });
     }
     let request = DrainRequest { deadline: *deadline, force: *force, keep_daemons: *keep_daemons };
     let row = post_node_action(session, node, "drain", &request, "cannot drain the node").await?;
     match wait.limit() {
         Some(limit) => wait_until_drained(session, row, limit).await,
-        None => print_result(session, &row, "is being drained"),
+        None => print_result(session, &row, "is draining"),
     }
 }
 
@@ -157,28 +167,30 @@ async fn wait_until_drained(session: &Session, mut row: Node, limit: Duration) -
     let interrupt = tokio::signal::ctrl_c();
     tokio::pin!(interrupt);
     let mut last_status = String::new();
+let mut notice = WaitNotice::start(session.terminal);
     loop {
         let Some(drain) = &row.drain else { return Err(Failure::new(Exit::Failed, "the drain was cancelled")) };
         if let Some(at) = drain.done_at {
-            let message = format!("is drained, in {}", format_elapsed(at.since(drain.started_at)));
+            let message = format!("drained in {}", format_elapsed(at.since(drain.started_at)));
             return print_result(session, &row, &message);
         }
         let left = match drain.left.as_slice() {
-            [] => "about to end".to_owned(),
-            [first, ..] => format!("{} left; {} {}", pluralize(drain.left.len() as u64, "copy", "copies"), first.copy, first.why),
+            [] => "finishing the drain".to_owned(),
+            [first, ..] => format!("{} left; {}: {}", pluralize(drain.left.len() as u64, "replica", "replicas"), first.copy, first.why),
         };
         if left != last_status {
             session.terminal.note(&escape_control(&left));
             last_status = left.clone();
         }
+notice.remind(&format!("{} to drain: {left}", row.name));
         if started.elapsed() >= limit {
-            let failure = Failure::new(Exit::TimedOut, format!("not drained after {} s; it goes on", limit.as_secs()));
+            let failure = Failure::new(Exit::TimedOut, format!("timed out after {}s waiting for {} to drain; the drain continues", limit.as_secs(), row.name));
             return Err(failure.because(left).hint(resume));
         }
         tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL.min(limit)) => {}
             _ = &mut interrupt => {
-                session.terminal.note(&format!("detached; the drain goes on\n  hint: {resume}"));
+                session.terminal.note(&format!("stopped waiting; the drain continues\n  hint: {resume}"));
                 return Err(Failure::quiet(Exit::Interrupted));
             }
         }
@@ -196,17 +208,17 @@ async fn preview(session: &Session, node: &Name, keep_daemons: bool) -> Result<(
         return Ok(());
     }
     if preview.copies.is_empty() {
-        terminal.note(&format!("{node} has no copies: it would be drained at once"));
+        terminal.note(&format!("{node} has no replicas; it would drain immediately"));
         return Ok(());
     }
     let fate = |copy: &optimus_common::api::v1::DrainPreviewEntry| match (copy.fate.as_str(), &copy.to, &copy.reason) {
         ("moves", Some(to), _) => format!("moves to {}", escape_control(to)),
         ("waits", _, Some(reason)) => format!("waits: {}", escape_control(&reason.message)),
-        ("finishes", ..) => "is left to finish its run".to_owned(),
+        ("finishes", ..) => "finishes its run".to_owned(),
         ("stops_last", ..) => "stops last".to_owned(),
         (other, ..) => escape_control(other),
     };
-    terminal.table(&["COPY", "WOULD"], preview.copies.iter().map(|copy| vec![copy.copy.clone(), fate(copy)]).collect())?;
-    terminal.note(&format!("in at most {}; nothing was touched", pluralize(preview.waves.into(), "wave", "waves")));
+    terminal.table(&["REPLICA", "OUTCOME"], preview.copies.iter().map(|copy| vec![copy.copy.clone(), fate(copy)]).collect())?;
+    terminal.note(&format!("the drain would take at most {}; nothing was changed", pluralize(preview.waves.into(), "wave", "waves")));
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! `optimus nodes`: lists and removes nodes, manages join tokens, and dispatches the other node subcommands.
 
 use optimus_common::api::v1::{
-    ActionResponse, ActiveJoinToken, JoinTokenRequest, JoinTokenResponse, Node, NodePhase, Page, RemoveResponse,
+    ActionResponse, ActiveJoinToken, JoinTokenRequest, JoinTokenResponse, Node, Page, RemoveResponse,
 };
 use optimus_common::join_token::{JoinToken, Role};
 use optimus_common::{Name, Span, TokenId, clock_skew};
@@ -10,14 +10,14 @@ use crate::client::Session;
 use crate::commands::node_actions;
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::Failure;
-use crate::ui::output::{Terminal, format_age, now, pluralize};
+use crate::ui::output::{Terminal, now, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus nodes                            list hosts
-  optimus nodes drain host-1 --preview     what emptying a host would do
-  optimus nodes join-token                 a token for one agent, good for an hour
-  optimus nodes join-token --uses 10 --ttl 1d
-  optimus nodes join-token ls              those that still let somebody in";
+  optimus nodes                         # List nodes
+  optimus nodes drain host-1 --preview  # Preview a drain
+  optimus nodes join-token              # Create a token, valid for 1 hour
+  optimus nodes join-token ls           # List active join tokens
+  optimus nodes join-token --uses 10 --ttl 1d";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -71,6 +71,9 @@ enum NodesCommand {
     Rm {
         /// Node name, or its ID if the name is ambiguous
         node: Name,
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
     },
     /// Create a join token for agents; it is shown once
     #[command(
@@ -94,7 +97,13 @@ enum JoinTokenCommand {
     /// List valid join tokens for agents and servers
     Ls,
     /// Revoke a join token; members that already joined with it are not affected
-    Rm { id: TokenId },
+    Rm {
+/// ID of the token, as `optimus nodes join-token ls` shows it
+id: String,
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
+},
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -107,7 +116,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         Some(NodesCommand::Cordon { node }) => node_actions::cordon(&session, node, true).await,
         Some(NodesCommand::Uncordon { node }) => node_actions::cordon(&session, node, false).await,
         Some(NodesCommand::Drain(args)) => node_actions::drain(&session, args).await,
-        Some(NodesCommand::Rm { node }) => remove(&session, node).await,
+        Some(NodesCommand::Rm { node, yes }) => remove(&session, node, *yes).await,
         Some(NodesCommand::JoinToken { what: Some(what), .. }) => run_join_token_command(&session, what).await,
         Some(NodesCommand::JoinToken { what: None, ttl, uses }) => {
             create_join_token(&session, JoinTokenRequest { ttl: *ttl, uses: *uses, role: Role::Agent }).await
@@ -124,7 +133,7 @@ async fn list(session: Session) -> Result<(), Failure> {
         return Ok(());
     }
     if nodes.items.is_empty() {
-        terminal.note("no nodes yet: make a token with `optimus nodes join-token`, then run `optimus agent` on a host");
+        terminal.note("no nodes yet\n  hint: create a token with `optimus nodes join-token`, then run `optimus agent`");
         return Ok(());
     }
     let (now, paint) = (now(), terminal.stdout_paint());
@@ -134,25 +143,19 @@ async fn list(session: Session) -> Result<(), Failure> {
         .map(|node| {
             vec![
                 node.name.clone(),
-                match (node.phase, &node.drain, node.cordoned) {
-                    (NodePhase::Down, ..) => paint.bad("down"),
-                    (NodePhase::Up, Some(drain), _) if drain.done_at.is_none() => paint.busy("draining"),
-                    (NodePhase::Up, Some(_), _) => paint.dim("drained"),
-                    (NodePhase::Up, None, true) => paint.dim("cordoned"),
-                    (NodePhase::Up, None, false) => paint.good("up"),
-                },
-                node.pool.clone(),
-                node.address.clone(),
+                node_actions::format_status(node, paint),
                 node.copies.to_string(),
                 format!("{}/{}", node.cpu_reserved, node.cpu),
                 format!("{}/{}", node.memory_reserved.human(), node.memory.human()),
-                node.drivers.join(","),
+node.pool.clone(),
+node.address.clone(),
+node.drivers.join(","),
                 node.version.clone(),
-                format_age(now.since(node.last_seen)),
+                ago(node.last_seen, now),
             ]
         })
         .collect();
-    terminal.table(&["NODE", "PHASE", "POOL", "ADDRESS", "COPIES", "CPU", "MEMORY", "DRIVERS", "VERSION", "SEEN"], rows)?;
+    terminal.table(&["NODE", "STATUS", "REPLICAS", "CPU", "MEMORY", "POOL", "ADDRESS", "DRIVERS", "VERSION", "LAST SEEN"], rows)?;
     for (node, skew) in nodes.items.iter().filter_map(|node| Some((node, node.clock_skew_ms?))) {
         let warning = terminal.stderr_paint().busy("warning:");
         terminal.note(&format!("{warning} the clock of {} is {}", node.name, clock_skew::format_skew(skew)));
@@ -171,23 +174,28 @@ async fn list(session: Session) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn remove(session: &Session, node: &Name) -> Result<(), Failure> {
-    let path = format!("/v1/nodes/{}", node);
+async fn remove(session: &Session, node: &Name, yes: bool) -> Result<(), Failure> {
+let terminal = session.terminal;
+let warning = format!("This will permanently remove node {node}, revoke its certificate and reschedule its replicas.");
+confirm_if_interactive(&terminal, yes, &warning)?;
+let path = format!("/v1/nodes/{node}");
     let answer = session.client.delete::<ActionResponse>(&path, "cannot remove the node").await?.value;
-    let terminal = session.terminal;
     if terminal.json {
         terminal.json_document(&answer)?;
         return Ok(());
     }
-    terminal.note(&format!("node {node} is removed; what it still runs, stop there (`systemctl stop optimus-agent` does not)"));
+    terminal.note(&format!("removed node {node}\nIts workloads may still be running. Stop them on the node; stopping the agent does not stop them."));
     Ok(())
 }
 
 async fn run_join_token_command(session: &Session, what: &JoinTokenCommand) -> Result<(), Failure> {
     let terminal = session.terminal;
-    if let JoinTokenCommand::Rm { id } = what {
+    if let JoinTokenCommand::Rm { id, yes } = what {
+let id = TokenId(session.client.resolve_id("/v1/join-tokens", "join token", id).await?);
+let warning = format!("This will permanently revoke join token {}. No more hosts will be able to join with it.", id.short());
+confirm_if_interactive(&terminal, *yes, &warning)?;
         session.client.delete::<RemoveResponse>(&format!("/v1/join-tokens/{id}"), "cannot revoke the join token").await?;
-        terminal.note("the token is revoked: nobody joins with it any more");
+        terminal.note(&format!("revoked join token {}", id.short()));
         return Ok(());
     }
     let page: Page<ActiveJoinToken> = session.client.list("/v1/join-tokens", &[], "cannot list the join tokens").await?;
@@ -196,37 +204,36 @@ async fn run_join_token_command(session: &Session, what: &JoinTokenCommand) -> R
         return Ok(());
     }
     if page.items.is_empty() {
-        terminal.note("no join token lets anybody in");
+        terminal.note("no active join tokens");
         return Ok(());
     }
     let now = now();
     let row = |token: &ActiveJoinToken| {
         let ActiveJoinToken { id, role, uses_left, created_at, expires_at } = token;
-        let (made, ends) = (format_age(now.since(*created_at)), format_age(expires_at.since(now)));
-        vec![id.to_string(), role.to_string(), uses_left.to_string(), format!("{made} ago"), format!("in {ends}")]
+        vec![id.short(), role.to_string(), uses_left.to_string(), ago(*created_at, now), ago(*expires_at, now)]
     };
-    terminal.table(&["TOKEN", "FOR", "USES LEFT", "MADE", "EXPIRES"], page.items.iter().map(row).collect())?;
+    terminal.table(&["ID", "ROLE", "USES LEFT", "CREATED", "EXPIRES"], page.items.iter().map(row).collect())?;
     Ok(())
 }
 
 async fn create_join_token(session: &Session, request: JoinTokenRequest) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let answer = session.client.post::<JoinTokenResponse>("/v1/join-tokens", &request, "cannot make a join token").await?.value;
+    let answer = session.client.post::<JoinTokenResponse>("/v1/join-tokens", &request, "cannot create a join token").await?.value;
     if terminal.json {
         terminal.json_document(&answer)?;
         return Ok(());
     }
     terminal.line(&answer.token)?;
     terminal.note(&format!(
-        "good for {} until {}; on the host, put it into a file and run `optimus agent --join-file FILE`",
+        "valid for {} until {}\n  hint: save it to a file on the node and run `optimus agent --join-file FILE`",
         pluralize(answer.uses.into(), "agent", "agents"),
-        answer.expires_at
+        local_time(answer.expires_at)
     ));
     let is_loopback = |server: &String| {
         server.rsplit_once(':').is_some_and(|(host, _)| matches!(host, "localhost" | "[::1]") || host.starts_with("127."))
     };
     if JoinToken::decode(&answer.token).is_ok_and(|token| token.servers.iter().all(is_loopback)) {
-        terminal.note("it names only addresses of this host; for agents elsewhere run the server with --agent-listen 0.0.0.0:7601 --advertise ADDRESS:7601");
+        terminal.note("the token contains only loopback addresses, so remote agents cannot use it\n  hint: run the server with --agent-listen 0.0.0.0:7601 --advertise ADDRESS:7601");
     }
     Ok(())
 }

@@ -15,12 +15,12 @@ pub struct Args {
 }
 
 pub fn run(args: &Args) -> Result<(), Failure> {
-    let failed = |why: String| Failure::new(Exit::Failed, "cannot tell which jar runs").because(why);
+    let failed = |why: String| Failure::new(Exit::Failed, "cannot select the executable jar").because(why);
     let jar = jar::runnable(&args.dir).map_err(|error| {
         let failure = failed(error.to_string());
         match std::error::Error::source(&error) {
             Some(source) => failure.because(source.to_string()),
-            None => failure.hint("name it in an optimus.toml: `run = \"java -jar FILE\"`"),
+            None => failure.hint("specify the jar in optimus.toml: `run = \"java -jar FILE\"`"),
         }
     })?;
     std::fs::copy(&jar, &args.to).map_err(|error| failed(format!("{}: {error}", args.to.display())))?;

@@ -6,12 +6,12 @@ use optimus_common::api::v1::{Page, Pool, PoolLayout, PoolSettings, RemoveRespon
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::{Failure, escape_control};
-use crate::ui::output::{Terminal, pluralize};
+use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus pool                           list pools
-  optimus pool set gpu --layout bin-pack
-  optimus nodes pool host-1 gpu          put a host into a pool";
+  optimus pool                            # List pools
+  optimus pool set gpu --layout bin-pack  # Fill nodes one at a time
+  optimus nodes pool host-1 gpu           # Move a node to a pool";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -38,7 +38,12 @@ enum PoolCommand {
     },
     /// Reset the settings of a pool; its nodes stay in the pool
     #[command(before_help = "Examples:\n  optimus pool rm gpu")]
-    Rm { pool: Name },
+    Rm {
+pool: Name,
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
+},
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -55,13 +60,15 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let pool = session.client.put::<Pool>(&path(pool), &PoolSettings { layout }, "cannot set the pool").await?.value;
             show(&session, &pool)
         }
-        Some(PoolCommand::Rm { pool }) => {
-            let answer = session.client.delete::<RemoveResponse>(&path(pool), "cannot forget the pool").await?.value;
+        Some(PoolCommand::Rm { pool, yes }) => {
+let warning = format!("This will delete the settings of pool {pool}. Its nodes will stay in the pool and use the default layout.");
+confirm_if_interactive(&terminal, *yes, &warning)?;
+            let answer = session.client.delete::<RemoveResponse>(&path(pool), "cannot reset the pool").await?.value;
             if terminal.json {
                 terminal.json_document(&answer)?;
                 return Ok(());
             }
-            terminal.note(&format!("nothing is set for pool {pool} any more; its nodes stay in it"));
+            terminal.note(&format!("reset the settings of pool {pool}; its nodes stay in the pool"));
             Ok(())
         }
     }
@@ -86,16 +93,16 @@ fn show(session: &Session, pool: &Pool) -> Result<(), Failure> {
     }
     for (key, value) in [
         ("pool", escape_control(&pool.name)),
-        ("layout", format!("{}{}", layout_label(pool.layout), if pool.set { "" } else { " (nothing was set)" })),
+        ("layout", format!("{}{}", layout_label(pool.layout), if pool.set { "" } else { " (default)" })),
         ("nodes", format!("{}, {} up: {}", pool.nodes, pool.nodes_up, names.join(", "))),
-        ("copies", pool.copies.to_string()),
+        ("replicas", pool.copies.to_string()),
         ("cpu", format!("{} of {} reserved", pool.cpu_reserved, pool.cpu)),
         ("memory", format!("{} of {} reserved", pool.memory_reserved.human(), pool.memory.human())),
     ] {
         terminal.line(&format!("{key:<8} {value}"))?;
     }
     if pool.nodes == 0 {
-        terminal.note(&format!("no host is in it yet: optimus nodes pool HOST {}", escape_control(&pool.name)));
+        terminal.note(&format!("the pool has no nodes\n  hint: optimus nodes pool NODE {}", escape_control(&pool.name)));
     }
     Ok(())
 }
@@ -111,13 +118,13 @@ async fn list(session: &Session) -> Result<(), Failure> {
         vec![
             escape_control(&pool.name),
             layout_label(pool.layout).to_owned(),
-            pluralize(pool.nodes.into(), "node", "nodes"),
+            pool.nodes.to_string(),
             pool.nodes_up.to_string(),
             pool.copies.to_string(),
             format!("{}/{}", pool.cpu_reserved, pool.cpu),
             format!("{}/{}", pool.memory_reserved.human(), pool.memory.human()),
         ]
     });
-    terminal.table(&["POOL", "LAYOUT", "NODES", "UP", "COPIES", "CPU", "MEMORY"], rows.collect())?;
+    terminal.table(&["POOL", "LAYOUT", "NODES", "UP", "REPLICAS", "CPU", "MEMORY"], rows.collect())?;
     Ok(())
 }

@@ -10,9 +10,9 @@ use crate::ui::error::{Failure, escape_control};
 use crate::ui::output::{Terminal, format_age, now};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus projects                       what there is of each
-  optimus projects shop --json
-  optimus env ls shop                    what runs in its environments";
+  optimus projects              # List projects
+  optimus projects shop --json  # Show one project as JSON
+  optimus env ls shop           # List its environments";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

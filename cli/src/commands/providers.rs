@@ -13,12 +13,16 @@ use crate::client::context::read_ca;
 use crate::ui::error::{Failure, escape_control};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus access providers                          who else may say who somebody is
-  optimus access providers set staff --issuer https://login.example.com/realms/staff --client-id optimus
-  optimus access providers set google --issuer https://accounts.google.com --client-id 42.apps... --name-claim email --require hd=example.com
-  optimus access grant --group platform operator    what a group of theirs may do here
-  optimus access providers set github --issuer https://token.actions.githubusercontent.com --client-id optimus \
-    --acts-as ci --require repository=our-team/shop --require ref=refs/heads/main    pipelines without a stored key";
+  optimus access providers                        # List identity providers
+  optimus access grant --group platform operator  # Grant a role to an SSO group
+  optimus access providers set staff --client-id optimus \\
+    --issuer https://login.example.com/realms/staff
+  optimus access providers set google --client-id 42.apps... \\
+    --issuer https://accounts.google.com \\
+    --name-claim email --require hd=example.com
+  optimus access providers set github --client-id optimus --acts-as ci \\
+    --issuer https://token.actions.githubusercontent.com \\
+    --require repository=our-team/shop --require ref=refs/heads/main";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum ProvidersCommand {
@@ -30,7 +34,12 @@ pub enum ProvidersCommand {
     /// input
     Set(Box<SetArgs>),
     /// Remove an identity provider
-    Rm { name: Name },
+    Rm {
+name: Name,
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
+},
 }
 
 #[derive(Debug, clap::Args)]
@@ -72,11 +81,11 @@ impl SetArgs {
     fn request(&self, session: &Session) -> Result<IdentityProviderRequest, Failure> {
         let pair = |text: &String| match text.split_once('=') {
             Some((claim, value)) if !claim.is_empty() && !value.is_empty() => Ok((claim.to_owned(), value.to_owned())),
-            _ => Err(Failure::usage(format!("`{text}` is no claim with a value")).hint("--require hd=example.com")),
+            _ => Err(Failure::usage(format!("invalid claim requirement `{text}`")).hint("use CLAIM=VALUE, such as --require hd=example.com")),
         };
         let require = self.require.iter().map(pair).collect::<Result<BTreeMap<_, _>, _>>()?;
         let ca_pem = self.ca_file.as_deref().map(read_ca).transpose()?;
-        let ask = || read_password(&format!("Client secret of {} at {}: ", self.client_id, self.issuer), &session.terminal);
+        let ask = || read_password(&format!("Client secret for {} at {}: ", self.client_id, self.issuer), &session.terminal);
         let client_secret = if self.no_secret || self.acts_as.is_some() { None } else { Some(ask()?) };
         Ok(IdentityProviderRequest {
             label: self.label.clone(),
@@ -95,8 +104,8 @@ impl SetArgs {
 
 fn describe_admission(provider: &IdentityProvider) -> String {
     let only: Vec<String> = provider.require.iter().map(|(claim, value)| format!("{claim}={value}")).collect();
-    let only = if only.is_empty() { "everybody it knows".into() } else { only.join(", ") };
-    provider.acts_as.as_ref().map_or(only.clone(), |user| format!("programs as {user}: {only}"))
+    let only = if only.is_empty() { "all users".into() } else { only.join(", ") };
+    provider.acts_as.as_ref().map_or(only.clone(), |user| format!("programs acting as {user}: {only}"))
 }
 
 pub async fn run(session: &Session, what: &ProvidersCommand) -> Result<(), Failure> {
@@ -109,7 +118,7 @@ pub async fn run(session: &Session, what: &ProvidersCommand) -> Result<(), Failu
                 return Ok(());
             }
             if page.items.is_empty() {
-                terminal.note("people log in with a password only\n  hint: optimus access providers set NAME --issuer URL --client-id ID");
+                terminal.note("no identity providers; users log in with passwords\n  hint: optimus access providers set NAME --issuer URL --client-id ID");
                 return Ok(());
             }
             let row = |provider: &IdentityProvider| {
@@ -122,7 +131,7 @@ pub async fn run(session: &Session, what: &ProvidersCommand) -> Result<(), Failu
                 ]
             };
             let rows = page.items.iter().map(row);
-            terminal.table(&["PROVIDER", "ISSUER", "NAME BY", "GROUPS BY", "LETS IN"], rows.collect())?;
+            terminal.table(&["PROVIDER", "ISSUER", "NAME CLAIM", "GROUPS CLAIM", "ALLOWS"], rows.collect())?;
             Ok(())
         }
         ProvidersCommand::Show { name } => {
@@ -139,13 +148,13 @@ pub async fn run(session: &Session, what: &ProvidersCommand) -> Result<(), Failu
                     "client",
                     format!("{}, {}", provider.client_id, if provider.client_secret { "with a secret" } else { "without a secret" }),
                 ),
-                ("asks for", std::iter::once("openid").chain(provider.scopes.iter().map(String::as_str)).collect::<Vec<_>>().join(" ")),
-                ("name by", provider.name_claim.clone()),
-                ("groups", provider.groups_claim.clone()),
-                ("lets in", describe_admission(&provider)),
-                ("changed", provider.changed_at.to_string()),
+                ("scopes", std::iter::once("openid").chain(provider.scopes.iter().map(String::as_str)).collect::<Vec<_>>().join(" ")),
+                ("name claim", provider.name_claim.clone()),
+                ("groups claim", provider.groups_claim.clone()),
+                ("allows", describe_admission(&provider)),
+                ("updated", local_time(provider.changed_at)),
             ] {
-                terminal.line(&format!("{key:<8} {}", escape_control(&value)))?;
+                terminal.line(&format!("{key:<12} {}", escape_control(&value)))?;
             }
             Ok(())
         }
@@ -162,16 +171,18 @@ pub async fn run(session: &Session, what: &ProvidersCommand) -> Result<(), Failu
                 return Ok(());
             }
             terminal.note(&format!(
-                "people can log in with {}; it must know this address as one to send them back to: {}/login\n  hint: they may do nothing yet: optimus access grant --group GROUP developer --in PROJECT",
+                "users can now log in with {}\nregister this redirect URI with the provider: {}/login\n  hint: optimus access grant --group GROUP developer --in PROJECT",
                 provider.label,
                 client.url()
             ));
             Ok(())
         }
-        ProvidersCommand::Rm { name } => {
+        ProvidersCommand::Rm { name, yes } => {
+let warning = format!("This will permanently remove identity provider {name}. Its users will no longer be able to log in.");
+confirm_if_interactive(&terminal, *yes, &warning)?;
             client.delete::<RemoveResponse>(&format!("/v1/identity-providers/{name}"), "cannot remove the identity provider").await?;
             terminal.note(&format!(
-                "nobody logs in with {name} any more; who has done so stays until their session ends\n  hint: optimus access sessions"
+                "removed identity provider {name}; existing sessions stay valid until they expire or are revoked\n  hint: optimus access sessions"
             ));
             Ok(())
         }

@@ -9,8 +9,8 @@ use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus quota                                    list quotas with what is used of them
-  optimus quota set shop --copies 50               over all environments of shop
+  optimus quota                         # List quotas and their usage
+  optimus quota set shop --replicas 50  # Limit a project across environments
   optimus quota set shop/prod --cpu 8 --memory 16G
   optimus quota rm shop/prod";
 
@@ -36,7 +36,7 @@ enum QuotaCommand {
     },
     /// Limit the total reservations; omitted resources are unlimited, and running replicas are not stopped
     #[command(
-        before_help = "Examples:\n  optimus quota set shop/prod --cpu 8 --memory 16G\n  optimus quota set shop --copies 50 --devices 2"
+        before_help = "Examples:\n  optimus quota set shop/prod --cpu 8 --memory 16G\n  optimus quota set shop --replicas 50 --devices 2"
     )]
     Set(SetArgs),
     /// Remove a quota
@@ -44,6 +44,9 @@ enum QuotaCommand {
     Rm {
         /// `project` or `project/env`
         scope: String,
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
     },
 }
 
@@ -61,7 +64,7 @@ struct SetArgs {
     #[arg(long, value_name = "SIZE")]
     disk: Option<Bytes>,
     /// Total number of replicas
-    #[arg(long, value_name = "N")]
+    #[arg(long = "replicas", alias = "copies", value_name = "N")]
     copies: Option<u32>,
     /// Total number of devices
     #[arg(long, value_name = "N")]
@@ -80,20 +83,23 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         Some(QuotaCommand::Set(SetArgs { scope, cpu, memory, disk, copies, devices })) => {
             if cpu.is_none() && memory.is_none() && disk.is_none() && copies.is_none() && devices.is_none() {
                 return Err(
-                    Failure::new(Exit::Usage, "the quota limits nothing").hint(format!("optimus quota set {scope} --cpu 8 --memory 16G"))
+                    Failure::new(Exit::Usage, "a quota needs at least one limit").hint(format!("optimus quota set {scope} --cpu 8 --memory 16G"))
                 );
             }
             let limits = QuotaLimits { cpu: *cpu, memory: *memory, disk: *disk, copies: *copies, devices: *devices };
             let quota = session.client.put::<Quota>(&quota_path(scope)?, &limits, "cannot set the quota").await?.value;
             show(&session, &quota)
         }
-        Some(QuotaCommand::Rm { scope }) => {
-            let answer = session.client.delete::<RemoveResponse>(&quota_path(scope)?, "cannot remove the quota").await?.value;
+        Some(QuotaCommand::Rm { scope, yes }) => {
+let path = quota_path(scope)?;
+let warning = format!("This will remove the quota of {scope}. Its limits will no longer be enforced.");
+confirm_if_interactive(&terminal, *yes, &warning)?;
+            let answer = session.client.delete::<RemoveResponse>(&path, "cannot remove the quota").await?.value;
             if terminal.json {
                 terminal.json_document(&answer)?;
                 return Ok(());
             }
-            terminal.note(&format!("{scope} has no quota of its own any more"));
+            terminal.note(&format!("removed the quota of {scope}"));
             Ok(())
         }
     }
@@ -105,8 +111,8 @@ fn quota_path(scope: &str) -> Result<String, Failure> {
     match parts.as_slice() {
         [Some(project)] => Ok(format!("/v1/projects/{project}/quota")),
         [Some(project), Some(environment)] => Ok(format!("/v1/projects/{project}/envs/{environment}/quota")),
-        _ => Err(Failure::new(Exit::Usage, format!("`{scope}` is neither a project nor an environment of one"))
-            .hint("write `shop` or `shop/prod`")),
+        _ => Err(Failure::new(Exit::Usage, format!("`{scope}` is not a valid scope"))
+            .hint("use PROJECT or PROJECT/ENV, such as `shop/prod`")),
     }
 }
 
@@ -123,7 +129,7 @@ fn usage_by_resource(quota: &Quota) -> [(&'static str, Option<ResourceUsage>); 5
         ("cpu", cpu.map(|limit| (cpu_used.to_string(), limit.to_string(), cpu_used > limit))),
         ("memory", size(memory, memory_used)),
         ("disk", size(disk, disk_used)),
-        ("copies", number(copies, copies_used)),
+        ("replicas", number(copies, copies_used)),
         ("devices", number(devices, devices_used)),
     ]
 }
@@ -141,7 +147,7 @@ fn show(session: &Session, quota: &Quota) -> Result<(), Failure> {
     terminal.line(&format!("{:<8} {}", "quota", format_scope(quota)))?;
     for (what, limit) in usage_by_resource(quota) {
         let usage = match limit {
-            Some((used, limit, over)) => format!("{used} of {limit} reserved{}", if over { ", more than it may" } else { "" }),
+            Some((used, limit, over)) => format!("{used} of {limit} reserved{}", if over { " (over quota)" } else { "" }),
             None => continue,
         };
         terminal.line(&format!("{what:<8} {usage}"))?;
@@ -158,7 +164,7 @@ async fn list(session: &Session, project: Option<&Name>) -> Result<(), Failure> 
         return Ok(());
     }
     if quotas.items.is_empty() {
-        terminal.note("no quotas: every project may reserve what there is\n  hint: optimus quota set PROJECT/ENV --cpu 8 --memory 16G");
+        terminal.note("no quotas; projects have no resource limits\n  hint: optimus quota set PROJECT/ENV --cpu 8 --memory 16G");
         return Ok(());
     }
     let paint = terminal.stdout_paint();
@@ -172,6 +178,6 @@ async fn list(session: &Session, project: Option<&Name>) -> Result<(), Failure> 
         row.extend(usage_by_resource(quota).into_iter().map(|(_, limit)| cell(limit)));
         row
     });
-    terminal.table(&["QUOTA", "CPU", "MEMORY", "DISK", "COPIES", "DEVICES"], rows.collect())?;
+    terminal.table(&["SCOPE", "CPU", "MEMORY", "DISK", "REPLICAS", "DEVICES"], rows.collect())?;
     Ok(())
 }

@@ -9,8 +9,8 @@ use crate::ui::error::{Failure, escape_control};
 use crate::ui::output::{Terminal, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus rebalance --dry-run                      what would move, and why
-  optimus rebalance                                move it, within the budget
+  optimus rebalance --dry-run  # Show which replicas would move, and why
+  optimus rebalance            # Move them, within the budget
   optimus rebalance --auto on --moves 2 --every 10m";
 
 #[derive(Debug, clap::Args)]
@@ -52,20 +52,20 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     }
     let RebalanceSettings { automatic, moves, every } = answer.settings;
     if changes_settings {
-        let how = if automatic { "by itself and when asked" } else { "only when asked" };
-        terminal.note(&format!("moves at most {} each {every}, {how}", pluralize(moves.into(), "copy", "copies")));
+        let how = if automatic { "on" } else { "off" };
+        terminal.note(&format!("automatic rebalancing is {how}; the budget is {} every {every}", pluralize(moves.into(), "replica", "replicas")));
         return Ok(());
     }
     if answer.moves.is_empty() {
-        terminal.note("nothing to move: the nodes are even enough, or the budget of this interval is used up");
+        terminal.note("nothing to move: the nodes are balanced, or the budget for this interval is used up");
         return Ok(());
     }
     let rows = answer.moves.iter().map(|m| vec![m.copy.clone(), escape_control(&m.from), escape_control(&m.to), m.why.clone()]).collect();
-    terminal.table(&["COPY", "FROM", "TO", "WHY"], rows)?;
+    terminal.table(&["REPLICA", "FROM", "TO", "REASON"], rows)?;
     if !dry_run {
         terminal.note(&format!(
-            "{} on the way; the scheduler has the last word where to",
-            pluralize(answer.moves.len() as u64, "copy is", "copies are")
+            "moving {}; the scheduler may choose different target nodes",
+            pluralize(answer.moves.len() as u64, "replica", "replicas")
         ));
     }
     Ok(())

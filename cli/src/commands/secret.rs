@@ -13,16 +13,16 @@ use zeroize::Zeroizing;
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::{Failure, escape_control};
-use crate::ui::output::Terminal;
+use crate::ui::output::{Terminal, now};
 use crate::ui::password_prompt;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus secret                                        list secrets, who reads them, never a value
-  optimus secret set DATABASE_URL                       asks for the value
-  openssl rand -hex 32 | optimus secret set SESSION_KEY --env prod
-  optimus secret rotate TLS_KEY --file key.pem          and all that uses it goes on with the new one
+  optimus secret                                # List secrets, without values
+  optimus secret set DATABASE_URL               # Prompt for the value
+  optimus secret rotate TLS_KEY --file key.pem  # Roll out a new value
   optimus secret rotate SESSION_KEY --random
-  optimus secret rm DATABASE_URL";
+  optimus secret rm DATABASE_URL
+  openssl rand -hex 32 | optimus secret set SESSION_KEY --env prod";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -77,6 +77,9 @@ enum SecretCommand {
         /// Generate a value of 64 random hexadecimal digits
         #[arg(long)]
         random: bool,
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
         #[command(flatten)]
         scope: ScopeArgs,
     },
@@ -85,6 +88,9 @@ enum SecretCommand {
     Rm {
         /// `NAME`, or `project/env/NAME`
         secret: String,
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
         #[command(flatten)]
         scope: ScopeArgs,
     },
@@ -115,19 +121,23 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let value = read_value(&name, file.as_ref(), &terminal)?;
             set(&session, &name, &path, value, *restart).await
         }
-        Some(SecretCommand::Rotate { secret, file, random, .. }) => {
-            let (name, path) = resolve_secret(&session, secret)?;
+        Some(SecretCommand::Rotate { secret, file, random, yes, .. }) => {
+let (name, path) = resolve_secret(&session, secret)?;
+let warning = format!("This will replace the value of secret {name} and restart or signal the workloads that use it.");
+confirm_if_interactive(&terminal, *yes, &warning)?;
             let value = if *random { generate_random() } else { read_value(&name, file.as_ref(), &terminal)? };
             set(&session, &name, &path, value, true).await
         }
-        Some(SecretCommand::Rm { secret, .. }) => {
-            let (name, path) = resolve_secret(&session, secret)?;
+        Some(SecretCommand::Rm { secret, yes, .. }) => {
+let (name, path) = resolve_secret(&session, secret)?;
+let warning = format!("This will permanently delete secret {name} and all its versions.");
+confirm_if_interactive(&terminal, *yes, &warning)?;
             let answer = session.client.delete::<RemoveResponse>(&path, &format!("cannot remove secret {name}")).await?.value;
             if terminal.json {
                 terminal.json_document(&answer)?;
                 return Ok(());
             }
-            terminal.note(&format!("secret {name} is removed, with all its versions"));
+            terminal.note(&format!("removed secret {name} and all its versions"));
             Ok(())
         }
     }
@@ -160,8 +170,8 @@ fn resolve_secret(session: &Session, input: &str) -> Result<(String, String), Fa
         _ => None,
     };
     let Some((project, environment, name)) = found else {
-        return Err(Failure::usage(format!("`{}` could be in any environment", escape_control(input)))
-            .hint("name project and environment: `shop/prod/NAME`, or --project and --env, or go to the project's directory"));
+        return Err(Failure::usage(format!("cannot determine the project and environment of secret `{}`", escape_control(input)))
+            .hint("use `shop/prod/NAME`, pass --project and --env, or run this in the project's directory"));
     };
     if let Some(why) = optimus_common::spec::secret_name_error(name) {
         return Err(Failure::usage(why));
@@ -175,7 +185,7 @@ fn read_value(name: &str, file: Option<&PathBuf>, terminal: &Terminal) -> Result
     let text = match file {
         Some(path) => read_bounded(std::fs::File::open(path).map_err(|e| bad(format!("{}: {e}", path.display())))?),
         None if terminal.stdin_tty => {
-            return to_secret_value(password_prompt::prompt_hidden(&format!("Value of {name}: "), terminal)?).map_err(bad);
+            return to_secret_value(password_prompt::prompt_hidden(&format!("Value for {name}: "), terminal)?).map_err(bad);
         }
         None => read_bounded(std::io::stdin().lock()).map(|mut text| {
             let end = text.trim_end_matches(['\r', '\n']).len();
@@ -195,7 +205,7 @@ fn to_secret_value(text: impl Into<Zeroizing<String>>) -> Result<SecretValue, St
 fn read_bounded(from: impl Read) -> Result<Zeroizing<String>, String> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(SECRET_MAX + 3)); // never reallocates, so no unzeroized copy remains
     from.take(SECRET_MAX as u64 + 3).read_to_end(&mut bytes).map_err(|e| e.to_string())?;
-    let text = std::str::from_utf8(&bytes).map_err(|_| "it is not text; encode it, with base64 for example".to_owned())?;
+    let text = std::str::from_utf8(&bytes).map_err(|_| "the value is not UTF-8 text; encode binary data first, for example with base64".to_owned())?;
     Ok(Zeroizing::new(text.to_owned()))
 }
 
@@ -207,23 +217,23 @@ fn print_set_result(session: &Session, answer: &SecretResponse) -> Result<(), Fa
     }
     let name = format!("{}/{}/{}", secret.project, secret.environment, secret.name);
     if answer.changed {
-        terminal.note(&format!("secret {name} has version {}", secret.version));
+        terminal.note(&format!("set secret {name} to version {}", secret.version));
     } else {
-        terminal.note(&format!("secret {name} has this value already, as version {}", secret.version));
+        terminal.note(&format!("secret {name} is unchanged (version {})", secret.version));
     }
     let names = |list: Vec<String>| list.join(", ");
     if !answer.restarted.is_empty() {
         terminal.note(&format!("restarting {}", names(answer.restarted.iter().map(Name::to_string).collect())));
     }
     if !answer.refreshed.is_empty() {
-        terminal.note(&format!("{} gets it in its files as it runs", names(answer.refreshed.iter().map(Name::to_string).collect())));
+        terminal.note(&format!("updating the config files of {} without a restart", names(answer.refreshed.iter().map(Name::to_string).collect())));
     }
     let has_it = |workload: &Name| answer.restarted.contains(workload) || answer.refreshed.contains(workload);
     let behind = secret.readers.iter().filter(|r| r.version.is_some_and(|v| v < secret.version) && !has_it(&r.workload));
     let behind: Vec<String> = behind.map(|reader| reader.workload.to_string()).collect();
     if let Some(first) = behind.first() {
         terminal.note(&format!(
-            "{} still has an older version\n  hint: optimus restart {}/{}/{first}",
+            "an older version is still in use by {}\n  hint: optimus restart {}/{}/{first}",
             names(behind.clone()),
             secret.project,
             secret.environment
@@ -236,9 +246,9 @@ fn format_readers(secret: &Secret) -> String {
     let reader = |reader: &optimus_common::api::v1::SecretReader| match reader.version {
         Some(version) if version < secret.version => format!("{} (v{version})", reader.workload),
         Some(_) => reader.workload.to_string(),
-        None => format!("{} (waits)", reader.workload),
+        None => format!("{} (pending)", reader.workload),
     };
-    if secret.readers.is_empty() { "nobody".to_owned() } else { secret.readers.iter().map(reader).collect::<Vec<_>>().join(", ") }
+    if secret.readers.is_empty() { "-".to_owned() } else { secret.readers.iter().map(reader).collect::<Vec<_>>().join(", ") }
 }
 
 fn show(session: &Session, secret: &Secret) -> Result<(), Failure> {
@@ -247,12 +257,12 @@ fn show(session: &Session, secret: &Secret) -> Result<(), Failure> {
         terminal.json_document(secret)?;
         return Ok(());
     }
-    let versions: Vec<String> = secret.versions.iter().map(|v| format!("{} of {}", v.version, v.created_at)).collect();
+    let versions: Vec<String> = secret.versions.iter().map(|v| format!("{} ({})", v.version, local_time(v.created_at))).collect();
     for (key, value) in [
         ("secret", format!("{}/{}/{}", secret.project, secret.environment, secret.name)),
         ("version", secret.version.to_string()),
-        ("read by", format_readers(secret)),
-        ("kept", versions.join(", ")),
+        ("used by", format_readers(secret)),
+        ("history", versions.join(", ")),
     ] {
         terminal.line(&format!("{key:<8} {value}"))?;
     }
@@ -272,8 +282,8 @@ async fn list(session: &Session) -> Result<(), Failure> {
     }
     let rows = page.items.iter().map(|secret| {
         let name = format!("{}/{}/{}", secret.project, secret.environment, secret.name);
-        vec![name, secret.version.to_string(), secret.created_at.to_string(), format_readers(secret)]
+        vec![name, secret.version.to_string(), ago(secret.created_at, now()), format_readers(secret)]
     });
-    terminal.table(&["SECRET", "VERSION", "SET", "READ BY"], rows.collect())?;
+    terminal.table(&["SECRET", "VERSION", "UPDATED", "USED BY"], rows.collect())?;
     Ok(())
 }

@@ -16,8 +16,8 @@ use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus serve public            the files of public/ on $PORT, or 8080
-  optimus serve dist --app        paths that are no file get index.html: the application knows them";
+  optimus serve public      # Serve public/ on $PORT, or 8080
+  optimus serve dist --spa  # Serve index.html for unknown paths";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -25,7 +25,7 @@ pub struct Args {
     #[arg(value_name = "DIR", default_value = ".")]
     dir: PathBuf,
     /// Serve index.html for paths that match no file (for single-page applications)
-    #[arg(long)]
+    #[arg(long = "spa", alias = "app")]
     app: bool,
     /// Port to listen on
     #[arg(long, env = "PORT", default_value_t = 8080)]
@@ -42,7 +42,7 @@ pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
     let failed = |why: std::io::Error| Failure::new(Exit::Failed, format!("cannot serve {}", dir.display())).because(why.to_string());
     let root = dir.canonicalize().map_err(failed)?;
     if !root.is_dir() {
-        return Err(Failure::usage(format!("cannot serve {}", dir.display())).because("it is no directory"));
+        return Err(Failure::usage(format!("cannot serve {}", dir.display())).because("not a directory"));
     }
     let listener = tokio::net::TcpListener::bind(("0.0.0.0", port)).await.map_err(failed)?;
     let at = listener.local_addr().map_err(failed)?;
@@ -89,7 +89,8 @@ async fn handle_request(State(site): State<Arc<Site>>, request: Request) -> Resp
 
 /// Returns whether a path has a component that starts with a dot, such as `.git` or `.env`. `.well-known` is allowed.
 fn is_hidden(path: &str) -> bool {
-    let plain = path.replace("%2e", ".").replace("%2E", ".");
+    // `ServeDir` percent-decodes the path before it splits it, so an encoded dot or slash counts as a plain one.
+    let plain = path.replace("%2e", ".").replace("%2E", ".").replace("%2f", "/").replace("%2F", "/");
     plain.split(['/', '\\']).any(|part| part.starts_with('.') && part != ".well-known")
 }
 
@@ -145,7 +146,9 @@ mod tests {
             ("site/about.html", "about"),
             ("site/a/index.html", "a"),
             ("site/.env", "secret"),
-            ("outside", "secret"),
+            ("site/a/.env", "secret"),
+("site/a/.git/config", "secret"),
+("outside", "secret"),
             ("site/.well-known/x", "known"),
         ] {
             let path = site.path().join(file);
@@ -158,7 +161,12 @@ mod tests {
             ("/a/", 200, "a"),
             ("/.env", 404, "not found\n"),
             ("/%2eenv", 404, "not found\n"),
-            ("/../outside", 404, "not found\n"),
+("/a/.env", 404, "not found\n"),
+("/a%2f.env", 404, "not found\n"),
+("/a%2F%2Eenv", 404, "not found\n"),
+("/a%2f.git%2fconfig", 404, "not found\n"),
+("/a%2findex.html", 200, "a"),
+("/../outside", 404, "not found\n"),
             ("/%2e%2e/outside", 404, "not found\n"),
             ("/.well-known/x", 200, "known"),
             ("/none", 404, "not found\n"),

@@ -17,11 +17,12 @@ use crate::project::uploaded::UploadedSourceReader;
 use crate::ui::error::Failure;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus server                                              for this machine only
+  optimus server              # Start a server for this machine only
+  optimus nodes join-token    # Create a token for an agent
+  optimus cluster join-token  # Create a token for another server
   optimus server --agent-listen 0.0.0.0:7601 --advertise 10.0.0.5:7601
-  optimus nodes join-token                                    then let agents in
-  optimus cluster join-token                                  then, on another host:
-  optimus server --agent-listen 0.0.0.0:7601 --advertise 10.0.0.6:7601 --join TOKEN";
+  optimus server --agent-listen 0.0.0.0:7601 --advertise 10.0.0.6:7601 \\
+    --join TOKEN";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -97,7 +98,7 @@ impl HttpArgs {
 
 /// Options for disaster recovery: scheduled snapshots and the log archive.
 #[derive(Debug, Default, clap::Args)]
-#[command(next_help_heading = "Exports and archive")]
+#[command(next_help_heading = "Snapshots and log archive")]
 struct RecoveryArgs {
     /// Write periodic snapshots of the cluster state to this directory (on the leader)
     #[arg(long, value_name = "DIR", requires = "snapshot_recipients")]
@@ -128,7 +129,7 @@ const ARCHIVE_KEEP_MIN: Span = archiver::BASE_EVERY;
 impl RecoveryArgs {
     fn options(self) -> Result<RecoveryOptions, Failure> {
         let refused = |what: &str, error: CryptError| Failure::usage(format!("cannot use {what}")).because(error.to_string());
-        let short = |what: &str, given: Span, min: Span| Failure::usage(format!("{what} {given} is shorter than {min}"));
+        let short = |what: &str, given: Span, min: Span| Failure::usage(format!("{what} {given} is below the minimum of {min}"));
         let mut options = RecoveryOptions::default();
         if let Some(dir) = self.snapshot_dir {
             if self.snapshot_every < EVERY_MIN {
@@ -177,8 +178,8 @@ impl Args {
         let Args { data_dir: dir, api_listen, agent_listen, advertise, allow_hosts, join, edge, rescue, root_key } = self;
         root_key.unlock()?;
         if agent_listen.ip().is_unspecified() && advertise.is_none() {
-            return Err(Failure::usage(format!("--agent-listen {agent_listen} is no address agents could connect to"))
-                .because("it means every address of this machine, and join tokens must name one")
+            return Err(Failure::usage(format!("--agent-listen {agent_listen} requires --advertise"))
+                .because("it is a wildcard address, and join tokens need an address that agents can connect to")
                 .hint(format!("add `--advertise HOST:{}`", agent_listen.port())));
         }
         let data_dir = dir.map_or_else(|| data_dir("server", true), Ok)?;
@@ -199,12 +200,12 @@ impl Args {
 fn parse_host_port(text: &str) -> Result<String, String> {
     if let Ok(address) = text.parse::<SocketAddr>() {
         return if address.ip().is_unspecified() || address.port() == 0 {
-            Err("not an address others can connect to".into())
+            Err("a wildcard address or port 0 cannot be advertised".into())
         } else {
             Ok(text.to_owned())
         };
     }
-    let (host, port) = text.rsplit_once(':').ok_or("write HOST:PORT")?;
+    let (host, port) = text.rsplit_once(':').ok_or("expected HOST:PORT")?;
     let label =
         |label: &str| !label.is_empty() && label.len() <= 63 && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
     if host.len() > 253 || !host.split('.').all(label) {

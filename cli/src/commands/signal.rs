@@ -9,13 +9,13 @@ use crate::ui::error::Failure;
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus signal web-0 HUP       reload its configuration, if that is what it does then
+  optimus signal web-0 HUP  # Many servers reload their config on SIGHUP
   optimus signal web-1 USR1";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Replica such as `web-0`
-    #[arg(value_name = "COPY")]
+    #[arg(value_name = "REPLICA")]
     copy: String,
     /// HUP, INT, QUIT, USR1, USR2, TERM, WINCH or CONT
     signal: Signal,
@@ -31,6 +31,6 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     if terminal.json {
         terminal.json_document(&answer.value)?;
     }
-    terminal.note(&format!("{name} was sent SIG{signal}"));
+    terminal.note(&format!("sent SIG{signal} to {name}"));
     Ok(())
 }

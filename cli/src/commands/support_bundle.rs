@@ -13,9 +13,9 @@ use crate::ui::error::{Exit, Failure};
 use crate::ui::output::{Terminal, now};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus support-bundle                     write support-bundle.json: read it, then send it
-  optimus support-bundle --out - | less
-  optimus support-bundle --project shop      what is of one project";
+  optimus support-bundle                 # Write support-bundle.json
+  optimus support-bundle --out - | less  # Review the contents
+  optimus support-bundle --project shop  # Include only one project";
 
 /// Maximum number of rows per section. A truncated list is marked as such.
 const ROWS_MAX: usize = 1000;
@@ -73,7 +73,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         bundle.insert(name.into(), part);
     }
     if missing.len() == SECTIONS.len() {
-        return Err(Failure::new(Exit::Unreachable, "cannot ask the server for anything").hint("`optimus status` says why"));
+        return Err(Failure::new(Exit::Unreachable, "cannot create a support bundle").because("every request to the server failed").hint("run `optimus status` to see the cause"));
     }
     let mut text = serde_json::to_string_pretty(&bundle).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
     text.push('\n');
@@ -86,10 +86,10 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&args.out).map_err(failed)?;
     file.write_all(text.as_bytes()).map_err(failed)?;
     for name in missing {
-        terminal.note(&format!("{name} could not be read; the file says why"));
+        terminal.note(&format!("cannot read {name}; the error is recorded in the bundle"));
     }
     terminal.note(&format!(
-        "wrote {}: no secrets, no values of variables, no output of workloads; names, addresses and command lines are in it, so read it before you send it",
+        "wrote {}\nIt excludes secrets, environment variable values and workload logs.\nIt includes names, addresses and command lines; review it before sharing.",
         args.out.display()
     ));
     Ok(())

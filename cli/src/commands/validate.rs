@@ -10,9 +10,9 @@ use crate::ui::error::Failure;
 use crate::ui::output::{Terminal, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus validate                     every environment of ./optimus.toml
-  optimus validate shop --env prod     one, of another directory
-  optimus validate --json              what it means, every default filled in";
+  optimus validate                  # Validate all environments
+  optimus validate shop --env prod  # Validate one environment of ./shop
+  optimus validate --json           # Print the spec with defaults filled in";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -57,7 +57,7 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
             let resources = &spec.resources;
             rows.push(vec![
                 format!("{}/{}/{workload}", parsed.spec.project, parsed.spec.environment),
-                spec.copies.map_or_else(|| "as is".to_owned(), |copies| copies.to_string()),
+                spec.copies.map_or_else(|| "unchanged".to_owned(), |copies| copies.to_string()),
                 resources.cpu.to_string(),
                 if resources.memory_request == resources.memory_limit {
                     resources.memory_limit.to_string()
@@ -72,7 +72,7 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
         }
     }
     let workloads = pluralize(rows.len() as u64, "workload", "workloads");
-    terminal.table(&["WORKLOAD", "COPIES", "CPU", "MEMORY", "RUNS"], rows)?;
+    terminal.table(&["WORKLOAD", "REPLICAS", "CPU", "MEMORY", "COMMAND"], rows)?;
     terminal.note(&format!("{} {} is valid: {workloads}", terminal.stderr_paint().good("ok:"), source.display_name));
     Ok(())
 }

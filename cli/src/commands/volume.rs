@@ -11,10 +11,10 @@ use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus volume                                   list volumes and who holds them
+  optimus volume                            # List volumes
+  optimus volume rm shop/prod/data --files  # Remove a volume and its files
   optimus volume create shop/prod/data --node host-1
-  optimus volume inspect shop/prod/data
-  optimus volume rm shop/prod/data --files         with all that is in it; asks for the name first";
+  optimus volume inspect shop/prod/data";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -45,12 +45,12 @@ enum VolumeCommand {
         /// `project/env/volume`
         volume: String,
         /// Name or ID of the node
-        #[arg(long, value_name = "HOST")]
+        #[arg(long, value_name = "NODE")]
         node: String,
     },
     /// Remove an unused volume; its files stay on the node
     #[command(
-        before_help = "Examples:\n  optimus volume rm shop/prod/data\n  optimus volume rm shop/prod/data --files    deletes what is in it\n  optimus volume rm shop/prod/data --yes      for scripts"
+        before_help = "Examples:\n  optimus volume rm shop/prod/data          # Keep the files on the node\n  optimus volume rm shop/prod/data --files  # Also delete the files\n  optimus volume rm shop/prod/data --yes    # Skip the confirmation"
     )]
     Rm {
         /// `project/env/volume`
@@ -98,7 +98,7 @@ fn volume_path(volume: &str) -> Result<String, Failure> {
             Ok(format!("/v1/projects/{project}/envs/{environment}/volumes/{name}"))
         }
         _ => {
-            Err(Failure::new(Exit::Usage, format!("`{volume}` names no volume")).hint("write `project/env/volume`, such as shop/prod/data"))
+            Err(Failure::new(Exit::Usage, format!("`{volume}` is not a valid volume name")).hint("use `project/env/volume`, such as shop/prod/data"))
         }
     }
 }
@@ -107,7 +107,7 @@ fn volume_path(volume: &str) -> Result<String, Failure> {
 fn format_usage(volume: &Volume) -> String {
     let used = volume.used.map_or_else(|| "-".to_owned(), |used| used.human());
     match volume.size {
-        Some(size) => format!("{used} of {}{}", size.human(), if volume.enforced { "" } else { " (only told)" }),
+        Some(size) => format!("{used} of {}{}", size.human(), if volume.enforced { "" } else { " (not enforced)" }),
         None => used,
     }
 }
@@ -136,8 +136,8 @@ async fn remove(session: &Session, volume: &str, files: bool, yes: bool) -> Resu
         terminal.json_document(&answer)?;
         return Ok(());
     }
-    let rest = if files { ", and so are its files" } else { "; its files stay on its host" };
-    terminal.note(&format!("volume {volume} is removed{rest}"));
+    let rest = if files { " and deleted its files" } else { "; its files stay on the node" };
+    terminal.note(&format!("removed volume {volume}{rest}"));
     Ok(())
 }
 
@@ -147,18 +147,18 @@ fn show(session: &Session, volume: &Volume) -> Result<(), Failure> {
         terminal.json_document(volume)?;
         return Ok(());
     }
-    let or_none = |list: Vec<String>| if list.is_empty() { "nobody".to_owned() } else { list.join(", ") };
+    let or_none = |list: Vec<String>| if list.is_empty() { "-".to_owned() } else { list.join(", ") };
     for (key, value) in [
         ("volume", qualified_name(volume)),
         ("node", format!("{}{}", escape_control(&volume.node_name), if volume.node_up { "" } else { " (down)" })),
-        ("holds", format_usage(volume)),
-        ("held by", or_none(volume.holders.clone())),
-        ("asked by", or_none(volume.workloads.iter().map(|key| key.to_string()).collect())),
+        ("usage", format_usage(volume)),
+        ("used by", or_none(volume.holders.clone())),
+        ("workloads", or_none(volume.workloads.iter().map(|key| key.to_string()).collect())),
     ] {
-        terminal.line(&format!("{key:<8} {value}"))?;
+        terminal.line(&format!("{key:<9} {value}"))?;
     }
     if volume.orphan {
-        terminal.note("nobody uses it; it stays until somebody removes it");
+        terminal.note("the volume is unused; it is kept until you remove it");
     }
     Ok(())
 }
@@ -178,7 +178,7 @@ async fn list(session: &Session, orphans: bool) -> Result<(), Failure> {
     }
     if volumes.items.is_empty() {
         let message =
-            if orphans { "every volume is used" } else { "no volumes\n  hint: optimus volume create PROJECT/ENV/NAME --node HOST" };
+            if orphans { "no orphaned volumes" } else { "no volumes\n  hint: optimus volume create PROJECT/ENV/NAME --node NODE" };
         terminal.note(message);
         return Ok(());
     }
@@ -186,17 +186,17 @@ async fn list(session: &Session, orphans: bool) -> Result<(), Failure> {
     let rows = volumes.items.iter().map(|volume| {
         let holders = match (volume.holders.as_slice(), volume.workloads.as_slice()) {
             ([], []) => paint.dim("orphan"),
-            ([], [first, ..]) => paint.dim(&format!("none of {first}")),
+            ([], [first, ..]) => paint.dim(&format!("{first} (no replicas)")),
             (holders, _) => holders.join(","),
         };
         vec![
             qualified_name(volume),
             escape_control(&volume.node_name),
-            if volume.node_up { "up".into() } else { paint.bad("down") },
+            if volume.node_up { "available".into() } else { paint.bad("node down") },
             format_usage(volume),
             holders,
         ]
     });
-    terminal.table(&["VOLUME", "NODE", "NODE IS", "HOLDS", "HELD BY"], rows.collect())?;
+    terminal.table(&["VOLUME", "NODE", "STATUS", "USAGE", "USED BY"], rows.collect())?;
     Ok(())
 }

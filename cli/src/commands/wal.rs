@@ -8,7 +8,10 @@ use optimus_common::wal::{SOCKET_VARIABLE, WalResponse};
 use crate::ui::error::{Exit, Failure, escape_control};
 
 pub const EXAMPLES: &str = "Examples:
-  archive_command = 'optimus wal push %p'         in postgresql.conf, with archive_mode = on and archive_timeout = 60";
+  # In postgresql.conf
+  archive_mode = on
+  archive_timeout = 60
+  archive_command = 'optimus wal push %p'";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -29,14 +32,14 @@ enum WalCommand {
 pub fn run(args: &Args) -> Result<(), Failure> {
     let WalCommand::Push { file } = &args.what;
     let failed =
-        |why: String| Failure::new(Exit::Failed, format!("cannot hand over {}", escape_control(&file.display().to_string()))).because(why);
+        |why: String| Failure::new(Exit::Failed, format!("cannot archive {}", escape_control(&file.display().to_string()))).because(why);
     let socket = std::env::var_os(SOCKET_VARIABLE).map(PathBuf::from).ok_or_else(|| {
         failed(format!("{SOCKET_VARIABLE} is not set"))
-            .hint("this runs inside a copy whose project file says: backup = { continuous = \"postgres\" }")
+            .hint("run this inside a replica whose project file sets backup = { continuous = \"postgres\" }")
     })?;
     match push(&socket, file).map_err(|error| failed(error.to_string()))? {
         WalResponse::Kept | WalResponse::There | WalResponse::Unneeded => Ok(()),
         WalResponse::Refused { why } => Err(failed(escape_control(&why))),
-        WalResponse::Send { .. } => Err(failed("the agent asked for it twice".into())),
+        WalResponse::Send { .. } => Err(failed("the agent requested the segment twice".into())),
     }
 }

@@ -16,10 +16,10 @@ use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::{Terminal, format_age, now};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus webhooks                                who is told of what happens, and whether they listen
-  optimus webhooks set chat --text                a line in Slack, Mattermost, Discord ...; asks for the address
-  optimus webhooks set pager --filter 'kind = node_down' --sign
-  optimus webhooks test chat";
+  optimus webhooks                  # List webhooks and their delivery status
+  optimus webhooks set chat --text  # Notify a chat; prompts for the URL
+  optimus webhooks test chat        # Send a test event
+  optimus webhooks set pager --filter 'kind = node_down' --sign";
 
 /// Length in bytes of a generated signing secret.
 const SECRET_BYTES: usize = 24;
@@ -56,7 +56,12 @@ enum WebhooksCommand {
     Test { name: Name },
     /// Remove a webhook
     #[command(before_help = "Examples:\n  optimus webhooks rm chat")]
-    Rm { name: Name },
+    Rm {
+name: Name,
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
+},
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -66,9 +71,11 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         WebhooksCommand::Show { name } => show(&session, name).await,
         WebhooksCommand::Set { name, text, filter, sign } => set(&session, name, *text, filter.clone(), *sign).await,
         WebhooksCommand::Test { name } => test(&session, name).await,
-        WebhooksCommand::Rm { name } => {
+        WebhooksCommand::Rm { name, yes } => {
+let warning = format!("This will permanently remove webhook {name}, including its URL and signing secret.");
+confirm_if_interactive(&terminal, *yes, &warning)?;
             session.client.delete::<RemoveResponse>(&format!("/v1/webhooks/{name}"), "cannot remove the webhook").await?;
-            terminal.note(&format!("{name} is told nothing any more"));
+            terminal.note(&format!("removed webhook {name}"));
             Ok(())
         }
     }
@@ -82,20 +89,20 @@ async fn list(session: &Session) -> Result<(), Failure> {
         return Ok(());
     }
     if page.items.is_empty() {
-        terminal.note("nobody is told of what happens\n  hint: optimus webhooks set chat --text");
+        terminal.note("no webhooks\n  hint: optimus webhooks set chat --text");
         return Ok(());
     }
     let row = |hook: &Webhook| vec![hook.name.to_string(), hook.host.clone(), format_delivery_status(hook, terminal), hook.filter.clone()];
-    terminal.table(&["WEBHOOK", "AT", "STANDS", "TOLD OF"], page.items.iter().map(row).collect())?;
+    terminal.table(&["WEBHOOK", "HOST", "STATUS", "FILTER"], page.items.iter().map(row).collect())?;
     Ok(())
 }
 
 fn format_delivery_status(hook: &Webhook, terminal: Terminal) -> String {
     let (now, paint) = (now(), terminal.stdout_paint());
     match (&hook.failing_why, hook.failing_since, hook.last_told_at) {
-        (Some(why), Some(since), _) => paint.bad(&format!("{} for {}", escape_control(why), format_age(now.since(since)))),
-        (_, _, Some(at)) => format!("told {} ago", format_age(now.since(at))),
-        _ => paint.dim("nothing to tell yet"),
+        (Some(why), Some(since), _) => paint.bad(&format!("failing for {}: {}", format_age(now.since(since)), escape_control(why))),
+        (_, _, Some(at)) => format!("delivered {}", ago(at, now)),
+        _ => paint.dim("no deliveries yet"),
     }
 }
 
@@ -107,13 +114,13 @@ async fn show(session: &Session, name: &Name) -> Result<(), Failure> {
         terminal.json_document(&hook)?;
         return Ok(());
     }
-    let form = if hook.form == WebhookFormat::Text { "a line of text for each event" } else { "whole events" };
+    let form = if hook.form == WebhookFormat::Text { "text messages" } else { "JSON events" };
     for (key, value) in [
         ("webhook", format!("{name} at {}", escape_control(&hook.host))),
-        ("sent", form.to_owned()),
-        ("told of", hook.filter.clone()),
-        ("stands", format_delivery_status(&hook, terminal)),
-        ("changed", hook.changed_at.to_string()),
+        ("format", form.to_owned()),
+        ("filter", hook.filter.clone()),
+        ("status", format_delivery_status(&hook, terminal)),
+        ("updated", local_time(hook.changed_at)),
     ] {
         terminal.line(&format!("{key:<8} {value}"))?;
     }
@@ -123,7 +130,7 @@ async fn show(session: &Session, name: &Name) -> Result<(), Failure> {
 async fn set(session: &Session, name: &Name, text: bool, filter: Option<String>, sign: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
     let what = format!("cannot set the webhook {name}");
-    let url = read_password(&format!("Address of {name}: "), &terminal)?;
+    let url = read_password(&format!("URL for webhook {name}: "), &terminal)?;
     let secret = if sign {
         let mut bytes = Zeroizing::new([0u8; SECRET_BYTES]);
         HostEnv::new().entropy.fill(bytes.as_mut_slice());
@@ -140,7 +147,7 @@ async fn set(session: &Session, name: &Name, text: bool, filter: Option<String>,
     } else if terminal.json {
         terminal.json_document(&hook)?;
     }
-    terminal.note(&format!("{name} at {} is told of: {}\n  hint: optimus webhooks test {name}", hook.host, hook.filter));
+    terminal.note(&format!("webhook {name} sends events to {} with filter: {}\n  hint: optimus webhooks test {name}", hook.host, hook.filter));
     Ok(())
 }
 
@@ -152,9 +159,9 @@ async fn test(session: &Session, name: &Name) -> Result<(), Failure> {
     }
     match tested.why {
         None => {
-            session.terminal.note(&format!("{name} has taken it"));
+            session.terminal.note(&format!("webhook {name} accepted the test event"));
             Ok(())
         }
-        Some(why) => Err(Failure::new(Exit::Failed, format!("{name} has not taken it")).because(why)),
+        Some(why) => Err(Failure::new(Exit::Failed, format!("cannot deliver the test event to webhook {name}")).because(why)),
     }
 }

@@ -8,16 +8,16 @@ use crate::flags::{ScopeArgs, WaitArgs};
 use crate::ui::output::now;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus backup                                  workloads with backups, the newest of each, when the next is due
-  optimus backup run db                           back up its volumes now
-  optimus backup ls db                            what can be restored
-  optimus backup restore db --at 2h               as it was two hours ago; asks first
-  optimus backup get db 4f1a09 /data/reports      a directory of a backup, here
-  optimus backup restore db --beside              into new volumes, nothing that runs is touched
-  optimus backup drill db                         restore the newest on trial, where nothing else is
-  optimus backup cancel db                        call off what is under way
-  optimus backup rm db 4f1a09                     remove one; asks first
-  optimus backup keys create                      a key for the day the cluster is gone";
+  optimus backup                              # List workloads with backups
+  optimus backup run db                       # Back up a workload now
+  optimus backup ls db                        # List its backups
+  optimus backup restore db --at 2h           # Restore to two hours ago
+  optimus backup restore db --to-new-volume   # Restore without stopping db
+  optimus backup get db 4f1a09 /data/reports  # Download a directory
+  optimus backup test-restore db              # Test the latest backup
+  optimus backup cancel db                    # Cancel the current operation
+  optimus backup rm db 4f1a09                 # Remove a backup
+  optimus backup keys create                  # Create a recovery key";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -29,16 +29,16 @@ pub struct Args {
 pub(super) enum BackupCommand {
     /// Back up a workload's volumes now, or directories on a node that belong to no workload
     #[command(
-        before_help = "Examples:\n  optimus backup run db\n  optimus backup run shop/prod/db --no-wait\n  optimus backup run shop/prod/old-site --directory /srv/site --on host-1"
+        before_help = "Examples:\n  optimus backup run db\n  optimus backup run shop/prod/db --no-wait\n  optimus backup run shop/prod/old-site --directory /srv/site --node host-1"
     )]
     Run {
         /// `db`, `env/db` or `project/env/db`; for directories, a new name as `project/env/name`
         workload: String,
-        /// Absolute path of a directory that the node's operator allows (repeatable). Requires --on
+        /// Absolute path of a directory that the node's operator allows (repeatable). Requires --node
         #[arg(long = "directory", value_name = "PATH", requires = "on")]
         directories: Vec<String>,
         /// Node that holds the directories
-        #[arg(long, value_name = "NODE", requires = "directories")]
+        #[arg(long = "node", alias = "on", value_name = "NODE", requires = "directories")]
         on: Option<String>,
         #[command(flatten)]
         scope: ScopeArgs,
@@ -84,7 +84,7 @@ pub(super) enum BackupCommand {
     },
     /// Restore a backup in place, which stops the workload, or into new volumes
     #[command(
-        before_help = "Examples:\n  optimus backup restore db                          the newest backup\n  optimus backup restore db --at \"2026-05-04 12:30\"   the newest one of before\n  optimus backup restore db --backup 4f1a09 --dry-run\n  optimus backup restore db --beside --path /data/reports"
+        before_help = "Examples:\n  optimus backup restore db  # Restore the latest backup\n  optimus backup restore db --at \"2026-05-04 12:30\"\n  optimus backup restore db --backup 4f1a09 --dry-run\n  optimus backup restore db --to-new-volume --path /data/reports"
     )]
     Restore(RestoreArgs),
     /// Check the integrity of a workload's backups
@@ -95,21 +95,21 @@ pub(super) enum BackupCommand {
         /// Also read and verify all data
         #[arg(long)]
         read_data: bool,
-        /// Check the copies at this `copies_to` destination instead
-        #[arg(long, value_name = "PLACE")]
+        /// Check the backups at this secondary destination instead
+        #[arg(long = "destination", alias = "copies-in", value_name = "DESTINATION")]
         copies_in: Option<String>,
         #[command(flatten)]
         scope: ScopeArgs,
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Run a restore drill: restore the newest backup in isolation, run the policy's check, then clean up
-    #[command(before_help = "Examples:\n  optimus backup drill db\n  optimus backup drill db --copies-in s3://acme-backups/optimus")]
-    Drill {
+    /// Test a restore: restore the latest backup in isolation, run the policy's check, then clean up
+    #[command(alias = "drill", before_help = "Examples:\n  optimus backup test-restore db\n  optimus backup test-restore db --destination s3://acme-backups/optimus")]
+    TestRestore {
         /// `db`, `env/db` or `project/env/db`
         workload: String,
-        /// Use the newest copy at this `copies_to` destination instead
-        #[arg(long, value_name = "PLACE")]
+        /// Use the latest backup at this secondary destination instead
+        #[arg(long = "destination", alias = "copies-in", value_name = "DESTINATION")]
         copies_in: Option<String>,
         #[command(flatten)]
         scope: ScopeArgs,
@@ -118,7 +118,7 @@ pub(super) enum BackupCommand {
     },
     /// Cancel a backup operation; a cancelled backup is discarded, and a cancelled restore keeps the existing data
     #[command(
-        before_help = "Examples:\n  optimus backup cancel db       what is under way\n  optimus backup cancel db 12    one that waits for its turn"
+        before_help = "Examples:\n  optimus backup cancel db     # Cancel the current operation\n  optimus backup cancel db 12  # Cancel a queued operation"
     )]
     Cancel {
         /// `db`, `env/db` or `project/env/db`
@@ -130,7 +130,7 @@ pub(super) enum BackupCommand {
     },
     /// Remove backups and their copies at other destinations; the data is deleted a week later
     #[command(
-        before_help = "Examples:\n  optimus backup rm db 4f1a09             asks for the name first\n  optimus backup rm db 4f1a09 77c0de --yes\n  optimus backup rm shop/prod/old --all   what a workload has left that is gone"
+        before_help = "Examples:\n  optimus backup rm db 4f1a09            # Prompts for confirmation\n  optimus backup rm shop/prod/old --all  # Remove a deleted workload's backups\n  optimus backup rm db 4f1a09 77c0de --yes"
     )]
     Rm {
         /// `db`, `env/db` or `project/env/db`
@@ -163,7 +163,7 @@ pub(super) enum BackupCommand {
     },
     /// Verify a saved recovery key
     #[command(
-        before_help = "Examples:\n  optimus backup verify-recovery-key           asks for it\n  optimus backup verify-recovery-key < key.txt"
+        before_help = "Examples:\n  optimus backup verify-recovery-key  # Prompts for the key\n  optimus backup verify-recovery-key < key.txt"
     )]
     VerifyRecoveryKey,
 }
@@ -172,12 +172,19 @@ pub(super) enum BackupCommand {
 pub(super) enum KeysCommand {
     /// Create a recovery key and print it once; with it, restic can open a repository without the cluster
     #[command(before_help = "Examples:\n  optimus backup keys create")]
-    Create,
+    Create {
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
+},
     /// Rotate the repository password of an environment; the recovery key does not change
     #[command(before_help = "Examples:\n  optimus backup keys rotate shop/prod")]
     Rotate {
         /// PROJECT/ENV
         environment: String,
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
     },
 }
 
@@ -191,17 +198,17 @@ pub(super) struct RestoreArgs {
     /// Point in time to restore, from the newest backup before it: `2h` (ago), `2026-05-04 12:30`, or RFC 3339
     #[arg(long, value_name = "TIME", value_parser = parse_point_in_time)]
     pub(super) at: Option<Timestamp>,
-    /// Restore only this path of the backup (repeatable). Requires --beside
+    /// Restore only this path of the backup (repeatable). Requires --to-new-volume
     #[arg(long = "path", value_name = "PATH", requires = "beside")]
     pub(super) paths: Vec<String>,
     /// Restore into new volumes and leave the existing ones untouched
-    #[arg(long)]
+    #[arg(long = "to-new-volume", alias = "beside")]
     pub(super) beside: bool,
-    /// Restore into this environment of the project. Requires --beside
+    /// Restore into this environment of the project. Requires --to-new-volume
     #[arg(long, value_name = "ENV", requires = "beside")]
     pub(super) into: Option<Name>,
-    /// Restore on this node, which must be able to reach the backups. Requires --beside
-    #[arg(long, value_name = "NODE", requires = "beside")]
+    /// Restore on this node, which must be able to reach the backups. Requires --to-new-volume
+    #[arg(long = "node", alias = "on", value_name = "NODE", requires = "beside")]
     pub(super) on: Option<String>,
     /// Show what would be restored without restoring it
     #[arg(long)]
@@ -223,7 +230,7 @@ fn parse_point_in_time(text: &str) -> Result<Timestamp, String> {
     let at = text.parse::<jiff::Timestamp>().ok().or_else(zoned);
     at.and_then(|at| u64::try_from(at.as_millisecond()).ok())
         .map(Timestamp)
-        .ok_or_else(|| "write `2h`, `2026-05-04 12:30` or RFC 3339".into())
+        .ok_or_else(|| "expected `2h`, `2026-05-04 12:30` or RFC 3339".into())
 }
 
 #[cfg(test)]

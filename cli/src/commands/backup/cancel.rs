@@ -10,7 +10,7 @@ use crate::ui::error::{Exit, Failure, escape_control};
 /// Cancels the current run, or the run with this number, and waits until it has ended.
 pub(super) async fn cancel(session: &Session, key: &WorkloadKey, number: Option<u64>) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let what = format!("cannot call off what is done with the backups of {key}");
+    let what = format!("cannot cancel the backup operation of {key}");
     let scope = [("project", key.project.to_string()), ("environment", key.environment.to_string())];
     let page: Page<Operation> = session.client.list("/v1/operations", &scope, &what).await?;
     let runs = format!("{}/backup-runs/", target::path(key));
@@ -21,23 +21,25 @@ pub(super) async fn cancel(session: &Session, key: &WorkloadKey, number: Option<
         None => live.max_by_key(|work| work.state),
     };
     let Some(Operation { id, path, .. }) = found else {
-        return Err(Failure::new(Exit::NotFound, what).because("nothing of that is under way").hint("optimus backup"));
+        return Err(Failure::new(Exit::NotFound, what).because("no matching operation is in progress").hint("optimus backup"));
     };
     session.client.post::<Operation>(&format!("/v1/operations/{id}:cancel"), &serde_json::json!({}), &what).await?;
     let mut run = session.client.get::<BackupRun>(path, &[], &what).await?;
     let mut index = 0;
+let mut notice = WaitNotice::start(terminal);
+let awaited = format!("the {} of {key} to stop", task_label(run.value.task));
     while !run.value.phase.is_final() {
         index = run.index.unwrap_or(index);
-        run = session.client.long_poll::<BackupRun>(path, index, &what).await?;
+        run = notice.during(&awaited, session.client.long_poll::<BackupRun>(path, index, &what)).await?;
     }
     if terminal.json {
         terminal.json_document(&run.value)?;
     }
     match run.value.phase {
         BackupPhase::Cancelled => {
-            terminal.note(&format!("the {} of {key} was called off", task_label(run.value.task)));
+            terminal.note(&format!("cancelled the {} of {key}", task_label(run.value.task)));
             Ok(())
         }
-        _ => Err(Failure::new(Exit::Conflict, what).because(format!("it was over before: {}", escape_control(&run.value.message)))),
+        _ => Err(Failure::new(Exit::Conflict, what).because(format!("the operation had already ended: {}", escape_control(&run.value.message)))),
     }
 }

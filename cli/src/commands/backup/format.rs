@@ -40,9 +40,9 @@ pub(super) fn task_label(task: BackupTask) -> &'static str {
         BackupTask::Backup => "backup",
         BackupTask::Restore => "restore",
         BackupTask::Check => "check",
-        BackupTask::Forget => "removal of old backups",
-        BackupTask::Copy => "copying",
-        BackupTask::Drill => "trial of a backup",
+        BackupTask::Forget => "backup pruning",
+        BackupTask::Copy => "backup replication",
+        BackupTask::Drill => "restore test",
     }
 }
 

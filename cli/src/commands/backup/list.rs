@@ -16,7 +16,7 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
         return Ok(());
     }
     if page.items.is_empty() {
-        terminal.note("no workload has backups\n  hint: backup = \"0 3 * * *\" in its project file, or `optimus backup run WORKLOAD`");
+        terminal.note("no workload has backups\n  hint: add backup = \"0 3 * * *\" to a project file, or run `optimus backup run WORKLOAD`");
         return Ok(());
     }
     let (now, paint) = (now(), terminal.stdout_paint());
@@ -27,27 +27,27 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
             }
             BackupPhase::Failed => paint.bad(&format!("{} failed: {}", task_label(run.task), escape_control(&run.message))),
             BackupPhase::Succeeded => paint.good("ok"),
-            BackupPhase::Cancelled => paint.dim(&format!("{} called off", task_label(run.task))),
-            _ => paint.busy(&format!("{} is under way", task_label(run.task))),
+            BackupPhase::Cancelled => paint.dim(&format!("{} cancelled", task_label(run.task))),
+            _ => paint.busy(&format!("{} in progress", task_label(run.task))),
         });
         vec![
             backups.key.to_string(),
+last,
             backups.count.to_string(),
-            backups.newest.as_ref().map_or_else(|| "-".into(), |point| format_age(now.since(point.at))),
+            backups.newest.as_ref().map_or_else(|| "-".into(), |point| ago(point.at, now)),
             backups.newest.as_ref().map_or_else(|| "-".into(), |point| format_size(point.bytes)),
             // Print "never" instead of a dash: an untested backup deserves attention.
             backups.proved.as_ref().map_or_else(|| paint.dim("never"), |proved| format!("{} old", format_age(now.since(proved.of)))),
-            backups.next_at.map_or_else(|| "-".into(), |at| format!("in {}", format_age(at.since(now)))),
+            backups.next_at.map_or_else(|| "-".into(), |at| ago(at, now)),
             match backups.copies.iter().map(|copies| copies.missing).max() {
                 None => "-".into(),
-                Some(0) => paint.good("all there"),
+                Some(0) => paint.good("in sync"),
                 Some(missing) if backups.copies.iter().any(|copies| copies.failed.is_some()) => paint.bad(&format!("{missing} missing")),
                 Some(missing) => paint.busy(&format!("{missing} missing")),
             },
-            last,
         ]
     };
-    terminal.table(&["WORKLOAD", "BACKUPS", "NEWEST", "SIZE", "PROVED", "NEXT", "COPIES", "LAST"], page.items.iter().map(row).collect())?;
+    terminal.table(&["WORKLOAD", "STATUS", "BACKUPS", "LATEST", "SIZE", "TESTED", "NEXT", "SECONDARY"], page.items.iter().map(row).collect())?;
     Ok(())
 }
 
@@ -68,7 +68,7 @@ pub(super) async fn list_recovery_points(session: &Session, key: &WorkloadKey) -
     let row = |point: &RecoveryPoint| {
         vec![
             short_id(&point.id).to_owned(),
-            point.at.to_string(),
+            local_time(point.at),
             format_age(now.since(point.at)),
             if point.missed > 0 { format!("{}, {} missing", point.files, point.missed) } else { point.files.to_string() },
             format_size(point.bytes),
@@ -79,30 +79,30 @@ pub(super) async fn list_recovery_points(session: &Session, key: &WorkloadKey) -
         ]
     };
     terminal
-        .table(&["BACKUP", "OF", "AGE", "FILES", "SIZE", "NEW", "STOOD STILL", "IN", "COPY OF"], page.items.iter().map(row).collect())?;
+        .table(&["ID", "CREATED", "AGE", "FILES", "SIZE", "ADDED", "PAUSED FOR", "LOCATION", "ORIGINAL"], page.items.iter().map(row).collect())?;
     Ok(())
 }
 
 pub(super) async fn list_files(session: &Session, key: &WorkloadKey, backup: &str, path: Option<&str>) -> Result<(), Failure> {
     let terminal = session.terminal;
     if backup.is_empty() || !backup.chars().all(|c| c.is_ascii_hexdigit()) {
-        return Err(Failure::usage(format!("`{}` is no id of a backup", escape_control(backup))).hint(format!("optimus backup ls {key}")));
+        return Err(Failure::usage(format!("`{}` is not a backup ID", escape_control(backup))).hint(format!("optimus backup ls {key}")));
     }
     let at = format!("{}/backups/{backup}/files", target::path(key));
     let query: Vec<(&str, String)> = path.map(|path| ("path", path.to_owned())).into_iter().collect();
-    let files = session.client.get::<BackupFiles>(&at, &query, "cannot look into the backup").await?.value;
+    let files = session.client.get::<BackupFiles>(&at, &query, "cannot list the files in the backup").await?.value;
     if terminal.json {
         terminal.json_document(&files)?;
         return Ok(());
     }
     let row = |entry: &optimus_common::backup::SnapshotEntry| {
         let size = if entry.kind == "file" { format_size(entry.size) } else { "-".into() };
-        let changed = entry.modified_at.map_or_else(|| "-".into(), |at| at.to_string());
+        let changed = entry.modified_at.map_or_else(|| "-".into(), local_time);
         vec![entry.kind.clone(), size, changed, escape_control(&entry.name)]
     };
-    terminal.table(&["TYPE", "SIZE", "CHANGED", "NAME"], files.entries.iter().map(row).collect())?;
+    terminal.table(&["TYPE", "SIZE", "MODIFIED", "NAME"], files.entries.iter().map(row).collect())?;
     if files.more {
-        terminal.note("there are more than are listed");
+        terminal.note("the directory has more entries than are shown");
     }
     Ok(())
 }

@@ -42,7 +42,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             | BackupCommand::Show { scope, .. }
             | BackupCommand::Restore(RestoreArgs { scope, .. })
             | BackupCommand::Check { scope, .. }
-            | BackupCommand::Drill { scope, .. }
+            | BackupCommand::TestRestore { scope, .. }
             | BackupCommand::Get { scope, .. }
             | BackupCommand::Cancel { scope, .. }
             | BackupCommand::Rm { scope, .. }
@@ -75,9 +75,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let key = resolve_backup_workload(&session, workload, "backup get").await?;
             download(&session, &key, DownloadBackupRequest { backup: backup.clone(), path: path.clone() }, to).await
         }
-        Some(BackupCommand::Drill { workload, copies_in, wait, .. }) => {
-            let key = resolve_backup_workload(&session, workload, "backup drill").await?;
-            let (path, what) = (format!("{}:drill-backup", target::path(&key)), format!("cannot try a backup of {key}"));
+        Some(BackupCommand::TestRestore { workload, copies_in, wait, .. }) => {
+            let key = resolve_backup_workload(&session, workload, "backup test-restore").await?;
+            let (path, what) = (format!("{}:drill-backup", target::path(&key)), format!("cannot start a restore test of {key}"));
             let request = DrillBackupRequest { copies_in: copies_in.clone() };
             let answer = session.client.post::<BackupRunResponse>(&path, &request, &what).await?.value;
             wait_for_run(&session, &key, answer, wait).await
@@ -106,8 +106,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             show_usage(&session, &key).await
         }
         Some(BackupCommand::Keys { what: None }) => show_recovery_key(&session).await,
-        Some(BackupCommand::Keys { what: Some(KeysCommand::Create) }) => create_key(&session).await,
-        Some(BackupCommand::Keys { what: Some(KeysCommand::Rotate { environment }) }) => rotate_key(&session, environment).await,
+        Some(BackupCommand::Keys { what: Some(KeysCommand::Create { yes }) }) => create_key(&session, *yes).await,
+        Some(BackupCommand::Keys { what: Some(KeysCommand::Rotate { environment, yes }) }) => rotate_key(&session, environment, *yes).await,
         Some(BackupCommand::VerifyRecoveryKey) => verify_key(&session).await,
     }
 }

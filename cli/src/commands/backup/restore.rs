@@ -10,7 +10,7 @@ use super::resolve_backup_workload;
 use super::wait::wait_for_run;
 use crate::client::{Session, target};
 use crate::ui::error::{Exit, Failure, escape_control};
-use crate::ui::output::{format_age, now, pluralize};
+use crate::ui::output::{now, pluralize};
 
 pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), Failure> {
     let terminal = session.terminal;
@@ -38,11 +38,11 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
     }
     let RestorePreview { backup, files, bytes, reached } = &planned;
     let what = format!(
-        "{}, {}, as of {} ({} ago)",
+        "{}, {}, as of {} ({})",
         pluralize(*files, "file", "files"),
         format_size(*bytes),
-        backup.at,
-        format_age(now().since(backup.at))
+        local_time(backup.at),
+        ago(backup.at, now())
     );
     terminal.note(&format!(
         "backup {} in {}: {what}",
@@ -50,9 +50,9 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         escape_control(&format_destination(Some(&backup.node_name), backup.to.as_deref()))
     ));
     if let Some(reached) = reached {
-        terminal.note(&format!("from there it goes on by its log: {reached}"));
+        terminal.note(&format!("the WAL will be replayed on top of it: {reached}"));
     } else if backup.continuous && args.paths.is_empty() {
-        terminal.note("its log goes on from there; for a later moment, say which: --at \"2026-05-04 12:30\", or --at 0s for the newest");
+        terminal.note("point-in-time recovery is available after this backup\n  hint: pass --at \"2026-05-04 12:30\", or --at 0s for the latest state");
     }
     if args.dry_run {
         return Ok(());

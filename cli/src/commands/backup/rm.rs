@@ -24,7 +24,7 @@ pub(super) async fn remove(session: &Session, key: &WorkloadKey, mut request: Re
     }
     let named = pluralize(planned.backups.len() as u64, "backup", "backups");
     for lost in &planned.loses {
-        terminal.note(&format!("mind: {}", escape_control(lost)));
+        terminal.note(&format!("warning: {}", escape_control(lost)));
     }
     if !yes {
         terminal.note(&format!("{named} of {key} and all copies of them are removed. This is not undone."));
@@ -41,6 +41,6 @@ pub(super) async fn remove(session: &Session, key: &WorkloadKey, mut request: Re
     if terminal.json {
         terminal.json_document(&answer)?;
     }
-    terminal.note(&format!("{named} of {key} removed; what only they needed is freed after a week"));
+    terminal.note(&format!("removed {named} of {key}; the storage is freed after a week"));
     Ok(())
 }

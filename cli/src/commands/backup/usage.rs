@@ -11,17 +11,17 @@ use crate::ui::output::pluralize;
 pub(super) async fn show_usage(session: &Session, key: &WorkloadKey) -> Result<(), Failure> {
     let terminal = session.terminal;
     let at = format!("{}/backup-usage", target::path(key));
-    let usage = session.client.get::<BackupUsage>(&at, &[], "cannot tell what the backups take").await?.value;
+    let usage = session.client.get::<BackupUsage>(&at, &[], "cannot read the backup storage usage").await?.value;
     if terminal.json {
         terminal.json_document(&usage)?;
         return Ok(());
     }
     let BackupUsage { stored_bytes, backups, restored_bytes, unique_bytes } = usage;
     let ratio = format_ratio(restored_bytes, stored_bytes);
-    terminal.line(&format!("{} take {}", pluralize(backups, "backup", "backups"), format_size(stored_bytes)))?;
-    terminal.line(&format!("restored, all of them together would take {}: {ratio} times as much", format_size(restored_bytes)))?;
+    terminal.line(&format!("stored size    {} in {}", format_size(stored_bytes), pluralize(backups, "backup", "backups")))?;
+    terminal.line(&format!("original size  {} ({ratio}x the stored size)", format_size(restored_bytes)))?;
     terminal.line(&format!(
-        "{} of that are different, and are compressed {} times",
+        "deduplicated   {} (then compressed {}x)",
         format_size(unique_bytes),
         format_ratio(unique_bytes, stored_bytes)
     ))?;
@@ -31,13 +31,13 @@ pub(super) async fn show_usage(session: &Session, key: &WorkloadKey) -> Result<(
 pub(super) async fn list_repositories(session: &Session) -> Result<(), Failure> {
     let terminal = session.terminal;
     let page: Page<BackupRepository> =
-        session.client.list("/v1/backups/repositories", &session.scope.query(), "cannot list the repositories of backups").await?;
+        session.client.list("/v1/backups/repositories", &session.scope.query(), "cannot list the backup repositories").await?;
     if terminal.json {
         terminal.json_document(&page)?;
         return Ok(());
     }
     if page.items.is_empty() {
-        terminal.note("nothing has been backed up yet\n  hint: optimus backup run WORKLOAD");
+        terminal.note("no backups yet\n  hint: optimus backup run WORKLOAD");
         return Ok(());
     }
     let row = |row: &BackupRepository| {
@@ -51,7 +51,7 @@ pub(super) async fn list_repositories(session: &Session) -> Result<(), Failure> 
             format_ratio(row.unique_bytes, row.stored_bytes),
         ]
     };
-    let heads = ["ENVIRONMENT", "IN", "BACKUPS", "TAKES", "RESTORED", "DEDUPLICATED", "COMPRESSED"];
+    let heads = ["ENVIRONMENT", "LOCATION", "BACKUPS", "STORED", "ORIGINAL", "DEDUP RATIO", "COMPRESSION"];
     terminal.table(&heads, page.items.iter().map(row).collect())?;
     Ok(())
 }

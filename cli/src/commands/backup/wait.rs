@@ -14,6 +14,7 @@ use crate::ui::output::{format_elapsed, now};
 
 /// Interval between progress updates.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+const FOLLOW_ERROR: &str = "cannot follow the backup operation";
 
 /// Waits for a backup run to finish. Ctrl-C stops the wait, not the run.
 pub(super) async fn wait_for_run(session: &Session, key: &WorkloadKey, answer: BackupRunResponse, wait: &WaitArgs) -> Result<(), Failure> {
@@ -24,10 +25,10 @@ pub(super) async fn wait_for_run(session: &Session, key: &WorkloadKey, answer: B
         if terminal.json {
             terminal.json_document(&run)?;
         }
-        terminal.note(&format!("{name}: asked for, as number {}\n  hint: optimus backup", run.number));
+        terminal.note(&format!("requested the {name} (operation {})\n  hint: optimus backup", run.number));
         return Ok(());
     };
-    terminal.note(&format!("{name}; ctrl-c stops waiting, not the work"));
+    terminal.note(&format!("waiting for the {name}; Ctrl-C stops waiting but does not cancel it"));
     let until = tokio::time::Instant::now() + limit;
     let interrupt = tokio::signal::ctrl_c();
     tokio::pin!(interrupt);
@@ -37,30 +38,41 @@ pub(super) async fn wait_for_run(session: &Session, key: &WorkloadKey, answer: B
         .stderr_tty
         .then(|| ProgressBar::new_spinner().with_style(ProgressStyle::with_template("  {wide_msg}").expect("a constant")));
     let mut first = None;
-    let mut change = Box::pin(session.client.long_poll::<BackupRun>(&at, index, "cannot follow it"));
+let mut notice = WaitNotice::start(terminal);
+let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
+ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut change = Box::pin(session.client.long_poll::<BackupRun>(&at, index, FOLLOW_ERROR));
     while !run.phase.is_final() {
         tokio::select! {
             changed = &mut change => {
                 let changed = changed?;
                 index = changed.index.unwrap_or(index);
                 run = changed.value;
-                change = Box::pin(session.client.long_poll::<BackupRun>(&at, index, "cannot follow it"));
+                change = Box::pin(session.client.long_poll::<BackupRun>(&at, index, FOLLOW_ERROR));
             }
-            () = tokio::time::sleep(PROGRESS_INTERVAL), if line.is_some() => {
+            _ = ticks.tick() => {
+                let detail = if run.message.is_empty() { String::new() } else { format!(": {}", run.message) };
+                let Some(line) = &line else {
+                    notice.remind(&format!("the {name}{detail}"));
+                    continue;
+                };
                 // Progress is for display only, so errors are ignored. The long poll above tracks the run's state.
-                let Ok(now) = session.client.get::<BackupProgress>(&progress, &[], "cannot tell how far it is").await else { continue };
-                let (since, before) = *first.get_or_insert((tokio::time::Instant::now(), now.value.bytes));
-                if let Some(line) = line.as_ref().filter(|_| now.value != BackupProgress::default()) {
-                    line.set_message(format_progress(now.value, now.value.bytes.saturating_sub(before), since.elapsed()));
-                    line.tick();
-                }
+                let fetched = session.client.get::<BackupProgress>(&progress, &[], "cannot read the progress").await;
+                line.set_message(match fetched.map(|answer| answer.value) {
+                    Ok(done) if done != BackupProgress::default() => {
+                        let (since, before) = *first.get_or_insert((tokio::time::Instant::now(), done.bytes));
+                        format_progress(done, done.bytes.saturating_sub(before), since.elapsed())
+                    }
+                    _ => notice.describe(&format!("the {name}{detail}")),
+                });
+                line.tick();
             }
             () = tokio::time::sleep_until(until) => {
-                let failure = Failure::new(Exit::TimedOut, format!("the {name} has not ended after {} s; it goes on", limit.as_secs()));
+                let failure = Failure::new(Exit::TimedOut, format!("timed out after {}s; the {name} continues", limit.as_secs()));
                 return Err(failure.hint("optimus backup"));
             }
             _ = &mut interrupt => {
-                terminal.note(&format!("detached; it goes on\n  hint: optimus backup cancel {key}"));
+                terminal.note(&format!("stopped waiting; the {name} continues\n  hint: optimus backup cancel {key}"));
                 return Err(Failure::quiet(Exit::Interrupted));
             }
         }
@@ -74,7 +86,7 @@ pub(super) async fn wait_for_run(session: &Session, key: &WorkloadKey, answer: B
             terminal.note(&format!("done in {lasted}: {}", escape_control(&run.message)));
             Ok(())
         }
-        BackupPhase::Cancelled => Err(Failure::new(Exit::Conflict, format!("the {name} was called off after {lasted}"))),
+        BackupPhase::Cancelled => Err(Failure::new(Exit::Conflict, format!("the {name} was cancelled after {lasted}"))),
         _ => Err(Failure::new(Exit::Failed, format!("the {name} failed after {lasted}")).because(escape_control(&run.message))),
     }
 }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::failure_from_error;
 use super::keys::DecryptArgs;
 use crate::ui::error::Failure;
-use crate::ui::output::Terminal;
+use crate::ui::output::{Terminal, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
   optimus cluster archive /backup/archive --from state.age --identity key.txt";
@@ -35,7 +35,7 @@ struct ArchiveSummary {
 }
 
 pub fn run(args: &Args, terminal: Terminal) -> Result<(), Failure> {
-    const WHAT: &str = "the archive cannot be used";
+    const WHAT: &str = "cannot use the archive";
     let key = args.key.key(&terminal)?;
     let export =
         export::read_file(&args.from, &key).map_err(|error| failure_from_error(&format!("cannot read {}", args.from.display()), &error))?;
@@ -47,17 +47,17 @@ pub fn run(args: &Args, terminal: Terminal) -> Result<(), Failure> {
     });
     let walk = walk.map_err(|error| failure_from_error(WHAT, &error))?;
     let verified = ArchiveSummary { from: export.head.covers + 1, to: walk.reached, segments: archive.len(), entries };
+let segments = pluralize(verified.segments as u64, "segment", "segments");
     if terminal.json {
         terminal.json_document(&verified)?;
     } else if entries == 0 {
         terminal.line(&format!(
-            "nothing after the export (index {}); {} segments reach index {}",
+            "no entries after the snapshot (index {}); the archive has {segments} and ends at index {}",
             export.head.covers,
-            archive.len(),
             archive.end()
         ))?;
     } else {
-        terminal.line(&format!("entries {} to {}, whole and in order, in {} segments", verified.from, verified.to, verified.segments))?;
+        terminal.line(&format!("verified entries {} to {} in {segments}: complete and in order", verified.from, verified.to))?;
     }
     Ok(())
 }

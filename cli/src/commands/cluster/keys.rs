@@ -41,8 +41,8 @@ impl EncryptArgs {
             Some(path) => Some(read_passphrase_file(path)?),
             None if self.passphrase => {
                 let passphrase = prompt_passphrase("Passphrase: ", terminal)?;
-                if prompt_passphrase("Again: ", terminal)? != passphrase {
-                    return Err(Failure::usage("the two passphrases differ"));
+                if prompt_passphrase("Confirm passphrase: ", terminal)? != passphrase {
+                    return Err(Failure::usage("the passphrases do not match"));
                 }
                 Some(passphrase)
             }
@@ -61,7 +61,7 @@ impl EncryptArgs {
         EncryptionKey::new(&self.recipients, passphrase).map_err(|error| {
             Failure::usage("cannot encrypt")
                 .because(error.to_string())
-                .hint("name who may open it with --recipient AGE1 (`age-keygen` makes a key), or give --passphrase-file FILE")
+                .hint("pass --recipient AGE1 (`age-keygen` creates a key) or --passphrase-file FILE")
         })
     }
 }
@@ -132,7 +132,7 @@ impl RootKeyArgs {
             (None, Some(path)) => Zeroizing::new(read_passphrase_file(path)?),
             (None, None) => return Ok(()),
         };
-        passphrase::set(passphrase).map_err(|why| Failure::usage("cannot lock the root key").because(why))
+        passphrase::set(passphrase).map_err(|why| Failure::usage("cannot use the root key passphrase").because(why))
     }
 }
 
@@ -145,9 +145,9 @@ fn run_passphrase_command(line: &str) -> Result<Zeroizing<String>, Failure> {
     let ran = command.args(args).stderr(std::process::Stdio::inherit()).output().map_err(|error| failed(format!("{program}: {error}")))?;
     let text = Zeroizing::new(ran.stdout);
     if !ran.status.success() {
-        return Err(failed(format!("{program} left with {}", ran.status)));
+        return Err(failed(format!("{program} failed ({})", ran.status)));
     }
-    let text = std::str::from_utf8(&text).map_err(|_| failed(format!("what {program} prints is not UTF-8")))?;
+    let text = std::str::from_utf8(&text).map_err(|_| failed(format!("the output of {program} is not UTF-8")))?;
     Ok(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned()))
 }
 
@@ -160,10 +160,10 @@ pub fn read_root_key(path: &Path, key: Option<&DecryptionKey>) -> Result<RootKey
         _ if !crypt::is_age(&bytes) => bytes,
         Some(key) => crypt::decrypt(key, &bytes, root_key::FILE_MAX).map_err(|error| failure_from_error(&what, &error))?,
         None => {
-            return Err(Failure::usage(what).because("it is encrypted").hint("name what opens it with --identity or --passphrase-file"));
+            return Err(Failure::usage(what).because("the file is encrypted").hint("pass --identity or --passphrase-file to decrypt it"));
         }
     };
-    RootKey::from_text(&text).ok_or_else(|| Failure::usage(what).because("it holds no root key"))
+    RootKey::from_text(&text).ok_or_else(|| Failure::usage(what).because("the file does not contain a root key"))
 }
 
 fn read(path: &Path, max: usize) -> Result<Vec<u8>, Failure> {
@@ -173,12 +173,12 @@ fn read(path: &Path, max: usize) -> Result<Vec<u8>, Failure> {
 fn read_passphrase_file(path: &Path) -> Result<String, Failure> {
     let what = format!("cannot read the passphrase in {}", path.display());
     let bytes = read(path, PASSPHRASE_MAX + 2)?;
-    let text = String::from_utf8(bytes).map_err(|_| Failure::usage(what).because("it is not UTF-8"))?;
+    let text = String::from_utf8(bytes).map_err(|_| Failure::usage(what).because("the file is not UTF-8 text"))?;
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
 /// Prompts for a passphrase.
 fn prompt_passphrase(prompt: &str, terminal: &Terminal) -> Result<String, Failure> {
     password_prompt::prompt_hidden(prompt, terminal)
-        .map_err(|failure| failure.hint("name a file with --passphrase-file, or an age identity with --identity"))
+        .map_err(|failure| failure.hint("pass --passphrase-file FILE, or --identity FILE for an age identity"))
 }

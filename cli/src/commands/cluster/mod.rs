@@ -21,14 +21,14 @@ use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus cluster                                                the servers and how they are
-  optimus cluster join-token                                     a token for one more server, good for an hour
-  optimus cluster transfer-leader --to 7                         before maintenance of the leader's host
-  optimus cluster leave --server 7                               remove a server, dead or alive
-  optimus cluster rotate-ca                                      replace the CA; everybody keeps working
-  optimus cluster snapshot --to state.age --recipient age1...    the whole state, encrypted
-  optimus cluster restore state.age --identity key.txt --root-key root.key.age
-  optimus cluster recover                                        when a majority of the servers is gone for good";
+  optimus cluster                         # Show the servers and their status
+  optimus cluster join-token              # Create a token for a new server
+  optimus cluster transfer-leader --to 7  # Make server 7 the leader
+  optimus cluster leave --server 7        # Remove a server
+  optimus cluster rotate-ca               # Rotate the CA without downtime
+  optimus cluster recover                 # Recover from quorum loss
+  optimus cluster snapshot --to state.age --recipient age1...
+  optimus cluster restore state.age --identity key.txt --root-key root.key.age";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -55,7 +55,7 @@ enum ClusterCommand {
         uses: Option<u32>,
     },
     /// Start a server and join a cluster; the same as `optimus server --join TOKEN`
-    #[command(before_help = "Examples:\n  optimus cluster join TOKEN --agent-listen 0.0.0.0:7601 --advertise 10.0.0.6:7601")]
+    #[command(before_help = "Examples:\n  optimus cluster join TOKEN --agent-listen 0.0.0.0:7601 \\\n    --advertise 10.0.0.6:7601")]
     Join {
         /// Token from `optimus cluster join-token`
         token: String,
@@ -68,6 +68,9 @@ enum ClusterCommand {
         /// Server ID (see `optimus cluster members`)
         #[arg(long, value_name = "ID")]
         server: u64,
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
     },
     /// Transfer leadership to another server; writes pause for a few milliseconds
     #[command(before_help = "Examples:\n  optimus cluster transfer-leader\n  optimus cluster transfer-leader --to 7")]
@@ -87,7 +90,11 @@ enum ClusterCommand {
     Restore(restore::Args),
     /// Resume scheduling after a restore; `optimus cluster` shows what this will stop
     #[command(before_help = "Examples:\n  optimus cluster resume")]
-    Resume,
+    Resume {
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
+},
     /// Recover from quorum loss by making this server the only member of its cluster
     #[command(before_help = recover::EXAMPLES)]
     Recover(recover::Args),
@@ -115,12 +122,12 @@ pub async fn run(args: Args, global: &GlobalArgs, terminal: Terminal) -> Result<
         Some(ClusterCommand::Members) => servers::show(&session()?, false).await,
         Some(ClusterCommand::JoinToken { ttl, uses }) => servers::join_token(&session()?, ttl, uses).await,
         Some(ClusterCommand::Join { .. }) => Err(Failure::usage("`cluster join` starts a server")),
-        Some(ClusterCommand::Leave { server }) => servers::leave(&session()?, server).await,
+        Some(ClusterCommand::Leave { server, yes }) => servers::leave(&session()?, server, yes).await,
         Some(ClusterCommand::TransferLeader { to }) => servers::transfer_leader(&session()?, to).await,
         Some(ClusterCommand::RotateCa(args)) => rotate_ca::run(&session()?, args).await,
         Some(ClusterCommand::Snapshot(args)) => snapshot::run(args, global, terminal).await,
         Some(ClusterCommand::Restore(args)) => restore::run(args, terminal),
-        Some(ClusterCommand::Resume) => servers::resume(&session()?).await,
+        Some(ClusterCommand::Resume { yes }) => servers::resume(&session()?, yes).await,
         Some(ClusterCommand::Recover(args)) => recover::run(args, terminal).await,
         Some(ClusterCommand::Archive(args)) => archive::run(&args, terminal),
         Some(ClusterCommand::RootKey(args)) => root_key::run(args, session, terminal).await,

@@ -8,13 +8,13 @@ use optimus_host::env::HostEnv;
 use serde::Serialize;
 
 use super::keys::{DecryptArgs, RootKeyArgs, read_root_key};
-use super::{confirm, failure_from_error, server_dir};
+use super::{failure_from_error, server_dir};
 use crate::ui::error::Failure;
-use crate::ui::output::Terminal;
+use crate::ui::output::{Terminal, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus cluster recover --dry-run       say what this server holds; do it on each survivor, go on with the newest
-  optimus cluster recover                 on a stopped server, when a majority of the others is gone for good";
+  optimus cluster recover --dry-run  # Run on each survivor to compare logs
+  optimus cluster recover            # Run on the stopped, most recent survivor";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -54,7 +54,7 @@ struct RecoveryReport {
 }
 
 pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
-    const WHAT: &str = "nothing was recovered";
+    const WHAT: &str = "cannot recover the cluster";
     let dir = server_dir(args.data_dir)?;
     RootKeyArgs::from_env().unlock()?;
     let survivor = recover::inspect(&dir).map_err(|error| failure_from_error(WHAT, &error))?;
@@ -64,7 +64,7 @@ pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
         None => None,
     };
     let root = survivor.root_key(given).map_err(|error| failure_from_error(WHAT, &error))?;
-    terminal.note("asking the other servers of before whether they are there ...");
+    terminal.note("checking whether the other servers are reachable...");
     let reached = recover::refuse_reachable_majority(&survivor.found, &QuicProbe::default()).await;
     let reached = reached.map_err(|error| failure_from_error(WHAT, &error))?;
 
@@ -88,20 +88,21 @@ pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
         print_report(&answer, &terminal)?;
     }
     if !args.dry_run {
-        confirm(args.yes, &terminal, "make this server the only one of its cluster")?;
+        let warning = format!("This will make server {} the only member of its cluster. Writes that only the other servers hold will be lost.", answer.server);
+confirm_required(&terminal, args.yes, &warning)?;
         let address = match args.address.or_else(|| survivor.addr().map(str::to_owned)) {
             Some(address) => address,
-            None => return Err(Failure::usage(WHAT).because("the store knows no address of this server").hint("add --address HOST:PORT")),
+            None => return Err(Failure::usage(WHAT).because("the data directory records no address for this server").hint("add --address HOST:PORT")),
         };
         let recovered = survivor.write(&root, &address, &HostEnv::new()).map_err(|error| failure_from_error(WHAT, &error))?;
         answer.new_server = Some(recovered.timeline.server);
         answer.new_index = Some(recovered.timeline.index);
         terminal.note(&format!(
-            "this server is now server {}, alone; the log goes on at index {}",
+            "recovered as server {}, the only member; the log continues at index {}",
             recovered.timeline.server, recovered.timeline.index
         ));
         terminal.note(&format!("the old store is kept in {}", recovered.old_store.display()));
-        terminal.note("next: start it, then join new servers; wipe the old ones before they are used again");
+        terminal.note("next: start this server, then join new servers; wipe the old servers before reusing them");
         answer.aside = Some(recovered.old_store);
     }
     if terminal.json {
@@ -113,21 +114,21 @@ pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
 fn print_report(answer: &RecoveryReport, terminal: &Terminal) -> Result<(), Failure> {
     let list = |ids: &[u64]| ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
     let RecoveryReport { server, term, index, committed, lost, workloads, nodes, answering, silent, .. } = answer;
-    terminal.line(&format!("server      {server}: {workloads} workloads, {nodes} nodes"))?;
-    terminal.line(&format!("log         ends at index {index} of term {term}; {committed} was known to be committed"))?;
+    terminal.line(&format!("server      {server}: {}, {}", pluralize(*workloads as u64, "workload", "workloads"), pluralize(*nodes as u64, "node", "nodes")))?;
+    terminal.line(&format!("log         ends at index {index} of term {term}; committed up to index {committed}"))?;
     if index > committed {
         terminal.line(&format!("            entries {} to {index} are kept: some may never have been acknowledged", committed + 1))?;
     }
     if *lost > 0 {
-        terminal.line(&format!("DAMAGED     the last {lost} commits that were flushed here are gone: another survivor may have them"))?;
+        terminal.line(&format!("DAMAGED     the log is missing its last {}; check the other survivors", pluralize(*lost, "commit", "commits")))?;
     }
-    terminal.line("may be lost writes that only the other servers held, after the index above")?;
+    terminal.line("at risk     writes after the index above that only the other servers hold")?;
     if !silent.is_empty() {
-        terminal.line(&format!("silent      servers {}", list(silent)))?;
+        terminal.line(&format!("unreachable servers {}", list(silent)))?;
     }
     if !answering.is_empty() {
         terminal.line(&format!(
-            "ANSWERING   servers {}: stop them, compare with `optimus cluster recover --dry-run` there, go on with the newest (term first, then index)",
+            "REACHABLE   servers {}: stop them, run `optimus cluster recover --dry-run` on each, and recover the one with the highest term, then index",
             list(answering)
         ))?;
     }

@@ -10,12 +10,13 @@ use serde::Serialize;
 use super::keys::{DecryptArgs, read_root_key};
 use super::{failure_from_error, server_dir};
 use crate::ui::error::Failure;
-use crate::ui::output::Terminal;
+use crate::ui::output::{Terminal, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
   optimus cluster restore state.age --identity key.txt --root-key root.key.age
-  optimus cluster restore state.age --identity key.txt --root-key root.key.age --archive /backup/archive --at 2026-11-23T10:30:00Z
-  optimus server                                                 then start it";
+  optimus cluster restore state.age --identity key.txt --root-key root.key.age \\
+    --archive /backup/archive --at 2026-11-23T10:30:00Z
+  optimus server  # Then start the restored server";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -63,7 +64,7 @@ struct RestoreReport {
 }
 
 pub fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
-    const WHAT: &str = "nothing was restored";
+    const WHAT: &str = "cannot restore the cluster";
     let dir = server_dir(args.data_dir)?;
     let key = args.key.key(&terminal)?;
     let root = read_root_key(&args.root_key, Some(&key))?;
@@ -97,21 +98,23 @@ pub fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
         terminal.json_document(&answer)?;
         return Ok(());
     }
-    let RestoreReport { cluster, exported_index, restored_index, restored_to, replayed, left_out, workloads, nodes, server, .. } = answer;
-    terminal.line(&format!("cluster     {cluster}: {workloads} workloads, {nodes} nodes"))?;
-    terminal.line(&format!("export      index {exported_index}"))?;
-    terminal.line(&format!("restored    index {restored_index}, as of {restored_to} ({replayed} entries of the archive replayed)"))?;
+    let RestoreReport { cluster, exported_index, restored_index, replayed, left_out, workloads, nodes, server, .. } = answer;
+let restored_to = local_time(to);
+let entries = |n: u64| pluralize(n, "archive entry", "archive entries");
+    terminal.line(&format!("cluster     {cluster}: {}, {}", pluralize(workloads as u64, "workload", "workloads"), pluralize(nodes as u64, "node", "nodes")))?;
+    terminal.line(&format!("snapshot    index {exported_index}"))?;
+    terminal.line(&format!("restored    index {restored_index}, as of {restored_to} ({} replayed)", entries(replayed)))?;
     terminal.line(&match (left_out, args.archives.is_empty()) {
-        (0, true) => format!("lost        whatever changed after {restored_to}: no archive was given"),
-        (0, false) => format!("lost        whatever changed after {restored_to}: the archive ends there"),
-        (n, _) => format!("left out    {n} later entries of the archive, as asked, and what came after them"),
+        (0, true) => format!("lost        changes after {restored_to}: no archive was given"),
+        (0, false) => format!("lost        changes after {restored_to}: the archive ends there"),
+        (n, _) => format!("skipped     {} after the restore point, and all later changes", entries(n)),
     })?;
     match server {
         Some(server) => {
-            terminal.note(&format!("the new server has id {server} and its data in {}", dir.display()));
-            terminal.note("next: start it (`optimus server`) at the address the agents know; old servers must stay off");
+            terminal.note(&format!("created server {server} with its data in {}", dir.display()));
+            terminal.note("next: run `optimus server` at the address the agents use; keep the old servers off");
             terminal
-                .note("it changes nothing until you let it: `optimus cluster` tells what it would stop, `optimus cluster resume` goes on");
+                .note("scheduling is paused: `optimus cluster` shows what resuming will stop, and `optimus cluster resume` resumes it");
         }
         None => terminal.note("nothing was written (--dry-run)"),
     }
@@ -120,5 +123,5 @@ pub fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
 
 fn parse_time(text: &str) -> Result<Timestamp, String> {
     let quoted = serde_json::Value::String(text.to_owned());
-    serde_json::from_value(quoted).map_err(|_| "write a time with its zone, such as 2026-11-23T10:30:00Z".to_owned())
+    serde_json::from_value(quoted).map_err(|_| "expected a time with a time zone, such as 2026-11-23T10:30:00Z".to_owned())
 }

@@ -14,8 +14,8 @@ use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus cluster root-key export --to root.key.age --recipient age1...    on a server, as its user
-  optimus cluster root-key rotate                                          replace it; every server must be there";
+  optimus cluster root-key export --to root.key.age --recipient age1...
+  optimus cluster root-key rotate  # All servers must be reachable";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -39,26 +39,32 @@ enum RootKeyCommand {
     },
     /// Rotate the root key on all servers; earlier snapshots and archives still need the old key
     #[command(before_help = EXAMPLES)]
-    Rotate,
+    Rotate {
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
+},
 }
 
 pub async fn run(args: Args, session: impl FnOnce() -> Result<Session, Failure>, terminal: Terminal) -> Result<(), Failure> {
     match args.what {
         RootKeyCommand::Export { to, data_dir, lock } => export(&to, data_dir, &lock, terminal),
-        RootKeyCommand::Rotate => rotate(&session()?).await,
+        RootKeyCommand::Rotate { yes } => rotate(&session()?, yes).await,
     }
 }
 
-async fn rotate(session: &Session) -> Result<(), Failure> {
+async fn rotate(session: &Session, yes: bool) -> Result<(), Failure> {
+let warning = "This will replace the root key on all servers. New snapshots and archives will need the new key to be restored.";
+confirm_if_interactive(&session.terminal, yes, warning)?;
     let nothing = serde_json::json!({});
-    let what = "cannot replace the root key";
+    let what = "cannot rotate the root key";
     let answer = session.client.post::<ActionResponse>("/v1/cluster:rotate-root-key", &nothing, what).await?.value;
     if session.terminal.json {
         return Ok(session.terminal.json_document(&answer)?);
     }
     session.terminal.note(
-        "every server uses the new root key from now on; export it (`optimus cluster root-key export`).\n\
-         Exports and archives made before are restored with the old one, which servers keep as root.key.retired",
+        "rotated the root key; back it up with `optimus cluster root-key export`.\n\
+         Earlier snapshots and archives need the old key, which servers keep as root.key.retired",
     );
     Ok(())
 }
@@ -71,11 +77,11 @@ fn export(to: &Path, data_dir: Option<PathBuf>, lock: &EncryptArgs, terminal: Te
     let key = RootKey::open(&dir).map_err(|error| failure_from_error(WHAT, &error))?;
     let key = key.ok_or_else(|| {
         Failure::new(Exit::NotFound, WHAT)
-            .because(format!("there is none in {}", dir.display()))
-            .hint("name the data directory of a server with --data-dir")
+            .because(format!("no root key found in {}", dir.display()))
+            .hint("pass a server's data directory with --data-dir")
     })?;
     let sealed = crypt::encrypt(&lock, key.to_text().as_bytes()).map_err(|error| failure_from_error(WHAT, &error))?;
     files::write_private(to, &sealed).map_err(|error| failure_from_error(WHAT, &error))?;
-    terminal.note(&format!("wrote {}; keep it apart from the exports: together they are the whole cluster", to.display()));
+    terminal.note(&format!("wrote {}; store it separately from snapshots: together they give full access to the cluster", to.display()));
     Ok(())
 }

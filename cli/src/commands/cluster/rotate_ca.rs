@@ -9,12 +9,12 @@ use crate::client::Session;
 use crate::ui::error::{Exit, Failure};
 
 pub(super) const EXAMPLES: &str = "Examples:
-  optimus cluster rotate-ca                   begin, and return at once
-  optimus cluster rotate-ca --watch           begin, or find the one under way, and follow it to its end
-  optimus cluster rotate-ca --overlap 2d      nodes that are away have two days to come back; 7 if not said
-  optimus cluster status                      how far it is, and whom it waits for
-  optimus cluster rotate-ca --force           do not wait for the nodes named there
-  optimus cluster rotate-ca --abort           take it back, until the new CA signs";
+  optimus cluster rotate-ca               # Start a rotation and return
+  optimus cluster rotate-ca --watch       # Start or follow a rotation
+  optimus cluster rotate-ca --overlap 2d  # Trust both CAs for at most 2 days
+  optimus cluster status                  # Show progress and remaining nodes
+  optimus cluster rotate-ca --force       # Skip the remaining nodes
+  optimus cluster rotate-ca --abort       # Abort before the new CA signs";
 
 /// Polling interval of `--watch`.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,21 +35,28 @@ pub struct Args {
     /// Abort the rotation; possible until the new CA starts signing
     #[arg(long, conflicts_with_all = ["overlap", "force"])]
     abort: bool,
+/// Do not prompt for confirmation
+#[arg(long, short)]
+yes: bool,
 }
 
 pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
-    let Args { watch, overlap, force, abort } = args;
+    let Args { watch, overlap, force, abort, yes } = args;
     let before = if watch { Some(fetch_cluster(session).await?) } else { None };
     if before.as_ref().is_none_or(|view| view.rotation.is_none()) {
+if !abort {
+let warning = if force { "This will advance the CA rotation without the remaining nodes, which may lose their connection to the cluster." } else { "This will replace the cluster CA and all certificates it issued. Once the new CA signs, the rotation cannot be aborted." };
+confirm_if_interactive(&session.terminal, yes, warning)?;
+}
         let request = RotateCaRequest { force, abort, overlap };
         let answer = session.client.post::<ActionResponse>("/v1/cluster:rotate-ca", &request, "cannot rotate the CA").await?.value;
         if session.terminal.json && !watch {
             return Ok(session.terminal.json_document(&answer)?);
         }
         session.terminal.note(match (force, abort) {
-            (true, _) => "the rotation goes on without the nodes it waited for; `optimus events` names those left out",
-            (_, true) => "the rotation is given up; the old CA signs as before",
-            _ => "a new CA is announced; `optimus cluster status` tells how far the rotation is",
+            (true, _) => "the rotation continues without the remaining nodes; `optimus events` lists them",
+            (_, true) => "aborted the rotation; the old CA stays in use",
+            _ => "started the CA rotation; `optimus cluster status` shows its progress",
         });
     }
     match before {
@@ -59,7 +66,7 @@ pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
 }
 
 async fn fetch_cluster(session: &Session) -> Result<ClusterView, Failure> {
-    let view = session.client.get::<ClusterView>("/v1/cluster", &[], "cannot look at the cluster").await?.value;
+    let view = session.client.get::<ClusterView>("/v1/cluster", &[], "cannot read the cluster status").await?.value;
     session.save_ca_bundle(&view.ca_pem);
     Ok(view)
 }
@@ -68,12 +75,14 @@ async fn fetch_cluster(session: &Session) -> Result<ClusterView, Failure> {
 async fn watch_rotation(session: &Session, before: &ClusterView) -> Result<(), Failure> {
     let terminal = session.terminal;
     let (mut last_status, mut to, mut failures) = (String::new(), before.rotation.as_ref().map(|r| r.to), 0);
+let mut notice = WaitNotice::start(terminal);
     loop {
         let view = match fetch_cluster(session).await {
             Ok(view) => view,
             Err(failure) if failures == FAILURES_MAX => return Err(failure),
             Err(_) => {
                 failures += 1;
+notice.remind("the server to respond");
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
@@ -82,14 +91,14 @@ async fn watch_rotation(session: &Session, before: &ClusterView) -> Result<(), F
         let Some(rotation) = &view.rotation else {
             // The rotation may have finished before the first poll.
             if to.map_or(view.ca == before.ca, |to| to != view.ca) {
-                return Err(Failure::new(Exit::Failed, "the rotation was given up")
-                    .because(format!("CA {} signs as before", view.ca))
-                    .hint("`optimus events` tells why"));
+                return Err(Failure::new(Exit::Failed, "the CA rotation was aborted")
+                    .because(format!("CA {} stays in use", view.ca))
+                    .hint("`optimus events` shows the reason"));
             }
             if terminal.json {
                 return Ok(terminal.json_document(&view)?);
             }
-            terminal.note(&format!("CA {} signs, and nobody trusts the one before any more", view.ca));
+            terminal.note(&format!("rotation complete: CA {} is in use, and the previous CA is no longer trusted", view.ca));
             return Ok(());
         };
         to = Some(rotation.to);
@@ -97,6 +106,7 @@ async fn watch_rotation(session: &Session, before: &ClusterView) -> Result<(), F
             last_status.clone_from(&rotation.text);
             terminal.note(&last_status);
         }
+notice.remind(&format!("the CA rotation: {last_status}"));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

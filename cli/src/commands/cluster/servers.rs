@@ -12,7 +12,7 @@ use crate::ui::output::pluralize;
 
 pub(super) async fn show(session: &Session, with_summary: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
-    let view = session.client.get::<ClusterView>("/v1/cluster", &[], "cannot look at the cluster").await?.value;
+    let view = session.client.get::<ClusterView>("/v1/cluster", &[], "cannot read the cluster status").await?.value;
     if terminal.json {
         terminal.json_document(&view)?;
         return Ok(());
@@ -21,13 +21,13 @@ pub(super) async fn show(session: &Session, with_summary: bool) -> Result<(), Fa
     if with_summary {
         let voters = view.servers.iter().filter(|s| matches!(s.role, ServerRole::Leader | ServerRole::Voter)).count() as u64;
         terminal.line(&format!(
-            "cluster {} at version {}: {} with a vote, {} in term {}, {} in the log",
+            "cluster {} at version {}\n{}, {} in term {}, {}",
             view.cluster,
             view.version,
-            pluralize(voters, "server", "servers"),
-            view.leader.map_or_else(|| "no server leads".to_owned(), |id| format!("server {id} leads")),
+            pluralize(voters, "voting server", "voting servers"),
+            view.leader.map_or_else(|| "no leader".to_owned(), |id| format!("server {id} is the leader")),
             view.term,
-            pluralize(view.last_log, "entry", "entries"),
+            pluralize(view.last_log, "log entry", "log entries"),
         ))?;
     }
     let rows = view
@@ -44,16 +44,16 @@ pub(super) async fn show(session: &Session, with_summary: bool) -> Result<(), Fa
             vec![
                 server.id.to_string(),
                 server.name.clone(),
-                server.address.clone(),
-                server.api.clone(),
                 role.to_owned(),
-                if server.alive { paint.good("alive") } else { paint.bad("silent") },
+                if server.alive { paint.good("up") } else { paint.bad("unreachable") },
+server.address.clone(),
+server.api.clone(),
                 server.behind.map_or_else(|| "?".to_owned(), |n| n.to_string()),
                 server.version.clone(),
             ]
         })
         .collect();
-    terminal.table(&["ID", "NAME", "ADDRESS", "API", "ROLE", "STATE", "BEHIND", "VERSION"], rows)?;
+    terminal.table(&["ID", "NAME", "ROLE", "STATUS", "ADDRESS", "API", "LAG", "VERSION"], rows)?;
     if let Some(rotation) = &view.rotation {
         terminal.note(&rotation.text);
     }
@@ -66,21 +66,23 @@ pub(super) async fn show(session: &Session, with_summary: bool) -> Result<(), Fa
 pub(super) async fn join_token(session: &Session, ttl: Option<Span>, uses: Option<u32>) -> Result<(), Failure> {
     let terminal = session.terminal;
     let request = JoinTokenRequest { ttl, uses, role: Role::Server };
-    let answer = session.client.post::<JoinTokenResponse>("/v1/join-tokens", &request, "cannot make a join token").await?.value;
+    let answer = session.client.post::<JoinTokenResponse>("/v1/join-tokens", &request, "cannot create a join token").await?.value;
     if terminal.json {
         terminal.json_document(&answer)?;
         return Ok(());
     }
     terminal.line(&answer.token)?;
     terminal.note(&format!(
-        "good for {} until {}; on the host: `optimus server --agent-listen 0.0.0.0:7601 --advertise HOST:7601 --join TOKEN`",
+        "valid for {} until {}\n  hint: on the new server, run `optimus server --agent-listen 0.0.0.0:7601 --advertise HOST:7601 --join TOKEN`",
         pluralize(answer.uses.into(), "server", "servers"),
-        answer.expires_at
+        local_time(answer.expires_at)
     ));
     Ok(())
 }
 
-pub(super) async fn leave(session: &Session, server: u64) -> Result<(), Failure> {
+pub(super) async fn leave(session: &Session, server: u64, yes: bool) -> Result<(), Failure> {
+let warning = format!("This will permanently remove server {server} from the cluster. It will lose its vote and its process will exit.");
+confirm_if_interactive(&session.terminal, yes, &warning)?;
     let path = format!("/v1/cluster/servers/{server}");
     let answer = session.client.delete::<ActionResponse>(&path, "cannot remove the server").await?.value;
     let terminal = session.terminal;
@@ -88,31 +90,33 @@ pub(super) async fn leave(session: &Session, server: u64) -> Result<(), Failure>
         terminal.json_document(&answer)?;
         return Ok(());
     }
-    terminal.note(&if answer.changed { format!("server {server} is leaving") } else { format!("server {server} was leaving already") });
+    terminal.note(&if answer.changed { format!("server {server} is leaving") } else { format!("server {server} is already leaving") });
     Ok(())
 }
 
 pub(super) async fn transfer_leader(session: &Session, to: Option<u64>) -> Result<(), Failure> {
     let request = TransferRequest { to };
     let answer =
-        session.client.post::<TransferResponse>("/v1/cluster:transfer-leader", &request, "cannot hand leadership over").await?.value;
+        session.client.post::<TransferResponse>("/v1/cluster:transfer-leader", &request, "cannot transfer leadership").await?.value;
     let terminal = session.terminal;
     if terminal.json {
         terminal.json_document(&answer)?;
         return Ok(());
     }
-    terminal.note(&format!("server {} leads now", answer.leader));
+    terminal.note(&format!("server {} is now the leader", answer.leader));
     Ok(())
 }
 
-pub(super) async fn resume(session: &Session) -> Result<(), Failure> {
+pub(super) async fn resume(session: &Session, yes: bool) -> Result<(), Failure> {
+let warning = "This will resume scheduling and stop the replicas that are not in the restored state. `optimus cluster` lists them.";
+confirm_if_interactive(&session.terminal, yes, warning)?;
     let answer =
-        session.client.post::<ActionResponse>("/v1/cluster:resume", &serde_json::json!({}), "cannot let the cluster go on").await?.value;
+        session.client.post::<ActionResponse>("/v1/cluster:resume", &serde_json::json!({}), "cannot resume the cluster").await?.value;
     let terminal = session.terminal;
     if terminal.json {
         terminal.json_document(&answer)?;
         return Ok(());
     }
-    terminal.note(if answer.changed { "the cluster goes on from what was restored" } else { "the cluster was not at rest" });
+    terminal.note(if answer.changed { "resumed scheduling from the restored state" } else { "scheduling is not paused; nothing to resume" });
     Ok(())
 }

@@ -14,14 +14,15 @@ use super::keys::{DecryptArgs, EncryptArgs, read_root_key};
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::{Exit, Failure};
-use crate::ui::output::Terminal;
+use crate::ui::output::{Terminal, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
   optimus cluster snapshot --to state.age --recipient age1...
   optimus cluster snapshot --to state.age --passphrase-file pass.txt
-  optimus cluster snapshot verify state.age --identity key.txt --root-key root.key.age";
+  optimus cluster snapshot verify state.age --identity key.txt \\
+    --root-key root.key.age";
 
-const EXPORT_ERROR: &str = "cannot export the state";
+const EXPORT_ERROR: &str = "cannot create a snapshot";
 
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -38,7 +39,7 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum SnapshotCommand {
     /// Verify a snapshot and summarise its contents
-    #[command(before_help = "Examples:\n  optimus cluster snapshot verify state.age --identity key.txt --root-key root.key.age")]
+    #[command(before_help = "Examples:\n  optimus cluster snapshot verify state.age --identity key.txt \\\n    --root-key root.key.age")]
     Verify {
         /// Snapshot file
         #[arg(value_name = "FILE")]
@@ -59,7 +60,7 @@ pub async fn run(args: Args, global: &GlobalArgs, terminal: Terminal) -> Result<
 }
 
 async fn take_snapshot(to: Option<PathBuf>, lock: &EncryptArgs, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
-    let to = to.ok_or_else(|| Failure::usage(EXPORT_ERROR).because("no file was named").hint("add --to FILE"))?;
+    let to = to.ok_or_else(|| Failure::usage(EXPORT_ERROR).because("no output file was given").hint("add --to FILE"))?;
     let (recipients, passphrase) = lock.recipients_or_passphrase(&terminal)?;
     let session = Session::open(global, &ScopeArgs::default(), terminal)?;
     let mut out = AtomicFile::create(&to)?;
@@ -80,8 +81,8 @@ async fn take_snapshot(to: Option<PathBuf>, lock: &EncryptArgs, global: &GlobalA
     if terminal.json {
         terminal.json_document(&SnapshotOutput { file: &to, index, bytes })?;
     }
-    terminal.note(&format!("wrote {} ({bytes} bytes), the state at index {}", to.display(), index.unwrap_or(0)));
-    terminal.note("  the root key is not in it: keep a copy with `optimus cluster root-key export`");
+    terminal.note(&format!("wrote {} ({bytes} bytes) at index {}", to.display(), index.unwrap_or(0)));
+    terminal.note("  hint: the snapshot does not contain the root key; back it up with `optimus cluster root-key export`");
     Ok(())
 }
 
@@ -95,7 +96,7 @@ struct AtomicFile {
 impl AtomicFile {
     fn create(to: &Path) -> Result<Self, Failure> {
         let mut name =
-            to.file_name().ok_or_else(|| Failure::usage(EXPORT_ERROR).because(format!("{} names no file", to.display())))?.to_owned();
+            to.file_name().ok_or_else(|| Failure::usage(EXPORT_ERROR).because(format!("{} is not a file path", to.display())))?.to_owned();
         name.push(format!(".tmp.{}", std::process::id()));
         let path = to.with_file_name(name);
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
@@ -136,7 +137,7 @@ struct SnapshotSummary {
 
 fn verify(file: &Path, key: &DecryptArgs, root: Option<&Path>, terminal: Terminal) -> Result<(), Failure> {
     let key = key.key(&terminal)?;
-    let what = format!("{} is no export that can be restored", file.display());
+    let what = format!("{} is not a restorable snapshot", file.display());
     let export = export::read_file(file, &key).map_err(|error| failure_from_error(&what, &error))?;
     let fits = match root {
         Some(path) => {
@@ -159,26 +160,27 @@ fn verify(file: &Path, key: &DecryptArgs, root: Option<&Path>, terminal: Termina
     if terminal.json {
         terminal.json_document(&verified)?;
     } else {
-        let SnapshotSummary { cluster, index, term, taken_at, version, workloads, nodes, copies, root_key_fits } = verified;
+        let SnapshotSummary { cluster, index, term, taken_at: _, version, workloads, nodes, copies, root_key_fits } = verified;
+let counts = [(workloads, "workload", "workloads"), (copies, "replica", "replicas"), (nodes, "node", "nodes")];
         let root = match root_key_fits {
-            Some(true) => "fits",
-            Some(false) => "DOES NOT FIT",
+            Some(true) => "matches",
+            Some(false) => "DOES NOT MATCH",
             None => "not given",
         };
         for (name, value) in [
             ("cluster", cluster),
             ("index", format!("{index} (term {term})")),
-            ("taken at", taken_at),
+            ("created", local_time(export.head.taken_at)),
             ("written by", format!("optimus {version}")),
-            ("holds", format!("{workloads} workloads, {copies} copies, {nodes} nodes")),
+            ("contains", counts.map(|(n, one, many)| pluralize(n as u64, one, many)).join(", ")),
             ("root key", root.to_owned()),
         ] {
             terminal.line(&format!("{name:<12}{value}"))?;
         }
     }
     match fits {
-        Some(false) => Err(Failure::new(Exit::Failed, "the root key does not open this export's CA key")
-            .hint("it is the key of another cluster; look for the file `root.key` of a server of this one")),
+        Some(false) => Err(Failure::new(Exit::Failed, "the root key cannot decrypt this snapshot's CA key")
+            .hint("the key belongs to another cluster; use `root.key` from a server of this cluster")),
         _ => Ok(()),
     }
 }
