@@ -17,7 +17,7 @@ use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
   optimus serve public      # Serve public/ on $PORT, or 8080
-  optimus serve dist --spa  # Serve index.html for unknown paths";
+  optimus serve dist --app  # Serve index.html for unknown paths";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -25,7 +25,7 @@ pub struct Args {
     #[arg(value_name = "DIR", default_value = ".")]
     dir: PathBuf,
     /// Serve index.html for paths that match no file (for single-page applications)
-    #[arg(long = "spa", alias = "app")]
+    #[arg(long)]
     app: bool,
     /// Port to listen on
     #[arg(long, env = "PORT", default_value_t = 8080)]
@@ -147,8 +147,8 @@ mod tests {
             ("site/a/index.html", "a"),
             ("site/.env", "secret"),
             ("site/a/.env", "secret"),
-("site/a/.git/config", "secret"),
-("outside", "secret"),
+            ("site/a/.git/config", "secret"),
+            ("outside", "secret"),
             ("site/.well-known/x", "known"),
         ] {
             let path = site.path().join(file);
@@ -161,12 +161,12 @@ mod tests {
             ("/a/", 200, "a"),
             ("/.env", 404, "not found\n"),
             ("/%2eenv", 404, "not found\n"),
-("/a/.env", 404, "not found\n"),
-("/a%2f.env", 404, "not found\n"),
-("/a%2F%2Eenv", 404, "not found\n"),
-("/a%2f.git%2fconfig", 404, "not found\n"),
-("/a%2findex.html", 200, "a"),
-("/../outside", 404, "not found\n"),
+            ("/a/.env", 404, "not found\n"),
+            ("/a%2f.env", 404, "not found\n"),
+            ("/a%2F%2Eenv", 404, "not found\n"),
+            ("/a%2f.git%2fconfig", 404, "not found\n"),
+            ("/a%2findex.html", 200, "a"),
+            ("/../outside", 404, "not found\n"),
             ("/%2e%2e/outside", 404, "not found\n"),
             ("/.well-known/x", 200, "known"),
             ("/none", 404, "not found\n"),
