@@ -94,7 +94,7 @@ export async function elsewhere(optimus) {
     const ended = new Promise((done) => command.once("exit", done));
     const [link] = await until("the link", () => said.match(/https:\S+\/admit#[0-9a-f]{32}/));
     await page.goto(link);
-    const shown = said.match(/must show (\S+)/)[1];
+    const shown = said.match(/shows the code (\S+)/)[1];
     await page.getByText(shown, { exact: true }).waitFor();
     await noViolations(page);
     await page.getByRole("button", { name: "Let it in" }).click();

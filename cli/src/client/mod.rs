@@ -5,6 +5,7 @@ pub mod context;
 pub mod follow;
 mod http;
 mod session;
+mod short_id;
 pub mod socket;
 pub mod target;
 mod token_refresh;

@@ -13,6 +13,7 @@ use serde_json::Value;
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::format::ago;
 use crate::ui::output::{self, Terminal};
 
 pub const EXAMPLES: &str = "Examples:
@@ -119,16 +120,18 @@ async fn list(session: &Session, user: Option<&str>, lines: usize) -> Result<(),
         terminal.note("no audit records yet");
         return Ok(());
     }
+    let now = output::now();
     let rows = rows.iter().map(|row| {
-        let times = if row.times > 1 { format!(" ({} times)", row.times) } else { String::new() };
-        let change = match (&row.before, &row.after) {
-            (Some(before), Some(after)) => format!("; {before} -> {after}"),
-            _ => String::new(),
-        };
-        let cells = [row.at.to_string(), row.who.clone(), row.verb.clone(), row.object.clone(), format!("{}{times}{change}", row.result)];
-        cells.iter().map(|cell| escape_control(cell)).collect()
+        // A result is a status, optionally followed by a reason: `denied: REASON`.
+        let (status, reason) = row.result.split_once(": ").unwrap_or((&row.result, ""));
+        let times = if row.times > 1 { format!("({} times)", row.times) } else { String::new() };
+        let change = row.before.as_deref().zip(row.after.as_deref()).map(|(before, after)| format!("{before} -> {after}"));
+        let change = change.unwrap_or_default();
+        let detail: Vec<&str> = [reason, &times, &change].into_iter().filter(|part| !part.is_empty()).collect();
+        let cells: [&str; 6] = [&ago(row.at, now), &row.who, &row.verb, status, &row.object, &detail.join(" ")];
+        cells.into_iter().map(escape_control).collect()
     });
-    terminal.table(&["AT", "WHO", "DID", "TO", "RESULT"], rows.collect())?;
+    terminal.table(&["TIME", "USER", "ACTION", "STATUS", "OBJECT", "DETAIL"], rows.collect())?;
     Ok(())
 }
 
@@ -173,7 +176,8 @@ fn verify_file(path: &PathBuf, keys: Option<&PathBuf>) -> Result<VerifiedRange, 
     let open = |path: &PathBuf| File::open(path).map_err(|error| Failure::new(Exit::NotFound, &what).because(error.to_string()));
     let failed = |why: String| Failure::new(Exit::Failed, &what).because(why);
     let file = open(path)?;
-    let keys = keys.map(|path| serde_json::from_reader::<_, Value>(open(path)?).map_err(|error| failed(format!("invalid keys file: {error}"))));
+    let keys =
+        keys.map(|path| serde_json::from_reader::<_, Value>(open(path)?).map_err(|error| failed(format!("invalid keys file: {error}"))));
     let keys = keys.transpose()?;
     let (mut chain, mut count) = (AuditChainVerifier::default(), VerifiedRange::default());
     // A signed head whose record has not been reached yet.
@@ -187,7 +191,8 @@ fn verify_file(path: &PathBuf, keys: Option<&PathBuf>) -> Result<VerifiedRange, 
                 signed = Some(jwt::verify_head(&head.signed, keys).ok_or_else(forged)?);
             }
             (Err(_), _) => {
-                let row: AuditRecord = serde_json::from_str(&line).map_err(|error| failed(format!("after record {}: {error}", count.last)))?;
+                let row: AuditRecord =
+                    serde_json::from_str(&line).map_err(|error| failed(format!("after record {}: {error}", count.last)))?;
                 count.verify_next(&mut chain, &row)?;
             }
         }
@@ -195,9 +200,8 @@ fn verify_file(path: &PathBuf, keys: Option<&PathBuf>) -> Result<VerifiedRange, 
             && number >= head.number
         {
             if (number, &hash) != (head.number, &head.hash) {
-                return Err(
-                    Failure::new(Exit::Failed, "audit log verification failed").because(format!("record {} does not match its signature", head.number))
-                );
+                return Err(Failure::new(Exit::Failed, "audit log verification failed")
+                    .because(format!("record {} does not match its signature", head.number)));
             }
             signed = None;
         }

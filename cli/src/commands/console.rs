@@ -22,7 +22,8 @@ pub async fn run(_: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<()
         return Ok(());
     }
     terminal.line(&link)?;
-    terminal.note("the link works once and expires in 5 minutes\n  hint: trust the cluster's CA, or accept the browser's certificate warning");
+    terminal
+        .note("the link works once and expires in 5 minutes\n  hint: trust the cluster's CA, or accept the browser's certificate warning");
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 use optimus_common::Name;
 
 use crate::client::context::{self, ContextStore};
+use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
 
@@ -41,11 +42,11 @@ enum ContextCommand {
     /// Remove a context and its stored credential
     #[command(before_help = "Examples:\n  optimus context rm old-cluster")]
     Rm {
-name: String,
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
-},
+        name: String,
+        /// Do not prompt for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
 }
 
 fn store_error(error: context::ContextError) -> Failure {
@@ -73,7 +74,10 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
         }
         ContextCommand::Set { name, project, environment } => {
             let current = store.current().map_err(store_error)?;
-            let name = name.clone().or(current).ok_or_else(|| Failure::usage("no current context").hint("pass a context name, or run `optimus context use NAME`"))?;
+            let name = name
+                .clone()
+                .or(current)
+                .ok_or_else(|| Failure::usage("no current context").hint("pass a context name, or run `optimus context use NAME`"))?;
             require_context(&store, &name)?;
             let mut context = store.read(&name).map_err(store_error)?;
             let set = |given: &Option<String>, held: &mut Option<Name>| -> Result<(), Failure> {
@@ -88,12 +92,20 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
             set(environment, &mut context.environment)?;
             store.write(&name, &context).map_err(store_error)?;
             let shown = |name: &Option<Name>| name.as_ref().map_or_else(|| "any".to_owned(), Name::to_string);
-            terminal.note(&format!("context `{name}` defaults to project {}, environment {}", shown(&context.project), shown(&context.environment)));
+            terminal.note(&format!(
+                "context `{name}` defaults to project {}, environment {}",
+                shown(&context.project),
+                shown(&context.environment)
+            ));
             Ok(())
         }
         ContextCommand::Rm { name, yes } => {
-require_context(&store, name)?;
-confirm_if_interactive(terminal, *yes, &format!("This will delete context `{name}` and its stored credential from this machine."))?;
+            require_context(&store, name)?;
+            confirm_if_interactive(
+                terminal,
+                *yes,
+                &format!("This will delete context `{name}` and its stored credential from this machine."),
+            )?;
             let next = store.names().into_iter().find(|other| other != name);
             context::remove_context(name, next.as_deref()).map_err(store_error)?;
             terminal.note(&format!("removed context `{name}`"));

@@ -60,7 +60,11 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         (Location::Local(local_path), Location::Replica { replica: copy, path }) => {
             upload(&session, &copy, path, &local_path, &what).await?
         }
-        _ => return Err(Failure::usage(what).because("exactly one of the paths must be in a replica").hint("use REPLICA:PATH, such as web-0:/tmp")),
+        _ => {
+            return Err(Failure::usage(what)
+                .because("exactly one of the paths must be in a replica")
+                .hint("use REPLICA:PATH, such as web-0:/tmp"));
+        }
     };
     if let Some(entries) = entries {
         terminal.note(&format!("copied {}", pluralize(entries, "file", "files and directories")));

@@ -16,6 +16,7 @@ use zeroize::Zeroizing;
 use crate::client;
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
+use crate::ui::wait_notice::WaitNotice;
 
 /// Interval between polls for the approval.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,7 +49,7 @@ pub async fn log_in(http: &reqwest::Client, base: &Url, terminal: &Terminal, wha
     let secret = SecretValue::new(secret).map_err(|error| Failure::new(Exit::Failed, what).because(error.to_string()))?;
     let request = TokenRequest { device_secret: Some(secret), ..TokenRequest::default() };
     let started = Instant::now();
-let mut notice = WaitNotice::start(*terminal);
+    let mut notice = WaitNotice::start(*terminal);
     loop {
         match client::log_in(http, base, &request, what).await {
             Err(failure) if failure.exit == Exit::NotFound && started.elapsed() < WAIT_MAX => {}
@@ -59,7 +60,7 @@ let mut notice = WaitNotice::start(*terminal);
             }
             answer => return answer,
         }
-notice.remind("the login to be approved in the browser");
+        notice.remind("the login to be approved in the browser");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -8,7 +8,9 @@ use optimus_common::{Bytes, Millicores, Name, Span, Timestamp};
 use crate::client::Session;
 use crate::commands::scale::parse_memory;
 use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::format::local_time;
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
@@ -60,9 +62,9 @@ enum EnvCommand {
     Rm {
         /// `env` or `project/env`
         environment: String,
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
+        /// Do not prompt for confirmation
+        #[arg(long, short)]
+        yes: bool,
     },
 }
 
@@ -74,7 +76,7 @@ struct RulesArgs {
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
     /// Require approval for deployments
-    #[arg(long, overrides_with = "open")] 
+    #[arg(long, overrides_with = "open")]
     protected: bool,
     /// Stop requiring approval for deployments
     #[arg(long = "unprotected", alias = "open")]
@@ -177,10 +179,10 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             show_diff(&session, &diff)
         }
         Some(EnvCommand::Rm { environment, yes }) => {
-let (project, name) = resolve_environment(&session, environment)?;
-let warning = format!("This will permanently remove environment {project}/{name} and its rules.");
-confirm_if_interactive(&terminal, *yes, &warning)?;
-let path = environment_path(&session, environment)?;
+            let (project, name) = resolve_environment(&session, environment)?;
+            let warning = format!("This will permanently remove environment {project}/{name} and its rules.");
+            confirm_if_interactive(&terminal, *yes, &warning)?;
+            let path = environment_path(&session, environment)?;
             let answer = session.client.delete::<RemoveResponse>(&path, "cannot remove the environment").await?.value;
             if terminal.json {
                 terminal.json_document(&answer)?;
@@ -199,8 +201,8 @@ async fn put_rules(session: &Session, environment: &str, request: &EnvironmentRe
 }
 
 fn environment_path(session: &Session, text: &str) -> Result<String, Failure> {
-let (project, environment) = resolve_environment(session, text)?;
-Ok(format!("/v1/projects/{project}/envs/{environment}"))
+    let (project, environment) = resolve_environment(session, text)?;
+    Ok(format!("/v1/projects/{project}/envs/{environment}"))
 }
 
 /// Returns the project and name of an environment given as `shop/prod`, or as `prod` in the default project.
@@ -211,12 +213,13 @@ fn resolve_environment(session: &Session, text: &str) -> Result<(Name, Name), Fa
     };
     match (project, Name::new(environment)) {
         (Some(project), Ok(environment)) => Ok((project, environment)),
-        (None, Ok(environment)) if !text.contains('/') => Err(Failure::new(Exit::Usage, format!("cannot determine the project of environment {environment}"))
-            .because("this directory has no project file, and the context has no default project")
-            .hint(format!("use PROJECT/{environment}"))),
-        _ => {
-            Err(Failure::new(Exit::Usage, format!("`{}` is not a valid environment name", escape_control(text))).hint("use ENV or PROJECT/ENV, such as `shop/prod`"))
+        (None, Ok(environment)) if !text.contains('/') => {
+            Err(Failure::new(Exit::Usage, format!("cannot determine the project of environment {environment}"))
+                .because("this directory has no project file, and the context has no default project")
+                .hint(format!("use PROJECT/{environment}")))
         }
+        _ => Err(Failure::new(Exit::Usage, format!("`{}` is not a valid environment name", escape_control(text)))
+            .hint("use ENV or PROJECT/ENV, such as `shop/prod`")),
     }
 }
 

@@ -76,7 +76,9 @@ pub fn run(args: &Args, terminal: &Terminal) -> Result<(), Failure> {
         terminal.line(&shown.to_string())?;
     }
     match &found {
-        Some(found) => terminal.note(&format!("detected {}; see `optimus init --explain` for details\nnext: `optimus deploy`", found.title)),
+        Some(found) => {
+            terminal.note(&format!("detected {}; see `optimus init --explain` for details\nnext: `optimus deploy`", found.title))
+        }
         None => terminal.note("next: edit the file, then run `optimus validate` and `optimus deploy`"),
     }
     Ok(())

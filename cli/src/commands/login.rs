@@ -169,9 +169,7 @@ pub async fn logout(global: &GlobalArgs, terminal: Terminal) -> Result<(), Failu
     match ended {
         Ok(()) => terminal.note(&format!("logged out {}", login.user)),
         // The server rejected the credential, so the session has already ended.
-        Err(failure) if failure.exit == Exit::Denied => {
-            terminal.note(&format!("logged out {}; the session had already ended", login.user))
-        }
+        Err(failure) if failure.exit == Exit::Denied => terminal.note(&format!("logged out {}; the session had already ended", login.user)),
         Err(failure) => {
             return Err(failure.hint("the session was removed from this machine only; revoke it with `optimus access sessions rm`"));
         }
@@ -204,7 +202,9 @@ pub async fn whoami(global: &GlobalArgs, terminal: Terminal) -> Result<(), Failu
         terminal.line(&format_role_binding(role))?;
     }
     if me.roles.is_empty() {
-        terminal.note(&format!("you have no roles yet\n  hint: ask an administrator to run `optimus access grant {user} developer --in PROJECT`"));
+        terminal.note(&format!(
+            "you have no roles yet\n  hint: ask an administrator to run `optimus access grant {user} developer --in PROJECT`"
+        ));
     }
     Ok(())
 }

@@ -9,7 +9,9 @@ use optimus_common::{Name, Span};
 use crate::client::Session;
 use crate::flags::WaitArgs;
 use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::format::local_time;
 use crate::ui::output::{Paint, format_elapsed, pluralize};
+use crate::ui::wait_notice::WaitNotice;
 
 /// Interval between polls of a drain.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -54,7 +56,11 @@ fn print_result(session: &Session, node: &Node, message: &str) -> Result<(), Fai
 }
 
 pub async fn cordon(session: &Session, node: &Name, on: bool) -> Result<(), Failure> {
-    let (verb, message) = if on { ("cordon", "is cordoned; no new replicas will be scheduled on it") } else { ("uncordon", "is uncordoned and accepts new replicas") };
+    let (verb, message) = if on {
+        ("cordon", "is cordoned; no new replicas will be scheduled on it")
+    } else {
+        ("uncordon", "is uncordoned and accepts new replicas")
+    };
     let row = post_node_action(session, node, verb, &serde_json::json!({}), &format!("cannot {verb} the node")).await?;
     print_result(session, &row, message)
 }
@@ -80,18 +86,22 @@ pub async fn label(session: &Session, node: &Name, changes: &[String]) -> Result
     }
     let row = post_node_action(session, node, "label", &LabelRequest { labels }, "cannot label the node").await?;
     let shown: Vec<String> = row.labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
-    print_result(session, &row, &format!("has {}", if shown.is_empty() { "no labels".to_owned() } else { format!("labels {}", shown.join(" ")) }))
+    print_result(
+        session,
+        &row,
+        &format!("has {}", if shown.is_empty() { "no labels".to_owned() } else { format!("labels {}", shown.join(" ")) }),
+    )
 }
 
 /// Formats the status of a node as one word.
 pub fn format_status(node: &Node, paint: Paint) -> String {
-match (node.phase, &node.drain, node.cordoned) {
-(NodePhase::Down, ..) => paint.bad("down"),
-(NodePhase::Up, Some(drain), _) if drain.done_at.is_none() => paint.busy("draining"),
-(NodePhase::Up, Some(_), _) => paint.dim("drained"),
-(NodePhase::Up, None, true) => paint.dim("cordoned"),
-(NodePhase::Up, None, false) => paint.good("up"),
-}
+    match (node.phase, &node.drain, node.cordoned) {
+        (NodePhase::Down, ..) => paint.bad("down"),
+        (NodePhase::Up, Some(drain), _) if drain.done_at.is_none() => paint.busy("draining"),
+        (NodePhase::Up, Some(_), _) => paint.dim("drained"),
+        (NodePhase::Up, None, true) => paint.dim("cordoned"),
+        (NodePhase::Up, None, false) => paint.good("up"),
+    }
 }
 
 pub async fn show(session: &Session, node: &Name) -> Result<(), Failure> {
@@ -151,7 +161,11 @@ pub async fn drain(session: &Session, args: &DrainArgs) -> Result<(), Failure> {
     }
     if *cancel {
         let row = post_node_action(session, node, "cancel-drain", &serde_json::json!({}), "cannot cancel the drain").await?;
-        return print_result(session, &row, if row.cordoned { "is no longer draining; it stays cordoned" } else { "is no longer draining" });
+        return print_result(
+            session,
+            &row,
+            if row.cordoned { "is no longer draining; it stays cordoned" } else { "is no longer draining" },
+        );
     }
     let request = DrainRequest { deadline: *deadline, force: *force, keep_daemons: *keep_daemons };
     let row = post_node_action(session, node, "drain", &request, "cannot drain the node").await?;
@@ -167,7 +181,7 @@ async fn wait_until_drained(session: &Session, mut row: Node, limit: Duration) -
     let interrupt = tokio::signal::ctrl_c();
     tokio::pin!(interrupt);
     let mut last_status = String::new();
-let mut notice = WaitNotice::start(session.terminal);
+    let mut notice = WaitNotice::start(session.terminal);
     loop {
         let Some(drain) = &row.drain else { return Err(Failure::new(Exit::Failed, "the drain was cancelled")) };
         if let Some(at) = drain.done_at {
@@ -182,9 +196,12 @@ let mut notice = WaitNotice::start(session.terminal);
             session.terminal.note(&escape_control(&left));
             last_status = left.clone();
         }
-notice.remind(&format!("{} to drain: {left}", row.name));
+        notice.remind(&format!("{} to drain: {left}", row.name));
         if started.elapsed() >= limit {
-            let failure = Failure::new(Exit::TimedOut, format!("timed out after {}s waiting for {} to drain; the drain continues", limit.as_secs(), row.name));
+            let failure = Failure::new(
+                Exit::TimedOut,
+                format!("timed out after {}s waiting for {} to drain; the drain continues", limit.as_secs(), row.name),
+            );
             return Err(failure.because(left).hint(resume));
         }
         tokio::select! {

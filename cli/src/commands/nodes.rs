@@ -1,15 +1,15 @@
 //! `optimus nodes`: lists and removes nodes, manages join tokens, and dispatches the other node subcommands.
 
-use optimus_common::api::v1::{
-    ActionResponse, ActiveJoinToken, JoinTokenRequest, JoinTokenResponse, Node, Page, RemoveResponse,
-};
+use optimus_common::api::v1::{ActionResponse, ActiveJoinToken, JoinTokenRequest, JoinTokenResponse, Node, Page, RemoveResponse};
 use optimus_common::join_token::{JoinToken, Role};
 use optimus_common::{Name, Span, TokenId, clock_skew};
 
 use crate::client::Session;
 use crate::commands::node_actions;
 use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::Failure;
+use crate::ui::format::{ago, local_time};
 use crate::ui::output::{Terminal, now, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
@@ -71,9 +71,9 @@ enum NodesCommand {
     Rm {
         /// Node name, or its ID if the name is ambiguous
         node: Name,
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
+        /// Do not prompt for confirmation
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Create a join token for agents; it is shown once
     #[command(
@@ -98,12 +98,12 @@ enum JoinTokenCommand {
     Ls,
     /// Revoke a join token; members that already joined with it are not affected
     Rm {
-/// ID of the token, as `optimus nodes join-token ls` shows it
-id: String,
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
-},
+        /// ID of the token, as `optimus nodes join-token ls` shows it
+        id: String,
+        /// Do not prompt for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -147,9 +147,9 @@ async fn list(session: Session) -> Result<(), Failure> {
                 node.copies.to_string(),
                 format!("{}/{}", node.cpu_reserved, node.cpu),
                 format!("{}/{}", node.memory_reserved.human(), node.memory.human()),
-node.pool.clone(),
-node.address.clone(),
-node.drivers.join(","),
+                node.pool.clone(),
+                node.address.clone(),
+                node.drivers.join(","),
                 node.version.clone(),
                 ago(node.last_seen, now),
             ]
@@ -175,25 +175,27 @@ node.drivers.join(","),
 }
 
 async fn remove(session: &Session, node: &Name, yes: bool) -> Result<(), Failure> {
-let terminal = session.terminal;
-let warning = format!("This will permanently remove node {node}, revoke its certificate and reschedule its replicas.");
-confirm_if_interactive(&terminal, yes, &warning)?;
-let path = format!("/v1/nodes/{node}");
+    let terminal = session.terminal;
+    let warning = format!("This will permanently remove node {node}, revoke its certificate and reschedule its replicas.");
+    confirm_if_interactive(&terminal, yes, &warning)?;
+    let path = format!("/v1/nodes/{node}");
     let answer = session.client.delete::<ActionResponse>(&path, "cannot remove the node").await?.value;
     if terminal.json {
         terminal.json_document(&answer)?;
         return Ok(());
     }
-    terminal.note(&format!("removed node {node}\nIts workloads may still be running. Stop them on the node; stopping the agent does not stop them."));
+    terminal.note(&format!(
+        "removed node {node}\nIts workloads may still be running. Stop them on the node; stopping the agent does not stop them."
+    ));
     Ok(())
 }
 
 async fn run_join_token_command(session: &Session, what: &JoinTokenCommand) -> Result<(), Failure> {
     let terminal = session.terminal;
     if let JoinTokenCommand::Rm { id, yes } = what {
-let id = TokenId(session.client.resolve_id("/v1/join-tokens", "join token", id).await?);
-let warning = format!("This will permanently revoke join token {}. No more hosts will be able to join with it.", id.short());
-confirm_if_interactive(&terminal, *yes, &warning)?;
+        let id = TokenId(session.client.resolve_id("/v1/join-tokens", "join token", id).await?);
+        let warning = format!("This will permanently revoke join token {}. No more hosts will be able to join with it.", id.short());
+        confirm_if_interactive(&terminal, *yes, &warning)?;
         session.client.delete::<RemoveResponse>(&format!("/v1/join-tokens/{id}"), "cannot revoke the join token").await?;
         terminal.note(&format!("revoked join token {}", id.short()));
         return Ok(());

@@ -5,8 +5,9 @@ use optimus_common::api::v1::{Page, Pool, PoolLayout, PoolSettings, RemoveRespon
 
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Failure, escape_control};
-use crate::ui::output::Terminal;
+use crate::ui::output::{Terminal, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
   optimus pool                            # List pools
@@ -39,11 +40,11 @@ enum PoolCommand {
     /// Reset the settings of a pool; its nodes stay in the pool
     #[command(before_help = "Examples:\n  optimus pool rm gpu")]
     Rm {
-pool: Name,
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
-},
+        pool: Name,
+        /// Do not prompt for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -61,8 +62,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             show(&session, &pool)
         }
         Some(PoolCommand::Rm { pool, yes }) => {
-let warning = format!("This will delete the settings of pool {pool}. Its nodes will stay in the pool and use the default layout.");
-confirm_if_interactive(&terminal, *yes, &warning)?;
+            let warning =
+                format!("This will delete the settings of pool {pool}. Its nodes will stay in the pool and use the default layout.");
+            confirm_if_interactive(&terminal, *yes, &warning)?;
             let answer = session.client.delete::<RemoveResponse>(&path(pool), "cannot reset the pool").await?.value;
             if terminal.json {
                 terminal.json_document(&answer)?;
@@ -118,7 +120,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
         vec![
             escape_control(&pool.name),
             layout_label(pool.layout).to_owned(),
-            pool.nodes.to_string(),
+            pluralize(pool.nodes.into(), "node", "nodes"),
             pool.nodes_up.to_string(),
             pool.copies.to_string(),
             format!("{}/{}", pool.cpu_reserved, pool.cpu),

@@ -10,11 +10,13 @@ use optimus_common::{Name, UserName};
 use super::login::read_password;
 use crate::client::Session;
 use crate::client::context::read_ca;
+use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Failure, escape_control};
+use crate::ui::format::local_time;
 
 pub const EXAMPLES: &str = "Examples:
   optimus access providers                        # List identity providers
-  optimus access grant --group platform operator  # Grant a role to an SSO group
+  optimus access grant --group platform operator  # Grant a role to a group
   optimus access providers set staff --client-id optimus \\
     --issuer https://login.example.com/realms/staff
   optimus access providers set google --client-id 42.apps... \\
@@ -35,11 +37,11 @@ pub enum ProvidersCommand {
     Set(Box<SetArgs>),
     /// Remove an identity provider
     Rm {
-name: Name,
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
-},
+        name: Name,
+        /// Do not prompt for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -81,7 +83,9 @@ impl SetArgs {
     fn request(&self, session: &Session) -> Result<IdentityProviderRequest, Failure> {
         let pair = |text: &String| match text.split_once('=') {
             Some((claim, value)) if !claim.is_empty() && !value.is_empty() => Ok((claim.to_owned(), value.to_owned())),
-            _ => Err(Failure::usage(format!("invalid claim requirement `{text}`")).hint("use CLAIM=VALUE, such as --require hd=example.com")),
+            _ => {
+                Err(Failure::usage(format!("invalid claim requirement `{text}`")).hint("use CLAIM=VALUE, such as --require hd=example.com"))
+            }
         };
         let require = self.require.iter().map(pair).collect::<Result<BTreeMap<_, _>, _>>()?;
         let ca_pem = self.ca_file.as_deref().map(read_ca).transpose()?;
@@ -178,8 +182,8 @@ pub async fn run(session: &Session, what: &ProvidersCommand) -> Result<(), Failu
             Ok(())
         }
         ProvidersCommand::Rm { name, yes } => {
-let warning = format!("This will permanently remove identity provider {name}. Its users will no longer be able to log in.");
-confirm_if_interactive(&terminal, *yes, &warning)?;
+            let warning = format!("This will permanently remove identity provider {name}. Its users will no longer be able to log in.");
+            confirm_if_interactive(&terminal, *yes, &warning)?;
             client.delete::<RemoveResponse>(&format!("/v1/identity-providers/{name}"), "cannot remove the identity provider").await?;
             terminal.note(&format!(
                 "removed identity provider {name}; existing sessions stay valid until they expire or are revoked\n  hint: optimus access sessions"

@@ -5,6 +5,7 @@ use optimus_common::{Bytes, Millicores, Name};
 
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
 
@@ -44,9 +45,9 @@ enum QuotaCommand {
     Rm {
         /// `project` or `project/env`
         scope: String,
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
+        /// Do not prompt for confirmation
+        #[arg(long, short)]
+        yes: bool,
     },
 }
 
@@ -82,18 +83,17 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         }
         Some(QuotaCommand::Set(SetArgs { scope, cpu, memory, disk, copies, devices })) => {
             if cpu.is_none() && memory.is_none() && disk.is_none() && copies.is_none() && devices.is_none() {
-                return Err(
-                    Failure::new(Exit::Usage, "a quota needs at least one limit").hint(format!("optimus quota set {scope} --cpu 8 --memory 16G"))
-                );
+                return Err(Failure::new(Exit::Usage, "a quota needs at least one limit")
+                    .hint(format!("optimus quota set {scope} --cpu 8 --memory 16G")));
             }
             let limits = QuotaLimits { cpu: *cpu, memory: *memory, disk: *disk, copies: *copies, devices: *devices };
             let quota = session.client.put::<Quota>(&quota_path(scope)?, &limits, "cannot set the quota").await?.value;
             show(&session, &quota)
         }
         Some(QuotaCommand::Rm { scope, yes }) => {
-let path = quota_path(scope)?;
-let warning = format!("This will remove the quota of {scope}. Its limits will no longer be enforced.");
-confirm_if_interactive(&terminal, *yes, &warning)?;
+            let path = quota_path(scope)?;
+            let warning = format!("This will remove the quota of {scope}. Its limits will no longer be enforced.");
+            confirm_if_interactive(&terminal, *yes, &warning)?;
             let answer = session.client.delete::<RemoveResponse>(&path, "cannot remove the quota").await?.value;
             if terminal.json {
                 terminal.json_document(&answer)?;
@@ -111,8 +111,10 @@ fn quota_path(scope: &str) -> Result<String, Failure> {
     match parts.as_slice() {
         [Some(project)] => Ok(format!("/v1/projects/{project}/quota")),
         [Some(project), Some(environment)] => Ok(format!("/v1/projects/{project}/envs/{environment}/quota")),
-        _ => Err(Failure::new(Exit::Usage, format!("`{scope}` is not a valid scope"))
-            .hint("use PROJECT or PROJECT/ENV, such as `shop/prod`")),
+        _ => {
+            Err(Failure::new(Exit::Usage, format!("`{scope}` is not a valid scope"))
+                .hint("use PROJECT or PROJECT/ENV, such as `shop/prod`"))
+        }
     }
 }
 

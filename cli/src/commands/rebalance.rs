@@ -53,7 +53,10 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let RebalanceSettings { automatic, moves, every } = answer.settings;
     if changes_settings {
         let how = if automatic { "on" } else { "off" };
-        terminal.note(&format!("automatic rebalancing is {how}; the budget is {} every {every}", pluralize(moves.into(), "replica", "replicas")));
+        terminal.note(&format!(
+            "automatic rebalancing is {how}; the budget is {} every {every}",
+            pluralize(moves.into(), "replica", "replicas")
+        ));
         return Ok(());
     }
     if answer.moves.is_empty() {

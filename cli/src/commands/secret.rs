@@ -12,7 +12,9 @@ use zeroize::Zeroizing;
 
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Failure, escape_control};
+use crate::ui::format::{ago, local_time};
 use crate::ui::output::{Terminal, now};
 use crate::ui::password_prompt;
 
@@ -77,9 +79,9 @@ enum SecretCommand {
         /// Generate a value of 64 random hexadecimal digits
         #[arg(long)]
         random: bool,
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
+        /// Do not prompt for confirmation
+        #[arg(long, short)]
+        yes: bool,
         #[command(flatten)]
         scope: ScopeArgs,
     },
@@ -88,9 +90,9 @@ yes: bool,
     Rm {
         /// `NAME`, or `project/env/NAME`
         secret: String,
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
+        /// Do not prompt for confirmation
+        #[arg(long, short)]
+        yes: bool,
         #[command(flatten)]
         scope: ScopeArgs,
     },
@@ -122,16 +124,16 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             set(&session, &name, &path, value, *restart).await
         }
         Some(SecretCommand::Rotate { secret, file, random, yes, .. }) => {
-let (name, path) = resolve_secret(&session, secret)?;
-let warning = format!("This will replace the value of secret {name} and restart or signal the workloads that use it.");
-confirm_if_interactive(&terminal, *yes, &warning)?;
+            let (name, path) = resolve_secret(&session, secret)?;
+            let warning = format!("This will replace the value of secret {name} and restart or signal the workloads that use it.");
+            confirm_if_interactive(&terminal, *yes, &warning)?;
             let value = if *random { generate_random() } else { read_value(&name, file.as_ref(), &terminal)? };
             set(&session, &name, &path, value, true).await
         }
         Some(SecretCommand::Rm { secret, yes, .. }) => {
-let (name, path) = resolve_secret(&session, secret)?;
-let warning = format!("This will permanently delete secret {name} and all its versions.");
-confirm_if_interactive(&terminal, *yes, &warning)?;
+            let (name, path) = resolve_secret(&session, secret)?;
+            let warning = format!("This will permanently delete secret {name} and all its versions.");
+            confirm_if_interactive(&terminal, *yes, &warning)?;
             let answer = session.client.delete::<RemoveResponse>(&path, &format!("cannot remove secret {name}")).await?.value;
             if terminal.json {
                 terminal.json_document(&answer)?;
@@ -205,7 +207,8 @@ fn to_secret_value(text: impl Into<Zeroizing<String>>) -> Result<SecretValue, St
 fn read_bounded(from: impl Read) -> Result<Zeroizing<String>, String> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(SECRET_MAX + 3)); // never reallocates, so no unzeroized copy remains
     from.take(SECRET_MAX as u64 + 3).read_to_end(&mut bytes).map_err(|e| e.to_string())?;
-    let text = std::str::from_utf8(&bytes).map_err(|_| "the value is not UTF-8 text; encode binary data first, for example with base64".to_owned())?;
+    let text = std::str::from_utf8(&bytes)
+        .map_err(|_| "the value is not UTF-8 text; encode binary data first, for example with base64".to_owned())?;
     Ok(Zeroizing::new(text.to_owned()))
 }
 
@@ -226,7 +229,10 @@ fn print_set_result(session: &Session, answer: &SecretResponse) -> Result<(), Fa
         terminal.note(&format!("restarting {}", names(answer.restarted.iter().map(Name::to_string).collect())));
     }
     if !answer.refreshed.is_empty() {
-        terminal.note(&format!("updating the config files of {} without a restart", names(answer.refreshed.iter().map(Name::to_string).collect())));
+        terminal.note(&format!(
+            "updating the config files of {} without a restart",
+            names(answer.refreshed.iter().map(Name::to_string).collect())
+        ));
     }
     let has_it = |workload: &Name| answer.restarted.contains(workload) || answer.refreshed.contains(workload);
     let behind = secret.readers.iter().filter(|r| r.version.is_some_and(|v| v < secret.version) && !has_it(&r.workload));

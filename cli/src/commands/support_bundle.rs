@@ -73,7 +73,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         bundle.insert(name.into(), part);
     }
     if missing.len() == SECTIONS.len() {
-        return Err(Failure::new(Exit::Unreachable, "cannot create a support bundle").because("every request to the server failed").hint("run `optimus status` to see the cause"));
+        return Err(Failure::new(Exit::Unreachable, "cannot create a support bundle")
+            .because("every request to the server failed")
+            .hint("run `optimus status` to see the cause"));
     }
     let mut text = serde_json::to_string_pretty(&bundle).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
     text.push('\n');

@@ -1,12 +1,11 @@
 //! `optimus volume`: lists, inspects, creates and removes volumes.
 
-use std::io::BufRead;
-
 use optimus_common::Name;
 use optimus_common::api::v1::{Page, RemoveResponse, Volume, VolumeRequest};
 
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::confirm::confirm_required;
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::Terminal;
 
@@ -67,12 +66,12 @@ enum VolumeCommand {
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let none = ScopeArgs::default();
     let scope = if let Some(VolumeCommand::Ls { scope, .. }) = &args.what { scope } else { &none };
-    if let Some(VolumeCommand::Rm { volume, files, yes: false }) = &args.what
-        && !(terminal.stdin_tty && terminal.stderr_tty)
-    {
-        return Err(Failure::usage(format!("cannot ask whether to remove `{volume}`"))
-            .because("this is no terminal, and removing is not undone")
-            .hint(format!("optimus volume rm {volume}{} --yes", if *files { " --files" } else { "" })));
+    if let Some(VolumeCommand::Rm { volume, files, yes }) = &args.what {
+        let warning = match files {
+            true => format!("This will permanently delete volume {volume} and all its files."),
+            false => format!("This will remove volume {volume}. Its files will stay on the node."),
+        };
+        confirm_required(&terminal, *yes, &warning)?;
     }
     let session = Session::open(global, scope, terminal)?;
     match &args.what {
@@ -87,7 +86,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let volume = session.client.put::<Volume>(&volume_path(volume)?, &request, "cannot create the volume").await?.value;
             show(&session, &volume)
         }
-        Some(VolumeCommand::Rm { volume, files, yes }) => remove(&session, volume, *files, *yes).await,
+        Some(VolumeCommand::Rm { volume, files, .. }) => remove(&session, volume, *files).await,
     }
 }
 
@@ -97,9 +96,8 @@ fn volume_path(volume: &str) -> Result<String, Failure> {
         [project, environment, name] if volume.split('/').count() == 3 => {
             Ok(format!("/v1/projects/{project}/envs/{environment}/volumes/{name}"))
         }
-        _ => {
-            Err(Failure::new(Exit::Usage, format!("`{volume}` is not a valid volume name")).hint("use `project/env/volume`, such as shop/prod/data"))
-        }
+        _ => Err(Failure::new(Exit::Usage, format!("`{volume}` is not a valid volume name"))
+            .hint("use `project/env/volume`, such as shop/prod/data")),
     }
 }
 
@@ -116,20 +114,9 @@ fn qualified_name(volume: &Volume) -> String {
     format!("{}/{}/{}", volume.project, volume.environment, volume.name)
 }
 
-async fn remove(session: &Session, volume: &str, files: bool, yes: bool) -> Result<(), Failure> {
+async fn remove(session: &Session, volume: &str, files: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
     let path = volume_path(volume)?;
-    if !yes {
-        let row = session.client.get::<Volume>(&path, &[], "cannot read the volume").await?.value;
-        let becomes = if files { "is deleted with all that is in it" } else { "is removed; its files stay there" };
-        terminal.note(&format!("{volume} on {} {becomes}. This is not undone.", escape_control(&row.node_name)));
-        terminal.note_raw(&format!("Type {} to go on: ", terminal.stderr_paint().bold(row.name.as_str())));
-        let mut typed = String::new();
-        std::io::stdin().lock().read_line(&mut typed)?;
-        if typed.trim() != row.name.as_str() {
-            return Err(Failure::new(Exit::Failed, format!("{volume} was not removed")).because("what was typed is not its name"));
-        }
-    }
     let query: Vec<(&str, String)> = files.then(|| ("files", "true".to_owned())).into_iter().collect();
     let answer = session.client.delete_query::<RemoveResponse>(&path, &query, &format!("cannot remove volume {volume}")).await?.value;
     if terminal.json {

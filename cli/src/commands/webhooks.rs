@@ -12,7 +12,9 @@ use zeroize::Zeroizing;
 use super::login::read_password;
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::format::{ago, local_time};
 use crate::ui::output::{Terminal, format_age, now};
 
 pub const EXAMPLES: &str = "Examples:
@@ -57,11 +59,11 @@ enum WebhooksCommand {
     /// Remove a webhook
     #[command(before_help = "Examples:\n  optimus webhooks rm chat")]
     Rm {
-name: Name,
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
-},
+        name: Name,
+        /// Do not prompt for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
 }
 
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
@@ -72,8 +74,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         WebhooksCommand::Set { name, text, filter, sign } => set(&session, name, *text, filter.clone(), *sign).await,
         WebhooksCommand::Test { name } => test(&session, name).await,
         WebhooksCommand::Rm { name, yes } => {
-let warning = format!("This will permanently remove webhook {name}, including its URL and signing secret.");
-confirm_if_interactive(&terminal, *yes, &warning)?;
+            let warning = format!("This will permanently remove webhook {name}, including its URL and signing secret.");
+            confirm_if_interactive(&terminal, *yes, &warning)?;
             session.client.delete::<RemoveResponse>(&format!("/v1/webhooks/{name}"), "cannot remove the webhook").await?;
             terminal.note(&format!("removed webhook {name}"));
             Ok(())
@@ -147,7 +149,8 @@ async fn set(session: &Session, name: &Name, text: bool, filter: Option<String>,
     } else if terminal.json {
         terminal.json_document(&hook)?;
     }
-    terminal.note(&format!("webhook {name} sends events to {} with filter: {}\n  hint: optimus webhooks test {name}", hook.host, hook.filter));
+    terminal
+        .note(&format!("webhook {name} sends events to {} with filter: {}\n  hint: optimus webhooks test {name}", hook.host, hook.filter));
     Ok(())
 }
 

@@ -6,3 +6,4 @@ pub mod format;
 pub mod output;
 pub mod password_prompt;
 pub mod progress;
+pub mod wait_notice;

@@ -271,8 +271,8 @@ fn explain_shows_cause_evidence_and_what_to_do() {
         "api-0 cannot start",
         "Evidence\n  placed on host-1\n  looked in /usr/bin",
         "Events\n",
-        "Last lines\n  Traceback\n  KeyError: \\u{1b}[2J",
-        "What to do\n  correct `run`",
+        "Recent logs\n  Traceback\n  KeyError: \\u{1b}[2J",
+        "Next step\n  correct `run`",
         "optimus explain OPT-2101",
     ];
     let mut rest = ran.out.as_str();

@@ -2,11 +2,14 @@
 #![allow(clippy::unwrap_used)]
 
 mod commands;
+mod confirmation;
 mod deploy;
 mod fake;
 mod harness;
 mod offline;
 mod operations;
 mod placement;
+mod renamed_options;
 mod rotation;
+mod short_ids;
 mod streams;

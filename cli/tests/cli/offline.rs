@@ -153,7 +153,7 @@ fn every_code_is_explained() {
     }
     assert_eq!(world.run(&["explain", "OPT-2302", "--json"]).expect(0).json()["title"], "out of memory");
     let ran = world.run(&["explain", "OPT-2399"]).expect(3);
-    assert!(ran.err.contains("there is no code `OPT-2399`") && ran.err.contains("did you mean"), "{}", ran.err);
+    assert!(ran.err.contains("unknown error code `OPT-2399`") && ran.err.contains("did you mean"), "{}", ran.err);
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn init_writes_a_valid_file_once() {
     assert_eq!(world.run(&["init"]).expect(0).out, "optimus.toml\n");
     world.run(&["validate"]).expect(0);
     let ran = world.run(&["init"]).expect(5);
-    assert!(ran.err.contains("not overwritten") && ran.err.contains("hint:"), "{}", ran.err);
+    assert!(ran.err.contains("the file already exists") && ran.err.contains("hint:"), "{}", ran.err);
     world.run(&["init", "missing-folder"]).expect(1);
 }
 
@@ -206,7 +206,7 @@ fn import_warns_about_unsupported_fields() {
     let ran = world.run(&["import"]).expect(0);
     assert!(ran.out == "optimus.toml\n" && ran.err.contains("web.privileged"), "{ran:?}");
     world.run(&["validate"]).expect(0);
-    assert!(world.run(&["import"]).expect(5).err.contains("not overwritten"));
+    assert!(world.run(&["import"]).expect(5).err.contains("the file already exists"));
     assert!(world.run(&["import", "--print"]).expect(0).out.contains("image = \"nginx\""));
     world.run(&["import", "nowhere.yaml"]).expect(2);
 }

@@ -94,20 +94,20 @@ fn nodes_are_labelled_cordoned_and_drained() {
     assert_eq!(fake.requests_to("POST", "/v1/nodes/host-1:label")[0].body, json!({"labels": {"zone": "b", "disk": null}}));
     world.run(&["nodes", "label", "host-1", "zone"]).expect(2);
     world.run(&["nodes", "pool", "host-1", "batch"]).expect(0);
-    assert!(world.run(&["nodes", "cordon", "host-1"]).expect(0).err.contains("takes no new copies"));
-    assert!(world.run(&["nodes", "uncordon", "host-1"]).expect(0).err.contains("takes copies again"));
+    assert!(world.run(&["nodes", "cordon", "host-1"]).expect(0).err.contains("is cordoned; no new replicas"));
+    assert!(world.run(&["nodes", "uncordon", "host-1"]).expect(0).err.contains("accepts new replicas"));
     let ran = world.run(&["nodes", "show", "host-1"]).expect(0);
     assert!(ran.out.contains("pool     batch") && ran.out.contains("zone=b"), "{}", ran.out);
     let ran = world.run(&["nodes", "drain", "host-1", "--preview"]).expect(0);
     assert!(
-        ran.out.contains("moves to host-2") && ran.out.contains("left to finish") && ran.err.contains("2 waves"),
+        ran.out.contains("moves to host-2") && ran.out.contains("finishes its run") && ran.err.contains("2 waves"),
         "{}{}",
         ran.out,
         ran.err
     );
     assert!(fake.requests_to("POST", "/v1/nodes/host-1:drain").is_empty());
     let ran = world.run(&["nodes", "drain", "host-1", "--deadline", "10m", "--keep-daemons"]).expect(0);
-    assert!(ran.err.contains("is drained, in 3.0s"), "{}", ran.err);
+    assert!(ran.err.contains("drained in 3.0s"), "{}", ran.err);
     assert_eq!(
         fake.requests_to("POST", "/v1/nodes/host-1:drain")[0].body,
         json!({"deadline": "10m", "force": false, "keep_daemons": true})
@@ -152,12 +152,12 @@ fn backup_rm_shows_what_is_lost_before_removing() {
     let args = ["backup", "rm", "shop/dev/db", "--all"];
     let ran = world.run(&args).expect(2);
     assert!(ran.err.contains("--yes") && fake.requests().is_empty(), "{}", ran.err);
-    let ran = world.run_on_a_terminal(&args, "yes\n").expect(1);
+    let ran = world.run_on_a_terminal(&args, "n\n").expect(1);
     assert!(ran.out.contains("2 backups of shop/dev/db") && ran.out.contains("a log begins there"), "{}", ran.out);
     let removed = |fake: &FakeApi| fake.requests().into_iter().filter(|seen| seen.target == PATH).map(|seen| seen.body).collect::<Vec<_>>();
     assert_eq!(removed(&fake), Vec::<Value>::new());
     let ran = world.run(&["backup", "rm", "shop/dev/db", "--all", "--yes", "--json"]).expect(0);
-    assert!(ran.json()["changed"] == true && ran.err.contains("mind: a log begins there"), "{ran:?}");
+    assert!(ran.json()["changed"] == true && ran.err.contains("warning: a log begins there"), "{ran:?}");
     assert_eq!(removed(&fake), [json!({"backups": ["4f1a09aa", "77c0deaa"], "all": false, "anyway": true})]);
 }
 

@@ -55,7 +55,7 @@ fn quotas_show_usage_and_set_only_specified_limits() {
     let out = world.run(&["quota"]).expect(0).out;
     assert!(out.contains("shop/prod") && out.contains("1.5/8") && out.contains("3/2 over"), "{out}");
     let out = world.run(&["quota", "set", "shop/prod", "--cpu", "8", "--copies", "2"]).expect(0).out;
-    assert!(out.contains("3 of 2 reserved, more than it may") && !out.contains("memory"), "{out}");
+    assert!(out.contains("3 of 2 reserved (over quota)") && !out.contains("memory"), "{out}");
     assert_eq!(fake.requests_to("PUT", QUOTA)[0].body, json!({"cpu": 8.0, "copies": 2}));
     world.run(&["quota", "set", "shop/prod"]).expect(2);
     world.run(&["quota", "show", "a/b/c"]).expect(2);
@@ -84,7 +84,7 @@ fn volume_is_created_on_a_node_and_removed_only_with_confirmation() {
     assert!(out.contains("shop/prod/old") && !out.contains("shop/prod/data"), "{out}");
     world.run(&["volume", "create", "shop/prod/data", "--node", "host-1"]).expect(0);
     assert_eq!(fake.requests_to("PUT", VOLUME)[0].body, json!({"node": "host-1"}));
-    assert!(world.run(&["volume", "inspect", "shop/prod/data"]).expect(0).out.contains("held by  shop/prod/db-0"));
+    assert!(world.run(&["volume", "inspect", "shop/prod/data"]).expect(0).out.contains("used by   shop/prod/db-0"));
     let ran = world.run(&["volume", "rm", "shop/prod/data"]).expect(2);
     assert!(ran.err.contains("--yes") && fake.requests_to("DELETE", VOLUME).is_empty(), "{}", ran.err);
     world.run(&["volume", "rm", "shop/prod/data", "--yes"]).expect(0);
@@ -97,9 +97,9 @@ fn node_show_lists_resources_and_device_holders() {
     let fake = FakeApi::start(api);
     let world = TestEnv::with(&fake);
     let out = world.run(&["node", "show", "host-1"]).expect(0).out;
-    for line in ["acme/fpga/x1 a held by shop/prod/web-0", "acme/fpga/x1 b free", "os.name = debian", "1 GiB of 4 GiB reserved, 2 GiB free"]
+    for line in ["acme/fpga/x1 a used by shop/prod/web-0", "acme/fpga/x1 b free", "os.name = debian", "1 GiB of 4 GiB reserved, 2 GiB free"]
     {
         assert!(out.contains(line), "{line}: {out}");
     }
-    assert!(out.contains("0.5 cores, 1 GiB memory"), "{out}");
+    assert!(out.contains("0.5 CPU, 1 GiB memory"), "{out}");
 }

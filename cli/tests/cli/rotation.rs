@@ -46,7 +46,11 @@ fn rotation_is_started_and_watched_to_completion() {
         cluster(vec![view(0, None, ""), view(0, Some("announced; s2 lags"), ""), view(1, Some("signs"), ""), view(1, None, "the new CA")]);
     let world = TestEnv::with(&fake);
     let ran = world.run(&["cluster", "rotate-ca", "--watch", "--overlap", "2d"]).expect(0);
-    assert!(ran.err.contains("announced; s2 lags\nsigns\nCA 1 signs, and nobody trusts the one before any more"), "{}", ran.err);
+    assert!(
+        ran.err.contains("announced; s2 lags\nsigns\nrotation complete: CA 1 is in use, and the previous CA is no longer trusted"),
+        "{}",
+        ran.err
+    );
     let kept = world.run(&["cluster", "status"]);
     assert_ne!(kept.code, 0, "the context knows the new CA alone, and the fake server is of another");
 }
@@ -56,7 +60,7 @@ fn watch_follows_a_running_rotation_and_fails_if_it_is_aborted() {
     let fake = cluster(vec![view(0, Some("announced"), ""), view(0, None, "")]);
     let world = TestEnv::with(&fake);
     let ran = world.run(&["cluster", "rotate-ca", "--watch"]).expect(1);
-    assert!(ran.err.contains("the rotation was given up") && !ran.err.contains("a new CA is announced;"), "{}", ran.err);
+    assert!(ran.err.contains("the CA rotation was aborted") && !ran.err.contains("started the CA rotation;"), "{}", ran.err);
 }
 
 #[test]

@@ -191,7 +191,7 @@ fn in_place_restore_recovers_a_dropped_table_and_keeps_the_previous_data() {
     let volumes = sandbox.run(&["volume", "ls"]).expect(0).stdout;
     assert!(volumes.contains("shop/staging/data-restored-") && volumes.contains("shop/prod/data-restored-"), "{volumes}");
     sandbox.run(&["backup", "check", "db", "--read-data"]).expect(0);
-    assert!(sandbox.run(&["backup", "usage", "db"]).expect(0).stdout.contains("times as much"));
+    assert!(sandbox.run(&["backup", "usage", "db"]).expect(0).stdout.contains("x the stored size"));
     let none = sandbox.run(&["backup", "restore", "db", "--at", "30d", "--dry-run"]);
     assert!(none.code != 0 && none.all().contains("the oldest is from"), "{}", none.all());
 }
@@ -330,7 +330,7 @@ fn cancelled_backup_leaves_nothing_behind_and_the_next_one_succeeds() {
     let phase = || bank.sandbox.run(&["backup", "--json"]).expect(0).json()["items"][0]["last_run"]["phase"].clone();
     wait_for("its agent to work on it", || (phase() == "working").then_some(()));
     let said = bank.sandbox.run(&["backup", "cancel", "db"]).expect(0).all();
-    assert!(said.contains("was called off"), "{said}");
+    assert!(said.contains("cancelled the backup of"), "{said}");
     assert_eq!((phase(), bank.points().len()), ("cancelled".into(), 0));
     let repository = bank.agent().join("backups/shop/prod");
     for left in ["locks", "snapshots"] {
@@ -339,7 +339,7 @@ fn cancelled_backup_leaves_nothing_behind_and_the_next_one_succeeds() {
     fs::remove_file(large).unwrap();
     bank.back_up();
     let none = bank.sandbox.run(&["backup", "cancel", "db"]);
-    assert!(none.code == 3 && none.all().contains("nothing of that is under way"), "{}", none.all());
+    assert!(none.code == 3 && none.all().contains("no matching operation is in progress"), "{}", none.all());
 }
 
 #[test]

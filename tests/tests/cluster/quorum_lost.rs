@@ -38,7 +38,7 @@ async fn cluster_without_quorum_shows_its_last_state_and_recovers_from_one_serve
         assert!(out.stdout.contains(shown) && out.stderr.contains("no server leads"), "{}", out.all());
     }
     let out = cluster.cli(0, &["cluster"]).expect(0);
-    assert!(out.stdout.contains("no server leads") && out.stdout.matches("silent").count() == 2, "{}", out.all());
+    assert!(out.stdout.contains("no leader") && out.stdout.matches("unreachable").count() == 2, "{}", out.all());
     assert!(out.stderr.contains("no quorum: 1 of 3") && out.stderr.contains("optimus cluster recover"), "{}", out.all());
     let seen = cluster.cli(0, &["cluster", "--json"]).expect(0).json();
     assert_eq!(seen["leader"], json!(null), "{seen}");

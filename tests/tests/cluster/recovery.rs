@@ -84,7 +84,7 @@ fn lost_server_is_restored_from_an_export_and_its_agent_reconnects() {
     fs::remove_dir_all(sandbox.path("server")).unwrap();
 
     let out = sandbox.run(&["cluster", "restore", &export, "--data-dir", &data, "--identity", &key, "--root-key", &root]).expect(0);
-    assert!(out.stdout.contains("1 workloads, 1 nodes") && out.stdout.contains("lost"), "{}", out.all());
+    assert!(out.stdout.contains("1 workload, 1 node") && out.stdout.contains("lost"), "{}", out.all());
     let server = sandbox.server();
     // The agent reconnects automatically. Its replicas keep running, including unknown ones, until an operator resumes
     // the cluster.
@@ -132,7 +132,7 @@ fn admin_socket_admits_only_root_and_needs_no_token() {
     let (dir, socket) = (sandbox.path("server"), sandbox.path("server/admin.sock"));
     assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o600);
     let out = sandbox.run(&["whoami"]).expect(0);
-    assert!(out.stdout.contains("root on the host"), "{}", out.all());
+    assert!(out.stdout.contains("root on the server's host"), "{}", out.all());
     assert!(request_as(0, socket.clone()).starts_with("HTTP/1.1 200"));
     // The server must reject other users even if the file modes allow access.
     for (path, mode) in [(sandbox.dir.path(), 0o755), (dir.as_path(), 0o755), (socket.as_path(), 0o666)] {
@@ -188,7 +188,7 @@ fn failed_restore_names_the_problem_and_writes_nothing() {
     refused(&sandbox, restore(&sandbox, &export, &other_key, &root, &target), "none of the given age identities can decrypt the file");
     for cut in [0, 10, whole.len() / 2, whole.len() - 1] {
         fs::write(&bad, &whole[..cut]).unwrap();
-        refused(&sandbox, restore(&sandbox, &bad, &key, &root, &target), "nothing was restored");
+        refused(&sandbox, restore(&sandbox, &bad, &key, &root, &target), "cannot restore the cluster");
     }
     for at in [0, 60, 150, whole.len() / 2, whole.len() - 1] {
         let mut flipped = whole.clone();
@@ -248,7 +248,7 @@ fn log_archive_restores_any_point_and_detects_a_missing_segment() {
     let root = text(sandbox.path("server/root.key"));
     let base = text(bases[0].clone());
     let out = sandbox.run(&["cluster", "archive", &archive, "--from", &base, "-i", &key]).expect(0);
-    assert!(out.stdout.contains("whole and in order"), "{}", out.all());
+    assert!(out.stdout.contains("complete and in order"), "{}", out.all());
     let restore = |sandbox: &Sandbox, dir: &str, more: &[&str]| {
         let dir = text(sandbox.path(dir));
         let mut args =

@@ -196,7 +196,7 @@ fn port_forward_cp_and_signal_reach_the_replica() {
     let mut said = vec![0; 400];
     let n = other.stderr.as_mut().unwrap().read(&mut said).unwrap();
     let said = String::from_utf8_lossy(&said[..n]).into_owned();
-    assert!(said.contains("is not listening") || said.contains("cannot pass"), "{said}");
+    assert!(said.contains("is not listening") || said.contains("cannot forward"), "{said}");
     other.kill().unwrap();
     other.wait().unwrap();
 

@@ -112,7 +112,7 @@ fn config_files_and_secrets_are_updated_while_the_replica_runs() {
     wait_for("a signal", || (reloads(&sandbox) > 0).then_some(()));
     let reloads_before = reloads(&sandbox);
     let said = secret(&sandbox, "rotate", "TLS_KEY", "zebra-three");
-    assert!(said.contains("web gets it in its files as it runs"), "{said}");
+    assert!(said.contains("updating the config files of web without a restart"), "{said}");
     wait_for("the new key", || (read("key") == "zebra-three").then_some(()));
     wait_for("another signal", || (reloads(&sandbox) > reloads_before).then_some(()));
     assert!(alive(pid) && pid_of(&sandbox.ready_replicas("web", 1)[0]) == pid);

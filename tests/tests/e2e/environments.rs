@@ -91,7 +91,7 @@ fn release_is_promoted_to_prod_and_rolled_back_with_its_code_config_and_secrets(
     let shown = sandbox.run(&["env", "show", "shop/prod"]).expect(0).all();
     assert!(shown.contains("web release 2, from staging release 2, 1/1 ready"), "{shown}");
     let diff = sandbox.run(&["env", "diff", "shop/staging", "prod"]).expect(0).all();
-    assert!(diff.contains("the same project file") && diff.contains("env.LEVEL") && !diff.contains("zebra"), "{diff}");
+    assert!(diff.contains("same project file") && diff.contains("env.LEVEL") && !diff.contains("zebra"), "{diff}");
     sandbox.run(&["rollback", "shop/prod/web"]).expect(0);
     assert_eq!(wait_running_with(&sandbox, "prod", &["VERSION=one", "LEVEL=warn", "API_KEY=zebra-prod-1"]), made);
     assert_eq!(artifact(&sandbox, "prod"), digests[0]);

@@ -107,7 +107,7 @@ fn device_is_accessible_only_to_the_replica_that_requests_it() {
     assert!(without.contains("it is refused") && without.contains("told nothing"), "{without}");
     let node = sandbox.run(&["nodes", "--json"]).expect(0).json()["items"][0]["name"].as_str().unwrap().to_owned();
     let shown = sandbox.run(&["node", "show", &node]).expect(0).stdout;
-    assert!(shown.contains("acme/fpga/x1 0 held by shop/prod/with-0") && shown.contains("acme/fpga/x1 1 free"), "{shown}");
+    assert!(shown.contains("acme/fpga/x1 0 used by shop/prod/with-0") && shown.contains("acme/fpga/x1 1 free"), "{shown}");
     let third = deploy(&sandbox, "greedy", "run = \"exec sleep 600\"\ndevices = [\"2 acme/fpga\"]", &["--no-wait"]).expect(0);
     drop(third);
     wait_for("why it waits", || {
@@ -190,7 +190,7 @@ fn stale_plan_is_rejected_and_forced_drain_does_not_wait() {
     // With no other node, a drain waits until it is forced.
     let node = copies[0]["node_name"].as_str().unwrap();
     let waits = sandbox.run(&["nodes", "drain", node, "--timeout", "1s"]).expect(7).stderr;
-    assert!(waits.contains("2 copies left") && copies.iter().all(|c| alive(pid_of(c))), "{waits}");
+    assert!(waits.contains("2 replicas left") && copies.iter().all(|c| alive(pid_of(c))), "{waits}");
     sandbox.run(&["nodes", "drain", node, "--force"]).expect(0);
     assert!(!copies.iter().any(|c| alive(pid_of(c))), "it is empty");
     sandbox.run(&["nodes", "uncordon", node]).expect(0);

@@ -81,10 +81,10 @@ fn a_deploy_without_its_secret_is_refused_and_no_file_log_or_process_list_shows_
 
     // A new version applies only to later deployments.
     let said = set(&sandbox, "shop/prod/API_KEY", "zebra-second-4712\n", &[]);
-    assert!(said.contains("version 2") && said.contains("web still has an older version"), "{said}");
+    assert!(said.contains("version 2") && said.contains("an older version is still in use by web"), "{said}");
     assert_eq!(replica_api_key(&sandbox), "zebra-first-4711");
     let said = set(&sandbox, "shop/prod/API_KEY", "zebra-second-4712\n", &["--restart"]);
-    assert!(said.contains("this value already") && said.contains("restarting web"), "{said}");
+    assert!(said.contains("is unchanged") && said.contains("restarting web"), "{said}");
     wait_for("the second version", || (replica_api_key(&sandbox) == "zebra-second-4712").then_some(()));
     // A rollback restores the secret version together with the release.
     sandbox.run(&["rollback", "web", "--to", "1"]).expect(0);

@@ -1,232 +1,26 @@
 //! `optimus access`: manages users, roles, role bindings, API keys and sessions.
 
+mod args;
+
+pub use args::{Args, EXAMPLES};
+
 use optimus_common::api::access::{
     AccessCheck, AccessScope, ApiKey, Binding, BindingRequest, CreateKeyResponse, KeyRequest, NewUser, PasswordRequest, Role, RoleRequest,
     Session as Row, User, UserRequest,
 };
 use optimus_common::api::providers::{IdentityIssuer, IdentityIssuerRequest};
 use optimus_common::api::v1::{Page, RemoveResponse};
-use optimus_common::{Cidr, KeyId, Name, SessionId, Span, UserName};
+use optimus_common::{Cidr, KeyId, Name, SessionId, UserName};
 
+use self::args::{AccessCommand, BindingArgs, KeysCommand, RolesCommand, SessionsCommand, UsersCommand};
 use super::login::{format_role_binding, read_password};
 use super::providers;
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::format::{ago, local_time};
 use crate::ui::output::{self, Terminal};
-
-pub const EXAMPLES: &str = "Examples:
-  optimus access                                # List role bindings
-  optimus access users add ana                  # Add a user; prompts for a password
-  optimus access grant ana developer --in shop  # Grant a role in a project
-  optimus access can ana deploy shop/prod       # Check a permission
-  optimus access sessions                       # List active sessions
-  optimus access keys add ci --only deploy,view --in shop/prod --ttl 90d";
-
-#[derive(Debug, clap::Args)]
-pub struct Args {
-    #[command(subcommand)]
-    what: Option<AccessCommand>,
-}
-
-/// `--in shop/prod`
-#[derive(Debug, Clone, clap::Args)]
-struct BindingScopeArgs {
-    /// Scope, as `project` or `project/env` [default: the whole cluster]
-    #[arg(long = "in", value_name = "SCOPE")]
-    place: Option<String>,
-}
-
-#[derive(Debug, clap::Subcommand)]
-enum AccessCommand {
-    /// List role bindings
-    #[command(before_help = "Examples:\n  optimus access ls")]
-    Ls,
-    /// List, add and remove users
-    #[command(before_help = "Examples:\n  optimus access users\n  optimus access users add ana\n  optimus access users disable ana")]
-    Users {
-        #[command(subcommand)]
-        what: Option<UsersCommand>,
-    },
-    /// List, create and remove roles
-    #[command(before_help = "Examples:\n  optimus access roles\n  optimus access roles set releaser view deploy logs")]
-    Roles {
-        #[command(subcommand)]
-        what: Option<RolesCommand>,
-    },
-    /// Grant a role to a user or group
-    #[command(
-        before_help = "Examples:\n  optimus access grant ana developer --in shop/prod\n  optimus access grant --group platform operator"
-    )]
-    Grant(BindingArgs),
-    /// Revoke a role from a user or group
-    #[command(before_help = "Examples:\n  optimus access revoke ana developer --in shop/prod")]
-    Revoke(BindingArgs),
-    /// List, create and revoke API keys
-    #[command(
-        before_help = "Examples:\n  optimus access keys\n  optimus access keys add ci --only deploy --in shop --ttl 90d\n  optimus access keys add office --from 10.0.0.0/8\n  optimus access keys rm 9c41d07e"
-    )]
-    Keys {
-        #[command(subcommand)]
-        what: Option<KeysCommand>,
-    },
-    /// Manage identity providers for single sign-on (SSO)
-    #[command(before_help = providers::EXAMPLES)]
-    Providers {
-        #[command(subcommand)]
-        what: Option<providers::ProvidersCommand>,
-    },
-    /// Show or set the issuer URL of workload identity tokens
-    #[command(before_help = "Examples:\n  optimus access issuer\n  optimus access issuer https://optimus.example.com")]
-    Issuer {
-        /// An `https://` URL, or `none` to use only the cluster ID
-        url: Option<String>,
-    },
-    /// Invalidate all access tokens after a signing key may have leaked; sessions stay valid
-    #[command(alias = "replace-signing-key", before_help = "Examples:\n  optimus access rotate-signing-key")]
-    RotateSigningKey {
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
-},
-    /// List or revoke sessions
-    #[command(before_help = "Examples:\n  optimus access sessions\n  optimus access sessions rm 9c41d07e")]
-    Sessions {
-        #[command(subcommand)]
-        what: Option<SessionsCommand>,
-    },
-    /// Check whether a user has a permission, and why (exit code 4 if denied)
-    #[command(before_help = "Examples:\n  optimus access can ana deploy shop/prod\n  optimus access can ana nodes:admin")]
-    Can {
-        user: UserName,
-        /// Permission to check; `optimus access roles` lists them
-        #[arg(value_name = "PERMISSION")]
-        permission: String,
-        /// `project`, `project/env` or `project/env/workload` [default: the cluster]
-        object: Option<String>,
-    },
-    /// Change your own password
-    #[command(before_help = "Examples:\n  optimus access passwd")]
-    Passwd,
-}
-
-#[derive(Debug, clap::Subcommand)]
-enum UsersCommand {
-    /// List users and their roles
-    Ls,
-    /// Show one user
-    Show { name: UserName },
-    /// Add a user; the password is prompted for, or read from the first line of standard input
-    #[command(
-        before_help = "Examples:\n  optimus access users add ana --role developer --in shop\n  optimus access users add ci --no-password"
-    )]
-    Add {
-        name: UserName,
-        /// Create a user who cannot log in and uses only API keys
-        #[arg(long)]
-        no_password: bool,
-        /// Also grant this role
-        #[arg(long)]
-        role: Option<Name>,
-        #[command(flatten)]
-        place: BindingScopeArgs,
-    },
-    /// Reset a user's password and end their sessions
-    Passwd { name: UserName },
-    /// Disable a user: reject all their credentials and end their sessions
-    Disable { name: UserName },
-    /// Enable a disabled user
-    Enable { name: UserName },
-    /// Remove a user with their roles, keys and sessions
-    Rm {
-name: UserName,
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
-},
-}
-
-#[derive(Debug, clap::Subcommand)]
-enum RolesCommand {
-    /// List roles and their permissions
-    Ls,
-    /// Show one role
-    Show { name: Name },
-    /// Create a role or replace its permissions
-    Set {
-        name: Name,
-        #[arg(required = true, value_name = "PERMISSION")]
-        permissions: Vec<String>,
-    },
-    /// Remove a role that is not granted to anyone
-    Rm {
-name: Name,
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
-},
-}
-
-#[derive(Debug, clap::Args)]
-struct BindingArgs {
-    /// User name, or with --group a group of the identity provider
-    #[arg(value_name = "USER|GROUP")]
-    who: String,
-    role: Name,
-    /// Treat the name as a group of the identity provider
-    #[arg(long)]
-    group: bool,
-    #[command(flatten)]
-    place: BindingScopeArgs,
-}
-
-#[derive(Debug, clap::Subcommand)]
-enum KeysCommand {
-    /// List API keys
-    Ls,
-    /// Create an API key; it is shown once, as the only text on standard output
-    Add {
-        /// Label for the key
-        label: String,
-        /// User the key acts as [default: you]
-        #[arg(long)]
-        user: Option<UserName>,
-        /// Limit the key to these comma-separated permissions
-        #[arg(long, value_name = "PERMISSIONS", value_delimiter = ',')]
-        only: Vec<String>,
-        /// Limit the key to these scopes: `project` or `project/env`
-        #[arg(long = "in", value_name = "SCOPE")]
-        places: Vec<String>,
-        /// Accept the key only from these addresses or networks, such as 10.0.0.0/8
-        #[arg(long = "from", value_name = "NETWORK")]
-        networks: Vec<Cidr>,
-        /// Lifetime of the key, such as 90d [default: until revoked]
-        #[arg(long, value_name = "TIME")]
-        ttl: Option<Span>,
-    },
-    /// Revoke an API key
-    Rm {
-/// ID of the key, as `optimus access keys` shows it
-id: String,
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
-},
-}
-
-#[derive(Debug, clap::Subcommand)]
-enum SessionsCommand {
-    /// List sessions
-    Ls,
-    /// Revoke a session
-    Rm {
-/// ID of the session, as `optimus access sessions` shows it
-id: String,
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
-},
-}
 
 /// Parses a scope such as `shop` or `shop/prod`. A workload path resolves to its environment.
 fn parse_scope(text: Option<&str>) -> Result<AccessScope, Failure> {
@@ -280,9 +74,12 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             Ok(())
         }
         AccessCommand::RotateSigningKey { yes } => {
-let warning = "This will invalidate all access tokens. Logged-in clients will renew theirs automatically.";
-confirm_if_interactive(&terminal, *yes, warning)?;
-            session.client.post::<RemoveResponse>("/v1/signing-keys:replace", &serde_json::json!({}), "cannot rotate the signing key").await?;
+            let warning = "This will invalidate all access tokens. Logged-in clients will renew theirs automatically.";
+            confirm_if_interactive(&terminal, *yes, warning)?;
+            session
+                .client
+                .post::<RemoveResponse>("/v1/signing-keys:replace", &serde_json::json!({}), "cannot rotate the signing key")
+                .await?;
             terminal.note("rotated the signing key; logged-in clients renew their access tokens automatically");
             Ok(())
         }
@@ -431,8 +228,7 @@ async fn run_users(session: &Session, what: &UsersCommand) -> Result<(), Failure
         }
         UsersCommand::Passwd { name } => {
             let password = Some(read_new_password(&format!("New password for {name}: "), &terminal)?);
-            set(name, UserRequest { password, disabled: None }, &format!("changed the password of {name} and ended their sessions"))
-                .await
+            set(name, UserRequest { password, disabled: None }, &format!("changed the password of {name} and ended their sessions")).await
         }
         UsersCommand::Disable { name } => {
             let request = UserRequest { password: None, disabled: Some(true) };
@@ -442,8 +238,8 @@ async fn run_users(session: &Session, what: &UsersCommand) -> Result<(), Failure
             set(name, UserRequest { password: None, disabled: Some(false) }, &format!("enabled user {name}")).await
         }
         UsersCommand::Rm { name, yes } => {
-let warning = format!("This will permanently remove user {name} and their role bindings, API keys and sessions.");
-confirm_if_interactive(&terminal, *yes, &warning)?;
+            let warning = format!("This will permanently remove user {name} and their role bindings, API keys and sessions.");
+            confirm_if_interactive(&terminal, *yes, &warning)?;
             client.delete::<RemoveResponse>(&format!("/v1/users/{name}"), &format!("cannot remove the user {name}")).await?;
             terminal.note(&format!("removed user {name} and their role bindings, API keys and sessions"));
             Ok(())
@@ -502,8 +298,8 @@ async fn run_roles(session: &Session, what: &RolesCommand) -> Result<(), Failure
             Ok(())
         }
         RolesCommand::Rm { name, yes } => {
-let warning = format!("This will permanently remove role {name} and its list of permissions.");
-confirm_if_interactive(&terminal, *yes, &warning)?;
+            let warning = format!("This will permanently remove role {name} and its list of permissions.");
+            confirm_if_interactive(&terminal, *yes, &warning)?;
             client.delete::<RemoveResponse>(&format!("/v1/roles/{name}"), &format!("cannot remove the role {name}")).await?;
             terminal.note(&format!("removed role {name}"));
             Ok(())
@@ -533,8 +329,8 @@ async fn run_keys(session: &Session, what: &KeysCommand) -> Result<(), Failure> 
                     Some(at) => ago(at, now),
                 };
                 let limits = format_key_limits(key);
-let limits = limits.strip_prefix(" (").and_then(|limits| limits.strip_suffix(')')).unwrap_or("-");
-vec![key.id.short(), escape_control(&key.label), key.user.to_string(), used, ends, limits.to_owned()]
+                let limits = limits.strip_prefix(" (").and_then(|limits| limits.strip_suffix(')')).unwrap_or("-");
+                vec![key.id.short(), escape_control(&key.label), key.user.to_string(), used, ends, limits.to_owned()]
             });
             terminal.table(&["ID", "LABEL", "USER", "LAST USED", "EXPIRES", "RESTRICTIONS"], rows.collect())?;
             Ok(())
@@ -558,9 +354,9 @@ vec![key.id.short(), escape_control(&key.label), key.user.to_string(), used, end
             Ok(())
         }
         KeysCommand::Rm { id, yes } => {
-let id = KeyId(client.resolve_id("/v1/keys", "API key", id).await?);
-let warning = format!("This will permanently revoke API key {}. Clients that use it will lose access.", id.short());
-confirm_if_interactive(&terminal, *yes, &warning)?;
+            let id = KeyId(client.resolve_id("/v1/keys", "API key", id).await?);
+            let warning = format!("This will permanently revoke API key {}. Clients that use it will lose access.", id.short());
+            confirm_if_interactive(&terminal, *yes, &warning)?;
             client.delete::<RemoveResponse>(&format!("/v1/keys/{id}"), "cannot revoke the API key").await?;
             terminal.note(&format!("revoked API key {}; all servers will reject it within seconds", id.short()));
             Ok(())
@@ -571,9 +367,9 @@ confirm_if_interactive(&terminal, *yes, &warning)?;
 async fn run_sessions(session: &Session, what: &SessionsCommand) -> Result<(), Failure> {
     let (terminal, client) = (session.terminal, &session.client);
     if let SessionsCommand::Rm { id, yes } = what {
-let id = SessionId(client.resolve_id("/v1/sessions", "session", id).await?);
-let warning = format!("This will revoke session {}. Its user will have to log in again.", id.short());
-confirm_if_interactive(&terminal, *yes, &warning)?;
+        let id = SessionId(client.resolve_id("/v1/sessions", "session", id).await?);
+        let warning = format!("This will revoke session {}. Its user will have to log in again.", id.short());
+        confirm_if_interactive(&terminal, *yes, &warning)?;
         client.delete::<RemoveResponse>(&format!("/v1/sessions/{id}"), "cannot revoke the session").await?;
         terminal.note(&format!("revoked session {}; all servers will reject it within seconds", id.short()));
         return Ok(());

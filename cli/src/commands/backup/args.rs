@@ -104,7 +104,10 @@ pub(super) enum BackupCommand {
         wait: WaitArgs,
     },
     /// Test a restore: restore the latest backup in isolation, run the policy's check, then clean up
-    #[command(alias = "drill", before_help = "Examples:\n  optimus backup test-restore db\n  optimus backup test-restore db --destination s3://acme-backups/optimus")]
+    #[command(
+        alias = "drill",
+        before_help = "Examples:\n  optimus backup test-restore db\n  optimus backup test-restore db --destination s3://acme-backups/optimus"
+    )]
     TestRestore {
         /// `db`, `env/db` or `project/env/db`
         workload: String,
@@ -173,18 +176,18 @@ pub(super) enum KeysCommand {
     /// Create a recovery key and print it once; with it, restic can open a repository without the cluster
     #[command(before_help = "Examples:\n  optimus backup keys create")]
     Create {
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
-},
+        /// Do not prompt for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
     /// Rotate the repository password of an environment; the recovery key does not change
     #[command(before_help = "Examples:\n  optimus backup keys rotate shop/prod")]
     Rotate {
         /// PROJECT/ENV
         environment: String,
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
+        /// Do not prompt for confirmation
+        #[arg(long, short)]
+        yes: bool,
     },
 }
 

@@ -6,6 +6,7 @@ use optimus_common::api::v1::{BackupPhase, BackupRun, Operation, OperationState,
 use super::format::task_label;
 use crate::client::{Session, target};
 use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::wait_notice::WaitNotice;
 
 /// Cancels the current run, or the run with this number, and waits until it has ended.
 pub(super) async fn cancel(session: &Session, key: &WorkloadKey, number: Option<u64>) -> Result<(), Failure> {
@@ -26,8 +27,8 @@ pub(super) async fn cancel(session: &Session, key: &WorkloadKey, number: Option<
     session.client.post::<Operation>(&format!("/v1/operations/{id}:cancel"), &serde_json::json!({}), &what).await?;
     let mut run = session.client.get::<BackupRun>(path, &[], &what).await?;
     let mut index = 0;
-let mut notice = WaitNotice::start(terminal);
-let awaited = format!("the {} of {key} to stop", task_label(run.value.task));
+    let mut notice = WaitNotice::start(terminal);
+    let awaited = format!("the {} of {key} to stop", task_label(run.value.task));
     while !run.value.phase.is_final() {
         index = run.index.unwrap_or(index);
         run = notice.during(&awaited, session.client.long_poll::<BackupRun>(path, index, &what)).await?;
@@ -40,6 +41,9 @@ let awaited = format!("the {} of {key} to stop", task_label(run.value.task));
             terminal.note(&format!("cancelled the {} of {key}", task_label(run.value.task)));
             Ok(())
         }
-        _ => Err(Failure::new(Exit::Conflict, what).because(format!("the operation had already ended: {}", escape_control(&run.value.message)))),
+        _ => {
+            Err(Failure::new(Exit::Conflict, what)
+                .because(format!("the operation had already ended: {}", escape_control(&run.value.message))))
+        }
     }
 }

@@ -9,20 +9,22 @@ use optimus_common::backup::DerivedRecoveryKey;
 use sha2::{Digest as _, Sha256};
 
 use crate::client::Session;
+use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::format::local_time;
 use crate::ui::password_prompt;
 
 pub(super) async fn rotate_key(session: &Session, environment: &str, yes: bool) -> Result<(), Failure> {
     let names = environment.split_once('/').and_then(|(project, env)| Name::new(project).ok().zip(Name::new(env).ok()));
     let Some((project, env)) = names else {
-        return Err(
-            Failure::usage(format!("`{}` is not in the form PROJECT/ENV", escape_control(environment))).hint("optimus backup keys rotate shop/prod")
-        );
+        return Err(Failure::usage(format!("`{}` is not in the form PROJECT/ENV", escape_control(environment)))
+            .hint("optimus backup keys rotate shop/prod"));
     };
-let warning = format!("This will replace the password of the backup repositories of {project}/{env}, starting with the next backup.");
-confirm_if_interactive(&session.terminal, yes, &warning)?;
+    let warning = format!("This will replace the password of the backup repositories of {project}/{env}, starting with the next backup.");
+    confirm_if_interactive(&session.terminal, yes, &warning)?;
     let at = format!("/v1/projects/{project}/envs/{env}:rotate-backup-key");
-    let answer = session.client.post::<BackupKeyResponse>(&at, &serde_json::json!({}), "cannot rotate the repository password").await?.value;
+    let answer =
+        session.client.post::<BackupKeyResponse>(&at, &serde_json::json!({}), "cannot rotate the repository password").await?.value;
     if session.terminal.json {
         session.terminal.json_document(&answer)?;
         return Ok(());
@@ -48,8 +50,8 @@ pub(super) async fn show_recovery_key(session: &Session) -> Result<(), Failure> 
 
 pub(super) async fn create_key(session: &Session, yes: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
-let warning = "This will replace the cluster's recovery key, if it has one. Keep the old key for existing backups.";
-confirm_if_interactive(&terminal, yes, warning)?;
+    let warning = "This will replace the cluster's recovery key, if it has one. Keep the old key for existing backups.";
+    confirm_if_interactive(&terminal, yes, warning)?;
     let key = recovery::generate();
     let DerivedRecoveryKey { salt, derived } = recovery::access(&key);
     let request = RecoveryKeyRequest { salt, derived };

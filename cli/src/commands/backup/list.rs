@@ -6,6 +6,7 @@ use optimus_common::api::v1::{BackupFiles, BackupPhase, Page, RecoveryPoint, Wor
 use super::format::{format_destination, format_size, short_id, task_label};
 use crate::client::{Session, target};
 use crate::ui::error::{Failure, escape_control};
+use crate::ui::format::{ago, local_time};
 use crate::ui::output::{format_age, format_elapsed, now};
 
 pub(super) async fn list(session: &Session) -> Result<(), Failure> {
@@ -16,7 +17,8 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
         return Ok(());
     }
     if page.items.is_empty() {
-        terminal.note("no workload has backups\n  hint: add backup = \"0 3 * * *\" to a project file, or run `optimus backup run WORKLOAD`");
+        terminal
+            .note("no workload has backups\n  hint: add backup = \"0 3 * * *\" to a project file, or run `optimus backup run WORKLOAD`");
         return Ok(());
     }
     let (now, paint) = (now(), terminal.stdout_paint());
@@ -32,7 +34,7 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
         });
         vec![
             backups.key.to_string(),
-last,
+            last,
             backups.count.to_string(),
             backups.newest.as_ref().map_or_else(|| "-".into(), |point| ago(point.at, now)),
             backups.newest.as_ref().map_or_else(|| "-".into(), |point| format_size(point.bytes)),
@@ -47,7 +49,8 @@ last,
             },
         ]
     };
-    terminal.table(&["WORKLOAD", "STATUS", "BACKUPS", "LATEST", "SIZE", "TESTED", "NEXT", "SECONDARY"], page.items.iter().map(row).collect())?;
+    terminal
+        .table(&["WORKLOAD", "STATUS", "BACKUPS", "LATEST", "SIZE", "TESTED", "NEXT", "SECONDARY"], page.items.iter().map(row).collect())?;
     Ok(())
 }
 
@@ -78,8 +81,10 @@ pub(super) async fn list_recovery_points(session: &Session, key: &WorkloadKey) -
             point.copy_of.as_ref().map_or_else(|| "-".into(), |of| short_id(of).to_owned()),
         ]
     };
-    terminal
-        .table(&["ID", "CREATED", "AGE", "FILES", "SIZE", "ADDED", "PAUSED FOR", "LOCATION", "ORIGINAL"], page.items.iter().map(row).collect())?;
+    terminal.table(
+        &["ID", "CREATED", "AGE", "FILES", "SIZE", "ADDED", "PAUSED FOR", "LOCATION", "ORIGINAL"],
+        page.items.iter().map(row).collect(),
+    )?;
     Ok(())
 }
 

@@ -30,6 +30,7 @@ use self::wait::wait_for_run;
 use super::scale::resolve_workload;
 use crate::client::{Session, target};
 use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::confirm::confirm_required;
 use crate::ui::error::Failure;
 use crate::ui::output::Terminal;
 
@@ -91,11 +92,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             cancel(&session, &resolve_backup_workload(&session, workload, "backup cancel").await?, *number).await
         }
         Some(BackupCommand::Rm { workload, backups, all, yes, .. }) => {
-            let may_go_on = *yes || terminal.stdin_tty && terminal.stderr_tty;
-            if !may_go_on {
-                return Err(Failure::usage(format!("cannot ask whether to remove backups of `{workload}`"))
-                    .because("this is no terminal, and removing is not undone")
-                    .hint("add --yes to the command"));
+            // Without a terminal, refuse before any request. On a terminal, the prompt comes after the preview.
+            if !(terminal.stdin_tty && terminal.stderr_tty) {
+                confirm_required(&terminal, *yes, &format!("This will permanently remove backups of {workload}."))?;
             }
             let key = resolve_backup_workload(&session, workload, "backup rm").await?;
             remove(&session, &key, RemoveBackupsRequest { backups: backups.clone(), all: *all, anyway: true }, *yes).await

@@ -1,7 +1,5 @@
 //! `optimus backup restore`: previews, confirms and starts a restore.
 
-use std::io::BufRead as _;
-
 use optimus_common::api::v1::{BackupRunResponse, RestorePreview, RestoreRequest};
 
 use super::args::RestoreArgs;
@@ -9,7 +7,9 @@ use super::format::{format_destination, format_size, short_id};
 use super::resolve_backup_workload;
 use super::wait::wait_for_run;
 use crate::client::{Session, target};
-use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::confirm::confirm_required;
+use crate::ui::error::{Failure, escape_control};
+use crate::ui::format::{ago, local_time};
 use crate::ui::output::{now, pluralize};
 
 pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), Failure> {
@@ -24,11 +24,11 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         into: args.into.clone(),
         on: args.on.clone(),
     };
-    let needs_confirmation = !args.yes && !args.beside && !args.dry_run;
-    if needs_confirmation && !(terminal.stdin_tty && terminal.stderr_tty) {
-        return Err(Failure::usage(format!("cannot ask whether to restore {key}"))
-            .because("this is no terminal, and the workload would be stopped")
-            .hint("add --yes to the command"));
+    let skip_prompt = args.yes || args.beside || args.dry_run;
+    let warning = format!("This will stop {key} and replace its data with the backup. The current data is kept until the next restore.");
+    // Without a terminal, refuse before the preview. On a terminal, the prompt comes after it.
+    if !(terminal.stdin_tty && terminal.stderr_tty) {
+        confirm_required(&terminal, skip_prompt, &warning)?;
     }
     let preview = format!("{at}:preview-restore");
     let planned = session.client.post::<RestorePreview>(&preview, &request, &format!("cannot restore {key}")).await?.value;
@@ -57,16 +57,7 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
     if args.dry_run {
         return Ok(());
     }
-    if needs_confirmation {
-        terminal
-            .note(&format!("{key} is stopped, and what came after that is no longer there; it is kept beside it until the next restore."));
-        terminal.note_raw(&format!("Type {} to go on: ", terminal.stderr_paint().bold(key.workload.as_str())));
-        let mut typed = String::new();
-        std::io::stdin().lock().read_line(&mut typed)?;
-        if typed.trim() != key.workload.as_str() {
-            return Err(Failure::new(Exit::Failed, format!("{key} was not restored")).because("what was typed is not its name"));
-        }
-    }
+    confirm_required(&terminal, skip_prompt, &warning)?;
     if !backup.continuous || request.at.is_none() {
         // Restore the previewed backup, even if a newer one has appeared since.
         (request.backup, request.at) = (Some(backup.id.clone()), None);

@@ -1,12 +1,11 @@
 //! `optimus backup rm`: removes backups.
 
-use std::io::BufRead as _;
-
 use optimus_common::WorkloadKey;
 use optimus_common::api::v1::{RemoveBackupsRequest, RemoveBackupsResponse};
 
 use crate::client::{Session, target};
-use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::confirm::confirm_required;
+use crate::ui::error::{Failure, escape_control};
 use crate::ui::output::pluralize;
 
 /// Removes backups, after showing what would be lost.
@@ -26,15 +25,7 @@ pub(super) async fn remove(session: &Session, key: &WorkloadKey, mut request: Re
     for lost in &planned.loses {
         terminal.note(&format!("warning: {}", escape_control(lost)));
     }
-    if !yes {
-        terminal.note(&format!("{named} of {key} and all copies of them are removed. This is not undone."));
-        terminal.note_raw(&format!("Type {} to go on: ", terminal.stderr_paint().bold(key.workload.as_str())));
-        let mut typed = String::new();
-        std::io::stdin().lock().read_line(&mut typed)?;
-        if typed.trim() != key.workload.as_str() {
-            return Err(Failure::new(Exit::Failed, "nothing was removed").because("what was typed is not its name"));
-        }
-    }
+    confirm_required(&terminal, yes, &format!("This will permanently remove {named} of {key} from all destinations."))?;
     // Remove exactly the previewed backups, even if more have appeared since.
     (request.backups, request.all) = (planned.backups, false);
     let answer = session.client.post::<RemoveBackupsResponse>(&path, &request, &what).await?.value;

@@ -11,6 +11,7 @@ use crate::client::{Session, target};
 use crate::flags::WaitArgs;
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::{format_elapsed, now};
+use crate::ui::wait_notice::WaitNotice;
 
 /// Interval between progress updates.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,9 +39,9 @@ pub(super) async fn wait_for_run(session: &Session, key: &WorkloadKey, answer: B
         .stderr_tty
         .then(|| ProgressBar::new_spinner().with_style(ProgressStyle::with_template("  {wide_msg}").expect("a constant")));
     let mut first = None;
-let mut notice = WaitNotice::start(terminal);
-let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
-ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut notice = WaitNotice::start(terminal);
+    let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut change = Box::pin(session.client.long_poll::<BackupRun>(&at, index, FOLLOW_ERROR));
     while !run.phase.is_final() {
         tokio::select! {

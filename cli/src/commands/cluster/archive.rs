@@ -47,7 +47,7 @@ pub fn run(args: &Args, terminal: Terminal) -> Result<(), Failure> {
     });
     let walk = walk.map_err(|error| failure_from_error(WHAT, &error))?;
     let verified = ArchiveSummary { from: export.head.covers + 1, to: walk.reached, segments: archive.len(), entries };
-let segments = pluralize(verified.segments as u64, "segment", "segments");
+    let segments = pluralize(verified.segments as u64, "segment", "segments");
     if terminal.json {
         terminal.json_document(&verified)?;
     } else if entries == 0 {

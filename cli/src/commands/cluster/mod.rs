@@ -68,9 +68,9 @@ enum ClusterCommand {
         /// Server ID (see `optimus cluster members`)
         #[arg(long, value_name = "ID")]
         server: u64,
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
+        /// Do not prompt for confirmation
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Transfer leadership to another server; writes pause for a few milliseconds
     #[command(before_help = "Examples:\n  optimus cluster transfer-leader\n  optimus cluster transfer-leader --to 7")]
@@ -91,10 +91,10 @@ yes: bool,
     /// Resume scheduling after a restore; `optimus cluster` shows what this will stop
     #[command(before_help = "Examples:\n  optimus cluster resume")]
     Resume {
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
-},
+        /// Do not prompt for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
     /// Recover from quorum loss by making this server the only member of its cluster
     #[command(before_help = recover::EXAMPLES)]
     Recover(recover::Args),
@@ -149,18 +149,4 @@ fn failure_from_error(what: &str, error: &(dyn std::error::Error + 'static)) -> 
     }
     tracing::debug!(error = %ErrorChain(error), "{what}");
     failure
-}
-
-/// Prompts the user to type `yes`, unless `--yes` was passed.
-fn confirm(yes: bool, terminal: &Terminal, what: &str) -> Result<(), Failure> {
-    if yes {
-        return Ok(());
-    }
-    if !(terminal.stdin_tty && terminal.stderr_tty) {
-        return Err(Failure::usage(format!("cannot ask whether to {what}")).because("this is no terminal").hint("add --yes"));
-    }
-    terminal.note_raw(&format!("Type {} to {what}: ", terminal.stderr_paint().bold("yes")));
-    let mut typed = String::new();
-    std::io::stdin().read_line(&mut typed)?;
-    if typed.trim() == "yes" { Ok(()) } else { Err(Failure::new(Exit::Failed, "nothing was done").because("the answer was not yes")) }
 }

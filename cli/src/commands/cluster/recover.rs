@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::keys::{DecryptArgs, RootKeyArgs, read_root_key};
 use super::{failure_from_error, server_dir};
+use crate::ui::confirm::confirm_required;
 use crate::ui::error::Failure;
 use crate::ui::output::{Terminal, pluralize};
 
@@ -88,11 +89,18 @@ pub async fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
         print_report(&answer, &terminal)?;
     }
     if !args.dry_run {
-        let warning = format!("This will make server {} the only member of its cluster. Writes that only the other servers hold will be lost.", answer.server);
-confirm_required(&terminal, args.yes, &warning)?;
+        let warning = format!(
+            "This will make server {} the only member of its cluster. Writes that only the other servers hold will be lost.",
+            answer.server
+        );
+        confirm_required(&terminal, args.yes, &warning)?;
         let address = match args.address.or_else(|| survivor.addr().map(str::to_owned)) {
             Some(address) => address,
-            None => return Err(Failure::usage(WHAT).because("the data directory records no address for this server").hint("add --address HOST:PORT")),
+            None => {
+                return Err(Failure::usage(WHAT)
+                    .because("the data directory records no address for this server")
+                    .hint("add --address HOST:PORT"));
+            }
         };
         let recovered = survivor.write(&root, &address, &HostEnv::new()).map_err(|error| failure_from_error(WHAT, &error))?;
         answer.new_server = Some(recovered.timeline.server);
@@ -114,13 +122,20 @@ confirm_required(&terminal, args.yes, &warning)?;
 fn print_report(answer: &RecoveryReport, terminal: &Terminal) -> Result<(), Failure> {
     let list = |ids: &[u64]| ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
     let RecoveryReport { server, term, index, committed, lost, workloads, nodes, answering, silent, .. } = answer;
-    terminal.line(&format!("server      {server}: {}, {}", pluralize(*workloads as u64, "workload", "workloads"), pluralize(*nodes as u64, "node", "nodes")))?;
+    terminal.line(&format!(
+        "server      {server}: {}, {}",
+        pluralize(*workloads as u64, "workload", "workloads"),
+        pluralize(*nodes as u64, "node", "nodes")
+    ))?;
     terminal.line(&format!("log         ends at index {index} of term {term}; committed up to index {committed}"))?;
     if index > committed {
         terminal.line(&format!("            entries {} to {index} are kept: some may never have been acknowledged", committed + 1))?;
     }
     if *lost > 0 {
-        terminal.line(&format!("DAMAGED     the log is missing its last {}; check the other survivors", pluralize(*lost, "commit", "commits")))?;
+        terminal.line(&format!(
+            "DAMAGED     the log is missing its last {}; check the other survivors",
+            pluralize(*lost, "commit", "commits")
+        ))?;
     }
     terminal.line("at risk     writes after the index above that only the other servers hold")?;
     if !silent.is_empty() {

@@ -10,12 +10,14 @@ use serde::Serialize;
 use super::keys::{DecryptArgs, read_root_key};
 use super::{failure_from_error, server_dir};
 use crate::ui::error::Failure;
+use crate::ui::format::local_time;
 use crate::ui::output::{Terminal, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
   optimus cluster restore state.age --identity key.txt --root-key root.key.age
-  optimus cluster restore state.age --identity key.txt --root-key root.key.age \\
-    --archive /backup/archive --at 2026-11-23T10:30:00Z
+  optimus cluster restore state.age --identity key.txt \\
+    --root-key root.key.age --archive /backup/archive \\
+    --at 2026-11-23T10:30:00Z
   optimus server  # Then start the restored server";
 
 #[derive(Debug, clap::Args)]
@@ -99,9 +101,13 @@ pub fn run(args: Args, terminal: Terminal) -> Result<(), Failure> {
         return Ok(());
     }
     let RestoreReport { cluster, exported_index, restored_index, replayed, left_out, workloads, nodes, server, .. } = answer;
-let restored_to = local_time(to);
-let entries = |n: u64| pluralize(n, "archive entry", "archive entries");
-    terminal.line(&format!("cluster     {cluster}: {}, {}", pluralize(workloads as u64, "workload", "workloads"), pluralize(nodes as u64, "node", "nodes")))?;
+    let restored_to = local_time(to);
+    let entries = |n: u64| pluralize(n, "archive entry", "archive entries");
+    terminal.line(&format!(
+        "cluster     {cluster}: {}, {}",
+        pluralize(workloads as u64, "workload", "workloads"),
+        pluralize(nodes as u64, "node", "nodes")
+    ))?;
     terminal.line(&format!("snapshot    index {exported_index}"))?;
     terminal.line(&format!("restored    index {restored_index}, as of {restored_to} ({} replayed)", entries(replayed)))?;
     terminal.line(&match (left_out, args.archives.is_empty()) {
@@ -113,8 +119,7 @@ let entries = |n: u64| pluralize(n, "archive entry", "archive entries");
         Some(server) => {
             terminal.note(&format!("created server {server} with its data in {}", dir.display()));
             terminal.note("next: run `optimus server` at the address the agents use; keep the old servers off");
-            terminal
-                .note("scheduling is paused: `optimus cluster` shows what resuming will stop, and `optimus cluster resume` resumes it");
+            terminal.note("scheduling is paused: `optimus cluster` shows what resuming will stop, and `optimus cluster resume` resumes it");
         }
         None => terminal.note("nothing was written (--dry-run)"),
     }

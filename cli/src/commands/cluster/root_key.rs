@@ -10,6 +10,7 @@ use optimus_host::files;
 use super::keys::{EncryptArgs, RootKeyArgs};
 use super::{failure_from_error, server_dir};
 use crate::client::Session;
+use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Exit, Failure};
 use crate::ui::output::Terminal;
 
@@ -40,10 +41,10 @@ enum RootKeyCommand {
     /// Rotate the root key on all servers; earlier snapshots and archives still need the old key
     #[command(before_help = EXAMPLES)]
     Rotate {
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
-},
+        /// Do not prompt for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
 }
 
 pub async fn run(args: Args, session: impl FnOnce() -> Result<Session, Failure>, terminal: Terminal) -> Result<(), Failure> {
@@ -54,8 +55,8 @@ pub async fn run(args: Args, session: impl FnOnce() -> Result<Session, Failure>,
 }
 
 async fn rotate(session: &Session, yes: bool) -> Result<(), Failure> {
-let warning = "This will replace the root key on all servers. New snapshots and archives will need the new key to be restored.";
-confirm_if_interactive(&session.terminal, yes, warning)?;
+    let warning = "This will replace the root key on all servers. New snapshots and archives will need the new key to be restored.";
+    confirm_if_interactive(&session.terminal, yes, warning)?;
     let nothing = serde_json::json!({});
     let what = "cannot rotate the root key";
     let answer = session.client.post::<ActionResponse>("/v1/cluster:rotate-root-key", &nothing, what).await?.value;

@@ -6,7 +6,9 @@ use optimus_common::Span;
 use optimus_common::api::v1::{ActionResponse, ClusterView, RotateCaRequest};
 
 use crate::client::Session;
+use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Exit, Failure};
+use crate::ui::wait_notice::WaitNotice;
 
 pub(super) const EXAMPLES: &str = "Examples:
   optimus cluster rotate-ca               # Start a rotation and return
@@ -35,19 +37,23 @@ pub struct Args {
     /// Abort the rotation; possible until the new CA starts signing
     #[arg(long, conflicts_with_all = ["overlap", "force"])]
     abort: bool,
-/// Do not prompt for confirmation
-#[arg(long, short)]
-yes: bool,
+    /// Do not prompt for confirmation
+    #[arg(long, short)]
+    yes: bool,
 }
 
 pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
     let Args { watch, overlap, force, abort, yes } = args;
     let before = if watch { Some(fetch_cluster(session).await?) } else { None };
     if before.as_ref().is_none_or(|view| view.rotation.is_none()) {
-if !abort {
-let warning = if force { "This will advance the CA rotation without the remaining nodes, which may lose their connection to the cluster." } else { "This will replace the cluster CA and all certificates it issued. Once the new CA signs, the rotation cannot be aborted." };
-confirm_if_interactive(&session.terminal, yes, warning)?;
-}
+        if !abort {
+            let warning = if force {
+                "This will advance the CA rotation without the remaining nodes, which may lose their connection to the cluster."
+            } else {
+                "This will replace the cluster CA and all certificates it issued. Once the new CA signs, the rotation cannot be aborted."
+            };
+            confirm_if_interactive(&session.terminal, yes, warning)?;
+        }
         let request = RotateCaRequest { force, abort, overlap };
         let answer = session.client.post::<ActionResponse>("/v1/cluster:rotate-ca", &request, "cannot rotate the CA").await?.value;
         if session.terminal.json && !watch {
@@ -75,14 +81,14 @@ async fn fetch_cluster(session: &Session) -> Result<ClusterView, Failure> {
 async fn watch_rotation(session: &Session, before: &ClusterView) -> Result<(), Failure> {
     let terminal = session.terminal;
     let (mut last_status, mut to, mut failures) = (String::new(), before.rotation.as_ref().map(|r| r.to), 0);
-let mut notice = WaitNotice::start(terminal);
+    let mut notice = WaitNotice::start(terminal);
     loop {
         let view = match fetch_cluster(session).await {
             Ok(view) => view,
             Err(failure) if failures == FAILURES_MAX => return Err(failure),
             Err(_) => {
                 failures += 1;
-notice.remind("the server to respond");
+                notice.remind("the server to respond");
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
@@ -106,7 +112,7 @@ notice.remind("the server to respond");
             last_status.clone_from(&rotation.text);
             terminal.note(&last_status);
         }
-notice.remind(&format!("the CA rotation: {last_status}"));
+        notice.remind(&format!("the CA rotation: {last_status}"));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

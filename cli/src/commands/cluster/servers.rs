@@ -7,7 +7,9 @@ use optimus_common::api::v1::{
 use optimus_common::join_token::Role;
 
 use crate::client::Session;
+use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::Failure;
+use crate::ui::format::local_time;
 use crate::ui::output::pluralize;
 
 pub(super) async fn show(session: &Session, with_summary: bool) -> Result<(), Failure> {
@@ -46,8 +48,8 @@ pub(super) async fn show(session: &Session, with_summary: bool) -> Result<(), Fa
                 server.name.clone(),
                 role.to_owned(),
                 if server.alive { paint.good("up") } else { paint.bad("unreachable") },
-server.address.clone(),
-server.api.clone(),
+                server.address.clone(),
+                server.api.clone(),
                 server.behind.map_or_else(|| "?".to_owned(), |n| n.to_string()),
                 server.version.clone(),
             ]
@@ -81,8 +83,9 @@ pub(super) async fn join_token(session: &Session, ttl: Option<Span>, uses: Optio
 }
 
 pub(super) async fn leave(session: &Session, server: u64, yes: bool) -> Result<(), Failure> {
-let warning = format!("This will permanently remove server {server} from the cluster. It will lose its vote and its process will exit.");
-confirm_if_interactive(&session.terminal, yes, &warning)?;
+    let warning =
+        format!("This will permanently remove server {server} from the cluster. It will lose its vote and its process will exit.");
+    confirm_if_interactive(&session.terminal, yes, &warning)?;
     let path = format!("/v1/cluster/servers/{server}");
     let answer = session.client.delete::<ActionResponse>(&path, "cannot remove the server").await?.value;
     let terminal = session.terminal;
@@ -108,8 +111,8 @@ pub(super) async fn transfer_leader(session: &Session, to: Option<u64>) -> Resul
 }
 
 pub(super) async fn resume(session: &Session, yes: bool) -> Result<(), Failure> {
-let warning = "This will resume scheduling and stop the replicas that are not in the restored state. `optimus cluster` lists them.";
-confirm_if_interactive(&session.terminal, yes, warning)?;
+    let warning = "This will resume scheduling and stop the replicas that are not in the restored state. `optimus cluster` lists them.";
+    confirm_if_interactive(&session.terminal, yes, warning)?;
     let answer =
         session.client.post::<ActionResponse>("/v1/cluster:resume", &serde_json::json!({}), "cannot resume the cluster").await?.value;
     let terminal = session.terminal;
@@ -117,6 +120,10 @@ confirm_if_interactive(&session.terminal, yes, warning)?;
         terminal.json_document(&answer)?;
         return Ok(());
     }
-    terminal.note(if answer.changed { "resumed scheduling from the restored state" } else { "scheduling is not paused; nothing to resume" });
+    terminal.note(if answer.changed {
+        "resumed scheduling from the restored state"
+    } else {
+        "scheduling is not paused; nothing to resume"
+    });
     Ok(())
 }

@@ -14,6 +14,7 @@ use super::keys::{DecryptArgs, EncryptArgs, read_root_key};
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::{Exit, Failure};
+use crate::ui::format::local_time;
 use crate::ui::output::{Terminal, pluralize};
 
 pub const EXAMPLES: &str = "Examples:
@@ -161,7 +162,7 @@ fn verify(file: &Path, key: &DecryptArgs, root: Option<&Path>, terminal: Termina
         terminal.json_document(&verified)?;
     } else {
         let SnapshotSummary { cluster, index, term, taken_at: _, version, workloads, nodes, copies, root_key_fits } = verified;
-let counts = [(workloads, "workload", "workloads"), (copies, "replica", "replicas"), (nodes, "node", "nodes")];
+        let counts = [(workloads, "workload", "workloads"), (copies, "replica", "replicas"), (nodes, "node", "nodes")];
         let root = match root_key_fits {
             Some(true) => "matches",
             Some(false) => "DOES NOT MATCH",
