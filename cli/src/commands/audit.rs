@@ -124,14 +124,15 @@ async fn list(session: &Session, user: Option<&str>, lines: usize) -> Result<(),
     let rows = rows.iter().map(|row| {
         // A result is a status, optionally followed by a reason: `denied: REASON`.
         let (status, reason) = row.result.split_once(": ").unwrap_or((&row.result, ""));
-        let times = if row.times > 1 { format!("({} times)", row.times) } else { String::new() };
+        let times = if row.times > 1 { format!("{} times", row.times) } else { String::new() };
         let change = row.before.as_deref().zip(row.after.as_deref()).map(|(before, after)| format!("{before} -> {after}"));
         let change = change.unwrap_or_default();
-        let detail: Vec<&str> = [reason, &times, &change].into_iter().filter(|part| !part.is_empty()).collect();
-        let cells: [&str; 6] = [&ago(row.at, now), &row.who, &row.verb, status, &row.object, &detail.join(" ")];
+        let detail: Vec<&str> =
+            [row.object.as_str(), reason, times.as_str(), change.as_str()].into_iter().filter(|part| !part.is_empty()).collect();
+        let cells: [&str; 5] = [&ago(row.at, now), &row.who, &row.verb, status, &detail.join("; ")];
         cells.into_iter().map(escape_control).collect()
     });
-    terminal.table(&["TIME", "USER", "ACTION", "STATUS", "OBJECT", "DETAIL"], rows.collect())?;
+    terminal.table(&["TIME", "USER", "ACTION", "STATUS", "DETAIL"], rows.collect())?;
     Ok(())
 }
 

@@ -241,14 +241,14 @@ async fn list(session: &Session, project: Option<&Name>) -> Result<(), Failure> 
         let wanted: u32 = environment.workloads.iter().map(|w| w.copies_wanted).sum();
         vec![
             format!("{}/{}", environment.project, environment.name),
-            if runs.is_empty() { "-".into() } else { runs.join(", ") },
             format!("{ready}/{wanted}"),
             environment.secret_count.to_string(),
             format_gates(environment),
+            if runs.is_empty() { "-".into() } else { runs.join(", ") },
             escape_control(&environment.rules.description),
         ]
     });
-    terminal.table(&["ENVIRONMENT", "WORKLOADS", "READY", "SECRETS", "PROTECTION", "DESCRIPTION"], rows.collect())?;
+    terminal.table(&["ENVIRONMENT", "READY", "SECRETS", "PROTECTION", "WORKLOADS", "DESCRIPTION"], rows.collect())?;
     Ok(())
 }
 

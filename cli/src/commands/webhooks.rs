@@ -94,15 +94,18 @@ async fn list(session: &Session) -> Result<(), Failure> {
         terminal.note("no webhooks\n  hint: optimus webhooks set chat --text");
         return Ok(());
     }
-    let row = |hook: &Webhook| vec![hook.name.to_string(), hook.host.clone(), format_delivery_status(hook, terminal), hook.filter.clone()];
-    terminal.table(&["WEBHOOK", "HOST", "STATUS", "FILTER"], page.items.iter().map(row).collect())?;
+    let row = |hook: &Webhook| {
+        let error = escape_control(hook.failing_why.as_deref().unwrap_or_default());
+        vec![hook.name.to_string(), format_delivery_status(hook, terminal), hook.host.clone(), hook.filter.clone(), error]
+    };
+    terminal.table(&["WEBHOOK", "STATUS", "HOST", "FILTER", "ERROR"], page.items.iter().map(row).collect())?;
     Ok(())
 }
 
 fn format_delivery_status(hook: &Webhook, terminal: Terminal) -> String {
     let (now, paint) = (now(), terminal.stdout_paint());
     match (&hook.failing_why, hook.failing_since, hook.last_told_at) {
-        (Some(why), Some(since), _) => paint.bad(&format!("failing for {}: {}", format_age(now.since(since)), escape_control(why))),
+        (Some(_), Some(since), _) => paint.bad(&format!("failing for {}", format_age(now.since(since)))),
         (_, _, Some(at)) => format!("delivered {}", ago(at, now)),
         _ => paint.dim("no deliveries yet"),
     }
@@ -125,6 +128,9 @@ async fn show(session: &Session, name: &Name) -> Result<(), Failure> {
         ("updated", local_time(hook.changed_at)),
     ] {
         terminal.line(&format!("{key:<8} {value}"))?;
+    }
+    if let Some(why) = &hook.failing_why {
+        terminal.line(&format!("{:<8} {}", "error", escape_control(why)))?;
     }
     Ok(())
 }

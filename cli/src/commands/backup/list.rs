@@ -23,18 +23,19 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
     }
     let (now, paint) = (now(), terminal.stdout_paint());
     let row = |backups: &WorkloadBackups| {
-        let last = backups.last_run.as_ref().map_or_else(String::new, |run| match run.phase {
-            BackupPhase::Succeeded if backups.concern.is_some() => {
-                paint.bad(&escape_control(backups.concern.as_deref().unwrap_or_default()))
-            }
-            BackupPhase::Failed => paint.bad(&format!("{} failed: {}", task_label(run.task), escape_control(&run.message))),
-            BackupPhase::Succeeded => paint.good("ok"),
-            BackupPhase::Cancelled => paint.dim(&format!("{} cancelled", task_label(run.task))),
-            _ => paint.busy(&format!("{} in progress", task_label(run.task))),
-        });
+        let (status, message) = match (&backups.last_run, &backups.concern) {
+            (None, _) => ("-".to_owned(), String::new()),
+            (Some(run), concern) => match (run.phase, concern) {
+                (BackupPhase::Succeeded, Some(concern)) => (paint.bad("warning"), concern.clone()),
+                (BackupPhase::Succeeded, None) => (paint.good("ok"), String::new()),
+                (BackupPhase::Failed, _) => (paint.bad("failed"), format!("{} failed: {}", task_label(run.task), run.message)),
+                (BackupPhase::Cancelled, _) => (paint.dim("cancelled"), format!("{} cancelled", task_label(run.task))),
+                _ => (paint.busy("running"), format!("{} in progress", task_label(run.task))),
+            },
+        };
         vec![
             backups.key.to_string(),
-            last,
+            status,
             backups.count.to_string(),
             backups.newest.as_ref().map_or_else(|| "-".into(), |point| ago(point.at, now)),
             backups.newest.as_ref().map_or_else(|| "-".into(), |point| format_size(point.bytes)),
@@ -47,10 +48,13 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
                 Some(missing) if backups.copies.iter().any(|copies| copies.failed.is_some()) => paint.bad(&format!("{missing} missing")),
                 Some(missing) => paint.busy(&format!("{missing} missing")),
             },
+            escape_control(&message),
         ]
     };
-    terminal
-        .table(&["WORKLOAD", "STATUS", "BACKUPS", "LATEST", "SIZE", "TESTED", "NEXT", "SECONDARY"], page.items.iter().map(row).collect())?;
+    terminal.table(
+        &["WORKLOAD", "STATUS", "BACKUPS", "LATEST", "SIZE", "TESTED", "NEXT", "SECONDARY", "MESSAGE"],
+        page.items.iter().map(row).collect(),
+    )?;
     Ok(())
 }
 
