@@ -4,8 +4,9 @@
 pub mod context;
 pub mod follow;
 mod http;
+pub mod rollouts;
 mod session;
-mod short_id;
+pub mod short_id;
 pub mod socket;
 pub mod target;
 mod token_refresh;

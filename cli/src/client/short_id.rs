@@ -1,39 +1,68 @@
-//! Resolves the short IDs that tables show to the full IDs that the API requires.
+//! Resolves the short IDs that tables show. The API accepts only full IDs.
+
+use std::str::FromStr;
 
 use serde::Deserialize;
 use uuid::Uuid;
 
 use super::Client;
 use crate::ui::error::{Exit, Failure};
+use crate::ui::format::short_id;
 
-/// Minimum number of hex digits in a short ID, so that a typo is unlikely to match another object.
-const DIGITS_MIN: usize = 8;
-
-#[derive(Deserialize)]
-struct Identified {
-    id: Uuid,
+/// An ID on the command line: in full, or its last 8 hex digits.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum IdArg {
+    Full(Uuid),
+    Short(String),
 }
 
-impl Client {
-    /// Returns the ID of the one `noun` in the list at `path` whose ID ends with `text`. A full ID needs no request.
-    pub async fn resolve_id(&self, path: &str, noun: &str, text: &str) -> Result<Uuid, Failure> {
-        if let Ok(id) = Uuid::parse_str(text) {
-            return Ok(id);
+impl FromStr for IdArg {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Ok(IdArg::Short(text.to_ascii_lowercase()));
         }
-        let suffix = text.replace('-', "").to_ascii_lowercase();
-        if suffix.len() < DIGITS_MIN || !suffix.chars().all(|c| c.is_ascii_hexdigit()) {
-            return Err(Failure::usage(format!("`{text}` is not a valid {noun} ID"))
-                .hint(format!("use the full ID, or at least its last {DIGITS_MIN} hex digits")));
+        text.parse().map(IdArg::Full).map_err(|_| "expected a full ID or its last 8 hex digits".to_owned())
+    }
+}
+
+impl IdArg {
+    /// Returns the full ID of an object in `collection`, such as `deployments`.
+    ///
+    /// # Errors
+    /// Exit code 3 if no object has the short ID, and 2 if several do.
+    pub async fn resolve(&self, client: &Client, collection: &str) -> Result<Uuid, Failure> {
+        #[derive(Deserialize)]
+        struct Item {
+            id: Uuid,
         }
-        let listed = self.list::<Identified>(path, &[], &format!("cannot look up {noun} {text}")).await?.items;
-        let matches: Vec<Uuid> = listed.into_iter().map(|item| item.id).filter(|id| id.simple().to_string().ends_with(&suffix)).collect();
+        let short = match self {
+            IdArg::Full(id) => return Ok(*id),
+            IdArg::Short(short) => short,
+        };
+        let what = format!("cannot find `{short}`");
+        let items = client.list::<Item>(&format!("/v1/{collection}"), &[("fields", "id".to_owned())], &what).await?.items;
+        let matches: Vec<Uuid> = items.into_iter().map(|item| item.id).filter(|id| short_id(id) == *short).collect();
         match matches.as_slice() {
             [id] => Ok(*id),
-            [] => Err(Failure::new(Exit::NotFound, format!("{noun} {text} not found"))),
-            several => {
-                let ids: Vec<String> = several.iter().map(Uuid::to_string).collect();
-                Err(Failure::usage(format!("{noun} ID {text} is ambiguous")).hint(format!("use a full ID: {}", ids.join(", "))))
-            }
+            [] => Err(Failure::new(Exit::NotFound, what)
+                .because(format!("no {collection} have this ID"))
+                .hint(format!("list them with `optimus {}`", list_command(collection)))),
+            several => Err(Failure {
+                detail: several.iter().map(Uuid::to_string).collect(),
+                ..Failure::usage(format!("`{short}` matches {} {collection}", several.len())).hint("use the full ID")
+            }),
         }
+    }
+}
+
+/// Returns the command that lists `collection`.
+fn list_command(collection: &str) -> &str {
+    match collection {
+        "keys" => "access keys",
+        "sessions" => "access sessions",
+        "join-tokens" => "nodes join-token ls",
+        other => other,
     }
 }

@@ -11,7 +11,7 @@ use crate::flags::WaitArgs;
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::format::local_time;
 use crate::ui::output::{Paint, format_elapsed, pluralize};
-use crate::ui::wait_notice::WaitNotice;
+use crate::ui::wait::WaitNotice;
 
 /// Interval between polls of a drain.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -181,7 +181,7 @@ async fn wait_until_drained(session: &Session, mut row: Node, limit: Duration) -
     let interrupt = tokio::signal::ctrl_c();
     tokio::pin!(interrupt);
     let mut last_status = String::new();
-    let mut notice = WaitNotice::start(session.terminal);
+    let mut notice = WaitNotice::start();
     loop {
         let Some(drain) = &row.drain else { return Err(Failure::new(Exit::Failed, "the drain was cancelled")) };
         if let Some(at) = drain.done_at {
@@ -196,7 +196,7 @@ async fn wait_until_drained(session: &Session, mut row: Node, limit: Duration) -
             session.terminal.note(&escape_control(&left));
             last_status = left.clone();
         }
-        notice.remind(&format!("{} to drain: {left}", row.name));
+        notice.report(&escape_control(&format!("waiting for {} to drain: {left}", row.name)));
         if started.elapsed() >= limit {
             let failure = Failure::new(
                 Exit::TimedOut,

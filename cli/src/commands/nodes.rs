@@ -5,6 +5,7 @@ use optimus_common::join_token::{JoinToken, Role};
 use optimus_common::{Name, Span, TokenId, clock_skew};
 
 use crate::client::Session;
+use crate::client::short_id::IdArg;
 use crate::commands::node_actions;
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::confirm::confirm_if_interactive;
@@ -99,7 +100,7 @@ enum JoinTokenCommand {
     /// Revoke a join token; members that already joined with it are not affected
     Rm {
         /// ID of the token, as `optimus nodes join-token ls` shows it
-        id: String,
+        id: IdArg,
         /// Do not prompt for confirmation
         #[arg(long, short)]
         yes: bool,
@@ -193,7 +194,7 @@ async fn remove(session: &Session, node: &Name, yes: bool) -> Result<(), Failure
 async fn run_join_token_command(session: &Session, what: &JoinTokenCommand) -> Result<(), Failure> {
     let terminal = session.terminal;
     if let JoinTokenCommand::Rm { id, yes } = what {
-        let id = TokenId(session.client.resolve_id("/v1/join-tokens", "join token", id).await?);
+        let id = TokenId(id.resolve(&session.client, "join-tokens").await?);
         let warning = format!("This will permanently revoke join token {}. No more hosts will be able to join with it.", id.short());
         confirm_if_interactive(&terminal, *yes, &warning)?;
         session.client.delete::<RemoveResponse>(&format!("/v1/join-tokens/{id}"), "cannot revoke the join token").await?;

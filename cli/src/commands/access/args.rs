@@ -2,6 +2,7 @@
 
 use optimus_common::{Cidr, Name, Span, UserName};
 
+use crate::client::short_id::IdArg;
 use crate::commands::providers;
 
 pub const EXAMPLES: &str = "Examples:
@@ -196,7 +197,7 @@ pub(super) enum KeysCommand {
     /// Revoke an API key
     Rm {
         /// ID of the key, as `optimus access keys` shows it
-        id: String,
+        id: IdArg,
         /// Do not prompt for confirmation
         #[arg(long, short)]
         yes: bool,
@@ -210,7 +211,7 @@ pub(super) enum SessionsCommand {
     /// Revoke a session
     Rm {
         /// ID of the session, as `optimus access sessions` shows it
-        id: String,
+        id: IdArg,
         /// Do not prompt for confirmation
         #[arg(long, short)]
         yes: bool,

@@ -354,7 +354,7 @@ async fn run_keys(session: &Session, what: &KeysCommand) -> Result<(), Failure> 
             Ok(())
         }
         KeysCommand::Rm { id, yes } => {
-            let id = KeyId(client.resolve_id("/v1/keys", "API key", id).await?);
+            let id = KeyId(id.resolve(client, "keys").await?);
             let warning = format!("This will permanently revoke API key {}. Clients that use it will lose access.", id.short());
             confirm_if_interactive(&terminal, *yes, &warning)?;
             client.delete::<RemoveResponse>(&format!("/v1/keys/{id}"), "cannot revoke the API key").await?;
@@ -367,7 +367,7 @@ async fn run_keys(session: &Session, what: &KeysCommand) -> Result<(), Failure> 
 async fn run_sessions(session: &Session, what: &SessionsCommand) -> Result<(), Failure> {
     let (terminal, client) = (session.terminal, &session.client);
     if let SessionsCommand::Rm { id, yes } = what {
-        let id = SessionId(client.resolve_id("/v1/sessions", "session", id).await?);
+        let id = SessionId(id.resolve(client, "sessions").await?);
         let warning = format!("This will revoke session {}. Its user will have to log in again.", id.short());
         confirm_if_interactive(&terminal, *yes, &warning)?;
         client.delete::<RemoveResponse>(&format!("/v1/sessions/{id}"), "cannot revoke the session").await?;

@@ -6,7 +6,7 @@ use optimus_common::api::v1::{BackupPhase, BackupRun, Operation, OperationState,
 use super::format::task_label;
 use crate::client::{Session, target};
 use crate::ui::error::{Exit, Failure, escape_control};
-use crate::ui::wait_notice::WaitNotice;
+use crate::ui::wait::WaitNotice;
 
 /// Cancels the current run, or the run with this number, and waits until it has ended.
 pub(super) async fn cancel(session: &Session, key: &WorkloadKey, number: Option<u64>) -> Result<(), Failure> {
@@ -27,8 +27,8 @@ pub(super) async fn cancel(session: &Session, key: &WorkloadKey, number: Option<
     session.client.post::<Operation>(&format!("/v1/operations/{id}:cancel"), &serde_json::json!({}), &what).await?;
     let mut run = session.client.get::<BackupRun>(path, &[], &what).await?;
     let mut index = 0;
-    let mut notice = WaitNotice::start(terminal);
-    let awaited = format!("the {} of {key} to stop", task_label(run.value.task));
+    let mut notice = WaitNotice::start();
+    let awaited = format!("waiting for the {} of {key} to stop", task_label(run.value.task));
     while !run.value.phase.is_final() {
         index = run.index.unwrap_or(index);
         run = notice.during(&awaited, session.client.long_poll::<BackupRun>(path, index, &what)).await?;

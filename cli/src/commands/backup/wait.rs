@@ -11,7 +11,7 @@ use crate::client::{Session, target};
 use crate::flags::WaitArgs;
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::{format_elapsed, now};
-use crate::ui::wait_notice::WaitNotice;
+use crate::ui::wait::WaitNotice;
 
 /// Interval between progress updates.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ pub(super) async fn wait_for_run(session: &Session, key: &WorkloadKey, answer: B
         .stderr_tty
         .then(|| ProgressBar::new_spinner().with_style(ProgressStyle::with_template("  {wide_msg}").expect("a constant")));
     let mut first = None;
-    let mut notice = WaitNotice::start(terminal);
+    let mut notice = WaitNotice::start();
     let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut change = Box::pin(session.client.long_poll::<BackupRun>(&at, index, FOLLOW_ERROR));
@@ -52,9 +52,10 @@ pub(super) async fn wait_for_run(session: &Session, key: &WorkloadKey, answer: B
                 change = Box::pin(session.client.long_poll::<BackupRun>(&at, index, FOLLOW_ERROR));
             }
             _ = ticks.tick() => {
-                let detail = if run.message.is_empty() { String::new() } else { format!(": {}", run.message) };
+                let detail = if run.message.is_empty() { String::new() } else { format!(": {}", escape_control(&run.message)) };
+                let waiting = format!("waiting for the {name}{detail}");
                 let Some(line) = &line else {
-                    notice.remind(&format!("the {name}{detail}"));
+                    notice.report(&waiting);
                     continue;
                 };
                 // Progress is for display only, so errors are ignored. The long poll above tracks the run's state.
@@ -64,7 +65,7 @@ pub(super) async fn wait_for_run(session: &Session, key: &WorkloadKey, answer: B
                         let (since, before) = *first.get_or_insert((tokio::time::Instant::now(), done.bytes));
                         format_progress(done, done.bytes.saturating_sub(before), since.elapsed())
                     }
-                    _ => notice.describe(&format!("the {name}{detail}")),
+                    _ => format!("{waiting} ({})", format_elapsed(now().since(run.created_at))),
                 });
                 line.tick();
             }

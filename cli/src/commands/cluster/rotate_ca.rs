@@ -8,7 +8,7 @@ use optimus_common::api::v1::{ActionResponse, ClusterView, RotateCaRequest};
 use crate::client::Session;
 use crate::ui::confirm::confirm_if_interactive;
 use crate::ui::error::{Exit, Failure};
-use crate::ui::wait_notice::WaitNotice;
+use crate::ui::wait::WaitNotice;
 
 pub(super) const EXAMPLES: &str = "Examples:
   optimus cluster rotate-ca               # Start a rotation and return
@@ -81,14 +81,14 @@ async fn fetch_cluster(session: &Session) -> Result<ClusterView, Failure> {
 async fn watch_rotation(session: &Session, before: &ClusterView) -> Result<(), Failure> {
     let terminal = session.terminal;
     let (mut last_status, mut to, mut failures) = (String::new(), before.rotation.as_ref().map(|r| r.to), 0);
-    let mut notice = WaitNotice::start(terminal);
+    let mut notice = WaitNotice::start();
     loop {
         let view = match fetch_cluster(session).await {
             Ok(view) => view,
             Err(failure) if failures == FAILURES_MAX => return Err(failure),
             Err(_) => {
                 failures += 1;
-                notice.remind("the server to respond");
+                notice.report("waiting for the server to respond");
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
@@ -112,7 +112,7 @@ async fn watch_rotation(session: &Session, before: &ClusterView) -> Result<(), F
             last_status.clone_from(&rotation.text);
             terminal.note(&last_status);
         }
-        notice.remind(&format!("the CA rotation: {last_status}"));
+        notice.report(&format!("waiting for the CA rotation: {last_status}"));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
