@@ -48,11 +48,21 @@ impl IdArg {
             [id] => Ok(*id),
             [] => Err(Failure::new(Exit::NotFound, what)
                 .because(format!("no {collection} have this ID"))
-                .hint(format!("list them with `optimus {collection}`"))),
+                .hint(format!("list them with `optimus {}`", list_command(collection)))),
             several => Err(Failure {
                 detail: several.iter().map(Uuid::to_string).collect(),
                 ..Failure::usage(format!("`{short}` matches {} {collection}", several.len())).hint("use the full ID")
             }),
         }
+    }
+}
+
+/// Returns the command that lists `collection`.
+fn list_command(collection: &str) -> &str {
+    match collection {
+        "keys" => "access keys",
+        "sessions" => "access sessions",
+        "join-tokens" => "nodes join-token ls",
+        other => other,
     }
 }

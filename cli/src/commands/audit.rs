@@ -13,15 +13,15 @@ use serde_json::Value;
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::format::ago;
 use crate::ui::output::{self, Terminal};
 
 pub const EXAMPLES: &str = "Examples:
-  optimus audit                                what was changed and denied last, by whom
-  optimus audit ls --user ana -n 200
-  optimus audit verify                         whether the chain of rows is whole
-  optimus audit export > audit.jsonl           to keep them for longer
-  optimus audit verify audit.jsonl             the same of a file, without a server
-  optimus audit verify audit.jsonl --keys keys.json     and that it is this cluster's, whole to its end";
+  optimus audit                       # Show recent changes and denials
+  optimus audit ls --user ana -n 200  # Show one user's records
+  optimus audit verify                # Verify the hash chain
+  optimus audit export > audit.jsonl  # Export for long-term retention
+  optimus audit verify audit.jsonl    # Verify an export offline";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -43,7 +43,7 @@ enum AuditCommand {
     },
     /// Verify that no record was modified, removed or inserted
     #[command(
-        before_help = "Examples:\n  optimus audit verify\n  optimus audit verify audit.jsonl\n  optimus api /.well-known/jwks.json > keys.json     # kept from better times\n  optimus audit verify audit.jsonl --keys keys.json"
+        before_help = "Examples:\n  optimus audit verify\n  optimus audit verify audit.jsonl\n  optimus api /.well-known/jwks.json > keys.json  # Save the keys in advance\n  optimus audit verify audit.jsonl --keys keys.json"
     )]
     Verify {
         /// File written by `optimus audit export` [default: the log on the server]
@@ -117,19 +117,22 @@ async fn list(session: &Session, user: Option<&str>, lines: usize) -> Result<(),
         return Ok(());
     }
     if rows.is_empty() {
-        terminal.note("nothing was changed or denied yet");
+        terminal.note("no audit records yet");
         return Ok(());
     }
+    let now = output::now();
     let rows = rows.iter().map(|row| {
-        let times = if row.times > 1 { format!(" ({} times)", row.times) } else { String::new() };
-        let change = match (&row.before, &row.after) {
-            (Some(before), Some(after)) => format!("; {before} -> {after}"),
-            _ => String::new(),
-        };
-        let cells = [row.at.to_string(), row.who.clone(), row.verb.clone(), row.object.clone(), format!("{}{times}{change}", row.result)];
-        cells.iter().map(|cell| escape_control(cell)).collect()
+        // A result is a status, optionally followed by a reason: `denied: REASON`.
+        let (status, reason) = row.result.split_once(": ").unwrap_or((&row.result, ""));
+        let times = if row.times > 1 { format!("{} times", row.times) } else { String::new() };
+        let change = row.before.as_deref().zip(row.after.as_deref()).map(|(before, after)| format!("{before} -> {after}"));
+        let change = change.unwrap_or_default();
+        let detail: Vec<&str> =
+            [row.object.as_str(), reason, times.as_str(), change.as_str()].into_iter().filter(|part| !part.is_empty()).collect();
+        let cells: [&str; 5] = [&ago(row.at, now), &row.who, &row.verb, status, &detail.join("; ")];
+        cells.into_iter().map(escape_control).collect()
     });
-    terminal.table(&["AT", "WHO", "DID", "TO", "RESULT"], rows.collect())?;
+    terminal.table(&["TIME", "USER", "ACTION", "STATUS", "DETAIL"], rows.collect())?;
     Ok(())
 }
 
@@ -142,7 +145,7 @@ struct VerifiedRange {
 
 impl VerifiedRange {
     fn verify_next(&mut self, chain: &mut AuditChainVerifier, row: &AuditRecord) -> Result<(), Failure> {
-        let broken = |error| Failure::new(Exit::Failed, "the audit log is not whole").because(format!("{error}"));
+        let broken = |error| Failure::new(Exit::Failed, "audit log verification failed").because(format!("{error}"));
         chain.verify_next(row).map_err(broken)?;
         if self.first == 0 {
             self.first = row.number;
@@ -158,10 +161,10 @@ impl VerifiedRange {
             return Ok(());
         }
         terminal.line(&match first {
-            0 => "there are no rows".to_owned(),
+            0 => "the audit log is empty".to_owned(),
             _ => format!(
-                "{} from {first} to {last}: none was changed, dropped or put in between",
-                output::pluralize(last - first + 1, "row", "rows")
+                "verified {} ({first} to {last}): none modified, removed or inserted",
+                output::pluralize(last - first + 1, "record", "records")
             ),
         })?;
         Ok(())
@@ -170,11 +173,12 @@ impl VerifiedRange {
 
 /// Verifies the hash chain of an exported file and, if `keys` is given, its signed heads.
 fn verify_file(path: &PathBuf, keys: Option<&PathBuf>) -> Result<VerifiedRange, Failure> {
-    let what = format!("cannot check {}", path.display());
+    let what = format!("cannot verify {}", path.display());
     let open = |path: &PathBuf| File::open(path).map_err(|error| Failure::new(Exit::NotFound, &what).because(error.to_string()));
     let failed = |why: String| Failure::new(Exit::Failed, &what).because(why);
     let file = open(path)?;
-    let keys = keys.map(|path| serde_json::from_reader::<_, Value>(open(path)?).map_err(|error| failed(format!("the keys: {error}"))));
+    let keys =
+        keys.map(|path| serde_json::from_reader::<_, Value>(open(path)?).map_err(|error| failed(format!("invalid keys file: {error}"))));
     let keys = keys.transpose()?;
     let (mut chain, mut count) = (AuditChainVerifier::default(), VerifiedRange::default());
     // A signed head whose record has not been reached yet.
@@ -184,11 +188,12 @@ fn verify_file(path: &PathBuf, keys: Option<&PathBuf>) -> Result<VerifiedRange, 
         match (serde_json::from_str::<AuditHead>(&line), &keys) {
             (Ok(_), None) => {}
             (Ok(head), Some(keys)) => {
-                let forged = || failed(format!("none of the keys signed what it says of row {}", head.number));
+                let forged = || failed(format!("the signature of record {} matches none of the keys", head.number));
                 signed = Some(jwt::verify_head(&head.signed, keys).ok_or_else(forged)?);
             }
             (Err(_), _) => {
-                let row: AuditRecord = serde_json::from_str(&line).map_err(|error| failed(format!("after row {}: {error}", count.last)))?;
+                let row: AuditRecord =
+                    serde_json::from_str(&line).map_err(|error| failed(format!("after record {}: {error}", count.last)))?;
                 count.verify_next(&mut chain, &row)?;
             }
         }
@@ -196,16 +201,15 @@ fn verify_file(path: &PathBuf, keys: Option<&PathBuf>) -> Result<VerifiedRange, 
             && number >= head.number
         {
             if (number, &hash) != (head.number, &head.hash) {
-                return Err(
-                    Failure::new(Exit::Failed, "the audit log is not whole").because(format!("row {} is not the one signed", head.number))
-                );
+                return Err(Failure::new(Exit::Failed, "audit log verification failed")
+                    .because(format!("record {} does not match its signature", head.number)));
             }
             signed = None;
         }
     }
     match signed {
         Some(head) => {
-            Err(Failure::new(Exit::Failed, "the audit log is not whole").because(format!("rows up to {} are missing", head.number)))
+            Err(Failure::new(Exit::Failed, "audit log verification failed").because(format!("records up to {} are missing", head.number)))
         }
         None => Ok(count),
     }
@@ -234,6 +238,6 @@ mod tests {
         std::fs::write(&export, format!("{}\n", serde_json::to_string(&AuditHead { number: 2, signed }).unwrap())).unwrap();
         assert!(verify_file(&export, None).is_ok());
         let failure = verify_file(&export, Some(&keys_file)).err().unwrap();
-        assert!(failure.causes.iter().any(|why| why.contains("rows up to 2 are missing")), "{failure:?}");
+        assert!(failure.causes.iter().any(|why| why.contains("records up to 2 are missing")), "{failure:?}");
     }
 }

@@ -1,20 +1,19 @@
 //! `optimus volume`: lists, inspects, creates and removes volumes.
 
-use std::io::BufRead;
-
 use optimus_common::Name;
 use optimus_common::api::v1::{Page, RemoveResponse, Volume, VolumeRequest};
 
 use crate::client::Session;
 use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::confirm::confirm_required;
 use crate::ui::error::{Exit, Failure, escape_control};
 use crate::ui::output::Terminal;
 
 pub const EXAMPLES: &str = "Examples:
-  optimus volume                                   list volumes and who holds them
+  optimus volume                            # List volumes
+  optimus volume rm shop/prod/data --files  # Remove a volume and its files
   optimus volume create shop/prod/data --node host-1
-  optimus volume inspect shop/prod/data
-  optimus volume rm shop/prod/data --files         with all that is in it; asks for the name first";
+  optimus volume inspect shop/prod/data";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -45,12 +44,12 @@ enum VolumeCommand {
         /// `project/env/volume`
         volume: String,
         /// Name or ID of the node
-        #[arg(long, value_name = "HOST")]
+        #[arg(long, value_name = "NODE")]
         node: String,
     },
     /// Remove an unused volume; its files stay on the node
     #[command(
-        before_help = "Examples:\n  optimus volume rm shop/prod/data\n  optimus volume rm shop/prod/data --files    deletes what is in it\n  optimus volume rm shop/prod/data --yes      for scripts"
+        before_help = "Examples:\n  optimus volume rm shop/prod/data          # Keep the files on the node\n  optimus volume rm shop/prod/data --files  # Also delete the files\n  optimus volume rm shop/prod/data --yes    # Skip the confirmation"
     )]
     Rm {
         /// `project/env/volume`
@@ -67,12 +66,12 @@ enum VolumeCommand {
 pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let none = ScopeArgs::default();
     let scope = if let Some(VolumeCommand::Ls { scope, .. }) = &args.what { scope } else { &none };
-    if let Some(VolumeCommand::Rm { volume, files, yes: false }) = &args.what
-        && !(terminal.stdin_tty && terminal.stderr_tty)
-    {
-        return Err(Failure::usage(format!("cannot ask whether to remove `{volume}`"))
-            .because("this is no terminal, and removing is not undone")
-            .hint(format!("optimus volume rm {volume}{} --yes", if *files { " --files" } else { "" })));
+    if let Some(VolumeCommand::Rm { volume, files, yes }) = &args.what {
+        let warning = match files {
+            true => format!("This will permanently delete volume {volume} and all its files."),
+            false => format!("This will remove volume {volume}. Its files will stay on the node."),
+        };
+        confirm_required(&terminal, *yes, &warning)?;
     }
     let session = Session::open(global, scope, terminal)?;
     match &args.what {
@@ -87,7 +86,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let volume = session.client.put::<Volume>(&volume_path(volume)?, &request, "cannot create the volume").await?.value;
             show(&session, &volume)
         }
-        Some(VolumeCommand::Rm { volume, files, yes }) => remove(&session, volume, *files, *yes).await,
+        Some(VolumeCommand::Rm { volume, files, .. }) => remove(&session, volume, *files).await,
     }
 }
 
@@ -97,9 +96,8 @@ fn volume_path(volume: &str) -> Result<String, Failure> {
         [project, environment, name] if volume.split('/').count() == 3 => {
             Ok(format!("/v1/projects/{project}/envs/{environment}/volumes/{name}"))
         }
-        _ => {
-            Err(Failure::new(Exit::Usage, format!("`{volume}` names no volume")).hint("write `project/env/volume`, such as shop/prod/data"))
-        }
+        _ => Err(Failure::new(Exit::Usage, format!("`{volume}` is not a valid volume name"))
+            .hint("use `project/env/volume`, such as shop/prod/data")),
     }
 }
 
@@ -107,7 +105,7 @@ fn volume_path(volume: &str) -> Result<String, Failure> {
 fn format_usage(volume: &Volume) -> String {
     let used = volume.used.map_or_else(|| "-".to_owned(), |used| used.human());
     match volume.size {
-        Some(size) => format!("{used} of {}{}", size.human(), if volume.enforced { "" } else { " (only told)" }),
+        Some(size) => format!("{used} of {}{}", size.human(), if volume.enforced { "" } else { " (not enforced)" }),
         None => used,
     }
 }
@@ -116,28 +114,17 @@ fn qualified_name(volume: &Volume) -> String {
     format!("{}/{}/{}", volume.project, volume.environment, volume.name)
 }
 
-async fn remove(session: &Session, volume: &str, files: bool, yes: bool) -> Result<(), Failure> {
+async fn remove(session: &Session, volume: &str, files: bool) -> Result<(), Failure> {
     let terminal = session.terminal;
     let path = volume_path(volume)?;
-    if !yes {
-        let row = session.client.get::<Volume>(&path, &[], "cannot read the volume").await?.value;
-        let becomes = if files { "is deleted with all that is in it" } else { "is removed; its files stay there" };
-        terminal.note(&format!("{volume} on {} {becomes}. This is not undone.", escape_control(&row.node_name)));
-        terminal.note_raw(&format!("Type {} to go on: ", terminal.stderr_paint().bold(row.name.as_str())));
-        let mut typed = String::new();
-        std::io::stdin().lock().read_line(&mut typed)?;
-        if typed.trim() != row.name.as_str() {
-            return Err(Failure::new(Exit::Failed, format!("{volume} was not removed")).because("what was typed is not its name"));
-        }
-    }
     let query: Vec<(&str, String)> = files.then(|| ("files", "true".to_owned())).into_iter().collect();
     let answer = session.client.delete_query::<RemoveResponse>(&path, &query, &format!("cannot remove volume {volume}")).await?.value;
     if terminal.json {
         terminal.json_document(&answer)?;
         return Ok(());
     }
-    let rest = if files { ", and so are its files" } else { "; its files stay on its host" };
-    terminal.note(&format!("volume {volume} is removed{rest}"));
+    let rest = if files { " and deleted its files" } else { "; its files stay on the node" };
+    terminal.note(&format!("removed volume {volume}{rest}"));
     Ok(())
 }
 
@@ -147,18 +134,18 @@ fn show(session: &Session, volume: &Volume) -> Result<(), Failure> {
         terminal.json_document(volume)?;
         return Ok(());
     }
-    let or_none = |list: Vec<String>| if list.is_empty() { "nobody".to_owned() } else { list.join(", ") };
+    let or_none = |list: Vec<String>| if list.is_empty() { "-".to_owned() } else { list.join(", ") };
     for (key, value) in [
         ("volume", qualified_name(volume)),
         ("node", format!("{}{}", escape_control(&volume.node_name), if volume.node_up { "" } else { " (down)" })),
-        ("holds", format_usage(volume)),
-        ("held by", or_none(volume.holders.clone())),
-        ("asked by", or_none(volume.workloads.iter().map(|key| key.to_string()).collect())),
+        ("usage", format_usage(volume)),
+        ("used by", or_none(volume.holders.clone())),
+        ("workloads", or_none(volume.workloads.iter().map(|key| key.to_string()).collect())),
     ] {
-        terminal.line(&format!("{key:<8} {value}"))?;
+        terminal.line(&format!("{key:<9} {value}"))?;
     }
     if volume.orphan {
-        terminal.note("nobody uses it; it stays until somebody removes it");
+        terminal.note("the volume is unused; it is kept until you remove it");
     }
     Ok(())
 }
@@ -178,7 +165,7 @@ async fn list(session: &Session, orphans: bool) -> Result<(), Failure> {
     }
     if volumes.items.is_empty() {
         let message =
-            if orphans { "every volume is used" } else { "no volumes\n  hint: optimus volume create PROJECT/ENV/NAME --node HOST" };
+            if orphans { "no orphaned volumes" } else { "no volumes\n  hint: optimus volume create PROJECT/ENV/NAME --node NODE" };
         terminal.note(message);
         return Ok(());
     }
@@ -186,17 +173,17 @@ async fn list(session: &Session, orphans: bool) -> Result<(), Failure> {
     let rows = volumes.items.iter().map(|volume| {
         let holders = match (volume.holders.as_slice(), volume.workloads.as_slice()) {
             ([], []) => paint.dim("orphan"),
-            ([], [first, ..]) => paint.dim(&format!("none of {first}")),
+            ([], [first, ..]) => paint.dim(&format!("{first} (no replicas)")),
             (holders, _) => holders.join(","),
         };
         vec![
             qualified_name(volume),
             escape_control(&volume.node_name),
-            if volume.node_up { "up".into() } else { paint.bad("down") },
+            if volume.node_up { "available".into() } else { paint.bad("node down") },
             format_usage(volume),
             holders,
         ]
     });
-    terminal.table(&["VOLUME", "NODE", "NODE IS", "HOLDS", "HELD BY"], rows.collect())?;
+    terminal.table(&["VOLUME", "NODE", "STATUS", "USAGE", "USED BY"], rows.collect())?;
     Ok(())
 }

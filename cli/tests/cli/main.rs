@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod commands;
+mod confirmation;
 mod deploy;
 mod fake;
 mod harness;
@@ -9,7 +10,9 @@ mod offline;
 mod operations;
 mod placement;
 mod presentation;
+mod renamed_options;
 mod rotation;
+mod short_ids;
 mod streams;
 mod unschedulable;
 mod workloads;

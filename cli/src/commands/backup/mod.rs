@@ -30,6 +30,7 @@ use self::wait::wait_for_run;
 use super::scale::resolve_workload;
 use crate::client::{Session, target};
 use crate::flags::{GlobalArgs, ScopeArgs};
+use crate::ui::confirm::confirm_required;
 use crate::ui::error::Failure;
 use crate::ui::output::Terminal;
 
@@ -42,7 +43,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             | BackupCommand::Show { scope, .. }
             | BackupCommand::Restore(RestoreArgs { scope, .. })
             | BackupCommand::Check { scope, .. }
-            | BackupCommand::Drill { scope, .. }
+            | BackupCommand::TestRestore { scope, .. }
             | BackupCommand::Get { scope, .. }
             | BackupCommand::Cancel { scope, .. }
             | BackupCommand::Rm { scope, .. }
@@ -75,9 +76,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             let key = resolve_backup_workload(&session, workload, "backup get").await?;
             download(&session, &key, DownloadBackupRequest { backup: backup.clone(), path: path.clone() }, to).await
         }
-        Some(BackupCommand::Drill { workload, copies_in, wait, .. }) => {
-            let key = resolve_backup_workload(&session, workload, "backup drill").await?;
-            let (path, what) = (format!("{}:drill-backup", target::path(&key)), format!("cannot try a backup of {key}"));
+        Some(BackupCommand::TestRestore { workload, copies_in, wait, .. }) => {
+            let key = resolve_backup_workload(&session, workload, "backup test-restore").await?;
+            let (path, what) = (format!("{}:drill-backup", target::path(&key)), format!("cannot start a restore test of {key}"));
             let request = DrillBackupRequest { copies_in: copies_in.clone() };
             let answer = session.client.post::<BackupRunResponse>(&path, &request, &what).await?.value;
             wait_for_run(&session, &key, answer, wait).await
@@ -91,11 +92,9 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             cancel(&session, &resolve_backup_workload(&session, workload, "backup cancel").await?, *number).await
         }
         Some(BackupCommand::Rm { workload, backups, all, yes, .. }) => {
-            let may_go_on = *yes || terminal.stdin_tty && terminal.stderr_tty;
-            if !may_go_on {
-                return Err(Failure::usage(format!("cannot ask whether to remove backups of `{workload}`"))
-                    .because("this is no terminal, and removing is not undone")
-                    .hint("add --yes to the command"));
+            // Without a terminal, refuse before any request. On a terminal, the prompt comes after the preview.
+            if !(terminal.stdin_tty && terminal.stderr_tty) {
+                confirm_required(&terminal, *yes, &format!("This will permanently remove backups of {workload}."))?;
             }
             let key = resolve_backup_workload(&session, workload, "backup rm").await?;
             remove(&session, &key, RemoveBackupsRequest { backups: backups.clone(), all: *all, anyway: true }, *yes).await
@@ -106,8 +105,8 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
             show_usage(&session, &key).await
         }
         Some(BackupCommand::Keys { what: None }) => show_recovery_key(&session).await,
-        Some(BackupCommand::Keys { what: Some(KeysCommand::Create) }) => create_key(&session).await,
-        Some(BackupCommand::Keys { what: Some(KeysCommand::Rotate { environment }) }) => rotate_key(&session, environment).await,
+        Some(BackupCommand::Keys { what: Some(KeysCommand::Create { yes }) }) => create_key(&session, *yes).await,
+        Some(BackupCommand::Keys { what: Some(KeysCommand::Rotate { environment, yes }) }) => rotate_key(&session, environment, *yes).await,
         Some(BackupCommand::VerifyRecoveryKey) => verify_key(&session).await,
     }
 }

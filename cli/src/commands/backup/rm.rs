@@ -1,12 +1,11 @@
 //! `optimus backup rm`: removes backups.
 
-use std::io::BufRead as _;
-
 use optimus_common::WorkloadKey;
 use optimus_common::api::v1::{RemoveBackupsRequest, RemoveBackupsResponse};
 
 use crate::client::{Session, target};
-use crate::ui::error::{Exit, Failure, escape_control};
+use crate::ui::confirm::confirm_required;
+use crate::ui::error::{Failure, escape_control};
 use crate::ui::output::pluralize;
 
 /// Removes backups, after showing what would be lost.
@@ -24,23 +23,15 @@ pub(super) async fn remove(session: &Session, key: &WorkloadKey, mut request: Re
     }
     let named = pluralize(planned.backups.len() as u64, "backup", "backups");
     for lost in &planned.loses {
-        terminal.note(&format!("mind: {}", escape_control(lost)));
+        terminal.note(&format!("warning: {}", escape_control(lost)));
     }
-    if !yes {
-        terminal.note(&format!("{named} of {key} and all copies of them are removed. This is not undone."));
-        terminal.note_raw(&format!("Type {} to go on: ", terminal.stderr_paint().bold(key.workload.as_str())));
-        let mut typed = String::new();
-        std::io::stdin().lock().read_line(&mut typed)?;
-        if typed.trim() != key.workload.as_str() {
-            return Err(Failure::new(Exit::Failed, "nothing was removed").because("what was typed is not its name"));
-        }
-    }
+    confirm_required(&terminal, yes, &format!("This will permanently remove {named} of {key} from all destinations."))?;
     // Remove exactly the previewed backups, even if more have appeared since.
     (request.backups, request.all) = (planned.backups, false);
     let answer = session.client.post::<RemoveBackupsResponse>(&path, &request, &what).await?.value;
     if terminal.json {
         terminal.json_document(&answer)?;
     }
-    terminal.note(&format!("{named} of {key} removed; what only they needed is freed after a week"));
+    terminal.note(&format!("removed {named} of {key}; the storage is freed after a week"));
     Ok(())
 }
