@@ -227,6 +227,7 @@ fn parse_point_in_time(text: &str) -> Result<Timestamp, String> {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 
