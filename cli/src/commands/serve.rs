@@ -89,7 +89,8 @@ async fn handle_request(State(site): State<Arc<Site>>, request: Request) -> Resp
 
 /// Returns whether a path has a component that starts with a dot, such as `.git` or `.env`. `.well-known` is allowed.
 fn is_hidden(path: &str) -> bool {
-    let plain = path.replace("%2e", ".").replace("%2E", ".");
+    // `ServeDir` percent-decodes the path before it splits it, so an encoded dot or slash counts as a plain one.
+    let plain = path.replace("%2e", ".").replace("%2E", ".").replace("%2f", "/").replace("%2F", "/");
     plain.split(['/', '\\']).any(|part| part.starts_with('.') && part != ".well-known")
 }
 
@@ -145,6 +146,8 @@ mod tests {
             ("site/about.html", "about"),
             ("site/a/index.html", "a"),
             ("site/.env", "secret"),
+            ("site/a/.env", "secret"),
+            ("site/a/.git/config", "secret"),
             ("outside", "secret"),
             ("site/.well-known/x", "known"),
         ] {
@@ -158,6 +161,11 @@ mod tests {
             ("/a/", 200, "a"),
             ("/.env", 404, "not found\n"),
             ("/%2eenv", 404, "not found\n"),
+            ("/a/.env", 404, "not found\n"),
+            ("/a%2f.env", 404, "not found\n"),
+            ("/a%2F%2Eenv", 404, "not found\n"),
+            ("/a%2f.git%2fconfig", 404, "not found\n"),
+            ("/a%2findex.html", 200, "a"),
             ("/../outside", 404, "not found\n"),
             ("/%2e%2e/outside", 404, "not found\n"),
             ("/.well-known/x", 200, "known"),
