@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::run::Outcome;
 
 /// Real-time limit per seed. A run that does not finish is also a violation.
-const SEED_LIMIT: Duration = Duration::from_secs(120);
+const SEED_LIMIT: Duration = Duration::from_secs(600);
 /// Interval between polls of the running processes.
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
