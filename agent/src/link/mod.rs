@@ -163,7 +163,7 @@ impl Link {
                 self.renewal.on_refused(code);
             }
             log.end(&address, &end);
-            let is_duplicate_node = matches!(&end, SessionEnd::Refused { code, .. } if code == code::NODE_TWICE.code);
+            let is_duplicate_node = matches!(&end, SessionEnd::Refused { code, .. } if code == code::DUPLICATE_NODE.code);
             self.status.send_replace(match end {
                 SessionEnd::Refused { code, message } if !is_transient(&code) => LinkStatus::Refused { code, message },
                 SessionEnd::Refused { message: reason, .. } | SessionEnd::Failed { reason } | SessionEnd::Lost { reason } => {

@@ -257,7 +257,7 @@ pub async fn deployment_failure(client: &Client, progress: &Progress, request_id
             failure.causes.push(reason.message.clone());
             failure.hint = Some(reason.hint.clone()).filter(|hint| !hint.is_empty());
         }
-        None => failure.code = Some(code::DEADLINE_PASSED.code.to_owned()),
+        None => failure.code = Some(code::DEADLINE_EXCEEDED.code.to_owned()),
     }
     if let Some(Reason::BuildFailed { last_lines, .. }) = reason.as_ref().map(|reason| &reason.detail)
         && !last_lines.is_empty()

@@ -40,7 +40,7 @@ codes! {
         "The workload's directory is not on the node, or its user may not enter it. `dir` is a path on the node.";
     USER_UNKNOWN = "OPT-2104", "unknown user",
         "The user in `user` does not exist on the node. Create it there, or remove the field.";
-    PORT_TAKEN = "OPT-2105", "port already in use on the host",
+    PORT_IN_USE = "OPT-2105", "port already in use on the host",
         "Another process listens on the port. A dynamic port moves by itself; a fixed one waits until it is free. Stop the holder or choose another port.";
     LIMIT_NOT_ENFORCEABLE = "OPT-2106", "a limit cannot be enforced on this node",
         "The workload asks for a limit the node's kernel or cgroup set-up cannot give, so it was not started. Run the agent as root (or with a delegated cgroup), or use `optimus dev`, which runs on and says what is not enforced.";
@@ -58,7 +58,7 @@ codes! {
         "The process runs but its readiness check does not pass: the last answer is given, with the ports it really listens on. Most often it listens on another port than $PORT, or on the wrong path.";
     LIVENESS_FAILED = "OPT-2202", "restarted after failed liveness checks",
         "The liveness check failed too often in a row, so the copy was restarted.";
-    OVER_DISK = "OPT-2203", "disk used up",
+    DISK_NEARLY_FULL = "OPT-2203", "disk used up",
         "The copy has written nearly as much to its private tmp as `disk` allows. Beyond it, it is restarted with an empty one. Have it delete what it no longer needs, write to a volume, or raise `disk`.";
     VOLUME_FULL = "OPT-2204", "volume nearly full",
         "The volume holds nine tenths or more of the size that `volumes` gives it. Where the file system has project quotas, writing beyond it fails as on a full disk; elsewhere it is only told. Delete what is not needed, or raise the size: that needs no restart.";
@@ -72,7 +72,7 @@ codes! {
         "The process ended several times soon after its start. The pause between starts doubles each time; the cause of the last end is given.";
     EXIT_UNKNOWN = "OPT-2304", "ended without an exit record",
         "The copy's supervisor was killed, or the host restarted, so how the process ended is not known. It is started again.";
-    LEASE_ENDED = "OPT-2305", "its lease ended",
+    LEASE_EXPIRED = "OPT-2305", "its lease ended",
         "The workload is `exclusive`: it runs only while a server confirms it, so that it never runs twice. Its node had no word of any server for 8 s, so it was killed there. It starts again when a server is heard, or on another node.";
     STOP_REQUESTED = "OPT-2401", "stopped on request",
         "Somebody stopped or scaled down the workload.";
@@ -80,14 +80,14 @@ codes! {
         "A deployment moved this copy's place to another release.";
     PREEMPTED = "OPT-2403", "displaced by a higher priority",
         "A workload at least 10 priority points above this one found no room elsewhere, so this copy was stopped and waits for room. Add a node, lower what workloads ask for, or raise `priority`.";
-    AFTER_STOP_RUNS = "OPT-2404", "cleaning up after its end",
+    AFTER_STOP_RUNNING = "OPT-2404", "cleaning up after its end",
         "All of the copy has ended, and its `after_stop` command runs, for at most 10 minutes. Its output is in `optimus logs`. Until it has ended the copy keeps its place: what it holds alone, like a volume, is given to no other.";
-    DEADLINE_PASSED = "OPT-2501", "deployment made no progress in time",
+    DEADLINE_EXCEEDED = "OPT-2501", "deployment made no progress in time",
         "No further copy became ready within the deployment's deadline. The copy named and its last reason say why. An update goes back to the release that ran before; a first deployment leaves its copies for you to look at.";
     SUPERSEDED = "OPT-2502", "superseded by a newer deployment",
         "A newer deploy of the same workload took over.";
     CANCELLED = "OPT-2503", "cancelled", "Somebody stopped or removed the workload while it was being deployed.";
-    WAITS_FOR = "OPT-2510", "waiting for another workload",
+    WAITING_FOR_WORKLOAD = "OPT-2510", "waiting for another workload",
         "The workload is to come after another one that is not ready. Its deployment begins when that is, and fails if that takes longer than its deadline.";
     AWAITING_PROMOTION = "OPT-2511", "waiting for promotion",
         "The new release proved itself; `auto_promote` is off, so somebody has to say `optimus promote`. There is no deadline.";
@@ -95,14 +95,14 @@ codes! {
     BAKING = "OPT-2513", "baking", "The new release has its share of the traffic and must go on well until the time given.";
     ANALYSIS_FAILED = "OPT-2514", "worse than the release before",
         "What the new copies showed under traffic is worse than what is allowed, or than the release before shows at the same time.";
-    NOTHING_TO_GO_BACK_TO = "OPT-2515", "nothing to go back to",
+    NO_ROLLBACK_TARGET = "OPT-2515", "nothing to go back to",
         "The release failed, and the one before has the very same spec, so going back would change nothing. The copies were left for you to look at.";
-    CALLED_OFF = "OPT-2516", "called off", "Somebody aborted the deployment or rolled it back.";
-    RELEASE_COMMAND = "OPT-2517", "the release command failed",
+    ABORTED = "OPT-2516", "called off", "Somebody aborted the deployment or rolled it back.";
+    RELEASE_COMMAND_FAILED = "OPT-2517", "the release command failed",
         "`release_command` runs once before the first copy of a release starts. It ended badly or took too long, so nothing else was touched.";
-    MISSING = "OPT-2518", "something it needs is missing",
+    MISSING_DEPENDENCY = "OPT-2518", "something it needs is missing",
         "The detail says what. A deploy that needs it is refused; a deployment that waits for it begins when it is there.";
-    RELEASE_COMMAND_RUNS = "OPT-2519", "the release command runs",
+    RELEASE_COMMAND_RUNNING = "OPT-2519", "the release command runs",
         "`release_command` runs once before the first copy of a release starts; the deployment goes on when it has ended well. Its output: `optimus logs WORKLOAD-release`.";
     AWAITING_APPROVAL = "OPT-2520", "waiting for approval",
         "The environment is protected, so somebody with the permission `approve` has to say `optimus approve`. Nothing was touched yet; what ran before runs on. Without an approval the deployment is called off at the time given.";
@@ -116,9 +116,9 @@ codes! {
         "The job's schedule forbids that runs overlap, or as many runs as `runs.active` allows are active: this one waits or is skipped.";
     DRAINED = "OPT-2603", "moved off a node that is being emptied",
         "Somebody drains the copy's node. It is placed elsewhere as soon as there is room.";
-    NOT_FOR_NODE = "OPT-2604", "the daemon is not for this node",
+    DAEMON_NODE_MISMATCH = "OPT-2604", "the daemon is not for this node",
         "A daemon runs on the nodes that match it; this one does not, or no longer.";
-    BACKUPS = "OPT-2701", "its backups are not as they should be",
+    BACKUPS_NEED_ATTENTION = "OPT-2701", "its backups are not as they should be",
         "The workload itself is well. The last backup, check or trial of one failed, or a target of its policy (`rpo`, `rto`) is missed; the detail says which. `optimus backup` shows all of them.";
     BUILDING = "OPT-2801", "being built",
         "A node builds the source; the deployment goes on when it is done, and nothing was touched until then. `optimus builds` lists builds, and shows what one prints.";
@@ -144,9 +144,9 @@ codes! {
     HOST_NOT_ALLOWED = "OPT-1112", "host or origin not allowed", "The Host or Origin header is not one this server answers to. Add it with `--allow-host`.";
     OVERLOADED = "OPT-1113", "too many requests at once", "The server's queue is full. Try again after the time given.";
     GONE = "OPT-1114", "no longer kept", "What was asked for has left the window the server keeps. Start again from the current state: leave out `since`, or read the list afresh.";
-    BEHIND = "OPT-1115", "server is behind", "This server does not have the state asked for yet. Try again after the time given, or ask another server.";
-    NO_ROOM = "OPT-1116", "no room on the server", "The disk of the server that was asked is full. Free some space, or ask another server.";
-    PROVIDER_AWAY = "OPT-1140", "identity provider not reachable", "People log in with another program, which does not answer, or not as one that speaks OpenID Connect. Names with a password, API keys and sessions go on.";
+    SERVER_BEHIND = "OPT-1115", "server is behind", "This server does not have the state asked for yet. Try again after the time given, or ask another server.";
+    SERVER_DISK_FULL = "OPT-1116", "no room on the server", "The disk of the server that was asked is full. Free some space, or ask another server.";
+    PROVIDER_UNREACHABLE = "OPT-1140", "identity provider not reachable", "People log in with another program, which does not answer, or not as one that speaks OpenID Connect. Names with a password, API keys and sessions go on.";
     RATE_LIMITED = "OPT-1130", "too many requests", "The credential or the address has used up what it may ask in a minute. `RateLimit` tells what is left, `Retry-After` when to try again.";
     PRECONDITION_FAILED = "OPT-1131", "changed since", "The object is not as `If-Match` or `If-None-Match` says. Read it again, and decide anew.";
     PRECONDITION_REQUIRED = "OPT-1132", "a condition is needed", "From /v2 on, who replaces or removes something says which revision they have seen.";
@@ -157,7 +157,7 @@ codes! {
         "The node's certificate has expired. An agent renews by itself, up to 400 days after expiry, with the key it joined with; check the clocks of both hosts if this lasts. Later, join the node again with a new token.";
     PROTOCOL_MISMATCH = "OPT-1204", "no common protocol version",
         "Agent and server speak no common version of the protocol. An agent may be one release behind the servers: upgrade the older side.";
-    NODE_TWICE = "OPT-1205", "another host is this node",
+    DUPLICATE_NODE = "OPT-1205", "another host is this node",
         "A host with the same identity is connected and answers, so the disk of one was copied from the other. The one that came later is refused and asks no more; what it took over with the disk runs on there. To make it a node of its own, stop its agent, empty the agent's data directory, restart the host, and join it with a new token. If it is to take the other's place, turn that one off and start this agent again.";
     UNREACHABLE = "OPT-1301", "server not reachable", "Nothing answered at the address. Is `optimus server` or `optimus dev` running?";
 }

@@ -111,7 +111,7 @@ impl ApiError {
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::OVERLOADED, detail).retry(RETRY_DEFAULT)
     }
     pub fn behind(detail: impl Into<String>) -> Self {
-        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::BEHIND, detail).retry(RETRY_DEFAULT)
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::SERVER_BEHIND, detail).retry(RETRY_DEFAULT)
     }
     pub fn host_not_allowed(detail: impl Into<String>) -> Self {
         ApiError::new(StatusCode::FORBIDDEN, code::HOST_NOT_ALLOWED, detail)
@@ -288,7 +288,7 @@ impl From<ProviderError> for ApiError {
                 ApiError::forbidden(detail, "whoever manages access sets with `optimus access providers` what is asked for")
             }
             ProviderError::Unavailable(_) => {
-                ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::PROVIDER_AWAY, detail).retry(RETRY_DEFAULT)
+                ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code::PROVIDER_UNREACHABLE, detail).retry(RETRY_DEFAULT)
             }
             ProviderError::Busy => ApiError::overloaded(detail),
         }

@@ -93,7 +93,7 @@ async fn start_download(
     if !Artifacts::is_needed_by(&shared.store.state(), node, digest) {
         return Err((&code::NOT_FOUND, format!("no copy on this node runs from artifact {digest}")));
     }
-    let (file, row) = artifacts.obtain(digest).await.map_err(|error| (&code::BEHIND, ErrorChain(&error).to_string()))?;
+    let (file, row) = artifacts.obtain(digest).await.map_err(|error| (&code::SERVER_BEHIND, ErrorChain(&error).to_string()))?;
     if offset > row.size.0 {
         return Err((&code::BAD_REQUEST, format!("artifact {digest} ends at {}", row.size.0)));
     }

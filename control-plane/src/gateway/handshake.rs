@@ -183,7 +183,7 @@ async fn reject_duplicate(shared: &Shared, row: &Node, version: u32, reported: N
     {
         tracing::debug!(node = %id, %error, "no event tells of the second host");
     }
-    Rejection::new(&code::NODE_TWICE, format!("{} at {} is this node already, and answers", first.name, first.address))
+    Rejection::new(&code::DUPLICATE_NODE, format!("{} at {} is this node already, and answers", first.name, first.address))
 }
 
 /// Refuses sessions while this server has no contact with a leader, because its agents' reports could not be delivered.

@@ -3,7 +3,8 @@
 use optimus_common::secret::SecretValue;
 pub use optimus_tests::harness::wait_for as until;
 
-/// Not used by any repository of these tests: the cluster generates its own passwords.
+/// A placeholder that the shared `bucket` module needs in order to compile. In these tests the cluster generates the real
+/// repository passwords.
 pub const PASSWORD: &str = "of no repository here";
 
 pub fn secret(text: &str) -> SecretValue {

@@ -113,7 +113,7 @@ fn upload_error(error: ReceiveError) -> ApiError {
         ReceiveError::Offset { .. } => ApiError::conflict(detail).hint("GET the artifact: an upload goes on at `received`"),
         ReceiveError::Corrupt(_) => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, code::BAD_REQUEST, detail),
         ReceiveError::Size(_) => ApiError::bad_request(detail),
-        ReceiveError::NoSpace { .. } => ApiError::new(StatusCode::INSUFFICIENT_STORAGE, code::NO_ROOM, detail),
+        ReceiveError::NoSpace { .. } => ApiError::new(StatusCode::INSUFFICIENT_STORAGE, code::SERVER_DISK_FULL, detail),
         ReceiveError::Io(_) => ApiError::internal(ErrorChain(&error)),
     }
 }

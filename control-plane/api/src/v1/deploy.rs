@@ -168,7 +168,7 @@ fn reject_missing(what: &str, missing: &BTreeSet<&str>, at: &SecretScope, hint: 
         [one] => format!("there is no {what} {one} in {at}"),
         several => format!("there are no {what}s {} in {at}", several.join(", ")),
     };
-    Err(ApiError::new(StatusCode::CONFLICT, code::MISSING, detail).hint(hint(first)))
+    Err(ApiError::new(StatusCode::CONFLICT, code::MISSING_DEPENDENCY, detail).hint(hint(first)))
 }
 
 /// Fills in the fields that each workload inherits from its environment.

@@ -1,4 +1,8 @@
 //! Applies CA rotation steps, root key replacement, and members' reports of trust and clock skew.
+//!
+//! Some stored names need a translation: `authorities.steps` counts every change to the CA state, so that a proposal based
+//! on an older state is refused; `vaults` are the encrypted data keys of the environments; `holders` are the servers that
+//! already have the new root key.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +25,7 @@ impl Applier<'_> {
         let Some(cluster) = &mut self.state.cluster else { return ApplyResult::Refused(CommandError::NoCluster) };
         let CaRotationState { signing, newest, steps, rotation, .. } = &mut cluster.authorities;
         match rotation {
-            Some(under_way) if under_way.number == number && under_way.certificate == certificate => return self.unchanged(), // Duplicate proposal.
+            Some(active) if active.number == number && active.certificate == certificate => return self.unchanged(), // Duplicate proposal.
             Some(_) => return ApplyResult::Refused(CommandError::RotationUnderWay),
             // The proposal comes from a stale view, so its cross certificate may be from a CA that no longer signs.
             None if number != newest.saturating_add(1) => return ApplyResult::Refused(CommandError::RotationUnderWay),
@@ -63,14 +67,15 @@ impl Applier<'_> {
             return ApplyResult::Refused(CommandError::RootKeyNotHeld(*without));
         }
         // An environment got its first secret in the meantime. Its data key would be lost with the old root key.
-        let sealed: BTreeMap<&SecretScope, &Vec<u8>> = vaults.iter().map(|(key, id, _)| (key, id)).collect();
-        if let Some((key, _)) = self.state.vaults.iter().find(|(key, vault)| sealed.get(key) != Some(&&vault.id)) {
+        let rewrapped: BTreeMap<&SecretScope, &Vec<u8>> = vaults.iter().map(|(key, id, _)| (key, id)).collect();
+        if let Some((key, _)) = self.state.vaults.iter().find(|(key, vault)| rewrapped.get(key) != Some(&&vault.id)) {
             return ApplyResult::Refused(CommandError::OtherVault(key.clone()));
         }
         for (key, id, key_sealed) in vaults {
             self.state.vaults.insert(key, Arc::new(WrappedDataKey { id, key_sealed, root_key: vec![] }));
         }
-        // The token signing keys are also encrypted with the old root key. The next login creates a new one.
+        // The keys that sign access tokens (`signing`) and workload identity tokens (`vouching`) are also encrypted with the
+        // old root key. New ones are created when they are next needed.
         let access = Arc::make_mut(&mut self.state.access);
         access.signing.clear();
         access.vouching.clear();
@@ -135,23 +140,23 @@ impl Applier<'_> {
     /// Ends phase `from` of the rotation to CA `number`, if the phase is complete.
     pub(super) fn step_rotation(&mut self, number: u32, from: RotationPhase) -> ApplyResult {
         let at = self.at;
-        let now = |r: &Rotation| r.number == number && r.phase == from;
-        if !self.state.cluster.as_ref().and_then(|c| c.authorities.rotation.as_ref()).is_some_and(now) {
+        let is_current = |r: &Rotation| r.number == number && r.phase == from;
+        if !self.state.cluster.as_ref().and_then(|c| c.authorities.rotation.as_ref()).is_some_and(is_current) {
             return self.unchanged();
         }
-        let left = match ca_rotation::evaluate_rotation(self.state) {
-            RotationDecision::Advance(left) => left,
-            RotationDecision::Abort(left) => {
-                let why = format!("after {}: {}", ANNOUNCE_TIMEOUT, ca_rotation::explain_abort(self.state, &left));
+        let lagging = match ca_rotation::evaluate_rotation(self.state) {
+            RotationDecision::Advance(lagging) => lagging,
+            RotationDecision::Abort(lagging) => {
+                let why = format!("after {}: {}", ANNOUNCE_TIMEOUT, ca_rotation::explain_abort(self.state, &lagging));
                 self.drop_announced(number, &why);
                 return self.done();
             }
             RotationDecision::Idle | RotationDecision::Wait(_) => return self.unchanged(),
         };
-        let left_out = ca_rotation::node_names(self.state, &left.nodes);
+        let lagging_nodes = ca_rotation::node_names(self.state, &lagging.nodes);
         let Some(cluster) = &mut self.state.cluster else { return self.unchanged() };
-        let CaRotationState { signing, steps, cross, rotation: held, .. } = &mut cluster.authorities;
-        let Some(rotation) = held else { return self.unchanged() };
+        let CaRotationState { signing, steps, cross, rotation: active, .. } = &mut cluster.authorities;
+        let Some(rotation) = active else { return self.unchanged() };
         let before = rotation.from;
         *steps += 1;
         let mut message = match from {
@@ -168,24 +173,25 @@ impl Applier<'_> {
                 format!("CA {number} signs from now on; CA {before} is still trusted")
             }
             RotationPhase::Sign => {
-                *held = None;
+                *active = None;
                 format!("CA {before} is no longer trusted")
             }
         };
-        if !left_out.is_empty() {
-            let what = match from {
+        if !lagging_nodes.is_empty() {
+            let wording = match from {
                 RotationPhase::Announce => ("does not trust the new one yet", "do not trust the new one yet"),
                 RotationPhase::Sign => {
                     ("was left out and has to renew when it is back", "were left out and have to renew when they are back")
                 }
             };
-            message = format!("{message}; {}", ca_rotation::describe_members("node", what, left_out));
+            message = format!("{message}; {}", ca_rotation::describe_members("node", wording, lagging_nodes));
         }
         self.event(EventKind::CaRotation, "cluster", &message, None);
         self.done()
     }
 
-    pub(super) fn member_ca(&mut self, member: ClusterMember, trusted: u32, signer: u32) -> ApplyResult {
+    /// Records the newest CA that a member trusts, and the CA that signed its certificate.
+    pub(super) fn record_member_ca(&mut self, member: ClusterMember, trusted: u32, signer: u32) -> ApplyResult {
         let newest = self.state.cluster.as_ref().map_or(0, |c| c.trusted().1);
         // A member cannot trust a CA that does not exist.
         let (trusted, signer) = (trusted.min(newest), signer.min(newest));
@@ -210,7 +216,7 @@ impl Applier<'_> {
         self.done()
     }
 
-    pub(super) fn member_clock(&mut self, member: ClusterMember, skew_ms: Option<i64>) -> ApplyResult {
+    pub(super) fn record_clock_skew(&mut self, member: ClusterMember, skew_ms: Option<i64>) -> ApplyResult {
         let (subject, recorded) = match member {
             ClusterMember::Server(id) => match self.state.servers.get_mut(&id) {
                 None => return ApplyResult::Refused(CommandError::NoSuchServer(id)),

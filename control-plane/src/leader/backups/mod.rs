@@ -135,6 +135,7 @@ async fn drive_run(store: Store, agents: Arc<dyn AgentCalls>, keys: BackupKeys, 
     {
         tracing::warn!(workload = %key, run = run.number, why, "a run of backups failed");
     }
+    // A workload that was stopped for this run is started again, by a deployment with this id.
     let start = run.stopped.then(|| DeploymentId(store.env.new_id()));
     let end = Command::Backup { key: key.clone(), step: BackupStep::End { number: run.number, outcome, start } };
     loop {
@@ -153,6 +154,7 @@ async fn drive_run(store: Store, agents: Arc<dyn AgentCalls>, keys: BackupKeys, 
 
 type Outcome = Result<BackupOutcome, String>;
 
+/// Sends a run to its agent and returns the outcome. `Err` means that the agent must be asked again.
 async fn request_run(
     store: &Store,
     agents: &dyn AgentCalls,
@@ -166,21 +168,22 @@ async fn request_run(
         Ok(request) => request,
         Err(why) => return Ok(Err(why)),
     };
-    let to = request.to.clone();
+    let destination = request.to.clone();
     let last = wait_for_result(agents, node, request).await?;
+    // The workload did not start on the restored data, so this request put the previous data back. The run fails either way.
     if let Some(why) = &run.undo {
-        let and = match last {
+        let rollback_result = match last {
             BackupEvent::Done(BackupTaskOutput::Restored(done)) => done.place,
             BackupEvent::Failed(failure) => failure.message,
             _ => return Err(AgentCallError::TimedOut),
         };
-        return Ok(Err(format!("the workload did not start on what was restored ({why}); {and}")));
+        return Ok(Err(format!("the workload did not start on what was restored ({why}); {rollback_result}")));
     }
     match last {
         BackupEvent::Done(_) if backups::was_started_during_backup(&state, &store.state(), key, run) => {
             Ok(Err("somebody has started the workload, which had to rest for the backup".into()))
         }
-        BackupEvent::Done(answer) => Ok(Ok(requests::outcome(&state, key, run, answer, node, to))),
+        BackupEvent::Done(answer) => Ok(Ok(requests::outcome(&state, key, run, answer, node, destination))),
         BackupEvent::Failed(failure) => Ok(Err(failure.message)),
         BackupEvent::Progress(_) | BackupEvent::Piece(_) => Err(AgentCallError::TimedOut),
     }
