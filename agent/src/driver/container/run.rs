@@ -36,6 +36,8 @@ const BATCH_WINDOW: Duration = Duration::from_millis(20);
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 /// Timeout for collecting the remaining logs after the exit.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time that the engine gets to record an exit after it refused a kill, before the cgroup is killed instead.
+const EXIT_RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before a log write is retried on a full disk.
 const DISK_FULL_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// While the engine is down, a container counts as ended after it has had no processes for this long.
@@ -322,7 +324,17 @@ impl ContainerRun {
     /// Kills the container through the engine, or through its cgroup if that fails.
     async fn kill_all(&self) -> Result<(), RunError> {
         let failed = |source| RunError { step: "kill its container", source };
-        match (self.signal(libc::SIGKILL).await, self.group.clone()) {
+        let killed = self.signal(libc::SIGKILL).await;
+        // Podman answers 500 for a container that has just exited. Its monitor process is in the container's cgroup, and
+        // if that is killed before it records the exit, Podman reports the container as running for ever.
+        if matches!(killed, Err(EngineError::Refused { .. })) {
+            let mut ended = self.ended.subscribe();
+            tokio::select! {
+                _ = ended.wait_for(Option::is_some) => return Ok(()),
+                () = self.env.clock.sleep(EXIT_RECORD_TIMEOUT) => {}
+            }
+        }
+        match (killed, self.group.clone()) {
             (Ok(()), _) => Ok(()),
             (Err(_), Some(group)) => match run_blocking(move || Ok(group.kill_all())).await.map_err(failed)? {
                 true => Ok(()),
