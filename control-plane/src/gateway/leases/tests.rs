@@ -321,7 +321,9 @@ fn step() -> impl Strategy<Value = Step> {
 #[test]
 fn heard_nodes_stay_up_and_silent_nodes_go_down() {
     let judged = std::cell::Cell::new((0u64, 0u64));
-    proptest!(ProptestConfig::with_cases(512), |(steps in prop::collection::vec((step(), 20..400u64), 1..300))| {
+    // The check at the end needs this many cases, and `proptest!` would let PROPTEST_CASES lower the number.
+    let mut runner = proptest::test_runner::TestRunner::new(ProptestConfig::with_cases(512));
+    let result = runner.run(&prop::collection::vec((step(), 20..400u64), 1..300), |steps| {
         let mut now = LONG;
         let mut servers: Vec<Server> = (0..3).map(|id| Server::new(id, ms(0))).collect();
         let mut heard: BTreeMap<NodeId, (Duration, usize)> = BTreeMap::new();
@@ -400,7 +402,9 @@ fn heard_nodes_stay_up_and_silent_nodes_go_down() {
             }
             prop_assert!(verdict.next_check >= now);
         }
+        Ok(())
     });
+    result.unwrap();
     let (heard, silent) = judged.get();
     assert!(heard > 1000 && silent > 1000, "the steps prove nothing: {heard} heard and {silent} silent nodes were judged");
 }

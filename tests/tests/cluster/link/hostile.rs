@@ -199,7 +199,7 @@ async fn expired_certificate_can_only_be_renewed() {
     assert!(words.starts_with("OPT-1202"), "{words}");
     let same = RenewRequest { csr: papers.key.signing_request().unwrap() };
     let words = first_reply(rogue.dial_with(&papers).await, same.clone()).await;
-    assert!(words.contains("RenewAnswer"), "{words}");
+    assert!(words.contains("RenewResponse"), "{words}");
     // A removed node cannot renew.
     server.store.edit(|state| {
         state.nodes.remove(&node);

@@ -372,13 +372,11 @@ async fn logs_stream_with_backpressure_and_stop_when_the_reader_leaves() {
 
     // Following an idle log starts immediately, and dropping the stream stops it on the agent.
     *agent.workloads.lines.lock().unwrap() = Some((alloc, 0));
-    let weak = Arc::downgrade(&agent.workloads);
-    let strong = || weak.strong_count();
-    let at_rest = strong();
+    let followers = || Arc::strong_count(&agent.workloads.log_followers) - 1;
     let following = server.gateway.logs(node, request(alloc, true)).await.unwrap();
-    assert!(strong() > at_rest, "the agent follows");
+    assert_eq!(followers(), 1, "the agent follows");
     drop(following);
-    until("the agent has stopped following", || strong() == at_rest).await;
+    until("the agent has stopped following", || followers() == 0).await;
     agent.stop().await;
     server.stop().await;
 }

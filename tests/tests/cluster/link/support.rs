@@ -288,6 +288,8 @@ pub struct FakeWorkloads {
     exclusive: bool,
     /// The grant time and expiry of each lease.
     pub leases: Mutex<Vec<(Duration, Duration)>>,
+    /// Each log request that is following holds a clone.
+    pub log_followers: Arc<()>,
     /// The number of sessions so far.
     pub sessions: AtomicU64,
     pub accepted: Mutex<Vec<DesiredSetFrame>>,
@@ -419,6 +421,7 @@ impl LeaseHandler for FakeWorkloads {
 impl LogHandler for FakeWorkloads {
     fn logs(&self, request: LogRequest, out: mpsc::Sender<LogChunk>) -> BoxFuture<'_, Result<(), LogError>> {
         Box::pin(async move {
+            let _follower = request.follow.then(|| Arc::clone(&self.log_followers));
             let held = *self.lines.lock().unwrap();
             let Some((_, count)) = held.filter(|(id, _)| *id == request.alloc) else { return Err(LogError::NoSuchAlloc(request.alloc)) };
             for n in 0..count {
