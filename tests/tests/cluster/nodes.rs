@@ -1,5 +1,5 @@
-//! Runs 200 simulated agents over real QUIC against a real server: 5,000 replicas, a lost host, returning hosts and
-//! crashing replicas. For a larger run, use `scripts/bench nodes`.
+//! Runs simulated agents over real QUIC against a real server: a lost host, returning hosts and crashing replicas.
+//! `OPTIMUS_SIM_AGENTS` sets their number. For a run with 1,000, use `scripts/bench nodes`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,8 +13,7 @@ use optimus_tests::sim_agents::{Fleet, FleetConfig, raise_file_limit};
 
 use crate::CLUSTER_LOCK;
 
-const AGENTS: usize = 200;
-const REPLICAS: usize = 5000;
+const PER_AGENT: usize = 25;
 /// Generous, because the machine may be busy and the server is a debug build.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum delay from lease expiry until a host is marked down, and from then until all its replicas are placed
@@ -84,13 +83,15 @@ fn every_slot_runs_once(fleet: &Fleet, copies: usize) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_of_a_lost_host_are_rescheduled() {
     let _guard = CLUSTER_LOCK.lock().await;
+    let agents = crate::rounds("OPTIMUS_SIM_AGENTS", 200) as usize;
+    let replicas = agents * PER_AGENT;
     let mut sandbox = Sandbox::new();
     sandbox.server();
-    let mut fleet = fleet(&sandbox, AGENTS).await;
-    deploy(&sandbox, "web", REPLICAS, "");
-    fleet.wait(WAIT_TIMEOUT, |t| t.running >= REPLICAS).await.unwrap();
-    until("the server to know all of them", || ready(&sandbox) == REPLICAS as u64).await;
-    assert!(fleet.totals().sets <= 3 * REPLICAS as u64, "{:?}", fleet.totals());
+    let mut fleet = fleet(&sandbox, agents).await;
+    deploy(&sandbox, "web", replicas, "");
+    fleet.wait(WAIT_TIMEOUT, |t| t.running >= replicas).await.unwrap();
+    until("the server to know all of them", || ready(&sandbox) == replicas as u64).await;
+    assert!(fleet.totals().sets <= 3 * replicas as u64, "{:?}", fleet.totals());
 
     // A host loses power.
     let before = events(&sandbox, None).last().unwrap().index;
@@ -100,7 +101,7 @@ async fn replicas_of_a_lost_host_are_rescheduled() {
     let at = HostEnv::new().clock.now();
     let lost = fleet.kill_and_wait_replaced(7, WAIT_TIMEOUT).await.unwrap();
     println!("the {} copies of a lost host ran elsewhere after {:?} to {:?}", lost.copies, lost.first, lost.last);
-    assert!(lost.copies >= REPLICAS / AGENTS / 2, "{lost:?}");
+    assert!(lost.copies >= PER_AGENT / 2, "{lost:?}");
     let happened = events(&sandbox, Some(before));
     let host = format!("node/{}", fleet.agents[7].name);
     let down = happened.iter().find(|e| e.kind == "node_down" && e.subject == host).unwrap();
@@ -117,12 +118,12 @@ async fn replicas_of_a_lost_host_are_rescheduled() {
     // replaced ones.
     let cut = fleet.agents[9].host().count().running;
     fleet.disconnect(9);
-    until("the cut-off host to be missed", || !fleet.agents[9].connected() && ready(&sandbox) == REPLICAS as u64).await;
+    until("the cut-off host to be missed", || !fleet.agents[9].connected() && ready(&sandbox) == replicas as u64).await;
     assert_eq!(fleet.agents[9].host().count().running, cut, "a host that is cut off keeps what it runs");
     fleet.reconnect(9);
     fleet.restart(7);
-    fleet.wait_connected(AGENTS, WAIT_TIMEOUT).await.unwrap();
-    until("each slot to run once", || every_slot_runs_once(&fleet, REPLICAS)).await;
+    fleet.wait_connected(agents, WAIT_TIMEOUT).await.unwrap();
+    until("each slot to run once", || every_slot_runs_once(&fleet, replicas)).await;
     fleet.stop().await;
 }
 
