@@ -44,7 +44,7 @@ codes! {
         "The workload's directory does not exist on the node, or the workload's user cannot access it. `dir` is a path on the node.";
     USER_UNKNOWN = "OPT-2104", "unknown user",
         "The user in `user` does not exist on the node. Create it there, or remove the field.";
-    PORT_TAKEN = "OPT-2105", "port already in use on the node",
+    PORT_IN_USE = "OPT-2105", "port already in use on the node",
         "Another process is listening on the port. A dynamic port is reassigned automatically; a replica with a fixed port waits \
          until the port is free. Stop the other process or choose another port.";
     LIMIT_NOT_ENFORCEABLE = "OPT-2106", "a limit cannot be enforced on this node",
@@ -70,7 +70,7 @@ codes! {
          listens on. Usually the process listens on a port other than $PORT, or the check uses the wrong path.";
     LIVENESS_FAILED = "OPT-2202", "restarted after failed liveness checks",
         "The liveness check failed too many times in a row, so the replica was restarted.";
-    OVER_DISK = "OPT-2203", "disk limit nearly reached",
+    DISK_NEARLY_FULL = "OPT-2203", "disk limit nearly reached",
         "The replica's private tmp directory is close to its `disk` limit. If it exceeds the limit, the replica is restarted with an \
          empty directory. Delete unneeded files, write to a volume, or raise `disk`.";
     VOLUME_FULL = "OPT-2204", "volume nearly full",
@@ -90,7 +90,7 @@ codes! {
          of the last exit.";
     EXIT_UNKNOWN = "OPT-2304", "exit status unknown",
         "The replica's supervisor was killed or the node rebooted, so the exit status is unknown. The replica is restarted.";
-    LEASE_ENDED = "OPT-2305", "lease expired",
+    LEASE_EXPIRED = "OPT-2305", "lease expired",
         "The workload is `exclusive`: it runs only while a server renews its lease, so that it never runs twice. Its node could not \
          reach any server for 8 s, so the replica was killed. It restarts when the node reaches a server again, or on another node.";
     STOP_REQUESTED = "OPT-2401", "stopped on request",
@@ -100,17 +100,17 @@ codes! {
     PREEMPTED = "OPT-2403", "preempted by a higher-priority workload",
         "A workload whose priority is at least 10 points higher did not fit anywhere else, so this replica was stopped and is \
          waiting for capacity. Add a node, lower resource requests, or raise `priority`.";
-    AFTER_STOP_RUNS = "OPT-2404", "running `after_stop`",
+    AFTER_STOP_RUNNING = "OPT-2404", "running `after_stop`",
         "All of the replica's processes have exited and its `after_stop` command is running, for at most 10 minutes. Its output is \
          in `optimus logs`. Until the command finishes, the replica stays allocated and keeps its exclusive resources, such as a \
          volume.";
-    DEADLINE_PASSED = "OPT-2501", "deployment progress deadline exceeded",
+    DEADLINE_EXCEEDED = "OPT-2501", "deployment progress deadline exceeded",
         "No additional replica became ready within the deployment's deadline. The message names the blocking replica and its last \
          reason. An update is rolled back to the previous release; a first deployment leaves its replicas in place for inspection.";
     SUPERSEDED = "OPT-2502", "superseded by a newer deployment",
         "A newer deployment of the same workload replaced this one.";
     CANCELLED = "OPT-2503", "cancelled", "A user stopped or removed the workload while it was being deployed.";
-    WAITS_FOR = "OPT-2510", "waiting for another workload",
+    WAITING_FOR_WORKLOAD = "OPT-2510", "waiting for another workload",
         "The workload depends on another workload that is not ready. The deployment starts when that workload is ready, and fails if \
          the deadline passes first.";
     AWAITING_PROMOTION = "OPT-2511", "waiting for promotion",
@@ -119,17 +119,17 @@ codes! {
     BAKING = "OPT-2513", "baking", "The new release is receiving its traffic weight and must stay healthy until the time shown.";
     ANALYSIS_FAILED = "OPT-2514", "canary analysis failed",
         "Under traffic, the new replicas performed worse than allowed, or worse than the previous release over the same period.";
-    NOTHING_TO_GO_BACK_TO = "OPT-2515", "nothing to roll back to",
+    NO_ROLLBACK_TARGET = "OPT-2515", "nothing to roll back to",
         "The release failed, and the previous release has an identical spec, so a rollback would change nothing. The replicas were \
          left in place for inspection.";
-    CALLED_OFF = "OPT-2516", "aborted", "A user aborted the deployment or rolled it back.";
-    RELEASE_COMMAND = "OPT-2517", "the release command failed",
+    ABORTED = "OPT-2516", "aborted", "A user aborted the deployment or rolled it back.";
+    RELEASE_COMMAND_FAILED = "OPT-2517", "the release command failed",
         "`release_command` runs once before the first replica of a release starts. It failed or timed out, so nothing else was \
          changed.";
-    MISSING = "OPT-2518", "missing dependency",
+    MISSING_DEPENDENCY = "OPT-2518", "missing dependency",
         "The message names the missing dependency. A deploy that needs it is rejected; a deployment that is waiting for it starts \
          once it exists.";
-    RELEASE_COMMAND_RUNS = "OPT-2519", "the release command is running",
+    RELEASE_COMMAND_RUNNING = "OPT-2519", "the release command is running",
         "`release_command` runs once before the first replica of a release starts. The deployment continues when the command \
          succeeds. See its output with `optimus logs WORKLOAD-release`.";
     AWAITING_APPROVAL = "OPT-2520", "waiting for approval",
@@ -147,9 +147,9 @@ codes! {
         "The job's schedule forbids overlapping runs, or the `runs.active` limit is reached. This run waits or is skipped.";
     DRAINED = "OPT-2603", "evicted by a node drain",
         "The replica's node is being drained. The replica is rescheduled as soon as another node has capacity.";
-    NOT_FOR_NODE = "OPT-2604", "the node does not match the daemon",
+    DAEMON_NODE_MISMATCH = "OPT-2604", "the node does not match the daemon",
         "A daemon runs only on nodes that match its placement rules. This node does not match them, or no longer does.";
-    BACKUPS = "OPT-2701", "backups need attention",
+    BACKUPS_NEED_ATTENTION = "OPT-2701", "backups need attention",
         "The workload itself is healthy. Its last backup, verification or restore test failed, or it missed a target of its backup \
          policy (`rpo`, `rto`); the message says which. See all backups with `optimus backup`.";
     BUILDING = "OPT-2801", "building",
@@ -183,9 +183,9 @@ codes! {
     OVERLOADED = "OPT-1113", "server overloaded", "The server's request queue is full. Retry after the time shown.";
     GONE = "OPT-1114", "no longer retained", "The requested data is older than the server's retention window. Start again from the \
      current state: omit `since`, or fetch the list again.";
-    BEHIND = "OPT-1115", "server is behind", "This server has not caught up to the requested state yet. Retry after the time shown, or use another server.";
-    NO_ROOM = "OPT-1116", "server disk is full", "The disk of the server that handled the request is full. Free up space, or use another server.";
-    PROVIDER_AWAY = "OPT-1140", "identity provider not reachable", "The identity provider is not responding, or its response is not \
+    SERVER_BEHIND = "OPT-1115", "server is behind", "This server has not caught up to the requested state yet. Retry after the time shown, or use another server.";
+    SERVER_DISK_FULL = "OPT-1116", "server disk is full", "The disk of the server that handled the request is full. Free up space, or use another server.";
+    PROVIDER_UNREACHABLE = "OPT-1140", "identity provider not reachable", "The identity provider is not responding, or its response is not \
      valid OpenID Connect. Password logins, API keys and existing sessions still work.";
     RATE_LIMITED = "OPT-1130", "too many requests", "The credential or client address has exceeded its per-minute rate limit. The \
      `RateLimit` header shows the remaining quota, and `Retry-After` shows when to retry.";
@@ -202,7 +202,7 @@ codes! {
     PROTOCOL_MISMATCH = "OPT-1204", "no common protocol version",
         "The agent and the server have no protocol version in common. An agent may be one release behind the servers. Upgrade the \
          older side.";
-    NODE_TWICE = "OPT-1205", "duplicate node identity",
+    DUPLICATE_NODE = "OPT-1205", "duplicate node identity",
         "Another host with the same identity is already connected and responding, so one host's disk was cloned from the other. The \
          host that connected later is rejected and stops retrying; workloads cloned with the disk keep running on it. To make it a \
          separate node, stop its agent, empty the agent's data directory, reboot the host, and join it with a new token. To have it \

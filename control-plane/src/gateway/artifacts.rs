@@ -93,7 +93,7 @@ async fn start_download(
     if !Artifacts::is_needed_by(&shared.store.state(), node, digest) {
         return Err((&code::NOT_FOUND, format!("no replica on this node uses artifact {digest}")));
     }
-    let (file, row) = artifacts.obtain(digest).await.map_err(|error| (&code::BEHIND, ErrorChain(&error).to_string()))?;
+    let (file, row) = artifacts.obtain(digest).await.map_err(|error| (&code::SERVER_BEHIND, ErrorChain(&error).to_string()))?;
     if offset > row.size.0 {
         return Err((&code::BAD_REQUEST, format!("the offset is beyond the end of artifact {digest} ({} bytes)", row.size.0)));
     }

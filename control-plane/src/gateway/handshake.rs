@@ -189,7 +189,7 @@ async fn reject_duplicate(shared: &Shared, row: &Node, version: u32, reported: N
     {
         tracing::debug!(node = %id, %error, "failed to record the duplicate node event");
     }
-    Rejection::new(&code::NODE_TWICE, format!("{} at {} is already connected with this node's identity", first.name, first.address))
+    Rejection::new(&code::DUPLICATE_NODE, format!("{} at {} is already connected with this node's identity", first.name, first.address))
 }
 
 /// Refuses sessions while this server has no contact with a leader, because its agents' reports could not be delivered.
