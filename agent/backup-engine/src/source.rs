@@ -141,7 +141,7 @@ pub(crate) fn fd_path(file: &File) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 
-/// Opens a directory entry and describes it. Regular files are opened for reading.
+/// Opens an entry that was not listed as a directory, and describes it. Regular files are opened for reading.
 pub(crate) fn open(dir: &File, name: &OsStr, is_file: bool) -> io::Result<(File, Node)> {
     let open = |flags| openat(dir, name, flags | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()).map_err(io::Error::from);
     let reading = OFlags::RDONLY | OFlags::NONBLOCK;
@@ -153,7 +153,11 @@ pub(crate) fn open(dir: &File, name: &OsStr, is_file: bool) -> io::Result<(File,
     };
     let found = File::from(found);
     let node = describe(&found, name, is_file)?;
-    if node.is_file() == is_file { Ok((found, node)) } else { Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it became another")) }
+    // A directory that took the entry's place would be stored without a subtree, and could not be restored.
+    if node.is_file() != is_file || node.is_dir() {
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it became another"));
+    }
+    Ok((found, node))
 }
 
 /// Builds the snapshot node for a file that is open for reading or with `O_PATH`.
@@ -295,5 +299,13 @@ mod tests {
         for beyond in [EARLIEST_TIME - 1, -100_000_000_000, 300_000_000_000, i64::MIN, i64::MAX] {
             assert_eq!(time(beyond, 0), None, "{beyond}");
         }
+    }
+
+    #[test]
+    fn symlink_that_became_a_directory_counts_as_changed() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("entry")).unwrap();
+        let error = open(&File::open(dir.path()).unwrap(), OsStr::new("entry"), false).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
     }
 }
