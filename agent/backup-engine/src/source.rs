@@ -153,11 +153,11 @@ pub(crate) fn open(dir: &File, name: &OsStr, is_file: bool) -> io::Result<(File,
     };
     let found = File::from(found);
     let node = describe(&found, name, is_file)?;
-    if node.is_file() == is_file {
-        Ok((found, node))
-    } else {
-        Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file was replaced while it was being opened"))
+    // A directory that took the entry's place would be stored without a subtree, and could not be restored.
+    if node.is_file() != is_file || node.is_dir() {
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file was replaced while it was being opened"));
     }
+    Ok((found, node))
 }
 
 /// Builds the snapshot node for a file that is open for reading or with `O_PATH`.
