@@ -174,6 +174,14 @@ fn many_kills_of_the_agent_restart_nothing_and_lose_no_line() {
     until("as few descriptors as at first", || (descriptors(&agent) <= open + 10).then_some(()));
     until("no process or group more than at first", || (held() == held_at_first).then_some(()));
 
+    let logged_numbers = |id: &String| -> Vec<u64> {
+        let segments = optimus_agent::logs::segments::list(&dir.path().join("agent/allocs").join(id)).unwrap();
+        let text: String = segments.iter().map(|s| fs::read_to_string(&s.path).unwrap()).collect();
+        text.lines().filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect()
+    };
+    // On a busy host the kills can be over before a counter has printed enough lines to check their order.
+    until("each counter has logged six lines", || after.keys().all(|id| logged_numbers(id).len() > 5).then_some(()));
+
     // The workloads exit while no agent is running, and their exit status is still reported.
     drop(agent);
     fs::write(dir.path().join("end"), "").unwrap();
@@ -186,10 +194,7 @@ fn many_kills_of_the_agent_restart_nothing_and_lose_no_line() {
     drop(agent);
 
     for id in ended.keys() {
-        let first = dir.path().join("agent/allocs").join(id);
-        let segments = optimus_agent::logs::segments::list(&first).unwrap();
-        let text: String = segments.iter().map(|s| fs::read_to_string(&s.path).unwrap()).collect();
-        let numbers: Vec<u64> = text.lines().filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
+        let numbers = logged_numbers(id);
         // Restarted workloads count from 1 again. Up to that point the numbers are consecutive.
         let row = numbers.iter().zip(1..).take_while(|(found, expected)| *found == expected).count();
         assert!(
