@@ -45,7 +45,7 @@ pub(crate) async fn get_state_digest(ctx: Ctx) -> Result<Response, ApiError> {
     let (server, state) = (ctx.store().status().server, ctx.store().state());
     let index = state.index;
     // Use a blocking thread, because hashing a large state is slow.
-    let digest = tokio::task::spawn_blocking(move || state.without_event_messages().digest()).await;
+    let digest = tokio::task::spawn_blocking(move || state.without_messages().digest()).await;
     let digest = digest.map_err(|_| ApiError::internal("failed to compute the state digest"))?;
     let digest = digest.iter().map(|byte| format!("{byte:02x}")).collect();
     ctx.json(index, &StateDigest { server, index, digest })

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use optimus_common::codec::{self, DecodeError};
 use optimus_common::injected_bugs::is_injected;
 
-use super::{Event, EventDetail, State};
+use super::{BackupRow, BackupRun, Event, EventDetail, State};
 
 /// Envelope kind and version of a snapshot.
 const KIND: u16 = 1;
@@ -31,14 +31,20 @@ impl State {
         *blake3::hash(&codec::to_msgpack(self)).as_bytes()
     }
 
-    /// Returns the state without the message texts of events. No decision depends on them, and versions may word them
-    /// differently. The [`digest`](State::digest) of the result is therefore comparable across versions.
-    pub fn without_event_messages(&self) -> State {
+    /// Returns the state without the messages that `apply` words itself: those of events and of reverted restores. No
+    /// decision depends on their text, and versions may word them differently. The [`digest`](State::digest) of the
+    /// result is therefore comparable across versions.
+    pub fn without_messages(&self) -> State {
         let wordless = |event: &Arc<Event>| {
             let what = event.what.clone().filter(|what| !matches!(what, EventDetail::Words(_)));
             Arc::new(Event { message: String::new(), what, ..Event::clone(event) })
         };
         let events = self.events.iter().map(|(key, event)| (*key, wordless(event))).collect();
-        State { events, ..self.clone() }
+        let without_revert_reasons = |row: &BackupRow| {
+            let runs = row.runs.iter().map(|run| BackupRun { undo: run.undo.as_ref().map(|_| String::new()), ..BackupRun::clone(run) });
+            Arc::new(BackupRow { runs: runs.map(Arc::new).collect(), ..row.clone() })
+        };
+        let backups = self.backups.iter().map(|(key, row)| (key.clone(), without_revert_reasons(row))).collect();
+        State { events, backups, ..self.clone() }
     }
 }

@@ -360,6 +360,14 @@ fn crash_looping_workload_fails_restore_check() {
     assert_eq!(harness.world.ready("db"), 1);
     harness.settle();
     assert!(harness.row().run(2).unwrap().undo.is_some(), "{:?}", harness.row().run(2));
+
+    // A server of another version words the reason differently, and must still report the same digest.
+    let state = &harness.world.state;
+    let mut reworded = state.clone();
+    let row = Arc::make_mut(reworded.backups.get_mut(state.backups.keys().next().unwrap()).unwrap());
+    Arc::make_mut(row.runs.iter_mut().find(|run| run.number == 2).unwrap()).undo = Some("other words".into());
+    assert_ne!(reworded.digest(), state.digest());
+    assert_eq!(reworded.without_messages().digest(), state.without_messages().digest());
 }
 
 #[test]

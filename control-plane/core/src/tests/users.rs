@@ -72,9 +72,9 @@ fn digest_without_messages_ignores_event_wording() {
     let newest = *other.events.get_max().map(|(key, _)| key).unwrap();
     Arc::make_mut(other.events.get_mut(&newest).unwrap()).message = "otherwise".into();
     assert_ne!(other.digest(), world.state.digest());
-    assert_eq!(other.without_event_messages().digest(), world.state.without_event_messages().digest());
+    assert_eq!(other.without_messages().digest(), world.state.without_messages().digest());
     Arc::make_mut(other.events.get_mut(&newest).unwrap()).subject = "something else".into();
-    assert_ne!(other.without_event_messages().digest(), world.state.without_event_messages().digest());
+    assert_ne!(other.without_messages().digest(), world.state.without_messages().digest());
 }
 
 #[test]
