@@ -1,13 +1,16 @@
 //! `optimus ps`: lists replicas.
 
+use std::collections::BTreeSet;
+
 use optimus_common::Name;
-use optimus_common::api::v1::{Allocation, Page};
+use optimus_common::api::v1::{Allocation, Page, Workload};
+use optimus_common::spec::Kind;
 
 use crate::client::{Session, rollouts, target};
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::project::Scope;
-use crate::ui::error::Failure;
-use crate::ui::output::{Terminal, format_age, now};
+use crate::ui::error::{Exit, Failure};
+use crate::ui::output::{Paint, Terminal, format_age, now};
 use crate::ui::progress::colored_stage;
 use crate::ui::remote_text::reason_text;
 use crate::ui::watch::{REFRESH_INTERVAL, clear_screen};
@@ -44,10 +47,10 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         (workload, replica_name) = (Some(found.key.workload), found.replica);
     }
     let mut query = scope.query();
-    query.extend(workload.map(|workload| ("workload", workload.to_string())));
+    query.extend(workload.as_ref().map(|workload| ("workload", workload.to_string())));
     query.extend(args.all.then(|| ("all", "true".to_owned())));
     loop {
-        show(&session, &scope, &query, replica_name.as_ref(), args.watch).await?;
+        show(&session, &scope, &query, workload.as_ref(), replica_name.as_ref(), args.watch).await?;
         if !args.watch {
             return Ok(());
         }
@@ -55,7 +58,14 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     }
 }
 
-async fn show(session: &Session, scope: &Scope, query: &[(&str, String)], replica_name: Option<&Name>, watch: bool) -> Result<(), Failure> {
+async fn show(
+    session: &Session,
+    scope: &Scope,
+    query: &[(&str, String)],
+    workload: Option<&Name>,
+    replica_name: Option<&Name>,
+    watch: bool,
+) -> Result<(), Failure> {
     let terminal = session.terminal;
     let Page { mut items, index, total_size_estimate, .. } =
         session.client.list::<Allocation>("/v1/allocations", query, CANNOT_LIST).await?;
@@ -66,14 +76,16 @@ async fn show(session: &Session, scope: &Scope, query: &[(&str, String)], replic
         return Ok(if watch { terminal.json_line(&page) } else { terminal.json_document(&page) }?);
     }
     let deployments = rollouts::in_progress(session, scope).await?;
+    let (now, paint) = (now(), terminal.stdout_paint());
+    let mut pending = unschedulable_services(session, scope).await?;
+    pending.retain(|service| replica_name.is_none() && workload.is_none_or(|named| service.key.workload == *named));
     if watch {
         clear_screen(&terminal)?;
     }
-    if items.is_empty() {
+    if items.is_empty() && pending.is_empty() {
         terminal.note("no replicas");
         return Ok(());
     }
-    let (now, paint) = (now(), terminal.stdout_paint());
     let rows = items
         .iter()
         .map(|replica| {
@@ -89,6 +101,7 @@ async fn show(session: &Session, scope: &Scope, query: &[(&str, String)], replic
                 replica.reason.as_ref().filter(|_| !replica.ready).map(reason_text).unwrap_or_default(),
             ]
         })
+        .chain(pending.iter().flat_map(|service| pending_rows(service, &items, paint)))
         .collect();
     terminal.table(&["REPLICA", "ENVIRONMENT", "STATUS", "RELEASE", "NODE", "ENDPOINT", "RESTARTS", "AGE", "REASON"], rows)?;
     for replica in items.iter().filter(|replica| !replica.unenforced.is_empty()).take(3) {
@@ -100,4 +113,29 @@ async fn show(session: &Session, scope: &Scope, query: &[(&str, String)], replic
         ));
     }
     Ok(())
+}
+
+/// Lists the services in `scope` that have a replica which fits on no node. They only add rows to the table, so a user
+/// who may not read them gets an empty list.
+async fn unschedulable_services(session: &Session, scope: &Scope) -> Result<Vec<Workload>, Failure> {
+    let mut query = scope.query();
+    query.push(("filter", r#"phase != "ready" AND phase != "stopped""#.to_owned()));
+    match session.client.list::<Workload>("/v1/workloads", &query, CANNOT_LIST).await {
+        Ok(page) => Ok(page.items.into_iter().filter(|row| row.spec.kind == Kind::Service && row.is_unschedulable()).collect()),
+        Err(failure) if matches!(failure.exit, Exit::Denied | Exit::NotFound) => Ok(Vec::new()),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Returns a row for each replica of `service` that has no allocation yet.
+fn pending_rows(service: &Workload, allocations: &[Allocation], paint: Paint) -> Vec<Vec<String>> {
+    let key = &service.key;
+    let placed: BTreeSet<u32> = allocations.iter().filter(|row| row.key == *key && row.desired_run).map(|row| row.index).collect();
+    let reason = service.reason.as_ref().or_else(|| service.deployment.as_ref()?.reason.as_ref()).map(reason_text).unwrap_or_default();
+    let row = |index: u32| {
+        let name = format!("{}-{index}", key.workload);
+        let identity = [name, format!("{}/{}", key.project, key.environment), paint.bad("pending"), service.release.to_string()];
+        identity.into_iter().chain(["-"; 4].map(String::from)).chain([reason.clone()]).collect()
+    };
+    (0..service.copies_wanted).filter(|index| !placed.contains(index)).map(row).collect()
 }

@@ -27,6 +27,7 @@ fn api(workloads: Vec<Workload>) -> FakeApi {
     FakeApi::start(move |seen| match seen.path() {
         "/v1/status" => Reply::json(json!({"cluster": ClusterId(id(5)), "index": 7, "leader": 1, "term": 1, "servers": 1, "nodes_up": 2,
             "nodes_down": 0, "workloads": 1, "copies_wanted": 2, "copies_ready": 0, "summary": "0 of 2 replicas are ready"})),
+        "/v1/allocations" => Reply::json(page(Vec::<serde_json::Value>::new())),
         "/v1/workloads" => Reply::json(page(workloads.clone())),
         "/v1/projects/shop/envs/prod/workloads/trainer" => Reply::json(pending("trainer")),
         "/v1/projects/shop/envs/prod/workloads/trainer:explain" => {
@@ -70,4 +71,12 @@ fn status_explains_at_most_three_workloads() {
     let ran = TestEnv::with(&fake).run(&["status"]).expect(0);
     assert_eq!(fake.requests().iter().filter(|seen| seen.path().ends_with(":explain")).count(), 3);
     assert!(ran.err.contains("2 more workloads are unschedulable"), "{}", ran.err);
+}
+
+#[test]
+fn ps_lists_replicas_that_have_no_node() {
+    let fake = api(vec![pending("trainer"), workload("shop/prod/web")]);
+    let out = TestEnv::with(&fake).run(&["ps"]).expect(0).out;
+    let rows: Vec<Vec<&str>> = out.lines().skip(1).map(|line| line.split_whitespace().take(3).collect()).collect();
+    assert_eq!(rows, [["trainer-0", "shop/prod", "pending"], ["trainer-1", "shop/prod", "pending"]], "{out}");
 }
