@@ -30,142 +30,142 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run a single-node development cluster on this machine
-    #[command(before_help = dev::EXAMPLES)]
+    #[command(after_help = dev::EXAMPLES)]
     Dev(dev::Args),
     /// Run a control plane server
-    #[command(before_help = server::EXAMPLES)]
+    #[command(after_help = server::EXAMPLES)]
     Server(server::Args),
     /// Run the agent on this host
-    #[command(before_help = agent::EXAMPLES)]
+    #[command(after_help = agent::EXAMPLES)]
     Agent(agent::Args),
     /// Create an optimus.toml for the project in this directory
-    #[command(before_help = init::EXAMPLES)]
+    #[command(after_help = init::EXAMPLES)]
     Init(init::Args),
     /// Convert a Compose file, Procfile or Nomad job to optimus.toml
-    #[command(before_help = import::EXAMPLES)]
+    #[command(after_help = import::EXAMPLES)]
     Import(import::Args),
     /// Validate a project file without a server
-    #[command(before_help = validate::EXAMPLES)]
+    #[command(after_help = validate::EXAMPLES)]
     Validate(validate::Args),
     /// Deploy a project file and wait until its replicas are ready
-    #[command(before_help = deploy::EXAMPLES)]
+    #[command(after_help = deploy::EXAMPLES)]
     Deploy(deploy::Args),
     /// Preview the changes and placements of a deploy
-    #[command(before_help = plan::EXAMPLES)]
+    #[command(after_help = plan::EXAMPLES)]
     Plan(plan::Args),
     /// Show the status of the cluster and its workloads
-    #[command(before_help = status::EXAMPLES)]
+    #[command(after_help = status::EXAMPLES)]
     Status(status::Args),
     /// List replicas
-    #[command(before_help = ps::EXAMPLES)]
+    #[command(after_help = ps::EXAMPLES)]
     Ps(ps::Args),
     /// Show resource usage of replicas and nodes, highest first
-    #[command(before_help = top::EXAMPLES)]
+    #[command(after_help = top::EXAMPLES)]
     Top(top::Args),
     /// Show the logs of workloads
-    #[command(before_help = logs::EXAMPLES)]
+    #[command(after_help = logs::EXAMPLES)]
     Logs(logs::Args),
     /// Set the number of replicas of a workload
-    #[command(before_help = scale::EXAMPLES)]
+    #[command(after_help = scale::EXAMPLES)]
     Scale(scale::Args),
     /// Run a command in a replica
-    #[command(before_help = exec::EXAMPLES)]
+    #[command(after_help = exec::EXAMPLES)]
     Exec(exec::Args),
     /// Run an action defined in a workload's project file
-    #[command(before_help = exec::ACTION_EXAMPLES)]
+    #[command(after_help = exec::ACTION_EXAMPLES)]
     Action(exec::ActionArgs),
     /// Forward a local port to a replica
-    #[command(before_help = forward::EXAMPLES)]
+    #[command(after_help = forward::EXAMPLES)]
     PortForward(forward::Args),
     /// Copy files to or from a replica
-    #[command(before_help = cp::EXAMPLES)]
+    #[command(after_help = cp::EXAMPLES)]
     Cp(cp::Args),
     /// Send a signal to the main process of a replica
-    #[command(before_help = signal::EXAMPLES)]
+    #[command(after_help = signal::EXAMPLES)]
     Signal(signal::Args),
     /// Replace all replicas of a workload in a rolling restart
-    #[command(before_help = restart::EXAMPLES)]
+    #[command(after_help = restart::EXAMPLES)]
     Restart(restart::Args),
     /// List deployments, or show one
-    #[command(before_help = deployments::EXAMPLES)]
+    #[command(after_help = deployments::EXAMPLES)]
     Deployments(deployments::Args),
     /// List the releases of a workload, or show one
-    #[command(before_help = releases::EXAMPLES)]
+    #[command(after_help = releases::EXAMPLES)]
     Releases(releases::Args),
     /// Promote a canary or blue-green deployment, or a release
-    #[command(before_help = promote::EXAMPLES)]
+    #[command(after_help = promote::EXAMPLES)]
     Promote(promote::Args),
     /// Approve a deployment that is awaiting approval or frozen
-    #[command(before_help = rollout::APPROVE)]
+    #[command(after_help = rollout::APPROVE)]
     Approve(rollout::Args),
     /// Pause a deployment
-    #[command(before_help = rollout::PAUSE)]
+    #[command(after_help = rollout::PAUSE)]
     Pause(rollout::Args),
     /// Resume a paused deployment
-    #[command(before_help = rollout::RESUME)]
+    #[command(after_help = rollout::RESUME)]
     Resume(rollout::Args),
     /// Abort a deployment and keep the previous release
-    #[command(before_help = rollout::ABORT)]
+    #[command(after_help = rollout::ABORT)]
     Abort(rollout::Args),
     /// Retry a failed deployment
-    #[command(before_help = rollout::RETRY)]
+    #[command(after_help = rollout::RETRY)]
     Retry(rollout::Args),
     /// Roll back to the previous release
-    #[command(before_help = rollout::ROLLBACK)]
+    #[command(after_help = rollout::ROLLBACK)]
     Rollback(rollout::RollbackArgs),
     /// Stop all replicas of a workload without removing it
-    #[command(before_help = stop::EXAMPLES)]
+    #[command(after_help = stop::EXAMPLES)]
     Stop(stop::Args),
     /// Stop and remove a workload
-    #[command(before_help = rm::EXAMPLES)]
+    #[command(after_help = rm::EXAMPLES)]
     Rm(rm::Args),
     /// Run a job and wait for it to finish
-    #[command(before_help = run::EXAMPLES)]
+    #[command(after_help = run::EXAMPLES)]
     Run(run::Args),
     /// List the runs of a job, or cancel one
-    #[command(before_help = runs::EXAMPLES)]
+    #[command(after_help = runs::EXAMPLES)]
     Runs(runs::Args),
     /// List jobs with their next run and last result
-    #[command(before_help = jobs::EXAMPLES)]
+    #[command(after_help = jobs::EXAMPLES)]
     Jobs(jobs::Args),
     /// Diagnose a replica or workload, or describe a field or error
-    #[command(before_help = explain::EXAMPLES)]
+    #[command(after_help = explain::EXAMPLES)]
     Explain(explain::Args),
     /// List, label, cordon and drain nodes; create join tokens
-    #[command(before_help = nodes::EXAMPLES, visible_alias = "node")]
+    #[command(after_help = nodes::EXAMPLES, visible_alias = "node")]
     Nodes(nodes::Args),
     /// List node pools and set their placement strategy
-    #[command(before_help = pool::EXAMPLES)]
+    #[command(after_help = pool::EXAMPLES)]
     Pool(pool::Args),
     /// Manage resource quotas of projects and environments
-    #[command(before_help = quota::EXAMPLES)]
+    #[command(after_help = quota::EXAMPLES)]
     Quota(quota::Args),
     /// Set, list and remove secrets; values cannot be read back
-    #[command(before_help = secret::EXAMPLES)]
+    #[command(after_help = secret::EXAMPLES)]
     Secret(secret::Args),
     /// Show the config files delivered to replicas
-    #[command(before_help = config::EXAMPLES)]
+    #[command(after_help = config::EXAMPLES)]
     Config(config::Args),
     /// List projects with a summary of each
-    #[command(before_help = projects::EXAMPLES)]
+    #[command(after_help = projects::EXAMPLES)]
     Projects(projects::Args),
     /// List, configure and compare environments
-    #[command(before_help = env::EXAMPLES)]
+    #[command(after_help = env::EXAMPLES)]
     Env(env::Args),
     /// List, create and remove volumes
-    #[command(before_help = volume::EXAMPLES)]
+    #[command(after_help = volume::EXAMPLES)]
     Volume(volume::Args),
     /// Create, browse and restore backups of workload data
-    #[command(before_help = backup::EXAMPLES)]
+    #[command(after_help = backup::EXAMPLES)]
     Backup(backup::Args),
     /// Archive database WAL segments
-    #[command(hide = true, before_help = wal::EXAMPLES)]
+    #[command(hide = true, after_help = wal::EXAMPLES)]
     Wal(wal::Args),
     /// List builds, follow their logs, or cancel one
-    #[command(before_help = builds::EXAMPLES)]
+    #[command(after_help = builds::EXAMPLES)]
     Builds(builds::Args),
     /// Read and write backups (started by the agent)
-    #[command(hide = true, before_help = "Examples:\n  optimus backup --help       list the commands for managing backups")]
+    #[command(hide = true, after_help = "Examples:\n  optimus backup --help       list the commands for managing backups")]
     BackupWorker {
         /// Thaw these cgroups (given as JSON) when standard input closes
         #[arg(long, value_name = "CGROUPS")]
@@ -178,57 +178,57 @@ pub enum Command {
         follow: bool,
     },
     /// Move replicas to balance load across nodes, within a budget
-    #[command(before_help = rebalance::EXAMPLES)]
+    #[command(after_help = rebalance::EXAMPLES)]
     Rebalance(rebalance::Args),
     /// Manage servers; snapshot, restore or recover cluster state
-    #[command(before_help = cluster::EXAMPLES)]
+    #[command(after_help = cluster::EXAMPLES)]
     Cluster(cluster::Args),
     /// Log in as a user
-    #[command(before_help = login::LOGIN)]
+    #[command(after_help = login::LOGIN)]
     Login(login::Args),
     /// Log out and end your session
-    #[command(before_help = login::LOGOUT)]
+    #[command(after_help = login::LOGOUT)]
     Logout(login::NoArgs),
     /// Show the current user and their permissions
-    #[command(before_help = login::WHOAMI)]
+    #[command(after_help = login::WHOAMI)]
     Whoami(login::NoArgs),
     /// List and switch contexts, and set their defaults
-    #[command(before_help = context::EXAMPLES)]
+    #[command(after_help = context::EXAMPLES)]
     Context(context::Args),
     /// Manage users, roles, API keys and sessions (RBAC)
-    #[command(before_help = access::EXAMPLES)]
+    #[command(after_help = access::EXAMPLES)]
     Access(access::Args),
     /// View, verify and export the audit log
-    #[command(before_help = audit::EXAMPLES)]
+    #[command(after_help = audit::EXAMPLES)]
     Audit(audit::Args),
     /// Manage webhooks that send events to other services
-    #[command(before_help = webhooks::EXAMPLES)]
+    #[command(after_help = webhooks::EXAMPLES)]
     Webhooks(webhooks::Args),
     /// Make an authenticated API request
-    #[command(before_help = api::EXAMPLES)]
+    #[command(after_help = api::EXAMPLES)]
     Api(api::Args),
     /// Print a login link for the web console
-    #[command(before_help = console::EXAMPLES)]
+    #[command(after_help = console::EXAMPLES)]
     Console(console::Args),
     /// Show cluster events
-    #[command(before_help = events::EXAMPLES)]
+    #[command(after_help = events::EXAMPLES)]
     Events(events::Args),
     /// Create a support bundle, without secrets
-    #[command(before_help = support_bundle::EXAMPLES)]
+    #[command(after_help = support_bundle::EXAMPLES)]
     SupportBundle(support_bundle::Args),
     /// Show the client and server versions
-    #[command(before_help = version::EXAMPLES)]
+    #[command(after_help = version::EXAMPLES)]
     Version(version::Args),
     /// Serve static files from a directory
-    #[command(hide = true, before_help = serve::EXAMPLES)]
+    #[command(hide = true, after_help = serve::EXAMPLES)]
     Serve(serve::Args),
     /// Copy the one executable jar from a directory (a step of Java builds)
     #[command(hide = true)]
     PickJar(pick_jar::Args),
     /// Generate shell completions
-    #[command(before_help = completion::EXAMPLES)]
+    #[command(after_help = completion::EXAMPLES)]
     Completion(completion::Args),
     /// Show help for a command or topic
-    #[command(before_help = help::EXAMPLES)]
+    #[command(after_help = help::EXAMPLES)]
     Help(help::Args),
 }

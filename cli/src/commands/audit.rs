@@ -32,7 +32,7 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum AuditCommand {
     /// List recent audit records, oldest first
-    #[command(before_help = "Examples:\n  optimus audit ls --user ana -n 200")]
+    #[command(after_help = "Examples:\n  optimus audit ls --user ana -n 200")]
     Ls {
         /// Show only this user's actions and denied requests
         #[arg(long)]
@@ -43,7 +43,7 @@ enum AuditCommand {
     },
     /// Verify that no record was modified, removed or inserted
     #[command(
-        before_help = "Examples:\n  optimus audit verify\n  optimus audit verify audit.jsonl\n  optimus api /.well-known/jwks.json > keys.json  # Save the keys in advance\n  optimus audit verify audit.jsonl --keys keys.json"
+        after_help = "Examples:\n  optimus audit verify\n  optimus audit verify audit.jsonl\n  optimus api /.well-known/jwks.json > keys.json  # Save the keys in advance\n  optimus audit verify audit.jsonl --keys keys.json"
     )]
     Verify {
         /// File written by `optimus audit export` [default: the log on the server]
@@ -53,7 +53,7 @@ enum AuditCommand {
         keys: Option<PathBuf>,
     },
     /// Export all records as JSON lines, oldest first
-    #[command(before_help = "Examples:\n  optimus audit export > audit.jsonl\n  optimus audit export --after 1200 >> audit.jsonl")]
+    #[command(after_help = "Examples:\n  optimus audit export > audit.jsonl\n  optimus audit export --after 1200 >> audit.jsonl")]
     Export {
         /// Export only records after this number
         #[arg(long, default_value_t = 0)]
@@ -129,7 +129,9 @@ async fn list(session: &Session, user: Option<&str>, lines: usize) -> Result<(),
         let change = change.unwrap_or_default();
         let detail: Vec<&str> =
             [row.object.as_str(), reason, times.as_str(), change.as_str()].into_iter().filter(|part| !part.is_empty()).collect();
-        let cells: [&str; 5] = [&ago(row.at, now), &row.who, &row.verb, status, &detail.join("; ")];
+        // The API keeps the released names of callers that did not authenticate.
+        let user = if row.who == "nobody known" { "anonymous".to_owned() } else { row.who.replace("somebody as ", "anonymous as ") };
+        let cells: [&str; 5] = [&ago(row.at, now), &user, &row.verb, status, &detail.join("; ")];
         cells.into_iter().map(escape_control).collect()
     });
     terminal.table(&["TIME", "USER", "ACTION", "STATUS", "DETAIL"], rows.collect())?;

@@ -32,7 +32,7 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum ConfigCommand {
     /// Render the config files of replicas, with secrets masked
-    #[command(before_help = EXAMPLES)]
+    #[command(after_help = EXAMPLES)]
     Render {
         /// Directory with an optimus.toml, or a project file
         #[arg(value_name = "DIR|FILE", default_value = ".")]

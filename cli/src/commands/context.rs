@@ -22,13 +22,13 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum ContextCommand {
     /// List contexts and mark the current one
-    #[command(before_help = "Examples:\n  optimus context ls")]
+    #[command(after_help = "Examples:\n  optimus context ls")]
     Ls,
     /// Switch to a context
-    #[command(before_help = "Examples:\n  optimus context use staging")]
+    #[command(after_help = "Examples:\n  optimus context use staging")]
     Use { name: String },
     /// Set the default project and environment of a context
-    #[command(before_help = "Examples:\n  optimus context set --project shop --env prod\n  optimus context set staging --project \"\"")]
+    #[command(after_help = "Examples:\n  optimus context set --project shop --env prod\n  optimus context set staging --project \"\"")]
     Set {
         /// Context to change [default: the current one]
         name: Option<String>,
@@ -40,7 +40,7 @@ enum ContextCommand {
         environment: Option<String>,
     },
     /// Remove a context and its stored credential
-    #[command(before_help = "Examples:\n  optimus context rm old-cluster")]
+    #[command(after_help = "Examples:\n  optimus context rm old-cluster")]
     Rm {
         name: String,
         /// Do not prompt for confirmation

@@ -42,10 +42,10 @@ struct ListArgs {
 #[derive(Debug, clap::Subcommand)]
 enum DeploymentsCommand {
     /// List deployments, newest first
-    #[command(before_help = "Examples:\n  optimus deployments list web --all", visible_alias = "ls")]
+    #[command(after_help = "Examples:\n  optimus deployments list web --all", visible_alias = "ls")]
     List(ListArgs),
     /// Show the status, steps, deadline and reason of a deployment
-    #[command(before_help = "Examples:\n  optimus deployments show 7f0e4a11")]
+    #[command(after_help = "Examples:\n  optimus deployments show 7f0e4a11")]
     Show {
         /// Deployment ID, short or in full
         id: IdArg,

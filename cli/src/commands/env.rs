@@ -30,27 +30,27 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum EnvCommand {
     /// List environments and their workloads
-    #[command(before_help = "Examples:\n  optimus env ls\n  optimus env ls shop")]
+    #[command(after_help = "Examples:\n  optimus env ls\n  optimus env ls shop")]
     Ls {
         /// List only the environments of this project
         project: Option<Name>,
     },
     /// Show the rules and workloads of an environment
-    #[command(before_help = "Examples:\n  optimus env show prod\n  optimus env show shop/prod")]
+    #[command(after_help = "Examples:\n  optimus env show prod\n  optimus env show shop/prod")]
     Show {
         /// `env` or `project/env`
         environment: String,
     },
     /// Create an environment with its rules, before anything is deployed to it
-    #[command(before_help = "Examples:\n  optimus env create prod --protected --description \"production\"")]
+    #[command(after_help = "Examples:\n  optimus env create prod --protected --description \"production\"")]
     Create(RulesArgs),
     /// Change the rules of an environment; rules that are not specified stay unchanged
     #[command(
-        before_help = "Examples:\n  optimus env set prod --protected --approve-within 2h\n  optimus env set prod --freeze-until 2027-01-04T08:00:00Z --reason holidays\n  optimus env set prod --unfreeze\n  optimus env set staging --max-cpu 2 --max-memory 2G --max-replicas 3"
+        after_help = "Examples:\n  optimus env set prod --protected --approve-within 2h\n  optimus env set prod --freeze-until 2027-01-04T08:00:00Z --reason holidays\n  optimus env set prod --unfreeze\n  optimus env set staging --max-cpu 2 --max-memory 2G --max-replicas 3"
     )]
     Set(RulesArgs),
     /// Compare two environments of a project
-    #[command(before_help = "Examples:\n  optimus env diff staging prod\n  optimus env diff shop/staging prod")]
+    #[command(after_help = "Examples:\n  optimus env diff staging prod\n  optimus env diff shop/staging prod")]
     Diff {
         /// `env` or `project/env`
         from: String,
@@ -58,7 +58,7 @@ enum EnvCommand {
         to: Name,
     },
     /// Remove an environment that has no workloads or secrets
-    #[command(before_help = "Examples:\n  optimus env rm review-17")]
+    #[command(after_help = "Examples:\n  optimus env rm review-17")]
     Rm {
         /// `env` or `project/env`
         environment: String,

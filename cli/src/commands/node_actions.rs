@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
 #[command(
-    before_help = "Examples:\n  optimus nodes drain host-1 --preview  # Show where replicas would move\n  optimus nodes drain host-1 --deadline 10m\n  optimus nodes drain host-1 --cancel"
+    after_help = "Examples:\n  optimus nodes drain host-1 --preview  # Show where replicas would move\n  optimus nodes drain host-1 --deadline 10m\n  optimus nodes drain host-1 --cancel"
 )]
 pub struct DrainArgs {
     /// Node name, or its ID if the name is ambiguous

@@ -29,16 +29,16 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum NodesCommand {
     /// List nodes
-    #[command(before_help = "Examples:\n  optimus nodes ls")]
+    #[command(after_help = "Examples:\n  optimus nodes ls")]
     Ls,
     /// Show a node with its labels and drain progress
-    #[command(before_help = "Examples:\n  optimus nodes show host-1")]
+    #[command(after_help = "Examples:\n  optimus nodes show host-1")]
     Show {
         /// Node name, or its ID if the name is ambiguous
         node: Name,
     },
     /// Set labels on a node; they override the agent's labels
-    #[command(before_help = "Examples:\n  optimus nodes label host-1 zone=b disk=ssd\n  optimus nodes label host-1 zone-")]
+    #[command(after_help = "Examples:\n  optimus nodes label host-1 zone=b disk=ssd\n  optimus nodes label host-1 zone-")]
     Label {
         /// Node name, or its ID if the name is ambiguous
         node: Name,
@@ -47,20 +47,20 @@ enum NodesCommand {
         labels: Vec<String>,
     },
     /// Move a node to a pool
-    #[command(before_help = "Examples:\n  optimus nodes pool host-1 batch\n  optimus nodes pool host-1 default")]
+    #[command(after_help = "Examples:\n  optimus nodes pool host-1 batch\n  optimus nodes pool host-1 default")]
     Pool {
         /// Node name, or its ID if the name is ambiguous
         node: Name,
         pool: Name,
     },
     /// Stop scheduling new replicas on a node; existing replicas keep running
-    #[command(before_help = "Examples:\n  optimus nodes cordon host-1")]
+    #[command(after_help = "Examples:\n  optimus nodes cordon host-1")]
     Cordon {
         /// Node name, or its ID if the name is ambiguous
         node: Name,
     },
     /// Resume scheduling on a node; also ends a drain
-    #[command(before_help = "Examples:\n  optimus nodes uncordon host-1")]
+    #[command(after_help = "Examples:\n  optimus nodes uncordon host-1")]
     Uncordon {
         /// Node name, or its ID if the name is ambiguous
         node: Name,
@@ -68,7 +68,7 @@ enum NodesCommand {
     /// Drain a node: replace its replicas on other nodes, a few at a time
     Drain(node_actions::DrainArgs),
     /// Remove a node permanently: revoke its certificate and reschedule its replicas
-    #[command(before_help = "Examples:\n  optimus nodes rm host-7")]
+    #[command(after_help = "Examples:\n  optimus nodes rm host-7")]
     Rm {
         /// Node name, or its ID if the name is ambiguous
         node: Name,
@@ -78,7 +78,7 @@ enum NodesCommand {
     },
     /// Create a join token for agents; it is shown once
     #[command(
-        before_help = "Examples:\n  optimus nodes join-token > token.txt\n  optimus nodes join-token --uses 10 --ttl 1d\n  optimus nodes join-token ls",
+        after_help = "Examples:\n  optimus nodes join-token > token.txt\n  optimus nodes join-token --uses 10 --ttl 1d\n  optimus nodes join-token ls",
         args_conflicts_with_subcommands = true
     )]
     JoinToken {

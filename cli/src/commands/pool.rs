@@ -23,13 +23,13 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum PoolCommand {
     /// List pools
-    #[command(before_help = "Examples:\n  optimus pool ls")]
+    #[command(after_help = "Examples:\n  optimus pool ls")]
     Ls,
     /// Show one pool and its nodes
-    #[command(before_help = "Examples:\n  optimus pool show gpu")]
+    #[command(after_help = "Examples:\n  optimus pool show gpu")]
     Show { pool: Name },
     /// Set the placement strategy of a pool; running replicas are not moved
-    #[command(before_help = "Examples:\n  optimus pool set gpu --layout bin-pack\n  optimus pool set default --layout spread")]
+    #[command(after_help = "Examples:\n  optimus pool set gpu --layout bin-pack\n  optimus pool set default --layout spread")]
     Set {
         pool: Name,
         /// `spread` picks the node with the most free capacity; `bin-pack` picks the fullest node that fits, keeping
@@ -38,7 +38,7 @@ enum PoolCommand {
         layout: String,
     },
     /// Reset the settings of a pool; its nodes stay in the pool
-    #[command(before_help = "Examples:\n  optimus pool rm gpu")]
+    #[command(after_help = "Examples:\n  optimus pool rm gpu")]
     Rm {
         pool: Name,
         /// Do not prompt for confirmation

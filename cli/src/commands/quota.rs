@@ -24,24 +24,24 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum QuotaCommand {
     /// List quotas and their usage
-    #[command(before_help = "Examples:\n  optimus quota ls\n  optimus quota ls shop")]
+    #[command(after_help = "Examples:\n  optimus quota ls\n  optimus quota ls shop")]
     Ls {
         /// List only the quotas of this project
         project: Option<Name>,
     },
     /// Show one quota
-    #[command(before_help = "Examples:\n  optimus quota show shop/prod")]
+    #[command(after_help = "Examples:\n  optimus quota show shop/prod")]
     Show {
         /// `project` or `project/env`
         scope: String,
     },
     /// Limit the total reservations; omitted resources are unlimited, and running replicas are not stopped
     #[command(
-        before_help = "Examples:\n  optimus quota set shop/prod --cpu 8 --memory 16G\n  optimus quota set shop --replicas 50 --devices 2"
+        after_help = "Examples:\n  optimus quota set shop/prod --cpu 8 --memory 16G\n  optimus quota set shop --replicas 50 --devices 2"
     )]
     Set(SetArgs),
     /// Remove a quota
-    #[command(before_help = "Examples:\n  optimus quota rm shop/prod")]
+    #[command(after_help = "Examples:\n  optimus quota rm shop/prod")]
     Rm {
         /// `project` or `project/env`
         scope: String,

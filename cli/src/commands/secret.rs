@@ -35,13 +35,13 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum SecretCommand {
     /// List secrets and the workloads that use them
-    #[command(before_help = "Examples:\n  optimus secret ls\n  optimus secret ls --project shop --env prod")]
+    #[command(after_help = "Examples:\n  optimus secret ls\n  optimus secret ls --project shop --env prod")]
     Ls {
         #[command(flatten)]
         scope: ScopeArgs,
     },
     /// Show the versions of a secret and the workloads that use it
-    #[command(before_help = "Examples:\n  optimus secret show DATABASE_URL\n  optimus secret show shop/prod/DATABASE_URL")]
+    #[command(after_help = "Examples:\n  optimus secret show DATABASE_URL\n  optimus secret show shop/prod/DATABASE_URL")]
     Show {
         /// `NAME`, or `project/env/NAME`
         secret: String,
@@ -50,7 +50,7 @@ enum SecretCommand {
     },
     /// Set a secret from standard input, a file or a prompt; never from an argument, which other users can see
     #[command(
-        before_help = "Examples:\n  optimus secret set DATABASE_URL\n  pass show shop/db | optimus secret set DATABASE_URL --env prod\n  optimus secret set TLS_KEY --file key.pem --restart"
+        after_help = "Examples:\n  optimus secret set DATABASE_URL\n  pass show shop/db | optimus secret set DATABASE_URL --env prod\n  optimus secret set TLS_KEY --file key.pem --restart"
     )]
     Set {
         /// `NAME`, or `project/env/NAME`
@@ -68,7 +68,7 @@ enum SecretCommand {
     /// Set a new value and roll it out without downtime: replicas are signalled if their config file specifies it, and
     /// otherwise get a rolling restart
     #[command(
-        before_help = "Examples:\n  optimus secret rotate TLS_KEY --file key.pem\n  optimus secret rotate SESSION_KEY --env prod --random"
+        after_help = "Examples:\n  optimus secret rotate TLS_KEY --file key.pem\n  optimus secret rotate SESSION_KEY --env prod --random"
     )]
     Rotate {
         /// `NAME`, or `project/env/NAME`
@@ -86,7 +86,7 @@ enum SecretCommand {
         scope: ScopeArgs,
     },
     /// Remove a secret that no workload uses
-    #[command(before_help = "Examples:\n  optimus secret rm DATABASE_URL")]
+    #[command(after_help = "Examples:\n  optimus secret rm DATABASE_URL")]
     Rm {
         /// `NAME`, or `project/env/NAME`
         secret: String,

@@ -24,7 +24,7 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum VolumeCommand {
     /// List volumes and the replicas that use them
-    #[command(before_help = "Examples:\n  optimus volume ls\n  optimus volume ls --orphans")]
+    #[command(after_help = "Examples:\n  optimus volume ls\n  optimus volume ls --orphans")]
     Ls {
         /// List only volumes that no replica uses and no workload references
         #[arg(long)]
@@ -33,13 +33,13 @@ enum VolumeCommand {
         scope: ScopeArgs,
     },
     /// Show one volume
-    #[command(before_help = "Examples:\n  optimus volume inspect shop/prod/data")]
+    #[command(after_help = "Examples:\n  optimus volume inspect shop/prod/data")]
     Inspect {
         /// `project/env/volume`
         volume: String,
     },
     /// Create a volume on a node; replicas that use it are scheduled there
-    #[command(before_help = "Examples:\n  optimus volume create shop/prod/data --node host-1")]
+    #[command(after_help = "Examples:\n  optimus volume create shop/prod/data --node host-1")]
     Create {
         /// `project/env/volume`
         volume: String,
@@ -49,7 +49,7 @@ enum VolumeCommand {
     },
     /// Remove an unused volume; its files stay on the node
     #[command(
-        before_help = "Examples:\n  optimus volume rm shop/prod/data          # Keep the files on the node\n  optimus volume rm shop/prod/data --files  # Also delete the files\n  optimus volume rm shop/prod/data --yes    # Skip the confirmation"
+        after_help = "Examples:\n  optimus volume rm shop/prod/data          # Keep the files on the node\n  optimus volume rm shop/prod/data --files  # Also delete the files\n  optimus volume rm shop/prod/data --yes    # Skip the confirmation"
     )]
     Rm {
         /// `project/env/volume`

@@ -22,7 +22,7 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum WalCommand {
     /// Archive one WAL segment; succeeds once it is encrypted and on the agent's disk, or no backup needs it
-    #[command(before_help = EXAMPLES)]
+    #[command(after_help = EXAMPLES)]
     Push {
         /// Path of the segment, which PostgreSQL passes as %p
         file: PathBuf,

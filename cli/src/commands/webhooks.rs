@@ -37,10 +37,10 @@ enum WebhooksCommand {
     /// List webhooks
     Ls,
     /// Show a webhook and its delivery status
-    #[command(before_help = "Examples:\n  optimus webhooks show chat")]
+    #[command(after_help = "Examples:\n  optimus webhooks show chat")]
     Show { name: Name },
     /// Add or update a webhook for new events; its URL is prompted for, or read from the first line of standard input
-    #[command(before_help = "Examples:\n  pass show slack-hook | optimus webhooks set chat --text")]
+    #[command(after_help = "Examples:\n  pass show slack-hook | optimus webhooks set chat --text")]
     Set {
         name: Name,
         /// Send `{"text": "..."}` messages for chat services instead of full events
@@ -54,10 +54,10 @@ enum WebhooksCommand {
         sign: bool,
     },
     /// Send a test event and report whether it was accepted
-    #[command(before_help = "Examples:\n  optimus webhooks test chat")]
+    #[command(after_help = "Examples:\n  optimus webhooks test chat")]
     Test { name: Name },
     /// Remove a webhook
-    #[command(before_help = "Examples:\n  optimus webhooks rm chat")]
+    #[command(after_help = "Examples:\n  optimus webhooks rm chat")]
     Rm {
         name: Name,
         /// Do not prompt for confirmation

@@ -61,7 +61,7 @@ fn section(root: &Command, parent: &str, command: &Command) -> String {
     let mut arguments: Vec<&Arg> = command.get_arguments().filter(|arg| !arg.is_hide_set() && !is_global(arg)).collect();
     arguments.sort_by_key(|arg| !arg.is_positional());
     text += &table(["Argument", "Description"], arguments.into_iter().map(argument_row));
-    for examples in [command.get_before_help(), command.get_after_long_help().or(command.get_after_help())].into_iter().flatten() {
+    if let Some(examples) = command.get_after_help() {
         text += &code_block("text", &examples.to_string());
     }
     text.extend(visible(command).map(|subcommand| section(root, &path, subcommand)));

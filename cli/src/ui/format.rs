@@ -5,7 +5,6 @@ use std::fmt::Display;
 use optimus_common::time::{Span, Timestamp};
 
 use super::output::format_age;
-pub use super::output::pluralize;
 
 /// Number of hex digits in a short id.
 const SHORT_ID_DIGITS: usize = 8;

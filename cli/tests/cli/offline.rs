@@ -69,18 +69,14 @@ const COMMANDS: [&str; 61] = [
 ];
 
 #[test]
-fn help_of_every_command_starts_with_examples() {
+fn help_of_every_command_ends_with_examples() {
     let world = TestEnv::new();
     for verb in COMMANDS {
         let mut args: Vec<&str> = verb.split(' ').collect();
         args.push("--help");
         let ran = world.run(&args).expect(0);
-        let first = verb.split(' ').next().unwrap();
-        assert!(
-            ran.out.starts_with(&format!("Examples:\n  optimus {first}")) || ran.out.starts_with("Examples:\n  "),
-            "{verb}: {}",
-            ran.out
-        );
+        let (usage, _) = ran.out.split_once("\nExamples:\n  ").unwrap_or_else(|| panic!("{verb}: {}", ran.out));
+        assert!(usage.contains("\nUsage: optimus"), "{verb}: {}", ran.out);
         assert!(ran.out.contains(&format!("optimus {verb}")), "{verb}: {}", ran.out);
         assert!(!ran.out.contains('\x1b'), "{verb} colours a pipe");
         let same = world.run(&[&["help"], verb.split(' ').collect::<Vec<_>>().as_slice()].concat()).expect(0);

@@ -30,63 +30,63 @@ pub(super) struct BindingScopeArgs {
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum AccessCommand {
     /// List role bindings
-    #[command(before_help = "Examples:\n  optimus access ls")]
+    #[command(after_help = "Examples:\n  optimus access ls")]
     Ls,
     /// List, add and remove users
-    #[command(before_help = "Examples:\n  optimus access users\n  optimus access users add ana\n  optimus access users disable ana")]
+    #[command(after_help = "Examples:\n  optimus access users\n  optimus access users add ana\n  optimus access users disable ana")]
     Users {
         #[command(subcommand)]
         what: Option<UsersCommand>,
     },
     /// List, create and remove roles
-    #[command(before_help = "Examples:\n  optimus access roles\n  optimus access roles set releaser view deploy logs")]
+    #[command(after_help = "Examples:\n  optimus access roles\n  optimus access roles set releaser view deploy logs")]
     Roles {
         #[command(subcommand)]
         what: Option<RolesCommand>,
     },
     /// Grant a role to a user or group
     #[command(
-        before_help = "Examples:\n  optimus access grant ana developer --in shop/prod\n  optimus access grant --group platform operator"
+        after_help = "Examples:\n  optimus access grant ana developer --in shop/prod\n  optimus access grant --group platform operator"
     )]
     Grant(BindingArgs),
     /// Revoke a role from a user or group
-    #[command(before_help = "Examples:\n  optimus access revoke ana developer --in shop/prod")]
+    #[command(after_help = "Examples:\n  optimus access revoke ana developer --in shop/prod")]
     Revoke(BindingArgs),
     /// List, create and revoke API keys
     #[command(
-        before_help = "Examples:\n  optimus access keys\n  optimus access keys add ci --only deploy --in shop --ttl 90d\n  optimus access keys add office --from 10.0.0.0/8\n  optimus access keys rm 9c41d07e"
+        after_help = "Examples:\n  optimus access keys\n  optimus access keys add ci --only deploy --in shop --ttl 90d\n  optimus access keys add office --from 10.0.0.0/8\n  optimus access keys rm 9c41d07e"
     )]
     Keys {
         #[command(subcommand)]
         what: Option<KeysCommand>,
     },
     /// Manage identity providers for single sign-on (SSO)
-    #[command(before_help = providers::EXAMPLES)]
+    #[command(after_help = providers::EXAMPLES)]
     Providers {
         #[command(subcommand)]
         what: Option<providers::ProvidersCommand>,
     },
     /// Show or set the issuer URL of workload identity tokens
-    #[command(before_help = "Examples:\n  optimus access issuer\n  optimus access issuer https://optimus.example.com")]
+    #[command(after_help = "Examples:\n  optimus access issuer\n  optimus access issuer https://optimus.example.com")]
     Issuer {
         /// An `https://` URL, or `none` to use only the cluster ID
         url: Option<String>,
     },
     /// Invalidate all access tokens after a signing key may have leaked; sessions stay valid
-    #[command(alias = "replace-signing-key", before_help = "Examples:\n  optimus access rotate-signing-key")]
+    #[command(alias = "replace-signing-key", after_help = "Examples:\n  optimus access rotate-signing-key")]
     RotateSigningKey {
         /// Do not prompt for confirmation
         #[arg(long, short)]
         yes: bool,
     },
     /// List or revoke sessions
-    #[command(before_help = "Examples:\n  optimus access sessions\n  optimus access sessions rm 9c41d07e")]
+    #[command(after_help = "Examples:\n  optimus access sessions\n  optimus access sessions rm 9c41d07e")]
     Sessions {
         #[command(subcommand)]
         what: Option<SessionsCommand>,
     },
     /// Check whether a user has a permission, and why (exit code 4 if denied)
-    #[command(before_help = "Examples:\n  optimus access can ana deploy shop/prod\n  optimus access can ana nodes:admin")]
+    #[command(after_help = "Examples:\n  optimus access can ana deploy shop/prod\n  optimus access can ana nodes:admin")]
     Can {
         user: UserName,
         /// Permission to check; `optimus access roles` lists them
@@ -96,7 +96,7 @@ pub(super) enum AccessCommand {
         object: Option<String>,
     },
     /// Change your own password
-    #[command(before_help = "Examples:\n  optimus access passwd")]
+    #[command(after_help = "Examples:\n  optimus access passwd")]
     Passwd,
 }
 
@@ -108,7 +108,7 @@ pub(super) enum UsersCommand {
     Show { name: UserName },
     /// Add a user; the password is prompted for, or read from the first line of standard input
     #[command(
-        before_help = "Examples:\n  optimus access users add ana --role developer --in shop\n  optimus access users add ci --no-password"
+        after_help = "Examples:\n  optimus access users add ana --role developer --in shop\n  optimus access users add ci --no-password"
     )]
     Add {
         name: UserName,

@@ -29,7 +29,7 @@ pub struct Args {
 pub(super) enum BackupCommand {
     /// Back up a workload's volumes now, or directories on a node that belong to no workload
     #[command(
-        before_help = "Examples:\n  optimus backup run db\n  optimus backup run shop/prod/db --no-wait\n  optimus backup run shop/prod/old-site --directory /srv/site --node host-1"
+        after_help = "Examples:\n  optimus backup run db\n  optimus backup run shop/prod/db --no-wait\n  optimus backup run shop/prod/old-site --directory /srv/site --node host-1"
     )]
     Run {
         /// `db`, `env/db` or `project/env/db`; for directories, a new name as `project/env/name`
@@ -46,7 +46,7 @@ pub(super) enum BackupCommand {
         wait: WaitArgs,
     },
     /// List workloads that have backups, or the backups of one workload
-    #[command(before_help = "Examples:\n  optimus backup ls\n  optimus backup ls db")]
+    #[command(after_help = "Examples:\n  optimus backup ls\n  optimus backup ls db")]
     Ls {
         /// `db`, `env/db` or `project/env/db`
         workload: Option<String>,
@@ -54,7 +54,7 @@ pub(super) enum BackupCommand {
         scope: ScopeArgs,
     },
     /// List the files in a backup
-    #[command(before_help = "Examples:\n  optimus backup show db 4f1a09\n  optimus backup show db 4f1a09 /data/reports")]
+    #[command(after_help = "Examples:\n  optimus backup show db 4f1a09\n  optimus backup show db 4f1a09 /data/reports")]
     Show {
         /// `db`, `env/db` or `project/env/db`
         workload: String,
@@ -67,7 +67,7 @@ pub(super) enum BackupCommand {
     },
     /// Download a file or directory from a backup
     #[command(
-        before_help = "Examples:\n  optimus backup get db 4f1a09 /data/reports\n  optimus backup get db 4f1a09 /data/reports/may.csv old.csv"
+        after_help = "Examples:\n  optimus backup get db 4f1a09 /data/reports\n  optimus backup get db 4f1a09 /data/reports/may.csv old.csv"
     )]
     Get {
         /// `db`, `env/db` or `project/env/db`
@@ -84,11 +84,11 @@ pub(super) enum BackupCommand {
     },
     /// Restore a backup in place, which stops the workload, or into new volumes
     #[command(
-        before_help = "Examples:\n  optimus backup restore db  # Restore the latest backup\n  optimus backup restore db --at \"2026-05-04 12:30\"\n  optimus backup restore db --backup 4f1a09 --dry-run\n  optimus backup restore db --to-new-volume --path /data/reports"
+        after_help = "Examples:\n  optimus backup restore db  # Restore the latest backup\n  optimus backup restore db --at \"2026-05-04 12:30\"\n  optimus backup restore db --backup 4f1a09 --dry-run\n  optimus backup restore db --to-new-volume --path /data/reports"
     )]
     Restore(RestoreArgs),
     /// Check the integrity of a workload's backups
-    #[command(before_help = "Examples:\n  optimus backup check db\n  optimus backup check db --read-data")]
+    #[command(after_help = "Examples:\n  optimus backup check db\n  optimus backup check db --read-data")]
     Check {
         /// `db`, `env/db` or `project/env/db`
         workload: String,
@@ -106,7 +106,7 @@ pub(super) enum BackupCommand {
     /// Test a restore: restore the latest backup in isolation, run the policy's check, then clean up
     #[command(
         alias = "drill",
-        before_help = "Examples:\n  optimus backup test-restore db\n  optimus backup test-restore db --destination s3://acme-backups/optimus"
+        after_help = "Examples:\n  optimus backup test-restore db\n  optimus backup test-restore db --destination s3://acme-backups/optimus"
     )]
     TestRestore {
         /// `db`, `env/db` or `project/env/db`
@@ -121,7 +121,7 @@ pub(super) enum BackupCommand {
     },
     /// Cancel a backup operation; a cancelled backup is discarded, and a cancelled restore keeps the existing data
     #[command(
-        before_help = "Examples:\n  optimus backup cancel db     # Cancel the current operation\n  optimus backup cancel db 12  # Cancel a queued operation"
+        after_help = "Examples:\n  optimus backup cancel db     # Cancel the current operation\n  optimus backup cancel db 12  # Cancel a queued operation"
     )]
     Cancel {
         /// `db`, `env/db` or `project/env/db`
@@ -133,7 +133,7 @@ pub(super) enum BackupCommand {
     },
     /// Remove backups and their copies at other destinations; the data is deleted a week later
     #[command(
-        before_help = "Examples:\n  optimus backup rm db 4f1a09            # Prompts for confirmation\n  optimus backup rm shop/prod/old --all  # Remove a deleted workload's backups\n  optimus backup rm db 4f1a09 77c0de --yes"
+        after_help = "Examples:\n  optimus backup rm db 4f1a09            # Prompts for confirmation\n  optimus backup rm shop/prod/old --all  # Remove a deleted workload's backups\n  optimus backup rm db 4f1a09 77c0de --yes"
     )]
     Rm {
         /// `db`, `env/db` or `project/env/db`
@@ -151,7 +151,7 @@ pub(super) enum BackupCommand {
         scope: ScopeArgs,
     },
     /// Show the storage used by each repository, or the current usage of one workload's repository
-    #[command(before_help = "Examples:\n  optimus backup usage\n  optimus backup usage db")]
+    #[command(after_help = "Examples:\n  optimus backup usage\n  optimus backup usage db")]
     Usage {
         /// `db`, `env/db` or `project/env/db`
         workload: Option<String>,
@@ -159,14 +159,14 @@ pub(super) enum BackupCommand {
         scope: ScopeArgs,
     },
     /// Show when the recovery key was created, or create one
-    #[command(before_help = "Examples:\n  optimus backup keys\n  optimus backup keys create")]
+    #[command(after_help = "Examples:\n  optimus backup keys\n  optimus backup keys create")]
     Keys {
         #[command(subcommand)]
         what: Option<KeysCommand>,
     },
     /// Verify a saved recovery key
     #[command(
-        before_help = "Examples:\n  optimus backup verify-recovery-key  # Prompts for the key\n  optimus backup verify-recovery-key < key.txt"
+        after_help = "Examples:\n  optimus backup verify-recovery-key  # Prompts for the key\n  optimus backup verify-recovery-key < key.txt"
     )]
     VerifyRecoveryKey,
 }
@@ -174,14 +174,14 @@ pub(super) enum BackupCommand {
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum KeysCommand {
     /// Create a recovery key and print it once; with it, restic can open a repository without the cluster
-    #[command(before_help = "Examples:\n  optimus backup keys create")]
+    #[command(after_help = "Examples:\n  optimus backup keys create")]
     Create {
         /// Do not prompt for confirmation
         #[arg(long, short)]
         yes: bool,
     },
     /// Rotate the repository password of an environment; the recovery key does not change
-    #[command(before_help = "Examples:\n  optimus backup keys rotate shop/prod")]
+    #[command(after_help = "Examples:\n  optimus backup keys rotate shop/prod")]
     Rotate {
         /// PROJECT/ENV
         environment: String,

@@ -39,13 +39,13 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum ClusterCommand {
     /// Show the health of the cluster
-    #[command(before_help = "Examples:\n  optimus cluster status")]
+    #[command(after_help = "Examples:\n  optimus cluster status")]
     Status,
     /// List the servers
-    #[command(before_help = "Examples:\n  optimus cluster members")]
+    #[command(after_help = "Examples:\n  optimus cluster members")]
     Members,
     /// Create a join token for a server; it is shown once and gives access to the root key, so keep it secret
-    #[command(before_help = "Examples:\n  optimus cluster join-token > token.txt\n  optimus server --join \"$(cat token.txt)\"")]
+    #[command(after_help = "Examples:\n  optimus cluster join-token > token.txt\n  optimus server --join \"$(cat token.txt)\"")]
     JoinToken {
         /// Lifetime of the token [default: 1h, at most 30d]
         #[arg(long, value_name = "TIME")]
@@ -55,7 +55,7 @@ enum ClusterCommand {
         uses: Option<u32>,
     },
     /// Start a server and join a cluster; the same as `optimus server --join TOKEN`
-    #[command(before_help = "Examples:\n  optimus cluster join TOKEN --agent-listen 0.0.0.0:7601 \\\n    --advertise 10.0.0.6:7601")]
+    #[command(after_help = "Examples:\n  optimus cluster join TOKEN --agent-listen 0.0.0.0:7601 \\\n    --advertise 10.0.0.6:7601")]
     Join {
         /// Token from `optimus cluster join-token`
         token: String,
@@ -63,7 +63,7 @@ enum ClusterCommand {
         server: Box<super::server::Args>,
     },
     /// Remove a server: it loses its vote, then its membership, and its process exits
-    #[command(before_help = "Examples:\n  optimus cluster leave --server 7")]
+    #[command(after_help = "Examples:\n  optimus cluster leave --server 7")]
     Leave {
         /// Server ID (see `optimus cluster members`)
         #[arg(long, value_name = "ID")]
@@ -73,36 +73,36 @@ enum ClusterCommand {
         yes: bool,
     },
     /// Transfer leadership to another server; writes pause for a few milliseconds
-    #[command(before_help = "Examples:\n  optimus cluster transfer-leader\n  optimus cluster transfer-leader --to 7")]
+    #[command(after_help = "Examples:\n  optimus cluster transfer-leader\n  optimus cluster transfer-leader --to 7")]
     TransferLeader {
         /// ID of the new leader [default: the server with the most complete log]
         #[arg(long, value_name = "ID")]
         to: Option<u64>,
     },
     /// Rotate the cluster CA; both CAs are trusted until no certificate from the old one is in use
-    #[command(before_help = rotate_ca::EXAMPLES)]
+    #[command(after_help = rotate_ca::EXAMPLES)]
     RotateCa(rotate_ca::Args),
     /// Export the cluster state to an encrypted snapshot file, or verify one
-    #[command(before_help = snapshot::EXAMPLES)]
+    #[command(after_help = snapshot::EXAMPLES)]
     Snapshot(snapshot::Args),
     /// Create the data directory of a new server from a snapshot
-    #[command(before_help = restore::EXAMPLES)]
+    #[command(after_help = restore::EXAMPLES)]
     Restore(restore::Args),
     /// Resume scheduling after a restore; `optimus cluster` shows what this will stop
-    #[command(before_help = "Examples:\n  optimus cluster resume")]
+    #[command(after_help = "Examples:\n  optimus cluster resume")]
     Resume {
         /// Do not prompt for confirmation
         #[arg(long, short)]
         yes: bool,
     },
     /// Recover from quorum loss by making this server the only member of its cluster
-    #[command(before_help = recover::EXAMPLES)]
+    #[command(after_help = recover::EXAMPLES)]
     Recover(recover::Args),
     /// Verify a log archive and show the range it covers
-    #[command(before_help = archive::EXAMPLES)]
+    #[command(after_help = archive::EXAMPLES)]
     Archive(archive::Args),
     /// Back up or rotate the root key, which snapshots do not contain
-    #[command(before_help = root_key::EXAMPLES)]
+    #[command(after_help = root_key::EXAMPLES)]
     RootKey(root_key::Args),
 }
 

@@ -27,7 +27,7 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum RootKeyCommand {
     /// Write an encrypted backup of the local server's root key, which a restore requires
-    #[command(before_help = EXAMPLES)]
+    #[command(after_help = EXAMPLES)]
     Export {
         /// Output file; overwritten if it exists
         #[arg(long, value_name = "FILE")]
@@ -39,7 +39,7 @@ enum RootKeyCommand {
         lock: EncryptArgs,
     },
     /// Rotate the root key on all servers; earlier snapshots and archives still need the old key
-    #[command(before_help = EXAMPLES)]
+    #[command(after_help = EXAMPLES)]
     Rotate {
         /// Do not prompt for confirmation
         #[arg(long, short)]

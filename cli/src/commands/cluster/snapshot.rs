@@ -40,7 +40,7 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum SnapshotCommand {
     /// Verify a snapshot and summarise its contents
-    #[command(before_help = "Examples:\n  optimus cluster snapshot verify state.age --identity key.txt \\\n    --root-key root.key.age")]
+    #[command(after_help = "Examples:\n  optimus cluster snapshot verify state.age --identity key.txt \\\n    --root-key root.key.age")]
     Verify {
         /// Snapshot file
         #[arg(value_name = "FILE")]
