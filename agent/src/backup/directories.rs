@@ -51,7 +51,7 @@ pub(super) fn check_swappable(at: &Path, volumes: &Path) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{} is not on the same disk as the agent's volumes, so it cannot be replaced atomically; restore with --beside instead",
+        "{} is not on the same disk as the agent's volumes, so it cannot be replaced atomically; restore with --to-new-volume instead",
         at.display()
     ))
 }

@@ -496,7 +496,8 @@ impl fmt::Display for InfeasibleReason {
                     "memory" | "disk" => Bytes(*n).human(),
                     _ => n.to_string(),
                 };
-                write!(f, "quota of {scope} exceeded: requested {} {what}, {} left", shown(asked), shown(left))
+                let resource = if what == "copies" { "replica" } else { what };
+                write!(f, "{resource} quota of {scope} exceeded: requested {}, {} left", shown(asked), shown(left))
             }
         }
     }

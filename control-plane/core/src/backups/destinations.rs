@@ -119,9 +119,7 @@ pub(super) fn select_node(state: &State, key: &WorkloadKey, row: &BackupRow, tas
         }
         BackupTask::Restore { in_place: true, .. } if uses_dump_command(state, key) => match running_replica_node(state, key) {
             Some(node) if !is_local || node == point.node => Ok(node),
-            Some(_) => {
-                Err(format!("no replica of {key} is running on the node that has the backup; restore to a new volume with `--beside`"))
-            }
+            Some(_) => Err(format!("no replica of {key} is running on the node that has the backup; restore with `--to-new-volume`")),
             None => Err(format!("the restore command of {key} needs a running replica, and none is running")),
         },
         BackupTask::Restore { in_place, .. } => restore_node(state, key, point, *in_place),
@@ -164,16 +162,16 @@ fn restore_node(state: &State, key: &WorkloadKey, point: &Arc<RecoveryPoint>, in
         _ => node_for_repository(state, point)?,
     };
     if in_place && !point.directories.is_empty() && node != point.node {
-        return Err("the backup's directories belong to another node; restore to a new volume with `--beside`".into());
+        return Err("the backup's directories belong to another node; restore with `--to-new-volume`".into());
     }
     for name in point.volumes.iter().filter(|_| in_place) {
         let (at, volume) = locate_volume(state, key, name);
         match at {
             Some(at) if at == node => {}
             Some(_) => {
-                return Err(format!("volume {volume} is not on the node that has its backups; restore to a new volume with `--beside`"));
+                return Err(format!("volume {volume} is not on the node that has its backups; restore with `--to-new-volume`"));
             }
-            None => return Err(format!("volume {volume} does not exist; create it, or restore to a new volume with `--beside`")),
+            None => return Err(format!("volume {volume} does not exist; create it, or restore with `--to-new-volume`")),
         }
         if let Some(other) = state.volume_holders(&volume).find(|alloc| alloc.key != *key) {
             return Err(format!("volume {volume} is also in use by {}; stop it first", other.subject()));

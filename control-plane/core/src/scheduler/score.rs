@@ -51,16 +51,24 @@ impl Score {
 
     /// Returns [`Score::total`] without the spread term. Placements on other nodes do not change this part.
     pub(crate) fn without_spread(self) -> u64 {
-        let Score { no_failures: untroubled, spread: _, affinity: liked, alone, anti_affinity: apart, resource_fit: room, idle } = self;
-        let preference = u64::from(liked * AFFINITY_WEIGHT + alone * ALONE_WEIGHT + apart * ANTI_AFFINITY_WEIGHT);
-        let utilization = u64::from(room * RESOURCE_FIT_WEIGHT + idle * IDLE_WEIGHT);
-        u64::from(untroubled / MAX_TERM) * NO_FAILURES_WEIGHT + preference * UTILIZATION_RANGE + utilization
+        let Score { no_failures, spread: _, affinity, alone, anti_affinity, resource_fit, idle } = self;
+        let preference = u64::from(affinity * AFFINITY_WEIGHT + alone * ALONE_WEIGHT + anti_affinity * ANTI_AFFINITY_WEIGHT);
+        let utilization = u64::from(resource_fit * RESOURCE_FIT_WEIGHT + idle * IDLE_WEIGHT);
+        u64::from(no_failures / MAX_TERM) * NO_FAILURES_WEIGHT + preference * UTILIZATION_RANGE + utilization
     }
 
     /// Returns the terms with their display names.
     pub fn terms(self) -> [(&'static str, u32); 7] {
-        let Score { no_failures: untroubled, spread: even, affinity: liked, alone, anti_affinity: apart, resource_fit: room, idle } = self;
-        [("untroubled", untroubled), ("even", even), ("liked", liked), ("alone", alone), ("apart", apart), ("room", room), ("idle", idle)]
+        let Score { no_failures, spread, affinity, alone, anti_affinity, resource_fit, idle } = self;
+        [
+            ("no failures", no_failures),
+            ("spread", spread),
+            ("affinity", affinity),
+            ("few replicas", alone),
+            ("anti-affinity", anti_affinity),
+            ("resource fit", resource_fit),
+            ("idle CPU", idle),
+        ]
     }
 }
 

@@ -54,7 +54,7 @@ pub fn explain_workload(state: &State, row: &Workload, now: Timestamp) -> api::E
     let summary = match (&shown.reason, shown.phase) {
         (_, WorkloadPhase::Stopped) => format!("{} was stopped on request", key.workload),
         (_, WorkloadPhase::Ready) if shown.spec.kind == Kind::Job => {
-            format!("{} is healthy: {} replicas are running for its active runs", key.workload, shown.copies_ready)
+            format!("{} is healthy; replicas running for its active runs: {}", key.workload, shown.copies_ready)
         }
         (_, WorkloadPhase::Ready) => format!("{} is ready: {} of {} replicas", key.workload, shown.copies_ready, shown.copies_wanted),
         (Some(reason), _) => {

@@ -68,7 +68,9 @@ pub fn request_for_run(
         BackupTask::Restore { snapshot, paths, in_place, until: wanted, into, on: _ } => {
             let load = argv(said.and_then(|policy| policy.load.as_ref()));
             if *in_place && !dump.is_empty() && load.is_empty() {
-                return Err("the backup policy has a `dump` command but no `load` command; add `load`, or restore with `--beside`".into());
+                return Err(
+                    "the backup policy has a `dump` command but no `load` command; add `load`, or restore with `--to-new-volume`".into()
+                );
             }
             BackupOperation::Restore {
                 snapshot: snapshot.clone(),

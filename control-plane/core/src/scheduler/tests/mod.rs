@@ -235,15 +235,15 @@ fn quotas_apply_to_environment_and_project() {
     cluster.put("web", &web, node_id(1));
     assert_eq!(cluster.place("web", &web, 8).len(), 1);
     cluster.state.quotas.insert(scope(Some("dev")), Arc::new(Quota { copies: Some(2), memory: Some(Bytes(5 << 30)), ..Quota::default() }));
-    assert_eq!(cluster.infeasible_reason(&web, 0), "quota of shop/dev exceeded: requested 1 copies, 0 left");
+    assert_eq!(cluster.infeasible_reason(&web, 0), "replica quota of shop/dev exceeded: requested 1, 0 left");
     let why = unschedulable_reason(&cluster.state, &key("web"), &web, NOW).unwrap();
-    assert_eq!(why.to_string(), "quota of shop/dev exceeded: requested 1 copies, 0 left");
+    assert_eq!(why.to_string(), "replica quota of shop/dev exceeded: requested 1, 0 left");
     // Another environment is subject only to the project's quota.
     let prod = WorkloadKey { environment: name("prod"), ..key("web") };
     assert_eq!(fits(&cluster.state, node_id(0), &prod, &web, None, NOW), Ok(()));
     let three = spec("cpu = 3");
     let refusal = fits(&cluster.state, node_id(0), &prod, &three, None, NOW).unwrap_err();
-    assert_eq!(refusal.to_string(), "quota of shop exceeded: requested 3 cores cpu, 1.5 cores left");
+    assert_eq!(refusal.to_string(), "cpu quota of shop exceeded: requested 3 cores, 1.5 cores left");
 }
 
 #[test]

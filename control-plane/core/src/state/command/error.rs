@@ -26,7 +26,7 @@ pub enum CommandError {
     #[error("the join token has been used up")]
     TokenUsedUp,
     /// The text of `what` is stored, and must never change once it has been released.
-    #[error("too many {what}: the limit is {limit}")]
+    #[error("too many {}: the limit is {limit}", limit_name(.what))]
     TooMany { what: String, limit: u64 },
     #[error("the request ID was already used with a different body")]
     RequestReused,
@@ -163,4 +163,15 @@ pub enum RunInputError {
     Payload,
     #[error("the payload is {bytes} bytes; the limit is {}", PAYLOAD_MAX)]
     LongPayload { bytes: u64 },
+}
+
+/// Returns the display name for the stored text of [`CommandError::TooMany`].
+fn limit_name(stored: &str) -> &str {
+    match stored {
+        "copies" => "replicas",
+        "programs that were let in and have not come" => "approved logins that have not been completed",
+        "builds that wait" => "queued builds",
+        "runs that wait or are active" => "queued or active runs",
+        other => other,
+    }
 }
