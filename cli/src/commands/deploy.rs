@@ -250,7 +250,7 @@ async fn wait_for_deployments(
         terminal.note("");
     }
     for line in summary_lines(&last_seen, unchanged, terminal.stderr_paint()) {
-        terminal.note(&line);
+        terminal.note_paragraph(&line);
     }
     for deployment in last_seen.iter().filter(|deployment| deployment.is_settled() && deployment.phase.is_forward()) {
         let next = match deployment {

@@ -7,6 +7,7 @@ use optimus_common::spec;
 use crate::client::{Session, target};
 use crate::flags::{GlobalArgs, ScopeArgs};
 use crate::ui::error::{Exit, Failure, closest_match, escape_control};
+use crate::ui::format::with_local_times;
 use crate::ui::output::{Terminal, clock_time, format_age, now, pluralize};
 use crate::ui::placement::print_failed_checks;
 use crate::ui::progress::stage;
@@ -47,7 +48,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
         }
         return Ok(());
     }
-    let asked = explain_copy_or_workload(args, what, global, terminal).await;
+    let asked = explain_replica_or_workload(args, what, global, terminal).await;
     asked.map_err(|failure| {
         // The argument may be a misspelled field name.
         let fields = spec::field_names();
@@ -97,12 +98,13 @@ fn explain_code(what: &str, terminal: &Terminal) -> Result<(), Failure> {
     if terminal.json {
         terminal.json_document(&serde_json::json!({ "code": code, "title": title, "about": about }))?;
     } else {
-        terminal.line(&format!("{}\n\n{about}", terminal.stdout_paint().bold(&format!("{code}: {title}"))))?;
+        terminal.line(&format!("{}\n", terminal.stdout_paint().bold(&format!("{code}: {title}"))))?;
+        terminal.paragraph(about)?;
     }
     Ok(())
 }
 
-async fn explain_copy_or_workload(args: &Args, what: &str, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
+async fn explain_replica_or_workload(args: &Args, what: &str, global: &GlobalArgs, terminal: Terminal) -> Result<(), Failure> {
     let session = Session::open(global, &args.scope, terminal)?;
     let found = target::resolve(&session.client, what, &session.scope, &session.defaults).await?;
     let workload = target::path(&found.key);
@@ -116,7 +118,7 @@ async fn explain_copy_or_workload(args: &Args, what: &str, global: &GlobalArgs, 
         return Ok(());
     }
     for line in render(&explanation, terminal) {
-        terminal.line(&line)?;
+        terminal.paragraph(&line)?;
     }
     if let Some(failures) = &explanation.placement {
         print_failed_checks(terminal, &explanation.workload.key, failures, usize::MAX)?;
@@ -128,7 +130,7 @@ fn render(explanation: &Explanation, terminal: Terminal) -> Vec<String> {
     let paint = terminal.stdout_paint();
     let Explanation { summary, allocation, workload, evidence, events, hint, placement: _ } = explanation;
     let now = now();
-    let mut lines = vec![paint.bold(&escape_control(summary))];
+    let mut lines = vec![paint.bold(&with_local_times(&escape_control(summary)))];
     if let Some(replica) = allocation {
         let node = replica.node_name.as_deref().map(|node| format!(" on {node}")).unwrap_or_default();
         lines.push(format!(
@@ -152,10 +154,13 @@ fn render(explanation: &Explanation, terminal: Terminal) -> Vec<String> {
             lines.extend(body.into_iter().map(|line| format!("  {line}")));
         }
     };
-    section("Evidence", evidence.iter().map(|text| escape_control(text)).collect());
+    section("Evidence", evidence.iter().map(|text| with_local_times(&escape_control(text))).collect());
     section(
         "Events",
-        events.iter().map(|event| format!("{:>4} ago  {}", format_age(now.since(event.at)), escape_control(&event.message))).collect(),
+        events
+            .iter()
+            .map(|event| format!("{:>4} ago  {}", format_age(now.since(event.at)), with_local_times(&escape_control(&event.message))))
+            .collect(),
     );
     let last_lines =
         allocation.as_ref().map(|replica| replica.last_lines.iter().map(|line| escape_control(line)).collect()).unwrap_or_default();

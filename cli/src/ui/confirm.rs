@@ -26,7 +26,7 @@ fn is_interactive(terminal: &Terminal) -> bool {
 }
 
 fn prompt(terminal: &Terminal, warning: &str) -> Result<(), Failure> {
-    terminal.note(&escape_control(warning));
+    terminal.note_paragraph(&escape_control(warning));
     terminal.note_raw("Continue? [y/N] ");
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer)?;

@@ -9,6 +9,7 @@ use optimus_common::api::v1::Problem;
 use optimus_common::reason::{Code, code};
 
 use super::output::{Paint, Terminal};
+use super::wrap::wrap;
 
 /// Exit codes of the process; `optimus help exit-codes` documents them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -136,23 +137,24 @@ impl Failure {
         failure
     }
 
-    /// Renders the error for stderr, with a trailing newline.
-    pub fn render(&self, paint: Paint) -> String {
+    /// Renders the error for stderr, with a trailing newline. Prose is wrapped to `width`, if there is one.
+    pub fn render(&self, paint: Paint, width: Option<usize>) -> String {
         let mut text = String::new();
+        let labelled = |label: String, message: &str| wrap(&format!("  {label} {}", escape_control(message)), width);
         let head = match &self.code {
             Some(code) => format!("error[{code}]:"),
             None => "error:".to_owned(),
         };
         // Writing to a String cannot fail.
-        let _ = writeln!(text, "{} {}", paint.error(&head), paint.bold(&escape_control(&self.summary)));
+        let _ = writeln!(text, "{}", wrap(&format!("{} {}", paint.error(&head), paint.bold(&escape_control(&self.summary))), width));
         for why in &self.causes {
-            let _ = writeln!(text, "  {} {}", paint.dim("why:"), escape_control(why));
+            let _ = writeln!(text, "{}", labelled(paint.dim("why:"), why));
         }
         for line in &self.detail {
             let _ = writeln!(text, "  {line}");
         }
         if let Some(hint) = &self.hint {
-            let _ = writeln!(text, "  {} {}", paint.good("hint:"), escape_control(hint));
+            let _ = writeln!(text, "{}", labelled(paint.good("hint:"), hint));
         }
         match (&self.code, &self.request_id) {
             (Some(code), Some(id)) => {
@@ -171,7 +173,7 @@ impl Failure {
 
     pub fn print(&self, terminal: &Terminal) {
         if !self.is_quiet() {
-            terminal.note_raw(&self.render(terminal.stderr_paint()));
+            terminal.note_raw(&self.render(terminal.stderr_paint(), terminal.stderr_width()));
         }
     }
 }
@@ -242,7 +244,7 @@ mod tests {
 
     #[test]
     fn an_error_has_four_parts() {
-        let text = Failure::from_problem(problem(404), "cannot scale shop/prod/wbe").hint("optimus status").render(Paint(false));
+        let text = Failure::from_problem(problem(404), "cannot scale shop/prod/wbe").hint("optimus status").render(Paint(false), None);
         assert_eq!(
             text,
             "error[OPT-1104]: cannot scale shop/prod/wbe\n  why: no workload shop/prod/wbe\n  hint: optimus status\n  more: optimus explain OPT-1104  (request r-1)\n"

@@ -1,4 +1,4 @@
-//! Formats times and ids for people. `--json` output keeps the full values.
+//! Formats times and ids for display. `--json` output keeps the full values.
 
 use std::fmt::Display;
 
@@ -23,6 +23,16 @@ pub fn local_time(at: Timestamp) -> String {
         .map_or_else(|| at.to_string(), |at| at.to_zoned(jiff::tz::TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S").to_string())
 }
 
+/// Replaces the UTC timestamps in a message from the server with local times.
+pub fn with_local_times(message: &str) -> String {
+    let localize = |word: &str| {
+        let stamp = word.trim_end_matches([',', ';', ':', '.', ')']);
+        let millis = stamp.parse::<jiff::Timestamp>().ok().and_then(|at| u64::try_from(at.as_millisecond()).ok());
+        millis.map_or_else(|| word.to_owned(), |millis| word.replace(stamp, &local_time(Timestamp(millis))))
+    };
+    message.split(' ').map(localize).collect::<Vec<_>>().join(" ")
+}
+
 /// Returns the last 8 hex digits of an id. The first digits are a timestamp, so ids created together share them.
 pub fn short_id(id: impl Display) -> String {
     let id = id.to_string();
@@ -37,6 +47,12 @@ mod tests {
     fn relative_times_point_both_ways() {
         assert_eq!(ago(Timestamp(0), Timestamp(200_000)), "3m ago");
         assert_eq!(ago(Timestamp(7_200_000), Timestamp(0)), "in 2h");
+    }
+
+    #[test]
+    fn timestamps_in_messages_become_local() {
+        let at = Timestamp(1_700_000_000_123);
+        assert_eq!(with_local_times(&format!("started at {at}, 9s ago")), format!("started at {}, 9s ago", local_time(at)));
     }
 
     #[test]

@@ -11,3 +11,4 @@ pub mod remote_text;
 mod table;
 pub mod wait;
 pub mod watch;
+mod wrap;

@@ -4,12 +4,14 @@
 //! response, or one object per line for a stream.
 
 use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
 
 use clap::ValueEnum;
 use optimus_common::time::{Span, Timestamp};
 use serde::Serialize;
 
 use super::table;
+use super::wrap::wrap;
 
 /// `--color`
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
@@ -108,6 +110,16 @@ impl Terminal {
         self.note_raw(&format!("{text}\n"));
     }
 
+    /// Like [`Terminal::line`], but wraps the text on a terminal.
+    pub fn paragraph(&self, text: &str) -> io::Result<()> {
+        self.line(&wrap(text, self.stdout_width()))
+    }
+
+    /// Like [`Terminal::note`], but wraps the text on a terminal.
+    pub fn note_paragraph(&self, text: &str) {
+        self.note(&wrap(text, self.stderr_width()));
+    }
+
     /// Writes text to stderr verbatim. A closed stderr is ignored.
     pub fn note_raw(&self, text: &str) {
         let _ = io::stderr().lock().write_all(text.as_bytes());
@@ -129,7 +141,7 @@ impl Terminal {
     /// Order the columns by importance: identifying columns always stay, free text is truncated, and the others are
     /// dropped from the right.
     pub fn table(&self, header: &[&str], rows: Vec<Vec<String>>) -> io::Result<()> {
-        let width = self.table_width();
+        let width = self.stdout_width();
         let table = table::render(header, &rows, width, self.stdout_paint());
         self.line(&table.text)?;
         if let Some(width) = width.filter(|_| !table.dropped.is_empty()) {
@@ -139,13 +151,20 @@ impl Terminal {
         Ok(())
     }
 
-    /// Returns the width that a table must fit, if any. A terminal of unknown size reports 0 columns.
-    fn table_width(&self) -> Option<usize> {
-        if self.wide || !self.stdout_tty {
-            return None;
-        }
-        rustix::termios::tcgetwinsize(io::stdout()).ok().map(|size| usize::from(size.ws_col)).filter(|&columns| columns > 0)
+    /// Returns the width that text on stdout must fit, if any.
+    fn stdout_width(&self) -> Option<usize> {
+        columns(io::stdout()).filter(|_| !self.wide)
     }
+
+    /// Returns the width that text on stderr must fit, if any.
+    pub(super) fn stderr_width(&self) -> Option<usize> {
+        columns(io::stderr()).filter(|_| !self.wide)
+    }
+}
+
+/// Returns the width of `stream` if it is a terminal. A terminal of unknown size reports 0 columns.
+fn columns(stream: impl AsFd) -> Option<usize> {
+    rustix::termios::tcgetwinsize(stream).ok().map(|size| usize::from(size.ws_col)).filter(|&columns| columns > 0)
 }
 
 /// Decides whether to use colour from `--color`, `NO_COLOR` and `CLICOLOR_FORCE`.

@@ -146,7 +146,7 @@ pub fn truncate(text: &str, width: usize) -> String {
 }
 
 /// Returns the number of terminal columns that `text` occupies.
-fn display_width(text: &str) -> usize {
+pub(super) fn display_width(text: &str) -> usize {
     visible_chars(text).map(|(_, c)| char_width(c)).sum()
 }
 

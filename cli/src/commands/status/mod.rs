@@ -67,7 +67,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
     let paint = terminal.stdout_paint();
     let ClusterStatus { servers, nodes_up, nodes_down, leader, summary, .. } = &status;
     let summary = if session.scope == Scope::default() { summary.clone() } else { scoped_summary(&workloads, summary) };
-    terminal.line(&paint.bold(&escape_control(&summary)))?;
+    terminal.paragraph(&paint.bold(&escape_control(&summary)))?;
     let down = if *nodes_down > 0 { paint.bad(&format!("{nodes_down} down")) } else { "0 down".to_owned() };
     let leader = leader.map_or_else(|| paint.bad("no leader"), |leader| format!("leader {leader}"));
     terminal.line(&format!("servers {servers} ({leader})   nodes {nodes_up} up, {down}   {}", paint.dim(session.client.url())))?;
@@ -102,7 +102,7 @@ fn print_problems(terminal: &Terminal, diagnosed: &[(&Workload, Option<Problem>)
         };
         terminal.line(&format!("{}: {}{replicas}", paint.bold(&workload.key.to_string()), colored_status(problem, paint)))?;
         for reason in &problem.reasons {
-            terminal.line(&format!("  {reason}"))?;
+            terminal.paragraph(&format!("  {reason}"))?;
         }
     }
     if problems.len() > PROBLEMS_MAX {

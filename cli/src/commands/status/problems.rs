@@ -53,7 +53,9 @@ pub fn diagnose(workload: &Workload, failed: &[Deployment]) -> Option<Problem> {
     });
     let current = current.or(workload.reason.as_ref().filter(|_| failure.is_none()));
     let mut reasons: Vec<String> = current.map(format_reason).into_iter().collect();
-    if let Some((outcome, deployment)) = failure {
+    // A deployment that failed for the current reason would only repeat it.
+    let repeats = |deployment: &Deployment| current.zip(deployment.reason.as_ref()).is_some_and(|(now, then)| now.code == then.code);
+    if let Some((outcome, deployment)) = failure.filter(|(_, deployment)| deployment.release != workload.release || !repeats(deployment)) {
         let cause = deployment.reason.as_ref().map_or_else(|| outcome.to_owned(), format_reason);
         reasons.insert(if specific.is_some() { reasons.len() } else { 0 }, format!("{cause} (release {})", deployment.release));
     }
