@@ -56,7 +56,7 @@ const FOREIGN_KEYS: &[(&str, &str)] = &[
 pub(super) fn suggest_key<'k>(entry: &Entry, known: &[&'k str]) -> Option<&'k str> {
     let key = entry.key.as_str();
     let here = |field: &str| known.iter().copied().find(|k| *k == field);
-    let synonyms = || FOREIGN_KEYS.iter().copied().chain(ALIASES.map(|(_, released, standard)| (released, standard)));
+    let synonyms = || ALIASES.into_iter().map(|(_, released, standard)| (released, standard)).chain(FOREIGN_KEYS.iter().copied());
     let elsewhere: Vec<&str> = synonyms().map(|(word, _)| word).collect();
     let alias = |key: &str| synonyms().find(|(word, _)| *word == key).and_then(|(_, field)| here(field));
     // `[cron.nightly]` is a section, `cron = "..."` a field.

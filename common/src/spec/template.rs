@@ -9,7 +9,7 @@ use super::fields::FIELDS;
 pub fn template() -> String {
     let mut text = "# Optimus project file. Run `optimus explain FIELD` for details on a field, and `optimus validate` to check the \
      file.\n\nname = \"app\"\n# Executed directly, or with `sh -c` if the line uses shell syntax.\nrun = \"python3 \
-     app.py\"\ncopies = 1\nport = \"auto\"                # a free port on the node, passed in $PORT\nhealth = \
+     app.py\"\nreplicas = 1\nport = \"auto\"                # a free port on the node, passed in $PORT\nhealth = \
      \"tcp\"               # or a path that must return 200 to 399: \"/healthz\"\n"
         .to_owned();
     text.push_str(
@@ -30,7 +30,7 @@ pub fn template() -> String {
         }
     }
     text.push_str(
-        "\n# Overrides for another environment, used by `optimus deploy --env prod`:\n#\n# [env.prod]\n# copies = 3\n# \
+        "\n# Overrides for another environment, used by `optimus deploy --env prod`:\n#\n# [env.prod]\n# replicas = 3\n# \
      memory = \"256M..512M\"\n",
     );
     text

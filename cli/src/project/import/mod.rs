@@ -68,7 +68,7 @@ impl Imported {
             let _ = writeln!(text, "\n[{kind}.{name}]");
             // Use the documented field order, as a hand-written file would.
             let mut fields: Vec<_> = fields.iter().collect();
-            fields.sort_by_key(|(key, _)| order.iter().position(|known| known == key || (*known == "copies" && *key == "replicas")));
+            fields.sort_by_key(|(key, _)| order.iter().position(|known| known == key));
             for (key, value) in fields {
                 let _ = writeln!(text, "{key} = {}", inline_toml(value));
             }
