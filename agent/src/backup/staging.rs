@@ -405,7 +405,7 @@ pub(super) mod tests {
         write(&staging.dir().join("data"), "new");
         let copy = optimus_runner::acquire_locks(&[volumes.join("data.lock")]).unwrap();
         let refused = staging.commit().unwrap_err();
-        assert!(refused.to_string().contains("another run has"), "{refused}");
+        assert!(refused.to_string().contains("is locked by another run"), "{refused}");
         assert_eq!(fs::read_to_string(volumes.join("data/file")).unwrap(), "old");
         drop(copy);
         staging.commit().unwrap();

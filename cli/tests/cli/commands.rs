@@ -354,7 +354,7 @@ fn version_shows_client_and_server_and_never_fails() {
     let world = TestEnv::with(&fake);
     let ran = world.run(&["version"]).expect(0);
     assert_eq!(ran.out, format!("optimus {}\nserver  9.9.9 (api v1)\n", env!("CARGO_PKG_VERSION")));
-    assert!(ran.err.contains("takes 9.0.0 and newer"), "{}", ran.err);
+    assert!(ran.err.contains("requires version 9.0.0 or later"), "{}", ran.err);
     assert_eq!(world.run(&["version", "--json"]).expect(0).json()["server"]["version"], "9.9.9");
     let alone = TestEnv::new();
     assert_eq!(alone.run(&["version"]).expect(0).out, format!("optimus {}\n", env!("CARGO_PKG_VERSION")));

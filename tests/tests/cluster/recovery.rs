@@ -210,7 +210,7 @@ fn failed_restore_names_the_problem_and_writes_nothing() {
     let out = sandbox.run(&["cluster", "recover", "--data-dir", &data, "--yes"]);
     assert!(out.code != 0 && out.stderr.contains("the only voter"), "{}", out.all());
     let out = restore(&sandbox, &export, &key, &root, &target).expect(0);
-    assert!(out.stdout.contains("1 workloads"), "{}", out.all());
+    assert!(out.stdout.contains("1 workload,"), "{}", out.all());
 }
 
 #[test]

@@ -171,7 +171,7 @@ fn version(tree: &SourceTree<'_>, project: &Table, pipfile: &Table) -> (Option<S
         value_at(project, &["project", "requires-python"]).or_else(|| value_at(project, &["tool", "poetry", "dependencies", "python"]));
     match asked.and_then(Value::as_str) {
         Some(text) => (versions::range(text), "pyproject.toml".into()),
-        None => (None, "nothing asks for one".into()),
+        None => (None, "no version is specified".into()),
     }
 }
 

@@ -29,9 +29,9 @@ async fn requests_accept_replicas_and_responses_have_both_names() {
 
     let problem = server.post(&format!("{WEB}:scale"), &json!({"replicas": 1, "copies": 1})).await.assert_problem(400, "OPT-1101");
     assert_eq!(problem["detail"], "`replicas` is set twice: `copies` is its older name");
-    body["workloads"]["web"]["runtime"] = json!({"colour": "red"});
+    body["workloads"]["web"]["resources"]["colour"] = json!("red");
     let problem = server.post("/v1/deploy", &body).await.assert_problem(422, "OPT-1001");
-    assert_eq!(problem["errors"][0]["pointer"], "/workloads/web/runtime/colour");
+    assert_eq!(problem["errors"][0]["pointer"], "/workloads/web/resources/colour");
     server.stop().await;
 }
 
@@ -74,7 +74,7 @@ async fn lists_are_filtered_and_sorted_by_standard_names() {
 
 #[tokio::test]
 async fn plan_digest_covers_only_the_released_form() {
-    let server = start().await;
+    let server = start().await.upgraded().await;
     let plan = server.post("/v1/plan", &project(&["web"])).await;
     assert_eq!(plan.json()["workloads"][0]["moves"][0]["replica"], "web-0");
     let mut plan: optimus_common::api::v1::PlanResponse = serde_json::from_value(plan.json()).unwrap();
