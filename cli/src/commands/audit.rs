@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::path::PathBuf;
 
 use optimus_api::v1::audit::AuditChainVerifier;
-use optimus_common::api::access::{AuditHead, AuditRecord};
+use optimus_common::api::access::{AuditHead, AuditRecord, AuditText};
 use optimus_common::api::v1::{PAGE_MAX, Page};
 use optimus_control_plane::identity::jwt;
 use serde_json::Value;
@@ -83,7 +83,7 @@ pub async fn run(args: &Args, global: &GlobalArgs, terminal: Terminal) -> Result
                 writeln!(out, "{}", serde_json::to_string(&head).map_err(io::Error::from)?)?;
             }
             for_each_record(&session, *after, |row| {
-                serde_json::to_writer(&mut out, row).map_err(io::Error::from)?;
+                serde_json::to_writer(&mut out, &AuditRecord { display: None, ..row.clone() }).map_err(io::Error::from)?;
                 out.write_all(b"\n")?;
                 Ok(())
             })
@@ -122,16 +122,17 @@ async fn list(session: &Session, user: Option<&str>, lines: usize) -> Result<(),
     }
     let now = output::now();
     let rows = rows.iter().map(|row| {
+        let exported =
+            || AuditText { who: row.who.clone(), result: row.result.clone(), before: row.before.clone(), after: row.after.clone() };
+        let text = row.display.clone().unwrap_or_else(exported);
         // A result is a status, optionally followed by a reason: `denied: REASON`.
-        let (status, reason) = row.result.split_once(": ").unwrap_or((&row.result, ""));
+        let (status, reason) = text.result.split_once(": ").unwrap_or((&text.result, ""));
         let times = if row.times > 1 { format!("{} times", row.times) } else { String::new() };
-        let change = row.before.as_deref().zip(row.after.as_deref()).map(|(before, after)| format!("{before} -> {after}"));
+        let change = text.before.as_deref().zip(text.after.as_deref()).map(|(before, after)| format!("{before} -> {after}"));
         let change = change.unwrap_or_default();
         let detail: Vec<&str> =
             [row.object.as_str(), reason, times.as_str(), change.as_str()].into_iter().filter(|part| !part.is_empty()).collect();
-        // The API keeps the released names of callers that did not authenticate.
-        let user = if row.who == "nobody known" { "anonymous".to_owned() } else { row.who.replace("somebody as ", "anonymous as ") };
-        let cells: [&str; 5] = [&ago(row.at, now), &user, &row.verb, status, &detail.join("; ")];
+        let cells: [&str; 5] = [&ago(row.at, now), &text.who, &row.verb, status, &detail.join("; ")];
         cells.into_iter().map(escape_control).collect()
     });
     terminal.table(&["TIME", "USER", "ACTION", "STATUS", "DETAIL"], rows.collect())?;
@@ -223,6 +224,13 @@ mod tests {
     use optimus_common::{ClusterId, Timestamp};
 
     use super::*;
+
+    #[test]
+    fn export_of_the_first_release_still_verifies() {
+        let export = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/audit-55e745ef.jsonl"));
+        let verified = verify_file(&export, None).unwrap();
+        assert_eq!((verified.first, verified.last), (1, 22));
+    }
 
     #[test]
     fn signed_head_detects_truncated_export() {

@@ -46,4 +46,18 @@ pub struct AuditRecord {
     pub sealed: String,
     /// The hash of this record and the previous record's hash, in hex.
     pub hash: String,
+    /// The text to show to users. Its wording can change, so it is neither exported nor verified.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub display: Option<AuditText>,
+}
+
+/// The fields of an audit record with the same names, worded for users.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct AuditText {
+    pub who: String,
+    pub result: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after: Option<String>,
 }

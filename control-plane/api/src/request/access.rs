@@ -19,7 +19,7 @@ use futures_util::{Stream, StreamExt, stream};
 use http::request::Parts;
 use optimus_common::{Name, Timestamp};
 use optimus_control_plane::store::{AuditContext, Store};
-use optimus_core::state::{Actor, AuditEntry, AuditResult, Command};
+use optimus_core::state::{Actor, AuditEntry, AuditResult, Command, Wording};
 use utoipa::openapi::RefOr;
 use utoipa::openapi::path::Parameter;
 
@@ -236,12 +236,12 @@ impl AuditBuffer {
         let at: Timestamp = store.env.clock.now();
         // Unauthenticated callers share one entry, because they control every other field.
         let verb = if actor.who == "nobody known" { String::new() } else { actor.verb.clone() };
-        let key = (actor.who.clone(), verb, result.to_string());
+        let key = (actor.who.clone(), verb, result.describe(Wording::Display));
         let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let full = pending.entries.len() >= AUDIT_BUFFER_MAX;
         match pending.entries.get_mut(&key) {
             Some(entry) => entry.times = entry.times.saturating_add(1),
-            None if full => tracing::warn!(who = actor.who, verb = actor.verb, %result, "audit buffer is full; entry dropped"),
+            None if full => tracing::warn!(who = actor.who, verb = actor.verb, result = key.2, "audit buffer is full; entry dropped"),
             None => drop(pending.entries.insert(key, AuditEntry { at, actor, named: None, result, change: None, times: 1 })),
         }
         if !std::mem::replace(&mut pending.flushing, true) {

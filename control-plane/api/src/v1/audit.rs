@@ -6,10 +6,10 @@ use std::sync::Arc;
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use optimus_common::api::access::{AuditHead, AuditRecord};
+use optimus_common::api::access::{AuditHead, AuditRecord, AuditText};
 use optimus_common::api::v1::Page;
 use optimus_common::codec;
-use optimus_core::state::{AuditEntry, AuditRow};
+use optimus_core::state::{AuditEntry, AuditRow, Wording};
 
 use super::reads;
 use crate::auth::signing;
@@ -29,27 +29,38 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Converts an audit row to its human-readable form, including the bytes that were hashed.
+fn describe(entry: &AuditEntry, wording: Wording) -> AuditText {
+    let (before, after) = entry.change.as_ref().map(|(before, after)| (before.describe(wording), after.describe(wording))).unzip();
+    let who = match (wording, entry.actor.who.as_str()) {
+        (Wording::Export, who) => who.to_owned(),
+        (Wording::Display, "nobody known") => "anonymous".to_owned(),
+        (Wording::Display, who) => who.replacen("somebody as ", "anonymous as ", 1),
+    };
+    AuditText { who, result: entry.result.describe(wording), before, after }
+}
+
+/// Converts an audit row to its export form, including the bytes that were hashed.
 pub(crate) fn to_api(number: u64, row: &AuditRow) -> AuditRecord {
     let AuditRow { entry, hash } = row;
-    let AuditEntry { at, actor, named, result, change, times } = entry;
-    let (before, after) = change.as_ref().map(|(before, after)| (before.to_string(), after.to_string())).unzip();
+    let AuditEntry { at, actor, named, result: _, change: _, times } = entry;
+    let AuditText { who, result, before, after } = describe(entry, Wording::Export);
     AuditRecord {
         number,
         at: *at,
-        who: actor.who.clone(),
+        who,
         by: actor.by.clone(),
         address: actor.address.clone(),
         verb: actor.verb.clone(),
         object: named.as_ref().map_or_else(|| actor.object.clone(), |named| format!("{}: {named}", actor.object)),
         request_id: actor.request.clone(),
         trace_id: actor.trace.clone(),
-        result: result.to_string(),
+        result,
         before,
         after,
         times: *times,
         sealed: STANDARD.encode(codec::to_msgpack(entry)),
         hash: hex(hash),
+        display: None,
     }
 }
 
@@ -72,7 +83,9 @@ pub(crate) async fn list_audit(ctx: Ctx) -> Result<Response, ApiError> {
     };
     let rows = &state.audit.rows;
     let key = |(number, _): &(&u64, &Arc<AuditRow>)| number.to_string();
-    let shown = |(number, row): (&u64, &Arc<AuditRow>)| Some(to_api(*number, row));
+    let shown = |(number, row): (&u64, &Arc<AuditRow>)| {
+        Some(AuditRecord { display: Some(describe(&row.entry, Wording::Display)), ..to_api(*number, row) })
+    };
     let page = match after {
         Some(after) => {
             let found = rows.range((Bound::Excluded(seen.unwrap_or(*after)), Bound::Unbounded)).filter(wanted);
@@ -136,7 +149,7 @@ impl AuditChainVerifier {
         let hash = hash.collect::<Option<Vec<u8>>>().ok_or_else(changed)?;
         let hashed = before.is_none_or(|before| optimus_core::state::audit::chain_hash(before, row.number, &entry) == hash);
         // The human-readable fields must match the hashed bytes.
-        if !hashed || to_api(row.number, &AuditRow { entry, hash: hash.clone() }) != *row {
+        if !hashed || to_api(row.number, &AuditRow { entry, hash: hash.clone() }) != (AuditRecord { display: None, ..row.clone() }) {
             return Err(changed());
         }
         self.before = Some((row.number, hash));

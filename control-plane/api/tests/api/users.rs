@@ -432,8 +432,9 @@ async fn every_change_and_every_denial_is_in_the_audit_log() {
     let find = |who: &str, verb: &str| rows.iter().find(|row| row["who"] == who && row["verb"] == verb).cloned().unwrap_or_default();
     let done = find("user dev", "scale_workload");
     assert_eq!((&done["result"], &done["object"], &done["request_id"]), (&json!("done"), &json!(format!("{WEB}:scale")), &json!("r-42")));
-    assert!(done["by"].as_str().unwrap().starts_with("key ") && done["before"].as_str().unwrap().contains("3 replicas"), "{done}");
-    assert!(done["after"].as_str().unwrap().contains("5 replicas"), "{done}");
+    assert!(done["by"].as_str().unwrap().starts_with("key ") && done["before"].as_str().unwrap().contains("3 copies"), "{done}");
+    assert!(done["after"].as_str().unwrap().contains("5 copies"), "{done}");
+    assert!(done["display"]["after"].as_str().unwrap().contains("replicas 5"), "{done}");
     let denied = find("user ana", "scale_workload");
     assert_eq!(
         (&denied["result"], &denied["times"]),

@@ -1,7 +1,6 @@
 //! The audit log, stored as a hash chain. Each row's hash covers the previous hash, so changing, removing or inserting
 //! a row breaks the chain.
 
-use std::fmt;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -9,6 +8,7 @@ use optimus_common::{Timestamp, codec};
 use serde::{Deserialize, Serialize};
 
 use super::CommandError;
+use super::Wording;
 use super::audit_snapshot::{AuditSnapshot, AuditSubject};
 
 /// Number of rows kept in the state. Export them for longer retention; the chain continues across evicted rows.
@@ -74,14 +74,15 @@ pub enum AuditResult {
     Answered(u16),
 }
 
-impl fmt::Display for AuditResult {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            AuditResult::Done => f.write_str("done"),
-            AuditResult::Unchanged => f.write_str("unchanged"),
-            AuditResult::Refused(why) => write!(f, "refused: {why}"),
-            AuditResult::Denied(why) => write!(f, "denied: {why}"),
-            AuditResult::Answered(status) => write!(f, "answered {status}"),
+impl AuditResult {
+    pub fn describe(&self, wording: Wording) -> String {
+        match (self, wording) {
+            (AuditResult::Done, _) => "done".into(),
+            (AuditResult::Unchanged, _) => "unchanged".into(),
+            (AuditResult::Refused(why), Wording::Export) => format!("refused: {}", super::audit_export::refusal(why)),
+            (AuditResult::Refused(why), Wording::Display) => format!("refused: {why}"),
+            (AuditResult::Denied(why), _) => format!("denied: {why}"),
+            (AuditResult::Answered(status), _) => format!("answered {status}"),
         }
     }
 }

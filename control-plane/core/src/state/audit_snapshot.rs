@@ -1,7 +1,6 @@
 //! Snapshots of objects for the audit log.
 //!
-//! Snapshots are stored as values and formatted when read. Servers of different versions may word them differently, but
-//! must store and hash the same bytes.
+//! Snapshots are stored as values and formatted when read, so that all versions store and hash the same bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -133,19 +132,34 @@ pub struct AuditedProvider {
     pub acts_as: Option<UserName>,
 }
 
-impl fmt::Display for AuditSnapshot {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+/// The purpose for which an audit record is formatted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Wording {
+    /// The export format. Verification compares this text with the hashed bytes, so it must never change.
+    Export,
+    /// Text for users, which may change.
+    Display,
+}
+
+impl Wording {
+    fn pick<T>(self, export: T, display: T) -> T {
+        if self == Wording::Export { export } else { display }
+    }
+}
+
+impl AuditSnapshot {
+    pub fn describe(&self, wording: Wording) -> String {
         match self {
-            AuditSnapshot::Absent => f.write_str("does not exist"),
-            AuditSnapshot::Workloads(rows) => f.write_str(&joined(rows.iter().map(|(key, row)| Some(format_workload(key, row.as_ref()))))),
-            AuditSnapshot::SecretVersion(version) => write!(f, "version {version}"),
-            AuditSnapshot::Quota(Quota { cpu, memory, disk, copies, devices }) => f.write_str(&joined([
+            AuditSnapshot::Absent => wording.pick("not there", "does not exist").into(),
+            AuditSnapshot::Workloads(rows) => joined(rows.iter().map(|(key, row)| Some(format_workload(key, row.as_ref(), wording)))),
+            AuditSnapshot::SecretVersion(version) => format!("version {version}"),
+            AuditSnapshot::Quota(Quota { cpu, memory, disk, copies, devices }) => joined([
                 labelled("cpu", cpu),
                 labelled("memory", memory.map(Bytes::human)),
                 labelled("disk", disk.map(Bytes::human)),
-                labelled("copies", copies),
+                labelled(wording.pick("copies", "replicas"), copies),
                 labelled("devices", devices),
-            ])),
+            ]),
             AuditSnapshot::Node { cordoned, drained, pool, labels } => {
                 let word = match (drained, cordoned) {
                     (true, _) => "drained",
@@ -153,26 +167,31 @@ impl fmt::Display for AuditSnapshot {
                     (false, false) => "open",
                 };
                 let labels = labels.iter().map(|(name, value)| Some(format!("{name}={value}")));
-                f.write_str(&joined(labels.chain([labelled("pool", pool), Some(word.to_owned())])))
+                joined(labels.chain([labelled("pool", pool), Some(word.to_owned())]))
             }
             AuditSnapshot::User { disabled, roles } => {
                 let word = if *disabled { "disabled" } else { "enabled" };
                 let roles = roles.iter().map(|(role, scope)| Some(format!("{role} in {scope}")));
-                f.write_str(&joined([Some(word.to_owned())].into_iter().chain(roles)))
+                joined([Some(word.to_owned())].into_iter().chain(roles))
             }
-            AuditSnapshot::Role(permissions) => f.write_str(&joined(permissions.iter().cloned().map(Some))),
-            AuditSnapshot::Has { role, scope } => write!(f, "has {role} in {scope}"),
-            AuditSnapshot::Key(key) => f.write_str(&format_api_key(key)),
-            AuditSnapshot::Session { user, address } => write!(f, "session of {user} from {address}"),
-            AuditSnapshot::Provider(row) => f.write_str(&format_provider(row)),
-            AuditSnapshot::Issuer(url) => f.write_str(url),
-            AuditSnapshot::Environment(row) => f.write_str(&format_rules(row)),
-            AuditSnapshot::Pool(PlacementStrategy::Spread) => f.write_str("spread replicas across nodes"),
-            AuditSnapshot::Pool(PlacementStrategy::BinPack) => f.write_str("bin-pack replicas onto nodes"),
-            AuditSnapshot::Volume { node, name: None } => write!(f, "on {node}"),
-            AuditSnapshot::Volume { node: _, name: Some(name) } => write!(f, "on {name}"),
+            AuditSnapshot::Role(permissions) => joined(permissions.iter().cloned().map(Some)),
+            AuditSnapshot::Has { role, scope } => format!("has {role} in {scope}"),
+            AuditSnapshot::Key(key) => format_api_key(key, wording),
+            AuditSnapshot::Session { user, address } => format!("{} {user} from {address}", wording.pick("of", "session of")),
+            AuditSnapshot::Provider(row) => format_provider(row, wording),
+            AuditSnapshot::Issuer(url) => url.clone(),
+            AuditSnapshot::Environment(row) => format_rules(row, wording),
+            AuditSnapshot::Pool(PlacementStrategy::Spread) => {
+                wording.pick("copies spread over its nodes", "spread replicas across nodes").into()
+            }
+            AuditSnapshot::Pool(PlacementStrategy::BinPack) => {
+                wording.pick("one node filled after the other", "bin-pack replicas onto nodes").into()
+            }
+            AuditSnapshot::Volume { node, name: None } => format!("on {node}"),
+            AuditSnapshot::Volume { node: _, name: Some(name) } => format!("on {name}"),
             AuditSnapshot::Rebalance { automatic, moves, every } => {
-                write!(f, "{}, {moves} replicas every {every}", if *automatic { "automatic" } else { "manual" })
+                let mode = if *automatic { wording.pick("by itself", "automatic") } else { wording.pick("when asked", "manual") };
+                format!("{mode}, {moves} {} {every}", wording.pick("copies each", "replicas every"))
             }
             AuditSnapshot::Webhook { host, form, filter, address_set_at } => {
                 let form = match form {
@@ -180,13 +199,14 @@ impl fmt::Display for AuditSnapshot {
                     WebhookFormat::Text => "text",
                 };
                 let filter = labelled("if", Some(filter).filter(|filter| !filter.is_empty()));
-                f.write_str(&joined([Some(format!("{form} to {host}, URL set at {address_set_at}")), filter]))
+                joined([Some(format!("{form} to {host}, {} {address_set_at}", wording.pick("address of", "URL set at"))), filter])
             }
-            AuditSnapshot::JoinToken { role, uses_left, expires_at } => {
-                write!(f, "{uses_left} uses left, role {role}, expires at {expires_at}")
-            }
-            AuditSnapshot::Server { name, leaving } => write!(f, "{name}{}", if *leaving { ", leaving" } else { "" }),
-            AuditSnapshot::BackupKey(created_at) => write!(f, "created at {created_at}"),
+            AuditSnapshot::JoinToken { role, uses_left, expires_at } => wording.pick(
+                format!("lets in {uses_left} more, role {role}, until {expires_at}"),
+                format!("role {role}, uses left {uses_left}, expires at {expires_at}"),
+            ),
+            AuditSnapshot::Server { name, leaving } => format!("{name}{}", if *leaving { ", leaving" } else { "" }),
+            AuditSnapshot::BackupKey(created_at) => format!("{} at {created_at}", wording.pick("made", "created")),
         }
     }
 }
@@ -201,41 +221,46 @@ fn joined(parts: impl IntoIterator<Item = Option<String>>) -> String {
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
-fn format_workload(key: &WorkloadKey, row: Option<&AuditedWorkload>) -> String {
+fn format_workload(key: &WorkloadKey, row: Option<&AuditedWorkload>, wording: Wording) -> String {
     match row {
-        None => format!("{key} does not exist"),
+        None => format!("{key} {}", AuditSnapshot::Absent.describe(wording)),
         Some(row) if row.stopped => format!("{key} stopped at release {}", row.release),
         Some(AuditedWorkload { release, copies, stopped: _, cpu, memory }) => {
-            format!("{key} release {release} with {copies} replicas, cpu {cpu}, memory {}", memory.human())
+            let memory = memory.human();
+            wording.pick(
+                format!("{key} release {release} with {copies} copies of cpu {cpu} and {memory}"),
+                format!("{key} release {release}, replicas {copies}, cpu {cpu}, memory {memory}"),
+            )
         }
     }
 }
 
-fn format_api_key(AuditedApiKey { user, label, permissions, places, networks, expires_at }: &AuditedApiKey) -> String {
+fn format_api_key(AuditedApiKey { user, label, permissions, places, networks, expires_at }: &AuditedApiKey, wording: Wording) -> String {
     joined([
         Some(format!("{label} of {user}")),
-        permissions.as_ref().map(|names| labelled("may", names).unwrap_or_else(|| "no permissions".into())),
+        permissions.as_ref().map(|names| labelled("may", names).unwrap_or_else(|| wording.pick("may nothing", "no permissions").into())),
         labelled("in", places),
         labelled("from", networks),
         labelled("until", expires_at),
     ])
 }
 
-fn format_provider(row: &AuditedProvider) -> String {
+fn format_provider(row: &AuditedProvider, wording: Wording) -> String {
     let AuditedProvider { label, issuer, client_id, secret_set_at, scopes, name_claim, groups_claim, require, ca, acts_as } = row;
     joined([
         Some(format!("{label} at {issuer}")),
-        labelled("client ID", [client_id]),
-        labelled("secret set at", secret_set_at),
+        labelled(wording.pick("as client", "client ID"), [client_id]),
+        labelled(wording.pick("with the secret of", "secret set at"), secret_set_at),
         labelled("scopes", scopes),
-        Some(format!("name claim {name_claim}, groups claim {groups_claim}")),
-        labelled("required claims", require.iter().map(|(claim, value)| format!("{claim}={value}"))),
+        labelled(wording.pick("names from", "name claim"), [name_claim]),
+        labelled(wording.pick("groups from", "groups claim"), [groups_claim]),
+        labelled(wording.pick("only if", "required claims"), require.iter().map(|(claim, value)| format!("{claim}={value}"))),
         labelled("CA", ca),
         labelled("acting as", acts_as),
     ])
 }
 
-fn format_rules(rules: &EnvironmentRules) -> String {
+fn format_rules(rules: &EnvironmentRules, wording: Wording) -> String {
     let EnvironmentRules { description, defaults, maximum, protected, approve_within, windows, frozen } = rules;
     let ResourceDefaults { cpu, memory_request, memory_limit } = defaults;
     let ResourceMaximum { cpu: cpu_most, memory, copies } = maximum;
@@ -244,16 +269,16 @@ fn format_rules(rules: &EnvironmentRules) -> String {
         None => what,
     };
     joined([
-        labelled("description", Some(description).filter(|text| !text.is_empty())),
+        labelled(wording.pick("described as", "description"), Some(description).filter(|text| !text.is_empty())),
         labelled("default cpu", cpu),
         labelled("default memory request", memory_request.map(Bytes::human)),
         labelled("default memory limit", memory_limit.map(Bytes::human)),
-        labelled("max cpu", cpu_most),
-        labelled("max memory", memory.map(Bytes::human)),
-        labelled("max replicas", copies),
+        labelled(wording.pick("at most cpu", "max cpu"), cpu_most),
+        labelled(wording.pick("at most memory", "max memory"), memory.map(Bytes::human)),
+        labelled(wording.pick("at most copies", "max replicas"), copies),
         Some(if *protected { "protected" } else { "open" }.to_owned()),
-        labelled("approval timeout", [approve_within]),
-        labelled("freeze windows", windows.iter().map(|window| because(window.to_string(), &window.why))),
+        labelled(wording.pick("approved within", "approval timeout"), [approve_within]),
+        labelled(wording.pick("frozen at", "freeze windows"), windows.iter().map(|window| because(window.to_string(), &window.why))),
         labelled("frozen until", frozen.as_ref().map(|frozen| because(frozen.until.to_string(), &frozen.why))),
     ])
 }

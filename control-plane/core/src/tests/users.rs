@@ -114,7 +114,7 @@ fn audit_log_records_before_and_after() {
         assert!(matches!(answer, ApplyResult::Done { .. }), "{answer:?}");
         let row = world.state.audit.rows.values().next_back().unwrap();
         let (before, after) = row.entry.change.as_ref().expect("it says what changed");
-        (before.to_string(), after.to_string())
+        (before.describe(crate::state::Wording::Export), after.describe(crate::state::Wording::Export))
     };
     let at = SecretScope { project: name("shop"), environment: name("prod") };
     let rules = EnvironmentRules { protected: true, ..EnvironmentRules::default() };
@@ -161,17 +161,17 @@ fn audit_log_records_before_and_after() {
         (
             Command::SetEnvironment { key: at.clone(), rules, if_revision: None },
             Command::RemoveEnvironment { key: at },
-            "protected, approval timeout",
+            "protected, approved within",
         ),
         (
             Command::Webhook(WebhookChange::Set { name: name("chat"), hook, vault: None }),
             Command::Webhook(WebhookChange::Remove { name: name("chat") }),
-            "JSON to chat.example, URL set at",
+            "JSON to chat.example, address of",
         ),
         (
             Command::Access(AccessChange::SetProvider { name: name("staff"), provider, vault: None }),
             Command::Access(AccessChange::RemoveProvider { name: name("staff") }),
-            "Staff at https://id.example, client ID optimus, secret set at",
+            "Staff at https://id.example, as client optimus, with the secret of",
         ),
         (
             Command::Access(AccessChange::AddKey { id, key }),
@@ -182,12 +182,12 @@ fn audit_log_records_before_and_after() {
         (
             Command::SetPool { pool: Pool { name: name("gpu"), layout: PlacementStrategy::BinPack } },
             Command::RemovePool { name: name("gpu") },
-            "bin-pack replicas onto nodes",
+            "one node filled after the other",
         ),
     ] {
         let (before, after) = change(set);
-        assert!(before == "does not exist" && after.starts_with(expected) && !after.contains("T0KEN"), "{before}; {after}");
-        assert_eq!(change(remove), (after, text("does not exist")));
+        assert!(before == "not there" && after.starts_with(expected) && !after.contains("T0KEN"), "{before}; {after}");
+        assert_eq!(change(remove), (after, text("not there")));
     }
 }
 
